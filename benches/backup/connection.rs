@@ -36,6 +36,7 @@ const PUT_HEADERS: [(&str, &str); 6] = [
     ("te", "trailers"),
 ];
 
+/// A connection without TLS, on which several puts can be in flight.
 pub(crate) struct Connection {
     reader: BufReader<TcpStream>,
     writer: BufWriter<TcpStream>,
@@ -62,6 +63,7 @@ impl Connection {
             ended_count: 0,
             message_count: 0,
         };
+
         connection.writer.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")?;
         connection.write_frame(SETTINGS, 0, 0, &[])?;
         connection.write_frame(WINDOW_UPDATE, 0, 0, &RECEIVE_WINDOW_BYTES.to_be_bytes())?;
@@ -70,6 +72,7 @@ impl Connection {
 
     /// Queues a put, which must fit into one frame.
     pub(crate) fn send(&mut self, put: &PutRequest) -> Result<()> {
+        // gRPC puts a flag for compression and the length before each message.
         let message = put.encode_to_vec();
         let body = [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat();
         ensure!(body.len() <= FRAME_BYTES_MAX, "a put of {} bytes is too large", body.len());
@@ -79,6 +82,7 @@ impl Connection {
         }
         self.send_window_bytes -= body.len();
 
+        // The streams of a client have odd numbers.
         let stream = 2 * self.sent_count + 1;
         self.sent_count += 1;
         self.write_frame(HEADERS, END_HEADERS, stream, &self.header_block.clone())?;

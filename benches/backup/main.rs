@@ -20,14 +20,14 @@ const BASE_VALUE_BYTES: usize = 4000;
 const PUT_VALUE_BYTES: usize = 256;
 const PUT_KEYS: usize = 10_000;
 const SAMPLE_PAUSE: Duration = Duration::from_millis(50);
+/// How often the latency is measured without and with the archiver, and for how long each time.
+const LATENCY_ROUNDS: usize = 4;
+const LATENCY_SECONDS: usize = 6;
 
 /// Measures `detcdctl backup --continuous` and `detcdctl archive restore`.
 #[derive(Parser)]
 #[command(bin_name = "cargo bench --bench backup --")]
 struct Options {
-    /// The directory with optimised builds of detcd, detcdctl and detcdutl.
-    #[arg(long, default_value = "target/release")]
-    binaries: PathBuf,
     /// The size of the values in the base, in MB.
     #[arg(long, default_value_t = 1000)]
     megabytes: usize,
@@ -37,64 +37,56 @@ struct Options {
     /// How often the contents of the values repeat. With 1, they do not compress.
     #[arg(long, default_value = "1")]
     repeats: NonZeroUsize,
-    /// How often the latency is measured without and with the archiver.
-    #[arg(long, default_value_t = 4)]
-    rounds: usize,
-    /// How long each of these measurements takes.
-    #[arg(long, default_value_t = 6)]
-    seconds: usize,
 }
 
-impl Options {
-    fn start_cluster(&self, member_count: usize) -> Result<Cluster> {
-        let flags = ["--quota-backend-bytes=8000000000"];
-        Ok(Cluster::start(&self.binaries.join("detcd"), member_count, &flags)?)
-    }
+/// The path of an optimised binary, which `cargo build --release --bins` has made.
+fn binary(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_BIN_EXE_detcd")).with_file_name(name)
+}
 
-    /// A tool that runs in the cluster's directory, so that its files are removed with that.
-    fn tool(&self, name: &str, cluster: &Cluster) -> Command {
-        let mut command = Command::new(self.binaries.join(name));
-        command
-            .current_dir(dir_of(cluster))
-            .env("ETCDCTL_ENDPOINTS", cluster.endpoints().join(","));
-        command
-    }
+fn start_cluster(member_count: usize) -> Result<Cluster> {
+    let flags = ["--quota-backend-bytes=8000000000"];
+    Ok(Cluster::start(&binary("detcd"), member_count, &flags)?)
+}
 
-    /// Starts an archiver that does not verify, and waits for its base.
-    fn start_archiver(&self, cluster: &Cluster, target: &str) -> Result<Archiver> {
-        let archiver =
-            Archiver::spawn(self.tool("detcdctl", cluster), target, &["--verify-every=0"])?;
-        archiver.wait_for_revision(1)?;
-        Ok(archiver)
-    }
+/// A tool that runs in the cluster's directory, so that its files are removed with that.
+fn tool(name: &str, cluster: &Cluster) -> Command {
+    let mut command = Command::new(binary(name));
+    command.current_dir(dir_of(cluster)).env("ETCDCTL_ENDPOINTS", cluster.endpoints().join(","));
+    command
+}
 
-    /// Runs a tool with the words of `line`. Returns the seconds that it took.
-    fn time(&self, name: &str, cluster: &Cluster, line: &str) -> Result<f64> {
-        let begin = Instant::now();
-        self.tool(name, cluster).args(line.split(' ')).try_run_ok()?;
-        Ok(begin.elapsed().as_secs_f64())
-    }
+/// Starts an archiver that does not verify, and waits for its base.
+fn start_archiver(cluster: &Cluster, target: &str) -> Result<Archiver> {
+    let archiver = Archiver::spawn(tool("detcdctl", cluster), target, &["--verify-every=0"])?;
+    archiver.wait_for_revision(1)?;
+    Ok(archiver)
+}
+
+/// Runs a tool with the words of `line`. Returns the seconds that it took.
+fn time(name: &str, cluster: &Cluster, line: &str) -> Result<f64> {
+    let begin = Instant::now();
+    tool(name, cluster).args(line.split(' ')).try_run_ok()?;
+    Ok(begin.elapsed().as_secs_f64())
 }
 
 fn main() -> Result<()> {
     // Cargo adds `--bench` to what it was given.
-    let mut options = Options::parse_from(std::env::args().filter(|word| word != "--bench"));
-    options.binaries = std::path::absolute(&options.binaries)?;
+    let options = Options::parse_from(std::env::args().filter(|word| word != "--bench"));
 
-    if options.rounds > 0 {
-        measure_latency(&options)?;
-    }
+    measure_latency(&options)?;
     if options.revisions > 0 {
-        let mut cluster = options.start_cluster(1)?;
+        let mut cluster = start_cluster(1)?;
         measure_following(&options, &cluster)?;
-        measure_verification(&options, &cluster)?;
-        measure_restores(&options, &mut cluster)?;
+        measure_verification(&cluster)?;
+        measure_restores(&mut cluster)?;
     }
     Ok(())
 }
 
+/// Prints the latency of puts at a fixed rate, without and with an archiver.
 fn measure_latency(options: &Options) -> Result<()> {
-    let cluster = options.start_cluster(3)?;
+    let cluster = start_cluster(3)?;
     let endpoints = cluster.endpoints();
     let puts = Puts::new(PUT_KEYS, PUT_VALUE_BYTES, options.repeats.get())?;
     let _warm_up = puts.paced(&endpoints, 1)?;
@@ -102,11 +94,11 @@ fn measure_latency(options: &Options) -> Result<()> {
     // The two cases take turns, so that a drift of the machine affects both.
     let mut without = Vec::new();
     let mut with = Vec::new();
-    for round in 0..options.rounds {
-        without.extend(puts.paced(&endpoints, options.seconds)?);
+    for round in 0..LATENCY_ROUNDS {
+        without.extend(puts.paced(&endpoints, LATENCY_SECONDS)?);
 
-        let archiver = options.start_archiver(&cluster, &format!("archive-{round}"))?;
-        with.extend(puts.paced(&endpoints, options.seconds)?);
+        let archiver = start_archiver(&cluster, &format!("archive-{round}"))?;
+        with.extend(puts.paced(&endpoints, LATENCY_SECONDS)?);
         archiver.stop()?;
     }
 
@@ -128,13 +120,15 @@ fn measure_following(options: &Options, cluster: &Cluster) -> Result<()> {
     Puts::new(key_count, BASE_VALUE_BYTES, options.repeats.get())?.flood(url, key_count)?;
 
     let begin = Instant::now();
-    let archiver = options.start_archiver(cluster, "archive")?;
+    let archiver = start_archiver(cluster, "archive")?;
     println!("One member with {} MB in {key_count} keys:", options.megabytes);
     println!("  the base took {:.1?}", begin.elapsed());
 
     let puts = Puts::new(PUT_KEYS, PUT_VALUE_BYTES, options.repeats.get())?;
     let cpu_secs_before = usage::cpu_seconds(&[archiver.pid()]);
     let begin = Instant::now();
+
+    // While the clients write, sample how far the archive is behind.
     let mut age_secs_max: f64 = 0.0;
     thread::scope(|scope| {
         let flood = scope.spawn(|| puts.flood(url, options.revisions));
@@ -160,20 +154,22 @@ fn measure_following(options: &Options, cluster: &Cluster) -> Result<()> {
 }
 
 /// A restarted archiver verifies at once, in a child process. It also merges the last segments.
-fn measure_verification(options: &Options, cluster: &Cluster) -> Result<()> {
+fn measure_verification(cluster: &Cluster) -> Result<()> {
     let begin = Instant::now();
-    let archiver = Archiver::spawn(options.tool("detcdctl", cluster), "archive", &[])?;
+    let archiver = Archiver::spawn(tool("detcdctl", cluster), "archive", &[])?;
     archiver.wait_for_revision(1)?;
 
     let mut children = Vec::new();
     let mut peak_mib: f64 = 0.0;
     while archiver.metric("verified_timestamp_seconds")? == 0.0 {
         ensure!(archiver.metric("verification_failed")? == 0.0, "{}", archiver.log());
+
         if children.is_empty() {
             let found =
                 Command::new("pgrep").args(["-P", &archiver.pid().to_string()]).try_run()?;
             children = found.stdout.lines().map(str::parse).collect::<Result<_, _>>()?;
         }
+
         peak_mib = peak_mib.max(usage::peak_rss_mib(&children));
         thread::sleep(SAMPLE_PAUSE);
     }
@@ -185,8 +181,8 @@ fn measure_verification(options: &Options, cluster: &Cluster) -> Result<()> {
 }
 
 /// Both ways end with a data directory. The plain snapshot has the same records as the archive.
-fn measure_restores(options: &Options, cluster: &mut Cluster) -> Result<()> {
-    options.time("detcdctl", cluster, "snapshot save plain.db")?;
+fn measure_restores(cluster: &mut Cluster) -> Result<()> {
+    time("detcdctl", cluster, "snapshot save plain.db")?;
     cluster.kill(0)?;
     cluster.wipe(0)?;
 
@@ -196,10 +192,10 @@ fn measure_restores(options: &Options, cluster: &mut Cluster) -> Result<()> {
     }
 
     println!("Restore, from an archive of {:.1} MB:", archive_bytes as f64 / 1e6);
-    let plain_secs = restore_snapshot(options, cluster, "plain.db")?;
-    let replay_secs = options.time("detcdctl", cluster, "archive restore archive replayed.db")?;
+    let plain_secs = restore_snapshot(cluster, "plain.db")?;
+    let replay_secs = time("detcdctl", cluster, "archive restore archive replayed.db")?;
     println!("  archive restore to replayed.db: {replay_secs:.1} s");
-    let total_secs = replay_secs + restore_snapshot(options, cluster, "replayed.db")?;
+    let total_secs = replay_secs + restore_snapshot(cluster, "replayed.db")?;
 
     let ratio = total_secs / plain_secs;
     println!("  plain / from the archive: {plain_secs:.1} s / {total_secs:.1} s ({ratio:.2}x)");
@@ -207,11 +203,10 @@ fn measure_restores(options: &Options, cluster: &mut Cluster) -> Result<()> {
 }
 
 /// Returns the seconds that it took, and removes the snapshot and the result.
-fn restore_snapshot(options: &Options, cluster: &Cluster, name: &str) -> Result<f64> {
+fn restore_snapshot(cluster: &Cluster, name: &str) -> Result<f64> {
     let file = dir_of(cluster).join(name);
     let megabytes = file.metadata()?.len() / 1_000_000;
-    let secs =
-        options.time("detcdutl", cluster, &format!("snapshot restore {name} --data-dir new"))?;
+    let secs = time("detcdutl", cluster, &format!("snapshot restore {name} --data-dir new"))?;
     println!("  snapshot restore of {name} ({megabytes} MB): {secs:.1} s");
 
     fs::remove_file(file)?;

@@ -81,6 +81,7 @@ impl Puts {
     }
 }
 
+/// Runs `work` on one thread for each client, with the number of that client.
 fn on_each_client<T: Send>(work: impl Fn(usize) -> Result<T> + Sync) -> Result<Vec<T>> {
     let work = &work;
     thread::scope(|scope| {

@@ -1,28 +1,26 @@
-//! The load generator: measures a running cluster, or ours beside etcd's; `--help` says how.
+//! The load generator: starts clusters of detcd and etcd, and measures them. `--help` says how.
+//!
+//! | folder | subject |
+//! |---|---|
+//! | `publish` | the figures of the README and of `docs/reference/performance.md` |
+//! | `large`, `churn` | the long runs of `docs/operations/sizing.md` |
+//! | `comparisons` | shorter runs beside etcd or an older detcd, which only print a table |
+//! | `client` | connections, keys, requests, and when to send them |
+//! | `report` | latencies, tables and charts |
+//!
+//! The benchmarks use `client` and `report`, and never each other.
 
-mod chart;
 mod churn;
-mod compare;
-mod distance;
-mod failover;
-mod flood;
-mod greedy;
-mod kubernetes;
+mod client;
+mod comparisons;
 mod large;
-mod objects;
-mod operate;
-mod options;
 mod publish;
-mod run;
-mod secure;
-mod stats;
-mod streams;
-mod watches;
-mod workload;
+mod report;
 
-use clap::Parser;
-use options::{Cli, Comparison};
-use std::process::ExitCode;
+use anyhow::{Result, bail};
+use clap::{Parser, Subcommand};
+use comparisons::{flood, size, workloads};
+use std::num::NonZeroUsize;
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -30,64 +28,80 @@ use tokio::signal::unix::{SignalKind, signal};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-fn main() -> ExitCode {
-    // Cargo adds `--bench` to what it was given.
-    let mut words: Vec<String> = std::env::args().filter(|word| word != "--bench").collect();
-    if words.len() == 1 {
-        words.push("--help".to_string());
-    }
-    match start(Cli::parse_from(&words), &words[1]) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("{error}");
-            ExitCode::FAILURE
+/// The detcd to measure. Cargo builds it with the profile of the benchmark.
+const DETCD: &str = env!("CARGO_BIN_EXE_detcd");
+
+/// Starts clusters of detcd and etcd, and measures them.
+#[derive(Parser)]
+#[command(name = "load", bin_name = "cargo bench --profile dist --bench load --")]
+struct Options {
+    #[command(subcommand)]
+    benchmark: Benchmark,
+    /// Threads of the load generator.
+    #[arg(long, global = true, default_value = "1")]
+    threads: NonZeroUsize,
+}
+
+#[derive(Subcommand)]
+enum Benchmark {
+    /// Compares with etcd, and writes the result into the README and the manual.
+    Publish(publish::PublishOptions),
+    /// Updates of millions of keys during maintenance, and the time of a restart.
+    Large(large::LargeOptions),
+    /// An hour of writes, leases and watches: do memory, disk, open files and latency stay flat?
+    Churn(churn::ChurnOptions),
+    /// Puts, lease grants and watches, near or at a distance.
+    Compare(workloads::CompareOptions),
+    /// A quiet client alone, and beside floods of lists, puts, watches and logins.
+    Flood(flood::FloodOptions),
+    /// The memory and the disk space of one member after a fill.
+    Size(size::SizeOptions),
+}
+
+impl Benchmark {
+    async fn run(&self) -> Result<()> {
+        match self {
+            Benchmark::Publish(options) => publish::run(options).await,
+            Benchmark::Large(options) => large::run(options).await,
+            Benchmark::Churn(options) => churn::run(options).await,
+            Benchmark::Compare(options) => workloads::run(options).await,
+            Benchmark::Flood(options) => flood::run(options).await,
+            Benchmark::Size(options) => size::run(options).await,
         }
     }
 }
 
-fn start(cli: Cli, name: &str) -> Result<(), String> {
+fn main() -> Result<()> {
+    // Cargo adds `--bench` to what it was given. Plain `cargo bench` prints the help, and succeeds.
+    let mut arguments: Vec<String> = std::env::args().filter(|word| word != "--bench").collect();
+    if arguments.len() == 1 {
+        arguments.push("--help".to_string());
+    }
+    let options = Options::parse_from(arguments);
+
     // The first value takes some 50 ms to make, which must not count as time of the server.
-    workload::value(0);
-    let Some(comparison) = cli.comparison else {
-        let options = cli.workload.ok_or("name a workload")?.completed();
-        println!("{}", runtime(options.threads)?.block_on(run::run(name, &options))?);
-        return Ok(());
-    };
-    match comparison {
-        Comparison::Compare(it) => runtime(it.threads)?.block_on(compare::run(&it)),
-        Comparison::Publish(it) => {
-            runtime(it.threads)?.block_on(publish::run(&it)).map_err(|error| format!("{error:#}"))
-        }
-        Comparison::Distance(it) => runtime(it.threads)?.block_on(distance::run(&it)),
-        Comparison::Flood(it) => runtime(it.threads)?.block_on(flood::run(&it)),
-        Comparison::Large(it) => run_until_signal(large::run(&it)),
-        Comparison::Churn(it) => run_until_signal(churn::run(&it)),
-        Comparison::Operate(it) => runtime(it.threads)?.block_on(operate::run(&it)),
-        Comparison::Kubernetes(it) => runtime(it.threads)?.block_on(kubernetes::run(&it)),
+    client::value(0);
+
+    runtime(options.threads.get())?.block_on(run_until_signal(&options.benchmark))
+}
+
+/// Drops the run on SIGINT or SIGTERM, which ends its members and removes their data.
+async fn run_until_signal(benchmark: &Benchmark) -> Result<()> {
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    tokio::select! {
+        biased;
+        _ = interrupt.recv() => bail!("interrupted"),
+        _ = terminate.recv() => bail!("terminated"),
+        outcome = benchmark.run() => outcome,
     }
 }
 
-/// Drops a long run on SIGINT or SIGTERM, which ends its members and removes their data.
-fn run_until_signal(run: impl Future<Output = anyhow::Result<()>>) -> Result<(), String> {
-    let outcome = runtime(1)?.block_on(async {
-        let mut interrupt = signal(SignalKind::interrupt())?;
-        let mut terminate = signal(SignalKind::terminate())?;
-        tokio::select! {
-            biased;
-            _ = interrupt.recv() => anyhow::bail!("interrupted"),
-            _ = terminate.recv() => anyhow::bail!("terminated"),
-            outcome = run => outcome,
-        }
-    });
-    outcome.map_err(|error| format!("{error:#}"))
-}
-
-/// One thread runs everything without locks between workers; more are workers of one pool.
-fn runtime(threads: usize) -> Result<Runtime, String> {
-    let mut builder =
-        if threads == 1 { Builder::new_current_thread() } else { Builder::new_multi_thread() };
-    if threads > 1 {
-        builder.worker_threads(threads);
+/// A single thread needs no locks between workers, so it gets the cheaper runtime.
+fn runtime(threads: usize) -> std::io::Result<Runtime> {
+    if threads == 1 {
+        Builder::new_current_thread().enable_all().build()
+    } else {
+        Builder::new_multi_thread().worker_threads(threads).enable_all().build()
     }
-    builder.enable_all().build().map_err(|error| error.to_string())
 }

@@ -1,14 +1,13 @@
 //! The clients of the churn: writers, lease holders, watchers, a lister and a compactor.
 
-use crate::objects::{self, PREFIX, PREFIX_END, connect, connect_all, in_time};
-use crate::stats::Sample;
-use crate::workload::{Tickets, kv, mix, value};
+use crate::client::objects::{self, PREFIX, PREFIX_END, in_time};
+use crate::client::{Tickets, connect, connect_all, kv, mix, requests, value};
+use crate::report::Sample;
 use anyhow::{Context, Result, ensure};
 use detcd_proto::etcdserverpb as pb;
 use futures::stream;
 use pb::lease_client::LeaseClient;
 use pb::watch_client::WatchClient;
-use pb::watch_request::RequestUnion;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
@@ -77,6 +76,7 @@ impl Clients {
         ensure!(keys > 2 * WRITERS as u64, "--keys must be above {}", 2 * WRITERS);
         let revisions = objects::fill(&urls[0], keys, value_bytes).await?;
         let idle = (0..).zip(revisions).map(|(number, revision)| Object { number, revision });
+
         Ok(Arc::new(Clients {
             channels: connect_all(&urls, urls.len()).await?,
             urls,
@@ -110,50 +110,56 @@ impl Clients {
     }
 
     async fn run_writers(self: Arc<Self>, rate: u64) {
-        let tickets = Tickets::new(u64::MAX, rate);
+        let tickets = Tickets::new(u64::MAX, Some(rate));
         let writers = Arc::new(Semaphore::new(WRITERS));
-        while let Some((turn, due)) = tickets.take().await {
+        while let Some((number, due)) = tickets.take().await {
             let writer = writers.clone().acquire_owned().await.expect("it is never closed");
             let clients = self.clone();
             tokio::spawn(async move {
-                match clients.write(turn).await {
-                    Ok(()) => clients.tally().writes.success(due.elapsed()),
-                    Err(status) => clients.tally().writes.failure(&status),
-                }
+                let outcome = clients.write(number).await;
+                clients.tally().writes.add(due, outcome);
                 drop(writer);
             });
         }
     }
 
     /// Of ten writes, one creates an object with a new name, one deletes, and eight update.
-    async fn write(&self, turn: u64) -> Result<(), Status> {
-        let channel = self.channel(turn);
-        let mut object = match turn % 10 {
-            0 => Object { number: self.initial_keys + turn / 10, revision: 0 },
+    async fn write(&self, number: u64) -> Result<(), Status> {
+        let channel = self.channel(number);
+        let mut object = match number % 10 {
+            0 => Object { number: self.initial_keys + number / 10, revision: 0 },
             5 => {
-                let key = objects::key(self.take_random(turn).number);
+                let key = objects::key(self.take_random(number).number);
                 let delete = pb::DeleteRangeRequest { key, ..Default::default() };
                 return in_time(kv(channel).delete_range(delete)).await.map(drop);
             }
-            _ => self.take_random(turn),
+            _ => self.take_random(number),
         };
 
         let write = objects::write(channel, object.number, object.revision, self.value_bytes);
-        let outcome = in_time(write).await.map(|revision| object.revision = revision);
+        let outcome = in_time(write).await;
+        if let Ok(revision) = outcome {
+            object.revision = revision;
+        }
+
         self.idle.lock().expect("no holder panics").push(object);
-        outcome
+        outcome.map(drop)
     }
 
-    fn take_random(&self, turn: u64) -> Object {
+    fn take_random(&self, number: u64) -> Object {
         let mut idle = self.idle.lock().expect("no holder panics");
-        let index = mix(turn) as usize % idle.len();
+        let index = mix(number) as usize % idle.len();
         idle.swap_remove(index)
     }
 
     async fn run_leases(self: Arc<Self>) {
         for number in 0..u64::MAX {
             let clients = self.clone();
-            tokio::spawn(async move { clients.report("lease", clients.hold_lease(number).await) });
+            tokio::spawn(async move {
+                if let Err(error) = clients.hold_lease(number).await {
+                    clients.report("lease", &error);
+                }
+            });
             sleep(LEASE_INTERVAL).await;
         }
     }
@@ -164,6 +170,7 @@ impl Clients {
         let mut leases = LeaseClient::new(self.channel(number).clone());
         let grant = pb::LeaseGrantRequest { ttl: LEASE_TTL_SECONDS as i64, id: 0 };
         let id = in_time(leases.lease_grant(grant)).await?.into_inner().id;
+
         for index in 0..KEYS_PER_LEASE {
             let key = format!("/registry/events/{number:010}/{index}").into();
             let put = pb::PutRequest { key, value: value(256), lease: id, ..Default::default() };
@@ -198,7 +205,9 @@ impl Clients {
     async fn run_lister(self: Arc<Self>) {
         for number in 0..u64::MAX {
             sleep(LIST_INTERVAL).await;
-            self.report("list", self.list(number).await);
+            if let Err(error) = self.list(number).await {
+                self.report("list", &error);
+            }
         }
     }
 
@@ -206,6 +215,7 @@ impl Clients {
     async fn list(&self, number: u64) -> Result<()> {
         let channel = self.channel(number);
         let revision = objects::revision(channel).await?;
+
         let mut start = objects::key(mix(number) % self.initial_keys);
         for _ in 0..LIST_PAGES {
             let page = objects::page(channel, start, revision).await?;
@@ -218,9 +228,10 @@ impl Clients {
 
     async fn run_compactor(self: Arc<Self>, interval: Duration) {
         for number in 0..u64::MAX {
-            let outcome = objects::compact_after(self.channel(number), interval).await;
-            self.tally().compactions += u64::from(outcome.is_ok());
-            self.report("compaction", outcome);
+            match objects::compact_after(self.channel(number), interval).await {
+                Ok(()) => self.tally().compactions += 1,
+                Err(error) => self.report("compaction", &error),
+            }
         }
     }
 
@@ -228,8 +239,10 @@ impl Clients {
         let mut position = None;
         for url in self.urls.iter().cycle() {
             // After a failure the watcher starts afresh, so that one gap is reported only once.
-            let outcome = self.watch(url, position.take(), stay).await;
-            self.report("watch", outcome.map(|reached| position = Some(reached)));
+            match self.watch(url, position.take(), stay).await {
+                Ok(reached) => position = Some(reached),
+                Err(error) => self.report("watch", &error),
+            }
             sleep(RECONNECT_DELAY).await;
         }
     }
@@ -249,7 +262,7 @@ impl Clients {
             start_revision: position.revision + 1,
             ..Default::default()
         };
-        let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let request = requests::watch(create);
 
         // The requests end when `sender` is dropped. An endless stream of them would keep the watch
         // and its connection open for good.
@@ -274,11 +287,9 @@ impl Clients {
         Ok(position)
     }
 
-    fn report(&self, client: &str, outcome: Result<()>) {
-        if let Err(error) = outcome {
-            println!("  {client} FAILED: {error:#}");
-            self.tally().errors += 1;
-        }
+    fn report(&self, client: &str, error: &anyhow::Error) {
+        println!("  {client} FAILED: {error:#}");
+        self.tally().errors += 1;
     }
 }
 

@@ -4,8 +4,9 @@
 mod clients;
 mod samples;
 
-use crate::objects;
-use crate::stats::{Report, Sample};
+use crate::DETCD;
+use crate::client::objects;
+use crate::report::{Cores, CpuTimes, Sample};
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use clients::{Clients, Tally};
@@ -15,21 +16,21 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+/// Each compaction keeps the history of the last interval.
+const COMPACTION_INTERVAL: Duration = Duration::from_secs(300);
+const SAMPLE_SECONDS: u64 = 10;
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ChurnOptions {
-    /// The detcd to measure.
-    #[arg(long, default_value = env!("CARGO_BIN_EXE_detcd"))]
-    detcd: PathBuf,
-    /// How long it runs. A quarter of it should be a multiple of the compaction interval.
+    /// How long it runs. With a multiple of 20, each quarter has the same number of compactions.
     #[arg(long, default_value_t = 60.0)]
     minutes: f64,
     /// Writes a second.
-    #[arg(long, default_value_t = 500)]
+    #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u64).range(1..))]
     rate: u64,
     /// Keys that exist at any time.
     #[arg(long, default_value_t = 50_000)]
@@ -37,28 +38,17 @@ pub(crate) struct ChurnOptions {
     /// Bytes of a value.
     #[arg(long, default_value_t = 2048)]
     val_size: usize,
-    /// The interval of compactions. Each keeps the history of the last interval.
-    #[arg(long, default_value_t = 300)]
-    compact_seconds: u64,
-    /// The interval of samples.
-    #[arg(long, default_value_t = 10)]
-    sample_seconds: u64,
     /// A new file, which gets one line of JSON for each sample.
     #[arg(long, value_name = "FILE")]
     samples: PathBuf,
     /// Where to write the chart, as SVG.
     #[arg(long, value_name = "FILE")]
     chart: Option<PathBuf>,
-    /// Run nothing: make the chart and the table from existing samples.
-    #[arg(long)]
-    render: bool,
 }
 
 /// Runs the churn, draws the chart and prints the table. Fails if the verdict does.
 pub(crate) async fn run(options: &ChurnOptions) -> Result<()> {
-    if !options.render {
-        record(options).await?;
-    }
+    record(options).await?;
 
     let samples = Samples::read(&options.samples)?;
     let verdict = samples.judge();
@@ -70,7 +60,7 @@ pub(crate) async fn run(options: &ChurnOptions) -> Result<()> {
 
 /// Runs the cluster and its clients, and appends each sample to the file.
 async fn record(options: &ChurnOptions) -> Result<()> {
-    let mut cluster = Cluster::start(&options.detcd, MEMBERS.len(), &[])?;
+    let mut cluster = Cluster::start(Path::new(DETCD), MEMBERS.len(), &[])?;
     let mut file = File::create_new(&options.samples).context("--samples must be a new file")?;
     for (member, pid) in cluster.members.iter().zip(cluster.pids()) {
         println!("pid {pid}, {}, {}", member.client_url, member.dir.display());
@@ -78,25 +68,27 @@ async fn record(options: &ChurnOptions) -> Result<()> {
 
     let probe = File::create(cluster.members[0].dir.with_file_name("probe"))?;
     let clients = Clients::new(cluster.endpoints(), options.keys, options.val_size).await?;
-    let mut tasks = clients.spawn(options.rate, Duration::from_secs(options.compact_seconds));
+    let mut tasks = clients.spawn(options.rate, COMPACTION_INTERVAL);
 
     let begin = Instant::now();
-    let mut before = Clocks::read(&cluster);
-    for number in 1..=(options.minutes * 60.0) as u64 / options.sample_seconds {
-        let due = begin + Duration::from_secs(number * options.sample_seconds);
+    let mut before = CpuTimes::read(&cluster.pids());
+    for number in 1..=(options.minutes * 60.0) as u64 / SAMPLE_SECONDS {
+        let due = begin + Duration::from_secs(number * SAMPLE_SECONDS);
         let probe = probe.try_clone()?;
         let probe_p99_ms = tokio::task::spawn_blocking(move || probe_disk(&probe, due)).await??;
 
-        let now = Clocks::read(&cluster);
+        let now = CpuTimes::read(&cluster.pids());
+        let elapsed = begin.elapsed();
+        let cores = now.since(&before);
         let tally = std::mem::take(&mut *clients.tally());
         let keys = objects::count(clients.channel(number), 0).await;
 
         let mut figures = Figures::default();
-        figures.add("seconds", (now.wall - begin).as_secs_f64());
+        figures.add("seconds", elapsed.as_secs_f64());
         figures.add("probe p99 ms", probe_p99_ms);
         figures.add("keys", keys.map_or(f64::NAN, |keys| keys as f64));
-        figures.add_clients(tally, now.wall - before.wall);
-        figures.add_cores(&before, &now);
+        figures.add_clients(tally, cores.elapsed);
+        figures.add_cores(&cores);
         figures.add_members(&cluster);
         before = now;
 
@@ -120,29 +112,10 @@ fn probe_disk(file: &File, end: Instant) -> Result<f64> {
         let begin = Instant::now();
         file.write_all_at(&[1; 4096], 0)?;
         file.sync_data()?;
-        sample.success(begin.elapsed());
+        sample.add_latency(begin.elapsed());
         std::thread::sleep(PROBE_INTERVAL);
     }
-    Ok(sample.p99_over_time_ms(1).pop().unwrap_or(f64::NAN))
-}
-
-/// A moment, and the CPU time that had been used until then.
-struct Clocks {
-    wall: Instant,
-    machine_seconds: f64,
-    server_seconds: f64,
-    client_seconds: f64,
-}
-
-impl Clocks {
-    fn read(cluster: &Cluster) -> Clocks {
-        Clocks {
-            wall: Instant::now(),
-            machine_seconds: usage::machine_busy_seconds(),
-            server_seconds: usage::cpu_seconds(&cluster.pids()),
-            client_seconds: usage::own_cpu_seconds(),
-        }
-    }
+    Ok(sample.percentiles().p99_ms)
 }
 
 /// One sample: figures by name, rounded to two decimals.
@@ -155,17 +128,16 @@ impl Figures {
     }
 
     fn add_clients(&mut self, tally: Tally, elapsed: Duration) {
-        let writes = Report::new(String::new(), tally.writes, elapsed);
+        let writes = tally.writes.summarize(elapsed);
         for (text, count) in &writes.errors {
             println!("  {count} writes FAILED: {text}");
         }
 
-        let [p50, _, p99, _, max] = writes.percentiles_ms;
         self.add("writes/s", writes.per_second());
-        self.add("p50 ms", p50);
-        self.add("p99 ms", p99);
-        self.add("max ms", max);
-        self.add("errors", (tally.errors + writes.errors.values().sum::<u64>()) as f64);
+        self.add("p50 ms", writes.latency.p50_ms);
+        self.add("p99 ms", writes.latency.p99_ms);
+        self.add("max ms", writes.latency.max_ms);
+        self.add("errors", (tally.errors + writes.error_count()) as f64);
         self.add("events", tally.events as f64);
         self.add("reconnects", tally.reconnects as f64);
         self.add("leases", tally.leases as f64);
@@ -173,15 +145,10 @@ impl Figures {
         self.add("compactions", tally.compactions as f64);
     }
 
-    fn add_cores(&mut self, before: &Clocks, now: &Clocks) {
-        let seconds = (now.wall - before.wall).as_secs_f64();
-        let machine = (now.machine_seconds - before.machine_seconds) / seconds;
-        let servers = (now.server_seconds - before.server_seconds) / seconds;
-        let clients = (now.client_seconds - before.client_seconds) / seconds;
-
-        self.add("server cores", servers);
-        self.add("client cores", clients);
-        self.add("other cores", (machine - servers - clients).max(0.0));
+    fn add_cores(&mut self, cores: &Cores) {
+        self.add("server cores", cores.servers);
+        self.add("client cores", cores.generator);
+        self.add("other cores", cores.others);
     }
 
     fn add_members(&mut self, cluster: &Cluster) {

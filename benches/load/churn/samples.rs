@@ -1,8 +1,7 @@
 //! The samples of a churn, read from their file: the chart, and the verdict on whether it is flat.
 
-use crate::chart::{self, Line, Panel};
-use crate::compare::markdown;
-use crate::stats::median;
+use crate::report::chart::{self, Line, Panel};
+use crate::report::{markdown_table, median};
 use anyhow::{Context, Result, ensure};
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -15,6 +14,25 @@ const P99_GROWTH_MAX: f64 = 1.25;
 
 /// One line of the file, a JSON object. A figure that could not be measured is null.
 type Figures = BTreeMap<String, Option<f64>>;
+
+/// A way to sum up the samples of a quarter.
+struct Statistic {
+    name: &'static str,
+    compute: fn(Vec<f64>) -> f64,
+}
+
+const MEAN: Statistic = Statistic { name: "mean", compute: mean };
+const MEDIAN: Statistic = Statistic { name: "median", compute: median };
+const WORST: Statistic = Statistic { name: "worst", compute: largest };
+
+/// One figure in the third and in the fourth quarter of a run.
+struct Trend {
+    name: String,
+    third: f64,
+    fourth: f64,
+    /// Without a limit, the figure is only shown.
+    growth_max: Option<f64>,
+}
 
 /// All samples of a run, in order.
 pub(super) struct Samples(Vec<Figures>);
@@ -42,6 +60,7 @@ impl Samples {
             self.panel("Open files", "open files"),
             latency,
         ];
+
         let rate = mean(self.series("writes/s"));
         chart::lines(&format!("Three members under churn, {rate:.0} writes a second"), &panels)
     }
@@ -49,27 +68,11 @@ impl Samples {
     /// Prints the third quarter beside the fourth. Fails if a figure has grown too much, if a
     /// client has seen an error, or if a part of the workload has not run.
     pub(super) fn judge(&self) -> Result<()> {
-        let mut rows = Vec::new();
-        for resource in ["memory MiB", "disk MiB", "open files"] {
-            for member in MEMBERS {
-                let name = format!("{member} {resource}");
-                let means = self.last_quarters(&name).map(mean);
-                rows.push((format!("{name}, mean"), means, Some(RESOURCE_GROWTH_MAX)));
-            }
-        }
-        for (name, limit) in [("p99 ms", Some(P99_GROWTH_MAX)), ("probe p99 ms", None)] {
-            rows.push((format!("{name}, median"), self.last_quarters(name).map(median), limit));
-            rows.push((format!("{name}, worst"), self.last_quarters(name).map(largest), None));
-        }
-        for name in ["writes/s", "keys", "server cores", "other cores"] {
-            rows.push((format!("{name}, mean"), self.last_quarters(name).map(mean), None));
-        }
-
         let mut faults = Vec::new();
-        let mut table = markdown("figure | third quarter | fourth quarter | ratio | verdict");
-        for (name, [third, fourth], limit) in rows {
+        let mut table = markdown_table("figure | third quarter | fourth quarter | ratio | verdict");
+        for Trend { name, third, fourth, growth_max } in self.trends() {
             let ratio = fourth / third;
-            let verdict = match limit {
+            let verdict = match growth_max {
                 None => String::new(),
                 Some(limit) if ratio <= limit => format!("within {limit:.2}"),
                 Some(limit) => {
@@ -77,8 +80,14 @@ impl Samples {
                     format!("ABOVE {limit:.2}")
                 }
             };
-            let [third, fourth, ratio] = [third, fourth, ratio].map(|value| format!("{value:.2}"));
-            table.add_row([name, third, fourth, ratio, verdict]);
+
+            table.add_row([
+                name,
+                format!("{third:.2}"),
+                format!("{fourth:.2}"),
+                format!("{ratio:.2}"),
+                verdict,
+            ]);
         }
         println!("\n{table}\n\nIn {:.1} minutes:", largest(self.series("seconds")) / 60.0);
 
@@ -88,6 +97,7 @@ impl Samples {
                 faults.push(format!("no {name} in the second half"));
             }
         }
+
         let errors: f64 = self.series("errors").iter().sum();
         if errors != 0.0 {
             faults.push(format!("{errors} errors"));
@@ -96,6 +106,32 @@ impl Samples {
         ensure!(faults.is_empty(), "FAILED: {}", faults.join("; "));
         println!("PASSED: the second half is flat, and no call or check has failed");
         Ok(())
+    }
+
+    /// The rows of the table.
+    fn trends(&self) -> Vec<Trend> {
+        let mut trends = Vec::new();
+        for resource in ["memory MiB", "disk MiB", "open files"] {
+            for member in MEMBERS {
+                let name = format!("{member} {resource}");
+                trends.push(self.trend(&name, MEAN, Some(RESOURCE_GROWTH_MAX)));
+            }
+        }
+
+        for (name, growth_max) in [("p99 ms", Some(P99_GROWTH_MAX)), ("probe p99 ms", None)] {
+            trends.push(self.trend(name, MEDIAN, growth_max));
+            trends.push(self.trend(name, WORST, None));
+        }
+
+        for name in ["writes/s", "keys", "server cores", "other cores"] {
+            trends.push(self.trend(name, MEAN, None));
+        }
+        trends
+    }
+
+    fn trend(&self, name: &str, statistic: Statistic, growth_max: Option<f64>) -> Trend {
+        let [third, fourth] = self.last_quarters(name).map(statistic.compute);
+        Trend { name: format!("{name}, {}", statistic.name), third, fourth, growth_max }
     }
 
     fn panel(&self, title: &str, resource: &str) -> Panel {

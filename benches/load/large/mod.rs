@@ -4,14 +4,12 @@
 mod store;
 mod updates;
 
-use crate::compare::markdown;
-use crate::objects;
-use crate::stats::Report;
+use crate::client::{connect, objects};
+use crate::report::{Percentiles, Summary, markdown_table};
 use anyhow::{Context, Result, ensure};
-use clap::{Args, ValueEnum};
+use clap::Args;
 use harness::usage;
 use std::convert::Infallible;
-use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 use store::Store;
@@ -23,12 +21,20 @@ const SMALL_KEYS: u64 = 10_000;
 const OVERHEAD_BYTES: u64 = 100;
 /// The goal: the p99 is at most so many times that of the small store.
 const P99_RATIO_MAX: f64 = 3.0;
+/// A phase that lasts longer than this compacts its history at this interval.
+const COMPACTION_INTERVAL: Duration = Duration::from_secs(120);
+const PHASES: [Phase; 7] = [
+    Phase::Page,
+    Phase::Calm,
+    Phase::Scrub,
+    Phase::Compaction,
+    Phase::Backup,
+    Phase::Replace,
+    Phase::Restart,
+];
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LargeOptions {
-    /// The detcd to measure.
-    #[arg(long, default_value = env!("CARGO_BIN_EXE_detcd"))]
-    detcd: PathBuf,
     /// Members of the cluster.
     #[arg(long, default_value_t = 3)]
     members: usize,
@@ -38,48 +44,34 @@ pub(crate) struct LargeOptions {
     /// Bytes of a value.
     #[arg(long, default_value_t = 256)]
     val_size: usize,
-    /// Only these phases, in this order.
-    #[arg(long, value_delimiter = ',')]
-    #[arg(default_value = "page,calm,scrub,compaction,backup,replace,restart")]
-    phases: Vec<Phase>,
-    /// Updates a second, instead of half of the highest rate.
-    #[arg(long)]
-    rate: Option<u64>,
-    /// A phase that lasts longer than this compacts its history at this interval.
-    #[arg(long, default_value_t = 120)]
-    compact_seconds: u64,
     /// A phase fails after this time.
     #[arg(long, default_value_t = 300)]
     limit_seconds: u64,
-    /// Divide the fixed durations by this number.
-    #[arg(long, default_value_t = 1)]
-    shrink: u32,
-    /// More flags for the members.
-    #[arg(last = true)]
-    flags: Vec<String>,
 }
 
 impl LargeOptions {
     async fn start(&self, keys: u64) -> Result<Store> {
-        let store =
-            Store::start(&self.detcd, &self.flags, self.members, keys, self.val_size).await?;
+        let store = Store::start(self.members, keys, self.val_size).await?;
         Resources::report(&store);
         Ok(store)
     }
-
-    fn shrunk(&self, seconds: u64) -> Duration {
-        Duration::from_secs(seconds) / self.shrink
-    }
 }
 
-#[derive(Clone, Copy, Debug, ValueEnum)]
+#[derive(Clone, Copy, Debug)]
 enum Phase {
+    /// Pages of a list, without updates.
     Page,
+    /// Only updates.
     Calm,
+    /// Updates while all members scrub.
     Scrub,
+    /// Updates during a compaction of all history.
     Compaction,
+    /// Updates during a backup of the leader.
     Backup,
+    /// Updates while a follower is replaced.
     Replace,
+    /// The restart of a killed member, without updates.
     Restart,
 }
 
@@ -92,8 +84,8 @@ struct Resources {
 impl Resources {
     /// Measures and prints them. The peak is that since the last report.
     fn report(store: &Store) -> Resources {
-        let peak_rss = list(&store.take_peak_rss_mib(), 0);
-        let disk = list(&store.disk_mib(), 0);
+        let peak_rss = comma_separated(&store.take_peak_rss_mib(), 0);
+        let disk = comma_separated(&store.disk_mib(), 0);
         println!("  peak RSS {peak_rss} MiB; disk {disk} MiB");
         Resources { peak_rss, disk }
     }
@@ -104,25 +96,23 @@ struct Row {
     name: &'static str,
     duration: Duration,
     is_complete: bool,
-    updates: Report,
+    updates: Summary,
     resources: Resources,
 }
 
 /// Runs all phases and prints the table. If a phase fails, returns an error after the others.
 pub(crate) async fn run(options: &LargeOptions) -> Result<()> {
-    check_requirements(options)?;
+    check_free_space(options)?;
     let mut store = options.start(options.keys).await?;
-    let rate = match options.rate {
-        Some(rate) => rate,
-        None => highest_rate(&store, options.shrunk(10)).await? / 2,
-    };
+
+    let rate = highest_rate(&store, Duration::from_secs(10)).await? / 2;
     ensure!(rate > 0, "the rate of updates is 0");
     println!("offering {rate} compare-and-put transactions a second, on random keys");
 
     let mut run = Run { options, rate, rows: Vec::new() };
     let mut failed = Vec::new();
-    for phase in &options.phases {
-        if let Err(error) = run.phase(*phase, &mut store).await {
+    for phase in PHASES {
+        if let Err(error) = run.phase(phase, &mut store).await {
             println!("{phase:?} FAILED: {error:#}");
             store.print_logs();
             failed.push(phase);
@@ -153,11 +143,11 @@ impl Run<'_> {
         let options = self.options;
         match phase {
             Phase::Page => store.time_pages().await,
-            Phase::Calm => self.calm("calm", store, options.shrunk(15)).await,
+            Phase::Calm => self.calm("calm", store, Duration::from_secs(15)).await,
             Phase::Scrub => {
                 store.wait_for_scrub().await?;
                 self.measure("scrub", store, async |store| {
-                    let scrubbed = observe(store, options.shrunk(20)).await?;
+                    let scrubbed = observe(store, Duration::from_secs(20)).await?;
                     ensure!(!scrubbed.contains(&0.0), "a member has not scrubbed");
                     Ok(())
                 })
@@ -192,12 +182,12 @@ impl Run<'_> {
 
         // The first seconds are slow, while the new members grow and the machine takes back the
         // memory of the large ones. They would flatter all ratios.
-        self.calm("warm-up", &mut store, self.options.shrunk(20)).await?;
+        self.calm("warm-up", &mut store, Duration::from_secs(20)).await?;
         self.rows.pop();
 
-        self.calm("small store", &mut store, self.options.shrunk(20)).await?;
+        self.calm("small store", &mut store, Duration::from_secs(20)).await?;
         self.rows.rotate_right(1);
-        Ok(self.rows[0].updates.percentiles_ms[2])
+        Ok(self.rows[0].updates.latency.p99_ms)
     }
 
     async fn calm(&mut self, name: &'static str, store: &mut Store, time: Duration) -> Result<()> {
@@ -214,9 +204,8 @@ impl Run<'_> {
         println!("{name}:");
         let urls = store.urls();
         let updates = store.updates.clone();
-        let channel = objects::connect(&urls[0]).await?;
+        let channel = connect(&urls[0]).await?;
         let limit = Duration::from_secs(self.options.limit_seconds);
-        let interval = Duration::from_secs(self.options.compact_seconds);
 
         let timed = async {
             let begin = Instant::now();
@@ -225,19 +214,22 @@ impl Run<'_> {
             let outcome = tokio::select! {
                 biased;
                 outcome = timeout(limit, operation(store)) => outcome,
-                never = bound_history(&channel, interval) => match never {},
+                never = bound_history(&channel) => match never {},
             };
 
             let duration = begin.elapsed();
             let machine = (usage::machine_busy_seconds() - machine_before) / duration.as_secs_f64();
             let own = (usage::own_cpu_seconds() - own_before) / duration.as_secs_f64();
             println!("  took {duration:.1?}; {machine:.2} cores busy, {own:.2} by the clients");
-            (duration, outcome.context("--limit-seconds").and_then(|outcome| outcome))
+            (duration, outcome.context("--limit-seconds").flatten())
         };
         let (latencies, (duration, outcome)) = updates.beside(urls, self.rate, timed).await?;
 
-        print_updates(&latencies.total);
-        println!("  p99 of each {WINDOW_SECONDS} s: {}", list(&latencies.window_p99s_ms, 1));
+        println!("  updates: {}", latencies.total);
+        println!(
+            "  p99 of each {WINDOW_SECONDS} s: {}",
+            comma_separated(&latencies.window_p99s_ms, 1)
+        );
         self.rows.push(Row {
             name,
             duration,
@@ -249,14 +241,14 @@ impl Run<'_> {
     }
 
     fn print_table(&self, small_p99_ms: f64) {
-        let mut table = markdown(
+        let mut table = markdown_table(
             "phase | seconds | updates/s | p50 ms | p99 ms | max ms | errors | p99 / small | \
              p99 goal | peak RSS MiB | disk MiB",
         );
         for row in &self.rows {
-            let [p50, _, p99, _, max] = row.updates.percentiles_ms;
-            let errors: u64 = row.updates.errors.values().sum();
-            let ratio = p99 / small_p99_ms;
+            let Percentiles { p50_ms, p99_ms, max_ms } = row.updates.latency;
+            let errors = row.updates.error_count();
+            let ratio = p99_ms / small_p99_ms;
             let verdict = if !row.is_complete {
                 "FAILED"
             } else if errors == 0 && ratio <= P99_RATIO_MAX {
@@ -264,13 +256,14 @@ impl Run<'_> {
             } else {
                 "missed"
             };
+
             table.add_row([
                 row.name.to_string(),
                 format!("{:.1}", row.duration.as_secs_f64()),
                 format!("{:.0}", row.updates.per_second()),
-                format!("{p50:.1}"),
-                format!("{p99:.1}"),
-                format!("{max:.0}"),
+                format!("{p50_ms:.1}"),
+                format!("{p99_ms:.1}"),
+                format!("{max_ms:.0}"),
                 errors.to_string(),
                 format!("{ratio:.2}"),
                 verdict.to_string(),
@@ -286,10 +279,11 @@ impl Run<'_> {
 }
 
 /// Refuses, before the long fill, a run that could fill the disk.
-fn check_requirements(options: &LargeOptions) -> Result<()> {
+fn check_free_space(options: &LargeOptions) -> Result<()> {
     let dir = harness::scratch_dir("space")?;
     let df = Command::new("df").args(["--output=avail", "--block-size=1"]).arg(&dir).output();
     std::fs::remove_dir(dir)?;
+
     let df = String::from_utf8(df?.stdout)?;
     let free: u64 = df.split_whitespace().last().context("df has printed nothing")?.parse()?;
 
@@ -304,23 +298,28 @@ fn check_requirements(options: &LargeOptions) -> Result<()> {
 async fn highest_rate(store: &Store, duration: Duration) -> Result<u64> {
     flush_disks()?;
     println!("highest rate:");
-    let report = store.updates.saturate(&store.urls(), duration).await?;
-    print_updates(&report);
+    let updates = store.updates.saturate(&store.urls(), duration).await?;
+
+    println!("  updates: {updates}");
     Resources::report(store);
-    Ok(report.per_second() as u64)
+    Ok(updates.per_second() as u64)
 }
 
 /// Leaves the store alone for a while. Prints and returns the MiB that each member has scrubbed.
 async fn observe(store: &Store, duration: Duration) -> Result<Vec<f64>> {
     let scrubbed = store.scrubbed_during(duration).await?;
-    let passes = list(&store.metric("detcd_scrubs_total")?, 0);
-    println!("  scrubbed {} MiB; complete passes since the start: {passes}", list(&scrubbed, 1));
+    let passes = comma_separated(&store.metric("detcd_scrubs_total")?, 0);
+    println!(
+        "  scrubbed {} MiB; complete passes since the start: {passes}",
+        comma_separated(&scrubbed, 1)
+    );
     Ok(scrubbed)
 }
 
-async fn bound_history(channel: &tonic::transport::Channel, interval: Duration) -> Infallible {
+/// Compacts regularly, so that a long phase does not fill the memory with history.
+async fn bound_history(channel: &tonic::transport::Channel) -> Infallible {
     loop {
-        if let Err(error) = objects::compact_after(channel, interval).await {
+        if let Err(error) = objects::compact_after(channel, COMPACTION_INTERVAL).await {
             println!("  the periodic compaction was skipped: {error:#}");
         }
     }
@@ -332,15 +331,7 @@ fn flush_disks() -> Result<()> {
     Ok(())
 }
 
-fn print_updates(report: &Report) {
-    let [p50, _, p99, _, max] = report.percentiles_ms;
-    println!("  {:.0} updates/s, p50 {p50:.2}, p99 {p99:.2}, max {max:.1} ms", report.per_second());
-    for (text, count) in &report.errors {
-        println!("  {count} times {text}");
-    }
-}
-
-fn list(values: &[f64], decimals: usize) -> String {
+fn comma_separated(values: &[f64], decimals: usize) -> String {
     let texts: Vec<String> = values.iter().map(|value| format!("{value:.decimals$}")).collect();
     texts.join(", ")
 }

@@ -1,12 +1,13 @@
 //! A filled cluster, and what an operator does to it.
 
 use super::updates::Updates;
-use crate::objects::{self, PAGE_KEYS, connect, in_time};
-use crate::operate::{QUOTA, has_revision, millis};
-use crate::workload::{kv, mix};
+use crate::DETCD;
+use crate::client::objects::{self, PAGE_KEYS, in_time};
+use crate::client::{LARGE_QUOTA, connect, key, kv, mix};
+use crate::report::millis;
 use anyhow::{Context, Result, bail, ensure};
 use detcd_proto::etcdserverpb as pb;
-use harness::{Cluster, Member, http, retry_async, usage};
+use harness::{Cluster, Member, Wait, http, retry_async, usage};
 use pb::cluster_client::ClusterClient;
 use pb::maintenance_client::MaintenanceClient;
 use std::fs;
@@ -14,6 +15,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tonic::transport::Channel;
 
 /// A change of membership is refused until the members have been connected for some seconds.
 const RECONFIGURE_MAX: Duration = Duration::from_secs(30);
@@ -21,6 +23,7 @@ const RECONFIGURE_MAX: Duration = Duration::from_secs(30);
 const SCRUB_WAIT_MAX: Duration = Duration::from_secs(70);
 /// A learner has caught up when it is less than this behind.
 const LAG_MAX: Duration = Duration::from_millis(500);
+const LAG_WAIT: Wait = Wait::up_to(LAG_MAX).pause_ms(20);
 /// A backup is synced as often as `detcdctl snapshot save` does it.
 const BACKUP_SYNC_BYTES: usize = 8 << 20;
 const MIB: f64 = 1_048_576.0;
@@ -37,17 +40,10 @@ pub(super) struct Store {
 }
 
 impl Store {
-    /// Starts the members with these additional flags, and fills them.
-    pub(super) async fn start(
-        binary: &Path,
-        flags: &[String],
-        members: usize,
-        keys: u64,
-        value_bytes: usize,
-    ) -> Result<Store> {
-        let flags: Vec<&str> = QUOTA.into_iter().chain(flags.iter().map(String::as_str)).collect();
+    /// Starts the members, and fills them.
+    pub(super) async fn start(members: usize, keys: u64, value_bytes: usize) -> Result<Store> {
         let mut store = Store {
-            cluster: Cluster::start(binary, members, &flags)?,
+            cluster: Cluster::start(Path::new(DETCD), members, &[LARGE_QUOTA])?,
             serving: (0..members).collect(),
             drained: None,
             keys,
@@ -142,6 +138,7 @@ impl Store {
         fs::create_dir(self.backup_dir())?;
         let mut file = fs::File::create(self.backup_dir().join("snapshot.db"))?;
         let mut unsynced_bytes = 0;
+
         // These writes block, but the measured updates have a thread of their own.
         while let Some(chunk) = chunks.message().await? {
             file.write_all(&chunk.blob)?;
@@ -195,22 +192,7 @@ impl Store {
         self.cluster.begin_join(new, &self.serving)?;
         self.print_members();
 
-        // The first round waits for the snapshot, and the others for what was written meanwhile.
-        loop {
-            let round = Instant::now();
-            let target = retry_async(RECONFIGURE_MAX, async || objects::revision(&channel).await);
-            let target = target.await? as u64;
-            while has_revision(self.url(new), target, LAG_MAX).await.is_err() {
-                if let Some(index) = self.cluster.find_ended()? {
-                    bail!("m{index} has exited");
-                }
-            }
-            println!("  m{new} has revision {target} after {:.1?}", begin.elapsed());
-            if round.elapsed() < LAG_MAX {
-                break;
-            }
-        }
-
+        self.wait_until_caught_up(new, &channel, begin).await?;
         if self.drained.take().is_some() {
             let promote = pb::MemberPromoteRequest { id };
             retry_async(RECONFIGURE_MAX, async || client.member_promote(promote).await).await?;
@@ -258,6 +240,45 @@ impl Store {
             values.push(value.with_context(|| format!("{url} has no metric {name}"))?.parse()?);
         }
         Ok(values)
+    }
+
+    /// Waits until the new member is less than `LAG_MAX` behind. Printed times count from `begin`.
+    async fn wait_until_caught_up(
+        &mut self,
+        new: usize,
+        leader: &Channel,
+        begin: Instant,
+    ) -> Result<()> {
+        // The first round waits for the snapshot, and the others for what was written meanwhile.
+        loop {
+            let round = Instant::now();
+            let target = retry_async(RECONFIGURE_MAX, async || objects::revision(leader).await);
+            let target = target.await?;
+
+            while retry_async(LAG_WAIT, async || self.check_applied(new, target).await)
+                .await
+                .is_err()
+            {
+                if let Some(index) = self.cluster.find_ended()? {
+                    bail!("m{index} has exited");
+                }
+            }
+
+            println!("  m{new} has revision {target} after {:.1?}", begin.elapsed());
+            if round.elapsed() < LAG_MAX {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Fails unless the member has applied this revision.
+    async fn check_applied(&self, index: usize, revision: i64) -> Result<()> {
+        let channel = connect(self.url(index)).await?;
+        let read = pb::RangeRequest { key: key(0), serializable: true, ..Default::default() };
+        let header = kv(&channel).range(read).await?.into_inner().header.unwrap_or_default();
+
+        ensure!(header.revision >= revision, "m{index} is at revision {}", header.revision);
+        Ok(())
     }
 
     async fn serves_reads(&self, index: usize) -> bool {

@@ -1,8 +1,8 @@
 //! Updates of random objects: as fast as possible, or at a fixed rate beside an operation.
 
-use crate::objects::{self, connect_all, in_time};
-use crate::stats::{Report, Sample};
-use crate::workload::mix;
+use crate::client::objects::{self, in_time};
+use crate::client::{connect_all, mix};
+use crate::report::{Sample, Summary};
 use anyhow::{Context, Result};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -34,7 +34,7 @@ pub(super) struct Updates {
 
 /// What the clients saw during one operation.
 pub(super) struct Latencies {
-    pub(super) total: Report,
+    pub(super) total: Summary,
     pub(super) window_p99s_ms: Vec<f64>,
 }
 
@@ -56,30 +56,16 @@ impl Updates {
         self: &Arc<Self>,
         urls: &[String],
         duration: Duration,
-    ) -> Result<Report> {
+    ) -> Result<Summary> {
         let channels = connect_all(urls, CONNECTIONS).await?;
         let begin = Instant::now();
         let mut clients = JoinSet::new();
         for channel in channels.into_iter().cycle().take(CLIENTS as usize) {
-            let updates = self.clone();
-            clients.spawn(async move {
-                let mut sample = Sample::default();
-                while begin.elapsed() < duration {
-                    let sent = Instant::now();
-                    match updates.send(&channel).await {
-                        Ok(()) => sample.success(sent.elapsed()),
-                        Err(status) => sample.failure(&status),
-                    }
-                }
-                sample
-            });
+            clients.spawn(self.clone().send_until(channel, begin + duration));
         }
 
-        let mut total = Sample::default();
-        while let Some(sample) = clients.join_next().await {
-            total.merge(sample?);
-        }
-        Ok(Report::new(String::new(), total, begin.elapsed()))
+        let total: Sample = clients.join_all().await.into_iter().collect();
+        Ok(total.summarize(begin.elapsed()))
     }
 
     /// Sends updates at a fixed rate while `operation` runs. They have their own thread, so the
@@ -93,6 +79,7 @@ impl Updates {
         let begin = Instant::now() + WARM_UP;
         let schedule = Arc::new(Schedule { per_second, begin, end: OnceLock::new() });
         let open_loop = self.open_loop(urls, schedule.clone());
+
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (reply, latencies) = oneshot::channel();
         std::thread::Builder::new().name("updates".to_string()).spawn(move || {
@@ -128,6 +115,7 @@ impl Updates {
                     continue;
                 }
             }
+
             if let Some(wait) = due.checked_duration_since(Instant::now()) {
                 tokio::time::sleep(wait).await;
             }
@@ -143,6 +131,16 @@ impl Updates {
 
         let _all_idle = clients.acquire_many(CLIENTS).await?;
         Ok(windows.summarize())
+    }
+
+    async fn send_until(self: Arc<Self>, channel: Channel, end: Instant) -> Sample {
+        let mut sample = Sample::default();
+        while Instant::now() < end {
+            let begin = Instant::now();
+            let outcome = self.send(&channel).await;
+            sample.add(begin, outcome);
+        }
+        sample
     }
 
     async fn send(&self, channel: &Channel) -> Result<(), Status> {
@@ -169,20 +167,13 @@ impl Windows {
         if samples.len() <= index {
             samples.resize_with(index + 1, Sample::default);
         }
-        match outcome {
-            Ok(()) => samples[index].success(due.elapsed()),
-            Err(status) => samples[index].failure(&status),
-        }
+        samples[index].add(due, outcome);
     }
 
     fn summarize(&self) -> Latencies {
         let elapsed = self.begin.elapsed();
-        let mut total = Sample::default();
-        let mut window_p99s_ms = Vec::new();
-        for sample in self.samples.lock().expect("no holder panics").drain(..) {
-            window_p99s_ms.push(sample.p99_over_time_ms(1).pop().unwrap_or(f64::NAN));
-            total.merge(sample);
-        }
-        Latencies { total: Report::new(String::new(), total, elapsed), window_p99s_ms }
+        let samples = std::mem::take(&mut *self.samples.lock().expect("no holder panics"));
+        let window_p99s_ms = samples.iter().map(|sample| sample.percentiles().p99_ms).collect();
+        Latencies { total: Sample::from_iter(samples).summarize(elapsed), window_p99s_ms }
     }
 }

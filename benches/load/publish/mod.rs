@@ -1,30 +1,26 @@
 //! The published benchmark: measures etcd and detcd in turn, and writes the result into the README
 //! and `docs/reference/performance.md`. That page explains the method.
 
-mod backup;
-mod calls;
-mod curve;
-mod etcd_tool;
-mod kubernetes;
-mod meter;
-pub(crate) mod options;
+mod options;
 mod pages;
-mod requests;
+mod parts;
 mod results;
-mod schedule;
-mod tables;
 
-use crate::compare::{Loss, lose_leader};
-use crate::secure;
-use anyhow::{Context, Error, Result};
+pub(crate) use options::PublishOptions;
+
+use crate::DETCD;
+use crate::client::make_certificates;
+use anyhow::{Context, Result};
 use clap::ValueEnum;
 use harness::Cluster;
 use harness::certificates::Certificates;
-use options::{Part, PublishOptions};
-use results::{Metric, Recorder, Results, Server};
+use options::Part;
+use pages::tables;
+use parts::{backup, calls, curve, etcd_tool, failover, kubernetes};
+use results::{Recorder, Results, Server};
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 const MEMBERS: usize = 3;
 
@@ -40,7 +36,7 @@ pub(crate) async fn run(options: &PublishOptions) -> Result<()> {
     println!("\n{}", tables::all(&results));
 
     if options.parts.is_empty() {
-        pages::write(&options.root, &results)?;
+        pages::write(Path::new(env!("CARGO_MANIFEST_DIR")), &results)?;
         println!("written: README.md, docs/reference/performance.md and their charts");
     }
     Ok(())
@@ -51,16 +47,16 @@ async fn measure(options: &PublishOptions) -> Result<Results> {
     let mut servers = Vec::new();
     if let Some(etcd) = &options.etcd {
         results.names.insert(Server::Etcd, version(etcd, "etcd")?);
-        servers.push((Server::Etcd, etcd));
+        servers.push((Server::Etcd, etcd.as_path()));
     }
-    results.names.insert(Server::Detcd, version(&options.detcd, "detcd")?);
-    servers.push((Server::Detcd, &options.detcd));
+    results.names.insert(Server::Detcd, version(Path::new(DETCD), "detcd")?);
+    servers.push((Server::Detcd, Path::new(DETCD)));
 
     let default_file = std::env::temp_dir().join(format!("detcd-load-{}.json", std::process::id()));
     let file = options.results.as_ref().unwrap_or(&default_file);
     println!("the results go to {}", file.display());
 
-    let certificates = secure::prepare().map_err(Error::msg)?;
+    let certificates = make_certificates()?;
     let parts = if options.parts.is_empty() { Part::value_variants() } else { &options.parts };
     let begin = Instant::now();
     for round in 1..=options.rounds {
@@ -80,7 +76,8 @@ async fn measure(options: &PublishOptions) -> Result<Results> {
                 // On a small machine, etcd's requests sometimes time out under this load. The part
                 // records nothing until it has succeeded.
                 if let Err(error) = &outcome
-                    && (part, server) == (Part::Kubernetes, Server::Etcd)
+                    && part == Part::Kubernetes
+                    && server == Server::Etcd
                 {
                     println!("  FAILED, and tried once more: {error:#}");
                     outcome = measure_part(binary, &certificates, options, &mut recorder).await;
@@ -89,6 +86,7 @@ async fn measure(options: &PublishOptions) -> Result<Results> {
             }
             results.save(file)?;
         }
+
         results.rounds = round;
         results.save(file)?;
     }
@@ -102,33 +100,26 @@ async fn measure_part(
     options: &PublishOptions,
     recorder: &mut Recorder<'_>,
 ) -> Result<()> {
-    let start = |members| Cluster::start(binary, members, &[]);
-    match recorder.part {
-        Part::Plain => calls::measure(&start(MEMBERS)?, options, recorder).await,
-        Part::Tls => {
-            let cluster = certificates.start(binary, MEMBERS, true)?;
-            calls::measure(&cluster, options, recorder).await
-        }
-        Part::Curve => curve::measure(&start(MEMBERS)?, options, recorder).await,
-        Part::Kubernetes => kubernetes::measure(&start(MEMBERS)?, options, recorder).await,
-        Part::Backup => backup::measure(&start(1)?, options, recorder).await,
-        Part::Failover => measure_failover(start(MEMBERS)?, recorder).await,
-        Part::EtcdTool => match &options.etcd_benchmark {
-            Some(tool) => etcd_tool::measure(tool, &start(MEMBERS)?, options, recorder).await,
-            None => Ok(()),
-        },
+    let part = recorder.part;
+    if part == Part::EtcdTool && options.etcd_benchmark.is_none() {
+        return Ok(());
     }
-}
 
-async fn measure_failover(mut cluster: Cluster, recorder: &mut Recorder<'_>) -> Result<()> {
-    for (loss, row) in [(Loss::Killed, "Leader killed"), (Loss::Frozen, "Leader frozen")] {
-        // Elections differ just after a start, so let one election timeout pass.
-        tokio::time::sleep(Duration::from_secs(1)).await;
+    let members = if part == Part::Backup { 1 } else { MEMBERS };
+    let mut cluster = if part == Part::Tls {
+        certificates.start(binary, members, true)?
+    } else {
+        Cluster::start(binary, members, &[])?
+    };
 
-        let pause_ms = lose_leader(&mut cluster, loss).await.map_err(Error::msg)?;
-        recorder.add(row, [(Metric::Time, pause_ms)].into());
+    match part {
+        Part::Plain | Part::Tls => calls::measure(&cluster, options, recorder).await,
+        Part::Curve => curve::measure(&cluster, options, recorder).await,
+        Part::Kubernetes => kubernetes::measure(&cluster, options, recorder).await,
+        Part::Backup => backup::measure(&cluster, recorder).await,
+        Part::Failover => failover::measure(&mut cluster, recorder).await,
+        Part::EtcdTool => etcd_tool::measure(&cluster, options, recorder).await,
     }
-    Ok(())
 }
 
 /// The name and the version, such as `etcd 3.7.5`. The version of detcd includes its commit.

@@ -10,9 +10,6 @@ pub(crate) struct PublishOptions {
     /// The etcd to compare with.
     #[arg(long, required_unless_present_any = ["parts", "render"])]
     pub(super) etcd: Option<PathBuf>,
-    /// The detcd to measure.
-    #[arg(long, default_value = env!("CARGO_BIN_EXE_detcd"))]
-    pub(super) detcd: PathBuf,
     /// etcd's own tool, built from its tools/benchmark. Without it, its part is left out.
     #[arg(long, value_name = "PATH", required_if_eq("parts", "etcd-tool"))]
     pub(super) etcd_benchmark: Option<PathBuf>,
@@ -22,27 +19,15 @@ pub(crate) struct PublishOptions {
     /// Measure only these parts, and change no page.
     #[arg(long, value_delimiter = ',')]
     pub(super) parts: Vec<Part>,
-    /// In the parts plain and tls, measure only these workloads.
-    #[arg(long, value_delimiter = ',', requires = "parts")]
-    pub(super) workloads: Vec<Workload>,
     /// Multiply the duration of each measurement by this number.
     #[arg(long, default_value_t = 1.0)]
     pub(super) time_scale: f64,
-    /// Divide the numbers of keys by this number, for a quick trial.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=50))]
-    pub(super) shrink: u64,
     /// Save the figures of all rounds here, as JSON. The default is in the temporary directory.
     #[arg(long, value_name = "FILE")]
     pub(super) results: Option<PathBuf>,
     /// Measure nothing, and write the pages from these saved results.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["etcd", "results", "parts"])]
     pub(super) render: Option<PathBuf>,
-    /// The tree whose pages are changed.
-    #[arg(long, default_value = env!("CARGO_MANIFEST_DIR"))]
-    pub(super) root: PathBuf,
-    /// Threads of the load generator.
-    #[arg(long, default_value_t = 1)]
-    pub(crate) threads: usize,
 }
 
 /// A part of the benchmark. Each starts its own cluster.

@@ -1,8 +1,7 @@
 //! The figures of every round of one run, as they are saved in JSON.
 
 use super::options::{Part, PublishOptions};
-use crate::compare::figure;
-use crate::stats::median;
+use crate::report::{figure, median};
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -10,7 +9,7 @@ use std::fs;
 use std::path::Path;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) enum Server {
+pub(crate) enum Server {
     Etcd,
     Detcd,
 }
@@ -42,14 +41,13 @@ pub(super) type Figures = BTreeMap<Metric, f64>;
 
 /// Everything that the pages are made from.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Results {
+pub(crate) struct Results {
     /// The servers that were measured, with their versions.
     pub(super) names: BTreeMap<Server, String>,
     pub(super) cores: usize,
     /// The number of complete rounds.
     pub(super) rounds: usize,
     pub(super) time_scale: f64,
-    pub(super) shrink: u64,
     measurements: Vec<Measurement>,
 }
 
@@ -63,7 +61,7 @@ struct Measurement {
 }
 
 /// Adds the measurements of one server in one part to the results.
-pub(super) struct Recorder<'a> {
+pub(crate) struct Recorder<'a> {
     pub(super) results: &'a mut Results,
     pub(super) round: usize,
     pub(super) part: Part,
@@ -97,7 +95,6 @@ impl Results {
             cores: std::thread::available_parallelism()?.get(),
             rounds: 0,
             time_scale: options.time_scale,
-            shrink: options.shrink,
             measurements: Vec::new(),
         })
     }
@@ -106,7 +103,7 @@ impl Results {
     pub(super) fn load(file: &Path) -> Result<Results> {
         let json = fs::read(file).with_context(|| format!("cannot read {}", file.display()))?;
         let mut results: Results = serde_json::from_slice(&json)?;
-        results.measurements.retain(|one| one.round <= results.rounds);
+        results.measurements.retain(|measurement| measurement.round <= results.rounds);
         Ok(results)
     }
 
@@ -118,9 +115,12 @@ impl Results {
     /// The rows of a part that have this metric, in the order in which they were first measured.
     pub(super) fn rows(&self, part: Part, metric: Metric) -> Vec<&str> {
         let mut rows = Vec::new();
-        for one in &self.measurements {
-            let row = one.row.as_str();
-            if one.part == part && one.figures.contains_key(&metric) && !rows.contains(&row) {
+        for measurement in &self.measurements {
+            let row = measurement.row.as_str();
+            if measurement.part == part
+                && measurement.figures.contains_key(&metric)
+                && !rows.contains(&row)
+            {
                 rows.push(row);
             }
         }
@@ -131,8 +131,9 @@ impl Results {
     pub(super) fn values(&self, part: Part, row: &str, metric: Metric, server: Server) -> Vec<f64> {
         self.measurements
             .iter()
-            .filter(|one| one.part == part && one.row == row && one.server == server)
-            .filter_map(|one| one.figures.get(&metric).copied())
+            .filter(|measurement| measurement.part == part && measurement.row == row)
+            .filter(|measurement| measurement.server == server)
+            .filter_map(|measurement| measurement.figures.get(&metric).copied())
             .collect()
     }
 

@@ -5,13 +5,13 @@ use futures::channel::mpsc;
 use std::time::{Duration, Instant};
 
 /// The number of calls in `duration`, at `rate` a second.
-pub(super) fn count(rate: u64, duration: Duration) -> u64 {
+pub(crate) fn count(rate: u64, duration: Duration) -> u64 {
     (rate as f64 * duration.as_secs_f64()).ceil() as u64
 }
 
 /// Yields the number of each call when it is due, and that time. Latencies count from it, so a
 /// stall counts for every call that it delays.
-pub(super) fn start(rate: u64, duration: Duration) -> impl Stream<Item = (u64, Instant)> + Unpin {
+pub(crate) fn start(rate: u64, duration: Duration) -> impl Stream<Item = (u64, Instant)> + Unpin {
     let (sender, receiver) = mpsc::unbounded();
 
     // tokio's timers fire a millisecond late, which is as long as a put takes. A thread sleeps

@@ -1,10 +1,10 @@
 //! Runs etcd's own `benchmark` tool, as a check on our load generator.
 
 use super::calls::{CLIENTS, CONNECTIONS, KEYS, VALUE_BYTES};
-use super::options::{PublishOptions, Workload};
-use super::results::{Metric, Recorder};
-use super::{meter, requests};
-use crate::workload::{kv, value};
+use super::meter;
+use crate::client::{connect_leader_first, kv, requests, urls_leader_first, value};
+use crate::publish::options::{PublishOptions, Workload};
+use crate::publish::results::{Metric, Recorder};
 use anyhow::{Context, Result, ensure};
 use harness::Cluster;
 use std::path::Path;
@@ -14,20 +14,21 @@ use tokio::process::Command;
 const READ_KEY: &str = "foo";
 const WARM_UP_CALLS: u64 = 100;
 
-pub(super) async fn measure(
-    tool: &Path,
+/// Records the workloads that the tool shares with our load generator.
+pub(crate) async fn measure(
     cluster: &Cluster,
     options: &PublishOptions,
     recorder: &mut Recorder<'_>,
 ) -> Result<()> {
-    let urls = requests::endpoints(cluster).await?;
+    let tool = options.etcd_benchmark.as_ref().context("this part needs --etcd-benchmark")?;
+    let urls = urls_leader_first(cluster).await?;
     let one = format!("--endpoints={} --conns=1 --clients=1", urls[0]);
     let many = format!("--endpoints={} --conns={CONNECTIONS} --clients={CLIENTS}", urls.join(","));
     let put = format!(
         "put --key-size=8 --sequential-keys --key-space-size={KEYS} --val-size={VALUE_BYTES}"
     );
 
-    let channels = requests::connect(cluster, 1).await?;
+    let channels = connect_leader_first(cluster, 1).await?;
     kv(&channels[0]).put(requests::put(READ_KEY.into(), value(VALUE_BYTES))).await?;
     run(tool, &format!("{put} {one}"), WARM_UP_CALLS).await?;
 

@@ -1,12 +1,12 @@
 //! Keys and requests shaped like those of Kubernetes, for the long runs `large` and `churn`.
 
-use crate::workload::{kv, mix, open, value};
-use anyhow::{Context, Error, Result};
+use super::connections::{connect, kv};
+use super::data::{mix, value};
+use super::requests;
+use anyhow::{Context, Result};
 use bytes::Bytes;
 use detcd_proto::etcdserverpb as pb;
 use futures::{StreamExt, stream};
-use pb::compare::{CompareResult, CompareTarget, TargetUnion};
-use pb::request_op::Request;
 use pb::response_op::Response;
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -35,20 +35,6 @@ pub(crate) fn key(number: u64) -> Bytes {
     format!("/registry/pods/namespace-{namespace:04}/pod-{number:010}-{suffix:05x}").into()
 }
 
-/// Opens a new connection.
-pub(crate) async fn connect(url: &str) -> Result<Channel> {
-    open(url).await.map_err(Error::msg)
-}
-
-/// Opens `count` connections, to each of the members in turn.
-pub(crate) async fn connect_all(urls: &[String], count: usize) -> Result<Vec<Channel>> {
-    let mut channels = Vec::new();
-    for url in urls.iter().cycle().take(count) {
-        channels.push(connect(url).await?);
-    }
-    Ok(channels)
-}
-
 /// Fails a call that hangs, so that it is counted and the run goes on.
 pub(crate) async fn in_time<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
     let outcome = tokio::time::timeout(CALL_TIMEOUT, call).await;
@@ -71,6 +57,8 @@ pub(crate) async fn fill(url: &str, count: u64, value_bytes: usize) -> Result<Ve
             println!("  {} keys after {:.1?}", revisions.len(), begin.elapsed());
         }
     }
+
+    // The last batch may have been shorter.
     revisions.truncate(count as usize);
     Ok(revisions)
 }
@@ -85,20 +73,8 @@ pub(crate) async fn write(
 ) -> Result<i64, Status> {
     let key = key(number);
     loop {
-        let unchanged = pb::Compare {
-            result: CompareResult::Equal.into(),
-            target: CompareTarget::Mod.into(),
-            key: key.clone(),
-            target_union: Some(TargetUnion::ModRevision(revision)),
-            ..Default::default()
-        };
-        let get = pb::RangeRequest { key: key.clone(), ..Default::default() };
-        let request = pb::TxnRequest {
-            compare: vec![unchanged],
-            success: vec![put(key.clone(), value_bytes)],
-            failure: vec![pb::RequestOp { request: Some(Request::RequestRange(get)) }],
-        };
-
+        let put = requests::put(key.clone(), value(value_bytes));
+        let request = requests::compare_and_put(put, revision);
         let mut response = kv(channel).txn(request).await?.into_inner();
         if response.succeeded {
             return Ok(response.header.unwrap_or_default().revision);
@@ -156,19 +132,14 @@ pub(crate) async fn compact_after(channel: &Channel, interval: Duration) -> Resu
 async fn put_all(channel: &Channel, numbers: Range<u64>, value_bytes: usize) -> Result<i64> {
     let begin = Instant::now();
     loop {
-        let success = numbers.clone().map(|number| put(key(number), value_bytes)).collect();
-        match in_time(kv(channel).txn(pb::TxnRequest { success, ..Default::default() })).await {
+        let txn = requests::put_all(numbers.clone().map(key), value_bytes);
+        match in_time(kv(channel).txn(txn)).await {
             Ok(response) => return Ok(response.into_inner().header.unwrap_or_default().revision),
             Err(status) if begin.elapsed() > FILL_RETRY_MAX => return Err(status).context("fill"),
             Err(status) => println!("  the fill retries {numbers:?}: {}", status.message()),
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
-}
-
-fn put(key: Bytes, value_bytes: usize) -> pb::RequestOp {
-    let put = pb::PutRequest { key, value: value(value_bytes), ..Default::default() };
-    pb::RequestOp { request: Some(Request::RequestPut(put)) }
 }
 
 fn all_at(revision: i64) -> pb::RangeRequest {

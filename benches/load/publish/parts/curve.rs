@@ -1,11 +1,11 @@
 //! The latency of puts at rising rates, in an open loop, until the server is saturated.
 
 use super::calls::{CONNECTIONS, KEYS, KEYS_PER_TXN, VALUE_BYTES};
-use super::options::{Part, PublishOptions};
-use super::results::{Metric, Recorder, Results, Server};
-use super::{meter, requests, schedule};
-use crate::stats::Sample;
-use crate::workload::{key, kv, mix, value};
+use super::meter;
+use crate::client::{connect_leader_first, key, kv, mix, requests, schedule, value};
+use crate::publish::options::{Part, PublishOptions};
+use crate::publish::results::{Metric, Recorder, Results, Server};
+use crate::report::Sample;
 use anyhow::Result;
 use futures::StreamExt;
 use harness::Cluster;
@@ -20,33 +20,33 @@ const RATES: [u64; 19] = [
     48_000, 64_000, 96_000, 128_000, 192_000,
 ];
 const WARM_UP_RATE: u64 = 500;
-pub(super) const DURATION: Duration = Duration::from_secs(2);
+pub(crate) const DURATION: Duration = Duration::from_secs(2);
 /// A server that achieves less of the offered rate is saturated.
 const ACHIEVED_PERCENT_MIN: f64 = 95.0;
 
-pub(super) async fn measure(
+/// Fills the cluster, and records a row for each offered rate.
+pub(crate) async fn measure(
     cluster: &Cluster,
     options: &PublishOptions,
     recorder: &mut Recorder<'_>,
 ) -> Result<()> {
-    let keys = KEYS / options.shrink;
     let duration = options.scaled(DURATION);
-    requests::fill(cluster, keys, VALUE_BYTES, KEYS_PER_TXN).await?;
+    requests::fill(cluster, KEYS, VALUE_BYTES, KEYS_PER_TXN).await?;
 
     // The warm-up uses every connection.
-    let channels = requests::connect(cluster, CONNECTIONS).await?;
-    offer(&channels, keys, WARM_UP_RATE, duration / 4).await?;
+    let channels = connect_leader_first(cluster, CONNECTIONS).await?;
+    offer(&channels, WARM_UP_RATE, duration / 4).await?;
 
     let mut was_saturated = false;
     for rate in RATES {
-        let work = offer(&channels, keys, rate, duration);
+        let work = offer(&channels, rate, duration);
         let (puts, mut figures) = meter::during(cluster, work).await?;
 
         // A step that was cut short is still judged by all the puts that were due in it.
         let due = schedule::count(rate, duration);
-        let achieved = 100.0 * puts.latencies_us.len() as f64 / due as f64;
+        let achieved = 100.0 * puts.count() as f64 / due as f64;
         figures.insert(Metric::Achieved, achieved);
-        meter::add_calls(&mut figures, puts);
+        meter::add_calls(&mut figures, &puts);
         recorder.add(&rate.to_string(), figures);
 
         // One stall of the disk must not end the curve, so it takes two steps in a row.
@@ -60,26 +60,26 @@ pub(super) async fn measure(
 }
 
 /// Whether the server has kept up with the rate of this row in most rounds.
-pub(super) fn is_sustained(results: &Results, row: &str, server: Server) -> bool {
+pub(crate) fn is_sustained(results: &Results, row: &str, server: Server) -> bool {
     let achieved = results.values(Part::Curve, row, Metric::Achieved, server);
     let rounds = achieved.iter().filter(|percent| **percent >= ACHIEVED_PERCENT_MIN).count();
     2 * rounds > results.rounds
 }
 
 /// The rates with which the server has kept up, from the lowest.
-pub(super) fn sustained_rates(results: &Results, server: Server) -> Vec<u64> {
+pub(crate) fn sustained_rates(results: &Results, server: Server) -> Vec<u64> {
     RATES.into_iter().filter(|rate| is_sustained(results, &rate.to_string(), server)).collect()
 }
 
 /// Sends each put when it is due, and waits for all responses. Stops sending once the puts of half
 /// a second are outstanding.
-async fn offer(channels: &[Channel], keys: u64, rate: u64, duration: Duration) -> Result<Sample> {
+async fn offer(channels: &[Channel], rate: u64, duration: Duration) -> Result<Sample> {
     let mut sample = Sample::default();
     let mut outstanding = JoinSet::new();
     let mut schedule = schedule::start(rate, duration);
     while let Some((number, due)) = schedule.next().await {
         let mut client = kv(&channels[number as usize % channels.len()]);
-        let put = requests::put(key(mix(number) % keys), value(VALUE_BYTES));
+        let put = requests::put(key(mix(number) % KEYS), value(VALUE_BYTES));
         outstanding.spawn(async move { client.put(put).await.map(|_| due.elapsed()) });
 
         while let Some(outcome) = outstanding.try_join_next() {
@@ -100,12 +100,12 @@ async fn offer(channels: &[Channel], keys: u64, rate: u64, duration: Duration) -
 /// An overloaded server may refuse a put or let it time out, which lowers the achieved rate.
 fn record(sample: &mut Sample, outcome: Result<Duration, Status>) -> Result<()> {
     match outcome {
-        Ok(latency) => sample.success(latency),
+        Ok(latency) => sample.add_latency(latency),
         Err(status) if matches!(status.code(), Code::ResourceExhausted | Code::Unavailable) => {
-            if sample.errors.is_empty() {
+            if !sample.has_errors() {
                 println!("  puts of the next row fail: {}", status.message());
             }
-            sample.failure(&status);
+            sample.add_error(&status);
         }
         Err(status) => return Err(status.into()),
     }

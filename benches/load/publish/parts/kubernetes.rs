@@ -1,26 +1,25 @@
 //! A steady load shaped like Kubernetes: updates, pages of lists, watches and compactions. Each
 //! member has one connection with one watch, as if from an API server of its own.
 
-use super::options::PublishOptions;
-use super::results::Recorder;
-use super::{meter, requests, schedule};
-use crate::stats::Sample;
-use crate::workload::{key, kv, value};
+use super::meter;
+use crate::client::{Stamps, connect_leader_first, key, kv, requests, schedule};
+use crate::publish::options::PublishOptions;
+use crate::publish::results::Recorder;
+use crate::report::Sample;
 use anyhow::{Context, Result, ensure};
 use detcd_proto::etcdserverpb as pb;
 use futures::future::try_join_all;
 use futures::{StreamExt, stream};
 use harness::Cluster;
 use pb::watch_client::WatchClient;
-use pb::watch_request::RequestUnion;
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-pub(super) const DURATION: Duration = Duration::from_secs(24);
+pub(crate) const DURATION: Duration = Duration::from_secs(24);
 /// The row with the CPU time and the memory.
-pub(super) const WHOLE_LOAD: &str = "The whole load";
+pub(crate) const WHOLE_LOAD: &str = "The whole load";
 const WARM_UP: Duration = Duration::from_secs(2);
 const OBJECTS: u64 = 50_000;
 const OBJECT_BYTES: usize = 4096;
@@ -32,21 +31,21 @@ const COMPACTIONS: u32 = 2;
 const STRIDE: u64 = 7919;
 const EVENT_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(super) async fn measure(
+/// Fills the cluster, and records the latencies and the cost of the load.
+pub(crate) async fn measure(
     cluster: &Cluster,
     options: &PublishOptions,
     recorder: &mut Recorder<'_>,
 ) -> Result<()> {
-    let objects = OBJECTS / options.shrink;
-    let revisions = requests::fill(cluster, objects, OBJECT_BYTES, 1).await?;
+    let revisions = requests::fill(cluster, OBJECTS, OBJECT_BYTES, 1).await?;
     let load = Load {
-        channels: requests::connect(cluster, cluster.members.len()).await?,
-        objects,
+        channels: connect_leader_first(cluster, cluster.members.len()).await?,
         next_object: Cell::new(0),
         newest_revision: Cell::new(revisions.iter().copied().fold(0, i64::max)),
         revisions: revisions.into_iter().map(Cell::new).collect(),
-        epoch: Instant::now(),
+        stamps: Stamps::start(),
     };
+
     let mut watches = try_join_all(load.channels.iter().map(|channel| load.watch(channel))).await?;
     load.run(&mut watches, options.scaled(WARM_UP)).await?;
 
@@ -59,7 +58,7 @@ pub(super) async fn measure(
     let (rows, figures) = meter::during(cluster, work).await?;
 
     for (row, sample) in rows {
-        recorder.add(row, meter::percentiles(sample));
+        recorder.add(row, meter::percentiles(&sample));
     }
     recorder.add(WHOLE_LOAD, figures);
     Ok(())
@@ -69,13 +68,12 @@ type Watch = Streaming<pb::WatchResponse>;
 
 struct Load {
     channels: Vec<Channel>,
-    objects: u64,
     next_object: Cell<u64>,
     /// The revision of each object, by its number.
     revisions: Vec<Cell<i64>>,
     newest_revision: Cell<i64>,
-    /// A value begins with the time at which its update was due, in microseconds since this.
-    epoch: Instant,
+    /// A value begins with the time at which its update was due.
+    stamps: Stamps,
 }
 
 impl Load {
@@ -92,23 +90,18 @@ impl Load {
             try_join_all(watches.iter_mut().map(|watch| self.receive(watch, count))),
         )?;
 
-        let mut events = Sample::default();
-        for sample in watched {
-            events.merge(sample);
-        }
+        let events = Sample::from_iter(watched);
         Ok([("Update", updates), ("Page of a list", pages), ("Event at a watcher", events)])
     }
 
     async fn update(&self, number: u64, due: Instant) -> Result<Duration> {
         let object = self.next_object.get();
-        self.next_object.set((object + STRIDE) % self.objects);
+        self.next_object.set((object + STRIDE) % OBJECTS);
 
-        let stamp = ((due - self.epoch).as_micros() as u64).to_be_bytes();
-        let content = [&stamp[..], &value(OBJECT_BYTES - stamp.len())].concat();
-        let put = requests::put(key(object), content.into());
-
+        let put = requests::put(key(object), self.stamps.value(due, OBJECT_BYTES));
         let known = &self.revisions[object as usize];
         let revision = requests::update(&mut kv(self.channel(number)), put, known.get()).await?;
+
         known.set(revision);
         self.newest_revision.set(self.newest_revision.get().max(revision));
         Ok(due.elapsed())
@@ -116,10 +109,10 @@ impl Load {
 
     /// Like an API server, asks for all remaining objects with a limit.
     async fn read_page(&self, number: u64, due: Instant) -> Result<Duration> {
-        let page = number % (self.objects / PAGE_KEYS);
+        let page = number % (OBJECTS / PAGE_KEYS);
         let request = pb::RangeRequest {
             key: key(page * PAGE_KEYS),
-            range_end: key(self.objects),
+            range_end: key(OBJECTS),
             limit: PAGE_KEYS as i64,
             ..Default::default()
         };
@@ -144,12 +137,12 @@ impl Load {
     async fn watch(&self, channel: &Channel) -> Result<Watch> {
         let create = pb::WatchCreateRequest {
             key: key(0),
-            range_end: key(self.objects),
+            range_end: key(OBJECTS),
             start_revision: self.newest_revision.get() + 1,
             prev_kv: true,
             ..Default::default()
         };
-        let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let request = requests::watch(create);
         let requests = stream::iter([request]).chain(stream::pending());
 
         let mut client = WatchClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
@@ -159,17 +152,14 @@ impl Load {
     /// Receives `count` events. The latency of each counts from when its update was due.
     async fn receive(&self, watch: &mut Watch, count: u64) -> Result<Sample> {
         let mut sample = Sample::default();
-        while (sample.latencies_us.len() as u64) < count {
+        while sample.count() < count {
             let response = tokio::time::timeout(EVENT_TIMEOUT, watch.message()).await;
             let response = response.context("events are missing")??.context("a watch has ended")?;
             ensure!(!response.canceled, "a watch was canceled: {response:?}");
 
             for event in response.events {
                 ensure!(event.prev_kv.is_some(), "an event lacks the previous value");
-                let content = event.kv.unwrap_or_default().value;
-                let stamp = content.first_chunk().context("an event lacks its value")?;
-                let due = self.epoch + Duration::from_micros(u64::from_be_bytes(*stamp));
-                sample.success(due.elapsed());
+                sample.add_latency(self.stamps.age(&event.kv.unwrap_or_default().value)?);
             }
         }
         Ok(sample)
@@ -191,7 +181,7 @@ async fn open_loop<F: Future<Output = Result<Duration>>>(
 
     let mut sample = Sample::default();
     while let Some(latency) = latencies.next().await {
-        sample.success(latency?);
+        sample.add_latency(latency?);
     }
     Ok(sample)
 }

@@ -1,10 +1,10 @@
 //! The time in which a near and a distant client receive a backup of one member.
 
-use super::options::PublishOptions;
-use super::results::{Metric, Recorder};
-use super::{meter, requests};
-use crate::operate::back_up;
-use anyhow::{Error, Result};
+use super::meter;
+use crate::client::{connect, requests};
+use crate::publish::results::{Metric, Recorder};
+use crate::report::millis;
+use anyhow::Result;
 use harness::Cluster;
 use harness::forwarder::Forwarder;
 use std::time::{Duration, Instant};
@@ -20,25 +20,22 @@ const CLIENTS: [(&str, Option<Duration>); 2] =
     [("Near client", None), ("Client 2 ms away", Some(Duration::from_millis(2)))];
 const CHUNK_BYTES: usize = 256 << 10;
 
-pub(super) async fn measure(
-    cluster: &Cluster,
-    options: &PublishOptions,
-    recorder: &mut Recorder<'_>,
-) -> Result<()> {
+/// Fills the member, and records several backups by each client.
+pub(crate) async fn measure(cluster: &Cluster, recorder: &mut Recorder<'_>) -> Result<()> {
     let member = &cluster.members[0].client_url;
-    requests::fill(cluster, KEYS / options.shrink, VALUE_BYTES, KEYS_PER_TXN).await?;
+    requests::fill(cluster, KEYS, VALUE_BYTES, KEYS_PER_TXN).await?;
 
     // The warm-up, which also lets the member finish writing.
-    back_up(member).await.map_err(Error::msg)?;
+    requests::receive_backup(connect(member).await?).await?;
 
     for _ in 0..REPEATS {
         for (row, round_trip) in CLIENTS {
             let (url, _forwarder) = route(member, round_trip)?;
-            let work = async { back_up(&url).await.map_err(Error::msg) };
-            let ((bytes, _), mut figures) = meter::during(cluster, work).await?;
+            let work = async { requests::receive_backup(connect(&url).await?).await };
+            let (bytes, mut figures) = meter::during(cluster, work).await?;
 
-            let bare = bare_tcp(bytes as usize, round_trip).await?;
-            figures.insert(Metric::BareTcp, bare.as_secs_f64() * 1000.0);
+            let bare = bare_tcp(bytes, round_trip).await?;
+            figures.insert(Metric::BareTcp, millis(bare));
             figures.insert(Metric::Size, bytes as f64 / 1e6);
             recorder.add(row, figures);
         }

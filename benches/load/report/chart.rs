@@ -57,12 +57,12 @@ pub(crate) fn document(title: &str, height: usize, body: &str) -> String {
 }
 
 /// A text whose `anchor` (`start`, `middle` or `end`) lies at the point.
-pub(crate) fn text(x: f64, y: f64, anchor: &str, words: &str) -> String {
-    format!("<text x='{x:.1}' y='{y:.1}' text-anchor='{anchor}'>{}</text>\n", escape(words))
+pub(crate) fn text(x: f64, y: f64, anchor: &str, content: &str) -> String {
+    format!("<text x='{x:.1}' y='{y:.1}' text-anchor='{anchor}'>{}</text>\n", escape(content))
 }
 
-fn escape(words: &str) -> String {
-    words.replace('&', "&amp;").replace('<', "&lt;")
+fn escape(content: &str) -> String {
+    content.replace('&', "&amp;").replace('<', "&lt;")
 }
 
 impl Panel {

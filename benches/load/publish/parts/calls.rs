@@ -1,10 +1,10 @@
 //! The highest rate of short calls. Each client sends its next call when the last has returned.
 
-use super::options::{PublishOptions, Workload};
-use super::results::{Figures, Recorder};
-use super::{meter, requests};
-use crate::stats::Sample;
-use crate::workload::{key, kv, mix, value};
+use super::meter;
+use crate::client::{connect_leader_first, key, kv, mix, requests, value};
+use crate::publish::options::{PublishOptions, Workload};
+use crate::publish::results::{Figures, Recorder};
+use crate::report::Sample;
 use anyhow::{Context, Result};
 use clap::ValueEnum;
 use detcd_proto::etcdserverpb::kv_client::KvClient;
@@ -20,22 +20,20 @@ pub(super) const KEYS_PER_TXN: u64 = 5;
 pub(super) const VALUE_BYTES: usize = 256;
 pub(super) const CONNECTIONS: usize = 100;
 pub(super) const CLIENTS: u64 = 1000;
-pub(super) const DURATION: Duration = Duration::from_millis(2500);
+pub(crate) const DURATION: Duration = Duration::from_millis(2500);
 const WARM_UP: Duration = Duration::from_millis(500);
 
 /// Fills the cluster, and runs one workload after the other on it.
-pub(super) async fn measure(
+pub(crate) async fn measure(
     cluster: &Cluster,
     options: &PublishOptions,
     recorder: &mut Recorder<'_>,
 ) -> Result<()> {
-    requests::fill(cluster, KEYS / options.shrink, VALUE_BYTES, KEYS_PER_TXN).await?;
+    requests::fill(cluster, KEYS, VALUE_BYTES, KEYS_PER_TXN).await?;
 
     for &workload in Workload::value_variants() {
-        if options.workloads.is_empty() || options.workloads.contains(&workload) {
-            let figures = closed_loop(cluster, workload, options).await;
-            recorder.add(workload.title(), figures.context(workload.title())?);
-        }
+        let figures = closed_loop(cluster, workload, options).await;
+        recorder.add(workload.title(), figures.context(workload.title())?);
     }
     Ok(())
 }
@@ -46,13 +44,12 @@ async fn closed_loop(
     options: &PublishOptions,
 ) -> Result<Figures> {
     let count = if workload == Workload::SinglePut { 1 } else { CLIENTS };
-    let channels = requests::connect(cluster, CONNECTIONS.min(count as usize)).await?;
-    let keys = KEYS / options.shrink;
+    let channels = connect_leader_first(cluster, CONNECTIONS.min(count as usize)).await?;
 
     let window = Arc::new(Window::default());
     let mut clients = JoinSet::new();
     for (id, channel) in (0..count).zip(channels.iter().cycle()) {
-        let client = Client { id, kv: kv(channel), workload, keys, revision: 0 };
+        let client = Client { id, kv: kv(channel), workload, revision: 0 };
         clients.spawn(client.run(window.clone()));
     }
     tokio::time::sleep(options.scaled(WARM_UP)).await;
@@ -65,11 +62,8 @@ async fn closed_loop(
     };
     let ((), mut figures) = meter::during(cluster, measurement).await?;
 
-    let mut calls = Sample::default();
-    for sample in clients.join_all().await {
-        calls.merge(sample?);
-    }
-    meter::add_calls(&mut figures, calls);
+    let calls: Result<Sample> = clients.join_all().await.into_iter().collect();
+    meter::add_calls(&mut figures, &calls?);
     Ok(figures)
 }
 
@@ -84,7 +78,6 @@ struct Client {
     id: u64,
     kv: KvClient<Channel>,
     workload: Workload,
-    keys: u64,
     /// The revision of the client's own key, which its transactions update.
     revision: i64,
 }
@@ -102,14 +95,14 @@ impl Client {
                 return Ok(sample);
             }
             if window.has_begun.load(Ordering::Relaxed) {
-                sample.success(begin.elapsed());
+                sample.add_latency(begin.elapsed());
             }
         }
     }
 
     async fn call(&mut self, random: u64) -> Result<()> {
-        let number = random % self.keys;
-        let is_one_in_ten = (random / self.keys).is_multiple_of(10);
+        let number = random % KEYS;
+        let is_one_in_ten = (random / KEYS).is_multiple_of(10);
         match self.workload {
             Workload::SinglePut | Workload::Put => self.put(number).await,
             Workload::Mixed if is_one_in_ten => self.put(number).await,
@@ -118,7 +111,7 @@ impl Client {
             }
             Workload::Serializable => requests::read(&mut self.kv, key(number), true).await,
             Workload::Txn => {
-                let put = requests::put(key(self.keys + self.id), value(VALUE_BYTES));
+                let put = requests::put(key(KEYS + self.id), value(VALUE_BYTES));
                 self.revision = requests::update(&mut self.kv, put, self.revision).await?;
                 Ok(())
             }

@@ -1,0 +1,34 @@
+//! The keys and values that clients write.
+
+use bytes::Bytes;
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+const NOISE_BYTES: usize = 32 << 20;
+
+/// The random bytes from which values are taken.
+static NOISE: LazyLock<Bytes> = LazyLock::new(|| {
+    (0..NOISE_BYTES as u64 / 8).flat_map(|number| mix(number).to_le_bytes()).collect()
+});
+static TAKEN_BYTES: AtomicUsize = AtomicUsize::new(0);
+
+/// The key with this number. Keys sort as their numbers do.
+pub(crate) fn key(number: u64) -> Bytes {
+    format!("/load/{number:010}").into()
+}
+
+/// A value that does not compress, and differs from those before. Otherwise detcd's files would be
+/// smaller than those of any real data. It is a slice of one buffer, so nothing is copied.
+pub(crate) fn value(size_bytes: usize) -> Bytes {
+    assert!(size_bytes < NOISE_BYTES, "values have less than 32 MiB");
+    let offset = TAKEN_BYTES.fetch_add(size_bytes, Ordering::Relaxed) % (NOISE_BYTES - size_bytes);
+    NOISE.slice(offset..offset + size_bytes)
+}
+
+/// Turns a counter into a random number (SplitMix64), so that clients share no generator.
+pub(crate) fn mix(number: u64) -> u64 {
+    let mut mixed = number.wrapping_add(1).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+    mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
+    mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
+    mixed ^ (mixed >> 31)
+}

@@ -1,0 +1,82 @@
+//! Writes the generated parts of the README and of `docs/reference/performance.md`, and their
+//! charts.
+
+mod cell;
+mod charts;
+pub(super) mod tables;
+
+use crate::publish::options::Part;
+use crate::publish::parts::{calls, curve, kubernetes};
+use crate::publish::results::{Metric, Results, SERVERS, Server};
+use anyhow::{Context, Result, ensure};
+use std::fs;
+use std::path::Path;
+
+/// The generated part of a page lies between these lines.
+const BEGIN: &str = "<!-- `load publish` writes from here -->\n";
+const END: &str = "<!-- to here -->\n";
+
+/// Changes the pages below `root`. It is an error if the results lack a server or a part.
+pub(super) fn write(root: &Path, results: &Results) -> Result<()> {
+    ensure!(results.names.len() == SERVERS.len(), "the pages need results of both servers");
+    for part in
+        [Part::Plain, Part::Tls, Part::Curve, Part::Kubernetes, Part::Backup, Part::Failover]
+    {
+        ensure!(!results.rows(part, Metric::Time).is_empty(), "the results lack {part:?}");
+    }
+
+    let setting = setting(results);
+    let readme = format!(
+        "![Calls a second of etcd and detcd, in six workloads](docs/images/benchmark.svg)\n\n\
+         {}\n{setting}",
+        tables::short(results)
+    );
+    let performance = format!(
+        "{setting}{}\n![The latency of puts over the offered rate](../images/latency.svg)\n\n{}",
+        durations(results),
+        tables::all(results)
+    );
+
+    replace(&root.join("README.md"), &readme)?;
+    replace(&root.join("docs/reference/performance.md"), &performance)?;
+    fs::write(root.join("docs/images/benchmark.svg"), charts::rates(results))?;
+    fs::write(root.join("docs/images/latency.svg"), charts::latencies(results))?;
+    Ok(())
+}
+
+/// Says what was measured, where, and how often.
+fn setting(results: &Results) -> String {
+    let etcd = &results.names[&Server::Etcd];
+    let detcd = &results.names[&Server::Detcd];
+    let rounds = match results.rounds {
+        1 => "from one round".to_string(),
+        rounds => format!("medians of {rounds} rounds"),
+    };
+
+    format!(
+        "Three members each of {etcd} and {detcd}, in turn, on one machine with\n\
+         {} cores that the load generator shares. Figures are {rounds}.\n",
+        results.cores
+    )
+}
+
+fn durations(results: &Results) -> String {
+    let calls = calls::DURATION.as_secs_f64() * results.time_scale;
+    let curve = curve::DURATION.as_secs_f64() * results.time_scale;
+    let kubernetes = kubernetes::DURATION.as_secs_f64() * results.time_scale;
+    format!(
+        "A round measures each workload for {calls:.1} s, each offered rate for {curve:.1} s, and \
+         the Kubernetes load for {kubernetes:.0} s.\n"
+    )
+}
+
+/// Replaces the generated part of a page.
+fn replace(page: &Path, text: &str) -> Result<()> {
+    let name = page.display();
+    let old = fs::read_to_string(page).with_context(|| format!("cannot read {name}"))?;
+    let (head, rest) = old.split_once(BEGIN).with_context(|| format!("{name} lacks {BEGIN}"))?;
+    let (_, tail) = rest.split_once(END).with_context(|| format!("{name} lacks {END}"))?;
+
+    let new = format!("{head}{BEGIN}\n{text}\n{END}{tail}");
+    fs::write(page, new).with_context(|| format!("cannot write {name}"))
+}

@@ -1,0 +1,9 @@
+//! The parts of the published benchmark. Each measures a new cluster, and records its rows.
+
+pub(super) mod backup;
+pub(super) mod calls;
+pub(super) mod curve;
+pub(super) mod etcd_tool;
+pub(super) mod failover;
+pub(super) mod kubernetes;
+mod meter;

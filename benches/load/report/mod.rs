@@ -1,0 +1,10 @@
+//! What was measured, and how it is shown: latencies, CPU time, tables and charts.
+
+pub(crate) mod chart;
+mod cpu;
+mod figures;
+mod sample;
+
+pub(crate) use cpu::{Cores, CpuTimes};
+pub(crate) use figures::{figure, markdown_table, median, millis};
+pub(crate) use sample::{Percentiles, Sample, Summary};
