@@ -1,8 +1,9 @@
 //! Bad input and faults give a clear error, and harm neither the archive nor the cluster.
 
+use crate::mount::Mount;
 use crate::testbed::{
-    BlockingClient, CONFLICT, DAMAGED, FAILED, TIMEOUT, Testbed, check_contains, check_failure,
-    flip_bit, noise, read_snapshot,
+    CONFLICT, DAMAGED, FAILED, Testbed, check_contains, check_failure, flip_bit, noise,
+    read_snapshot,
 };
 use anyhow::Result;
 use harness::{Archiver, Run, binary, skip};
@@ -11,7 +12,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 #[test]
-fn a_wrong_target_is_refused() -> Result<()> {
+fn a_missing_directory_an_empty_one_and_an_unknown_scheme_are_refused_as_archives() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     bed.check_refused("", FAILED, "No such file")?;
 
@@ -24,12 +25,13 @@ fn a_wrong_target_is_refused() -> Result<()> {
 }
 
 #[test]
-fn a_directory_without_permission_is_refused() -> Result<()> {
+fn the_archiver_exits_if_it_may_not_write_to_its_directory() -> Result<()> {
     // In a user namespace, the modes of files hold even for root.
     if !Command::new("unshare").args(["--user", "true"]).succeeds() {
         skip("user namespaces are not allowed");
         return Ok(());
     }
+
     let bed = Testbed::start(1)?;
     fs::create_dir(&bed.target)?;
     fs::set_permissions(&bed.target, Permissions::from_mode(0o500))?;
@@ -40,7 +42,7 @@ fn a_directory_without_permission_is_refused() -> Result<()> {
 }
 
 #[test]
-fn a_user_without_the_root_role_is_refused() -> Result<()> {
+fn the_archiver_exits_if_its_user_lacks_the_root_role() -> Result<()> {
     let bed = Testbed::start(1)?;
     for line in ["user add root:secret", "user add app:secret", "auth enable"] {
         bed.run(line)?;
@@ -50,24 +52,10 @@ fn a_user_without_the_root_role_is_refused() -> Result<()> {
     Ok(bed.spawn_archiver(&["--user=root:secret"])?.wait_for_revision(1)?)
 }
 
-/// Unmounts a directory when it is dropped.
-pub(crate) struct Mount(pub(crate) String);
-
-impl Drop for Mount {
-    fn drop(&mut self) {
-        Command::new("umount").args(["--lazy", &self.0]).succeeds();
-    }
-}
-
 #[test]
 fn a_full_target_is_reported_and_nothing_is_lost_once_it_has_room() -> Result<()> {
     let mut bed = Testbed::start(1)?;
-    fs::create_dir(&bed.target)?;
-    if !Command::new("mount").args(["-ttmpfs", "-osize=512k", "tmpfs", &bed.target]).succeeds() {
-        skip("mounting is not allowed");
-        return Ok(());
-    }
-    let _mount = Mount(bed.target.clone());
+    let Some(_mount) = Mount::tmpfs(&bed.target, "512k")? else { return Ok(()) };
     let archiver = bed.start_archiver(&["--verify-every=0"])?;
     let before = bed.put_archived(&archiver, "before")?;
 
@@ -85,6 +73,8 @@ fn a_full_target_is_reported_and_nothing_is_lost_once_it_has_room() -> Result<()
     Ok(())
 }
 
+/// Corrupts, and then removes, each file that holds a key. Restore and verify report the damage
+/// each time, instead of leaving the key out.
 #[test]
 fn a_damaged_or_missing_file_never_gives_an_incomplete_restore() -> Result<()> {
     let mut bed = Testbed::start(1)?;
@@ -121,6 +111,8 @@ fn a_damaged_or_missing_file_never_gives_an_incomplete_restore() -> Result<()> {
     Ok(())
 }
 
+/// A compaction while the archiver is down leaves a gap. A restore to a point before the archive,
+/// in the gap or after the archive fails. Revisions on both sides of the gap can be restored.
 #[test]
 fn a_moment_outside_the_archive_or_in_a_gap_is_refused() -> Result<()> {
     let mut bed = Testbed::start(1)?;
@@ -157,29 +149,23 @@ fn a_second_archiver_of_a_directory_is_refused() -> Result<()> {
     Ok(())
 }
 
+/// A conflict with another archiver or cluster needs an operator. So the packaged unit lists that
+/// exit code as one after which systemd does not restart.
 #[test]
 fn the_systemd_unit_does_not_restart_after_a_conflict() -> Result<()> {
     let unit = include_str!("../../packaging/detcd-archive.service");
     check_contains(unit, &format!("\nRestartPreventExitStatus={CONFLICT}\n"))
 }
 
-/// Starts an empty cluster at the same address. Its id is new only if its token is.
-pub(crate) fn replace_cluster(bed: &mut Testbed, flags: &[&str]) -> Result<()> {
-    bed.cluster.kill(0)?;
-    bed.cluster.wipe(0)?;
-    bed.cluster.spawn_with(0, flags)?;
-    bed.cluster.wait_ready(0, TIMEOUT)?;
-    bed.client = BlockingClient::connect(&bed.cluster.endpoints())?;
-    Ok(())
-}
-
+/// If the cluster id changes, the archiver and undo refuse to go on. `--allow-new-cluster` begins a
+/// second timeline, and both can be restored.
 #[test]
 fn another_cluster_at_the_same_address_is_archived_only_on_request() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     let archiver = bed.start_archiver(&[])?;
     let old = bed.put_archived(&archiver, "old")?;
 
-    replace_cluster(&mut bed, &["--initial-cluster-token=other"])?;
+    bed.replace_cluster(&["--initial-cluster-token=other"])?;
     archiver.expect_exit(CONFLICT, "belongs to cluster")?;
     bed.spawn_archiver(&[])?.expect_exit(CONFLICT, "--allow-new-cluster")?;
     let undo = bed.ctl("undo old --to latest --archive TARGET --yes").run();
@@ -193,13 +179,15 @@ fn another_cluster_at_the_same_address_is_archived_only_on_request() -> Result<(
     Ok(())
 }
 
+/// A wiped cluster keeps its id, but the archiver notices and exits. Even if the empty cluster is
+/// then archived, a restore asks for the timeline instead of returning the empty state.
 #[test]
 fn an_emptied_cluster_with_the_same_id_is_not_taken_for_the_latest_state() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     let archiver = bed.start_archiver(&[])?;
     let old = bed.put_archived(&archiver, "old")?;
 
-    replace_cluster(&mut bed, &[])?;
+    bed.replace_cluster(&[])?;
     archiver.expect_exit(CONFLICT, "restore it from this archive")?;
     let archiver = bed.spawn_archiver(&["--allow-new-cluster"])?;
     archiver.wait_for_metric("timeline", 2.0)?;
@@ -209,9 +197,13 @@ fn an_emptied_cluster_with_the_same_id_is_not_taken_for_the_latest_state() -> Re
     Ok(())
 }
 
+/// A wiped cluster reaches the archive's last revision with the same last write, but with other
+/// data before it. The archiver refuses to continue the old history with it.
 #[test]
 fn two_histories_with_an_equal_last_revision_are_not_spliced() -> Result<()> {
     let mut bed = Testbed::start(1)?;
+
+    // Leases make the Raft log longer, and add no revision.
     for _ in 0..10 {
         bed.run("lease grant 600")?;
     }
@@ -219,12 +211,14 @@ fn two_histories_with_an_equal_last_revision_are_not_spliced() -> Result<()> {
     bed.client.put("heartbeat", "ok")?;
     bed.start_archiver(&[])?.stop()?;
 
-    replace_cluster(&mut bed, &[])?;
+    bed.replace_cluster(&[])?;
     bed.client.put("owner", "bob")?;
     bed.client.put("heartbeat", "ok")?;
     Ok(bed.spawn_archiver(&[])?.expect_exit(CONFLICT, "history differs")?)
 }
 
+/// Staging may have the same cluster id as production. Its archiver exits without writing a claim
+/// (a `.writer` file), which would displace the rightful archiver.
 #[test]
 fn a_cluster_with_the_same_id_is_refused_before_it_claims_the_archive() -> Result<()> {
     let mut bed = Testbed::start(1)?;
@@ -232,7 +226,7 @@ fn a_cluster_with_the_same_id_is_refused_before_it_claims_the_archive() -> Resul
     bed.start_archiver(&[])?.stop()?;
     let claims = bed.files("writer")?;
 
-    replace_cluster(&mut bed, &[])?;
+    bed.replace_cluster(&[])?;
     bed.spawn_archiver(&[])?.expect_exit(CONFLICT, "history differs")?;
 
     // With a higher revision and a longer log, only the events differ.

@@ -12,6 +12,8 @@ fn wait_for_health(archiver: &Archiver, text: &str) -> Result<()> {
     retry(TIMEOUT, || check_contains(&http::get(&archiver.address, "/health").body, text))
 }
 
+/// Without its scratch directory, the archiver can't take a new base. `/health` and a metric say
+/// so, and it is healthy again once the directory is back.
 #[test]
 fn failing_bases_are_unhealthy_although_an_old_one_is_usable() -> Result<()> {
     let mut bed = Testbed::start(1)?;
@@ -29,7 +31,7 @@ fn failing_bases_are_unhealthy_although_an_old_one_is_usable() -> Result<()> {
 }
 
 #[test]
-fn refused_deletions_are_unhealthy() -> Result<()> {
+fn the_archiver_is_unhealthy_while_it_cannot_delete_an_old_file() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     bed.start_archiver(&FLAGS)?.stop()?;
 
@@ -46,6 +48,7 @@ fn refused_deletions_are_unhealthy() -> Result<()> {
     wait_for_health(&archiver, "ok")
 }
 
+/// If a file of an older base disappears, the archiver logs it and counts a defect.
 #[test]
 fn lost_files_are_counted_although_a_later_base_is_usable() -> Result<()> {
     for extension in ["part", "base"] {
@@ -63,7 +66,7 @@ fn lost_files_are_counted_although_a_later_base_is_usable() -> Result<()> {
 }
 
 #[test]
-fn expired_files_are_not_lost() -> Result<()> {
+fn files_deleted_by_the_retention_are_not_reported_as_missing() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     let archiver = bed.start_archiver(&[FLAGS[0], FLAGS[1], "--retention=1s"])?;
     archiver.wait_for_log("past the retention")?;

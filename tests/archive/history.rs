@@ -27,6 +27,8 @@ fn a_compacted_deletion_is_found_in_the_archive_with_a_time_that_undoes_it() -> 
     Ok(())
 }
 
+/// `history` lists the changes under a prefix or a pattern, and `--deletions` sums up keys that
+/// were deleted together. Both work from the cluster and from the archive.
 #[test]
 fn a_prefix_and_its_bursts_are_read_from_the_cluster_or_the_archive() -> Result<()> {
     let mut bed = Testbed::start(1)?;
@@ -53,7 +55,7 @@ fn a_prefix_and_its_bursts_are_read_from_the_cluster_or_the_archive() -> Result<
 }
 
 #[test]
-fn all_timelines_are_read_and_a_gap_is_named() -> Result<()> {
+fn history_reads_all_timelines_and_warns_of_the_gap_between_them() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     bed.client.put("key", "value")?;
     bed.start_archiver(&[])?.stop()?;

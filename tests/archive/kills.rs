@@ -23,10 +23,12 @@ const FLAGS: [&str; 2] = ["--base-every=5s", "--verify-every=0"];
 const STEP_REVISIONS: usize = 15;
 const WRITE_PAUSE: Duration = Duration::from_millis(60);
 
+/// Although the archiver and the leader are killed under writes, 20 random revisions restore to
+/// exactly the keys that a client read at them.
 #[test]
 fn restores_from_a_directory_equal_what_a_client_saw() -> Result<()> {
     let mut bed = Testbed::start(3)?;
-    let states = record(&mut bed, None, 1)?;
+    let states = run_faults(&mut bed, None, 1)?;
 
     for state in sample(&states, 20) {
         bed.check_restore(state)?;
@@ -34,13 +36,15 @@ fn restores_from_a_directory_equal_what_a_client_saw() -> Result<()> {
     Ok(())
 }
 
+/// Kills the archiver, the leader and the S3 server under writes. 100 random revisions restore to
+/// what a client read, and both detcd and etcd start from a sample of them.
 #[test]
 #[ignore = "needs SeaweedFS and etcd"]
 fn restores_from_s3_equal_what_a_client_saw_and_boot_on_both_servers() -> Result<()> {
     let etcd = PathBuf::from(env::var_os("DETCD_ETCD").context("DETCD_ETCD is not set")?);
     let mut bed = Testbed::start(3)?;
     let mut store = Seaweed::start(&mut bed)?;
-    let states = record(&mut bed, Some(&mut store), 2)?;
+    let states = run_faults(&mut bed, Some(&mut store), 2)?;
 
     for (index, state) in sample(&states, 100).into_iter().enumerate() {
         let snapshot = bed.check_restore(state)?;
@@ -61,7 +65,11 @@ fn sample(states: &[State], count: usize) -> Vec<&State> {
 }
 
 /// Runs rounds of faults, and then kills the cluster. Returns the states that the client saw.
-fn record(bed: &mut Testbed, mut store: Option<&mut Seaweed>, rounds: usize) -> Result<Vec<State>> {
+fn run_faults(
+    bed: &mut Testbed,
+    mut store: Option<&mut Seaweed>,
+    rounds: usize,
+) -> Result<Vec<State>> {
     let mut archiver = bed.start_archiver(&FLAGS)?;
     let client = BlockingClient::connect(&bed.cluster.endpoints())?;
     let (sender, receiver) = mpsc::channel();

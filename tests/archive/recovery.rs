@@ -1,6 +1,6 @@
 //! The archive stays true when its surroundings change: the cluster, the target, or the log.
 
-use crate::faults::{Mount, replace_cluster};
+use crate::mount::Mount;
 use crate::testbed::{FAILED, TIMEOUT, Testbed, check_contains, check_failure, noise};
 use anyhow::{Result, ensure};
 use harness::{Archiver, Run, binary, detcdctl, retry, skip};
@@ -11,6 +11,9 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::Command;
 
+/// After a restore with `--bump-revision`, the cluster has no events to compare with the archive. A
+/// restarted archiver can't prove that the history is the same, so it begins a new timeline, and
+/// only one.
 #[test]
 fn a_history_that_cannot_be_compared_begins_one_new_timeline() -> Result<()> {
     if std::env::var_os("DETCD_PROGRAM").is_some() {
@@ -44,13 +47,15 @@ fn a_history_that_cannot_be_compared_begins_one_new_timeline() -> Result<()> {
     Ok(())
 }
 
+/// After a wipe, revision 2 means one thing in the archive and another in the cluster. Undo asks
+/// for `--timeline` then, but not for a revision that only the cluster has.
 #[test]
 fn an_undo_does_not_guess_between_the_archive_and_a_wiped_cluster() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     bed.client.put("key", "archived")?;
     bed.start_archiver(&[])?.stop()?;
 
-    replace_cluster(&mut bed, &[])?;
+    bed.replace_cluster(&[])?;
     bed.client.put("key", "unrelated")?;
     bed.client.put("key", "unarchived")?;
 
@@ -77,22 +82,14 @@ fn an_undo_does_not_guess_between_the_archive_and_a_wiped_cluster() -> Result<()
     check_failure(&refused, FAILED, "--to 2 --timeline 1")
 }
 
-/// Puts a file system of 1 MiB at the target, if that is allowed.
-fn mount_target(bed: &Testbed) -> Result<Option<Mount>> {
-    fs::create_dir(&bed.target)?;
-    if !Command::new("mount").args(["-ttmpfs", "-osize=1m", "tmpfs", &bed.target]).succeeds() {
-        skip("mounting is not allowed");
-        return Ok(None);
-    }
-    Ok(Some(Mount(bed.target.clone())))
-}
-
+/// An archiver that starts on a full disk with a shorter `--retention` deletes old bases, and then
+/// archives again.
 #[test]
 fn a_shorter_retention_heals_a_full_target() -> Result<()> {
     // With one free page, the claim fits but the first segment does not.
     for free_bytes in [0, 4096] {
         let mut bed = Testbed::start(1)?;
-        let Some(_mount) = mount_target(&bed)? else { return Ok(()) };
+        let Some(_mount) = Mount::tmpfs(&bed.target, "1m")? else { return Ok(()) };
         let archiver = bed.start_archiver(&["--base-every=1s", "--verify-every=0"])?;
         retry(TIMEOUT, || {
             ensure!(bed.files("base")?.len() >= 4, "too few bases");
@@ -112,10 +109,12 @@ fn a_shorter_retention_heals_a_full_target() -> Result<()> {
     Ok(())
 }
 
+/// If a snapshot would not fit, the archiver says how much space it needs. It does not run into a
+/// full disk, and goes on archiving new revisions.
 #[test]
 fn a_base_that_would_fill_the_target_is_not_begun() -> Result<()> {
     let mut bed = Testbed::start(1)?;
-    let Some(_mount) = mount_target(&bed)? else { return Ok(()) };
+    let Some(_mount) = Mount::tmpfs(&bed.target, "1m")? else { return Ok(()) };
     bed.client.put("large", &noise(600_000))?;
 
     let archiver = bed.spawn_archiver(&[])?;
@@ -125,10 +124,12 @@ fn a_base_that_would_fill_the_target_is_not_begun() -> Result<()> {
     Ok(())
 }
 
+/// The archive may share its disk with a member's WAL. So the archiver reports a full disk while
+/// another program can still write 200 kB of the 1 MiB.
 #[test]
-fn the_last_of_a_disk_is_left_to_others() -> Result<()> {
+fn the_archiver_leaves_free_space_for_other_programs() -> Result<()> {
     let mut bed = Testbed::start(1)?;
-    let Some(_mount) = mount_target(&bed)? else { return Ok(()) };
+    let Some(_mount) = Mount::tmpfs(&bed.target, "1m")? else { return Ok(()) };
     let archiver = bed.start_archiver(&["--verify-every=0"])?;
 
     bed.client.put("large", &noise(880_000))?;
@@ -137,7 +138,7 @@ fn the_last_of_a_disk_is_left_to_others() -> Result<()> {
 }
 
 #[test]
-fn a_removed_target_is_made_again() -> Result<()> {
+fn the_archiver_rebuilds_an_archive_whose_directory_was_removed() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     let archiver = bed.start_archiver(&["--base-every=2s", "--verify-every=0"])?;
     archiver.wait_for_log(&format!("archiving to the directory {}", bed.target))?;
@@ -148,6 +149,8 @@ fn a_removed_target_is_made_again() -> Result<()> {
     Ok(())
 }
 
+/// Only a base records users and roles. The first change causes one at once, but the next must
+/// wait. If the archiver stops meanwhile, both it and a restore warn of the missing change.
 #[test]
 fn a_second_change_of_users_waits_for_its_base_and_causes_warnings() -> Result<()> {
     let mut bed = Testbed::start(1)?;
@@ -171,6 +174,8 @@ fn a_second_change_of_users_waits_for_its_base_and_causes_warnings() -> Result<(
     Ok(())
 }
 
+/// A compaction forces a new timeline, which begins right after the last archived revision.
+/// `archive list` shows no gap then, and `latest` means the new timeline.
 #[test]
 fn a_new_timeline_without_missing_revisions_is_no_gap() -> Result<()> {
     let mut bed = Testbed::start(1)?;
@@ -187,7 +192,7 @@ fn a_new_timeline_without_missing_revisions_is_no_gap() -> Result<()> {
 }
 
 #[test]
-fn mistyped_arguments_are_named() -> Result<()> {
+fn errors_explain_a_missing_archive_an_unsupported_format_and_a_malformed_url() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     check_failure(&bed.ctl("archive list TARGET").run(), FAILED, &bed.target)?;
     check_contains(&bed.ctl("undo key --to 1 -w json").run().stderr, "json not supported")?;
@@ -196,6 +201,8 @@ fn mistyped_arguments_are_named() -> Result<()> {
     Ok(bed.spawn_archiver(&[])?.expect_exit(128, "s3://BUCKET/PREFIX")?)
 }
 
+/// One of the archiver's endpoints belongs to another cluster. While its own cluster is down, the
+/// archiver only logs that. Afterwards it continues the same timeline.
 #[test]
 fn one_foreign_endpoint_does_not_end_the_backup() -> Result<()> {
     let mut bed = Testbed::start(1)?;
@@ -215,6 +222,8 @@ fn one_foreign_endpoint_does_not_end_the_backup() -> Result<()> {
     Ok(())
 }
 
+/// The archiver's error output is a full socket, so each write to it blocks. It still makes an
+/// archive that can be restored.
 #[test]
 fn a_log_that_nobody_reads_does_not_stop_the_backup() -> Result<()> {
     let bed = Testbed::start(1)?;

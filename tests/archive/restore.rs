@@ -5,6 +5,8 @@ use anyhow::Result;
 use detcd_proto::etcdserverpb::{LeaseRevokeRequest, LeaseTimeToLiveRequest};
 use harness::Run;
 
+/// A watch does not show changes of authentication. So the archiver takes a new base after `auth
+/// enable`, and the restored cluster asks for a user.
 #[test]
 fn changed_users_cause_a_new_base() -> Result<()> {
     let mut bed = Testbed::start(1)?;

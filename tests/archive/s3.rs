@@ -5,6 +5,8 @@ use crate::testbed::{CONFLICT, FAILED, Testbed, check_failure};
 use anyhow::Result;
 use harness::{Archiver, Run, detcdctl};
 
+/// An archiver with a wrong bucket, a wrong secret or read-only access exits with the error of S3.
+/// The archiver that already runs goes on.
 #[test]
 #[ignore = "needs SeaweedFS"]
 fn a_wrong_bucket_or_key_is_refused_and_displaces_no_archiver() -> Result<()> {

@@ -37,6 +37,7 @@ pub(crate) struct State {
     pub(crate) keys: Vec<KeyValue>,
 }
 
+/// A running cluster, a client of it, and the place of its archive.
 pub(crate) struct Testbed {
     pub(crate) cluster: Cluster,
     pub(crate) client: BlockingClient,
@@ -83,6 +84,16 @@ impl Testbed {
         Ok(Testbed { cluster, client, target, variables: Vec::new() })
     }
 
+    /// Starts an empty cluster at the same address. Its id is new only if its token is.
+    pub(crate) fn replace_cluster(&mut self, flags: &[&str]) -> Result<()> {
+        self.cluster.kill(0)?;
+        self.cluster.wipe(0)?;
+        self.cluster.spawn_with(0, flags)?;
+        self.cluster.wait_ready(0, TIMEOUT)?;
+        self.client = BlockingClient::connect(&self.cluster.endpoints())?;
+        Ok(())
+    }
+
     /// A path that is removed with the cluster.
     pub(crate) fn path(&self, name: &str) -> PathBuf {
         self.cluster.members[0].dir.with_file_name(name)
@@ -96,10 +107,12 @@ impl Testbed {
         command
     }
 
+    /// Runs `ctl(line)`, which must succeed. Returns its standard output.
     pub(crate) fn run(&self, line: &str) -> Result<String> {
         Ok(self.ctl(line).try_run_ok()?)
     }
 
+    /// Starts an archiver, and does not wait for it.
     pub(crate) fn spawn_archiver(&self, flags: &[&str]) -> Result<Archiver> {
         Ok(Archiver::spawn(self.ctl(""), &self.target, flags)?)
     }
@@ -245,6 +258,7 @@ pub(crate) fn read_snapshot(path: &Path) -> Result<Vec<KeyValue>> {
     Ok(keys.into_values().collect())
 }
 
+/// Checks that a program has ended with this exit code, and has printed `text`.
 pub(crate) fn check_failure(output: &Output, code: i32, text: &str) -> Result<()> {
     ensure!(output.status.code() == Some(code), "expected exit code {code}, but got {output}");
     check_contains(&output.combined(), text)

@@ -58,7 +58,7 @@ impl Drop for Background {
 }
 
 #[test]
-fn it_shows_a_preview_and_writes_only_after_yes() -> Result<()> {
+fn undo_shows_a_preview_and_writes_only_after_yes() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     let undo = make_mistake(&mut bed)?;
     let before = bed.client.state()?;
@@ -78,7 +78,7 @@ fn it_shows_a_preview_and_writes_only_after_yes() -> Result<()> {
 }
 
 #[test]
-fn watchers_see_the_changes() -> Result<()> {
+fn watchers_see_the_changes_of_an_undo() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     let undo = make_mistake(&mut bed)?;
     let revision = bed.client.put("app/created", "watched")?;
@@ -128,7 +128,7 @@ fn a_key_that_changes_after_the_preview_is_left_alone() -> Result<()> {
 }
 
 #[test]
-fn only_deleted_leaves_existing_keys_alone() -> Result<()> {
+fn with_only_deleted_an_undo_leaves_existing_keys_alone() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     let undo = make_mistake(&mut bed)?;
 
@@ -138,6 +138,8 @@ fn only_deleted_leaves_existing_keys_alone() -> Result<()> {
     Ok(())
 }
 
+/// By default, undo skips deleted keys that had a lease. `--with-leases` restores those whose lease
+/// still exists, and `--detach-leases` restores the others without one.
 #[test]
 fn a_key_with_a_lease_returns_only_on_request() -> Result<()> {
     let mut bed = Testbed::start(1)?;
@@ -192,6 +194,7 @@ fn an_interrupted_undo_can_be_repeated() -> Result<()> {
     check_contains(&bed.run(&undo)?, "Nothing to change")
 }
 
+/// Whatever its flags, undo neither deletes nor overwrites a key that has got a live lease since.
 #[test]
 fn a_lock_that_is_held_now_is_left_alone() -> Result<()> {
     let mut bed = Testbed::start(1)?;
@@ -208,6 +211,8 @@ fn a_lock_that_is_held_now_is_left_alone() -> Result<()> {
     Ok(())
 }
 
+/// Undo restores only the keys that match its arguments, each once, and writes them in the order of
+/// the arguments.
 #[test]
 fn several_keys_and_patterns_return_in_the_order_given() -> Result<()> {
     let mut bed = Testbed::start(1)?;

@@ -4,6 +4,8 @@ use crate::testbed::{TIMEOUT, Testbed, check_contains, flip_bit};
 use anyhow::Result;
 use harness::{eventually, http};
 
+/// Verification compares the restored keys with the cluster's hash once there has been a
+/// compaction. Until then, its output and its metrics say that no hash was compared.
 #[test]
 fn a_trial_restore_is_compared_with_the_hash_of_a_compaction() -> Result<()> {
     let mut bed = Testbed::start(1)?;

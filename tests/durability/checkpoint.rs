@@ -1,7 +1,7 @@
 //! Tests of checkpoints: crashes at every disk operation while they are stored, released,
 //! rewritten, installed and cleaned up, and corrupted manifests and data files.
 
-use crate::{shared, sim_disk};
+use crate::disk::{shared, sim_disk};
 use bytes::Bytes;
 use detcd_env::{Disk, ManualClock, Pace};
 use detcd_raft::{ConfState, Entry, EntryKind, HardState};
@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 const METADATA: WalMetadata = WalMetadata { cluster_id: 0xc1, member_id: 0xa1 };
 const OPTIONS: WalOptions = WalOptions::equal(2048);
-const FATES: u64 = 8;
+const SEEDS_PER_CRASH: u64 = 8;
 const TERM: u64 = 2;
 /// The term in which the installed snapshot was made.
 const LATER_TERM: u64 = 5;
@@ -41,19 +41,16 @@ fn open_dir(disk: &SimDisk) -> impl Future<Output = Result<DataDir, StorageError
 
 /// The state machine of this test: entry `index` makes revision `index`.
 fn record(index: u64) -> Record {
+    let tombstone = index.is_multiple_of(4);
     Record {
         main: index as i64,
         sub: 0,
-        tombstone: index.is_multiple_of(4),
+        tombstone,
         key: Bytes::from(format!("key {}", index % 7)),
-        create_revision: if index.is_multiple_of(4) { 0 } else { 1 },
-        version: if index.is_multiple_of(4) { 0 } else { 2 },
+        create_revision: if tombstone { 0 } else { 1 },
+        version: if tombstone { 0 } else { 2 },
         lease: 0,
-        value: if index.is_multiple_of(4) {
-            Bytes::new()
-        } else {
-            Bytes::from(vec![index as u8; 100])
-        },
+        value: if tombstone { Bytes::new() } else { Bytes::from(vec![index as u8; 100]) },
     }
 }
 
@@ -102,71 +99,79 @@ fn format_of(file: u64) -> Format {
     if file.is_multiple_of(2) { Format::Plain } else { Format::Compressed }
 }
 
-/// A running member.
+/// The storage of a running member: its log and its newest checkpoint.
 struct Member {
     disk: SimDisk,
     /// Keeps the lock of the data directory.
     _dir: DataDir,
     wal: Wal,
     checkpoint: Option<Checkpoint>,
-    last: u64,
+    last_index: u64,
     term: u64,
 }
 
 impl Member {
-    async fn found(disk: &SimDisk) -> Result<Member, StorageError> {
+    async fn create(disk: &SimDisk) -> Result<Member, StorageError> {
         let dir = open_dir(disk).await?;
         let wal = Wal::create(shared(disk), &dir.wal_dir(), METADATA, OPTIONS).await?;
-        Ok(Member { disk: disk.clone(), _dir: dir, wal, checkpoint: None, last: 0, term: TERM })
+        Ok(Member {
+            disk: disk.clone(),
+            _dir: dir,
+            wal,
+            checkpoint: None,
+            last_index: 0,
+            term: TERM,
+        })
     }
 
     async fn recover(disk: &SimDisk) -> Result<Member, StorageError> {
         let dir = open_dir(disk).await?;
         if !dir.is_initialised().await? {
             drop(dir);
-            return Member::found(disk).await;
+            return Member::create(disk).await;
         }
+
         let Recovery { checkpoint, wal, log, .. } = checkpoint::recover(&dir, OPTIONS).await?;
         let applied = checkpoint.as_ref().map_or(0, |found| found.manifest.applied_index);
-        let last = log.entries.last().map_or(applied, |entry| entry.index);
+        let last_index = log.entries.last().map_or(applied, |entry| entry.index);
         let term = log.hard_state.term.max(TERM);
-        Ok(Member { disk: disk.clone(), _dir: dir, wal, checkpoint, last, term })
+        Ok(Member { disk: disk.clone(), _dir: dir, wal, checkpoint, last_index, term })
     }
 
     async fn step(&mut self, step: Step) -> Result<(), StorageError> {
         match step {
             Step::Append(count) => {
                 for _ in 0..count {
-                    let commit = self.last;
+                    let commit = self.last_index;
                     let hard_state = Some(HardState { term: self.term, vote: 1, commit });
-                    let entries = vec![entry(self.term, self.last + 1)];
+                    let entries = vec![entry(self.term, self.last_index + 1)];
                     self.wal
                         .append(&[WalBatch { hard_state, entries, ..WalBatch::default() }])
                         .await?;
-                    self.last += 1;
+                    self.last_index += 1;
                 }
                 Ok(())
             }
-            Step::Checkpoint => self.store().await,
+            Step::Checkpoint => self.take_checkpoint().await,
             Step::Rewrite => self.rewrite().await,
             Step::Install(ahead) => self.install(ahead).await,
         }
     }
 
+    /// A draft of the next manifest: a copy of the newest one, if there is any.
     fn manifest(&self) -> Manifest {
-        let empty = || Manifest {
-            cluster_id: METADATA.cluster_id,
-            member_id: METADATA.member_id,
-            conf_state: ConfState { voters: [1, 2, 3].into(), learners: [].into() },
-            ..Manifest::default()
-        };
-        let newest = self.checkpoint.as_ref().map(|found| found.manifest.clone());
-        let mut manifest = newest.unwrap_or_else(empty);
-        manifest.installed = false;
-        manifest
+        match &self.checkpoint {
+            Some(newest) => Manifest { installed: false, ..newest.manifest.clone() },
+            None => Manifest {
+                cluster_id: METADATA.cluster_id,
+                member_id: METADATA.member_id,
+                conf_state: ConfState { voters: [1, 2, 3].into(), learners: [].into() },
+                ..Manifest::default()
+            },
+        }
     }
 
-    async fn adopt(&mut self, mut manifest: Manifest) -> Result<(), StorageError> {
+    async fn store_manifest(&mut self, mut manifest: Manifest) -> Result<(), StorageError> {
         let disk = shared(&self.disk);
         manifest.sequence = next_numbers(&*disk, &checkpoint_dir(), 0, None).await?.manifest;
         manifest.store(&*disk, &checkpoint_dir()).await?;
@@ -175,19 +180,22 @@ impl Member {
         Ok(())
     }
 
-    async fn store(&mut self) -> Result<(), StorageError> {
+    async fn take_checkpoint(&mut self) -> Result<(), StorageError> {
         let disk = shared(&self.disk);
         let mut manifest = self.manifest();
         let id = next_numbers(&*disk, &checkpoint_dir(), 0, None).await?.file;
-        let fresh = (manifest.applied_index + 1..=self.last).map(record);
+        let fresh = (manifest.applied_index + 1..=self.last_index).map(record);
         let file =
             write_file(&disk, &checkpoint_dir(), (id, format_of(id)), fresh, |_, _| {}).await?;
+
         manifest.files.extend(file);
-        let leases = Bytes::from(self.last.to_le_bytes().to_vec());
+        let leases = Bytes::from(self.last_index.to_le_bytes().to_vec());
         manifest.sections = vec![("leases".to_string(), leases)];
-        (manifest.applied_index, manifest.applied_term) = (self.last, self.term);
-        manifest.revision = self.last as i64;
-        self.adopt(manifest).await?;
+        manifest.applied_index = self.last_index;
+        manifest.applied_term = self.term;
+        manifest.revision = self.last_index as i64;
+        self.store_manifest(manifest).await?;
+
         let cleaned = checkpoint::clean_up(&*disk, &checkpoint_dir(), &BTreeSet::new()).await?;
         self.wal.release(cleaned.releasable).await.map(drop)
     }
@@ -197,25 +205,28 @@ impl Member {
         let mut manifest = self.manifest();
         let compact = manifest.revision / 2;
         let Some(checkpoint) = &self.checkpoint else { return Ok(()) };
+
         let files: Vec<_> = checkpoint.files.iter().collect();
         let id = next_numbers(&*disk, &checkpoint_dir(), 0, None).await?.file;
-        let keep = |record: &Record| !is_dead(record.main, compact);
         let mut pace = Pace::new(Arc::new(ManualClock::new()));
         let writer =
             DataFileWriter::new(disk.clone(), &checkpoint_dir(), id, format_of(id)).await?;
-        let file = rewrite(writer, &files, keep, &mut pace).await?;
+        let file =
+            rewrite(writer, &files, |record| !is_dead(record.main, compact), &mut pace).await?;
+
         manifest.files = file.into_iter().collect();
         manifest.compact_revision = compact;
-        self.adopt(manifest).await?;
+        self.store_manifest(manifest).await?;
         checkpoint::clean_up(&*disk, &checkpoint_dir(), &BTreeSet::new()).await.map(drop)
     }
 
     /// Another member has a state that is `ahead` entries further, and in a later term.
     async fn install(&mut self, ahead: u64) -> Result<(), StorageError> {
-        let index = self.last + ahead;
-        let theirs = sim_disk(99);
-        let sender = shared(&theirs);
+        let index = self.last_index + ahead;
+        let sender_disk = sim_disk(99);
+        let sender = shared(&sender_disk);
         sender.create_dir_all(&checkpoint_dir()).await.expect("the sender is healthy");
+
         let disk = shared(&self.disk);
         let id = next_numbers(&*disk, &checkpoint_dir(), 0, None).await?.file;
         let file = write_file(
@@ -227,35 +238,42 @@ impl Member {
         )
         .await;
         let meta = file.expect("the sender is healthy").expect("there are records");
-        let bytes = theirs
+        let bytes = sender_disk
             .durable_bytes(&checkpoint_dir().join(format!("{id:016x}.run")))
             .expect("it is synced");
+
         let mut receiver = DataFileReceiver::new(disk.clone(), &checkpoint_dir(), meta).await?;
         for piece in bytes.chunks(1000) {
             receiver.push(Bytes::copy_from_slice(piece)).await?;
         }
         receiver.finish().await?;
+
         let mut manifest = self.manifest();
         manifest.installed = true;
-        (manifest.applied_index, manifest.applied_term) = (index, LATER_TERM);
-        (manifest.revision, manifest.compact_revision) = (index as i64, 0);
+        manifest.applied_index = index;
+        manifest.applied_term = LATER_TERM;
+        manifest.revision = index as i64;
+        manifest.compact_revision = 0;
         manifest.files = vec![meta];
         let leases = Bytes::from(index.to_le_bytes().to_vec());
         manifest.sections = vec![("leases".to_string(), leases)];
-        self.adopt(manifest).await?;
+        self.store_manifest(manifest).await?;
+
         let hard_state = HardState { term: LATER_TERM, vote: 0, commit: index };
         self.wal.reset(index, LATER_TERM, hard_state).await?;
-        (self.last, self.term) = (index, LATER_TERM);
+        self.last_index = index;
+        self.term = LATER_TERM;
         checkpoint::clean_up(&*disk, &checkpoint_dir(), &BTreeSet::new()).await.map(drop)
     }
 
     /// Checks that checkpoint and log together contain each revision once, without gaps.
-    async fn check(&self, acked: u64, under_way: u64, story: &str) {
+    async fn check(&self, acked: u64, in_flight: u64, context: &str) {
         assert!(
-            (acked..=under_way).contains(&self.last),
-            "{story}: recovered up to {}, acknowledged {acked}, under way {under_way}",
-            self.last
+            (acked..=in_flight).contains(&self.last_index),
+            "{context}: recovered up to {}, acknowledged {acked}, in flight {in_flight}",
+            self.last_index
         );
+
         let Some(checkpoint) = &self.checkpoint else { return };
         let manifest = &checkpoint.manifest;
         let compact = manifest.compact_revision;
@@ -263,43 +281,44 @@ impl Member {
         for file in &checkpoint.files {
             let mut scan = file.scan();
             loop {
-                let next = scan.next().await.unwrap_or_else(|error| panic!("{story}: {error}"));
+                let next = scan.next().await.unwrap_or_else(|error| panic!("{context}: {error}"));
                 let Some(stored) = next else { break };
                 let value = file.value(stored.position).await.expect("it was just scanned");
-                assert_eq!(value, stored.record.value, "{story}");
+                assert_eq!(value, stored.record.value, "{context}");
                 found.push(stored.record);
             }
         }
-        let rewritten = |record: &Record| is_dead(record.main, compact);
+
         let all = (1..=manifest.applied_index).map(record);
         // Data files from before the compaction contain dead revisions; a rewritten data file does
         // not.
-        let alive: Vec<Record> = all.filter(|record| !rewritten(record)).collect();
-        found.retain(|record| !rewritten(record));
-        assert_eq!(found, alive, "{story}");
+        let alive: Vec<Record> = all.filter(|record| !is_dead(record.main, compact)).collect();
+        found.retain(|record| !is_dead(record.main, compact));
+        assert_eq!(found, alive, "{context}");
+
         let leases = manifest.section("leases").expect("every checkpoint of this test has it");
-        assert_eq!(leases[..], manifest.applied_index.to_le_bytes(), "{story}");
+        assert_eq!(leases[..], manifest.applied_index.to_le_bytes(), "{context}");
     }
 }
 
 /// Runs the workload until it is done or the machine stops. Returns the last index that was
 /// acknowledged, and the last index that may exist.
 async fn run(disk: &SimDisk) -> (u64, u64) {
-    let Ok(mut member) = Member::found(disk).await else { return (0, 0) };
+    let Ok(mut member) = Member::create(disk).await else { return (0, 0) };
     for step in WORKLOAD {
         if member.step(step).await.is_err() {
-            let reach = match step {
+            let unacknowledged_count = match step {
                 Step::Append(_) => 1,
                 Step::Install(ahead) => ahead,
                 Step::Checkpoint | Step::Rewrite => 0,
             };
-            return (member.last, member.last + reach);
+            return (member.last_index, member.last_index + unacknowledged_count);
         }
     }
-    (member.last, member.last)
+    (member.last_index, member.last_index)
 }
 
-fn operations() -> u64 {
+fn operation_count() -> u64 {
     let disk = sim_disk(0);
     block_on(run(&disk));
     assert!(!disk.has_crashed());
@@ -307,58 +326,71 @@ fn operations() -> u64 {
 }
 
 /// Continues after a recovery, cuts the power and recovers again.
-async fn goes_on(disk: &SimDisk, mut member: Member, story: &str) {
+async fn check_further_steps(disk: &SimDisk, mut member: Member, context: &str) {
     for step in [Step::Append(3), Step::Checkpoint, Step::Rewrite, Step::Append(2)] {
         let done = member.step(step).await;
-        done.unwrap_or_else(|error| panic!("{story}: going on with {step:?}: {error}"));
+        done.unwrap_or_else(|error| panic!("{context}: going on with {step:?}: {error}"));
     }
-    let last = member.last;
+
+    let last = member.last_index;
     drop(member);
     disk.power_cut();
     let again = Member::recover(disk).await;
-    let again = again.unwrap_or_else(|error| panic!("{story}: after going on: {error}"));
-    again.check(last, last, story).await;
+    let again = again.unwrap_or_else(|error| panic!("{context}: after going on: {error}"));
+    again.check(last, last, context).await;
+
     let mut unfinished = disk.list(&checkpoint_dir()).await.expect("it is healthy");
     unfinished.extend(disk.list(&root().join("member/wal")).await.expect("it is healthy"));
-    assert!(unfinished.iter().all(|name| !name.ends_with(".tmp")), "{story}: {unfinished:?}");
+    assert!(unfinished.iter().all(|name| !name.ends_with(".tmp")), "{context}: {unfinished:?}");
 }
 
+/// Cuts the power at each disk operation of checkpoints, rewrites and a snapshot install. Recovery
+/// finds every acknowledged entry, and the member can go on.
 #[test]
 fn a_power_cut_at_any_operation_of_a_checkpoint_is_survived() {
-    let operations = operations();
+    let operations = operation_count();
     assert!(operations > 300, "the workload is {operations} operations long");
+
     for crash in 0..operations {
-        for fate in 0..FATES {
-            let story = format!("power cut at operation {crash}, fate {fate}");
-            let disk = sim_disk(crash * FATES + fate);
+        for seed in 0..SEEDS_PER_CRASH {
+            let context = format!("power cut at operation {crash}, seed {seed}");
+            let disk = sim_disk(crash * SEEDS_PER_CRASH + seed);
             disk.arm_crash(crash);
-            let (acked, under_way) = block_on(run(&disk));
-            assert!(disk.has_crashed(), "{story}: did not happen");
+            let (acked, in_flight) = block_on(run(&disk));
+            assert!(disk.has_crashed(), "{context}: did not happen");
             disk.power_cut();
+
             let member = block_on(Member::recover(&disk));
-            let member = member.unwrap_or_else(|error| panic!("{story}: {error}"));
-            block_on(member.check(acked, under_way, &story));
-            block_on(goes_on(&disk, member, &story));
+            let member = member.unwrap_or_else(|error| panic!("{context}: {error}"));
+            block_on(member.check(acked, in_flight, &context));
+            block_on(check_further_steps(&disk, member, &context));
         }
     }
 }
 
+/// Kills the member during the workload, and then cuts the power at each operation of its recovery.
+/// The next recovery still finds every acknowledged entry.
 #[test]
 fn a_kill_and_a_power_cut_in_recovery_are_survived() {
-    for crash in (0..operations()).step_by(2) {
-        for during in 0.. {
-            let story = format!("kill at operation {crash}, power cut at {during} of recovery");
-            let disk = sim_disk(crash * 64 + during);
+    for crash in (0..operation_count()).step_by(2) {
+        for second_crash in 0.. {
+            let context =
+                format!("kill at operation {crash}, power cut at {second_crash} of recovery");
+            let disk = sim_disk(crash * 64 + second_crash);
             disk.arm_crash(crash);
-            let (acked, under_way) = block_on(run(&disk));
+            let (acked, in_flight) = block_on(run(&disk));
             disk.kill();
-            disk.arm_crash(during);
+
+            disk.arm_crash(second_crash);
             drop(block_on(Member::recover(&disk)));
             let crashed = disk.has_crashed();
             disk.power_cut();
+
             let member = block_on(Member::recover(&disk));
-            let member = member.unwrap_or_else(|error| panic!("{story}: {error}"));
-            block_on(member.check(acked, under_way, &story));
+            let member = member.unwrap_or_else(|error| panic!("{context}: {error}"));
+            block_on(member.check(acked, in_flight, &context));
+
+            // Recovery has ended before the second crash, so all its operations were tried.
             if !crashed {
                 break;
             }
@@ -366,7 +398,8 @@ fn a_kill_and_a_power_cut_in_recovery_are_survived() {
     }
 }
 
-fn finished() -> (SimDisk, u64) {
+/// A disk after the whole workload and a power cut, and the index of its last entry.
+fn disk_after_workload() -> (SimDisk, u64) {
     let disk = sim_disk(5);
     let (last, _) = block_on(run(&disk));
     disk.power_cut();
@@ -374,72 +407,87 @@ fn finished() -> (SimDisk, u64) {
 }
 
 #[test]
-fn a_rotten_manifest_gives_way_to_the_one_before() {
-    let (disk, last) = finished();
+fn recovery_falls_back_to_the_older_manifest_if_the_newest_is_corrupt() {
+    let (disk, last) = disk_after_workload();
     let names = block_on(disk.list(&checkpoint_dir())).expect("it is healthy");
     let manifests: Vec<_> = names.iter().filter(|name| name.ends_with(".manifest")).collect();
     assert_eq!(manifests.len(), 2, "{names:?}");
     assert!(disk.rot(&checkpoint_dir().join(manifests[1]), 60, 2));
+
     let member = block_on(Member::recover(&disk)).expect("the older one is continued");
-    assert_eq!(member.last, last);
-    block_on(member.check(last, last, "the newest manifest rotted"));
-    block_on(goes_on(&disk, member, "the newest manifest rotted"));
+    assert_eq!(member.last_index, last);
+    block_on(member.check(last, last, "the newest manifest is corrupt"));
+    block_on(check_further_steps(&disk, member, "the newest manifest is corrupt"));
 }
 
+/// The newest manifest is corrupt, and the log no longer reaches back to the older one. Falling
+/// back would skip entries, so recovery fails and names the corrupt file.
 #[test]
 fn a_manifest_that_the_log_does_not_continue_is_not_used() {
-    let (disk, _) = finished();
+    let (disk, _) = disk_after_workload();
+
     // The log releases entries that the older manifest needs.
     let mut member = block_on(Member::recover(&disk)).expect("it is healthy");
     let reached = member.checkpoint.as_ref().expect("there is one").manifest.applied_index;
     block_on(member.step(Step::Append(40))).expect("it is healthy");
     assert!(block_on(member.wal.release(reached)).expect("it is healthy") > 0);
     drop(member);
+
     let newest = block_on(Manifest::sequences(&disk, &checkpoint_dir())).expect("it is healthy")[0];
     disk.kill();
     assert!(disk.rot(&checkpoint_dir().join(format!("{newest:016x}.manifest")), 60, 2));
+
     let error = block_on(Member::recover(&disk)).map(drop).expect_err("nothing can be trusted");
     let text = error.to_string();
     assert!(text.contains(&format!("{newest:016x}.manifest")), "{text}");
 }
 
 #[test]
-fn a_rotten_data_file_is_refused_when_it_is_read() {
-    let (disk, _) = finished();
+fn a_flipped_bit_in_a_data_file_fails_its_verification() {
+    let (disk, _) = disk_after_workload();
     let member = block_on(Member::recover(&disk)).expect("it is healthy");
     let checkpoint = member.checkpoint.as_ref().expect("there is one");
     let file = &checkpoint.files[0];
+
     assert!(disk.rot(&checkpoint_dir().join(format!("{:016x}.run", file.meta().id)), 100, 0));
-    let error = block_on(verify_file(file)).expect_err("a block has rotted").to_string();
+    let error = block_on(verify_file(file)).expect_err("a block is corrupt").to_string();
     assert!(error.contains("checksum of a block"), "{error}");
 }
 
+/// A member's own checkpoint covers only entries that were in its log. So a shorter log has lost
+/// entries, and recovery fails.
 #[test]
 fn a_log_that_ends_before_its_own_checkpoint_is_refused() {
-    let (disk, last) = finished();
+    let (disk, last) = disk_after_workload();
     let mut member = block_on(Member::recover(&disk)).expect("it is healthy");
     let mut manifest = member.manifest();
     manifest.applied_index = last + 10;
     manifest.sections = vec![];
-    block_on(member.adopt(manifest)).expect("it is healthy");
+    block_on(member.store_manifest(manifest)).expect("it is healthy");
     drop(member);
+
     let error = block_on(Member::recover(&disk)).map(drop).expect_err("the log lost entries");
     assert!(error.to_string().contains("the log ends at"), "{error}");
 }
 
+/// A member crashes after it has installed a snapshot, and before it has reset its log. Recovery
+/// discards the entries and the vote of the old term, and a second recovery finds the same.
 #[test]
-fn a_log_of_another_term_gives_way_to_an_installed_checkpoint() {
+fn recovery_discards_a_log_that_conflicts_with_an_installed_snapshot() {
     let disk = sim_disk(2);
-    let mut member = block_on(Member::found(&disk)).expect("it is healthy");
+    let mut member = block_on(Member::create(&disk)).expect("it is healthy");
     let entries = (1..13).map(|index| entry(TERM, index)).collect();
     let hard_state = Some(HardState { term: TERM, vote: 1, commit: 0 });
     let batch = WalBatch { hard_state, entries, ..WalBatch::default() };
     block_on(member.wal.append(&[batch])).expect("it is healthy");
+
     let mut manifest = member.manifest();
     manifest.installed = true;
-    (manifest.applied_index, manifest.applied_term) = (7, LATER_TERM);
-    block_on(member.adopt(manifest)).expect("it is healthy");
+    manifest.applied_index = 7;
+    manifest.applied_term = LATER_TERM;
+    block_on(member.store_manifest(manifest)).expect("it is healthy");
     drop(member);
+
     // The crash came before the log was reset; entries 8 to 12 follow a different entry 7.
     disk.power_cut();
     let dir = block_on(open_dir(&disk)).expect("nobody has it");
@@ -452,25 +500,30 @@ fn a_log_of_another_term_gives_way_to_an_installed_checkpoint() {
     }
 }
 
+/// A member crashes after an installed snapshot has filled its disk. Recovery must still reset the
+/// log, even if that needs a new segment. The sizes of the entries vary, so that some runs do.
 #[test]
 fn a_start_completes_an_install_that_has_taken_the_last_space() {
     let mut resets_with_a_segment = 0;
     for bytes in (1500..1900).step_by(10) {
         let disk = sim_disk(2);
-        let mut member = block_on(Member::found(&disk)).expect("it is healthy");
+        let mut member = block_on(Member::create(&disk)).expect("it is healthy");
         for index in 1..=4 {
             let hard_state = Some(HardState { term: TERM, vote: 1, commit: index });
             let entries = vec![Entry { data: vec![1; bytes].into(), ..entry(TERM, index) }];
             let batch = WalBatch { hard_state, entries, restart: None };
             block_on(member.wal.append(&[batch])).expect("it is healthy");
         }
+
         let mut manifest = member.manifest();
         manifest.installed = true;
-        (manifest.applied_index, manifest.applied_term) = (500, LATER_TERM);
-        block_on(member.adopt(manifest)).expect("it is healthy");
+        manifest.applied_index = 500;
+        manifest.applied_term = LATER_TERM;
+        block_on(member.store_manifest(manifest)).expect("it is healthy");
         let segment = member.wal.end().0;
         drop(member);
         disk.power_cut();
+
         let dir = block_on(open_dir(&disk)).expect("nobody has it");
         let capacity = disk.used_bytes();
         disk.set_faults(|faults| faults.capacity_bytes = capacity);
@@ -478,6 +531,7 @@ fn a_start_completes_an_install_that_has_taken_the_last_space() {
         assert_eq!(recovered.wal.last_index(), 500);
         resets_with_a_segment += usize::from(recovered.wal.end().0 > segment);
     }
+
     assert!(resets_with_a_segment > 0, "no reset has needed space");
 }
 
@@ -486,19 +540,22 @@ fn two_processes_do_not_share_a_directory() {
     let disk = sim_disk(1);
     let first = block_on(open_dir(&disk)).map(drop);
     first.expect("nobody has it");
+
     let held = block_on(open_dir(&disk)).expect("the first one let go");
     let refused = block_on(open_dir(&disk)).map(drop).expect_err("it is held");
     assert!(matches!(refused, StorageError::Locked { .. }), "{refused}");
     drop(held);
 }
 
+/// A member that has lost its whole log must not start as a new one.
 #[test]
-fn checkpoints_without_a_log_are_not_an_empty_directory() {
-    let (disk, _) = finished();
+fn a_directory_with_checkpoints_but_no_log_is_refused() {
+    let (disk, _) = disk_after_workload();
     let wal_dir = root().join("member/wal");
     for name in block_on(disk.list(&wal_dir)).expect("it is healthy") {
         block_on(disk.remove(&wal_dir.join(name))).expect("it is healthy");
     }
+
     let error = block_on(Member::recover(&disk)).map(drop).expect_err("the log is gone");
     assert!(error.to_string().contains("no log"), "{error}");
 }

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 /// The errors of the columns: ENOSPC, EMFILE, ENOENT and EIO.
 const ERRORS: [i32; 4] = [28, 24, 2, 5];
-const LIMIT: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// For each row, the operations that it stands for, each with a part of its path.
 const ROWS: [(&str, &[(&str, &str)]); 16] = [
@@ -44,10 +44,18 @@ const ROWS: [(&str, &[(&str, &str)]); 16] = [
     ("ask for the free space", &[("free_bytes", "/")]),
 ];
 
-/// An operation that fails, and how often it has.
+/// An operation that fails with `errno` on all paths that contain `path_part`.
+#[derive(Clone, Copy, Debug)]
+struct Failure {
+    operation: &'static str,
+    path_part: &'static str,
+    errno: i32,
+}
+
+/// The failure that is injected now, if any, and how often it has occurred.
 #[derive(Default)]
 struct Fault {
-    failing: Mutex<Option<(&'static str, &'static str, i32)>>,
+    failing: Mutex<Option<Failure>>,
     hits: AtomicU64,
 }
 
@@ -55,13 +63,19 @@ impl Fault {
     fn check(&self, operation: &str, path: &Path) -> io::Result<()> {
         let path = path.to_string_lossy();
         let path = if path.contains("outlines") { "hints" } else { &path };
-        match *self.failing.lock().expect("nobody panics") {
-            Some((failing, part, code)) if failing == operation && path.contains(part) => {
-                self.hits.fetch_add(1, Ordering::Relaxed);
-                Err(io::Error::from_raw_os_error(code))
-            }
-            _ => Ok(()),
+
+        if let Some(failure) = *self.failing.lock().expect("nobody panics")
+            && failure.operation == operation
+            && path.contains(failure.path_part)
+        {
+            self.hits.fetch_add(1, Ordering::Relaxed);
+            return Err(io::Error::from_raw_os_error(failure.errno));
         }
+        Ok(())
+    }
+
+    fn set(&self, failure: Option<Failure>) {
+        *self.failing.lock().expect("nobody panics") = failure;
     }
 }
 
@@ -77,13 +91,14 @@ impl<T> Faulty<T> {
         Arc::new(Faulty { inner, fault: self.fault.clone(), path: path.to_path_buf() })
     }
 
-    fn unless<'a, R: 'a>(
+    fn unless_failing<'a, R: 'a>(
         &self,
-        (operation, path): (&str, &Path),
-        work: impl FnOnce() -> DiskFuture<'a, R>,
+        operation: &str,
+        path: &Path,
+        operate: impl FnOnce() -> DiskFuture<'a, R>,
     ) -> DiskFuture<'a, R> {
         match self.fault.check(operation, path) {
-            Ok(()) => work(),
+            Ok(()) => operate(),
             Err(error) => Box::pin(async { Err(error) }),
         }
     }
@@ -96,41 +111,52 @@ impl Disk for Faulty<MemDisk> {
             Ok(self.file(path, self.inner.create(path).await?))
         })
     }
+
     fn open<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, Arc<dyn File>> {
         Box::pin(async move {
             self.fault.check("open", path)?;
             Ok(self.file(path, self.inner.open(path).await?))
         })
     }
+
     fn rename<'a>(&'a self, from: &'a Path, to: &'a Path) -> DiskFuture<'a, ()> {
-        self.unless(("rename", to), || self.inner.rename(from, to))
+        self.unless_failing("rename", to, || self.inner.rename(from, to))
     }
+
     fn remove<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, ()> {
         self.inner.remove(path)
     }
+
     fn remove_later(&self, path: &Path) {
         self.inner.remove_later(path);
     }
+
     fn remove_long<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, ()> {
-        self.unless(("remove_long", path), || self.inner.remove_long(path))
+        self.unless_failing("remove_long", path, || self.inner.remove_long(path))
     }
+
     fn list<'a>(&'a self, dir: &'a Path) -> DiskFuture<'a, Vec<String>> {
-        self.unless(("list", dir), || self.inner.list(dir))
+        self.unless_failing("list", dir, || self.inner.list(dir))
     }
+
     fn create_dir_all<'a>(&'a self, dir: &'a Path) -> DiskFuture<'a, ()> {
         self.inner.create_dir_all(dir)
     }
+
     fn exists<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, bool> {
         self.inner.exists(path)
     }
+
     fn sync_dir(&self, dir: &Path) -> DiskFuture<'_, ()> {
-        self.unless(("sync_dir", dir), || self.inner.sync_dir(dir))
+        self.unless_failing("sync_dir", dir, || self.inner.sync_dir(dir))
     }
+
     fn lock<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, Box<dyn Send + Sync>> {
         self.inner.lock(path)
     }
+
     fn free_bytes<'a>(&'a self, dir: &'a Path) -> DiskFuture<'a, u64> {
-        self.unless(("free_bytes", dir), || self.inner.free_bytes(dir))
+        self.unless_failing("free_bytes", dir, || self.inner.free_bytes(dir))
     }
 }
 
@@ -138,26 +164,33 @@ impl File for Faulty<Arc<dyn File>> {
     fn len(&self) -> DiskFuture<'_, u64> {
         self.inner.len()
     }
+
     fn read_at_now(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
         self.fault.check("read", &self.path).and_then(|()| self.inner.read_at_now(offset, buf))
     }
+
     fn read(&self, offset: u64, length: usize) -> DiskFuture<'_, Bytes> {
-        self.unless(("read", &self.path), || self.inner.read(offset, length))
+        self.unless_failing("read", &self.path, || self.inner.read(offset, length))
     }
+
     fn write(&self, offset: u64, data: Bytes) -> DiskFuture<'_, ()> {
-        self.unless(("write", &self.path), || self.inner.write(offset, data))
+        self.unless_failing("write", &self.path, || self.inner.write(offset, data))
     }
+
     fn allocate(&self, len: u64) -> DiskFuture<'_, ()> {
-        self.unless(("allocate", &self.path), || self.inner.allocate(len))
+        self.unless_failing("allocate", &self.path, || self.inner.allocate(len))
     }
+
     fn set_len(&self, len: u64) -> DiskFuture<'_, ()> {
         self.inner.set_len(len)
     }
+
     fn sync(&self) -> DiskFuture<'_, ()> {
-        self.unless(("sync", &self.path), || self.inner.sync())
+        self.unless_failing("sync", &self.path, || self.inner.sync())
     }
+
     fn write_and_sync(&self, offset: u64, data: Bytes) -> DiskFuture<'_, ()> {
-        self.unless(("append", &self.path), || self.inner.write_and_sync(offset, data))
+        self.unless_failing("append", &self.path, || self.inner.write_and_sync(offset, data))
     }
 }
 
@@ -171,6 +204,7 @@ async fn start(disk: &MemDisk, fault: &Arc<Fault>) -> Server {
         checkpoints,
         ..ServerConfig::default()
     };
+
     let disk = Faulty { inner: disk.clone(), fault: fault.clone(), path: PathBuf::new() };
     let env = Env {
         clock: Arc::new(RealClock::new()),
@@ -179,6 +213,7 @@ async fn start(disk: &MemDisk, fault: &Arc<Fault>) -> Server {
         secrets: Arc::new(SystemSecrets),
         recorder: Arc::new(NoRecorder),
     };
+
     let server = Server::start(config, env).await.expect("it starts");
     server.ready().await;
     server
@@ -191,11 +226,12 @@ fn value(number: u64) -> Bytes {
 }
 
 /// Puts one key after the other, with checkpoints. Counts the puts whose checkpoint is done.
-async fn work(server: Handle, done: Arc<AtomicU64>) {
+async fn put_and_checkpoint(server: Handle, done: Arc<AtomicU64>) {
     let caller = Caller::anonymous();
     loop {
         let number = done.load(Ordering::Relaxed);
-        let (key, value) = (number.to_string().into(), value(number));
+        let key = number.to_string().into();
+        let value = value(number);
         let put = server.kv.put(&caller, PutRequest { key, value, ..Default::default() }).await;
         if server.maintenance.defragment(&caller).await.is_ok() && put.is_ok() {
             done.fetch_add(1, Ordering::Relaxed);
@@ -204,39 +240,59 @@ async fn work(server: Handle, done: Arc<AtomicU64>) {
     }
 }
 
-async fn check(failing: (&'static str, &'static str, i32), outcome: &str) {
-    let (disk, fault) = (MemDisk::new(), Arc::<Fault>::default());
+fn is_stopped_by_disk(member: &Handle) -> bool {
+    matches!(member.lifecycle.stop_reason(), Some(StopReason::Disk(_)))
+}
+
+/// Whether the member shows an outcome of the table, as far as that can be seen from outside.
+fn shows(member: &Handle, outcome: &str) -> bool {
+    match outcome {
+        "stop" => is_stopped_by_disk(member),
+        "refuse writes" => {
+            let status = member.maintenance.status(&Caller::anonymous()).expect("a status");
+            status.errors.iter().any(|error| error.contains("is full"))
+        }
+        "retry" | "repair" | "ignore" => true,
+        other => panic!("{other:?} is no outcome"),
+    }
+}
+
+/// Injects one failure into a member under writes, and checks its outcome.
+async fn check_cell(failure: Failure, outcome: &str) {
+    let cell = format!("{failure:?} should {outcome}");
+    let disk = MemDisk::new();
+    let fault = Arc::<Fault>::default();
     let server = start(&disk, &fault).await;
-    let (handle, done) = (server.handle(), Arc::new(AtomicU64::new(0)));
-    let what = |step| format!("{failing:?} should {outcome}: {step}");
+    let handle = server.handle();
+
+    // The reserve is removed, so that the member must create it again under the fault.
     let reserve = Path::new("/m/member/reserve");
-    eventually_async(LIMIT, &what("a reserve"), async || {
+    eventually_async(TIMEOUT, &format!("{cell}: a reserve"), async || {
         disk.exists(reserve).await.expect("in memory")
     })
     .await;
-    *fault.failing.lock().expect("nobody panics") = Some(failing);
+    fault.set(Some(failure));
     disk.remove(reserve).await.expect("it is there");
-    let worker = tokio::spawn(work(handle.clone(), done.clone()));
-    let is_stopped = || matches!(handle.lifecycle.stop_reason(), Some(StopReason::Disk(_)));
-    let errors = || handle.maintenance.status(&Caller::anonymous()).expect("a status").errors;
-    let is_shown = || match outcome {
-        "stop" => is_stopped(),
-        "refuse writes" => errors().iter().any(|error| error.contains("is full")),
-        "retry" | "repair" | "ignore" => true,
-        other => panic!("{other:?} is no outcome"),
-    };
-    eventually_async(LIMIT, &what("it shows"), async || {
-        fault.hits.load(Ordering::Relaxed) > 0 && is_shown()
+
+    let done = Arc::new(AtomicU64::new(0));
+    let worker = tokio::spawn(put_and_checkpoint(handle.clone(), done.clone()));
+    eventually_async(TIMEOUT, &format!("{cell}: it shows"), async || {
+        fault.hits.load(Ordering::Relaxed) > 0 && shows(&handle, outcome)
     })
     .await;
+
+    // Writes go on once the failure ends. If it is ignored, they go on while it lasts.
     if outcome != "ignore" {
-        *fault.failing.lock().expect("nobody panics") = None;
+        fault.set(None);
     }
     let before = done.load(Ordering::Relaxed);
-    let is_whole = || handle.internals.files.corruption.files() == 0;
-    let goes_on = || done.load(Ordering::Relaxed) > before + 1 && is_whole();
-    eventually_async(LIMIT, &what("it goes on"), async || goes_on() || is_stopped()).await;
-    assert_eq!(is_stopped(), outcome == "stop", "{}", what("the end"));
+    eventually_async(TIMEOUT, &format!("{cell}: it goes on"), async || {
+        let has_progressed = done.load(Ordering::Relaxed) > before + 1;
+        let is_intact = handle.internals.files.corruption.files() == 0;
+        (has_progressed && is_intact) || is_stopped_by_disk(&handle)
+    })
+    .await;
+    assert_eq!(is_stopped_by_disk(&handle), outcome == "stop", "{cell}: the end");
     worker.abort();
     server.stop();
 
@@ -244,24 +300,28 @@ async fn check(failing: (&'static str, &'static str, i32), outcome: &str) {
     for number in 0..done.load(Ordering::Relaxed) {
         let range = RangeRequest { key: number.to_string().into(), ..Default::default() };
         let read = server.handle().kv.range(&Caller::anonymous(), range).await.expect("a read");
-        assert_eq!(read.kvs[0].value, value(number), "{}", what("a value"));
+        assert_eq!(read.kvs[0].value, value(number), "{cell}: a value");
     }
     server.stop();
 }
 
+/// For each disk operation and each error, the manual says whether a member stops, refuses writes
+/// or goes on. A member does just that, and still has its keys after a restart.
 #[tokio::test]
 async fn every_error_has_the_outcome_that_the_table_names() {
     let page = include_str!("../../docs/internals/storage-format.md");
     let table = page.lines().skip_while(|line| !line.starts_with("| operation | full")).skip(2);
     let rows: Vec<&str> = table.take_while(|line| line.starts_with('|')).collect();
     assert_eq!(rows.len(), ROWS.len(), "each row has a test");
+
     let mut checks = Vec::new();
     for (row, (name, operations)) in rows.into_iter().zip(ROWS) {
         let mut cells = row.split('|').map(str::trim).skip(1);
         assert_eq!(cells.next(), Some(name));
-        for (outcome, code) in cells.zip(ERRORS).filter(|(outcome, _)| !outcome.is_empty()) {
-            let check = |(operation, part): &(_, _)| check((*operation, *part, code), outcome);
-            checks.extend(operations.iter().map(check));
+        for (outcome, errno) in cells.zip(ERRORS).filter(|(outcome, _)| !outcome.is_empty()) {
+            for &(operation, path_part) in operations {
+                checks.push(check_cell(Failure { operation, path_part, errno }, outcome));
+            }
         }
     }
     join_all(checks).await;

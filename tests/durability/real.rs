@@ -25,34 +25,43 @@ impl Drop for Scratch {
     }
 }
 
+/// Takes a file on the real disk through its life: create, allocate, write, read, truncate, rename
+/// and remove. Each step has the result or the error that `Disk` and `File` promise.
 #[tokio::test]
 async fn files_and_names_behave_as_the_contract_says() {
     let scratch = Scratch::new("files");
     let dir: &Path = &scratch.0.join("a/b");
     let disk = RealDisk::default();
     disk.create_dir_all(dir).await.unwrap();
+
     let path = dir.join("x");
     let file = disk.create(&path).await.unwrap();
     assert_eq!(disk.create(&path).await.err().unwrap().kind(), io::ErrorKind::AlreadyExists);
+
     file.allocate(8192).await.unwrap();
     assert_eq!(file.len().await.unwrap(), 8192);
     file.write_and_sync(100, Bytes::from_static(b"hello")).await.unwrap();
+
     let mut bytes = [0; 7];
     file.read_at(99, &mut bytes).await.unwrap();
     assert_eq!(&bytes, b"\0hello\0");
     let end = file.read_at(8190, &mut bytes).await.unwrap_err();
     assert_eq!(end.kind(), io::ErrorKind::UnexpectedEof);
+
     file.set_len(50).await.unwrap();
     file.sync().await.unwrap();
     assert_eq!(file.len().await.unwrap(), 50);
+
     // The failed write shows that the file was not opened for writing, even for root.
-    let looked_at = disk.open_to_read(&path).await.unwrap();
-    assert_eq!(looked_at.len().await.unwrap(), 50);
-    assert!(looked_at.write_at(0, b"x").await.is_err());
+    let read_only = disk.open_to_read(&path).await.unwrap();
+    assert_eq!(read_only.len().await.unwrap(), 50);
+    assert!(read_only.write_at(0, b"x").await.is_err());
+
     disk.rename(&path, &dir.join("y")).await.unwrap();
     disk.sync_dir(dir).await.unwrap();
     assert_eq!(disk.list(dir).await.unwrap(), ["y"]);
     assert!(disk.free_bytes(dir).await.unwrap() > 0);
+
     disk.remove(&dir.join("y")).await.unwrap();
     assert!(!disk.exists(&dir.join("y")).await.unwrap());
     assert_eq!(file.len().await.unwrap(), 50, "who has it open can still read it");
@@ -65,9 +74,11 @@ async fn a_log_on_the_real_disk_is_read_back() {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
     let options = WalOptions::equal(1 << 16);
     let metadata = WalMetadata { cluster_id: 1, member_id: 2 };
+
     let dir = DataDir::open(disk.clone(), &scratch.0).await.unwrap();
     let refused = DataDir::open(disk.clone(), &scratch.0).await.map(drop).unwrap_err();
     assert!(matches!(refused, StorageError::Locked { .. }), "{refused}");
+
     let mut wal = Wal::create(disk.clone(), &dir.wal_dir(), metadata, options).await.unwrap();
     for index in 1..200 {
         let data = Bytes::from(vec![index as u8; 1000]);
@@ -77,6 +88,7 @@ async fn a_log_on_the_real_disk_is_read_back() {
     }
     assert_eq!(wal.segment_count(), 4);
     assert_eq!(wal.release(150).await.unwrap(), 2);
+
     drop((wal, dir));
     let dir = DataDir::open(disk.clone(), &scratch.0).await.unwrap();
     assert!(dir.is_initialised().await.unwrap());
@@ -86,6 +98,8 @@ async fn a_log_on_the_real_disk_is_read_back() {
     assert_eq!(state.repaired, None);
 }
 
+/// `remove_later` works in the background. It still takes effect before a later `create` of the
+/// same path, and so never deletes the new file.
 #[tokio::test]
 async fn a_removal_that_nobody_awaits_never_hits_a_newer_file() {
     let scratch = Scratch::new("order");

@@ -1,14 +1,17 @@
 //! Tests of damaged logs: whatever is damaged, a salvage keeps a log that the member once had, and
 //! never claims less than the member has lost.
+//!
+//! A salvage rebuilds the log from what is readable, and records a `Loss`: `None`, `Entries` if it
+//! still knows where the log ended, or `Unknown` if the end of the log or the vote may be lost too.
 
-use crate::{shared, sim_disk};
+use crate::disk::{shared, sim_disk};
 use bytes::Bytes;
 use detcd_env::Disk;
 use detcd_raft::{Entry, EntryKind, HardState, Loss};
 use detcd_storage::checkpoint::recover;
 use detcd_storage::manifest::Manifest;
 use detcd_storage::{
-    DataDir, Extent, Salvage, Vote, VoteFiles, Wal, WalBatch, WalMetadata, WalOptions,
+    DataDir, Extent, Salvage, Vote, VoteFiles, Wal, WalBatch, WalMetadata, WalOptions, WalState,
 };
 use futures::executor::block_on;
 use sim_machine::disk::SimDisk;
@@ -16,8 +19,9 @@ use std::path::{Path, PathBuf};
 
 const METADATA: WalMetadata = WalMetadata { cluster_id: 0xc1, member_id: 0xa1 };
 const OPTIONS: WalOptions = WalOptions::equal(1536);
-const CHECKPOINT: u64 = 6;
-const LAST: Loss = Loss::Entries { term: 3, index: 14 };
+const CHECKPOINT_INDEX: u64 = 6;
+/// Entries are lost, but the member knows the last one that it had.
+const KNOWN_LOSS: Loss = Loss::Entries { term: 3, index: 14 };
 const HARD_STATE: HardState = HardState { term: 3, vote: 7, commit: 13 };
 
 fn entry((term, index): (u64, u64)) -> Entry {
@@ -35,8 +39,9 @@ fn open(disk: &SimDisk) -> (DataDir, VoteFiles) {
     (dir, votes)
 }
 
-/// A member with a checkpoint and one batch for each entry of `history`.
-fn member(seed: u64) -> (SimDisk, Vec<Extent>) {
+/// The disk of a member with a checkpoint and one batch for each entry of `history`, and the
+/// segments of its log.
+fn member_disk(seed: u64) -> (SimDisk, Vec<Extent>) {
     let disk = sim_disk(seed);
     let (dir, mut votes) = open(&disk);
     let mut wal = block_on(Wal::create(shared(&disk), &dir.wal_dir(), METADATA, OPTIONS)).unwrap();
@@ -46,14 +51,21 @@ fn member(seed: u64) -> (SimDisk, Vec<Extent>) {
         let batch = WalBatch { hard_state, entries: vec![entry((term, index))], restart: None };
         block_on(wal.append(&[batch])).unwrap();
     }
+
     // The last vote was before the last segment began.
-    let (WalMetadata { cluster_id, member_id }, end) = (METADATA, (wal.end().0, 512));
+    let WalMetadata { cluster_id, member_id } = METADATA;
+    let end = (wal.end().0, 512);
     let vote =
         Vote { metadata: METADATA, term: 3, vote: 7, loss: Loss::None, is_alone: false, end };
     block_on(votes.store(vote)).unwrap();
-    let (applied_index, applied_term) = (CHECKPOINT, 2);
-    let manifest =
-        Manifest { cluster_id, member_id, applied_index, applied_term, ..Manifest::default() };
+
+    let manifest = Manifest {
+        cluster_id,
+        member_id,
+        applied_index: CHECKPOINT_INDEX,
+        applied_term: 2,
+        ..Manifest::default()
+    };
     block_on(manifest.store(&disk, &dir.checkpoint_dir())).unwrap();
     (disk, wal.extents())
 }
@@ -62,8 +74,9 @@ fn member(seed: u64) -> (SimDisk, Vec<Extent>) {
 fn start(disk: &SimDisk) -> Option<Loss> {
     let dir = block_on(DataDir::open(shared(disk), Path::new("/data"))).ok()?;
     let mut votes = block_on(VoteFiles::open(shared(disk), &dir.beside_wal())).ok()?;
-    let found = match block_on(dir.check_log(&votes)).and_then(|_| block_on(recover(&dir, OPTIONS)))
-    {
+
+    let recovered = block_on(dir.check_log(&votes)).and_then(|_| block_on(recover(&dir, OPTIONS)));
+    let found = match recovered {
         Err(error) if error.is_damage() => {
             let salvage = block_on(Salvage::read(&dir, &votes)).ok()?.expect("it has an owner");
             let loss = salvage.loss.max(salvage.earlier_loss);
@@ -72,33 +85,53 @@ fn start(disk: &SimDisk) -> Option<Loss> {
         }
         found => found.ok()?,
     };
-    let (log, vote) = (found.log, votes.get().expect("a vote"));
-    let mut logs = history().scan(Vec::new(), |log: &mut Vec<Entry>, next| {
-        log.retain(|kept| kept.index < next.1);
-        log.extend((next.1 > CHECKPOINT).then(|| entry(next)));
-        Some(log.clone())
-    });
-    assert!(logs.any(|earlier| earlier == log.entries), "it never had {:?}", log.entries);
-    let last = log.entries.last().map(|entry| (entry.term, entry.index));
-    match vote.loss {
-        Loss::None => assert_eq!((last, log.hard_state), (Some((3, 14)), HARD_STATE)),
-        Loss::Entries { .. } => assert_eq!(vote.loss, LAST),
-        Loss::Unknown => {}
-    }
-    let is_overwritten = log.entries.iter().any(|entry| entry.term == 2 && entry.index > 8);
-    assert!(!is_overwritten || log.hard_state.commit < 9, "{:?}", log.hard_state);
-    assert!(vote.loss == Loss::Unknown || (log.hard_state.term, log.hard_state.vote) == (3, 7));
+
+    let vote = votes.get().expect("a vote");
+    check_salvaged(&found.log, &vote);
     Some(vote.loss)
 }
 
-/// The losses after `damage` to each of these places, without repetitions.
+/// Whether the log had exactly these entries after the checkpoint, at some point of `history`.
+fn once_had(entries: &[Entry]) -> bool {
+    let mut log: Vec<Entry> = Vec::new();
+    for (term, index) in history() {
+        log.retain(|kept| kept.index < index);
+        if index > CHECKPOINT_INDEX {
+            log.push(entry((term, index)));
+        }
+        if log == entries {
+            return true;
+        }
+    }
+    false
+}
+
+/// Checks that the member once had this log, and that the recorded loss covers all that it lacks.
+fn check_salvaged(log: &WalState, vote: &Vote) {
+    assert!(once_had(&log.entries), "it never had {:?}", log.entries);
+
+    let last = log.entries.last().map(|entry| (entry.term, entry.index));
+    match vote.loss {
+        Loss::None => assert_eq!((last, log.hard_state), (Some((3, 14)), HARD_STATE)),
+        Loss::Entries { .. } => assert_eq!(vote.loss, KNOWN_LOSS),
+        Loss::Unknown => {}
+    }
+
+    // Overwritten entries may come back, but never as committed ones.
+    let is_overwritten = log.entries.iter().any(|entry| entry.term == 2 && entry.index > 8);
+    assert!(!is_overwritten || log.hard_state.commit < 9, "{:?}", log.hard_state);
+    assert!(vote.loss == Loss::Unknown || (log.hard_state.term, log.hard_state.vote) == (3, 7));
+}
+
+/// Damages each place on a fresh disk, and starts the member twice. Returns the losses in the order
+/// of the places. Equal losses in a row count once.
 fn losses(
     places: impl Iterator<Item = (PathBuf, u64)>,
     damage: impl Fn(&SimDisk, &Path, u64) -> bool,
 ) -> Vec<Loss> {
     let mut losses = Vec::new();
     for (path, offset) in places {
-        let (disk, _) = member(1);
+        let (disk, _) = member_disk(1);
         assert!(damage(&disk, &path, offset), "no byte {offset} in {path:?}");
         losses.push(start(&disk).unwrap_or_else(|| panic!("no start: {offset} of {path:?}")));
         assert_eq!(start(&disk), losses.last().copied(), "the second start");
@@ -107,50 +140,71 @@ fn losses(
     losses
 }
 
-fn every(step: usize) -> impl Iterator<Item = (PathBuf, u64)> {
-    let bytes = move |it: Extent| (0..it.bytes).step_by(step).map(move |at| (it.path.clone(), at));
-    member(1).1.into_iter().flat_map(bytes)
+/// Every `step`th byte of each segment, from the oldest to the newest, as a path and an offset.
+fn log_offsets(step: usize) -> impl Iterator<Item = (PathBuf, u64)> {
+    let (_, segments) = member_disk(1);
+    segments.into_iter().flat_map(move |segment| {
+        (0..segment.bytes).step_by(step).map(move |offset| (segment.path.clone(), offset))
+    })
 }
 
+/// Before the checkpoint, a flipped bit loses nothing. After it, entries are lost. Only in the last
+/// batch does it make the end of the log and the vote uncertain.
 #[test]
-fn a_flipped_bit_costs_nothing_before_the_checkpoint_and_the_vote_only_in_the_last_batch() {
-    let found = losses(every(11), |disk, path, offset| disk.rot(path, offset, 1));
+fn the_loss_from_a_flipped_bit_depends_on_its_place_in_the_log() {
+    let found = losses(log_offsets(11), |disk, path, offset| disk.rot(path, offset, 1));
+
     // The header of a segment has nothing that the batches around it lack.
     let (covered, after) = found.split_first().expect("many bytes");
     let (tail, holes) = after.split_last().expect("several outcomes");
     assert_eq!((*covered, *tail), (Loss::None, Loss::Unknown));
-    assert!(holes.contains(&LAST) && !holes.contains(&Loss::Unknown), "{found:?}");
+    assert!(holes.contains(&KNOWN_LOSS) && !holes.contains(&Loss::Unknown), "{found:?}");
 }
 
+/// Unreadable sectors, deleted segments and truncated segments are all salvaged. The later the
+/// damage is in the log, the worse is the recorded loss.
 #[test]
 fn bad_sectors_and_lost_segments_are_noticed() {
-    assert!(losses(every(256), SimDisk::make_unreadable).contains(&Loss::Unknown));
-    let found = losses(every(usize::MAX), |disk, path, _| disk.vanish(path));
-    assert_eq!(found, [Loss::None, LAST, Loss::Unknown]);
+    assert!(losses(log_offsets(256), SimDisk::make_unreadable).contains(&Loss::Unknown));
+
+    let found = losses(log_offsets(usize::MAX), |disk, path, _| disk.vanish(path));
+    assert_eq!(found, [Loss::None, KNOWN_LOSS, Loss::Unknown]);
+
     // A cut exactly between two batches of the last segment looks like the end of the log.
-    let within = every(40).map(|(path, offset)| (path, offset + 3));
-    assert_eq!(losses(within, SimDisk::cut), [Loss::None, LAST, Loss::Unknown]);
+    let within = log_offsets(40).map(|(path, offset)| (path, offset + 3));
+    assert_eq!(losses(within, SimDisk::cut), [Loss::None, KNOWN_LOSS, Loss::Unknown]);
 }
 
+/// The vote is stored twice. A flipped bit in one copy loses nothing. With both copies corrupt, the
+/// member records that it does not know its vote.
 #[test]
 fn one_vote_file_may_be_damaged_but_not_both() {
     let paths = ["/data/member/vote.0", "/data/member/vote.1"].map(PathBuf::from);
-    let places = || paths.iter().flat_map(|path| (0..108).map(move |at| (path.clone(), at)));
-    assert_eq!(losses(places(), |disk, path, at| disk.rot(path, at, 0)), [Loss::None]);
-    let both = |disk: &SimDisk, _: &Path, at| paths.iter().all(|path| disk.rot(path, at, 0));
-    assert_eq!(losses(places().take(20), both), [Loss::Unknown]);
+    let places = paths.iter().flat_map(|path| (0..108).map(move |at| (path.clone(), at)));
+
+    let in_one = losses(places.clone(), |disk, path, at| disk.rot(path, at, 0));
+    assert_eq!(in_one, [Loss::None]);
+
+    let in_both =
+        losses(places.take(20), |disk, _, at| paths.iter().all(|path| disk.rot(path, at, 0)));
+    assert_eq!(in_both, [Loss::Unknown]);
 }
 
+/// A salvage replaces a corrupt log with a shorter, valid one. Wherever a power cut interrupts it,
+/// the next start still knows that entries were lost.
 #[test]
 fn a_crash_at_any_step_of_a_salvage_does_not_hide_the_loss() {
     for seed in 0..8 {
         for operation in 0.. {
-            let (disk, extents) = member(seed);
+            let (disk, extents) = member_disk(seed);
             assert!(disk.rot(&extents[2].path, 600, 0));
+
             disk.arm_crash(operation);
             let first = start(&disk);
             disk.power_cut();
-            assert_eq!(start(&disk), Some(LAST), "seed {seed}, operation {operation}");
+            assert_eq!(start(&disk), Some(KNOWN_LOSS), "seed {seed}, operation {operation}");
+
+            // The salvage has ended before the crash, so all its operations were tried.
             if first.is_some() {
                 assert!(operation > 10, "only {operation} steps");
                 break;
@@ -159,11 +213,14 @@ fn a_crash_at_any_step_of_a_salvage_does_not_hide_the_loss() {
     }
 }
 
+/// A salvage writes the whole log as one batch. If that later loses a sector, it looks like a torn
+/// last write. But its entries were acknowledged, so the member must record a loss.
 #[test]
 fn the_only_batch_of_a_repaired_log_is_not_taken_for_a_torn_one() {
-    let (disk, extents) = member(1);
+    let (disk, extents) = member_disk(1);
     assert!(disk.rot(&extents[0].path, 20, 0));
     assert_eq!(start(&disk), Some(Loss::None));
+
     let dir = open(&disk).0.wal_dir();
     let new = block_on(disk.list(&dir))
         .unwrap()
@@ -174,36 +231,44 @@ fn the_only_batch_of_a_repaired_log_is_not_taken_for_a_torn_one() {
     assert_eq!(start(&disk), Some(Loss::Unknown));
 }
 
+/// A log that is truncated between two batches looks whole. The vote files record where it ended,
+/// and so reveal the loss.
 #[test]
 fn the_vote_files_show_that_a_log_was_longer() {
-    let (disk, extents) = member(1);
+    let (disk, extents) = member_disk(1);
     let (dir, mut votes) = open(&disk);
     let end = block_on(recover(&dir, OPTIONS)).unwrap().wal.end();
     block_on(votes.store(Vote { term: 4, end, ..votes.get().unwrap() })).unwrap();
+
     assert!(disk.cut(&extents.last().unwrap().path, 512));
     let wal = block_on(recover(&dir, OPTIONS)).expect("it looks whole").wal;
     assert!(votes.check_end(&wal).is_err_and(|error| error.is_damage()));
     assert_eq!(block_on(Salvage::read(&dir, &votes)).unwrap().unwrap().loss, Loss::Unknown);
 }
 
+/// Extents tell the scrub which bytes of the segments to check. Recovery finds the same ones as the
+/// writer had, also after the log was rewritten into one segment, which loses nothing.
 #[test]
 fn extents_describe_the_segments_and_a_rewrite_replaces_them() {
-    let (disk, written) = member(1);
+    let (disk, written) = member_disk(1);
     let (dir, _) = open(&disk);
     let mut found = block_on(recover(&dir, OPTIONS)).unwrap();
     assert_eq!(found.wal.extents(), written);
-    let old = block_on(found.wal.rewrite((CHECKPOINT, 2), found.log.entries)).unwrap();
+
+    let old = block_on(found.wal.rewrite((CHECKPOINT_INDEX, 2), found.log.entries)).unwrap();
     assert_eq!(block_on(old.remove()).unwrap(), written.len());
     let rewritten = found.wal.extents();
     assert_eq!(block_on(disk.list(&dir.wal_dir())).unwrap().len(), 1);
+
     disk.power_cut();
     assert_eq!(block_on(recover(&dir, OPTIONS)).unwrap().wal.extents(), rewritten);
     assert_eq!(start(&disk), Some(Loss::None));
 }
 
+/// Storing a vote is durable even if nothing has changed but the number of the last segment.
 #[test]
 fn the_vote_files_name_a_new_segment_even_after_a_power_cut() {
-    let (disk, _) = member(1);
+    let (disk, _) = member_disk(1);
     let (_dir, mut votes) = open(&disk);
     let mut vote = votes.get().unwrap();
     block_on(votes.store(vote)).unwrap();

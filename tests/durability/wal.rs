@@ -1,7 +1,7 @@
 //! Tests of the write-ahead log: crashes at every disk operation, torn writes, corruption, full
 //! disks.
 
-use crate::{shared, sim_disk};
+use crate::disk::{shared, sim_disk};
 use bytes::Bytes;
 use detcd_env::Disk;
 use detcd_raft::{Entry, EntryKind, HardState};
@@ -10,15 +10,26 @@ use futures::FutureExt;
 use futures::executor::block_on;
 use sim_machine::disk::SimDisk;
 use sim_machine::disk::faults::Operation as DiskOperation;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 const METADATA: WalMetadata = WalMetadata { cluster_id: 0xc1, member_id: 0xa1 };
 const OPTIONS: WalOptions = WalOptions::equal(2048);
 /// How many outcomes for the unsynced sectors are tried at each crash point.
-const FATES: u64 = 48;
+const SEEDS_PER_CRASH: u64 = 48;
+const SECTOR_BYTES: usize = 512;
 
 fn wal_dir() -> PathBuf {
     PathBuf::from("/data/member/wal")
+}
+
+fn create_wal(disk: &SimDisk) -> Wal {
+    block_on(Wal::create(shared(disk), &wal_dir(), METADATA, OPTIONS)).expect("the disk is healthy")
+}
+
+/// Opens the log, and reads the entries after a checkpoint.
+fn open_wal(disk: &SimDisk, checkpoint_index: u64) -> Result<(Wal, WalState), StorageError> {
+    block_on(Wal::open(shared(disk), &wal_dir(), checkpoint_index, OPTIONS))
 }
 
 /// An entry of `size` bytes, whose data contains its term and index.
@@ -36,19 +47,34 @@ fn entry(term: u64, index: u64, size: usize) -> Entry {
 #[derive(Clone)]
 enum Step {
     Append(Vec<WalBatch>),
-    Reset(u64, u64, HardState),
+    /// A snapshot with this index and term is installed, and the log starts over after it.
+    Reset {
+        index: u64,
+        term: u64,
+        hard_state: HardState,
+    },
     /// A checkpoint reaches this index, and the log before it is released.
     Release(u64),
 }
 
+/// A batch whose hard state is given as `(term, vote, commit)`.
 fn batch(hard_state: Option<(u64, u64, u64)>, entries: Vec<Entry>) -> WalBatch {
     let hard_state = hard_state.map(|(term, vote, commit)| HardState { term, vote, commit });
     WalBatch { hard_state, entries, ..WalBatch::default() }
 }
 
+/// A step that appends one `batch`.
+fn append(hard_state: Option<(u64, u64, u64)>, entries: Vec<Entry>) -> Step {
+    Step::Append(vec![batch(hard_state, entries)])
+}
+
+/// One batch with one entry of `size` bytes. Nothing is committed.
+fn one_entry(term: u64, index: u64, size: usize) -> [WalBatch; 1] {
+    [batch(Some((term, 1, 0)), vec![entry(term, index, size)])]
+}
+
 /// Appends of many sizes, overwritten entries, releases, a reset, and more appends.
 fn workload() -> Vec<Step> {
-    let append = |hard_state, entries| Step::Append(vec![batch(hard_state, entries)]);
     let mut steps = vec![
         append(Some((1, 1, 2)), vec![]),
         append(None, (3..6).map(|index| entry(1, index, 300)).collect()),
@@ -66,14 +92,20 @@ fn workload() -> Vec<Step> {
     ];
     steps.extend((10..20).map(|index| append(Some((3, 0, index - 1)), vec![entry(3, index, 400)])));
     steps.push(Step::Release(15));
-    steps.push(Step::Reset(30, 4, HardState { term: 4, vote: 0, commit: 30 }));
+
+    steps.push(Step::Reset {
+        index: 30,
+        term: 4,
+        hard_state: HardState { term: 4, vote: 0, commit: 30 },
+    });
     steps.push(append(Some((4, 2, 30)), (31..34).map(|index| entry(4, index, 100)).collect()));
     steps.push(Step::Release(31));
     steps.push(append(Some((4, 2, 33)), (34..36).map(|index| entry(4, index, 900)).collect()));
+
     // After an install, the entries committed since are written in the same batch: all or nothing.
     let entries = (51..54).map(|index| entry(5, index, 300)).collect();
-    let behind = WalBatch { restart: Some((50, 5)), ..batch(Some((5, 0, 53)), entries) };
-    steps.push(Step::Append(vec![batch(None, vec![entry(4, 36, 100)]), behind]));
+    let restart = WalBatch { restart: Some((50, 5)), ..batch(Some((5, 0, 53)), entries) };
+    steps.push(Step::Append(vec![batch(None, vec![entry(4, 36, 100)]), restart]));
     steps
 }
 
@@ -82,7 +114,7 @@ fn workload() -> Vec<Step> {
 struct Model {
     hard_state: HardState,
     entries: Vec<Entry>,
-    after: u64,
+    checkpoint_index: u64,
 }
 
 impl Model {
@@ -92,7 +124,7 @@ impl Model {
                 for batch in batches {
                     if let Some((index, _)) = batch.restart {
                         self.entries.clear();
-                        self.after = index;
+                        self.checkpoint_index = index;
                     }
                     for entry in &batch.entries {
                         self.entries.retain(|kept| kept.index < entry.index);
@@ -101,13 +133,13 @@ impl Model {
                     self.hard_state = batch.hard_state.unwrap_or(self.hard_state);
                 }
             }
-            Step::Reset(index, _, hard_state) => {
+            Step::Reset { index, hard_state, .. } => {
                 self.entries.clear();
                 self.hard_state = *hard_state;
-                self.after = *index;
+                self.checkpoint_index = *index;
             }
             Step::Release(up_to) => {
-                self.after = *up_to;
+                self.checkpoint_index = *up_to;
                 self.entries.retain(|kept| kept.index > *up_to);
             }
         }
@@ -120,14 +152,17 @@ async fn run(disk: &SimDisk, steps: &[Step]) -> (Option<Model>, Option<Model>) {
     let bootstrap = [batch(Some((1, 0, 2)), vec![entry(1, 1, 60), entry(1, 2, 70)])];
     let mut model = Model::default();
     model.step(&Step::Append(bootstrap.to_vec()));
-    let made = Wal::create_with(shared(disk), &wal_dir(), METADATA, OPTIONS, &bootstrap).await;
-    let Ok(mut wal) = made else { return (None, Some(model)) };
+
+    let created = Wal::create_with(shared(disk), &wal_dir(), METADATA, OPTIONS, &bootstrap).await;
+    let Ok(mut wal) = created else { return (None, Some(model)) };
+
     for step in steps {
         let before = model.clone();
         model.step(step);
+
         let done = match step {
             Step::Append(batches) => wal.append(batches).await,
-            Step::Reset(index, term, state) => wal.reset(*index, *term, *state).await,
+            Step::Reset { index, term, hard_state } => wal.reset(*index, *term, *hard_state).await,
             Step::Release(up_to) => wal.release(*up_to).await.map(drop),
         };
         if done.is_err() {
@@ -137,142 +172,165 @@ async fn run(disk: &SimDisk, steps: &[Step]) -> (Option<Model>, Option<Model>) {
     (Some(model), None)
 }
 
-fn says(state: &WalState, after: u64) -> Model {
+fn model_of(state: &WalState, checkpoint_index: u64) -> Model {
     assert_eq!(state.metadata, METADATA);
-    Model { hard_state: state.hard_state, entries: state.entries.clone(), after }
+    Model { hard_state: state.hard_state, entries: state.entries.clone(), checkpoint_index }
 }
 
-/// Opens the log for a checkpoint that reaches `model.after`, and compares it with the model.
-async fn recovers_to(disk: &SimDisk, model: &Model) -> Result<(Wal, bool), StorageError> {
-    let (wal, state) = Wal::open(shared(disk), &wal_dir(), model.after, OPTIONS).await?;
-    let equal = says(&state, model.after) == *model;
-    Ok((wal, equal))
+/// Opens the log for a checkpoint at `model.checkpoint_index`, and compares it with the model.
+async fn open_and_compare(disk: &SimDisk, model: &Model) -> Result<(Wal, bool), StorageError> {
+    let (wal, state) = Wal::open(shared(disk), &wal_dir(), model.checkpoint_index, OPTIONS).await?;
+    let is_equal = model_of(&state, model.checkpoint_index) == *model;
+    Ok((wal, is_equal))
 }
 
 /// Opens the log after a crash. It must contain the acknowledged steps, or these and the step that
 /// was interrupted. The checkpoint of a release or a reset is durable before the step begins.
-async fn check(
+async fn check_recovery(
     disk: &SimDisk,
     acked: Option<Model>,
     in_flight: Option<Model>,
-    story: &str,
+    context: &str,
 ) -> Model {
     if !Wal::exists(&disk.clone(), &wal_dir()).await.expect("the directory can be listed") {
-        assert!(acked.is_none(), "{story}: the log is gone");
+        assert!(acked.is_none(), "{context}: the log is gone");
         let created = Wal::create(shared(disk), &wal_dir(), METADATA, OPTIONS).await;
-        created.unwrap_or_else(|error| panic!("{story}: making the log again: {error}"));
+        created.unwrap_or_else(|error| panic!("{context}: making the log again: {error}"));
         return Model::default();
     }
-    let reached = in_flight.as_ref().or(acked.as_ref()).expect("a log was begun").after;
+
+    let checkpoint_index =
+        in_flight.as_ref().or(acked.as_ref()).expect("a log was begun").checkpoint_index;
     let mut acked = acked.unwrap_or_default();
     // The newer checkpoint exists, but the log may still be as before.
-    acked.after = reached;
-    acked.entries.retain(|entry| entry.index > reached);
-    let opened = Wal::open(shared(disk), &wal_dir(), reached, OPTIONS).await;
-    let (_, state) = opened.unwrap_or_else(|error| panic!("{story}: {error}"));
-    let found = says(&state, reached);
-    assert!(found == acked || Some(&found) == in_flight.as_ref(), "{story}: found {found:#?}");
+    acked.checkpoint_index = checkpoint_index;
+    acked.entries.retain(|entry| entry.index > checkpoint_index);
+
+    let opened = Wal::open(shared(disk), &wal_dir(), checkpoint_index, OPTIONS).await;
+    let (_, state) = opened.unwrap_or_else(|error| panic!("{context}: {error}"));
+    let found = model_of(&state, checkpoint_index);
+    assert!(found == acked || Some(&found) == in_flight.as_ref(), "{context}: found {found:#?}");
     found
 }
 
 /// Appends `count` entries after the recovered ones, and reads all of them after a power cut.
-async fn goes_on(disk: &SimDisk, mut model: Model, count: u64, story: &str) {
-    let (mut wal, equal) = recovers_to(disk, &model).await.expect("it was opened before");
-    assert!(equal, "{story}: a second opening says something else");
+async fn check_further_appends(disk: &SimDisk, mut model: Model, count: u64, context: &str) {
+    let (mut wal, is_equal) = open_and_compare(disk, &model).await.expect("it was opened before");
+    assert!(is_equal, "{context}: a second opening says something else");
+
     let term = model.hard_state.term + 1;
-    if wal.last_index() < model.after {
+    if wal.last_index() < model.checkpoint_index {
         // The crash came between the checkpoint and the reset, so recovery repeats the reset.
-        let state = HardState { term, vote: 0, commit: model.after };
-        wal.reset(model.after, term, state).await.expect("the disk is healthy");
+        let state = HardState { term, vote: 0, commit: model.checkpoint_index };
+        wal.reset(model.checkpoint_index, term, state).await.expect("the disk is healthy");
         model.hard_state = state;
     }
-    let next = model.entries.last().map_or(model.after, |entry| entry.index) + 1;
+
+    let next = model.entries.last().map_or(model.checkpoint_index, |entry| entry.index) + 1;
     for index in next..next + count {
         let entries = vec![entry(term, index, 600)];
-        let step = Step::Append(vec![batch(Some((term, 3, model.hard_state.commit)), entries)]);
-        model.step(&step);
-        let Step::Append(batches) = step else { unreachable!("it was made above") };
-        wal.append(&batches).await.unwrap_or_else(|error| panic!("{story}: going on: {error}"));
+        let batches = vec![batch(Some((term, 3, model.hard_state.commit)), entries)];
+        model.step(&Step::Append(batches.clone()));
+        wal.append(&batches).await.unwrap_or_else(|error| panic!("{context}: going on: {error}"));
     }
+
     drop(wal);
     disk.power_cut();
-    let reopened = recovers_to(disk, &model).await;
-    let (_, equal) = reopened.unwrap_or_else(|error| panic!("{story}: after going on: {error}"));
-    assert!(equal, "{story}: what was appended after the crash is not there");
+    let reopened = open_and_compare(disk, &model).await;
+    let (_, is_equal) =
+        reopened.unwrap_or_else(|error| panic!("{context}: after going on: {error}"));
+    assert!(is_equal, "{context}: what was appended after the crash is not there");
 }
 
 /// The number of disk operations of the workload.
-fn operations_of(steps: &[Step]) -> u64 {
+fn operation_count(steps: &[Step]) -> u64 {
     let disk = sim_disk(0);
     block_on(run(&disk, steps));
     disk.counters().operations
 }
 
+/// Cuts the power at each disk operation of the workload in turn. The log then has all acknowledged
+/// steps, has the interrupted step in full or not at all, and can be appended to.
 #[test]
 fn a_power_cut_at_any_operation_loses_nothing_acknowledged() {
     let steps = workload();
-    let operations = operations_of(&steps);
+    let operations = operation_count(&steps);
     assert!(operations > 100, "the workload is {operations} operations long");
+
     let mut torn = 0;
     for crash in 0..operations {
-        for fate in 0..FATES {
-            let story = format!("power cut at operation {crash}, fate {fate}");
-            let disk = sim_disk(crash * FATES + fate);
+        for seed in 0..SEEDS_PER_CRASH {
+            let context = format!("power cut at operation {crash}, seed {seed}");
+            let disk = sim_disk(crash * SEEDS_PER_CRASH + seed);
             disk.arm_crash(crash);
             let (acked, in_flight) = block_on(run(&disk, &steps));
-            assert!(disk.has_crashed(), "{story}: did not happen");
+            assert!(disk.has_crashed(), "{context}: did not happen");
             disk.power_cut();
             torn += disk.counters().torn_writes;
-            let found = block_on(check(&disk, acked, in_flight, &story));
-            block_on(goes_on(&disk, found, 4, &story));
+
+            let found = block_on(check_recovery(&disk, acked, in_flight, &context));
+            block_on(check_further_appends(&disk, found, 4, &context));
         }
     }
+
     assert!(torn > 100, "only {torn} writes were torn");
 }
 
+/// Kills the process at each disk operation of the workload in turn. Recovery then sees unsynced
+/// data in the page cache, and must make all that it uses durable.
 #[test]
 fn a_kill_at_any_operation_loses_nothing_acknowledged() {
     let steps = workload();
-    for crash in 0..operations_of(&steps) {
+    for crash in 0..operation_count(&steps) {
         // Data that was read after a kill must also survive a later power cut. And what is appended
         // next, before anything else is synced, must not depend on a file name that is not synced.
-        for (then_cut, count) in [(true, 4), (false, 1)] {
-            for fate in 0..4 {
-                let story = format!("kill at operation {crash}, cut {then_cut}, fate {fate}");
-                let disk = sim_disk(crash * 4 + fate);
+        for (cuts_power, count) in [(true, 4), (false, 1)] {
+            for seed in 0..4 {
+                let context = format!("kill at operation {crash}, cut {cuts_power}, seed {seed}");
+                let disk = sim_disk(crash * 4 + seed);
                 disk.arm_crash(crash);
                 let (acked, in_flight) = block_on(run(&disk, &steps));
                 disk.kill();
-                let found = block_on(check(&disk, acked, in_flight, &story));
-                if then_cut {
+
+                let found = block_on(check_recovery(&disk, acked, in_flight, &context));
+                if cuts_power {
                     disk.power_cut();
-                    let again = block_on(check(&disk, Some(found.clone()), None, &story));
-                    assert_eq!(found, again, "{story}: recovery counted on the page cache");
+                    let again =
+                        block_on(check_recovery(&disk, Some(found.clone()), None, &context));
+                    assert_eq!(found, again, "{context}: recovery counted on the page cache");
                 }
-                block_on(goes_on(&disk, found, count, &story));
+                block_on(check_further_appends(&disk, found, count, &context));
             }
         }
     }
 }
 
+/// Recovery itself writes, for example to cut off a torn batch. A second power cut at any of its
+/// operations still leaves all acknowledged steps.
 #[test]
-fn a_power_cut_during_recovery_changes_nothing() {
+fn a_power_cut_during_recovery_loses_nothing_acknowledged() {
     let steps = workload();
-    for crash in (0..operations_of(&steps)).step_by(3) {
-        for during in 0.. {
-            let story = format!("power cut at operation {crash}, then at {during} of recovery");
-            let disk = sim_disk(crash + during);
+    for crash in (0..operation_count(&steps)).step_by(3) {
+        for second_crash in 0.. {
+            let context =
+                format!("power cut at operation {crash}, then at {second_crash} of recovery");
+            let disk = sim_disk(crash + second_crash);
             disk.arm_crash(crash);
             let (acked, in_flight) = block_on(run(&disk, &steps));
             disk.power_cut();
-            disk.arm_crash(during);
-            let after = in_flight.as_ref().or(acked.as_ref()).map_or(0, |model| model.after);
-            let opened = block_on(Wal::open(shared(&disk), &wal_dir(), after, OPTIONS));
+
+            disk.arm_crash(second_crash);
+            let checkpoint_index =
+                in_flight.as_ref().or(acked.as_ref()).map_or(0, |model| model.checkpoint_index);
+            let opened = open_wal(&disk, checkpoint_index);
             let crashed = disk.has_crashed();
             drop(opened);
             disk.power_cut();
-            let found = block_on(check(&disk, acked, in_flight, &story));
-            block_on(goes_on(&disk, found, 4, &story));
+
+            let found = block_on(check_recovery(&disk, acked, in_flight, &context));
+            block_on(check_further_appends(&disk, found, 4, &context));
+
+            // Recovery has ended before the second crash, so all its operations were tried.
             if !crashed {
                 break;
             }
@@ -281,7 +339,7 @@ fn a_power_cut_during_recovery_changes_nothing() {
 }
 
 /// A log after all steps, with everything synced.
-fn finished(steps: &[Step]) -> (SimDisk, Model) {
+fn synced_log(steps: &[Step]) -> (SimDisk, Model) {
     let disk = sim_disk(7);
     let (model, in_flight) = block_on(run(&disk, steps));
     assert!(in_flight.is_none());
@@ -289,20 +347,25 @@ fn finished(steps: &[Step]) -> (SimDisk, Model) {
     (disk, model.expect("the log was made"))
 }
 
+/// Flips a bit in each byte of each segment in turn. Either the log reads as before, or opening it
+/// fails with an error that names the segment.
 #[test]
 fn a_flipped_bit_anywhere_is_detected_or_harmless() {
-    let (pristine, model) = finished(&workload());
+    let (pristine, model) = synced_log(&workload());
     let files = block_on(pristine.list(&wal_dir())).expect("the log is there");
-    let (mut detected, mut harmless) = (0, 0);
+
+    let mut detected = 0;
+    let mut harmless = 0;
     for name in &files {
         let path = wal_dir().join(name);
         let length = block_on(pristine.file_len(&path)).expect("it is there");
         for offset in 0..length {
             let disk = pristine.durable_image();
             assert!(disk.rot(&path, offset, (offset % 8) as u8));
-            match block_on(recovers_to(&disk, &model)) {
-                Ok((_, equal)) => {
-                    assert!(equal, "byte {offset} of {name} flipped: another log is read");
+
+            match block_on(open_and_compare(&disk, &model)) {
+                Ok((_, is_equal)) => {
+                    assert!(is_equal, "byte {offset} of {name} flipped: another log is read");
                     harmless += 1;
                 }
                 Err(error) => {
@@ -313,12 +376,13 @@ fn a_flipped_bit_anywhere_is_detected_or_harmless() {
             }
         }
     }
+
     println!("{detected} flips detected, {harmless} harmless");
     assert!(detected > 4_000, "only {detected} flips were detected");
 }
 
 /// The lengths of the segments, oldest first.
-fn lengths(disk: &SimDisk) -> Vec<usize> {
+fn segment_lengths(disk: &SimDisk) -> Vec<usize> {
     let names = disk.list(&wal_dir()).now_or_never().expect("it takes no time").unwrap();
     names.iter().map(|name| disk.durable_bytes(&wal_dir().join(name)).unwrap().len()).collect()
 }
@@ -329,83 +393,103 @@ fn segments_double_from_the_first_length_to_the_full_one() {
     let disk = sim_disk(1);
     block_on(async {
         let mut wal = Wal::create(shared(&disk), &wal_dir(), METADATA, options).await.unwrap();
-        assert_eq!((lengths(&disk), wal.next_segment_bytes()), (vec![2048], 4096));
+        assert_eq!((segment_lengths(&disk), wal.next_segment_bytes()), (vec![2048], 4096));
+
         for index in 1..40 {
             wal.append(&[batch(None, vec![entry(1, index, 1200)])]).await.unwrap();
         }
-        assert_eq!(lengths(&disk)[..5], [2048, 4096, 8192, 16384, 16384]);
+        assert_eq!(segment_lengths(&disk)[..5], [2048, 4096, 8192, 16384, 16384]);
         assert_eq!(wal.next_segment_bytes(), 16384);
+
         drop(wal);
         let (wal, state) = Wal::open(shared(&disk), &wal_dir(), 0, options).await.unwrap();
         assert_eq!((state.entries.len(), wal.next_segment_bytes()), (39, 16384));
     });
 }
 
-/// Tears the last batch in every way in which sectors can be missing, and corrupts the batch
-/// before.
+/// A copy of the disk in which parts of one write are zeros. Bit `n` of `missing` stands for the
+/// `n`th sector that the write has touched.
+fn tear(disk: &SimDisk, path: &Path, write: &Range<usize>, missing: u32) -> SimDisk {
+    let disk = disk.durable_image();
+    let file = block_on(disk.open(path)).unwrap();
+    for (number, sector) in sectors(write).enumerate() {
+        if missing & (1 << number) != 0 {
+            let start = (sector * SECTOR_BYTES).max(write.start);
+            let end = ((sector + 1) * SECTOR_BYTES).min(write.end);
+            block_on(file.write_at(start as u64, &vec![0; end - start])).unwrap();
+        }
+    }
+    disk
+}
+
+/// The numbers of the sectors that these bytes touch.
+fn sectors(bytes: &Range<usize>) -> Range<usize> {
+    bytes.start / SECTOR_BYTES..bytes.end.div_ceil(SECTOR_BYTES)
+}
+
+/// A power cut can tear the last batch, so recovery drops that. An earlier batch was synced, so the
+/// same damage there is corruption. Tries every combination of missing sectors in both.
 #[test]
 fn a_torn_last_batch_is_cut_and_a_torn_middle_is_refused() {
-    let first = Step::Append(vec![batch(Some((1, 1, 0)), vec![entry(1, 1, 1400)])]);
-    let second = Step::Append(vec![batch(None, vec![entry(1, 2, 1400), entry(1, 3, 700)])]);
+    let first = one_entry(1, 1, 1400);
+    let second = [batch(None, vec![entry(1, 2, 1400), entry(1, 3, 700)])];
+    let mut only_first = Model::default();
+    only_first.step(&Step::Append(first.to_vec()));
+
     let options = WalOptions::equal(16384);
     let disk = sim_disk(1);
-    let mut kept = Model::default();
-    kept.step(&first);
-    let steps = [first, second];
     block_on(async {
         let mut wal = Wal::create(shared(&disk), &wal_dir(), METADATA, options).await.unwrap();
-        for step in &steps {
-            let Step::Append(batches) = step else { unreachable!("both append") };
-            wal.append(batches).await.unwrap();
-        }
+        wal.append(&first).await.unwrap();
+        wal.append(&second).await.unwrap();
     });
+
+    // The segment's header fills one sector, and each batch begins with the same magic number.
     let name = block_on(disk.list(&wal_dir())).unwrap().remove(0);
     let path = wal_dir().join(name);
     let bytes = disk.durable_bytes(&path).unwrap();
-    let magic = bytes[512..516].to_vec();
-    let second_at = (520..bytes.len()).find(|at| bytes[*at..].starts_with(&magic)).unwrap();
+    let magic = &bytes[SECTOR_BYTES..][..4];
+    let boundary =
+        (SECTOR_BYTES + 8..bytes.len()).find(|at| bytes[*at..].starts_with(magic)).unwrap();
     let end = bytes.iter().rposition(|byte| *byte != 0).unwrap() + 1;
-    let tear = |from: usize, to: usize, missing: u32| {
-        let disk = disk.durable_image();
-        let file = block_on(disk.open(&path)).unwrap();
-        for (number, sector) in (from / 512..to.div_ceil(512)).enumerate() {
-            if missing & (1 << number) != 0 {
-                let start = (sector * 512).max(from);
-                let end = ((sector + 1) * 512).min(to);
-                block_on(file.write_at(start as u64, &vec![0; end - start])).unwrap();
-            }
-        }
-        disk
-    };
-    let sectors = end.div_ceil(512) - second_at / 512;
-    for missing in 1u32..1 << sectors {
-        let disk = tear(second_at, end, missing);
-        let opened = block_on(recovers_to(&disk, &kept));
-        let (_, equal) = opened.unwrap_or_else(|error| panic!("tear {missing:b}: {error}"));
-        assert!(equal, "tear {missing:b}: another log is read");
+
+    let second_write = boundary..end;
+    for missing in 1u32..1 << sectors(&second_write).len() {
+        let disk = tear(&disk, &path, &second_write, missing);
+        let opened = block_on(open_and_compare(&disk, &only_first));
+        let (_, is_equal) = opened.unwrap_or_else(|error| panic!("tear {missing:b}: {error}"));
+        assert!(is_equal, "tear {missing:b}: another log is read");
     }
-    let sectors = second_at.div_ceil(512) - 1;
-    for missing in 1u32..1 << sectors {
-        let disk = tear(512, second_at, missing);
-        let opened = block_on(recovers_to(&disk, &kept));
+
+    let first_write = SECTOR_BYTES..boundary;
+    for missing in 1u32..1 << sectors(&first_write).len() {
+        let disk = tear(&disk, &path, &first_write, missing);
+        let opened = block_on(open_and_compare(&disk, &only_first));
         let refused = opened.map(drop).expect_err("synced data is missing").to_string();
         assert!(refused.contains("synced later"), "tear {missing:b}: {refused}");
     }
 }
 
+/// If no checkpoint is readable, `open_rest` returns all remaining entries, and the position that
+/// they follow.
 #[test]
 fn without_a_checkpoint_all_that_a_log_holds_is_read() {
     let steps = workload();
-    let reset = steps.iter().position(|step| matches!(step, Step::Reset(..))).expect("one of them");
-    let (disk, model) = finished(&steps[..reset]);
+    let reset =
+        steps.iter().position(|step| matches!(step, Step::Reset { .. })).expect("one of them");
+
+    // After a release, only the index of that position is known.
+    let (disk, model) = synced_log(&steps[..reset]);
     let (_, state, base) =
         block_on(Wal::open_rest(shared(&disk), &wal_dir(), OPTIONS)).expect("it is whole");
-    assert!(base.index > 0 && base.index <= model.after, "{base:?}");
+    assert!(base.index > 0 && base.index <= model.checkpoint_index, "{base:?}");
     assert_eq!(base.term, None, "the entry before was released");
     assert_eq!(state.entries[0].index, base.index + 1);
     assert!(state.entries.ends_with(&model.entries));
     assert_eq!(state.hard_state, model.hard_state);
-    let (disk, model) = finished(&steps[..reset + 2]);
+
+    // After a reset, its term is known too.
+    let (disk, model) = synced_log(&steps[..reset + 2]);
     let (_, state, base) =
         block_on(Wal::open_rest(shared(&disk), &wal_dir(), OPTIONS)).expect("it is whole");
     assert_eq!(base, Base { index: 30, term: Some(4) });
@@ -413,66 +497,75 @@ fn without_a_checkpoint_all_that_a_log_holds_is_read() {
 }
 
 #[test]
-fn what_is_known_to_be_committed_must_be_there() {
-    let steps = [
-        Step::Append(vec![batch(Some((1, 1, 2)), vec![])]),
-        Step::Append(vec![batch(None, vec![entry(1, 3, 1000)])]),
-    ];
-    let (disk, _) = finished(&steps);
-    let (mut wal, _) =
-        block_on(Wal::open(shared(&disk), &wal_dir(), 0, OPTIONS)).expect("it is healthy");
+fn a_log_that_lacks_a_committed_entry_is_refused_unless_a_checkpoint_has_it() {
+    let steps = [append(Some((1, 1, 2)), vec![]), append(None, vec![entry(1, 3, 1000)])];
+    let (disk, _) = synced_log(&steps);
+
+    // The log ends at entry 3, but says that entry 4 is committed.
+    let (mut wal, _) = open_wal(&disk, 0).expect("it is healthy");
     let hard_state = HardState { term: 1, vote: 1, commit: 4 };
-    let lie = WalBatch { hard_state: Some(hard_state), ..WalBatch::default() };
-    block_on(wal.append(&[lie])).expect("the disk is healthy");
+    let false_commit = WalBatch { hard_state: Some(hard_state), ..WalBatch::default() };
+    block_on(wal.append(&[false_commit])).expect("the disk is healthy");
     drop(wal);
-    let opened = block_on(Wal::open(shared(&disk), &wal_dir(), 0, OPTIONS));
+
+    let opened = open_wal(&disk, 0);
     let error = opened.map(drop).expect_err("entry 4 was never written").to_string();
     assert!(error.contains("index 4 is known to be committed"), "{error}");
+
     // A checkpoint that contains the entry is sufficient too.
-    let opened = block_on(Wal::open(shared(&disk), &wal_dir(), 4, OPTIONS));
+    let opened = open_wal(&disk, 4);
     assert_eq!(opened.expect("the checkpoint holds it").1.entries, vec![]);
 }
 
-/// A log may have been reset in one batch, with a commit index for entries of the next batch. A
-/// crash between the two leaves such a log.
+/// A reset to index 30 may record the commit index 33, for entries that come in the next batch.
+/// After a crash between the two, the missing entries are no corruption.
 #[test]
-fn a_log_that_ends_where_it_started_over_goes_on() {
-    let reset = Step::Reset(30, 4, HardState { term: 4, vote: 0, commit: 33 });
-    let (disk, model) = finished(&[reset]);
-    let (mut wal, equal) = block_on(recovers_to(&disk, &model)).expect("nothing promised is gone");
-    assert!(equal && wal.last_index() == 30);
+fn a_log_that_ends_at_a_reset_opens_although_its_commit_index_is_higher() {
+    let reset =
+        Step::Reset { index: 30, term: 4, hard_state: HardState { term: 4, vote: 0, commit: 33 } };
+    let (disk, model) = synced_log(&[reset]);
+    let (mut wal, is_equal) =
+        block_on(open_and_compare(&disk, &model)).expect("nothing promised is gone");
+    assert!(is_equal && wal.last_index() == 30);
+
     let next = batch(Some((5, 0, 30)), vec![entry(5, 31, 100)]);
     block_on(wal.append(&[next])).expect("the disk is healthy");
     drop(wal);
-    let (wal, _) = block_on(recovers_to(&disk, &model)).expect("it goes on");
+    let (wal, _) = block_on(open_and_compare(&disk, &model)).expect("it goes on");
     assert_eq!(wal.last_index(), 31);
 }
 
-/// Without a checkpoint, only the log tells what was committed.
+/// If the checkpoints are lost, only the log tells what was committed. So a release up to entry 19
+/// keeps entry 4, the last one that the log records as committed.
 #[test]
 fn a_release_leaves_an_entry_that_is_known_to_be_committed() {
-    let append = |index| Step::Append(vec![batch(Some((1, 1, 4)), vec![entry(1, index, 600)])]);
-    let (disk, _) = finished(&(3..20).map(append).collect::<Vec<_>>());
-    let (mut wal, _) =
-        block_on(Wal::open(shared(&disk), &wal_dir(), 0, OPTIONS)).expect("it is healthy");
+    let steps = (3..20).map(|index| append(Some((1, 1, 4)), vec![entry(1, index, 600)]));
+    let (disk, _) = synced_log(&steps.collect::<Vec<_>>());
+
+    let (mut wal, _) = open_wal(&disk, 0).expect("it is healthy");
     assert!(wal.segment_count() > 3);
     assert!(block_on(wal.release(19)).expect("it is healthy") > 0);
     drop(wal);
-    let (_, log, base) = block_on(Wal::open_rest(shared(&disk), &wal_dir(), OPTIONS)).expect("so");
+
+    let (_, log, base) =
+        block_on(Wal::open_rest(shared(&disk), &wal_dir(), OPTIONS)).expect("it is whole");
     assert_eq!((base.term, log.hard_state.commit), (None, 4));
     assert_eq!(log.entries[0].index, 4);
 }
 
+/// After a failed sync, nobody knows what is on disk. So the log refuses further appends, even if
+/// the disk works again.
 #[test]
 fn a_failed_sync_poisons_the_log() {
     let disk = sim_disk(3);
-    let mut wal =
-        block_on(Wal::create(shared(&disk), &wal_dir(), METADATA, OPTIONS)).expect("healthy");
+    let mut wal = create_wal(&disk);
+
     disk.set_faults(|faults| faults.sync_error_per_mille = 1000);
-    let append = [batch(Some((1, 1, 0)), vec![entry(1, 1, 100)])];
-    assert!(matches!(block_on(wal.append(&append)), Err(StorageError::Io { .. })));
+    let batches = one_entry(1, 1, 100);
+    assert!(matches!(block_on(wal.append(&batches)), Err(StorageError::Io { .. })));
+
     disk.set_faults(|faults| faults.sync_error_per_mille = 0);
-    assert!(matches!(block_on(wal.append(&append)), Err(StorageError::Poisoned { .. })));
+    assert!(matches!(block_on(wal.append(&batches)), Err(StorageError::Poisoned { .. })));
 }
 
 /// After a failed sync, the page cache has data that is not on disk, and treats it as written. A
@@ -480,12 +573,14 @@ fn a_failed_sync_poisons_the_log() {
 #[test]
 fn after_a_failed_sync_a_start_builds_on_nothing_that_may_be_lost() {
     let steps = workload();
-    for fate in 0..20 * FATES {
-        let disk = sim_disk(fate);
-        let (done, next) = steps.split_at(fate as usize % steps.len());
+    for seed in 0..20 * SEEDS_PER_CRASH {
+        let disk = sim_disk(seed);
+        let (done, next) = steps.split_at(seed as usize % steps.len());
         let (acked, _) = block_on(run(&disk, done));
         let acked = acked.expect("the disk is healthy");
-        let opened = block_on(Wal::open(shared(&disk), &wal_dir(), acked.after, OPTIONS));
+
+        // The sync of the next step fails, and the process dies.
+        let opened = open_wal(&disk, acked.checkpoint_index);
         let (mut wal, _) = opened.expect("the disk is healthy");
         let mut in_flight = acked.clone();
         disk.set_faults(|faults| faults.sync_error_per_mille = 1000);
@@ -495,106 +590,125 @@ fn after_a_failed_sync_a_start_builds_on_nothing_that_may_be_lost() {
         }
         drop(wal);
         disk.kill();
-        if fate % 3 == 0 {
+
+        if seed % 3 == 0 {
             // The disk still has errors at the next start, or the machine crashes first.
-            drop(block_on(Wal::open(shared(&disk), &wal_dir(), in_flight.after, OPTIONS)));
-            if fate % 2 == 0 { disk.kill() } else { disk.power_cut() }
+            drop(open_wal(&disk, in_flight.checkpoint_index));
+            if seed % 2 == 0 { disk.kill() } else { disk.power_cut() }
         }
+
         disk.set_faults(|faults| faults.sync_error_per_mille = 0);
-        let story = format!("a failed sync, fate {fate}");
-        let found = block_on(check(&disk, Some(acked), Some(in_flight), &story));
-        block_on(goes_on(&disk, found, 3, &story));
+        let context = format!("a failed sync, seed {seed}");
+        let found = block_on(check_recovery(&disk, Some(acked), Some(in_flight), &context));
+        block_on(check_further_appends(&disk, found, 3, &context));
     }
 }
 
-/// A torn batch is cut off, and the sync of that fails. From then on the batch is only visible on
-/// disk.
+/// Recovery cuts off a torn batch, but the sync of that fails. The batch is then gone from the page
+/// cache, and still on disk. The next recovery must erase it anyway, or its remains would corrupt
+/// the log after another power cut.
 #[test]
 fn a_torn_batch_that_the_page_cache_hides_is_cut_too() {
-    let long = [batch(Some((1, 1, 0)), vec![entry(1, 1, 1000)])];
-    for fate in 0..4 * FATES {
-        let disk = sim_disk(fate);
-        let wal = block_on(Wal::create(shared(&disk), &wal_dir(), METADATA, OPTIONS));
-        let mut wal = wal.expect("the disk is healthy");
+    let long = one_entry(1, 1, 1000);
+    for seed in 0..4 * SEEDS_PER_CRASH {
+        let disk = sim_disk(seed);
+        let mut wal = create_wal(&disk);
         disk.arm_crash_on(DiskOperation::SyncBegin, ".wal", 0);
         block_on(wal.append(&long)).expect_err("the power fails");
         disk.power_cut();
+
+        // The first recovery fails to sync.
         disk.set_faults(|faults| faults.sync_error_per_mille = 1000);
-        drop(block_on(Wal::open(shared(&disk), &wal_dir(), 0, OPTIONS)));
+        drop(open_wal(&disk, 0));
         disk.kill();
+
+        // The second succeeds, and a shorter batch follows.
         disk.set_faults(|faults| faults.sync_error_per_mille = 0);
-        let opened = block_on(Wal::open(shared(&disk), &wal_dir(), 0, OPTIONS));
+        let opened = open_wal(&disk, 0);
         let (mut wal, state) = opened.expect("the disk is healthy");
         let next = state.entries.len() as u64 + 1;
         let short = batch(Some((2, 1, 0)), vec![entry(2, next, 10)]);
         block_on(wal.append(&[short])).expect("the disk is healthy");
+
         disk.power_cut();
-        let opened = block_on(Wal::open(shared(&disk), &wal_dir(), 0, OPTIONS));
-        let (_, state) = opened.unwrap_or_else(|error| panic!("fate {fate}: {error}"));
-        assert_eq!(state.entries.len() as u64, next, "fate {fate}");
+        let opened = open_wal(&disk, 0);
+        let (_, state) = opened.unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+        assert_eq!(state.entries.len() as u64, next, "seed {seed}");
     }
 }
 
+/// An append that finds no space for a new segment fails without harm. It succeeds once there is
+/// space, and no entry is missing or doubled.
 #[test]
 fn a_full_disk_leaves_the_log_as_it_was() {
     let disk = sim_disk(3);
     disk.set_faults(|faults| faults.capacity_bytes = 3 * OPTIONS.segment_bytes);
-    let mut wal =
-        block_on(Wal::create(shared(&disk), &wal_dir(), METADATA, OPTIONS)).expect("healthy");
-    let append = |index| [batch(Some((1, 1, 0)), vec![entry(1, index, 600)])];
+    let mut wal = create_wal(&disk);
+
     let mut index = 1;
     let error = loop {
-        match block_on(wal.append(&append(index))) {
+        match block_on(wal.append(&one_entry(1, index, 600))) {
             Ok(()) => index += 1,
             Err(error) => break error,
         }
     };
     assert!(matches!(error, StorageError::NoSpace { .. }), "{error}");
+
     disk.set_faults(|faults| faults.capacity_bytes = u64::MAX);
-    block_on(wal.append(&append(index))).expect("there is space again");
+    block_on(wal.append(&one_entry(1, index, 600))).expect("there is space again");
+
     drop(wal);
     disk.power_cut();
-    let (_, state) = block_on(Wal::open(shared(&disk), &wal_dir(), 0, OPTIONS)).expect("healthy");
+    let (_, state) = open_wal(&disk, 0).expect("healthy");
     assert_eq!(state.entries.last().map(|entry| entry.index), Some(index));
     assert_eq!(state.entries.len() as u64, index);
 }
 
+/// On a copy-on-write file system, even a write into an allocated segment can run out of space
+/// halfway. The log then accepts the same batch again, but no other one on top of its remains.
 #[test]
 fn a_batch_that_found_no_space_within_its_segment_can_only_be_repeated() {
     for repeats in [true, false] {
         let disk = sim_disk(3);
-        let mut wal =
-            block_on(Wal::create(shared(&disk), &wal_dir(), METADATA, OPTIONS)).expect("healthy");
-        let append = |term| [batch(Some((term, 1, 0)), vec![entry(term, 1, 900)])];
+        let mut wal = create_wal(&disk);
         let capacity = OPTIONS.segment_bytes + 600;
         disk.set_faults(|faults| {
-            (faults.copies_on_write, faults.capacity_bytes) = (true, capacity)
+            faults.copies_on_write = true;
+            faults.capacity_bytes = capacity;
         });
-        let error = block_on(wal.append(&append(1))).expect_err("only a sector fits");
+
+        let error = block_on(wal.append(&one_entry(1, 1, 900))).expect_err("only a sector fits");
         assert!(matches!(error, StorageError::NoSpace { .. }), "{error}");
+
         disk.set_faults(|faults| faults.capacity_bytes = u64::MAX);
-        assert_eq!(block_on(wal.append(&append(if repeats { 1 } else { 2 }))).is_ok(), repeats);
+        let term = if repeats { 1 } else { 2 };
+        assert_eq!(block_on(wal.append(&one_entry(term, 1, 900))).is_ok(), repeats);
+
         drop(wal);
         disk.power_cut();
-        let opened = block_on(Wal::open(shared(&disk), &wal_dir(), 0, OPTIONS));
+        let opened = open_wal(&disk, 0);
         assert_eq!(opened.expect("healthy").1.entries.len(), usize::from(repeats));
     }
 }
 
 #[test]
-fn a_later_format_is_refused_by_name() {
-    let (disk, model) = finished(&workload());
+fn a_segment_of_a_later_format_is_refused_with_its_name_and_version() {
+    let (disk, model) = synced_log(&workload());
     let name = block_on(disk.list(&wal_dir())).expect("the log is there").remove(0);
     let path: &Path = &wal_dir().join(&name);
     let file = block_on(disk.open(path)).expect("it is there");
+
+    // Another version in the header, with the old checksum, is only corruption.
     block_on(file.write_at(8, &9u32.to_le_bytes())).expect("the disk is healthy");
-    let damage = block_on(recovers_to(&disk, &model)).map(drop).expect_err("a bad checksum");
+    let damage = block_on(open_and_compare(&disk, &model)).map(drop).expect_err("a bad checksum");
     assert!(damage.is_damage(), "{damage}");
+
+    // With a matching checksum, a later release has written it.
     let mut header = [0; 508];
     block_on(file.read_at(0, &mut header)).expect("the disk is healthy");
     block_on(file.write_at(508, &crc32c::crc32c(&header).to_le_bytes()))
         .expect("the disk is healthy");
-    let opened = block_on(recovers_to(&disk, &model)).map(drop);
+    let opened = block_on(open_and_compare(&disk, &model)).map(drop);
     let error = opened.expect_err("version 9 is not ours").to_string();
     assert!(error.contains("version 9") && error.contains(&name), "{error}");
 }

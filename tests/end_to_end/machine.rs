@@ -52,13 +52,13 @@ pub(crate) const CALLS: [&str; 24] = [
 const CALLS_MAX: usize = 100;
 /// How long a caller waits for its response. Without a limit, a call for a held lock would wait
 /// forever.
-const TIMEOUT: Duration = Duration::from_secs(1);
+const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Limit for everything that a server does by itself.
-const SOON: Duration = Duration::from_secs(60);
+const SERVER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The clock moves by this much when no task has anything else to do.
-const STEP: Duration = Duration::from_millis(20);
+const CLOCK_STEP: Duration = Duration::from_millis(20);
 /// How often all tasks run before the clock moves.
-const TURNS: usize = 20;
+const POLLS_PER_STEP: usize = 20;
 
 /// A machine with one member. Its clock runs only while a test waits.
 #[derive(Clone, Default)]
@@ -69,7 +69,7 @@ pub(crate) struct Machine {
 
 /// The state after an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct At {
+struct AppliedState {
     index: u64,
     hash: u64,
 }
@@ -80,20 +80,22 @@ impl Machine {
         let mut work = pin!(work);
         let end = self.clock.now() + limit;
         while self.clock.now() < end {
-            for _ in 0..TURNS {
+            for _ in 0..POLLS_PER_STEP {
                 if let Poll::Ready(done) = poll!(&mut work) {
                     return Some(done);
                 }
                 tokio::task::yield_now().await;
             }
-            self.clock.advance(STEP);
+            self.clock.advance(CLOCK_STEP);
         }
         None
     }
 
-    /// Does some work that must end within the limit `SOON`.
+    /// Does some work that must end within the limit `SERVER_TIMEOUT`.
     pub(crate) async fn soon<T>(&self, what: &str, work: impl Future<Output = T>) -> T {
-        self.within(SOON, work).await.unwrap_or_else(|| panic!("not within {SOON:?}: {what}"))
+        self.within(SERVER_TIMEOUT, work)
+            .await
+            .unwrap_or_else(|| panic!("not within {SERVER_TIMEOUT:?}: {what}"))
     }
 
     /// Starts the member with the data in a directory, and waits until it has applied its log.
@@ -112,9 +114,11 @@ impl Machine {
             secrets: Arc::new(SeededSecrets::new(7)),
             recorder: Arc::new(NoRecorder),
         };
+
         let started = self.soon("a start", Server::start(config, env)).await;
         let server = started.unwrap_or_else(|error| panic!("{dir} does not start: {error}"));
         self.soon("a member that is ready", server.ready()).await;
+
         // Entries after a checkpoint are applied later.
         let barrier = self.soon("a read", server.handle().consensus.linearizable_barrier()).await;
         barrier.expect("a member alone always leads");
@@ -124,7 +128,7 @@ impl Machine {
     pub(crate) async fn stop(&self, server: Server) {
         self.soon("a stop", async { server.stop() }).await;
         // Its tasks end when they run next, and release the lock of the directory.
-        self.within(STEP, std::future::pending::<()>()).await;
+        self.within(CLOCK_STEP, std::future::pending::<()>()).await;
     }
 
     /// Makes one call with any bytes as its message. None if no response comes in time.
@@ -135,14 +139,18 @@ impl Machine {
         message: &[u8],
     ) -> Option<Result<Bytes, Status>> {
         let services = Services::new(&server.handle(), None);
+
+        // A gRPC frame: not compressed, the length, and the message.
         let mut frame = BytesMut::new();
         frame.put_u8(0);
         frame.put_u32(u32::try_from(message.len()).expect("a message is short"));
         frame.put_slice(message);
+
         let body = Body::new(Full::new(frame.freeze()));
         let request = http::Request::builder().method("POST").uri(path);
         let request = request.header("content-type", "application/grpc").body(body);
         let request = request.expect("a path and a body make a request");
+
         let reply = async {
             let response = respond(&services, request).await;
             let (head, body) = response.into_parts();
@@ -154,7 +162,7 @@ impl Machine {
                 status => Err(status),
             }
         };
-        self.within(TIMEOUT, reply).await
+        self.within(CALL_TIMEOUT, reply).await
     }
 
     /// Checks that the member's state is the same after a start from the log, after a start from a
@@ -168,14 +176,17 @@ impl Machine {
         let applied = state_of(&server).index;
         let handle = server.handle();
         self.soon("a checkpoint", handle.internals.checkpoints.wait_for(applied)).await;
+
         // An entry after the checkpoint, so that its hash is known after the start.
         let caller = Caller::anonymous();
         let request = handle.maintenance.alarm(&caller, AlarmRequest::default());
         self.soon("a response", request).await.expect("alarms always get a response");
+
         let before = state_of(&server);
         self.stop(server).await;
         let server = self.start(dir).await;
         assert_eq!(hash_at(&server, before.index), Some(before.hash), "from a checkpoint");
+
         self.back_up_and_restore(server).await;
     }
 
@@ -188,6 +199,7 @@ impl Machine {
             .store
             .hash_kv(revision)
             .expect("the revision is the newest");
+
         let mut pieces = server
             .handle()
             .maintenance
@@ -208,6 +220,7 @@ impl Machine {
         self.disk.set_contents(path, file);
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
         let backup = BackupFile::open(&*disk, path, false).await.expect("a whole backup");
+
         let ServerConfig { name, initial_cluster, initial_cluster_token, .. } =
             ServerConfig::default();
         let options = RestoreOptions {
@@ -222,18 +235,19 @@ impl Machine {
         };
         let restored = self.soon("a restore", restore(disk, &backup, &options)).await;
         restored.expect("a backup can be restored");
+
         let server = self.start("/restored").await;
-        let again =
+        let restored_hash =
             server.handle().state.read().store.hash_kv(revision).expect("the revision is there");
-        assert_eq!(again, hash, "from a backup");
+        assert_eq!(restored_hash, hash, "from a backup");
         self.stop(server).await;
     }
 }
 
-fn state_of(server: &Server) -> At {
+fn state_of(server: &Server) -> AppliedState {
     let handle = server.handle();
     let state = handle.state.read();
-    At { index: state.applied().index, hash: state.state_hash() }
+    AppliedState { index: state.applied().index, hash: state.state_hash() }
 }
 
 /// The state hash after an entry that was applied since the start.
@@ -243,15 +257,15 @@ fn hash_at(server: &Server, index: u64) -> Option<u64> {
 
 /// Reads any bytes as a list of calls. Each has its number, the length of its message in two bytes,
 /// and the message.
-pub(crate) fn calls(mut bytes: &[u8]) -> Vec<(&'static str, &[u8])> {
+pub(crate) fn parse_calls(mut bytes: &[u8]) -> Vec<(&'static str, &[u8])> {
     let mut calls = Vec::new();
     while let [number, low, high, rest @ ..] = bytes
         && calls.len() < CALLS_MAX
     {
         let length = usize::from(u16::from_le_bytes([*low, *high])).min(rest.len());
-        let (message, behind) = rest.split_at(length);
+        let (message, remaining) = rest.split_at(length);
         calls.push((CALLS[usize::from(*number) % CALLS.len()], message));
-        bytes = behind;
+        bytes = remaining;
     }
     calls
 }
@@ -261,7 +275,7 @@ pub(crate) fn calls(mut bytes: &[u8]) -> Vec<(&'static str, &[u8])> {
 pub(crate) async fn end_to_end(bytes: &[u8]) {
     let machine = Machine::default();
     let server = machine.start("/data").await;
-    for (path, message) in calls(bytes) {
+    for (path, message) in parse_calls(bytes) {
         // Any response is fine, and so is none.
         drop(machine.call(&server, path, message).await);
     }

@@ -24,129 +24,160 @@ use tonic::{Code, Status};
 
 /// Runs a future with a stack as small as that of a thread in a pool.
 fn on_a_short_stack(future: impl Future<Output = ()> + Send + 'static) {
-    let run = move || {
+    let thread = std::thread::Builder::new().stack_size(2 << 20).spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         runtime.expect("a runtime").block_on(future);
-    };
-    let thread = std::thread::Builder::new().stack_size(2 << 20).spawn(run);
+    });
     thread.expect("a thread").join().expect("nothing panics");
 }
 
+/// Encodes a protobuf field that contains a message.
+fn field(tag: u32, message: Vec<u8>) -> Vec<u8> {
+    let mut head = Vec::new();
+    prost::encoding::encode_key(tag, WireType::LengthDelimited, &mut head);
+    prost::encoding::encode_varint(message.len() as u64, &mut head);
+    [head, message].concat()
+}
+
 /// A put inside of this many transactions, encoded. Some are too deep to exist as a Rust value.
-fn nested(depth: usize) -> Vec<u8> {
-    let field = |tag, message: Vec<u8>| {
-        let mut field = Vec::new();
-        prost::encoding::encode_key(tag, WireType::LengthDelimited, &mut field);
-        prost::encoding::encode_varint(message.len() as u64, &mut field);
-        [field, message].concat()
-    };
+fn nested_txn(depth: usize) -> Vec<u8> {
     let put = pb::PutRequest { key: "deep".into(), value: "x".into(), ..Default::default() };
     // The fields `request_put` and `request_txn` of an operation, and `success` of a transaction.
     let put = field(2, field(2, put.encode_to_vec()));
     (1..depth).fold(put, |txn, _| field(2, field(4, txn)))
 }
 
-async fn ask(machine: &Machine, server: &Server, path: &str, message: &[u8]) -> Status {
+async fn status_of(machine: &Machine, server: &Server, path: &str, message: &[u8]) -> Status {
     let response = machine.call(server, path, message).await;
     response.expect("a response").err().unwrap_or_else(|| Status::ok(""))
 }
 
+/// Transactions nested deeper than 32, empty keys and the removal of member 0 get an error. The
+/// member still recovers from its log, a checkpoint and a backup.
 #[test]
-fn what_could_not_be_applied_is_refused() {
+fn requests_that_could_not_be_applied_are_refused() {
     on_a_short_stack(async {
         let machine = Machine::default();
         let server = machine.start("/data").await;
+
         let txn = "/etcdserverpb.KV/Txn";
         for depth in [1, 32, 33, 49, 50, 51, 5_000] {
-            let status = ask(&machine, &server, txn, &nested(depth)).await;
-            let known = match depth {
+            let status = status_of(&machine, &server, txn, &nested_txn(depth)).await;
+            let expected = match depth {
                 ..=32 => (Code::Ok, ""),
                 _ => (Code::InvalidArgument, "etcdserver: too many operations in txn request"),
             };
-            assert_eq!((status.code(), status.message()), known, "{depth}");
+            assert_eq!((status.code(), status.message()), expected, "{depth}");
         }
-        let empty = "etcdserver: key is not provided";
-        let leader = || Some(LeaderKey::default());
-        let proclaim = ProclaimRequest { leader: leader(), value: "x".into() };
-        let status =
-            ask(&machine, &server, "/v3electionpb.Election/Proclaim", &proclaim.encode_to_vec())
-                .await;
-        assert_eq!(status.message(), empty);
-        let resign = ResignRequest { leader: leader() };
-        let status =
-            ask(&machine, &server, "/v3electionpb.Election/Resign", &resign.encode_to_vec()).await;
-        assert_eq!(status.message(), empty);
-        let unlock = UnlockRequest::default();
-        let status = ask(&machine, &server, "/v3lockpb.Lock/Unlock", &unlock.encode_to_vec()).await;
-        assert_eq!(status.message(), empty);
+
+        let proclaim = ProclaimRequest { leader: Some(LeaderKey::default()), value: "x".into() };
+        let resign = ResignRequest { leader: Some(LeaderKey::default()) };
+        for (path, without_key) in [
+            ("/v3electionpb.Election/Proclaim", proclaim.encode_to_vec()),
+            ("/v3electionpb.Election/Resign", resign.encode_to_vec()),
+            ("/v3lockpb.Lock/Unlock", UnlockRequest::default().encode_to_vec()),
+        ] {
+            let status = status_of(&machine, &server, path, &without_key).await;
+            assert_eq!(status.message(), "etcdserver: key is not provided", "{path}");
+        }
+
         let remove = pb::MemberRemoveRequest::default();
-        let status =
-            ask(&machine, &server, "/etcdserverpb.Cluster/MemberRemove", &remove.encode_to_vec())
-                .await;
+        let status = status_of(
+            &machine,
+            &server,
+            "/etcdserverpb.Cluster/MemberRemove",
+            &remove.encode_to_vec(),
+        )
+        .await;
         assert_eq!(status.message(), "etcdserver: member not found");
+
         machine.check_every_recovery(server, "/data").await;
     });
 }
 
 /// Puts an entry into the log that clients can no longer send.
-async fn log(server: &Server, op: Op) {
-    let (id, data) = (1, request::encode(1, &Identity::Anonymous, op));
+async fn propose_unchecked(server: &Server, op: Op) {
+    let id = 1;
+    let data = request::encode(id, &Identity::Anonymous, op);
     assert!(server.handle().internals.propose_unchecked(id, data).await, "the member runs");
 }
 
+fn put_empty_key(value: &'static str, lease: i64) -> Op {
+    Op::Put(pb::PutRequest { value: value.into(), lease, ..Default::default() })
+}
+
+/// An earlier release accepted empty keys and transactions nested 50 deep. With such entries in its
+/// log, a member recovers the same state from the log, a checkpoint and a backup.
 #[test]
-fn what_an_earlier_release_let_into_the_log_does_no_harm() {
+fn invalid_entries_of_an_earlier_release_survive_every_recovery() {
     on_a_short_stack(async {
         let machine = Machine::default();
         let server = machine.start("/data").await;
-        let put = |value: &'static str, lease| {
-            Op::Put(pb::PutRequest { value: value.into(), lease, ..Default::default() })
-        };
+
         let delete = Op::DeleteRange(pb::DeleteRangeRequest::default());
-        let txn = pb::TxnRequest::decode(&nested(50)[..]).expect("the deepest that is read");
-        log(&server, Op::LeaseGrant(pb::LeaseGrantRequest { ttl: 9_000, id: 7 })).await;
-        for op in [put("a", 0), delete.clone(), put("b", 7), Op::Txn(txn), put("c", 0)] {
-            log(&server, op).await;
+        let txn = pb::TxnRequest::decode(&nested_txn(50)[..]).expect("the deepest that is read");
+        propose_unchecked(&server, Op::LeaseGrant(pb::LeaseGrantRequest { ttl: 9_000, id: 7 }))
+            .await;
+        for op in [
+            put_empty_key("a", 0),
+            delete.clone(),
+            put_empty_key("b", 7),
+            Op::Txn(txn),
+            put_empty_key("c", 0),
+        ] {
+            propose_unchecked(&server, op).await;
         }
         machine.check_every_recovery(server, "/data").await;
 
         let machine = Machine::default();
         let server = machine.start("/data").await;
-        log(&server, put("a", 0)).await;
-        log(&server, delete).await;
+        propose_unchecked(&server, put_empty_key("a", 0)).await;
+        propose_unchecked(&server, delete).await;
         machine.check_every_recovery(server, "/data").await;
     });
 }
 
+/// The ids for which the alarm NOSPACE is raised.
+fn members_with_alarm(server: &Server) -> Vec<u64> {
+    let alarms = server.handle().state.read().alarms.list(pb::AlarmType::Nospace);
+    alarms.iter().map(|alarm| alarm.member_id).collect()
+}
+
+/// A removed member can't clear its NOSPACE alarm, so the cluster does. An alarm that a client has
+/// raised for an id that never was a member stays.
 #[test]
-fn the_alarm_of_a_removed_member_is_taken_back() {
+fn the_alarm_of_a_removed_member_is_cleared() {
     on_a_short_stack(async {
         let machine = Machine::default();
         let server = machine.start("/data").await;
         let handle = server.handle();
         let caller = Caller::anonymous();
+
         let url = vec!["http://127.0.0.1:1".to_string()];
         let added = machine.soon("a learner", handle.cluster.add(&caller, url, true)).await;
         let (member, _) = added.expect("one learner may be added");
         let removed = machine.soon("a removal", handle.cluster.remove(&caller, member.id)).await;
         removed.expect("a learner may go");
-        let raise = |member_id| {
-            let (action, alarm) = (AlarmAction::Activate.into(), pb::AlarmType::Nospace.into());
-            handle.maintenance.alarm(&caller, pb::AlarmRequest { action, member_id, alarm })
-        };
-        let (stranger, gone) = (7, member.id);
-        for member in [stranger, gone] {
-            machine.soon("an alarm", raise(member)).await.expect("anybody may raise one");
+
+        let never_a_member = 7;
+        for member_id in [never_a_member, member.id] {
+            let request = pb::AlarmRequest {
+                action: AlarmAction::Activate.into(),
+                member_id,
+                alarm: pb::AlarmType::Nospace.into(),
+            };
+            let raised = machine.soon("an alarm", handle.maintenance.alarm(&caller, request)).await;
+            raised.expect("anybody may raise one");
         }
-        let raised = || handle.state.read().alarms.list(pb::AlarmType::Nospace);
+
         let ended = async {
-            while raised().iter().any(|alarm| alarm.member_id == gone) {
+            while members_with_alarm(&server).contains(&member.id) {
                 tokio::task::yield_now().await;
             }
         };
         machine.soon("the end of the alarm", ended).await;
         assert_eq!(
-            raised().len(),
+            members_with_alarm(&server).len(),
             1,
             "the alarm for an id that never was a member is the client's"
         );
@@ -154,8 +185,10 @@ fn the_alarm_of_a_removed_member_is_taken_back() {
     });
 }
 
+/// Replays the fuzzer's corpus. No input causes a panic, or leaves a state that differs after a
+/// restart or a restore.
 #[test]
-fn what_the_fuzzer_found_is_applied_and_recovered() {
+fn the_inputs_of_the_fuzz_corpus_survive_every_recovery() {
     let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus/fuzz_end_to_end");
     let inputs = std::fs::read_dir(corpus).expect("inputs are kept");
     for input in inputs {
@@ -196,6 +229,10 @@ fn fuzzed_op() -> impl Strategy<Value = pb::RequestOp> {
     prop::option::weighted(0.95, request).prop_map(|request| pb::RequestOp { request })
 }
 
+fn fuzzed_ops() -> impl Strategy<Value = Vec<pb::RequestOp>> {
+    prop::collection::vec(fuzzed_op(), 0..4)
+}
+
 fn fuzzed_txn() -> impl Strategy<Value = pb::TxnRequest> {
     let compare = (fuzzed_key(), -1..5_i32, -1..6_i32, fuzzed_number()).prop_map(
         |(key, result, target, number)| pb::Compare {
@@ -206,39 +243,44 @@ fn fuzzed_txn() -> impl Strategy<Value = pb::TxnRequest> {
             target_union: Some(compare::TargetUnion::ModRevision(number)),
         },
     );
-    let ops = || prop::collection::vec(fuzzed_op(), 0..4);
-    (prop::collection::vec(compare, 0..2), ops(), ops())
+    (prop::collection::vec(compare, 0..2), fuzzed_ops(), fuzzed_ops())
         .prop_map(|(compare, success, failure)| pb::TxnRequest { compare, success, failure })
 }
 
-/// A call of the API, encoded as `way::calls` reads it.
+/// Encodes a call as `machine::parse_calls` reads it.
+fn call(path: &str, message: Vec<u8>) -> Vec<u8> {
+    let number = CALLS.iter().position(|call| *call == path).expect("it is a call");
+    let length = u16::try_from(message.len()).expect("it is short").to_le_bytes();
+    [&[number as u8], &length[..], &message].concat()
+}
+
 fn fuzzed_call() -> impl Strategy<Value = Vec<u8>> {
-    let number = |path: &str| CALLS.iter().position(|call| *call == path).expect("it is a call");
-    let call = move |path: &str, message: Vec<u8>| {
-        let length = u16::try_from(message.len()).expect("it is short").to_le_bytes();
-        [&[number(path) as u8], &length[..], &message].concat()
-    };
     prop_oneof![
-        4 => fuzzed_op().prop_map(move |op| match op.request {
+        4 => fuzzed_op().prop_map(|op| match op.request {
             Some(Request::RequestPut(put)) => call("/etcdserverpb.KV/Put", put.encode_to_vec()),
             Some(Request::RequestDeleteRange(delete)) => {
                 call("/etcdserverpb.KV/DeleteRange", delete.encode_to_vec())
             }
-            other => call("/etcdserverpb.KV/Range", other.map_or(Vec::new(), |_| vec![10, 0])),
+            // An empty key, written out as field 1 with the length 0.
+            Some(_) => call("/etcdserverpb.KV/Range", vec![10, 0]),
+            None => call("/etcdserverpb.KV/Range", Vec::new()),
         }),
-        4 => fuzzed_txn().prop_map(move |txn| call("/etcdserverpb.KV/Txn", txn.encode_to_vec())),
+        4 => fuzzed_txn().prop_map(|txn| call("/etcdserverpb.KV/Txn", txn.encode_to_vec())),
         // Most messages begin with one or two numbers: ids, revisions, seconds.
-        6 => (0..CALLS.len(), fuzzed_number(), fuzzed_number()).prop_map(move |(path, ttl, id)| {
+        6 => (0..CALLS.len(), fuzzed_number(), fuzzed_number()).prop_map(|(path, ttl, id)| {
             let grant = pb::LeaseGrantRequest { ttl, id };
             call(CALLS[path], grant.encode_to_vec())
         }),
         1 => (0..CALLS.len(), prop::collection::vec(any::<u8>(), 0..20))
-            .prop_map(move |(path, message)| call(CALLS[path], message)),
+            .prop_map(|(path, message)| call(CALLS[path], message)),
     ]
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(12))]
+
+    /// After random calls, valid or not, the member has the same state when it restarts from its
+    /// log, restarts from a checkpoint, or is restored from a backup.
     #[test]
     fn whatever_clients_send_survives_every_recovery(
         calls in prop::collection::vec(fuzzed_call(), 1..40),

@@ -1,38 +1,41 @@
 //! No call reads or changes a chosen key, or is refused, without a line in the audit log.
+//!
+//! A key is chosen if a rule of `--audit-rules` covers it, such as `reads:/secrets/`.
 
-use crate::client::{Client, WAIT, b};
-use crate::start;
-use crate::unauthorized::{Generator, guarded};
+use crate::client::{Client, WAIT, base64};
+use crate::members::start;
+use crate::unauthorized::{Generator, guarded_rpcs};
 use harness::{Cluster, eventually_async, scratch_dir};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 
 /// A member with an audit log and with users.
-struct Audited {
+struct AuditedMember {
     cluster: Cluster,
     dir: PathBuf,
     root: Client,
     lines_read: usize,
 }
 
-impl Drop for Audited {
+impl Drop for AuditedMember {
     fn drop(&mut self) {
         drop(std::fs::remove_dir_all(&self.dir));
     }
 }
 
-impl Audited {
-    async fn start(rules: &str) -> Audited {
+impl AuditedMember {
+    async fn start(rules: &str) -> AuditedMember {
         let dir = scratch_dir("audit").expect("a directory");
         let file = format!("--audit-log={}", dir.join("log").display());
         let cluster = start(1, &[&file, &format!("--audit-rules=writes:mark,{rules}")]);
-        let root = Client::new(&cluster.endpoints()[0]).enable().await;
-        Audited { cluster, dir, root, lines_read: 0 }
+        let root = Client::new(&cluster.endpoints()[0]).enable_auth().await;
+        AuditedMember { cluster, dir, root, lines_read: 0 }
     }
 
     /// The lines since the last time. A put of its own tells when all of them are written.
-    async fn lines(&mut self) -> Vec<Value> {
+    async fn new_lines(&mut self) -> Vec<Value> {
         self.root.put("mark", "").await;
+
         let mut lines: Vec<Value> = Vec::new();
         eventually_async(WAIT, "the mark is recorded", async || {
             let text = std::fs::read_to_string(self.dir.join("log")).expect("it is there");
@@ -41,16 +44,19 @@ impl Audited {
             lines.last().is_some_and(|line| line["writes"][0] == "mark")
         })
         .await;
+
         self.lines_read += lines.len();
         lines.pop();
         lines
     }
 }
 
+/// Each RPC that reads or changes an audited key writes one line with its user. That includes
+/// indirect ways, such as a snapshot, an election, or revoking the lease of the key.
 #[tokio::test]
 async fn each_way_to_a_chosen_key_is_recorded_with_its_user() {
-    let (key, name) = (b("/secrets/a"), b("/secrets"));
-    let hidden = |number| json!({"requestPut": {"key": b(&format!("/{number}")), "lease": 7}});
+    let key = base64("/secrets/a");
+    let name = base64("/secrets");
     let leader = json!({"key": key, "lease": 7});
     let calls = [
         ("reads", "Range", json!({"key": key})),
@@ -68,18 +74,23 @@ async fn each_way_to_a_chosen_key_is_recorded_with_its_user() {
         ("writes", "Campaign", json!({"name": name, "lease": 8})),
         ("writes", "Lock", json!({"name": name, "lease": 8})),
     ];
+
     for rule in ["reads", "writes"] {
-        let mut member = Audited::start(&format!("{rule}:/secrets/")).await;
+        let mut member = AuditedMember::start(&format!("{rule}:/secrets/")).await;
         for id in [7, 8] {
             member.root.ok("LeaseGrant", json!({"ID": id, "TTL": 3600})).await;
         }
+
         // More keys than a line shows come before the chosen one.
-        member.root.ok("Txn", json!({"success": (0..100).map(hidden).collect::<Vec<_>>()})).await;
+        let other_keys = (0..100).map(|number| base64(&format!("/{number}")));
+        let puts = other_keys.map(|key| json!({"requestPut": {"key": key, "lease": 7}}));
+        member.root.ok("Txn", json!({"success": puts.collect::<Vec<_>>()})).await;
         member.root.ok("Put", json!({"key": key, "lease": 7})).await;
-        member.lines().await;
+        member.new_lines().await;
+
         for (_, rpc, request) in calls.iter().filter(|call| call.0 == rule) {
             member.root.ok(rpc, request.clone()).await;
-            let lines = member.lines().await;
+            let lines = member.new_lines().await;
             let [line] = &lines[..] else { panic!("{rpc} is recorded as {lines:?}") };
             assert!(line["user"] == "root" && line["outcome"] == "OK", "{line}");
             assert!(*rpc == "Snapshot" || line[rule].to_string().contains("/secrets/"), "{line}");
@@ -87,18 +98,23 @@ async fn each_way_to_a_chosen_key_is_recorded_with_its_user() {
     }
 }
 
+/// With the rule `denied`, each call that is refused for lack of a user gets one line in the audit
+/// log, whatever its RPC.
 #[tokio::test]
 async fn each_rpc_that_is_denied_is_recorded_as_denied() {
-    let mut member = Audited::start("denied").await;
-    let (nobody, mut generator) = (Client::new(&member.cluster.endpoints()[0]), Generator::new(1));
-    for method in guarded(&nobody) {
+    let mut member = AuditedMember::start("denied").await;
+    let anonymous = Client::new(&member.cluster.endpoints()[0]);
+    let mut generator = Generator::new(1);
+
+    for method in guarded_rpcs(&anonymous) {
         let mut denied = 0;
         for _ in 0..24 {
             let request = generator.message(&method.input());
-            let response = async { nobody.send(method, &request).await?.next().await }.await;
+            let response = anonymous.call_method(method, &request).await;
             denied += usize::from(response.is_err_and(|error| error.contains("name is empty")));
         }
-        let mut lines = member.lines().await;
+
+        let mut lines = member.new_lines().await;
         lines.retain(|line| line["error"] == "etcdserver: user name is empty");
         assert!(denied > 0 && lines.len() == denied, "{}: {denied}, {lines:?}", method.name());
     }
@@ -106,48 +122,59 @@ async fn each_rpc_that_is_denied_is_recorded_as_denied() {
 
 #[tokio::test]
 async fn changes_of_users_and_members_are_recorded() {
-    let mut member = Audited::start("users,cluster").await;
-    member.lines().await;
+    let mut member = AuditedMember::start("users,cluster").await;
+    member.new_lines().await;
+
     member.root.ok("UserDelete", json!({"name": "ann"})).await;
     let learner = json!({"peerURLs": ["http://127.0.0.1:1"], "isLearner": true});
     member.root.ok("MemberAdd", learner).await;
-    let lines = member.lines().await;
+
+    let lines = member.new_lines().await;
     assert!(lines.len() == 2 && lines.iter().all(|line| line["user"] == "root"), "{lines:?}");
     assert!(lines[0]["name"] == "ann" && lines[1]["urls"] == "http://127.0.0.1:1", "{lines:?}");
 }
 
+/// A Lock or Campaign writes its key at once, and may then wait for ever. So the audit log shows it
+/// while it still waits.
 #[tokio::test]
 async fn a_call_that_waits_in_a_queue_is_recorded_before_it_ends() {
-    let member = Audited::start("writes:/own/").await;
+    let member = AuditedMember::start("writes:/own/").await;
     for rpc in ["Lock", "Campaign"] {
-        let request = json!({"name": b(&format!("/own/{rpc}"))});
+        let request = json!({"name": base64(&format!("/own/{rpc}"))});
         member.root.ok(rpc, request.clone()).await;
         let ann = member.root.sign_in("ann").await;
         let waiting = tokio::spawn(async move { ann.call(rpc, request).await });
-        let is_its = |line: &Value| {
-            line["user"] == "ann"
-                && line["queue"] == "entered"
-                && line["writes"][0]["from"] == format!("/own/{rpc}/")
-        };
+
         eventually_async(WAIT, "it is recorded", async || {
             let text = std::fs::read_to_string(member.dir.join("log")).expect("it is there");
-            text.lines().filter_map(|line| serde_json::from_str(line).ok()).any(|one| is_its(&one))
+            let mut lines =
+                text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+            lines.any(|line| {
+                line["user"] == "ann"
+                    && line["queue"] == "entered"
+                    && line["writes"][0]["from"] == format!("/own/{rpc}/")
+            })
         })
         .await;
         assert!(!waiting.is_finished());
     }
 }
 
+/// A transaction reads 100 other audited keys first, to push `/s/db` out of its line. The audit log
+/// still shows each distinct key.
 #[tokio::test]
 async fn no_decoys_hide_a_chosen_key() {
-    let mut member = Audited::start("reads:/s/").await;
+    let mut member = AuditedMember::start("reads:/s/").await;
     for distinct in [1, 100] {
         let decoys = (0..100).map(|number| format!("/s/{}", number % distinct));
-        let read = |key: String| json!({"requestRange": {"key": b(&key)}});
-        let reads: Vec<Value> = decoys.chain(["/s/db".to_string()]).map(read).collect();
+        let keys = decoys.chain(["/s/db".to_string()]);
+        let reads: Vec<Value> =
+            keys.map(|key| json!({"requestRange": {"key": base64(&key)}})).collect();
         member.root.ok("Txn", json!({"success": reads})).await;
-        let lines = member.lines().await;
-        let shown: Vec<_> = lines.iter().flat_map(|l| l["reads"].as_array()).flatten().collect();
+
+        let lines = member.new_lines().await;
+        let shown: Vec<_> =
+            lines.iter().flat_map(|line| line["reads"].as_array()).flatten().collect();
         assert!(shown.len() == distinct + 1 && shown[distinct] == "/s/db", "{lines:?}");
     }
 }

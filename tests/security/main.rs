@@ -4,26 +4,14 @@
 
 mod audit;
 mod client;
+mod members;
 mod passwords;
 mod process_log;
 mod routes;
 mod tokens;
 mod unauthorized;
 
-use harness::Cluster;
-use std::path::{Path, PathBuf};
-
-/// The server under test.
-fn binary() -> PathBuf {
-    let other = std::env::var_os("DETCD_PROGRAM").map(PathBuf::from);
-    other.unwrap_or_else(|| PathBuf::from(env!("CARGO_BIN_EXE_detcd")))
-}
-
-/// Starts members that hash passwords quickly.
-fn start(count: usize, flags: &[&str]) -> Cluster {
-    let flags = [flags, &["--bcrypt-cost=4"]].concat();
-    Cluster::start(&binary(), count, &flags).expect("the members start")
-}
+use std::path::Path;
 
 /// The text of all Rust files below a path.
 fn sources(path: &Path) -> String {
@@ -36,6 +24,8 @@ fn sources(path: &Path) -> String {
     }
 }
 
+/// Each row of the table in `SECURITY.md` names the tests that back it. This fails if one of them
+/// is renamed or deleted.
 #[test]
 fn each_promise_names_tests_that_exist() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
@@ -43,6 +33,7 @@ fn each_promise_names_tests_that_exist() {
     let page = std::fs::read_to_string(root.join("SECURITY.md")).expect("it is there");
     let promises: Vec<&str> = page.lines().filter(|line| line.starts_with("| ")).skip(1).collect();
     assert!(!promises.is_empty());
+
     for promise in promises {
         let tests = promise.split('|').nth(3).expect("three columns");
         for test in tests.split("<br>").map(|test| test.trim().trim_matches('`')) {

@@ -1,9 +1,10 @@
 //! Only the password that was set lets a user in, and guessing is slow.
 
-use crate::client::{Client, PASSWORD, b};
-use crate::start;
+use crate::client::{Client, PASSWORD, base64};
+use crate::members::start;
 use futures::future::join_all;
 use serde_json::json;
+use std::io::Read;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -11,7 +12,7 @@ use std::time::{Duration, Instant};
 const HASH: &str = "$2a$10$XajjQvNhvvRt5GSeFk1xFeyqRrsxkhBkUiQeg0dt.wU1qD4aFDcga";
 
 /// The passwords with which a user gets in.
-async fn fitting(client: &Client, name: &str) -> Vec<&'static str> {
+async fn accepted_passwords(client: &Client, name: &str) -> Vec<&'static str> {
     let tried = ["", PASSWORD, "allmine", HASH].map(async |password| {
         let signed = client.call("Authenticate", json!({"name": name, "password": password}));
         signed.await.ok().map(|_| password)
@@ -19,59 +20,69 @@ async fn fitting(client: &Client, name: &str) -> Vec<&'static str> {
     join_all(tried).await.into_iter().flatten().collect()
 }
 
+/// After a password change that gives no password, none lets the user in, not even the empty one.
+/// After a change that gives only a hash, only the password of that hash does.
 #[tokio::test]
 async fn a_change_without_a_password_does_not_set_the_empty_one() {
     let cluster = start(1, &[]);
-    let nobody = Client::new(&cluster.endpoints()[0]);
-    let root = nobody.enable().await;
+    let anonymous = Client::new(&cluster.endpoints()[0]);
+    let root = anonymous.enable_auth().await;
     root.add_user("bob", "own").await;
+
     root.ok("UserChangePassword", json!({"name": "ann"})).await;
-    root.ok("UserChangePassword", json!({"name": "bob", "hashedPassword": b(HASH)})).await;
+    root.ok("UserChangePassword", json!({"name": "bob", "hashedPassword": base64(HASH)})).await;
     let no_base64 = json!({"name": "bob", "hashedPassword": HASH});
     root.call("UserChangePassword", no_base64).await.expect_err("it is refused");
-    let found = join_all(["ann", "bob"].map(|name| fitting(&nobody, name))).await;
+
+    let found = join_all(["ann", "bob"].map(|name| accepted_passwords(&anonymous, name))).await;
     assert_eq!(found, [vec![], vec!["allmine"]]);
 }
 
 #[tokio::test]
-async fn a_new_user_gets_the_hash_and_a_role_only_a_known_permission() {
+async fn a_user_can_be_added_by_hash_and_an_unknown_permission_type_is_refused() {
     let cluster = start(1, &[]);
-    let nobody = Client::new(&cluster.endpoints()[0]);
-    let root = nobody.enable().await;
-    root.ok("UserAdd", json!({"name": "bob", "hashedPassword": b(HASH)})).await;
-    assert_eq!(fitting(&nobody, "bob").await, ["allmine"]);
-    let unknown = json!({"name": "own", "perm": {"permType": 7, "key": b("a")}});
+    let anonymous = Client::new(&cluster.endpoints()[0]);
+    let root = anonymous.enable_auth().await;
+
+    root.ok("UserAdd", json!({"name": "bob", "hashedPassword": base64(HASH)})).await;
+    assert_eq!(accepted_passwords(&anonymous, "bob").await, ["allmine"]);
+
+    let unknown = json!({"name": "own", "perm": {"permType": 7, "key": base64("a")}});
     root.call("RoleGrantPermission", unknown).await.expect_err("it is refused");
 }
 
+/// A failed login takes at least a second, and its error does not tell whether the user exists. The
+/// data directory has only the hash of a password, and the debug log has no password.
 #[tokio::test]
 async fn a_wrong_password_takes_a_second_and_no_file_holds_the_right_one() {
     let cluster = start(1, &["--log-level=debug"]);
-    let nobody = Client::new(&cluster.endpoints()[0]);
-    let root = nobody.enable().await;
+    let anonymous = Client::new(&cluster.endpoints()[0]);
+    let root = anonymous.enable_auth().await;
     root.ok("UserAdd", json!({"name": "bob", "options": {"noPassword": true}})).await;
-    let long = "unknown".repeat(1000);
-    let guesses = ["ann", &long, "bob"].map(async |name| {
+
+    let long_name = "unknown".repeat(1000);
+    let guesses = ["ann", &long_name, "bob"].map(async |name| {
         let begin = Instant::now();
-        let guess = nobody.call("Authenticate", json!({"name": name, "password": "guess"}));
+        let guess = anonymous.call("Authenticate", json!({"name": name, "password": "guess"}));
         let refusal = guess.await.expect_err("it is wrong");
         assert!(begin.elapsed() >= Duration::from_secs(1), "{name}");
         refusal
     });
     let refusals = join_all(guesses).await;
     assert_eq!(refusals[0], refusals[1], "nobody learns who has a password");
+
     let dir = &cluster.members[0].dir;
-    assert!(holds(dir, "$2a$04$") && !holds(dir, PASSWORD));
+    assert!(any_file_contains(dir, "$2a$04$") && !any_file_contains(dir, PASSWORD));
     assert!(!cluster.log(0).expect("a log").contains(PASSWORD));
-    assert!(!cluster.log(0).expect("a log").contains(&long), "a name is cut");
+    assert!(!cluster.log(0).expect("a log").contains(&long_name), "a name is cut");
 }
 
 /// Whether a file below this path has the text in its first megabyte.
-fn holds(path: &Path, text: &str) -> bool {
-    use std::io::Read;
+fn any_file_contains(path: &Path, text: &str) -> bool {
     if let Ok(entries) = std::fs::read_dir(path) {
-        return entries.flatten().any(|entry| holds(&entry.path(), text));
+        return entries.flatten().any(|entry| any_file_contains(&entry.path(), text));
     }
+
     let mut bytes = Vec::new();
     let read =
         std::fs::File::open(path).and_then(|file| file.take(1 << 20).read_to_end(&mut bytes));

@@ -1,16 +1,17 @@
 //! The log of the process holds no secrets.
 
-use crate::binary;
 use crate::client::{Client, WAIT};
+use crate::members::binary;
 use harness::{Cluster, eventually_async};
 use serde_json::json;
 
 /// Starts a member by a shell command, in which `"$@"` is the member.
-async fn launched(script: &str) -> (Cluster, Client) {
+async fn start_in_shell(script: &str) -> (Cluster, Client) {
     let mut cluster = Cluster::prepare(&binary(), 1, &["--bcrypt-cost=4"]).expect("a directory");
     let beside = cluster.members[0].dir.with_extension("pipe").display().to_string();
     cluster.members[0].launcher = ["sh", "-c", script, &beside].map(String::from).into();
     cluster.spawn(0).expect("it starts");
+
     let client = Client::new(&cluster.endpoints()[0]);
     eventually_async(WAIT, "it serves", async || {
         assert_eq!(cluster.find_ended().expect("a process"), None, "it has ended");
@@ -20,10 +21,13 @@ async fn launched(script: &str) -> (Cluster, Client) {
     (cluster, client)
 }
 
+/// Container images of etcd take passwords in `ETCD_*` variables. The warning about such an unknown
+/// variable must not show its value.
 #[tokio::test]
 async fn only_the_name_of_an_unknown_variable_is_logged() {
-    let (cluster, _) = launched(r#"ETCD_ROOT_PASSWORD=made-up exec "$@""#).await;
-    let log = || cluster.log(0).expect("a log");
-    eventually_async(WAIT, "it warns", async || log().contains("ETCD_ROOT_PASSWORD")).await;
-    assert!(!log().contains("made-up"), "{}", log());
+    let (cluster, _) = start_in_shell(r#"ETCD_ROOT_PASSWORD=made-up exec "$@""#).await;
+    cluster.wait_for_log(0, "ETCD_ROOT_PASSWORD", WAIT).await;
+
+    let log = cluster.log(0).expect("a log");
+    assert!(!log.contains("made-up"), "{log}");
 }

@@ -1,29 +1,34 @@
-//! A web page that has pointed its own name at a member reaches no route.
+//! DNS rebinding: a web page that has pointed its own host name at a member reaches no route.
 
-use crate::client::{Client, b};
-use crate::start;
+use crate::client::{Client, base64};
+use crate::members::start;
 use serde_json::json;
 use std::io::{Read, Write};
 
 /// Sends a request in HTTP/1.1, and returns the status of the response.
-fn status(url: &str, host: &str, route: &str, kind: &str, body: &str) -> String {
+fn status(url: &str, host: &str, route: &str, content_type: &str, body: &str) -> String {
     let mut stream = std::net::TcpStream::connect(&url["http://".len()..]).expect("it listens");
-    let head = format!("{route} HTTP/1.1\r\nhost: {host}\r\ncontent-type: {kind}\r\n");
+    let head = format!("{route} HTTP/1.1\r\nhost: {host}\r\ncontent-type: {content_type}\r\n");
     let request = format!("{head}content-length: {}\r\n\r\n{body}", body.len());
     stream.write_all(request.as_bytes()).expect("it reads");
-    let mut first = [0; 12];
-    stream.read_exact(&mut first).expect("it responds");
-    String::from_utf8_lossy(&first[9..]).into_owned()
+
+    let mut status_line = [0; 12];
+    stream.read_exact(&mut status_line).expect("it responds");
+    String::from_utf8_lossy(&status_line[9..]).into_owned()
 }
 
+/// A request whose `Host` is not in `--host-whitelist` gets status 421 on the client, peer and
+/// metrics ports, and writes nothing.
 #[tokio::test]
 async fn a_foreign_host_is_refused_on_every_route_of_every_port() {
     let metrics = format!("http://127.0.0.1:{}", harness::free_ports(1).expect("a port")[0]);
     let cluster = start(1, &["--host-whitelist=good", &format!("--listen-metrics-urls={metrics}")]);
     let (clients, peers) = &cluster.addresses()[0];
+
+    // A gRPC frame with a put of the key `k`.
     let put = "\0\0\0\0\x03\x0a\x01k";
     for url in [clients, peers, &metrics] {
-        for (route, kind, body) in [
+        for (route, content_type, body) in [
             ("POST /etcdserverpb.KV/Put", "application/grpc", put),
             ("POST /etcdserverpb.KV/Put", "application/grpc-web", put),
             ("POST /detcd.raft.Peer/Info", "application/grpc", "\0\0\0\0\0"),
@@ -31,15 +36,22 @@ async fn a_foreign_host_is_refused_on_every_route_of_every_port() {
             ("GET /members", "text/plain", ""),
             ("GET /metrics", "text/plain", ""),
         ] {
-            assert_eq!(status(url, "evil", route, kind, body), "421", "{url} {route} {kind}");
+            assert_eq!(
+                status(url, "evil", route, content_type, body),
+                "421",
+                "{url} {route} {content_type}"
+            );
         }
         assert_eq!(status(url, "good", "GET /version", "text/plain", ""), "200");
     }
+
+    // Probes use an address instead of a name.
     assert_eq!(status(&metrics, "10.0.0.1:1", "GET /livez", "text/plain", ""), "200");
+
     // Without a list too, gRPC needs HTTP/2.
     assert_eq!(
         status(clients, "good", "POST /etcdserverpb.KV/Put", "application/grpc", put),
         "404"
     );
-    assert!(Client::new(clients).ok("Range", json!({"key": b("k")})).await["kvs"].is_null());
+    assert!(Client::new(clients).ok("Range", json!({"key": base64("k")})).await["kvs"].is_null());
 }

@@ -1,40 +1,65 @@
 //! A token that has ended stays ended, and a long call ends when its own permission does.
+//!
+//! A token ends when it expires, when its user is deleted, or when the password changes.
 
-use crate::client::{Client, PASSWORD, Responses, TIMEOUT, WAIT, b};
-use crate::unauthorized::{Generator, guarded};
-use crate::{binary, start};
+use crate::client::{CallError, Client, PASSWORD, Responses, TIMEOUT, WAIT, base64};
+use crate::members::{binary, start};
+use crate::unauthorized::{Generator, guarded_rpcs};
+use detcd_proto::etcdserverpb::PutRequest;
 use harness::{Cluster, eventually_async};
+use prost_reflect::DynamicMessage;
 use serde_json::{Value, json};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const KEY: &[u8] = b"a key that is long enough for HS256";
 
+#[derive(Clone, Copy)]
+enum TokenKind {
+    Simple,
+    Jwt,
+}
+
+/// What the open calls of a user must do after a change.
+#[derive(PartialEq)]
+enum LongCalls {
+    End,
+    GoOn,
+}
+
 /// Starts members with signed or simple tokens.
-fn start_with(is_signed: bool, count: usize, flags: &[&str]) -> Cluster {
+fn start_with(kind: TokenKind, count: usize, flags: &[&str]) -> Cluster {
     let flags = [flags, &["--bcrypt-cost=4"]].concat();
     let mut cluster = Cluster::prepare(&binary(), count, &flags).expect("a directory");
-    (0..count).for_each(|index| spawn(&mut cluster, index, is_signed));
-    (0..count).for_each(|index| cluster.wait_ready(index, TIMEOUT).expect("it serves"));
+    for index in 0..count {
+        spawn(&mut cluster, index, kind);
+    }
+    for index in 0..count {
+        cluster.wait_ready(index, TIMEOUT).expect("it serves");
+    }
     cluster
 }
 
-fn spawn(cluster: &mut Cluster, index: usize, is_signed: bool) {
+fn spawn(cluster: &mut Cluster, index: usize, kind: TokenKind) {
     let key = cluster.members[index].dir.with_extension("key");
     std::fs::write(&key, KEY).expect("written");
     let jwt = format!("--auth-token=jwt,sign-method=HS256,priv-key={}", key.display());
-    let flag = if is_signed { &jwt } else { "--auth-token=simple" };
+    let flag = match kind {
+        TokenKind::Jwt => &jwt,
+        TokenKind::Simple => "--auth-token=simple",
+    };
     cluster.spawn_with(index, &[flag]).expect("it starts");
 }
 
-/// Asserts that every RPC refuses a token for being that token.
+/// Asserts that every RPC that needs a user refuses this token as invalid or outdated.
 async fn assert_ended(url: &str, token: &str, why: &str) {
-    let (client, mut generator) = (Client::new(url).with_token(token), Generator::new(1));
-    for method in guarded(&client) {
+    let client = Client::new(url).with_token(token);
+    let mut generator = Generator::new(1);
+    for method in guarded_rpcs(&client) {
         let mut is_refused = false;
         // Some requests are refused earlier, because they are malformed.
         for _ in 0..50 {
             let request = generator.message(&method.input());
-            let response = async { client.send(method, &request).await?.next().await }.await;
+            let response = client.call_method(method, &request).await;
             let error = response.expect_err(&format!("{} after {why}", method.name()));
             is_refused = error.contains("invalid auth token") || error.contains("store is old");
             if is_refused {
@@ -45,11 +70,12 @@ async fn assert_ended(url: &str, token: &str, why: &str) {
     }
 }
 
-async fn an_ended_token_stays_ended(is_signed: bool) {
+async fn check_that_ended_tokens_stay_ended(kind: TokenKind) {
     let flags = ["--snapshot-count=20", "--snapshot-catchup-entries=5"];
-    let mut cluster = start_with(is_signed, 3, &flags);
+    let mut cluster = start_with(kind, 3, &flags);
     let urls = cluster.endpoints();
-    let root = Client::new(&urls[0]).enable().await;
+    let root = Client::new(&urls[0]).enable_auth().await;
+
     let mut tokens = Vec::new();
     for name in ["changed", "deleted", "added again"] {
         root.add_user(name, "root").await;
@@ -57,6 +83,8 @@ async fn an_ended_token_stays_ended(is_signed: bool) {
         Client::new(&urls[2]).with_token(&token).ok("UserList", json!({})).await;
         tokens.push((token, name));
     }
+
+    // The tokens end while member 2 is down.
     cluster.terminate(2).expect("a signal");
     cluster.wait_exit(2, TIMEOUT).expect("it ends");
     eventually_async(WAIT, "there is a leader", async || {
@@ -68,21 +96,22 @@ async fn an_ended_token_stays_ended(is_signed: bool) {
         root.ok("UserDelete", json!({"name": name})).await;
     }
     root.add_user("added again", "root").await;
+
+    // It falls so far behind that it learns this from a snapshot.
     let root = root.sign_in("root").await;
     for number in 0..400 {
         root.put("filler", &number.to_string()).await;
     }
-    spawn(&mut cluster, 2, is_signed);
-    let log = |cluster: &Cluster| cluster.log(2).expect("a log");
-    eventually_async(WAIT, "it has a snapshot", async || {
-        log(&cluster).contains("snapshot installed")
-    })
-    .await;
+    spawn(&mut cluster, 2, kind);
+    cluster.wait_for_log(2, "snapshot installed", WAIT).await;
     cluster.wait_ready(2, TIMEOUT).expect("it serves");
+
+    // Member 1 learns it again from its own disk.
     cluster.terminate(1).expect("a signal");
     cluster.wait_exit(1, TIMEOUT).expect("it ends");
-    spawn(&mut cluster, 1, is_signed);
+    spawn(&mut cluster, 1, kind);
     cluster.wait_ready(1, TIMEOUT).expect("it serves");
+
     for url in &urls {
         Client::new(url).sign_in("changed").await.ok("UserList", json!({})).await;
         for (token, why) in &tokens {
@@ -91,33 +120,42 @@ async fn an_ended_token_stays_ended(is_signed: bool) {
     }
 }
 
+/// A simple token is refused once its password is changed or its user is deleted, even if the user
+/// is added again. That also holds on members that have restarted or installed a snapshot.
 #[tokio::test]
 async fn an_ended_simple_token_is_refused_by_each_rpc_on_each_member() {
-    an_ended_token_stays_ended(false).await;
+    check_that_ended_tokens_stay_ended(TokenKind::Simple).await;
 }
 
+/// A JWT is refused once its password is changed or its user is deleted, even if the user is added
+/// again. That also holds on members that have restarted or installed a snapshot.
 #[tokio::test]
 async fn an_ended_jwt_is_refused_by_each_rpc_on_each_member() {
-    an_ended_token_stays_ended(true).await;
+    check_that_ended_tokens_stay_ended(TokenKind::Jwt).await;
 }
 
+/// A password changes while a follower is suspended. When it resumes, it refuses the old token,
+/// although it may not have applied the change yet.
 #[tokio::test]
-async fn a_member_that_lags_behind_takes_no_order_from_an_ended_token() {
+async fn a_lagging_member_refuses_a_token_that_has_just_ended() {
     let cluster = start(3, &[]);
     let urls = cluster.endpoints();
-    let token = Client::new(&urls[0]).enable().await.token.expect("a token");
+    let token = Client::new(&urls[0]).enable_auth().await.token.expect("a token");
     let mut roots: Vec<Client> =
         urls.iter().map(|url| Client::new(url).with_token(&token)).collect();
+
     let status = roots[0].ok("Status", json!({})).await;
     let follower = usize::from(status["leader"] == status["header"]["memberId"]);
     let lagging = roots.remove(follower);
     lagging.ok("UserList", json!({})).await;
+
     cluster.freeze(follower).expect("a signal");
     // The change must not be the first thing that the member reads when it goes on.
     for _ in 0..20 {
         roots[0].put("filler", &"x".repeat(50_000)).await;
     }
     roots[0].ok("UserChangePassword", json!({"name": "root", "password": "another"})).await;
+
     let calls = [
         ("RoleAdd", json!({"name": "a"})),
         ("LeaseGrant", json!({"TTL": 9})),
@@ -127,49 +165,60 @@ async fn a_member_that_lags_behind_takes_no_order_from_an_ended_token() {
     let thaw = async {
         // The calls are refused whenever they arrive. They prove more if they are there first.
         tokio::time::sleep(Duration::from_millis(100)).await;
-        let pid = cluster.pids()[follower].to_string();
-        std::process::Command::new("kill").args(["-CONT", &pid]).status().expect("a signal");
+        cluster.signal(follower, "-CONT").expect("a signal");
     };
     let (responses, ()) = tokio::join!(sent, thaw);
     assert_eq!(responses.iter().map(Result::is_ok).collect::<Vec<_>>(), [false; 3]);
 }
 
-#[tokio::test]
-async fn a_jwt_of_another_issuer_counts_only_in_its_time_and_at_its_revision() {
-    let cluster = start_with(true, 1, &[]);
-    let url = &cluster.endpoints()[0];
-    let root = Client::new(url).enable().await;
-    let status = root.ok("AuthStatus", json!({})).await;
-    let present: u64 = status["authRevision"].as_str().and_then(|n| n.parse().ok()).expect("one");
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_secs();
-    let sign = |revision: u64, nbf: u64, exp: u64| {
-        let exp = Duration::from_secs(exp).as_secs_f64() + 0.5;
-        let claims =
-            json!({"username": "root", "revision": revision, "nbf": nbf, "exp": exp, "aud": "a"});
-        let key = jsonwebtoken::EncodingKey::from_secret(KEY);
-        jsonwebtoken::encode(&jsonwebtoken::Header::default(), &claims, &key).expect("a token")
-    };
-    let (past, future) = (now - 3600, now + 3600);
-    root.with_token(&sign(present, past, future)).put("a", "b").await;
-    assert_ended(url, &sign(present, past, past), "its end").await;
-    assert_ended(url, &sign(present, future, future), "a later begin").await;
-    assert_ended(url, &sign(present - 1, past, future), "a change").await;
-    assert_ended(url, &sign(present + 1, past, future), "a revision to come").await;
+/// A JWT for root at an auth revision, valid from `nbf` to `exp` in Unix seconds. Like those of
+/// other issuers, it has an audience, and a fraction in its expiry.
+fn sign_jwt(revision: u64, nbf: u64, exp: u64) -> String {
+    let exp = Duration::from_secs(exp).as_secs_f64() + 0.5;
+    let claims =
+        json!({"username": "root", "revision": revision, "nbf": nbf, "exp": exp, "aud": "a"});
+    let key = jsonwebtoken::EncodingKey::from_secret(KEY);
+    jsonwebtoken::encode(&jsonwebtoken::Header::default(), &claims, &key).expect("a token")
 }
 
+/// Another program may sign JWTs with the same key. They are refused if they have expired, are not
+/// valid yet, or name another auth revision than the current one.
+#[tokio::test]
+async fn a_jwt_of_another_issuer_counts_only_in_its_time_and_at_its_revision() {
+    let cluster = start_with(TokenKind::Jwt, 1, &[]);
+    let url = &cluster.endpoints()[0];
+    let root = Client::new(url).enable_auth().await;
+    let status = root.ok("AuthStatus", json!({})).await;
+    let revision: u64 = status["authRevision"].as_str().and_then(|n| n.parse().ok()).expect("one");
+
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_secs();
+    let past = now - 3600;
+    let future = now + 3600;
+    root.with_token(&sign_jwt(revision, past, future)).put("a", "b").await;
+
+    assert_ended(url, &sign_jwt(revision, past, past), "its end").await;
+    assert_ended(url, &sign_jwt(revision, future, future), "a later begin").await;
+    assert_ended(url, &sign_jwt(revision - 1, past, future), "a change").await;
+    assert_ended(url, &sign_jwt(revision + 1, past, future), "a revision to come").await;
+}
+
+/// An expired token is not revived on a member that applies its login late. Nor does a token
+/// survive turning authentication off and on again.
 #[tokio::test]
 async fn a_simple_token_does_not_come_back_with_the_log_or_with_authentication() {
     let mut cluster = start(3, &["--auth-token-ttl=2"]);
     let urls = cluster.endpoints();
-    let nobody = Client::new(&urls[0]);
-    nobody.enable().await;
+    let anonymous = Client::new(&urls[0]);
+    anonymous.enable_auth().await;
+
     cluster.terminate(2).expect("a signal");
     cluster.wait_exit(2, TIMEOUT).expect("it ends");
     eventually_async(WAIT, "there is a leader", async || {
-        nobody.call("AuthStatus", json!({})).await.is_ok()
+        anonymous.call("AuthStatus", json!({})).await.is_ok()
     })
     .await;
-    let unused = nobody.sign_in("root").await.token.expect("a token");
+
+    let unused = anonymous.sign_in("root").await.token.expect("a token");
     // Asking whether it has ended would renew it.
     tokio::time::sleep(Duration::from_millis(2100)).await;
     cluster.spawn(2).expect("it starts");
@@ -177,15 +226,16 @@ async fn a_simple_token_does_not_come_back_with_the_log_or_with_authentication()
     assert_ended(&urls[2], &unused, "its time").await;
 
     let cluster = start(1, &[]);
-    let (urls, nobody) = (cluster.endpoints(), Client::new(&cluster.endpoints()[0]));
-    let root = nobody.enable().await;
+    let urls = cluster.endpoints();
+    let anonymous = Client::new(&cluster.endpoints()[0]);
+    let root = anonymous.enable_auth().await;
     root.ok("AuthDisable", json!({})).await;
-    nobody.ok("AuthEnable", json!({})).await;
+    anonymous.ok("AuthEnable", json!({})).await;
     assert_ended(&urls[0], root.token.as_ref().expect("a token"), "auth disable").await;
 }
 
 /// Reads a stream to its end. Returns its error, if it has one.
-async fn end_of(mut responses: Responses) -> Option<String> {
+async fn final_error(mut responses: Responses) -> Option<CallError> {
     loop {
         match responses.next().await {
             Ok(Value::Null) => return None,
@@ -196,15 +246,19 @@ async fn end_of(mut responses: Responses) -> Option<String> {
 }
 
 /// Begins a Lock or Campaign that waits behind root. Returns root's key too.
-async fn queue(
-    (root, user): (&Client, &Client),
+async fn wait_behind_root(
+    root: &Client,
+    user: &Client,
     rpc: &'static str,
-) -> (tokio::task::JoinHandle<Result<Value, String>>, Value) {
-    let request = json!({"name": b(&format!("/own/{rpc}"))});
+) -> (tokio::task::JoinHandle<Result<Value, CallError>>, Value) {
+    let request = json!({"name": base64(&format!("/own/{rpc}"))});
     let held = root.ok(rpc, request.clone()).await;
     let user = user.clone();
     let waiting = tokio::spawn(async move { user.call(rpc, request).await });
-    let keys = json!({"key": b(&format!("/own/{rpc}/")), "rangeEnd": b(&format!("/own/{rpc}0"))});
+
+    let key = base64(&format!("/own/{rpc}/"));
+    let range_end = base64(&format!("/own/{rpc}0"));
+    let keys = json!({"key": key, "rangeEnd": range_end});
     eventually_async(WAIT, "it waits", async || {
         root.ok("Range", keys.clone()).await["count"] == "2"
     })
@@ -212,91 +266,119 @@ async fn queue(
     (waiting, if rpc == "Lock" { held["key"].clone() } else { held["leader"]["key"].clone() })
 }
 
-/// Opens each kind of long call as a user with the role `root`, and then makes a change.
-async fn long_calls_after(is_signed: bool, change: (&str, Value), ends: bool) {
-    let cluster = start_with(is_signed, 1, &[]);
-    let url = &cluster.endpoints()[0];
-    let root = Client::new(url).enable().await;
-    root.add_user("bob", "root").await;
-    let (root, bob) = (root.sign_in("root").await, root.sign_in("bob").await);
-    // More than the windows and buffers between the server and a client that does not read.
-    let put = |number| detcd_proto::etcdserverpb::PutRequest {
-        key: format!("/big/{number}").into(),
-        value: vec![0; 1 << 20].into(),
-        ..Default::default()
-    };
+/// Writes more below `/big/` than fits into the windows and buffers between the server and a client
+/// that does not read.
+async fn put_large_values(root: &Client) {
     let method = root.methods.iter().find(|method| method.name() == "Put").expect("Put");
     for number in 0..16 {
-        let mut message = prost_reflect::DynamicMessage::new(method.input());
-        message.transcode_from(&put(number)).expect("the same type");
-        root.send(method, &message).await.expect("a call").next().await.expect("a put");
+        let put = PutRequest {
+            key: format!("/big/{number}").into(),
+            value: vec![0; 1 << 20].into(),
+            ..Default::default()
+        };
+        let mut message = DynamicMessage::new(method.input());
+        message.transcode_from(&put).expect("the same type");
+        root.call_method(method, &message).await.expect("a put");
     }
+}
+
+/// Opens each kind of long call as `bob`, who has the role `root`. Then makes a change, and checks
+/// what becomes of the calls.
+async fn check_long_calls_after(
+    kind: TokenKind,
+    change_rpc: &str,
+    change: Value,
+    expected: LongCalls,
+) {
+    let cluster = start_with(kind, 1, &[]);
+    let url = &cluster.endpoints()[0];
+    let root = Client::new(url).enable_auth().await;
+    root.add_user("bob", "root").await;
+    let root = root.sign_in("root").await;
+    let bob = root.sign_in("bob").await;
+    put_large_values(&root).await;
+
     let mut unread = Vec::new();
-    let all = json!({"key": b("/big/"), "rangeEnd": b("/big0")});
+    let all = json!({"key": base64("/big/"), "rangeEnd": base64("/big0")});
     for (rpc, request) in [("Snapshot", json!({})), ("RangeStream", all)] {
         let own_connection = Client::new(url).with_token(bob.token.as_ref().expect("a token"));
         unread.push((rpc, own_connection.open(rpc, request).await.expect("it opens")));
     }
-    let waiting = [queue((&root, &bob), "Lock").await, queue((&root, &bob), "Campaign").await];
+
+    let waiting = [
+        wait_behind_root(&root, &bob, "Lock").await,
+        wait_behind_root(&root, &bob, "Campaign").await,
+    ];
     let watch = json!({"createRequest": {"key": waiting[0].1}});
+    let observe = json!({"name": base64("/own/Campaign")});
     let mut open = Vec::new();
-    for (rpc, request) in [("Watch", watch), ("Observe", json!({"name": b("/own/Campaign")}))] {
+    for (rpc, request) in [("Watch", watch), ("Observe", observe)] {
         let mut responses = bob.open(rpc, request).await.expect("it opens");
         responses.next().await.expect("a first response");
         open.push((rpc, responses));
     }
 
-    root.ok(change.0, change.1).await;
+    root.ok(change_rpc, change).await;
     let root = root.sign_in("root").await;
+
+    let ends = expected == LongCalls::End;
     for (call, held) in waiting {
         // A call that ends must do so without anything else to wake it.
         if !ends {
             root.ok("DeleteRange", json!({"key": held})).await;
         }
         let outcome = call.await.expect("no panic");
-        assert_eq!(outcome.is_err(), ends, "a queue after {}: {outcome:?}", change.0);
+        assert_eq!(outcome.is_err(), ends, "a queue after {change_rpc}: {outcome:?}");
     }
     for (rpc, mut responses) in open {
         let next = responses.next().await;
-        assert_eq!(next.is_err(), ends, "{rpc} after {}: {next:?}", change.0);
+        assert_eq!(next.is_err(), ends, "{rpc} after {change_rpc}: {next:?}");
     }
     for (rpc, responses) in unread {
-        let error = end_of(responses).await;
-        assert_eq!(error.is_some(), ends, "{rpc} after {}: {error:?}", change.0);
+        let error = final_error(responses).await;
+        assert_eq!(error.is_some(), ends, "{rpc} after {change_rpc}: {error:?}");
     }
 }
 
+/// A user's watches, downloads and waits for a lock go on when another user's password changes.
 #[tokio::test]
 async fn long_calls_go_on_when_others_are_changed() {
-    for is_signed in [false, true] {
+    for kind in [TokenKind::Simple, TokenKind::Jwt] {
         let change = json!({"name": "ann", "password": "another"});
-        long_calls_after(is_signed, ("UserChangePassword", change), false).await;
+        check_long_calls_after(kind, "UserChangePassword", change, LongCalls::GoOn).await;
     }
 }
 
+/// A user's watches, downloads and waits for a lock end with an error when that user loses the
+/// role, or gets another password.
 #[tokio::test]
 async fn long_calls_end_with_their_permission_or_their_password() {
     let revoked = json!({"name": "bob", "role": "root"});
-    long_calls_after(false, ("UserRevokeRole", revoked), true).await;
+    check_long_calls_after(TokenKind::Simple, "UserRevokeRole", revoked, LongCalls::End).await;
+
     let changed = json!({"name": "bob", "password": "another"});
-    long_calls_after(true, ("UserChangePassword", changed), true).await;
+    check_long_calls_after(TokenKind::Jwt, "UserChangePassword", changed, LongCalls::End).await;
 }
 
 #[tokio::test]
 async fn a_wait_for_a_lock_ends_with_the_right_to_write() {
     let cluster = start(1, &[]);
-    let root = Client::new(&cluster.endpoints()[0]).enable().await;
-    let (waiting, _) = queue((&root, &root.sign_in("ann").await), "Lock").await;
+    let root = Client::new(&cluster.endpoints()[0]).enable_auth().await;
+    let (waiting, _) = wait_behind_root(&root, &root.sign_in("ann").await, "Lock").await;
+
     root.grant_own("READ").await;
     let refusal = waiting.await.expect("no panic").expect_err("it ends");
-    assert!(refusal.contains("permission denied"), "{refusal}");
+    assert!(refusal.contains("permission denied"), "{refusal:?}");
 }
 
+/// Anybody could forge JWTs with an empty HMAC key, so the member does not start with one. With a
+/// short key it starts, and logs a warning.
 #[test]
 fn an_empty_key_is_refused_and_a_short_one_gets_a_warning() {
     let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("a directory");
     let file = cluster.members[0].dir.with_extension("key");
     let flag = format!("--auth-token=jwt,sign-method=HS256,priv-key={}", file.display());
+
     for (key, starts, words) in
         [("", false, "is empty"), ("\n", false, "is empty"), ("short", true, "only 5 bytes")]
     {

@@ -1,12 +1,12 @@
 //! A caller without the right learns nothing of the data, and changes nothing.
 
-use crate::client::{Client, b};
-use crate::start;
+use crate::client::{Client, base64};
+use crate::members::start;
 use prost_reflect::{DynamicMessage, Kind, MessageDescriptor, MethodDescriptor, Value as Field};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
-use serde_json::json;
+use serde_json::{Value, json};
 
 const REQUESTS_PER_RPC: usize = 24;
 const LEASE: i64 = 77;
@@ -25,11 +25,12 @@ const OF_USERS: [&str; 8] = [
 ];
 
 /// The RPCs that need a right, from the descriptors: a new one is tested without a line here.
-pub(crate) fn guarded(client: &Client) -> impl Iterator<Item = &MethodDescriptor> {
-    let is_public = |method: &&MethodDescriptor| {
-        PUBLIC.contains(&method.name()) || method.parent_service().name() == "Health"
-    };
-    client.methods.iter().filter(move |method| !is_public(method))
+pub(crate) fn guarded_rpcs(client: &Client) -> impl Iterator<Item = &MethodDescriptor> {
+    client.methods.iter().filter(|method| !is_public(method))
+}
+
+fn is_public(method: &MethodDescriptor) -> bool {
+    PUBLIC.contains(&method.name()) || method.parent_service().name() == "Health"
 }
 
 /// Draws requests whose fields name things that only one of two servers has.
@@ -51,6 +52,7 @@ impl Generator {
             if skipped.contains(&field.name()) {
                 continue;
             }
+
             let is_needed = matches!(field.kind(), Kind::Message(_)) || field.name() == "key";
             let is_rare = field.containing_oneof().is_some() && field.name() != "create_request";
             let is_set = is_needed && (!is_rare || field.name() == "request_range");
@@ -91,13 +93,15 @@ impl Generator {
 async fn fill(root: &Client) -> u64 {
     root.ok("LeaseGrant", json!({"ID": LEASE, "TTL": 3600})).await;
     for batch in 0..3 {
-        let key = |number| b(&format!("/secret/{}", batch * 100 + number));
-        let put = |number| json!({"requestPut": {"key": key(number), "lease": LEASE}});
-        root.ok("Txn", json!({"success": (0..100).map(put).collect::<Vec<_>>()})).await;
+        let keys = (0..100).map(|number| base64(&format!("/secret/{}", batch * 100 + number)));
+        let puts = keys.map(|key| json!({"requestPut": {"key": key, "lease": LEASE}}));
+        root.ok("Txn", json!({"success": puts.collect::<Vec<_>>()})).await;
     }
     root.ok("Compact", json!({"revision": 4})).await;
+
     root.ok("RoleAdd", json!({"name": "hidden"})).await;
     root.add_user("bob", "hidden").await;
+
     let learner = json!({"peerURLs": ["http://127.0.0.1:1"], "isLearner": true});
     let added = root.ok("MemberAdd", learner).await;
     added["member"]["ID"].as_str().and_then(|id| id.parse().ok()).expect("an id")
@@ -105,22 +109,34 @@ async fn fill(root: &Client) -> u64 {
 
 /// The callers without the right, each with whether it is a user.
 async fn callers(url: &str) -> [(Client, bool); 3] {
-    let nobody = Client::new(url);
-    [(nobody.sign_in("ann").await, true), (nobody.with_token("made-up.1"), false), (nobody, false)]
+    let anonymous = Client::new(url);
+    [
+        (anonymous.sign_in("ann").await, true),
+        (anonymous.with_token("made-up.1"), false),
+        (anonymous, false),
+    ]
 }
 
+async fn raft_index(root: &Client) -> Value {
+    root.ok("Status", json!({})).await["raftIndex"].clone()
+}
+
+/// Sends the same unauthorized requests to an empty server and to one with data. Both refuse each
+/// with the same error, so errors reveal nothing. No refused call reaches the Raft log.
 #[tokio::test]
 async fn each_rpc_refuses_alike_whatever_the_data_is() {
-    let (empty, full) = (start(1, &[]), start(1, &[]));
-    let (empty, full) = (empty.endpoints().remove(0), &full.endpoints().remove(0));
-    Client::new(&empty).enable().await;
-    let root = Client::new(full).enable().await;
+    let empty_cluster = start(1, &[]);
+    let full_cluster = start(1, &[]);
+    let empty = &empty_cluster.endpoints()[0];
+    let full = &full_cluster.endpoints()[0];
+    Client::new(empty).enable_auth().await;
+    let root = Client::new(full).enable_auth().await;
     let mut generator = Generator::new(fill(&root).await);
-    let index = async || root.ok("Status", json!({})).await["raftIndex"].clone();
-    let pairs: Vec<_> = callers(&empty).await.into_iter().zip(callers(full).await).collect();
-    let before = index().await;
+    let pairs: Vec<_> = callers(empty).await.into_iter().zip(callers(full).await).collect();
+    let before = raft_index(&root).await;
+
     let mut differences = Vec::new();
-    for method in guarded(&root) {
+    for method in guarded_rpcs(&root) {
         let mut denied = 0;
         for _ in 0..REQUESTS_PER_RPC {
             let request = generator.message(&method.input());
@@ -128,8 +144,9 @@ async fn each_rpc_refuses_alike_whatever_the_data_is() {
                 if *is_user && OF_USERS.contains(&method.name()) {
                     continue;
                 }
-                let ask = async |by: &Client| by.send(method, &request).await?.next().await;
-                let (one, other) = (ask(on_empty).await, ask(on_full).await);
+
+                let one = on_empty.call_method(method, &request).await;
+                let other = on_full.call_method(method, &request).await;
                 denied += usize::from(one.as_ref().is_err_and(|e| e.contains("name is empty")));
                 if one != other || one.is_ok() {
                     differences.push(format!("{} {request}: {one:?}, {other:?}", method.name()));
@@ -139,37 +156,50 @@ async fn each_rpc_refuses_alike_whatever_the_data_is() {
         assert!(denied > 0, "no request of {} got as far as authorization", method.name());
     }
     assert!(differences.is_empty(), "{differences:#?}");
+
     let keyless = json!({"success": [{"requestTxn": {}}]});
     Client::new(full).call("Txn", keyless).await.expect_err("it needs a user");
-    assert_eq!(index().await, before, "a refused call has put something into the log");
+    assert_eq!(raft_index(&root).await, before, "a refused call has put something into the log");
 }
 
+/// A transaction whose compares cover too many keys is refused. An unauthorized caller could count
+/// keys with that error, so it gets the same response as for a small transaction.
 #[tokio::test]
 async fn the_limit_on_compared_keys_tells_a_stranger_nothing() {
     let cluster = start(1, &[]);
     let url = &cluster.endpoints()[0];
-    let root = Client::new(url).enable().await;
+    let root = Client::new(url).enable_auth().await;
     fill(&root).await;
-    let compares = vec![json!({"key": b("\0"), "rangeEnd": b("\0")}); 122];
+
+    let compares = vec![json!({"key": base64("\0"), "rangeEnd": base64("\0")}); 122];
     let inner = json!({"requestTxn": {"compare": compares}});
     let txn = json!({"success": vec![inner; 4]});
     let refusal = root.call("Txn", txn.clone()).await.expect_err("it is over the limit");
-    assert!(refusal.contains("too many operations"), "{refusal}");
+    assert!(refusal.contains("too many operations"), "{refusal:?}");
+
     for (caller, _) in callers(url).await {
         let small = caller.call("Txn", json!({"compare": compares[..1]})).await;
         assert_eq!(caller.call("Txn", txn.clone()).await, small);
     }
 }
 
+/// An unauthorized put above the quota gets the same response as a small one, and raises no NOSPACE
+/// alarm.
 #[tokio::test]
-async fn a_stranger_neither_measures_the_quota_nor_raises_its_alarm() {
+async fn an_unauthorized_put_neither_reveals_the_quota_nor_raises_its_alarm() {
     let cluster = start(1, &["--quota-backend-bytes=100000"]);
     let url = &cluster.endpoints()[0];
-    let root = Client::new(url).enable().await;
-    let put = |bytes| json!({"key": b("/secret"), "value": b(&"x".repeat(bytes))});
+    let root = Client::new(url).enable_auth().await;
+
+    let small = json!({"key": base64("/secret"), "value": base64("x")});
+    let large = json!({"key": base64("/secret"), "value": base64(&"x".repeat(200_000))});
     for (caller, _) in callers(url).await {
-        assert_eq!(caller.call("Put", put(200_000)).await, caller.call("Put", put(1)).await);
+        assert_eq!(
+            caller.call("Put", large.clone()).await,
+            caller.call("Put", small.clone()).await
+        );
     }
-    root.ok("Put", put(1)).await;
+
+    root.ok("Put", small).await;
     assert!(root.ok("Alarm", json!({})).await["alarms"].is_null());
 }

@@ -20,7 +20,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName}
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion};
 
 /// Each step takes less time, unless it hangs.
-pub(crate) const LIMIT: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) struct Ca(CertifiedIssuer<'static, KeyPair>);
 
@@ -33,7 +33,8 @@ pub(crate) struct Pair {
 impl Pair {
     /// Writes both into a directory and returns their paths.
     pub(crate) fn write(&self, dir: &Path, name: &str) -> (PathBuf, PathBuf) {
-        let (cert, key) = (dir.join(format!("{name}.crt")), dir.join(format!("{name}.key")));
+        let cert = dir.join(format!("{name}.crt"));
+        let key = dir.join(format!("{name}.key"));
         std::fs::write(&key, &self.key).expect("written");
         std::fs::write(&cert, &self.cert).expect("written");
         (cert, key)
@@ -74,16 +75,18 @@ impl Ca {
         } else {
             params.distinguished_name.push(DnType::CommonName, name);
         }
+
         let id = format!("spiffe://example.org/{name}").try_into().expect("ASCII");
         params.subject_alt_names = [hosts, &[SanType::URI(id)]].concat();
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+
         let key = KeyPair::generate().expect("a key");
         let cert = params.signed_by(&key, &self.0).expect("a certificate").pem();
         Pair { cert, key: key.serialize_pem() }
     }
 
-    /// A list of revoked certificates, in the binary form.
+    /// A revocation list with these serial numbers, in DER.
     pub(crate) fn revoke(&self, serials: &[u64]) -> Vec<u8> {
         let day = date_time_ymd(2020, 1, 1);
         let revoked = serials.iter().map(|serial| RevokedCertParams {
@@ -92,6 +95,7 @@ impl Ca {
             reason_code: None,
             invalidity_date: None,
         });
+
         let params = CertificateRevocationListParams {
             this_update: day,
             next_update: date_time_ymd(2100, 1, 1),
@@ -110,21 +114,23 @@ pub(crate) struct Client(pub ClientConfig);
 
 impl Client {
     pub(crate) fn new(ca: &Ca, own: Option<&Pair>) -> Client {
-        Client::of_versions(ca, own, tokio_rustls::rustls::ALL_VERSIONS)
+        Client::with_versions(ca, own, tokio_rustls::rustls::ALL_VERSIONS)
     }
 
-    pub(crate) fn of_versions(
+    pub(crate) fn with_versions(
         ca: &Ca,
         own: Option<&Pair>,
         versions: &[&'static SupportedProtocolVersion],
     ) -> Client {
         let mut roots = RootCertStore::empty();
         roots.add(ca.0.der().clone()).expect("a CA");
+
         #[expect(deprecated)]
         let provider = Arc::new(ring::default_provider());
         let builder = ClientConfig::builder_with_provider(provider);
         let builder = builder.with_protocol_versions(versions).expect("known versions");
         let builder = builder.with_root_certificates(roots);
+
         Client(match own {
             Some(pair) => {
                 let key = PrivateKeyDer::from_pem_slice(pair.key.as_bytes()).expect("a key");
@@ -141,6 +147,13 @@ impl Client {
         TlsConnector::from(Arc::new(self.0.clone())).connect(name, stream).await
     }
 
+    /// The certificate that the server presents to a new connection.
+    pub(crate) async fn server_certificate(&self, address: &str) -> CertificateDer<'static> {
+        let stream = self.connect(address).await.expect("a handshake");
+        let (_, session) = stream.get_ref();
+        session.peer_certificates().expect("a server has one")[0].clone()
+    }
+
     /// Sends these bytes. Returns what the server responds until it closes the connection.
     pub(crate) async fn exchange(&self, address: &str, bytes: &[u8]) -> io::Result<Vec<u8>> {
         let exchange = async {
@@ -150,7 +163,7 @@ impl Client {
             stream.read_to_end(&mut response).await?;
             Ok(response)
         };
-        tokio::time::timeout(LIMIT, exchange).await.expect("it closes")
+        tokio::time::timeout(TIMEOUT, exchange).await.expect("it closes")
     }
 
     /// Whether this client is served.

@@ -1,6 +1,7 @@
 //! Runs the corpus of `fuzz_certificates`, and random mutations of it, without a fuzzer.
 
-use crate::{Files, fuzz_input};
+use crate::files::Files;
+use crate::fuzz_input;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 use std::fs;
@@ -25,6 +26,8 @@ fn refusals(input: impl AsRef<[u8]>) -> String {
     fuzz_input::check(input.as_ref(), &Files::new().dir).join("\n")
 }
 
+/// The fuzzer's starting inputs are valid. Otherwise its mutations would all fail at the first
+/// check.
 #[test]
 fn the_seeds_pass_all_checks() {
     for name in ["constraints", "extensions", "version-1", "pem", "p256", "p384", "p521", "rsa"] {
@@ -32,6 +35,8 @@ fn the_seeds_pass_all_checks() {
     }
 }
 
+/// An edited input is signed anew, so the fuzzer gets past the signatures. Three edits are refused
+/// for a name constraint, a path length and a revocation.
 #[test]
 fn mutations_reach_the_checks_behind_the_signatures() {
     for (old, new, reason) in [
@@ -44,6 +49,7 @@ fn mutations_reach_the_checks_behind_the_signatures() {
     }
 }
 
+/// The error about an unknown extension stays short, even if its identifier has 50,000 bytes.
 #[test]
 fn a_huge_identifier_does_not_flood_the_log() {
     // It replaces the identifier of the alternative names, and is marked as critical.

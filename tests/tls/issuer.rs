@@ -5,21 +5,47 @@ use rcgen::{KeyPair, PublicKeyData, SigningKey};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+// The object identifiers of extended key usages.
 pub(crate) const SERVER_AUTH: &[u8] = &[43, 6, 1, 5, 5, 7, 3, 1];
 pub(crate) const CLIENT_AUTH: &[u8] = &[43, 6, 1, 5, 5, 7, 3, 2];
 pub(crate) const ANY_USAGE: &[u8] = &[85, 29, 37, 0];
-/// The tags of alternative names.
+
+// The tags of alternative names.
 pub(crate) const EMAIL: u8 = 0x81;
 pub(crate) const DNS: u8 = 0x82;
 pub(crate) const URI: u8 = 0x86;
 pub(crate) const IP: u8 = 0x87;
 pub(crate) const DIRECTORY: u8 = 0xa4;
+
+// The tags of DER.
+pub(crate) const BOOLEAN: u8 = 1;
+pub(crate) const INTEGER: u8 = 2;
+pub(crate) const BIT_STRING: u8 = 3;
+pub(crate) const OCTET_STRING: u8 = 4;
+pub(crate) const OID: u8 = 6;
+pub(crate) const PRINTABLE: u8 = 19;
+pub(crate) const UTC_TIME: u8 = 0x17;
+pub(crate) const UNIVERSAL: u8 = 28;
+pub(crate) const SET: u8 = 0x31;
 pub(crate) const SEQUENCE: u8 = 0x30;
 pub(crate) const UTF8: u8 = 12;
+
+// Extensions, by the last number of their identifier 2.5.29.N (RFC 5280).
+pub(crate) const KEY_USAGE: u8 = 15;
+pub(crate) const ALT_NAMES: u8 = 17;
+pub(crate) const BASIC_CONSTRAINTS: u8 = 19;
+pub(crate) const NAME_CONSTRAINTS: u8 = 30;
+pub(crate) const POLICIES: u8 = 32;
+pub(crate) const POLICY_MAPPINGS: u8 = 33;
+pub(crate) const POLICY_CONSTRAINTS: u8 = 36;
+pub(crate) const EXTENDED_KEY_USAGE: u8 = 37;
+pub(crate) const UNKNOWN: u8 = 99;
+
 const ECDSA_SHA256: &[u8] = &[42, 134, 72, 206, 61, 4, 3, 2];
 
 static SERIALS: AtomicU32 = AtomicU32::new(0x0100_0000);
 
+/// Encodes a value: its tag, its length and its contents.
 pub(crate) fn der(tag: u8, contents: &[u8]) -> Vec<u8> {
     let length = match u16::try_from(contents.len()).expect("it is short").to_be_bytes() {
         [0, short @ 0..128] => vec![short],
@@ -35,8 +61,13 @@ pub(crate) fn distinguished(name: &str) -> Vec<u8> {
 }
 
 fn encoded(tag: u8, name: &str) -> Vec<u8> {
-    let common = [der(6, &[85, 4, 3]), der(tag, name.as_bytes())].concat();
-    der(SEQUENCE, &der(0x31, &der(SEQUENCE, &common)))
+    let common = [der(OID, &[85, 4, 3]), der(tag, name.as_bytes())].concat();
+    der(SEQUENCE, &der(SET, &der(SEQUENCE, &common)))
+}
+
+/// The first second of a year, which is given by its last two digits.
+fn new_year(year: u8) -> Vec<u8> {
+    der(UTC_TIME, format!("{year:02}0101000000Z").as_bytes())
 }
 
 /// A certificate that is not signed yet.
@@ -57,10 +88,8 @@ impl Subject {
     /// Version 3, valid from 2001 to 2049, without extensions, and with a name of its own.
     pub(crate) fn new() -> Subject {
         let serial = SERIALS.fetch_add(1, Ordering::Relaxed);
-        let (name, key) = (
-            format!("n{serial:x}"),
-            Rc::new(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key")),
-        );
+        let name = format!("n{serial:x}");
+        let key = Rc::new(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key"));
         Subject {
             name,
             key,
@@ -76,6 +105,7 @@ impl Subject {
         Subject { version: 1, ..self }
     }
 
+    /// Sets the common name, and the type of string that it is written as.
     pub(crate) fn called(self, name_tag: u8, name: &str) -> Subject {
         Subject { name_tag, name: name.to_string(), ..self }
     }
@@ -88,70 +118,86 @@ impl Subject {
         Subject { years: (48, 49), ..self }
     }
 
+    /// Adds an extension that a verifier must understand.
+    pub(crate) fn critical(self, id: u8, contents: &[u8]) -> Subject {
+        self.extension(id, true, contents)
+    }
+
+    /// Adds an extension that a verifier may ignore.
+    pub(crate) fn optional(self, id: u8, contents: &[u8]) -> Subject {
+        self.extension(id, false, contents)
+    }
+
     /// Adds the extension 2.5.29.`id`, whose value is a sequence unless it is the key usage.
-    pub(crate) fn with(mut self, id: u8, is_critical: bool, contents: &[u8]) -> Subject {
-        let critical = if is_critical { der(1, &[255]) } else { Vec::new() };
-        let value = der(if id == 15 { 3 } else { SEQUENCE }, contents);
-        self.extensions
-            .extend(der(SEQUENCE, &[der(6, &[85, 29, id]), critical, der(4, &value)].concat()));
+    fn extension(mut self, id: u8, is_critical: bool, contents: &[u8]) -> Subject {
+        let critical = if is_critical { der(BOOLEAN, &[255]) } else { Vec::new() };
+        let value = der(if id == KEY_USAGE { BIT_STRING } else { SEQUENCE }, contents);
+        self.extensions.extend(der(
+            SEQUENCE,
+            &[der(OID, &[85, 29, id]), critical, der(OCTET_STRING, &value)].concat(),
+        ));
         self
     }
 
     pub(crate) fn ca(self) -> Subject {
-        self.with(19, true, &der(1, &[255]))
+        self.critical(BASIC_CONSTRAINTS, &der(BOOLEAN, &[255]))
     }
 
     pub(crate) fn ca_of_depth(self, depth: u8) -> Subject {
-        self.with(19, true, &[der(1, &[255]), der(2, &[depth])].concat())
+        self.critical(BASIC_CONSTRAINTS, &[der(BOOLEAN, &[255]), der(INTEGER, &[depth])].concat())
     }
 
     pub(crate) fn no_ca(self) -> Subject {
-        self.with(19, true, &[])
+        self.critical(BASIC_CONSTRAINTS, &[])
     }
 
     /// The key usage `digitalSignature` alone.
     pub(crate) fn only_signing(self) -> Subject {
-        self.with(15, true, &[7, 0x80])
+        self.critical(KEY_USAGE, &[7, 0x80])
     }
 
     pub(crate) fn usage(self, usage: &[u8]) -> Subject {
-        self.with(37, false, &der(6, usage))
+        self.optional(EXTENDED_KEY_USAGE, &der(OID, usage))
     }
 
+    /// Adds a subject alternative name.
     pub(crate) fn named(self, tag: u8, name: &[u8]) -> Subject {
-        self.with(17, false, &der(tag, name))
+        self.optional(ALT_NAMES, &der(tag, name))
     }
 
+    /// Lets this CA sign only for names below `base`.
     pub(crate) fn permits(self, tag: u8, base: &[u8]) -> Subject {
-        self.with(30, true, &der(0xa0, &der(SEQUENCE, &der(tag, base))))
+        self.critical(NAME_CONSTRAINTS, &der(0xa0, &der(SEQUENCE, &der(tag, base))))
     }
 
+    /// Forbids this CA to sign for names below `base`.
     pub(crate) fn excludes(self, tag: u8, base: &[u8]) -> Subject {
-        self.with(30, true, &der(0xa1, &der(SEQUENCE, &der(tag, base))))
+        self.critical(NAME_CONSTRAINTS, &der(0xa1, &der(SEQUENCE, &der(tag, base))))
     }
 
     /// The certificate in PEM.
     pub(crate) fn signed_by(&self, issuer: &Subject) -> String {
-        let algorithm = der(SEQUENCE, &der(6, ECDSA_SHA256));
-        let time = |year: u8| der(0x17, format!("{year:02}0101000000Z").as_bytes());
+        let algorithm = der(SEQUENCE, &der(OID, ECDSA_SHA256));
         let mut fields = Vec::new();
         if self.version == 3 {
-            fields.push(der(0xa0, &der(2, &[2])));
+            fields.push(der(0xa0, &der(INTEGER, &[2])));
         }
         fields.extend([
-            der(2, &self.serial.to_be_bytes()),
+            der(INTEGER, &self.serial.to_be_bytes()),
             algorithm.clone(),
             encoded(issuer.name_tag, &issuer.name),
-            der(SEQUENCE, &[time(self.years.0), time(self.years.1)].concat()),
+            der(SEQUENCE, &[new_year(self.years.0), new_year(self.years.1)].concat()),
             encoded(self.name_tag, &self.name),
             self.key.subject_public_key_info(),
         ]);
         if !self.extensions.is_empty() {
             fields.push(der(0xa3, &der(SEQUENCE, &self.extensions)));
         }
+
         let signed = der(SEQUENCE, &fields.concat());
         let signature = [vec![0], issuer.key.sign(&signed).expect("a signature")].concat();
-        let whole = der(SEQUENCE, &[signed, algorithm, der(3, &signature)].concat());
+        let whole = der(SEQUENCE, &[signed, algorithm, der(BIT_STRING, &signature)].concat());
+
         let text = base64::engine::general_purpose::STANDARD.encode(whole);
         format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n")
     }

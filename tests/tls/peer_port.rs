@@ -1,119 +1,234 @@
-//! Clients must not be able to act as members, and both tools say so if they can.
+//! Clients must not be able to act as members, and detcd warns of settings that let them.
 
-use crate::ca::Ca;
+use crate::ca::{Ca, Client, TIMEOUT};
+use crate::files::Files;
 use crate::issuer::{IP, Subject};
-use crate::{Files, secure, start};
-use harness::Run;
+use crate::members::{address_of, put, start, use_https};
+use harness::{Cluster, Run, detcdctl, detcdutl};
 use std::fs;
-use std::process::Command;
+use std::net::IpAddr;
+use std::time::Instant;
+use tonic::transport::Channel;
 
-const FINDING: &str = "may act as a member";
+const WARNING: &str = "may act as a member";
 
-fn printed(binary: &str, args: &[String]) -> String {
-    Command::new(binary).args(args).run().combined()
+/// Members form a cluster over mutual TLS. The peer port refuses a certificate with a name that is
+/// not allowed, from another CA or for another address, and a client without one.
+#[tokio::test]
+async fn members_know_each_other_by_certificates() {
+    let files = Files::new();
+    let flags = [
+        files.flags("peer-", 1),
+        vec!["--peer-cert-allowed-cn=server,spiffe://example.org/x".into()],
+    ]
+    .concat();
+    let cluster = start(3, &flags, |member| use_https(&mut member.peer_url));
+
+    let mut last = 0;
+    for member in &cluster.members {
+        let channel = Channel::from_shared(member.client_url.clone()).expect("a URL");
+        let revision = put(channel.connect_lazy(), "b").await.expect("a quorum over TLS");
+        assert!(revision > last);
+        last = revision;
+    }
+
+    // The URI of this certificate is on the list.
+    let address = address_of(&cluster.members[0].peer_url);
+    let member = files.ca.sign(2, "x");
+    assert!(Client::new(&files.ca, Some(&member)).is_served(&address).await);
+
+    let elsewhere = rcgen::SanType::IpAddress(IpAddr::from([192, 0, 2, 1]));
+    let refused = [
+        Some(files.ca.sign(3, "client")),
+        Some(Ca::new("ca").sign(4, "server")),
+        Some(files.ca.sign_for(5, "server", &[elsewhere])),
+        None,
+    ];
+    for pair in &refused {
+        assert!(!Client::new(&files.ca, pair.as_ref()).is_served(&address).await);
+    }
+
+    // One failure a second is logged.
+    let begin = Instant::now();
+    let words = "client certificate authentication failed";
+    while !cluster.log(0).expect("a log").contains(words) {
+        assert!(begin.elapsed() < TIMEOUT, "{}", cluster.log(0).expect("a log"));
+        let client = Client::new(&files.ca, refused[0].as_ref());
+        assert!(!client.is_served(&address).await);
+    }
+    assert!(cluster.log(0).expect("a log").contains("rejected connection on peer endpoint"));
 }
 
-fn check(flags: &[String]) -> String {
-    printed(harness::binary("detcdutl"), &[&["check".to_string()], flags].concat())
+#[tokio::test]
+async fn members_may_have_keys_on_the_curve_p_521() {
+    let files = Files::new();
+    // A CA, a certificate for 127.0.0.1 and its key, made by `openssl`.
+    let pem = include_str!("testdata/p521.pem");
+    let (ca, rest) = pem.split_once("== server\n").expect("two parts");
+    files.write("ca.crt", ca);
+    files.write("server.pem", rest);
+    let flags = [
+        files.flag("peer-cert-file", "server.pem"),
+        files.flag("peer-key-file", "server.pem"),
+        files.flag("peer-trusted-ca-file", "ca.crt"),
+        "--peer-client-cert-auth".to_string(),
+    ];
+
+    for version in ["TLS1.2", "TLS1.3"] {
+        let versions = ["min", "max"].map(|end| format!("--tls-{end}-version={version}"));
+        let flags = [&flags[..], &versions].concat();
+        let cluster = start(3, &flags, |member| use_https(&mut member.peer_url));
+        let url = cluster.members[0].client_url.clone();
+        let channel = Channel::from_shared(url).expect("a URL").connect_lazy();
+        put(channel, "b").await.expect("a quorum over TLS");
+    }
 }
 
+/// What `detcdutl check` prints about the flags of a member.
+fn detcdutl_check(flags: &[String]) -> String {
+    detcdutl().arg("check").args(flags).run().combined()
+}
+
+/// What `detcdctl` prints for the words of `line`, with the files `NAME.crt` and `NAME.key`.
+fn detcdctl_as(name: &str, files: &Files, cluster: &Cluster, line: &str) -> String {
+    let mut command = detcdctl(&cluster.endpoints()[0]);
+    command.arg(files.flag("cacert", "ca.crt"));
+    command.arg(files.flag("cert", &format!("{name}.crt")));
+    command.arg(files.flag("key", &format!("{name}.key")));
+    command.args(line.split(' ')).run().combined()
+}
+
+/// Starts a member, and returns whether `doctor`, `detcdutl check` and its log have the `WARNING`.
+fn who_warns(files: &Files, peer_flags: Vec<String>) -> [bool; 3] {
+    let has_peer_tls = !peer_flags.is_empty();
+    let cluster = start(1, &[files.flags("", 1), peer_flags].concat(), |member| {
+        use_https(&mut member.client_url);
+        if has_peer_tls {
+            use_https(&mut member.peer_url);
+        }
+    });
+
+    let doctor = detcdctl_as("alice", files, &cluster, "doctor");
+    assert!(doctor.contains("1 of 1 members respond"), "{doctor}");
+    [doctor, detcdutl_check(&cluster.flags(0)), cluster.log(0).expect("a log")]
+        .map(|text| text.contains(WARNING))
+}
+
+/// A client can act as a member if the peer port has no TLS, or trusts the clients' CA and allows
+/// any name. `doctor`, `detcdutl check` and the log warn in just these cases.
 #[test]
 fn doctor_and_check_and_the_log_find_a_peer_port_that_accepts_clients() {
-    let (files, of_members) = (Files::new(), Files::new());
+    let files = Files::new();
+    let peer_files = Files::new();
     files.ca.sign(2, "alice").write(&files.dir, "alice");
-    let finds = |peer_flags: Vec<String>| {
-        let has_tls = !peer_flags.is_empty();
-        let cluster = start(1, &[files.flags("", 1), peer_flags].concat(), |member| {
-            secure(&mut member.client_url);
-            has_tls.then(|| secure(&mut member.peer_url));
-        });
-        let shown = [("cacert", "ca.crt"), ("cert", "alice.crt"), ("key", "alice.key")];
-        let mut args = shown.map(|(flag, name)| files.flag(flag, name)).to_vec();
-        args.extend([format!("--endpoints={}", cluster.endpoints()[0]), "doctor".to_string()]);
-        let doctor = printed(harness::binary("detcdctl"), &args);
-        assert!(doctor.contains("1 of 1 members respond"), "{doctor}");
-        [doctor, check(&cluster.flags(0)), cluster.log(0).expect("a log")]
-            .map(|text| text.contains(FINDING))
-    };
-    assert_eq!(finds(files.flags("peer-", 3)), [true; 3], "one CA");
-    assert_eq!(finds(Vec::new()), [true; 3], "no TLS");
-    assert_eq!(finds(of_members.flags("peer-", 3)), [false; 3], "two CAs");
+
+    assert_eq!(who_warns(&files, files.flags("peer-", 3)), [true; 3], "one CA");
+    assert_eq!(who_warns(&files, Vec::new()), [true; 3], "no TLS");
+    assert_eq!(who_warns(&files, peer_files.flags("peer-", 3)), [false; 3], "two CAs");
+
     let named = [files.flags("peer-", 3), vec!["--peer-cert-allowed-cn=server".into()]].concat();
-    assert_eq!(finds(named), [false; 3], "members are named");
-    let both = of_members.ca.pem() + &files.ca.pem();
-    fs::write(of_members.path("ca.crt"), both).expect("written");
-    assert_eq!(finds(of_members.flags("peer-", 3)), [true; 3], "a copy in another file");
+    assert_eq!(who_warns(&files, named), [false; 3], "members are named");
+
+    let both = peer_files.ca.pem() + &files.ca.pem();
+    peer_files.write("ca.crt", both);
+    assert_eq!(
+        who_warns(&files, peer_files.flags("peer-", 3)),
+        [true; 3],
+        "a copy in another file"
+    );
 }
 
+/// What `detcdutl check` prints for a member that listens at these lists of URLs.
+fn check_with_urls(flags: &[String], clients: &str, peers: &str) -> String {
+    let urls = [
+        format!("--listen-client-urls={clients}"),
+        format!("--advertise-client-urls={clients}"),
+        format!("--listen-peer-urls={peers}"),
+    ];
+    detcdutl_check(&[flags, &urls].concat())
+}
+
+/// `detcdutl check` warns of one plain URL beside those with TLS. It also warns if the clients' CA
+/// is an intermediate of the members' CA.
 #[test]
 fn check_judges_each_listener_and_follows_an_intermediate() {
-    let (files, of_members) = (Files::new(), Files::new());
-    let found = |clients: &str, peers: &str| {
-        let urls = [
-            format!("--listen-client-urls={clients}"),
-            format!("--advertise-client-urls={clients}"),
-            format!("--listen-peer-urls={peers}"),
-        ];
-        check(&[files.flags("", 1), of_members.flags("peer-", 2), urls.to_vec()].concat())
-    };
-    let (client, peer) = ("https://10.0.0.1:2379", "https://10.0.0.1:2380");
-    assert!(found(client, peer).contains("no security warnings"));
+    let files = Files::new();
+    let peer_files = Files::new();
+    let flags = [files.flags("", 1), peer_files.flags("peer-", 2)].concat();
+    let client = "https://10.0.0.1:2379";
+    let peer = "https://10.0.0.1:2380";
+    assert!(check_with_urls(&flags, client, peer).contains("no security warnings"));
+
     for plain in ["http://10.0.0.1:1", "http://127.0.0.1:1"] {
-        let text = found(client, &format!("{peer},{plain}"));
-        assert!(text.contains(&format!("{plain} {FINDING}")), "{text}");
-        let text = found(&format!("{client},{plain}"), peer);
+        let text = check_with_urls(&flags, client, &format!("{peer},{plain}"));
+        assert!(text.contains(&format!("{plain} {WARNING}")), "{text}");
+        let text = check_with_urls(&flags, &format!("{client},{plain}"), peer);
         assert!(text.contains(&format!("{plain} may read and change everything")), "{text}");
     }
-    let (root, below) = (Subject::new().ca(), Subject::new().ca());
-    fs::write(of_members.path("ca.crt"), root.signed_by(&root)).expect("written");
-    fs::write(files.path("ca.crt"), Ca::new("other").pem() + &below.signed_by(&root))
-        .expect("written");
-    assert!(found(client, peer).contains(FINDING));
+
+    let root = Subject::new().ca();
+    let intermediate = Subject::new().ca();
+    peer_files.write("ca.crt", root.signed_by(&root));
+    files.write("ca.crt", Ca::new("other").pem() + &intermediate.signed_by(&root));
+    assert!(check_with_urls(&flags, client, peer).contains(WARNING));
 }
 
+/// If the tools can't tell whether a peer port accepts clients, they say so instead of staying
+/// silent.
 #[test]
 fn a_missing_issuer_and_an_unreachable_port_are_not_taken_for_safe() {
-    let (files, of_members) = (Files::new(), Files::new());
-    let [root, between, of_clients] = [(); 3].map(|()| Subject::new().ca());
-    let flags = [files.flags("", 1), of_members.flags("peer-", 2)].concat();
-    let write = |files: &Files, name, text: String| fs::write(files.path(name), text).expect("it");
-    let own = Subject::new().named(IP, &[127, 0, 0, 1]);
-    write(&of_members, "ca.crt", root.signed_by(&root));
-    write(&files, "ca.crt", of_clients.signed_by(&between));
-    write(&files, "server.crt", own.signed_by(&of_clients));
-    write(&files, "server.key", own.key.serialize_pem());
+    let files = Files::new();
+    let peer_files = Files::new();
+    let root = Subject::new().ca();
+    let intermediate = Subject::new().ca();
+    let client_ca = Subject::new().ca();
+
+    let flags = [files.flags("", 1), peer_files.flags("peer-", 2)].concat();
+    let server = Subject::new().named(IP, &[127, 0, 0, 1]);
+    peer_files.write("ca.crt", root.signed_by(&root));
+    files.write("ca.crt", client_ca.signed_by(&intermediate));
+    files.write("server.crt", server.signed_by(&client_ca));
+    files.write("server.key", server.key.serialize_pem());
     let cluster = start(1, &flags, |member| {
-        secure(&mut member.client_url);
-        secure(&mut member.peer_url);
+        use_https(&mut member.client_url);
+        use_https(&mut member.peer_url);
     });
-    let ctl = |words: &str| {
-        let shown = [("cacert", "ca.crt"), ("cert", "server.crt"), ("key", "server.key")];
-        let mut args = shown.map(|(flag, name)| files.flag(flag, name)).to_vec();
-        args.push(format!("--endpoints={}", cluster.endpoints()[0]));
-        args.extend(words.split(' ').map(String::from));
-        printed(harness::binary("detcdctl"), &args)
-    };
-    for text in [ctl("doctor"), check(&cluster.flags(0)), cluster.log(0).expect("a log")] {
+
+    // No file has the intermediate that links the CA of the clients to that of the members.
+    let doctor = detcdctl_as("server", &files, &cluster, "doctor");
+    for text in [doctor, detcdutl_check(&cluster.flags(0)), cluster.log(0).expect("a log")] {
         assert!(text.contains("cannot tell") && text.contains("--peer-cert-allowed-cn"), "{text}");
     }
-    let issuers = of_clients.signed_by(&between) + &between.signed_by(&root);
-    write(&files, "server.crt", own.signed_by(&of_clients) + &issuers);
-    assert!(ctl("doctor").contains("A client with this certificate may act as a member"));
-    ctl("member add other --learner --peer-urls=https://127.0.0.1:1");
-    let text = ctl("doctor");
+
+    // With the whole chain, `doctor` gets into the peer port.
+    let issuers = client_ca.signed_by(&intermediate) + &intermediate.signed_by(&root);
+    files.write("server.crt", server.signed_by(&client_ca) + &issuers);
+    let doctor = detcdctl_as("server", &files, &cluster, "doctor");
+    assert!(doctor.contains("A client with this certificate may act as a member"));
+
+    // Nothing listens at the peer URL of this member.
+    detcdctl_as(
+        "server",
+        &files,
+        &cluster,
+        "member add other --learner --peer-urls=https://127.0.0.1:1",
+    );
+    let text = detcdctl_as("server", &files, &cluster, "doctor");
     assert!(text.contains("whether they accept clients: https://127.0.0.1:1."), "{text}");
 }
 
 #[test]
-fn check_reads_the_files_and_finds_plain_clients_beside_guarded_members() {
+fn check_reports_a_plain_client_port_beside_peer_tls_and_a_missing_key_file() {
     let files = Files::new();
     let peers = vec!["--listen-peer-urls=https://127.0.0.1:2380".to_string()];
     let clients = vec!["--listen-client-urls=http://127.0.0.1:2379".to_string()];
     let advertised = vec!["--advertise-client-urls=http://127.0.0.1:2379".to_string()];
     let flags = [files.flags("peer-", 1), peers, clients, advertised].concat();
-    let text = check(&flags);
+
+    let text = detcdutl_check(&flags);
     assert!(text.contains("http://127.0.0.1:2379 may read and change everything"), "{text}");
+
     fs::remove_file(files.path("peer-server.key")).expect("it is there");
-    let text = check(&flags);
+    let text = detcdutl_check(&flags);
     assert!(text.contains("peer-server.key"), "{text}");
 }

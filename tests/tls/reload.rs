@@ -1,7 +1,8 @@
-//! A TLS file that can't be reloaded is reported until it is corrected.
+//! TLS files are reloaded while a member runs. An unusable one is reported until it is corrected.
 
-use crate::ca::Client;
-use crate::{Files, address, replace, secure, start};
+use crate::ca::{Ca, Client, Pair};
+use crate::files::{Files, replace};
+use crate::members::{address_of, start, use_https};
 use anyhow::ensure;
 use detcd_net::tls::certificate;
 use harness::{Run, Wait, detcdctl, retry};
@@ -9,6 +10,104 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::process::Command;
 use std::time::Duration;
+
+/// The revocation list, the server's certificate and the CA file are reloaded without a restart. A
+/// certificate whose key is still missing or incomplete is not used.
+#[tokio::test]
+async fn every_change_of_a_file_counts_from_the_next_connection() {
+    let files = Files::new();
+    files.write("crl", files.ca.revoke(&[]));
+    // The list of host names holds only without TLS, as in etcd.
+    let more = vec![files.flag("client-crl-file", "crl"), "--host-whitelist=b".to_string()];
+    let flags = [files.flags("", 1), more].concat();
+    let cluster = start(1, &flags, |member| use_https(&mut member.client_url));
+    let address = address_of(&cluster.members[0].client_url);
+
+    let other = Ca::new("other");
+    let alice = files.client(2, "alice");
+    let bob = files.client(3, "bob");
+    let foreigner = Client::new(&files.ca, Some(&other.sign(4, "alice")));
+
+    assert!(alice.is_served(&address).await && bob.is_served(&address).await);
+    let request = b"GET /metrics HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
+    let metrics = alice.exchange(&address, request).await.expect("it is served");
+    let end = "detcd_certificate_end_timestamp_seconds{file=\"cert-file\"} 67";
+    assert!(String::from_utf8_lossy(&metrics).contains(end), "the year 4096");
+    assert!(!foreigner.is_served(&address).await, "signed by another CA");
+    assert!(!Client::new(&files.ca, None).is_served(&address).await, "no certificate");
+
+    // The certificate of alice is revoked.
+    files.write("crl", files.ca.revoke(&[2, 77]));
+    assert!(!alice.is_served(&address).await && bob.is_served(&address).await);
+
+    // Another certificate, whose key comes later.
+    let before = bob.server_certificate(&address).await;
+    let renewed = files.ca.sign(5, "server");
+    files.write("server.crt", &renewed.cert);
+    assert_eq!(bob.server_certificate(&address).await, before);
+    files.write("server.key", &renewed.key[..80]);
+    assert_eq!(bob.server_certificate(&address).await, before);
+    files.write("server.key", &renewed.key);
+    assert_eq!(bob.server_certificate(&address).await, renewed.der());
+
+    // Two CAs, and then only the other one.
+    files.write("ca.crt", files.ca.pem() + &other.pem());
+    assert!(foreigner.is_served(&address).await && bob.is_served(&address).await);
+    files.write("ca.crt", other.pem());
+    assert!(foreigner.is_served(&address).await && !bob.is_served(&address).await);
+
+    let log = cluster.log(0).expect("a log");
+    assert!(log.contains("a changed file is not usable"), "{log}");
+    assert!(log.contains("rejected connection on client endpoint"), "{log}");
+}
+
+/// All TLS files are replaced 40 times while clients connect. At no moment is a valid client
+/// refused, or one with a revoked or foreign certificate served.
+#[tokio::test]
+async fn while_files_are_replaced_each_client_is_checked_as_before() {
+    let files = Files::new();
+    let other = Ca::new("other");
+    let lists: Vec<Vec<u8>> = (4..44).map(|n| files.ca.revoke(&[3, n])).collect();
+    files.write("crl", &lists[0]);
+    let flags = [files.flags("", 1), vec![files.flag("client-crl-file", "crl")]].concat();
+    let cluster = start(1, &flags, |member| use_https(&mut member.client_url));
+    let address = address_of(&cluster.members[0].client_url);
+
+    let alice = files.client(2, "alice");
+    let unwelcome = [files.client(3, "bob"), Client::new(&files.ca, Some(&other.sign(2, "alice")))];
+
+    let renewed: Vec<Pair> = (50..90).map(|n| files.ca.sign(n, "server")).collect();
+    let dir = files.dir.clone();
+    let extra_cas = [Ca::new("third").pem(), String::new()];
+    let ca = files.ca.pem();
+    let (tell_served, was_served) = std::sync::mpsc::channel();
+    let replacing = std::thread::Builder::new().spawn(move || {
+        for (turn, (pair, list)) in renewed.iter().zip(lists).enumerate() {
+            pair.write(&dir, "server");
+            replace(&dir.join("crl"), &list);
+            replace(&dir.join("ca.crt"), (ca.clone() + &extra_cas[turn % 2]).as_bytes());
+            std::thread::sleep(Duration::from_millis(50));
+            // On a busy machine, the files wait for the clients.
+            if turn % 3 == 0 && was_served.recv().is_err() {
+                return;
+            }
+        }
+    });
+    let replacing = replacing.expect("a thread");
+
+    let mut served = 0;
+    while !replacing.is_finished() {
+        assert!(
+            alice.is_served(&address).await,
+            "after {served}: {}",
+            cluster.log(0).expect("a log")
+        );
+        assert!(!unwelcome[served % 2].is_served(&address).await, "after {served}");
+        served += 1;
+        let _finished = tell_served.send(());
+    }
+    assert!(served > 10, "only {served} connections");
+}
 
 /// Waits until `doctor` reports failed reloads for exactly these flags.
 fn wait_for_findings(files: &Files, url: &str, flags: &[&str]) {
@@ -31,14 +130,14 @@ fn wait_for_findings(files: &Files, url: &str, flags: &[&str]) {
 #[tokio::test]
 async fn doctor_names_each_unusable_file_until_it_is_corrected() {
     let files = Files::new();
-    fs::write(files.path("doctor-ca.crt"), files.ca.pem()).expect("written");
+    files.write("doctor-ca.crt", files.ca.pem());
     files.ca.sign(2, "doctor").write(&files.dir, "doctor");
-    let alice = Client::new(&files.ca, Some(&files.ca.sign(3, "alice")));
-    let bob = Client::new(&files.ca, Some(&files.ca.sign(4, "bob")));
+    let alice = files.client(3, "alice");
+    let bob = files.client(4, "bob");
 
-    fs::write(files.path("crl"), files.ca.revoke(&[3])).expect("written");
+    files.write("crl", files.ca.revoke(&[3]));
     let flags = [files.flags("", 1), vec![files.flag("client-crl-file", "crl")]].concat();
-    let cluster = start(1, &flags, |member| secure(&mut member.client_url));
+    let cluster = start(1, &flags, |member| use_https(&mut member.client_url));
     let url = &cluster.members[0].client_url;
     wait_for_findings(&files, url, &[]);
 
@@ -49,18 +148,18 @@ async fn doctor_names_each_unusable_file_until_it_is_corrected() {
     replace(&files.path("server.key"), renewed.key.as_bytes());
     fs::remove_file(files.path("ca.crt")).expect("removed");
     wait_for_findings(&files, url, &["--client-crl-file", "--cert-file", "--trusted-ca-file"]);
-    assert!(!alice.is_served(&address(url)).await, "the previous list still counts");
-    assert!(bob.is_served(&address(url)).await);
+    assert!(!alice.is_served(&address_of(url)).await, "the previous list still counts");
+    assert!(bob.is_served(&address_of(url)).await);
 
     replace(&files.path("crl"), &new_list);
     replace(&files.path("server.crt"), renewed.cert.as_bytes());
     replace(&files.path("ca.crt"), files.ca.pem().as_bytes());
     wait_for_findings(&files, url, &[]);
-    assert!(!bob.is_served(&address(url)).await, "the new list counts");
+    assert!(!bob.is_served(&address_of(url)).await, "the new list counts");
 }
 
 #[test]
-fn a_list_that_is_appended_to_a_binary_one_is_not_ignored() {
+fn all_revocation_lists_in_one_der_file_count_and_a_truncated_one_is_an_error() {
     let files = Files::new();
     let both = [files.ca.revoke(&[3]), files.ca.revoke(&[4]), b"\n".to_vec()].concat();
 
@@ -71,9 +170,9 @@ fn a_list_that_is_appended_to_a_binary_one_is_not_ignored() {
 #[tokio::test]
 async fn handshakes_go_on_while_the_read_of_a_file_hangs() {
     let files = Files::new();
-    let alice = Client::new(&files.ca, Some(&files.ca.sign(3, "alice")));
-    let cluster = start(1, &files.flags("", 1), |member| secure(&mut member.client_url));
-    let address = address(&cluster.members[0].client_url);
+    let alice = files.client(3, "alice");
+    let cluster = start(1, &files.flags("", 1), |member| use_https(&mut member.client_url));
+    let address = address_of(&cluster.members[0].client_url);
 
     // Opening a pipe that has no writer hangs, like any call to a dead disk.
     fs::remove_file(files.path("ca.crt")).expect("removed");

@@ -1,7 +1,9 @@
-//! Users whose proof is a certificate.
+//! Users who are authenticated by the common name of their certificate.
 
-use crate::ca::{Client, LIMIT};
-use crate::{Files, address, put, secure, start};
+use crate::ca::{Client, TIMEOUT};
+use crate::files::Files;
+use crate::members::{address_of, put, start, use_https};
+use anyhow::ensure;
 use detcd_proto::etcdserverpb as api;
 use detcd_proto::etcdserverpb::auth_client::AuthClient;
 use detcd_proto::etcdserverpb::cluster_client::ClusterClient;
@@ -11,17 +13,19 @@ use detcd_proto::etcdserverpb::watch_client::WatchClient;
 use detcd_proto::etcdserverpb::watch_request::RequestUnion;
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
+use harness::{http, retry_async};
 use hyper::Uri;
 use hyper_util::rt::TokioIo;
-use std::io;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
+use std::{fs, io};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 use tonic::codegen::Service;
 use tonic::transport::{Channel, Endpoint};
 
+/// Lets tonic connect through the tests' own TLS client.
 struct Dialer(Arc<Client>);
 
 impl Service<Uri> for Dialer {
@@ -34,20 +38,22 @@ impl Service<Uri> for Dialer {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let (client, at) = (self.0.clone(), uri.authority().expect("an address").to_string());
-        Box::pin(async move { client.connect(&at).await.map(TokioIo::new) })
+        let client = self.0.clone();
+        let address = uri.authority().expect("an address").to_string();
+        Box::pin(async move { client.connect(&address).await.map(TokioIo::new) })
     }
 }
 
+/// Connects with a certificate that has this common name.
 async fn connect(files: &Files, url: &str, name: &str) -> Channel {
-    let client = Client::new(&files.ca, Some(&files.ca.sign(2, name)));
-    let endpoint = Endpoint::from_shared(format!("http://{}", address(url))).expect("a URL");
-    let endpoint = endpoint.timeout(3 * LIMIT);
+    let client = files.client(2, name);
+    let endpoint = Endpoint::from_shared(format!("http://{}", address_of(url))).expect("a URL");
+    let endpoint = endpoint.timeout(3 * TIMEOUT);
     endpoint.connect_with_connector(Dialer(Arc::new(client))).await.expect("a connection")
 }
 
 /// Turns authentication on, with `root` and `bob` who both have the role `root`.
-async fn enable(channel: &Channel) {
+async fn enable_auth(channel: &Channel) {
     let mut auth = AuthClient::new(channel.clone());
     for name in ["root", "bob"] {
         let options = Some(detcd_proto::authpb::UserAddOptions { no_password: true });
@@ -59,11 +65,14 @@ async fn enable(channel: &Channel) {
     auth.auth_enable(api::AuthEnableRequest {}).await.expect("root exists");
 }
 
+/// Two watches are open when authentication is turned on. The one whose certificate names a user
+/// with access gets the next event, and the other is canceled.
 #[tokio::test]
 async fn auth_enable_ends_only_the_watches_of_certificates_without_the_right() {
     let files = Files::new();
-    let cluster = start(1, &files.flags("", 1), |member| secure(&mut member.client_url));
+    let cluster = start(1, &files.flags("", 1), |member| use_https(&mut member.client_url));
     let url = &cluster.members[0].client_url;
+
     let mut watches = Vec::new();
     for (name, ends) in [("bob", false), ("nobody", true)] {
         let create = api::WatchCreateRequest { key: "a".into(), ..Default::default() };
@@ -74,29 +83,35 @@ async fn auth_enable_ends_only_the_watches_of_certificates_without_the_right() {
         assert!(responses.message().await.expect("no error").expect("a response").created);
         watches.push((responses, ends));
     }
+
     let root = connect(&files, url, "root").await;
-    enable(&root).await;
+    enable_auth(&root).await;
     put(root, "b").await.expect("root may");
+
     for (mut responses, ends) in watches {
-        let next = tokio::time::timeout(LIMIT, responses.message()).await.expect("no hang");
+        let next = tokio::time::timeout(TIMEOUT, responses.message()).await.expect("no hang");
         let next = next.expect("no error").expect("a response");
         assert_eq!((next.canceled, next.events.is_empty()), (ends, ends), "{next:?}");
     }
 }
 
+/// A user loses the role `root` while a follower is suspended. When it resumes, it refuses that
+/// user a snapshot, although it may not have applied the change yet.
 #[tokio::test]
 async fn a_member_that_lags_behind_gives_no_backup_to_a_certificate_that_has_lost_root() {
     let files = Files::new();
-    let cluster = start(3, &files.flags("", 1), |member| secure(&mut member.client_url));
+    let cluster = start(3, &files.flags("", 1), |member| use_https(&mut member.client_url));
     let urls = cluster.endpoints();
     let first = connect(&files, &urls[0], "root").await;
-    enable(&first).await;
+    enable_auth(&first).await;
+
     let status = MaintenanceClient::new(first).status(api::StatusRequest {}).await;
     let status = status.expect("a status").into_inner();
     let follower = usize::from(status.leader == status.header.expect("a header").member_id);
     let root = connect(&files, &urls[1 - follower], "root").await;
     let bob = connect(&files, &urls[follower], "bob").await;
     AuthClient::new(bob.clone()).user_list(api::AuthUserListRequest {}).await.expect("he may");
+
     cluster.freeze(follower).expect("a signal");
     // The change must not be the first thing that the member reads when it goes on.
     for _ in 0..20 {
@@ -104,11 +119,11 @@ async fn a_member_that_lags_behind_gives_no_backup_to_a_certificate_that_has_los
     }
     let revoke = api::AuthUserRevokeRoleRequest { name: "bob".into(), role: "root".into() };
     AuthClient::new(root).user_revoke_role(revoke).await.expect("he has it");
+
     let thaw = async {
         // The call is refused whenever it arrives. It proves more if it is there first.
         tokio::time::sleep(Duration::from_millis(100)).await;
-        let pid = cluster.pids()[follower].to_string();
-        std::process::Command::new("kill").args(["-CONT", &pid]).status().expect("a signal");
+        cluster.signal(follower, "-CONT").expect("a signal");
     };
     let mut bob = MaintenanceClient::new(bob);
     let (backup, ()) = tokio::join!(bob.snapshot(api::SnapshotRequest {}), thaw);
@@ -118,9 +133,9 @@ async fn a_member_that_lags_behind_gives_no_backup_to_a_certificate_that_has_los
 #[tokio::test]
 async fn a_certificate_without_a_common_name_may_check_the_health_and_no_more() {
     let files = Files::new();
-    let cluster = start(1, &files.flags("", 1), |member| secure(&mut member.client_url));
+    let cluster = start(1, &files.flags("", 1), |member| use_https(&mut member.client_url));
     let url = &cluster.members[0].client_url;
-    enable(&connect(&files, url, "root").await).await;
+    enable_auth(&connect(&files, url, "root").await).await;
     let monitor = connect(&files, url, "").await;
 
     // `etcdctl endpoint health` takes this refusal for a sign of health, and then lists the alarms.
@@ -135,4 +150,60 @@ async fn a_certificate_without_a_common_name_may_check_the_health_and_no_more() 
     put(monitor.clone(), "a").await.expect_err("no access");
     let refusal = AuthClient::new(monitor).auth_disable(api::AuthDisableRequest {}).await;
     assert_eq!(refusal.expect_err("it is not root").message(), "etcdserver: user name is empty");
+}
+
+/// Calls the JSON gateway, with a token unless that is empty. Returns the whole HTTP response.
+async fn post_json(client: &Client, address: &str, path: &str, token: &str, body: &str) -> String {
+    let mut request =
+        http::Request::post(address, &format!("/v3/{path}")).http_1_1().host("a").body(body);
+    if !token.is_empty() {
+        request = request.header("authorization", token);
+    }
+
+    let response = client.exchange(address, &request.encode()).await.expect("it is served");
+    String::from_utf8(response).expect("text")
+}
+
+/// As in etcd, the JSON gateway does not take a certificate's common name for the user, so even
+/// root needs a token. The audit log still names the certificate.
+#[tokio::test]
+async fn a_client_certificate_does_not_authenticate_a_json_call() {
+    let files = Files::new();
+    let audit = vec![files.flag("audit-log", "audit"), "--audit-rules=writes,denied".to_string()];
+    let flags = [files.flags("", 1), audit].concat();
+    let cluster = start(1, &flags, |member| use_https(&mut member.client_url));
+    let address = address_of(&cluster.members[0].client_url);
+    let root = files.client(2, "root");
+
+    let user = r#"{"name":"root","password":"a"}"#;
+    for (path, body) in [
+        ("auth/user/add", user),
+        ("auth/user/grant", r#"{"user":"root","role":"root"}"#),
+        ("kv/put", r#"{"key":"YQ==","value":"YQ=="}"#),
+        ("auth/enable", "{}"),
+    ] {
+        let response = post_json(&root, &address, path, "", body).await;
+        assert!(response.starts_with("HTTP/1.1 200"), "{path}: {response}");
+    }
+
+    let range = r#"{"key":"YQ=="}"#;
+    let refused = post_json(&root, &address, "kv/range", "", range).await;
+    assert!(refused.starts_with("HTTP/1.1 400"), "{refused}");
+
+    let signed_in = post_json(&root, &address, "auth/authenticate", "", user).await;
+    let token = signed_in.split(r#""token":""#).nth(1).and_then(|rest| rest.split('"').next());
+    let found = post_json(&root, &address, "kv/range", token.expect(&signed_in), range).await;
+    assert!(found.starts_with("HTTP/1.1 200") && found.contains(r#""count":"1""#), "{found}");
+
+    retry_async(TIMEOUT, async || {
+        let log = fs::read_to_string(files.path("audit")).expect("it is there");
+        ensure!(log.contains("CommonName of client"), "{log}");
+        for call in ["Put", "Range"] {
+            let line = format!(r#"KV/{call}","certificate":"root","from""#);
+            ensure!(log.contains(&line), "{log}");
+        }
+        Ok(())
+    })
+    .await
+    .unwrap();
 }

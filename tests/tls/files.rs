@@ -1,0 +1,63 @@
+//! The TLS files of a member.
+
+use crate::ca::{Ca, Client};
+use harness::scratch_dir;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// One CA, with its files in a directory of their own.
+pub(crate) struct Files {
+    pub(crate) dir: PathBuf,
+    pub(crate) ca: Ca,
+}
+
+impl Drop for Files {
+    fn drop(&mut self) {
+        drop(fs::remove_dir_all(&self.dir));
+    }
+}
+
+impl Files {
+    pub(crate) fn new() -> Files {
+        let files = Files { dir: scratch_dir("tls").expect("a directory"), ca: Ca::new("ca") };
+        files.write("ca.crt", files.ca.pem());
+        files
+    }
+
+    pub(crate) fn path(&self, name: &str) -> PathBuf {
+        self.dir.join(name)
+    }
+
+    pub(crate) fn write(&self, name: &str, contents: impl AsRef<[u8]>) {
+        fs::write(self.path(name), contents).expect("the directory is writable");
+    }
+
+    /// A client that trusts this CA, and has a new certificate from it.
+    pub(crate) fn client(&self, serial: u64, common_name: &str) -> Client {
+        Client::new(&self.ca, Some(&self.ca.sign(serial, common_name)))
+    }
+
+    /// `--FLAG=PATH`, for the file with this name.
+    pub(crate) fn flag(&self, flag: &str, name: &str) -> String {
+        format!("--{flag}={}", self.path(name).display())
+    }
+
+    /// Writes a new server certificate, and returns the flags for mutual TLS with it. The `prefix`
+    /// is empty for the client port, and `peer-` for the peer port.
+    pub(crate) fn flags(&self, prefix: &str, serial: u64) -> Vec<String> {
+        self.ca.sign(serial, "server").write(&self.dir, &format!("{prefix}server"));
+        vec![
+            self.flag(&format!("{prefix}cert-file"), &format!("{prefix}server.crt")),
+            self.flag(&format!("{prefix}key-file"), &format!("{prefix}server.key")),
+            self.flag(&format!("{prefix}trusted-ca-file"), "ca.crt"),
+            format!("--{prefix}client-cert-auth"),
+        ]
+    }
+}
+
+/// Replaces a file at once: nobody reads half of it.
+pub(crate) fn replace(path: &Path, bytes: &[u8]) {
+    let next = path.with_extension("next");
+    fs::write(&next, bytes).expect("written");
+    fs::rename(&next, path).expect("the same directory");
+}
