@@ -2,19 +2,22 @@
 //! `cargo xtask nightly file-systems`. A file system that can't be mounted is skipped.
 
 use crate::binary;
-use crate::client::{bounded, channel, kv, leader, put, status, wait_writable};
-use crate::garbage::{VALUE_BYTES, bytes_in, check_values, compact, defragment, put_values};
-use crate::lost_files::{VALUES, files, fill, is_intact};
-use crate::restore::logged;
-use crate::space::{LIMIT, alarms, assert_refused, delete_all, free, move_leader};
-use crate::states::wait_state;
+use crate::support::client::{bounded, channel, kv, leader, put, status, wait_writable};
+use crate::support::files::{bytes_in, checkpoint_files, is_intact};
+use crate::support::members::{move_leader, wait_logged, wait_state};
+use crate::support::space::{alarms, assert_refused, available_bytes};
+use crate::support::timeouts::LONG_TIMEOUT;
+use crate::support::values::{DATA_FILE_VALUES, VALUE_BYTES, check_values, compact};
+use crate::support::values::{defragment, delete_all, fill_data_files, put_values};
 use detcd_env::RealDisk;
 use detcd_proto::etcdserverpb as pb;
-use detcd_storage::manifest::{self, Manifest};
+use detcd_storage::manifest;
+use detcd_storage::manifest::Manifest;
 use harness::{Cluster, FrozenFileSystem, Run, eventually_async, http, scratch_dir, skip};
 use pb::alarm_request::AlarmAction;
 use pb::maintenance_client::MaintenanceClient;
-use std::fs::{self, File};
+use std::fs;
+use std::fs::File;
 use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -38,9 +41,12 @@ impl Volume {
 
     fn of(kind: &str) -> Option<Volume> {
         let volume = Volume { scratch: scratch_dir(kind).expect("a scratch directory") };
-        File::create(volume.image()).and_then(|it| it.set_len(VOLUME_BYTES)).expect("a hole");
+        let image = File::create(volume.image()).expect("a file");
+        image.set_len(VOLUME_BYTES).expect("a sparse file");
         fs::create_dir(volume.dir()).expect("a directory");
-        let (image, dir) = (volume.image(), volume.dir());
+
+        let image = volume.image();
+        let dir = volume.dir();
         let is_mounted = Command::new(format!("mkfs.{kind}")).arg("-q").arg(&image).succeeds()
             && Command::new("mount").args(["-o", "loop"]).arg(image).arg(dir).succeeds();
         if !is_mounted {
@@ -63,10 +69,12 @@ impl Volume {
     fn fill(&self, free_bytes: u64) {
         let path = self.dir().join("filler");
         let mut file = File::options().create(true).append(true).open(path).expect("a file fits");
+
         for chunk in [vec![1; MIB as usize], vec![1; 4096]] {
             while file.write_all(&chunk).is_ok() {}
             let _may_be_full = file.sync_all();
         }
+
         let length = file.metadata().expect("it is open").len();
         file.set_len(length - free_bytes).expect("it shrinks");
         Command::new("sync").arg("-f").arg(self.dir()).succeeds();
@@ -76,8 +84,10 @@ impl Volume {
     fn change_below(&self, path: &Path) {
         // The checksum of the first block is nowhere else.
         let mark = fs::read(path).expect("it is intact")[..96].to_vec();
+
         let image = File::options().read(true).write(true).open(self.image()).expect("it is there");
-        let (mut block, mut found) = ([0; 1024], 0);
+        let mut block = [0; 1024];
+        let mut found = 0;
         for offset in (0..VOLUME_BYTES).step_by(block.len()) {
             image.read_exact_at(&mut block, offset).expect("it is so long");
             if block.starts_with(&mark) {
@@ -85,7 +95,9 @@ impl Volume {
                 found += 1;
             }
         }
+
         assert!(found > 0, "{} is not on the device", path.display());
+
         let mut evict = Command::new("dd");
         evict.arg(format!("if={}", path.display())).args(["iflag=nocache", "count=0"]);
         assert!(evict.succeeds());
@@ -94,9 +106,12 @@ impl Volume {
     /// Breaks the inode of a file of ext4, which nobody may have open.
     fn break_inode(&self, path: &Path) {
         assert!(Command::new("umount").arg(self.dir()).succeeds());
+
         let name = path.strip_prefix(self.dir()).expect("it is here").display();
+
         let mut clear = Command::new("debugfs");
         assert!(clear.args(["-w", "-R", &format!("clri /{name}")]).arg(self.image()).succeeds());
+
         let mut mount = Command::new("mount");
         assert!(mount.args(["-o", "loop"]).arg(self.image()).arg(self.dir()).succeeds());
         let error = fs::metadata(path).expect_err("the inode is bad");
@@ -107,10 +122,16 @@ impl Volume {
     async fn start(&self, members: usize, flags: &[&str]) -> (Cluster, String) {
         let mut cluster = Cluster::prepare(&binary(), members, flags).expect("ports are free");
         cluster.members[0].dir = self.dir().join("m0");
-        (0..members).for_each(|index| cluster.spawn(index).expect("it starts"));
-        (0..members).for_each(|index| cluster.wait_ready(index, LIMIT).expect("it is ready"));
+
+        for index in 0..members {
+            cluster.spawn(index).expect("it starts");
+        }
+        for index in 0..members {
+            cluster.wait_ready(index, LONG_TIMEOUT).expect("it is ready");
+        }
+
         let url = cluster.endpoints().remove(0);
-        assert!(wait_writable(&url, LIMIT).await, "a fresh cluster takes writes");
+        assert!(wait_writable(&url, LONG_TIMEOUT).await, "a fresh cluster takes writes");
         (cluster, url)
     }
 }
@@ -125,26 +146,35 @@ impl Drop for Volume {
 fn restart(cluster: &mut Cluster) {
     cluster.kill(0).expect("it ends");
     cluster.spawn(0).expect("it starts");
-    cluster.wait_ready(0, LIMIT).expect("it serves again");
+    cluster.wait_ready(0, LONG_TIMEOUT).expect("it serves again");
 }
 
 /// Deletes one key in `step`, so that a part of each data file stays. Returns the revision.
 async fn delete_one_in(step: usize, url: &str) -> i64 {
-    let mut keys = pb::RangeRequest { key: vec![0].into(), ..Default::default() };
-    (keys.range_end, keys.keys_only) = (keys.key.clone(), true);
+    let keys = pb::RangeRequest {
+        key: vec![0].into(),
+        range_end: vec![0].into(),
+        keys_only: true,
+        ..Default::default()
+    };
     let found = bounded(kv(url).range(keys)).await.expect("it reads").kvs;
+
     for key in found.into_iter().step_by(step).map(|it| it.key) {
         let delete = pb::DeleteRangeRequest { key, ..Default::default() };
         bounded(kv(url).delete_range(delete)).await.expect("deletes go on");
     }
-    status(url).await.expect("it runs").header.expect("one").revision
+    status(url).await.expect("it runs").header.expect("a header").revision
 }
 
+/// Waits until puts are refused for lack of space, and checks that `/health` reports it.
 async fn await_refusal(url: &str) {
-    eventually_async(LIMIT, "puts are refused", async || put(url, "a", "b").await.is_err()).await;
+    eventually_async(LONG_TIMEOUT, "puts are refused", async || put(url, "a", "b").await.is_err())
+        .await;
     assert_refused("a put on a full disk", put(url, "a", "b").await);
-    let health = |path| async move { http::get_async(url, path).await.status };
-    assert_eq!((health("/health").await, health("/health?exclude=NOSPACE").await), (503, 200));
+
+    let health = http::get_async(url, "/health").await.status;
+    let health_without_space = http::get_async(url, "/health?exclude=NOSPACE").await.status;
+    assert_eq!((health, health_without_space), (503, 200));
 }
 
 #[tokio::test]
@@ -154,13 +184,15 @@ async fn the_runbook_frees_space_on_a_disk_that_stays_full() {
         let (_cluster, url) = volume.start(1, &[]).await;
         put_values(&url, 0..100 * MIB / VALUE_BYTES).await.expect("there is space");
         defragment(&url).await;
+
         volume.fill(8 * MIB);
         await_refusal(&url).await;
-        let before = free(&volume.dir());
+
+        let before = available_bytes(&volume.dir());
         compact(&url, delete_all(&url).await).await;
         defragment(&url).await;
         put(&url, "at", "once").await.expect("there is space again");
-        let freed = free(&volume.dir()).saturating_sub(before);
+        let freed = available_bytes(&volume.dir()).saturating_sub(before);
         assert!(freed > 80 * MIB, "only {freed} bytes were freed");
     }
 }
@@ -172,13 +204,15 @@ async fn a_full_member_does_not_stay_leader() {
         let (cluster, url) = volume.start(3, &[]).await;
         let urls = cluster.endpoints();
         move_leader(&urls, 1).await;
-        let target_id = status(&url).await.expect("it runs").header.expect("one").member_id;
+
+        let target_id = status(&url).await.expect("it runs").header.expect("a header").member_id;
         volume.fill(MIB);
         wait_state(&url, "disk-full").await;
+
         let mut client = MaintenanceClient::new(channel(&urls[1]));
         let moved = bounded(client.move_leader(pb::MoveLeaderRequest { target_id })).await;
         moved.expect("the leader hands over");
-        eventually_async(LIMIT, "another member leads", async || {
+        eventually_async(LONG_TIMEOUT, "another member leads", async || {
             status(&urls[1]).await.is_ok_and(|it| ![0, target_id].contains(&it.leader))
         })
         .await;
@@ -192,14 +226,18 @@ async fn defragment_fails_if_the_disk_stays_full_with_garbage() {
         let (_cluster, url) = volume.start(1, &["--disk-reserve-bytes=0"]).await;
         put_values(&url, 0..24 * MIB / VALUE_BYTES).await.expect("there is space");
         defragment(&url).await;
+
         let revision = delete_one_in(2, &url).await;
         defragment(&url).await;
+
         // With the blocks that ext4 keeps for itself, the rewrite seems to fit.
         volume.fill(10 * MIB);
         await_refusal(&url).await;
         compact(&url, revision).await;
+
         let mut client = MaintenanceClient::new(channel(&url));
         let done = bounded(client.defragment(pb::DefragmentRequest {})).await;
+
         // Some file systems have hidden space for the rewrite.
         if bytes_in(&volume.dir().join("m0/member/runs")) > 20 * MIB {
             assert_refused("a defragment that leaves the garbage", done);
@@ -214,6 +252,7 @@ async fn a_member_starts_reads_and_deletes_without_a_free_byte() {
         let (mut cluster, url) = volume.start(1, &[]).await;
         let count = 100 * MIB / VALUE_BYTES;
         put_values(&url, 0..count).await.expect("there is space");
+
         for _ in 0..2 {
             volume.fill(0);
             await_refusal(&url).await;
@@ -224,10 +263,25 @@ async fn a_member_starts_reads_and_deletes_without_a_free_byte() {
             check_values(&url, [0, count - 1].into_iter()).await;
         }
         compact(&url, delete_all(&url).await).await;
+
         // The filler has taken the reserve too. On btrfs not even a manifest fits then.
         volume.fill(4 * MIB);
-        assert!(wait_writable(&url, LIMIT).await, "{:?}", cluster.log(0));
+        assert!(wait_writable(&url, LONG_TIMEOUT).await, "{:?}", cluster.log(0));
     }
+}
+
+#[derive(Debug, PartialEq)]
+struct Segment {
+    path: PathBuf,
+    size_bytes: u64,
+}
+
+/// The newest segment in a WAL directory.
+fn newest_segment(wal: &Path) -> Segment {
+    let entries = fs::read_dir(wal).expect("it is there").flatten();
+    let path = entries.map(|entry| entry.path()).max().expect("a segment");
+    let size_bytes = fs::metadata(&path).expect("it is there").len();
+    Segment { path, size_bytes }
 }
 
 #[tokio::test]
@@ -235,20 +289,18 @@ async fn a_member_starts_reads_and_deletes_without_a_free_byte() {
 async fn a_restart_on_a_full_disk_keeps_the_space_of_the_log() {
     for volume in Volume::each() {
         let (mut cluster, url) = volume.start(1, &[]).await;
+
         let wal = cluster.members[0].dir.join("member/wal");
-        let last = || {
-            let path = fs::read_dir(&wal).expect("it is there").flatten().map(|it| it.path()).max();
-            path.map(|path| (fs::metadata(&path).expect("it is there").len(), path)).expect("one")
-        };
-        while last().0 < 16 * MIB {
+        while newest_segment(&wal).size_bytes < 16 * MIB {
             put_values(&url, 0..1).await.expect("there is space");
         }
         put_values(&url, 0..13 * MIB / VALUE_BYTES).await.expect("there is space");
+
         // That is enough for the rest of the segment, but not for all of it.
         volume.fill(4 * MIB);
-        let before = last();
+        let before = newest_segment(&wal);
         restart(&mut cluster);
-        assert_eq!(last(), before);
+        assert_eq!(newest_segment(&wal), before);
     }
 }
 
@@ -257,20 +309,35 @@ async fn a_restart_on_a_full_disk_keeps_the_space_of_the_log() {
 async fn a_byte_that_changes_below_a_data_file_is_repaired() {
     for volume in Volume::each() {
         let (mut cluster, _) = volume.start(3, &["--resident-bytes=0"]).await;
-        let (url, dir) = (fill(&cluster, 0).await, cluster.members[0].dir.clone());
+        let url = fill_data_files(&cluster, 0).await;
+        let dir = cluster.members[0].dir.clone();
         for restarts in [false, true] {
-            let mut data_files = files(&dir, "run");
+            let mut data_files = checkpoint_files(&dir, "run");
             data_files.sort_by_key(|path| fs::metadata(path).expect("it is there").len());
             volume.change_below(data_files.last().expect("there is one"));
             assert!(!is_intact(&dir).await, "the page cache hides the damage");
+
             if restarts {
                 restart(&mut cluster);
             }
-            check_values(&url, 0..VALUES).await;
-            eventually_async(LIMIT, "the file is replaced", || is_intact(&dir)).await;
+            check_values(&url, 0..DATA_FILE_VALUES).await;
+            eventually_async(LONG_TIMEOUT, "the file is replaced", || is_intact(&dir)).await;
             defragment(&url).await;
         }
     }
+}
+
+/// The last file in a data directory whose path ends with `ending`.
+fn last_file_with_ending(dir: &Path, ending: &str) -> PathBuf {
+    let mut paths = Vec::new();
+    for subdirectory in ["", "member", "member/runs", "member/wal"] {
+        if let Ok(entries) = fs::read_dir(dir.join(subdirectory)) {
+            paths.extend(entries.flatten().map(|entry| entry.path()));
+        }
+    }
+
+    paths.retain(|path| path.to_string_lossy().ends_with(ending));
+    paths.into_iter().max().expect("there is such a file")
 }
 
 #[tokio::test]
@@ -278,7 +345,9 @@ async fn a_byte_that_changes_below_a_data_file_is_repaired() {
 async fn a_bad_inode_of_any_file_needs_no_operator() {
     let Some(volume) = Volume::of("ext4") else { return };
     let (mut cluster, _) = volume.start(3, &["--resident-bytes=0"]).await;
-    let (url, dir) = (fill(&cluster, 0).await, cluster.members[0].dir.clone());
+    let url = fill_data_files(&cluster, 0).await;
+    let dir = cluster.members[0].dir.clone();
+
     for part in ["/vote.0", "/reserve", "/lock", "/snap", ".tmp", ".run", ".manifest", ".wal"] {
         move_leader(&cluster.endpoints(), 1).await;
         cluster.kill(0).expect("it ends");
@@ -288,19 +357,18 @@ async fn a_bad_inode_of_any_file_needs_no_operator() {
             let next = manifest::file_name(sequences.expect("it is there")[0] + 1);
             File::create(dir.join(format!("member/runs/{next}.tmp"))).expect("there is space");
         }
-        let listed =
-            ["", "member", "member/runs", "member/wal"].map(|it| fs::read_dir(dir.join(it)));
-        let paths = listed.into_iter().flatten().flatten().flatten().map(|entry| entry.path());
-        let path = paths.filter(|path| path.to_string_lossy().ends_with(part)).max();
-        volume.break_inode(&path.expect("there is such a file"));
+        volume.break_inode(&last_file_with_ending(&dir, part));
+
         cluster.spawn(0).expect("it starts");
-        assert!(wait_writable(&url, LIMIT).await, "{part}: {:?}", cluster.log(0));
-        check_values(&url, 0..VALUES).await;
+        assert!(wait_writable(&url, LONG_TIMEOUT).await, "{part}: {:?}", cluster.log(0));
+        check_values(&url, 0..DATA_FILE_VALUES).await;
+
         move_leader(&cluster.endpoints(), 0).await;
         defragment(&url).await;
     }
+
     restart(&mut cluster);
-    eventually_async(LIMIT, "there is a reserve again", async || {
+    eventually_async(LONG_TIMEOUT, "there is a reserve again", async || {
         dir.join("member/reserve.1").exists()
     })
     .await;
@@ -314,30 +382,37 @@ async fn a_transfer_that_broke_off_leaves_no_files_in_the_way() {
         // the entries after it, because a second snapshot does not fit.
         let flags = ["--snapshot-count=20", "--snapshot-catchup-entries=60"];
         let (mut cluster, url) = volume.start(3, &flags).await;
-        let (urls, dir) = (cluster.endpoints(), cluster.members[0].dir.clone());
+        let urls = cluster.endpoints();
+        let dir = cluster.members[0].dir.clone();
         move_leader(&urls, 1).await;
         cluster.kill(0).expect("it ends");
+
         let count = 80 * MIB / VALUE_BYTES;
         put_values(&urls[1], 0..count).await.expect("two members are a quorum");
+
         // One snapshot fits, but not with a third of another.
         volume.fill(100 * MIB);
         cluster.spawn(0).expect("it starts");
+
         let runs = dir.join("member/runs");
         let begun = std::time::Instant::now();
         while bytes_in(&runs) < 25 * MIB {
-            assert!(begun.elapsed() < 5 * LIMIT, "no snapshot comes: {:?}", cluster.log(0));
+            assert!(begun.elapsed() < 5 * LONG_TIMEOUT, "no snapshot comes: {:?}", cluster.log(0));
             std::thread::sleep(std::time::Duration::from_millis(1));
         }
+
+        // The leader changes while a part of its snapshot is on the disk.
         cluster.freeze(0).expect("it runs");
         move_leader(&urls[1..], 1).await;
         cluster.kill(1).expect("it ends");
         cluster.signal(0, "-CONT").expect("it runs");
 
         // The sender stays down, or the transfer could be resumed.
-        leader(&urls[2..], LIMIT).await.expect("a leader");
-        cluster.wait_ready(0, LIMIT).expect("it gets the other snapshot");
+        leader(&urls[2..], LONG_TIMEOUT).await.expect("a leader");
+        cluster.wait_ready(0, LONG_TIMEOUT).expect("it gets the other snapshot");
         check_values(&url, [0, count - 1].into_iter()).await;
-        eventually_async(LIMIT, "no file is left over", async || bytes_in(&runs) < 85 * MIB).await;
+        eventually_async(LONG_TIMEOUT, "no file is left over", async || bytes_in(&runs) < 85 * MIB)
+            .await;
     }
 }
 
@@ -346,8 +421,10 @@ async fn a_transfer_that_broke_off_leaves_no_files_in_the_way() {
 async fn a_snapshot_that_does_not_fit_beside_the_old_state_waits_for_space() {
     for volume in Volume::each() {
         let (mut cluster, url) = volume.start(3, &["--snapshot-catchup-entries=1"]).await;
-        let (urls, count) = (cluster.endpoints(), 60 * MIB / VALUE_BYTES);
+        let urls = cluster.endpoints();
+        let count = 60 * MIB / VALUE_BYTES;
         move_leader(&urls, 1).await;
+
         put_values(&urls[1], 0..count).await.expect("there is space");
         defragment(&url).await;
         cluster.kill(0).expect("it ends");
@@ -357,7 +434,7 @@ async fn a_snapshot_that_does_not_fit_beside_the_old_state_waits_for_space() {
 
         cluster.spawn(0).expect("it starts");
         wait_state(&url, "disk-full").await;
-        logged(&cluster, 0, &["does not fit beside the old one", "needed_bytes"]);
+        wait_logged(&cluster, 0, &["does not fit beside the old one", "needed_bytes"]);
         assert!(bytes_in(&cluster.members[0].dir.join("member/runs")) > 60 * MIB);
 
         fs::remove_file(volume.dir().join("filler")).expect("it is there");
@@ -374,9 +451,13 @@ async fn a_needed_member_with_a_full_data_disk_refuses_writes_though_the_log_has
         let wal_dir = format!("--wal-dir={}", volume.scratch.join("wal").display());
         cluster.members[0].dir = volume.dir().join("m0");
         cluster.spawn_with(0, &[&wal_dir]).expect("it starts");
-        (1..members).for_each(|index| cluster.spawn(index).expect("it starts"));
-        let (url, other) = (cluster.endpoints().remove(0), cluster.endpoints().remove(members - 1));
-        assert!(wait_writable(&url, LIMIT).await, "a fresh cluster takes writes");
+        for index in 1..members {
+            cluster.spawn(index).expect("it starts");
+        }
+
+        let url = cluster.endpoints().remove(0);
+        let other = cluster.endpoints().remove(members - 1);
+        assert!(wait_writable(&url, LONG_TIMEOUT).await, "a fresh cluster takes writes");
         let count = 100 * MIB / VALUE_BYTES;
         put_values(&url, 0..count).await.expect("there is space");
         defragment(&url).await;
@@ -387,7 +468,7 @@ async fn a_needed_member_with_a_full_data_disk_refuses_writes_though_the_log_has
         assert!(alarms(&other, AlarmAction::Get, 0).await.is_empty());
 
         compact(&other, delete_all(&other).await).await;
-        assert!(wait_writable(&url, LIMIT).await, "{:?}", cluster.log(0));
+        assert!(wait_writable(&url, LONG_TIMEOUT).await, "{:?}", cluster.log(0));
         assert_eq!(status(&url).await.expect("it runs").errors, Vec::<String>::new());
     }
 }
@@ -426,7 +507,7 @@ async fn probes_and_heartbeats_go_on_while_the_disk_is_frozen() {
         assert!(!checkpoint.is_finished(), "the checkpoint waits for the disk");
 
         drop(frozen);
-        assert!(wait_writable(&url, LIMIT).await, "writes go on after the thaw");
+        assert!(wait_writable(&url, LONG_TIMEOUT).await, "writes go on after the thaw");
     }
 }
 
@@ -439,10 +520,11 @@ async fn a_member_that_starts_on_a_frozen_disk_responds_to_probes() {
 
         let frozen = FrozenFileSystem::freeze(&volume.dir()).expect("it is a loop device");
         cluster.spawn(0).expect("it starts");
-        eventually_async(LIMIT, "it is live", async || probe(&url, "/livez") == Some(200)).await;
+        eventually_async(LONG_TIMEOUT, "it is live", async || probe(&url, "/livez") == Some(200))
+            .await;
         assert_eq!(probe(&url, "/readyz"), Some(503));
 
         drop(frozen);
-        cluster.wait_ready(0, LIMIT).expect("it serves after the thaw");
+        cluster.wait_ready(0, LONG_TIMEOUT).expect("it serves after the thaw");
     }
 }

@@ -1,54 +1,41 @@
-//! Tests with real processes of detcd on loopback: killed members, lost quorums, full disks and
-//! invalid input.
+//! Tests with real processes of detcd on loopback. Each module has one subject:
 //!
-//! They are slow, so plain `cargo test` leaves them out: run `cargo test --test cluster`.
+//! - [`api`]: what a client sees of gRPC, HTTP and WebSocket.
+//! - [`availability`]: members that crash, lag, start and stop.
+//! - [`backup`]: backups and restores.
+//! - [`file_systems`]: full disks and bad sectors on ext4, xfs and btrfs. These tests need root.
+//! - [`membership`]: members that join, leave or change their address.
+//! - [`network`]: name lookups, bad links and too many connections.
+//! - [`observability`]: logs, metrics and recordings.
+//! - [`operations`]: command lines, failed starts and downgrades.
+//! - [`recovery`]: corrupt and lost data.
+//! - [`starvation`]: greedy clients and the memory limit.
+//! - [`storage`]: data directories and disk space.
+//! - [`switch`]: taking over the clients of another cluster.
+//! - [`tools`]: `detcdctl` and `detcdutl`.
+//!
+//! The subjects do not import each other. What they share is in [`support`].
+//!
+//! The tests are slow, so plain `cargo test` leaves them out. Run `cargo test --test cluster`, or
+//! `cargo test --test cluster recovery::` for one subject.
 //!
 //! `DETCD_KILLS=20` kills 20 leaders instead of four, and `DETCD_PROGRAM` tests another server for
 //! comparison.
 
-mod audit;
-mod auto_join;
+mod api;
+mod availability;
 mod backup;
-mod checkpoint;
-mod client;
-mod connections;
-mod corruption;
-mod deployments;
-mod directories;
-mod disk_corruption;
-mod distance;
-mod failover;
 mod file_systems;
-mod garbage;
-mod grpc;
-mod input;
-mod kill;
-mod learner_endpoints;
-mod leases;
-mod links;
-mod log_damage;
-mod log_outputs;
-mod log_texts;
-mod lost_files;
 mod membership;
-mod metric_values;
-mod metrics;
-mod moved_members;
-mod overload;
-mod peers;
-mod quorum;
-mod recording;
-mod require_leader;
-mod restore;
-mod second_faults;
-mod side_channels;
-mod space;
+mod network;
+mod observability;
+mod operations;
+mod recovery;
 mod starvation;
-mod states;
+mod storage;
+mod support;
 mod switch;
-mod versions;
-mod wal_dump;
-mod websocket;
+mod tools;
 
 use std::path::PathBuf;
 

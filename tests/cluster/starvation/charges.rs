@@ -4,12 +4,15 @@
 //! Each test makes a fresh member hold many things of one kind, and compares the growth of its
 //! resident memory with the growth of what it has charged.
 
-use super::flood::{self, DATA, END_HEADERS, END_STREAM, HEADERS};
-use super::flood::{connect, frame, head, http2, message, send};
-use super::memory::{metric, prefix_request, put_keys};
+use super::greedy::{self, frame, head, http2, message, send};
+use super::greedy::{DATA, END_HEADERS, END_STREAM, HEADERS, connect};
+use super::keys::{prefix_request, put_keys};
 use crate::binary;
+use crate::support::metrics::metric;
+use crate::support::timeouts::TIMEOUT;
 use detcd_client::{Client, Config};
-use detcd_proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use detcd_proto::etcdserverpb as pb;
+use detcd_proto::etcdserverpb::watch_request::RequestUnion;
 use harness::certificates::Certificates;
 use harness::{Cluster, free_ports};
 use prost::Message;
@@ -17,6 +20,15 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+/// The memory of a member, in bytes.
+struct Usage {
+    /// What admission control has charged.
+    charged: f64,
+    /// What the kernel reports.
+    resident: f64,
+}
+
+/// A single member whose memory is measured.
 struct Member {
     cluster: Cluster,
     url: String,
@@ -53,7 +65,7 @@ impl Member {
 
         let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
         cluster.spawn_with(0, &flags).expect("it starts");
-        cluster.wait_ready(0, super::LIMIT).expect("it serves");
+        cluster.wait_ready(0, TIMEOUT).expect("it serves");
         Member { cluster, url, metrics_url }
     }
 
@@ -65,17 +77,19 @@ impl Member {
         1024.0 * line.trim_end_matches("kB").trim().parse::<f64>().expect("a number")
     }
 
-    /// The charged and the resident bytes, once they have stopped changing.
-    async fn usage(&self) -> (f64, f64) {
-        let mut last = (0.0, 0.0);
+    /// The usage of memory, once it has stopped changing.
+    async fn usage(&self) -> Usage {
+        let mut last = Usage { charged: 0.0, resident: 0.0 };
         loop {
             let charged = metric(&self.metrics_url, "detcd_admitted_bytes").await
                 + metric(&self.metrics_url, "detcd_key_memory_bytes").await;
             let resident = self.anonymous_bytes();
-            if (charged - last.0).abs() + (resident - last.1).abs() < 200_000.0 {
-                return (charged, resident);
+
+            let change = (charged - last.charged).abs() + (resident - last.resident).abs();
+            last = Usage { charged, resident };
+            if change < 200_000.0 {
+                return last;
             }
-            last = (charged, resident);
             tokio::time::sleep(Duration::from_millis(1200)).await;
         }
     }
@@ -87,15 +101,15 @@ impl Member {
         for number in 0..count / 2 {
             held.push(make(count + number).await);
         }
-        let (charged_before, resident_before) = self.usage().await;
+        let before = self.usage().await;
 
         for number in 0..count {
             held.push(make(number).await);
         }
-        let (charged, resident) = self.usage().await;
+        let after = self.usage().await;
 
-        let charge = (charged - charged_before) / count as f64;
-        let cost = (resident - resident_before) / count as f64;
+        let charge = (after.charged - before.charged) / count as f64;
+        let cost = (after.resident - before.resident) / count as f64;
         println!("each is charged {charge:.0} bytes, and takes {cost:.0}");
         assert!((cost..=2.0 * cost).contains(&charge));
     }
@@ -121,15 +135,17 @@ impl Member {
     }
 }
 
+/// The frames of `count` calls, on the streams 3, 5, 7 and so on. None of them ends.
 fn call_frames(method: &str, count: usize, body: &[u8]) -> Vec<u8> {
     let mut frames = Vec::new();
     for id in (3..).step_by(2).take(count) {
         frames.extend(frame(HEADERS, END_HEADERS, id, &head(method)));
-        frames.extend(flood::data(id, body));
+        frames.extend(greedy::data(id, body));
     }
     frames
 }
 
+/// A gRPC message that creates a watcher of a key of its own.
 fn create_watcher(number: usize) -> Vec<u8> {
     let key = format!("/services/{number:08}").into();
     let create = RequestUnion::CreateRequest(pb::WatchCreateRequest { key, ..Default::default() });
@@ -193,13 +209,11 @@ async fn a_hundred_streams_of_renewals() {
 #[tokio::test]
 async fn a_thousand_watchers() {
     let member = Member::start(None);
-    member
-        .check(20, async |stream| {
-            let requests: Vec<u8> =
-                (0..1000).flat_map(|n| create_watcher(1000 * stream + n)).collect();
-            member.calls("Watch/Watch", 1, &requests).await
-        })
-        .await;
+    let open_stream = async |stream: usize| {
+        let requests: Vec<u8> = (0..1000).flat_map(|n| create_watcher(1000 * stream + n)).collect();
+        member.calls("Watch/Watch", 1, &requests).await
+    };
+    member.check(20, open_stream).await;
 }
 
 #[tokio::test]

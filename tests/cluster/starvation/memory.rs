@@ -2,69 +2,28 @@
 //! outgrow the limit stop the writes instead of the process. `tests/compat/fleets` uses real
 //! cgroups.
 
-use super::LIMIT;
+use super::keys::{prefix_request, put_keys, try_put_keys};
 use crate::binary;
-use crate::client::{bounded, get_request, kv, put, put_request};
-use crate::space::{self, move_leader};
+use crate::support::client::{bounded, get_request, kv, op, put, put_request};
+use crate::support::members::move_leader;
+use crate::support::timeouts::{LONG_TIMEOUT, TIMEOUT};
 use detcd_client::{Client, Config, Watch};
-use detcd_proto::etcdserverpb::{self as pb, request_op::Request};
-use harness::{Cluster, eventually_async, http};
-use tonic::Status;
+use detcd_proto::etcdserverpb as pb;
+use detcd_proto::etcdserverpb::request_op::Request;
+use harness::{Cluster, eventually_async};
 
 /// It leaves about 27 MiB for one call, and 18 MiB for keys.
 const LITTLE_MEMORY: &str = "--memory-limit-bytes=67108864";
-
-/// The sum of all series of a metric.
-pub(super) async fn metric(url: &str, name: &str) -> f64 {
-    let text = http::get_async(url, "/metrics").await.body;
-    let series = text.lines().filter(|line| line.starts_with(name));
-    series.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
-}
-
-/// Reads all keys with a prefix that ends with a slash.
-pub(super) fn prefix_request(prefix: &str) -> pb::RangeRequest {
-    pb::RangeRequest { range_end: prefix.replace('/', "0").into(), ..get_request(prefix, false) }
-}
 
 fn deletion(prefix: &str, prev_kv: bool) -> pb::DeleteRangeRequest {
     let pb::RangeRequest { key, range_end, .. } = prefix_request(prefix);
     pb::DeleteRangeRequest { key, range_end, prev_kv }
 }
 
-async fn try_put_keys(
-    url: &str,
-    prefix: &str,
-    count: usize,
-    key_bytes: usize,
-    value_bytes: usize,
-) -> Result<(), Status> {
-    let mut client = kv(url);
-    let value = "v".repeat(value_bytes);
-    let numbers: Vec<usize> = (0..count).collect();
-    for batch in numbers.chunks((500_000 / (key_bytes + value_bytes)).clamp(1, 100)) {
-        let puts = batch.iter().map(|n| put_request(&format!("{prefix}{n:x<key_bytes$}"), &value));
-        let success = puts.map(|put| pb::RequestOp { request: Some(Request::RequestPut(put)) });
-        bounded(client.txn(pb::TxnRequest { success: success.collect(), ..Default::default() }))
-            .await?;
-    }
-    Ok(())
-}
-
-/// Puts `count` keys below a prefix. Their numbers are padded to `key_bytes`.
-pub(super) async fn put_keys(
-    url: &str,
-    prefix: &str,
-    count: usize,
-    key_bytes: usize,
-    value_bytes: usize,
-) {
-    try_put_keys(url, prefix, count, key_bytes, value_bytes).await.expect("they fit");
-}
-
 async fn start() -> (Cluster, String, Client) {
     let cluster = Cluster::start(&binary(), 1, &[LITTLE_MEMORY]).expect("it starts");
     let url = cluster.endpoints().remove(0);
-    let config = Config { command_timeout: LIMIT, ..Config::default() }.with_endpoint(&url);
+    let config = Config { command_timeout: TIMEOUT, ..Config::default() }.with_endpoint(&url);
     (cluster, url, Client::connect(config).await.expect("it serves"))
 }
 
@@ -77,7 +36,7 @@ async fn watch(client: &Client, range: pb::RangeRequest, prev_kv: bool) -> Watch
 }
 
 async fn next(watch: &mut Watch) -> pb::WatchResponse {
-    let message = tokio::time::timeout(LIMIT, watch.message()).await.expect("it is not silent");
+    let message = tokio::time::timeout(TIMEOUT, watch.message()).await.expect("it is not silent");
     message.expect("no error").expect("no end")
 }
 
@@ -93,7 +52,7 @@ async fn a_response_is_complete_or_an_error_that_has_changed_nothing() {
         Request::RequestPut(put_request("a/new", "")),
         Request::RequestRange(prefix_request("a/")),
     ];
-    let success = operations.map(|request| pb::RequestOp { request: Some(request) }).into();
+    let success = operations.map(op).into();
     let refusals = [
         client.call(pb::RangeRequest { limit: 1000, ..prefix_request("a/") }).await.err(),
         client.call(deletion("a/", true)).await.err(),
@@ -104,7 +63,8 @@ async fn a_response_is_complete_or_an_error_that_has_changed_nothing() {
         assert!(text.contains("needs 58 MiB") && text.contains("limit of 64 MiB"), "{text}");
     }
 
-    let by_value = pb::RangeRequest { sort_target: 4, keys_only: true, ..prefix_request("a/") };
+    let sort_target = pb::range_request::SortTarget::Value.into();
+    let by_value = pb::RangeRequest { sort_target, keys_only: true, ..prefix_request("a/") };
     assert!(client.call(by_value).await.is_err(), "sorting would hold all values");
     assert_eq!(client.call(deletion("a/", false)).await.expect("a deletion").deleted, 300);
 }
@@ -133,40 +93,44 @@ async fn keys_that_outgrow_the_memory_raise_the_alarm_until_they_are_deleted_and
     let refusal = try_put_keys(&url, "a/", 3000, 10_000, 0).await.expect_err("they do not fit");
     assert_eq!(refusal.message(), "etcdserver: mvcc: database space exceeded");
     let cause = "outgrowing the memory limit";
-    eventually_async(space::LIMIT, cause, async || cluster.log(0).expect("a log").contains(cause))
+    eventually_async(LONG_TIMEOUT, cause, async || cluster.log(0).expect("a log").contains(cause))
         .await;
 
     cluster.kill(0).expect("a kill");
     cluster.spawn(0).expect("it starts");
-    cluster.wait_ready(0, LIMIT).expect("it serves");
+    cluster.wait_ready(0, TIMEOUT).expect("it serves");
     client.reconnect().await;
     put(&url, "b", "").await.expect_err("the alarm stays");
 
     let deleted = client.call(deletion("a/", false)).await.expect("a deletion");
     let revision = deleted.header.expect("a header").revision;
     client.call(pb::CompactionRequest { revision, physical: true }).await.expect("a compaction");
-    eventually_async(space::LIMIT, "writes work again", async || put(&url, "b", "").await.is_ok())
+    eventually_async(LONG_TIMEOUT, "writes work again", async || put(&url, "b", "").await.is_ok())
         .await;
 }
 
 #[tokio::test]
 async fn a_follower_whose_keys_do_not_fit_stops_and_names_a_limit_that_is_enough() {
     let mut cluster = Cluster::prepare(&binary(), 3, &["--election-timeout=5000"]).expect("ports");
-    (0..2).for_each(|member| cluster.spawn(member).expect("it starts"));
+    for member in 0..2 {
+        cluster.spawn(member).expect("it starts");
+    }
     cluster.spawn_with(2, &[LITTLE_MEMORY]).expect("it starts");
-    (0..3).for_each(|member| cluster.wait_ready(member, LIMIT).expect("it serves"));
+    for member in 0..3 {
+        cluster.wait_ready(member, TIMEOUT).expect("it serves");
+    }
     let urls = cluster.endpoints();
     move_leader(&urls, 0).await;
 
     put_keys(&urls[0], "a/", 3200, 10_000, 0).await;
-    let exit = cluster.wait_exit(2, LIMIT).expect("it was started");
+    let exit = cluster.wait_exit(2, TIMEOUT).expect("it was started");
     assert!(exit.is_some_and(|status| status.code() == Some(1)), "{exit:?}");
 
     let log = cluster.log(2).expect("a log");
     let advice = log.split("a limit of at least ").nth(1).expect("it names the limit");
     let mib: usize = advice.split(' ').next().and_then(|mib| mib.parse().ok()).expect("a number");
     cluster.spawn_with(2, &[&format!("--memory-limit-bytes={}", mib << 20)]).expect("it starts");
-    eventually_async(space::LIMIT, "it serves", async || put(&urls[2], "b", "").await.is_ok())
+    eventually_async(LONG_TIMEOUT, "it serves", async || put(&urls[2], "b", "").await.is_ok())
         .await;
 }
 
@@ -190,7 +154,7 @@ async fn short_writes_do_not_bring_all_values_into_memory() {
 
     let rewrites = (0..100).map(|number| {
         let put = pb::PutRequest { ignore_value: true, ..put_request(&format!("a/{number}"), "") };
-        pb::RequestOp { request: Some(Request::RequestPut(put)) }
+        op(Request::RequestPut(put))
     });
     let mut txn = pb::TxnRequest { success: rewrites.collect(), ..Default::default() };
     let refusal = client.call(txn.clone()).await.expect_err("it can never fit");
@@ -204,9 +168,10 @@ async fn short_writes_do_not_bring_all_values_into_memory() {
         result: pb::compare::CompareResult::NotEqual.into(),
         target_union: Some(pb::compare::TargetUnion::Value("x".into())),
     });
+
     // On a slow machine the call may time out, and is applied all the same.
     let _may_time_out = client.call(txn).await;
-    eventually_async(space::LIMIT, "it is applied", async || {
+    eventually_async(LONG_TIMEOUT, "it is applied", async || {
         let read = bounded(kv(&url).range(get_request("a/0", false))).await;
         read.is_ok_and(|read| read.kvs[0].version == 2)
     })

@@ -1,5 +1,6 @@
 //! Two clusters of real processes: a source, and a detcd that follows it and stands in front.
 
+use crate::binary;
 use anyhow::ensure;
 use detcd_client::{Client, Config};
 use detcd_proto::raftpb::{MigrateRequest, MigrateResponse, MigrationState};
@@ -11,6 +12,7 @@ use std::time::Duration;
 /// Longer than anything may take on a slow machine.
 const WAIT_MAX: Duration = Duration::from_secs(90);
 
+/// A source cluster and its copy. Each member of the copy forwards to one member of the source.
 pub(crate) struct Pair {
     pub(crate) source: Cluster,
     pub(crate) copy: Cluster,
@@ -22,21 +24,31 @@ pub(crate) struct Pair {
     pub(crate) password: String,
 }
 
+/// A command of `detcdctl migrate` has failed.
+#[derive(Debug)]
+pub(crate) struct MigrateError {
+    output: String,
+}
+
 /// `DETCD_SOURCE` names an etcd for the part of the source.
 pub(crate) fn source_binary() -> PathBuf {
-    std::env::var_os("DETCD_SOURCE").map_or_else(crate::binary, PathBuf::from)
+    std::env::var_os("DETCD_SOURCE").map_or_else(binary, PathBuf::from)
 }
 
 impl Pair {
     /// Starts the source, with its private addresses. The copy is only prepared.
     pub(crate) fn new(members: usize) -> Pair {
         let source = Cluster::prepare(&source_binary(), members, &[]).expect("a cluster");
-        let copy = Cluster::prepare(&crate::binary(), members, &[]).expect("a cluster");
+        let copy = Cluster::prepare(&binary(), members, &[]).expect("a cluster");
         let ports = harness::free_ports(members).expect("ports");
         let public = ports.iter().map(|port| format!("http://127.0.0.1:{port}")).collect();
         let mut pair = Pair { source, copy, public, flags: Vec::new(), password: String::new() };
-        (0..members).for_each(|member| pair.start_source(member));
-        (0..members).for_each(|member| pair.source.wait_ready(member, WAIT_MAX).expect("ready"));
+        for member in 0..members {
+            pair.start_source(member);
+        }
+        for member in 0..members {
+            pair.source.wait_ready(member, WAIT_MAX).expect("ready");
+        }
         pair
     }
 
@@ -46,13 +58,15 @@ impl Pair {
     }
 
     pub(crate) fn start_copy(&mut self, member: usize) {
-        let (private, public) = (&self.source.members[member].client_url, &self.public[member]);
+        let private = &self.source.members[member].client_url;
+        let public = &self.public[member];
         let mut flags = vec![
             format!("--follow={}", self.source.endpoints().join(",")),
             format!("--forward-url={private}"),
             format!("--listen-front-urls={public}"),
             format!("--advertise-client-urls={public}"),
         ];
+
         flags.extend(self.flags.clone());
         let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
         self.copy.spawn_with(member, &flags).expect("a process");
@@ -60,12 +74,14 @@ impl Pair {
 
     /// Starts all members of the copy, and waits until it is complete.
     pub(crate) async fn follow(&mut self) {
-        (0..self.public.len()).for_each(|member| self.start_copy(member));
+        for member in 0..self.public.len() {
+            self.start_copy(member);
+        }
         self.until("a copy", |state, _| !state.is_importing).await;
     }
 
     pub(crate) fn config(&self, endpoints: Vec<String>) -> Config {
-        let user = if self.password.is_empty() { "" } else { "root" }.to_string();
+        let user = if self.password.is_empty() { String::new() } else { "root".to_string() };
         let password = self.password.clone();
         Config { endpoints, user, password, command_timeout: WAIT_MAX, ..Config::default() }
     }
@@ -98,22 +114,25 @@ impl Pair {
         })
     }
 
-    /// Runs `detcdctl migrate`. Returns its output, as an error if it has failed.
-    pub(crate) async fn migrate(&self, words: &str) -> Result<String, String> {
+    /// Runs `detcdctl migrate` once, and returns its output.
+    pub(crate) async fn migrate(&self, words: &str) -> Result<String, MigrateError> {
         let mut command = detcdctl(&self.copy.endpoints().join(","));
-        command.args((!self.password.is_empty()).then(|| format!("--user=root:{}", self.password)));
+        if !self.password.is_empty() {
+            command.arg(format!("--user=root:{}", self.password));
+        }
         command.args(["--command-timeout=30s", "migrate"]).args(words.split(' '));
+
         let output = tokio::task::spawn_blocking(move || command.run()).await.expect("no panic");
         let text = output.combined();
         println!("migrate {words}: {text}");
-        if output.status.success() { Ok(text) } else { Err(text) }
+        if output.status.success() { Ok(text) } else { Err(MigrateError { output: text }) }
     }
 
     /// Repeats a command until it succeeds: on a slow machine an attempt may run out of time.
     pub(crate) async fn must(&self, words: &str) -> String {
         retry_async(Wait::up_to(WAIT_MAX).pause_ms(200), async || self.migrate(words).await)
             .await
-            .unwrap_or_else(|text| panic!("migrate {words}: {text}"))
+            .unwrap_or_else(|error| panic!("migrate {words}: {}", error.output))
     }
 
     /// Takes the slow way back, and types the commands that it prints. Afterwards the copy is
@@ -122,6 +141,7 @@ impl Pair {
         self.until("the members", |_, status| !status.source_members.is_empty()).await;
         let file = self.copy.members[0].dir.with_file_name("last.db");
         let text = self.must(&format!("back --snapshot={}", file.display())).await;
+
         let members = 0..self.public.len();
         for member in members.clone() {
             self.copy.kill(member).expect("a kill");
@@ -137,24 +157,39 @@ impl Pair {
             let commands = text.lines().filter(|line| line.contains(&restore));
             let script = Vec::from_iter(commands).join("\n");
             let script = script.replace("etcdutl", "$0").replace("DIR", "$1");
+
             let shell =
                 Command::new("sh").args(["-ec", &script]).args([&tool, &member.dir]).output();
             let output = shell.expect("a shell");
             assert!(output.status.success(), "{script}: {output:?}");
         }
 
-        members.clone().for_each(|member| self.start_source(member));
-        members.for_each(|member| self.source.wait_ready(member, WAIT_MAX).expect("ready"));
+        for member in members.clone() {
+            self.start_source(member);
+        }
+        for member in members {
+            self.source.wait_ready(member, WAIT_MAX).expect("ready");
+        }
     }
 
     /// Expects a command to fail with this reason.
     pub(crate) async fn refuses(&self, words: &str, reason: &str) {
         retry_async(Wait::up_to(WAIT_MAX).pause_ms(0), async || {
-            let text = self.migrate(words).await.expect_err("a refusal");
+            let text = self.migrate(words).await.expect_err("a refusal").output;
             ensure!(text.contains(reason), "migrate {words}: {text}");
             Ok(())
         })
         .await
         .unwrap();
     }
+}
+
+/// A single member that has taken over from its source, and a client at the public address.
+pub(super) async fn switched() -> (Pair, Client) {
+    harness::binary("detcdctl");
+    let mut pair = Pair::new(1);
+    pair.follow().await;
+    pair.must("switch").await;
+    let client = pair.client(pair.public.clone()).await;
+    (pair, client)
 }

@@ -1,0 +1,309 @@
+//! What clients get from etcd's libraries for gRPC and HTTP, such as deadlines and compression.
+//! These tests also pass with etcd 3.7 as `DETCD_PROGRAM`.
+
+use crate::binary;
+use crate::support::client::{CALL_MAX, kv};
+use bytes::Bytes;
+use detcd_proto::etcdserverpb::{PutRequest, RangeRequest};
+use detcd_proto::v3electionpb::CampaignRequest;
+use detcd_proto::v3lockpb::LockRequest;
+use futures::{StreamExt, stream};
+use harness::{Cluster, http};
+use http_body_util::{BodyExt, Full, StreamBody};
+use hyper::Request;
+use hyper::body::Frame;
+use hyper::client::conn::http2::{SendRequest, handshake};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use prost::Message;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tonic::{Code, Status};
+
+const PUT: &str = "etcdserverpb.KV/Put";
+const WATCH: &str = "etcdserverpb.Watch/Watch";
+/// A `PutRequest` for the key `k`, in Protocol Buffers.
+const PUT_KEY: &[u8] = b"\x0a\x01k";
+/// A `WatchRequest` that creates a watcher of the key `k`.
+const WATCH_KEY: &[u8] = b"\x0a\x03\x0a\x01k";
+
+/// One member, and a client of HTTP/2 that knows nothing of gRPC, and so never gives a call up.
+struct Member {
+    url: String,
+    client: SendRequest<Full<Bytes>>,
+    _cluster: Cluster,
+}
+
+impl Member {
+    async fn start() -> Member {
+        let cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+        let url = cluster.endpoints().remove(0);
+        let socket = TokioIo::new(connect(&url).await);
+        let (client, connection) = handshake(TokioExecutor::new(), socket).await.expect("HTTP/2");
+        tokio::spawn(connection);
+        Member { url, client, _cluster: cluster }
+    }
+
+    /// The status of a call. A reset with `CANCEL` counts as a deadline, as in gRPC's clients.
+    async fn call(&self, method: &str, header: (&str, &str), body: Vec<u8>) -> Status {
+        let request = Request::post(format!("{}/{method}", self.url));
+        let mut request = request.body(Full::new(body.into())).expect("it is valid");
+        for (name, value) in [("content-type", "application/grpc"), header] {
+            let name: hyper::header::HeaderName = name.parse().expect("a name");
+            request.headers_mut().insert(name, value.parse().expect("a value"));
+        }
+
+        let ended = bounded(async {
+            let (head, body) = self.client.clone().send_request(request).await?.into_parts();
+            let body = body.collect().await?;
+            // A call that fails at once has its status in the headers, and no trailers.
+            Ok::<_, hyper::Error>(body.trailers().cloned().unwrap_or(head.headers))
+        });
+        match ended.await {
+            Ok(headers) => Status::from_header_map(&headers).unwrap_or(Status::unknown("no gRPC")),
+            Err(error) if format!("{error:?}").contains("CANCEL") => Status::deadline_exceeded(""),
+            Err(error) => panic!("{method}: {error:?}"),
+        }
+    }
+
+    /// The whole response to a call in JSON.
+    async fn json(&self, path: &str, timeout: &str, body: &str) -> http::Response {
+        let request = http::Request::post(&self.url, &format!("/v3/{path}"))
+            .http_1_1()
+            .header("Grpc-Timeout", timeout)
+            .body(body);
+        bounded(request.send_async()).await.expect("a response")
+    }
+
+    /// Waits until the store has this revision and so many keys.
+    async fn wait_for(&self, revision: i64, count: i64) {
+        let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
+        let wait = async {
+            loop {
+                let found = kv(&self.url).range(all.clone()).await.expect("a read").into_inner();
+                let found_revision = found.header.expect("a header").revision;
+                if found_revision == revision && found.count == count {
+                    return;
+                }
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        bounded(wait).await;
+    }
+}
+
+async fn bounded<T>(work: impl Future<Output = T>) -> T {
+    tokio::time::timeout(CALL_MAX, work).await.expect("it does not hang")
+}
+
+async fn connect(url: &str) -> TcpStream {
+    TcpStream::connect(url.trim_start_matches("http://")).await.expect("it listens")
+}
+
+/// A message with its gRPC prefix. `flag` is 1 if the message is compressed.
+fn framed(flag: u8, message: &[u8]) -> Vec<u8> {
+    [&[flag][..], &(message.len() as u32).to_be_bytes(), message].concat()
+}
+
+#[tokio::test]
+async fn a_caller_leaves_its_queue_at_its_deadline() {
+    let member = Member::start().await;
+    let lock = LockRequest { name: "foo".into(), lease: 0 }.encode_to_vec();
+    let campaign = CampaignRequest { name: "foo".into(), ..Default::default() }.encode_to_vec();
+
+    let held = member.call("v3lockpb.Lock/Lock", ("grpc-timeout", "1H"), framed(0, &lock)).await;
+    assert_eq!(held.code(), Code::Ok);
+
+    let second = ("grpc-timeout", "1S");
+    let (lock, campaign, json) = tokio::join!(
+        member.call("v3lockpb.Lock/Lock", second, framed(0, &lock)),
+        member.call("v3electionpb.Election/Campaign", second, framed(0, &campaign)),
+        member.json("lock/lock", "1S", r#"{"name":"Zm9v"}"#),
+    );
+    assert_eq!([lock.code(), campaign.code()], [Code::DeadlineExceeded; 2]);
+    assert_eq!(json.status, 504, "{json:?}");
+
+    // Each of the three has written its key and deleted it.
+    member.wait_for(2 + 3 * 2, 1).await;
+}
+
+#[tokio::test]
+async fn streams_and_frequent_calls_have_deadlines_too() {
+    let member = Member::start().await;
+    let (watch, json) = tokio::join!(
+        member.call(WATCH, ("grpc-timeout", "300m"), framed(0, WATCH_KEY)),
+        member.json("watch", "300m", r#"{"create_request":{"key":"Zm9v"}}"#),
+    );
+    assert_eq!(watch.code(), Code::DeadlineExceeded);
+    assert!(json.body.contains("\"error\""), "{json:?}");
+
+    let timeouts = [("0n", Code::DeadlineExceeded), ("5", Code::Internal), ("99999999H", Code::Ok)];
+    for (timeout, code) in timeouts {
+        let put = member.call(PUT, ("grpc-timeout", timeout), framed(0, PUT_KEY)).await;
+        assert_eq!(put.code(), code, "{timeout}");
+    }
+
+    let json = member.json("kv/put", "5", r#"{"key":"Zm9v"}"#).await;
+    assert!(json.status == 400 && json.body.contains("invalid grpc-timeout: 5"), "{json:?}");
+
+    for _ in 0..5 {
+        let json = member.json("kv/put", "1n", r#"{"key":"Zm9v"}"#).await;
+        assert_eq!(json.status, 504, "{json:?}");
+    }
+    member.wait_for(2, 1).await;
+}
+
+fn gzip(message: &[u8]) -> Vec<u8> {
+    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    std::io::Write::write_all(&mut encoder, message).expect("it is in memory");
+    framed(1, &encoder.finish().expect("it is in memory"))
+}
+
+/// A compressed put whose value has this many bytes.
+fn compressed_put(bytes: usize) -> Vec<u8> {
+    let put = PutRequest { key: "k".into(), value: vec![7; bytes].into(), ..Default::default() };
+    gzip(&put.encode_to_vec())
+}
+
+#[tokio::test]
+async fn compressed_requests_are_served_up_to_the_limit() {
+    let member = Member::start().await;
+    let too_long = "grpc: received message after decompression larger than max 2097152";
+    let unknown = "grpc: Decompressor is not installed for grpc-encoding \"deflate\"";
+    let not_gzip = "grpc: failed to decompress the message: gzip: invalid header";
+
+    let cases = [
+        ("gzip", compressed_put(1), Code::Ok, ""),
+        ("gzip", compressed_put(1 << 20), Code::Ok, ""),
+        ("gzip", framed(0, PUT_KEY), Code::Ok, ""),
+        ("gzip", compressed_put(3 << 20), Code::ResourceExhausted, too_long),
+        ("gzip", framed(1, b"this is no gzip"), Code::Internal, not_gzip),
+        ("deflate", compressed_put(1), Code::Unimplemented, unknown),
+    ];
+
+    for (encoding, body, code, text) in cases {
+        let status = member.call(PUT, ("grpc-encoding", encoding), body).await;
+        assert_eq!((status.code(), status.message()), (code, text));
+    }
+    member.wait_for(4, 1).await;
+
+    let renewals = [gzip(b"\x08\x01"), framed(0, b"\x08\x02"), gzip(b"\x08\x03")].concat();
+    let stream =
+        member.call("etcdserverpb.Lease/LeaseKeepAlive", ("grpc-encoding", "gzip"), renewals);
+    assert_eq!(stream.await.code(), Code::Ok);
+}
+
+#[tokio::test]
+async fn only_a_post_of_grpcs_content_type_is_a_call() {
+    let member = Member::start().await;
+    for (kind, is_call) in [("+proto", true), (";charset=utf-8", true), ("-web", false)] {
+        let kind = format!("application/grpc{kind}");
+        let status = member.call(PUT, ("content-type", &kind), framed(0, PUT_KEY)).await;
+        assert_eq!(status.code() == Code::Ok, is_call, "{kind}");
+    }
+
+    let get =
+        Request::get(format!("{}/{PUT}", member.url)).header("content-type", "application/grpc");
+    let get = get.body(Full::default()).expect("it is valid");
+    let response = bounded(member.client.clone().send_request(get)).await.expect("a response");
+    assert_eq!(response.status(), 405);
+}
+
+#[tokio::test]
+async fn unknown_metadata_is_ignored() {
+    let member = Member::start().await;
+    let traced = member.call(PUT, ("grpc-trace-bin", "AAEC"), framed(0, PUT_KEY)).await;
+    assert_eq!(traced.code(), Code::Ok);
+}
+
+/// grpc-java over OkHttp reads 2^32 - 1 as -1, and never opens a stream.
+#[tokio::test]
+async fn no_limit_of_streams_is_announced_by_default() {
+    const SETTINGS: u8 = 4;
+    const MAX_CONCURRENT_STREAMS: u8 = 3;
+
+    let member = Member::start().await;
+    let mut socket = connect(&member.url).await;
+    let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+    socket.write_all(preface).await.expect("it reads");
+
+    let mut head = [0; 9];
+    bounded(socket.read_exact(&mut head)).await.expect("its settings");
+    let [_, _, length, kind, ..] = head;
+    let mut settings = vec![0; length.into()];
+    bounded(socket.read_exact(&mut settings)).await.expect("its settings");
+
+    // A setting is an id of two bytes and a value of four.
+    let has_limit = settings.chunks(6).any(|setting| setting[1] == MAX_CONCURRENT_STREAMS);
+    assert!(kind == SETTINGS && !has_limit, "{settings:?}");
+}
+
+/// A probe with `nc` closes its sending side, and an endpoint may end with a slash.
+#[tokio::test]
+async fn pages_are_served_to_simple_scripts() {
+    let member = Member::start().await;
+    let cases = [
+        ("GET /health HTTP/1.0\r\n", "{\"health\":"),
+        ("GET /version HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: h2c\r\n", " 200 OK"),
+        ("OPTIONS / HTTP/1.0\r\n", " 200 OK"),
+        ("POST //v3/kv/put?a=b HTTP/1.0\r\n", "ocation: /v3/kv/put?a=b\r\n"),
+    ];
+
+    for (head, expected) in cases {
+        let mut socket = connect(&member.url).await;
+        let mut response = String::new();
+        socket.write_all(format!("{head}\r\n").as_bytes()).await.expect("it reads");
+        socket.shutdown().await.expect("it is open");
+        bounded(socket.read_to_string(&mut response)).await.expect("a response");
+        assert!(response.contains(expected), "{head}: {response}");
+    }
+}
+
+#[tokio::test]
+async fn a_call_may_have_long_metadata() {
+    let member = Member::start().await;
+    for bytes in [20_000, 60_000] {
+        let status = member.call(PUT, ("baggage", &"x".repeat(bytes)), framed(0, PUT_KEY)).await;
+        assert_eq!(status.code(), Code::Ok, "{bytes} bytes");
+    }
+}
+
+#[tokio::test]
+async fn a_unary_call_is_served_without_the_end_of_its_request() {
+    let member = Member::start().await;
+    let socket = TokioIo::new(connect(&member.url).await);
+    let (mut client, connection) = handshake(TokioExecutor::new(), socket).await.expect("HTTP/2");
+    tokio::spawn(connection);
+
+    let message = framed(0, PUT_KEY);
+    let cases = [
+        (PUT, vec![message.clone()]),
+        (PUT, vec![message[..3].to_vec(), message[3..].to_vec()]),
+        (PUT, vec![[&message[..], b"ignored"].concat()]),
+        ("etcdserverpb.KV/DeleteRange", vec![message]),
+        ("etcdserverpb.Maintenance/Status", vec![framed(0, b"")]),
+    ];
+    for (method, parts) in cases {
+        let frames =
+            stream::iter(parts).map(|part| Ok::<_, Status>(Frame::data(Bytes::from(part))));
+        let request = Request::post(format!("{}/{method}", member.url))
+            .header("content-type", "application/grpc")
+            .body(StreamBody::new(frames.chain(stream::pending())))
+            .expect("it is valid");
+
+        let response = bounded(client.send_request(request)).await.expect("a response");
+        let body = bounded(response.into_body().collect()).await.expect("a whole response");
+        assert_eq!(body.trailers().expect("a status")["grpc-status"], "0", "{method}");
+    }
+    member.wait_for(5, 0).await;
+}
+
+#[tokio::test]
+async fn a_stream_of_responses_takes_only_one_request() {
+    let member = Member::start().await;
+    let two_requests = [framed(0, b"\x0a\x01k"), framed(0, b"\xff")].concat();
+
+    let status =
+        member.call("etcdserverpb.KV/RangeStream", ("grpc-timeout", "9S"), two_requests).await;
+    assert_eq!(status.code(), Code::Internal, "{status:?}");
+}

@@ -1,0 +1,155 @@
+//! Invalid bytes, invalid requests and members of another cluster: each gets a clear error, and the
+//! member neither loses data nor panics.
+
+use crate::binary;
+use crate::support::client::{bounded, channel, get_request, host, kv};
+use crate::support::client::{op, put, put_request, status, wait_writable};
+use detcd_proto::etcdserverpb as pb;
+use harness::{Cluster, Member};
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::time::Duration;
+use tonic::Code;
+
+/// Limit for a start or an end on a busy machine.
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Sends invalid bytes, and reads until the server closes the connection or stays silent.
+fn send_invalid(url: &str, bytes: &[u8]) {
+    let mut stream = TcpStream::connect(host(url)).expect("a listener");
+    stream.set_read_timeout(Some(Duration::from_millis(200))).expect("a time limit");
+
+    // The server may close the connection before it has read everything.
+    let _ = stream.write_all(bytes);
+    let mut response = [0_u8; 1024];
+    while matches!(stream.read(&mut response), Ok(count) if count > 0) {}
+}
+
+/// Pseudo-random bytes, the same in every run.
+fn noise(length: usize) -> Vec<u8> {
+    let mut state = 0x2545_F491_4F6C_DD1D_u64;
+    let mut bytes = Vec::with_capacity(length);
+    while bytes.len() < length {
+        state ^= state << 13;
+        state ^= state >> 7;
+        state ^= state << 17;
+        bytes.push(state as u8);
+    }
+    bytes
+}
+
+#[tokio::test]
+async fn garbage_on_either_port_changes_nothing() {
+    let cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+    let Member { client_url, peer_url, .. } = &cluster.members[0];
+    put(client_url, "key", "value").await.expect("a put");
+
+    let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+    let inputs: Vec<Vec<u8>> = vec![
+        noise(100_000),
+        vec![0; 5000],
+        b"GET / HTTP/1.1\r\n\r\n".to_vec(),
+        b"POST /etcdserverpb.KV/Put HTTP/1.1\r\ncontent-length: 3\r\n\r\nabc".to_vec(),
+        [preface.as_slice(), &noise(10_000)].concat(),
+        vec![0x16, 0x03, 0x01, 0x00, 0xff, 0x01],
+    ];
+    for url in [client_url, peer_url] {
+        for bytes in &inputs {
+            send_invalid(url, bytes);
+        }
+    }
+
+    let read = bounded(kv(client_url).range(get_request("key", false))).await.expect("a read");
+    assert_eq!(read.kvs[0].value.as_ref(), b"value");
+    let log = cluster.log(0).expect("the log");
+    assert!(!log.contains("panicked"), "{log}");
+}
+
+#[tokio::test]
+async fn a_member_of_another_cluster_is_not_heard() {
+    let ours = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+    let url = ours.endpoints().remove(0);
+    put(&url, "key", "value").await.expect("a put");
+    let term = status(&url).await.expect("a status").raft_term;
+
+    // The other cluster has two members, and takes our member for its second one.
+    let mut foreign = Cluster::prepare(&binary(), 2, &[]).expect("another cluster is prepared");
+    foreign.members[1].peer_url.clone_from(&ours.members[0].peer_url);
+    foreign.spawn(0).expect("the other cluster starts");
+    tokio::time::sleep(Duration::from_secs(4)).await;
+
+    put(&url, "key", "again").await.expect("a put beside the other cluster");
+    assert_eq!(status(&url).await.expect("a status").raft_term, term, "a foreign vote request");
+
+    let theirs = foreign.endpoints().remove(0);
+    if let Ok(status) = status(&theirs).await {
+        assert_eq!(status.leader, 0, "the other cluster found no quorum");
+    }
+    let log = ours.log(0).expect("the log");
+    assert!(!log.contains("panicked"), "{log}");
+}
+
+#[tokio::test]
+async fn bad_requests_get_the_texts_of_etcd() {
+    let cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+    let url = cluster.endpoints().remove(0);
+    assert!(wait_writable(&url, TIMEOUT).await, "a fresh member takes writes");
+    let mut client = kv(&url);
+
+    let put_op = |key: &str| op(pb::request_op::Request::RequestPut(put_request(key, "value")));
+    let many = (0..129).map(|number| put_op(&format!("many-{number}"))).collect();
+    let twice = vec![put_op("same"), put_op("same")];
+    let txn = |success| pb::TxnRequest { success, ..Default::default() };
+    let at = |revision| pb::RangeRequest { revision, ..get_request("key", false) };
+    let compaction = |revision| pb::CompactionRequest { revision, physical: false };
+
+    for number in 0..5 {
+        client.put(put_request("key", &number.to_string())).await.expect("a put");
+    }
+    client.compact(compaction(4)).await.expect("a compaction");
+
+    let huge = "h".repeat(1_572_864);
+    let unknown = pb::RangeRequest { sort_order: 9, ..get_request("key", false) };
+
+    let unknown = bounded(client.range(unknown)).await.map(drop);
+    let empty = bounded(client.put(put_request("", "value"))).await.map(drop);
+    let empty_get = bounded(client.range(get_request("", false))).await.map(drop);
+    let future = bounded(client.range(at(1_000_000))).await.map(drop);
+    let compacted = bounded(client.range(at(2))).await.map(drop);
+    let too_far = bounded(client.compact(compaction(1_000_000))).await.map(drop);
+    let too_many = bounded(client.txn(txn(many))).await.map(drop);
+    let duplicate = bounded(client.txn(txn(twice))).await.map(drop);
+    let too_large = bounded(client.put(put_request("key", &huge))).await.map(drop);
+
+    let cases = [
+        (empty, Code::InvalidArgument, "etcdserver: key is not provided"),
+        (empty_get, Code::InvalidArgument, "etcdserver: key is not provided"),
+        (unknown, Code::InvalidArgument, "etcdserver: invalid sort option"),
+        (future, Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision"),
+        (compacted, Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted"),
+        (too_far, Code::OutOfRange, "etcdserver: mvcc: required revision is a future revision"),
+        (too_many, Code::InvalidArgument, "etcdserver: too many operations in txn request"),
+        (duplicate, Code::InvalidArgument, "etcdserver: duplicate key given in txn request"),
+        (too_large, Code::InvalidArgument, "etcdserver: request is too large"),
+    ];
+    for (response, code, text) in cases {
+        let status = response.expect_err(text);
+        assert_eq!((status.code(), status.message()), (code, text));
+    }
+
+    let unimplemented = tonic::client::Grpc::new(channel(&url));
+    let status = call_nonsense(unimplemented).await;
+    assert_eq!(status.code(), Code::Unimplemented, "{status:?}");
+}
+
+/// Calls a method that no service has.
+async fn call_nonsense(
+    mut client: tonic::client::Grpc<tonic::transport::Channel>,
+) -> tonic::Status {
+    client.ready().await.expect("a connection");
+    let path = "/etcdserverpb.KV/Nonsense".parse().expect("a path");
+    let codec = tonic_prost::ProstCodec::<pb::PutRequest, pb::PutResponse>::default();
+    let request = tonic::Request::new(put_request("key", "value"));
+    let response = client.unary(request, path, codec).await;
+    response.map(drop).expect_err("no such method")
+}

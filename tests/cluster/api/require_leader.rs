@@ -1,0 +1,107 @@
+//! A stream with the metadata `hasleader` ends when its member loses the leader. Other streams stay
+//! open.
+
+use crate::binary;
+use crate::support::client::{CALL_MAX, bounded, channel, put, wait_writable};
+use detcd_proto::etcdserverpb::lease_client::LeaseClient;
+use detcd_proto::etcdserverpb::watch_client::WatchClient;
+use detcd_proto::etcdserverpb::watch_request::RequestUnion;
+use detcd_proto::etcdserverpb::{LeaseKeepAliveRequest, WatchCreateRequest, WatchRequest};
+use detcd_proto::health::HealthCheckRequest;
+use detcd_proto::health::health_client::HealthClient;
+use detcd_proto::v3electionpb::LeaderRequest;
+use detcd_proto::v3electionpb::election_client::ElectionClient;
+use futures::{Stream, StreamExt, stream};
+use harness::Cluster;
+use std::fmt::Debug;
+use std::time::{Duration, Instant};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tonic::{Code, Request, Response, Status, Streaming};
+
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
+const NO_LEADER: &str = "etcdserver: no leader";
+
+#[tokio::test]
+async fn only_streams_that_require_a_leader_end_without_one() {
+    let mut cluster = Cluster::start(&binary(), 2, &[]).expect("two members start");
+    let url = cluster.endpoints().remove(0);
+    assert!(wait_writable(&url, CALL_MAX).await, "a fresh cluster takes writes");
+    put(&url, "election/1", "candidate").await.expect("a put");
+
+    let create = WatchCreateRequest { key: "key".into(), ..Default::default() };
+    let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let mut watches = WatchClient::new(channel(&url));
+    let mut plain_watch = open(watches.watch(unending(create.clone()))).await;
+    let watch = open(watches.watch(require_leader(unending(create)))).await;
+
+    let request = require_leader(unending(LeaseKeepAliveRequest { id: 1 }));
+    let keep_alive = open(LeaseClient::new(channel(&url)).lease_keep_alive(request)).await;
+
+    let request = require_leader(LeaderRequest { name: "election".into() });
+    let observe = open(ElectionClient::new(channel(&url)).observe(request)).await;
+
+    let request = require_leader(HealthCheckRequest::default());
+    let health = open(HealthClient::new(channel(&url)).watch(request)).await;
+
+    let mut json = open_json_keep_alive(&url).await;
+
+    let killed_at = Instant::now();
+    cluster.kill(1).expect("the other member dies");
+    expect_no_leader("watch", watch).await;
+    assert!(killed_at.elapsed() >= 2 * ELECTION_TIMEOUT, "an election would end streams");
+    expect_no_leader("keep-alive", keep_alive).await;
+    expect_no_leader("observe", observe).await;
+    expect_no_leader("health", health).await;
+    read_until(&mut json, NO_LEADER).await;
+
+    timeout(ELECTION_TIMEOUT, plain_watch.message()).await.expect_err("it stays open");
+}
+
+fn require_leader<T>(message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.metadata_mut().insert("hasleader", "true".parse().expect("a metadata value"));
+    request
+}
+
+/// One request, after which the client keeps its side of the stream open.
+fn unending<T>(request: T) -> impl Stream<Item = T> {
+    stream::iter([request]).chain(stream::pending())
+}
+
+/// Opens a stream, and reads its first response.
+async fn open<T>(
+    call: impl Future<Output = Result<Response<Streaming<T>>, Status>>,
+) -> Streaming<T> {
+    let mut responses = bounded(call).await.expect("a stream");
+    let first = timeout(CALL_MAX, responses.message()).await.expect("it responds in time");
+    first.expect("no error").expect("a response");
+    responses
+}
+
+async fn expect_no_leader<T: Debug>(name: &str, mut responses: Streaming<T>) {
+    let Ok(Err(status)) = timeout(CALL_MAX, responses.message()).await else {
+        panic!("the {name} stream has not ended with an error");
+    };
+    assert_eq!((status.code(), status.message()), (Code::Unavailable, NO_LEADER), "{name}");
+}
+
+async fn open_json_keep_alive(url: &str) -> BufReader<TcpStream> {
+    let request = "POST /v3/lease/keepalive HTTP/1.1\r\nHost: x\r\n\
+                   Grpc-Metadata-Hasleader: true\r\nTransfer-Encoding: chunked\r\n\r\n\
+                   8\r\n{\"ID\":1}\r\n";
+    let socket = TcpStream::connect(url.trim_start_matches("http://")).await;
+    let mut socket = BufReader::new(socket.expect("it listens"));
+    socket.write_all(request.as_bytes()).await.expect("it reads");
+    read_until(&mut socket, "\"result\"").await;
+    socket
+}
+
+async fn read_until(socket: &mut BufReader<TcpStream>, text: &str) {
+    let mut response = String::new();
+    while !response.contains(text) {
+        let read = timeout(CALL_MAX, socket.read_line(&mut response)).await;
+        assert!(matches!(read, Ok(Ok(1..))), "no {text} in {response}");
+    }
+}

@@ -1,0 +1,91 @@
+//! Tests that a member that was down while the log was released catches up with a snapshot, and
+//! that its watchers miss nothing.
+
+use crate::binary;
+use crate::support::client::{CALL_MAX, bounded, channel, kv};
+use crate::support::client::{leader, put, wait_writable, written_keys};
+use detcd_proto::etcdserverpb as pb;
+use futures::{StreamExt, stream};
+use harness::{Cluster, eventually_async};
+use pb::watch_client::WatchClient;
+use pb::watch_request::RequestUnion;
+use std::time::Duration;
+
+/// Generous, because the machine may be busy.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// Far more entries than the log keeps.
+const WRITES: usize = 400;
+
+/// The revisions that a watch of `w/` from `start` on receives, up to `end`.
+async fn watched_revisions(url: &str, start: i64, end: i64) -> Vec<i64> {
+    let create = pb::WatchCreateRequest {
+        key: "w/".into(),
+        range_end: "w0".into(),
+        start_revision: start,
+        ..Default::default()
+    };
+    let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let requests = stream::iter([request]).chain(stream::pending());
+
+    let mut client = WatchClient::new(channel(url));
+    let mut stream = client.watch(requests).await.expect("a stream").into_inner();
+
+    let mut revisions = Vec::new();
+    while revisions.last().is_none_or(|last| *last < end) {
+        let message = tokio::time::timeout(CALL_MAX, stream.message()).await;
+        let message = message.expect("an event in time").expect("no error").expect("no end");
+        assert!(!message.canceled, "{message:?}");
+        let kvs = message.events.into_iter().filter_map(|event| event.kv);
+        revisions.extend(kvs.map(|kv| kv.mod_revision));
+    }
+    revisions
+}
+
+#[tokio::test]
+async fn a_member_that_fell_behind_the_log_comes_back_by_a_snapshot() {
+    let flags = ["--snapshot-count=50", "--snapshot-catchup-entries=5", "--resident-bytes=1000"];
+    let mut cluster = Cluster::start(&binary(), 3, &flags).expect("three members start");
+    let urls = cluster.endpoints();
+    assert!(wait_writable(&urls[0], TIMEOUT).await, "a fresh cluster takes writes");
+    let first = put(&urls[0], "w/first", "value").await.expect("a put");
+    let first = first.header.expect("a response has a header").revision;
+
+    let leader_index = leader(&urls, TIMEOUT).await.expect("a leader");
+    let lagging = (leader_index + 1) % urls.len();
+    cluster.kill(lagging).expect("the member dies");
+
+    // The leader releases the entries that the stopped member lacks.
+    let mut last = first;
+    for number in 0..WRITES {
+        let value = format!("{number:0>100}");
+        let response =
+            put(&urls[leader_index], &format!("w/{}", number % 100), &value).await.expect("a put");
+        last = response.header.expect("a response has a header").revision;
+    }
+
+    cluster.spawn(lagging).expect("the member starts again");
+    cluster.wait_ready(lagging, TIMEOUT).expect("the member serves again");
+    eventually_async(TIMEOUT, "the member catches up", async || {
+        written_keys(&urls[lagging]).await.len() >= 101
+    })
+    .await;
+    let log = cluster.log(lagging).expect("the member writes a log");
+    assert!(log.contains("snapshot installed"), "it came back by the log:\n{log}");
+
+    let expected: Vec<i64> = (first..=last).collect();
+    assert_eq!(
+        watched_revisions(&urls[lagging], first, last).await,
+        expected,
+        "every event once, in order"
+    );
+
+    // The member has stored its new state, so it also survives a kill.
+    cluster.kill(lagging).expect("the member dies");
+    cluster.spawn(lagging).expect("the member starts again");
+    cluster.wait_ready(lagging, TIMEOUT).expect("the member serves again");
+    assert_eq!(written_keys(&urls[lagging]).await, written_keys(&urls[leader_index]).await);
+
+    let compact = pb::CompactionRequest { revision: last, physical: true };
+    bounded(kv(&urls[lagging]).compact(compact)).await.expect("a compaction");
+    assert_eq!(watched_revisions(&urls[leader_index], last, last).await, [last]);
+}

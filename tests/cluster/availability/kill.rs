@@ -1,0 +1,185 @@
+//! Tests that leaders killed under load lose no acknowledged write, and that writes soon succeed
+//! again.
+
+use crate::binary;
+use crate::support::client::{CALL_MAX, get_request, kv};
+use crate::support::client::{leader, put_request, wait_writable, written_keys};
+use detcd_proto::etcdserverpb::kv_client::KvClient;
+use harness::Cluster;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+use tokio::sync::mpsc;
+use tonic::transport::Channel;
+
+/// Number of clients that write all the time.
+const WRITERS: usize = 8;
+/// A writer gives up a put after this time. The outcome is then unknown, and the writer continues.
+const PUT_MAX: Duration = Duration::from_secs(5);
+/// How often a put is sent to each surviving member while the test waits for a success.
+const PERIOD: Duration = Duration::from_millis(10);
+/// Writes must succeed again within this time, even on a busy machine.
+const GAP_MAX: Duration = Duration::from_secs(10);
+
+/// The default election timeout.
+const ELECTION_MS: u128 = 1000;
+
+/// The acknowledged writes: the revision of each key.
+type Acknowledged = BTreeMap<String, i64>;
+
+/// Puts new keys on each member in turn until it is told to stop.
+async fn writer(
+    name: usize,
+    urls: Vec<String>,
+    stop: Arc<AtomicBool>,
+    all: Arc<Mutex<Acknowledged>>,
+) {
+    let mut clients: Vec<_> = urls.iter().map(|url| kv(url)).collect();
+    let mut number = 0_usize;
+    while !stop.load(Ordering::Relaxed) {
+        let key = format!("w/{name}/{number:08}");
+        let place = (name + number) % clients.len();
+        number += 1;
+
+        let call = clients[place].put(put_request(&key, &key));
+        match tokio::time::timeout(PUT_MAX, call).await {
+            Ok(Ok(response)) => {
+                let header = response.into_inner().header.expect("a response has a header");
+                all.lock().expect("no writer panics").insert(key, header.revision);
+            }
+
+            // The call was refused at once, as by a dead member. Wait, instead of using all CPU
+            // time.
+            Ok(Err(_)) => tokio::time::sleep(Duration::from_millis(5)).await,
+            Err(_) => {}
+        }
+    }
+}
+
+/// Sends puts to the surviving members until one succeeds. Returns the time since `killed`. The
+/// writers can't measure this, because all of them may be waiting for a response of the dead
+/// leader.
+async fn next_success(killed: Instant, survivors: &[KvClient<Channel>]) -> Option<Duration> {
+    let (sender, mut first) = mpsc::channel::<Duration>(1);
+    while killed.elapsed() < GAP_MAX {
+        for client in survivors {
+            let mut client = client.clone();
+            let sender = sender.clone();
+            tokio::spawn(async move {
+                if client.put(put_request("probe", "value")).await.is_ok() {
+                    // A full channel means that an earlier put has already succeeded.
+                    let _ = sender.try_send(killed.elapsed());
+                }
+            });
+        }
+
+        if let Ok(Some(time)) = tokio::time::timeout(PERIOD, first.recv()).await {
+            return Some(time);
+        }
+    }
+    None
+}
+
+/// Checks that this member has every acknowledged key at its acknowledged revision.
+async fn check(url: &str, all: &BTreeMap<String, i64>) {
+    for (key, revision) in all {
+        let call = mod_revision(url, key).await;
+        let found = call.unwrap_or_else(|| panic!("{key} was acknowledged and is not on {url}"));
+        assert_eq!(found, *revision, "{key} on {url} has another revision");
+    }
+}
+
+/// The revision of the last change of a key. `None` if the key does not exist.
+async fn mod_revision(url: &str, key: &str) -> Option<i64> {
+    let mut client = kv(url);
+    let call = client.range(get_request(key, false));
+    let response = tokio::time::timeout(CALL_MAX, call).await.expect("a response").expect("a read");
+    response.into_inner().kvs.first().map(|kv| kv.mod_revision)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_acknowledged_write_is_lost_when_leaders_are_killed() {
+    let kills: usize = std::env::var("DETCD_KILLS").map_or(4, |n| n.parse().expect("a number"));
+    kill_leaders(kills, &[]).await;
+}
+
+/// Most kills happen while a checkpoint is made and while values are read from disk.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_acknowledged_write_is_lost_around_checkpoints() {
+    kill_leaders(4, &["--snapshot-count=20", "--resident-bytes=1000"]).await;
+}
+
+/// Kills the leader of three members `kills` times while clients write, and restarts it each time.
+async fn kill_leaders(kills: usize, flags: &[&str]) {
+    let mut cluster = Cluster::start(&binary(), 3, flags).expect("three members start");
+    let urls = cluster.endpoints();
+    assert!(wait_writable(&urls[0], GAP_MAX).await, "a fresh cluster takes writes");
+
+    let stop = Arc::new(AtomicBool::new(false));
+    let all = Arc::new(Mutex::new(Acknowledged::default()));
+    let writers: Vec<_> = (0..WRITERS)
+        .map(|name| tokio::spawn(writer(name, urls.clone(), stop.clone(), all.clone())))
+        .collect();
+
+    let mut gaps_ms = Vec::new();
+    for number in 0..kills {
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        let victim = leader(&urls, GAP_MAX).await.expect("a leader");
+        let others = urls.iter().enumerate().filter(|(index, _)| *index != victim);
+        let survivors: Vec<_> = others.map(|(_, url)| kv(url)).collect();
+
+        cluster.kill(victim).expect("the leader dies");
+        let gap = next_success(Instant::now(), &survivors).await;
+        let gap = gap.unwrap_or_else(|| panic!("kill {number}: no write within {GAP_MAX:?}"));
+        gaps_ms.push(gap.as_millis());
+
+        cluster.spawn(victim).expect("the member starts again");
+        cluster.wait_ready(victim, GAP_MAX).expect("the member serves again");
+    }
+
+    stop.store(true, Ordering::Relaxed);
+    for writer in writers {
+        writer.await.expect("no writer panics");
+    }
+
+    let all = std::mem::take(&mut *all.lock().expect("no writer panics"));
+    assert!(all.len() > 10 * kills, "too little load: {} writes", all.len());
+    for url in &urls {
+        let found = written_keys(url).await;
+        for (key, revision) in &all {
+            assert_eq!(found.get(key), Some(revision), "{key} on {url}, with its revision");
+        }
+    }
+
+    gaps_ms.sort_unstable();
+    let median = gaps_ms[gaps_ms.len() / 2];
+    println!("{} writes acknowledged, {kills} leaders killed, none lost", all.len());
+
+    // The fastest of several elections shows that followers do not wait for the election timeout.
+    assert!(gaps_ms[0] < ELECTION_MS / 2, "the followers did not notice that the leader was gone");
+    println!("to the next success: median {median} ms, all {gaps_ms:?}");
+}
+
+#[tokio::test]
+async fn a_member_killed_again_and_again_keeps_its_data() {
+    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+    let url = cluster.endpoints().remove(0);
+
+    let mut all = BTreeMap::new();
+    for round in 0..3 {
+        let mut client = kv(&url);
+        for number in 0..50 {
+            let key = format!("w/{round}/{number}");
+            let response = client.put(put_request(&key, "value")).await.expect("a put");
+            let revision = response.into_inner().header.expect("a header").revision;
+            all.insert(key, revision);
+        }
+
+        cluster.kill(0).expect("the member dies");
+        cluster.spawn(0).expect("the member starts again");
+        cluster.wait_ready(0, GAP_MAX).expect("the member serves again");
+    }
+
+    check(&url, &all).await;
+}

@@ -1,0 +1,76 @@
+//! Tests thousands of clients at once while nothing can be committed: all of them wait, and all
+//! succeed afterwards.
+
+use crate::binary;
+use crate::support::client::{CALL_MAX, channel, kv};
+use crate::support::client::{leader, put_request, wait_writable, written_keys};
+use detcd_proto::etcdserverpb::kv_client::KvClient;
+use harness::{Cluster, http, usage};
+use std::time::{Duration, Instant};
+use tonic::Status;
+
+const CLIENTS: usize = 8_000;
+const CONNECTIONS: usize = 50;
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// Shorter than the leader needs to notice that the others are gone.
+const STOPPED_MAX: Duration = Duration::from_secs(7);
+/// About 30 KiB for each client, in a build without optimisation.
+const MEMORY_MIB_MAX: f64 = 300.0;
+
+fn signal(pids: &[u32], name: &str) {
+    for pid in pids {
+        harness::signal(*pid, name);
+    }
+}
+
+/// The number of requests that wait for their outcome.
+fn pending_proposals(url: &str) -> usize {
+    let metrics = http::get(url, "/metrics").body;
+    let mut lines = metrics.lines();
+    let found = lines.find_map(|line| line.strip_prefix("etcd_server_proposals_pending "));
+    found.and_then(|number| number.parse().ok()).expect("the metric is there")
+}
+
+#[tokio::test]
+async fn thousands_of_puts_wait_for_a_quorum_and_are_served() {
+    // With this election timeout, the leader does not step down while the others are stopped.
+    let flags = ["--heartbeat-interval=1000", "--election-timeout=10000"];
+    let cluster = Cluster::start(&binary(), 3, &flags).expect("three members start");
+    let urls = cluster.endpoints();
+    assert!(wait_writable(&urls[0], TIMEOUT).await, "a fresh cluster takes writes");
+
+    let leader_index = leader(&urls, TIMEOUT).await.expect("a leader");
+    let pids = cluster.pids();
+    let others: Vec<u32> =
+        (0..3).filter(|member| *member != leader_index).map(|m| pids[m]).collect();
+
+    // Without the others nothing is committed.
+    signal(&others, "-STOP");
+
+    let channels: Vec<_> = (0..CONNECTIONS).map(|_| channel(&urls[leader_index])).collect();
+    let mut calls = Vec::new();
+    for number in 0..CLIENTS {
+        let mut client = KvClient::new(channels[number % CONNECTIONS].clone());
+        let request = put_request(&format!("w/{number:05}"), &"v".repeat(1024));
+        calls.push(tokio::spawn(async move {
+            let response = tokio::time::timeout(CALL_MAX, client.put(request)).await;
+            response.unwrap_or_else(|_| Err(Status::internal("no response"))).map(drop)
+        }));
+    }
+
+    let begin = Instant::now();
+    while pending_proposals(&urls[leader_index]) < CLIENTS && begin.elapsed() < STOPPED_MAX {
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    signal(&others, "-CONT");
+
+    for call in calls {
+        let response = call.await.expect("a client does not panic");
+        assert!(response.is_ok(), "{response:?}");
+    }
+
+    assert_eq!(written_keys(&urls[leader_index]).await.len(), CLIENTS);
+    let memory = usage::peak_rss_mib(&pids[leader_index..=leader_index]);
+    assert!(memory < MEMORY_MIB_MAX, "{memory} MiB");
+    kv(&urls[leader_index]).put(put_request("after", "")).await.expect("a put after the rush");
+}

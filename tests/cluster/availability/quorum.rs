@@ -1,0 +1,97 @@
+//! Tests the responses of a member that is the only one left of three.
+
+use crate::binary;
+use crate::support::client::{bounded, get_request, kv, put, put_request, status, wait_writable};
+use crate::support::members::wait_state;
+use harness::{Cluster, eventually_async};
+use std::time::{Duration, Instant};
+use tonic::{Code, Status};
+
+/// Five seconds and two election timeouts, as in etcd.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
+/// Added to the server's time limits, for a busy machine.
+const SLACK: Duration = Duration::from_secs(4);
+/// The limit for an immediate response on a busy machine.
+const IMMEDIATE: Duration = Duration::from_secs(1);
+
+/// Waits until the member knows no leader.
+async fn without_leader(url: &str) {
+    eventually_async(Duration::from_secs(15), &format!("{url} has no leader"), async || {
+        status(url).await.is_ok_and(|status| status.leader == 0)
+    })
+    .await;
+}
+
+/// Checks code and text of a response, and that it took a time between these limits.
+fn expect<T: std::fmt::Debug>(
+    what: &str,
+    response: Result<T, Status>,
+    texts: &[&str],
+    took: Duration,
+    between: std::ops::Range<Duration>,
+) {
+    let status = response.expect_err(what);
+    assert_eq!(status.code(), Code::Unavailable, "{what}: {status:?}");
+    assert!(texts.contains(&status.message()), "{what}: {status:?}");
+    assert!(between.contains(&took), "{what} took {took:?}, not {between:?}");
+}
+
+#[tokio::test]
+async fn a_member_alone_refuses_and_says_why() {
+    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
+    let urls = cluster.endpoints();
+    let url = urls[0].clone();
+    assert!(wait_writable(&url, SLACK + REQUEST_TIMEOUT).await, "a fresh cluster takes writes");
+    put(&url, "kept", "value").await.expect("a put with all members");
+
+    cluster.kill(1).expect("a member dies");
+    cluster.kill(2).expect("another dies");
+    without_leader(&url).await;
+
+    let begin = Instant::now();
+    let read = bounded(kv(&url).range(get_request("kept", true))).await;
+    assert_eq!(read.expect("a serializable read goes on").kvs.len(), 1);
+    let errors = status(&url).await.expect("the status goes on").errors;
+    assert!(errors.iter().any(|text| text == "etcdserver: no leader"), "{errors:?}");
+    assert!(begin.elapsed() < 2 * IMMEDIATE, "what needs no quorum does not wait");
+
+    let begin = Instant::now();
+    let mut request = tonic::Request::new(put_request("key", "value"));
+    request.metadata_mut().insert("hasleader", "true".parse().expect("a metadata value"));
+    let response = bounded(kv(&url).put(request)).await;
+    let at_once = Duration::ZERO..IMMEDIATE;
+    expect("hasleader", response, &["etcdserver: no leader"], begin.elapsed(), at_once);
+
+    let mut reader = kv(&url);
+    let begin = Instant::now();
+    let waited = REQUEST_TIMEOUT - IMMEDIATE..REQUEST_TIMEOUT + SLACK;
+    let (written, read) = futures::join!(
+        put(&url, "key", "value"),
+        bounded(reader.range(get_request("kept", false)))
+    );
+    let took = begin.elapsed();
+    expect("a put", written, &["etcdserver: no leader"], took, waited.clone());
+    let texts = ["etcdserver: no leader", "etcdserver: request timed out"];
+    expect("a linearizable read", read, &texts, took, waited);
+
+    let log = cluster.log(0).expect("the member writes a log");
+    let missing = format!("waiting for m1 {}", cluster.members[1].peer_url);
+    assert!(log.contains(&missing), "{missing}: {log}");
+
+    cluster.spawn(1).expect("a member starts again");
+    assert!(wait_writable(&url, REQUEST_TIMEOUT + SLACK).await, "two of three take writes");
+}
+
+#[tokio::test]
+async fn the_first_member_of_three_names_the_others_and_is_ready_when_one_has_come() {
+    let mut cluster = Cluster::prepare(&binary(), 3, &[]).expect("ports are free");
+    cluster.spawn(0).expect("the first one starts");
+    cluster.wait_for_log(0, "no quorum yet: waiting for m1 http://", REQUEST_TIMEOUT + SLACK).await;
+    wait_state(&cluster.members[0].client_url, "catching-up").await;
+    let log = cluster.log(0).expect("its log");
+    assert!(!log.contains("ready to serve client requests"), "{log}");
+
+    cluster.spawn(1).expect("the second one starts");
+    cluster.wait_ready(0, REQUEST_TIMEOUT + SLACK).expect("two are a quorum");
+    put(&cluster.members[0].client_url, "key", "value").await.expect("a ready member writes");
+}

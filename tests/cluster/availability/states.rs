@@ -1,0 +1,281 @@
+//! Tests what a member does while it joins, is cut off, comes back from the past, or stops
+//! (`docs/reference/member-states.md`).
+
+use crate::binary;
+use crate::support::client::{bounded, channel, get_request, keys_with_prefix};
+use crate::support::client::{kv, leader, put, put_request, status};
+use crate::support::members::{add_member, member_state, start_three, wait_state};
+use crate::support::timeouts::TIMEOUT;
+use detcd_proto::etcdserverpb as pb;
+use futures::StreamExt;
+use harness::{Cluster, Run, faults, http, scratch_dir};
+use pb::auth_client::AuthClient;
+use pb::cluster_client::ClusterClient;
+use pb::watch_client::WatchClient;
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+use tonic::Code;
+
+/// kubeadm starts every member with this flag.
+const KUBEADM: &str = "--feature-gates=InitialCorruptCheck=true";
+const NO_WAIT: &str = "--wait-cluster-ready-timeout=1ms";
+
+async fn assert_probe_passes(url: &str, path: &str) {
+    let response = http::get_async(url, path).await;
+    assert_eq!((response.status, response.body.as_str()), (200, "ok\n"), "{path}");
+}
+
+async fn enable_authentication(url: &str) {
+    let mut auth = AuthClient::new(channel(url));
+    let user = pb::AuthUserAddRequest {
+        name: "root".into(),
+        password: "root".into(),
+        ..Default::default()
+    };
+    bounded(auth.user_add(user)).await.expect("a user");
+
+    let grant = pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
+    bounded(auth.user_grant_role(grant)).await.expect("a role");
+    bounded(auth.auth_enable(pb::AuthEnableRequest {})).await.expect("root is there");
+}
+
+#[tokio::test]
+async fn a_joiner_without_data_raises_no_alarm_and_refuses_unauthenticated_clients() {
+    let flags = [KUBEADM, NO_WAIT, "--snapshot-count=20", "--snapshot-catchup-entries=1"];
+    let mut cluster = Cluster::start(&binary(), 1, &flags).expect("a member starts");
+    let first = cluster.members[0].client_url.clone();
+    for number in 0..100 {
+        put(&first, &format!("key/{number}"), "value").await.expect("a put");
+    }
+
+    let joiner = cluster.add().expect("ports are free");
+    let peer_ur_ls = vec![cluster.members[joiner].peer_url.clone()];
+    let add = pb::MemberAddRequest { peer_ur_ls, is_learner: true };
+    let added = bounded(ClusterClient::new(channel(&first)).member_add(add)).await;
+    let id = added.expect("a learner is added").member.expect("it is named").id;
+    enable_authentication(&first).await;
+
+    // A slow disk keeps it without data for seconds, while it hears from its leader.
+    let dir = scratch_dir("joiner").expect("a directory");
+    let library = faults::library(&dir).expect("the library is built");
+    cluster.members[joiner].launcher = faults::launcher(&library, "SYNC_MS=300");
+    cluster.begin_join(joiner, &[0]).expect("it starts");
+
+    let url = cluster.members[joiner].client_url.clone();
+    let begin = Instant::now();
+    let mut seen = Vec::new();
+    while seen.last().is_none_or(|state| state != "serving") {
+        assert!(begin.elapsed() < TIMEOUT, "{seen:?}\n{:?}", cluster.log(joiner));
+        let mut anonymous = ClusterClient::new(channel(&url));
+        bounded(anonymous.member_remove(pb::MemberRemoveRequest { id }))
+            .await
+            .expect_err("no user");
+        bounded(kv(&url).range(get_request("key/1", true))).await.expect_err("no user");
+        seen.push(member_state(&url).await);
+        seen.dedup();
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+
+    assert!(seen.iter().any(|state| state == "joining"), "{seen:?}");
+    assert_probe_passes(&first, "/readyz").await;
+    let log = cluster.log(joiner).expect("its log");
+    assert!(!log.contains("no majority agrees"), "{log}");
+    std::fs::remove_dir_all(dir).expect("it is ours");
+}
+
+#[tokio::test]
+async fn a_member_that_starts_alone_turns_clients_away_and_says_why() {
+    let (mut cluster, urls) = start_three(&[NO_WAIT]).await;
+    for member in 0..3 {
+        cluster.kill(member).expect("the member dies");
+    }
+
+    let cases = [
+        (&[][..], "catching-up", "waits to catch up with a leader"),
+        (&[KUBEADM][..], "verifying", "waits for the others to compare its data"),
+    ];
+    for (flags, name, reason) in cases {
+        cluster.kill(0).expect("the member dies");
+        cluster.spawn_with(0, flags).expect("it starts");
+        let url = &urls[0];
+        wait_state(url, name).await;
+
+        // No response of the server comes, so a client with several endpoints uses another.
+        let refused = status(url).await.expect_err("it takes no gRPC connection");
+        assert!(!refused.message().contains("etcdserver"), "{refused:?}");
+        http::Request::post(url, "/v3/kv/range").send_async().await.expect_err("no response");
+
+        assert_probe_passes(url, "/livez").await;
+        for path in ["/readyz", "/health", "/health?serializable=true"] {
+            let http::Response { status: code, body: text, .. } = http::get_async(url, path).await;
+            assert!(code == 503 && text.contains(reason), "{path}: {code} {text}");
+            assert!(!text.contains("data_corruption failed"), "{text}");
+        }
+
+        let metrics = http::get_async(url, "/metrics").await.body;
+        assert!(metrics.contains(&format!("detcd_member_state{{state=\"{name}\"}} 1")));
+        assert!(metrics.contains("\ndetcd_quarantined 0"));
+    }
+
+    cluster.spawn(1).expect("a second member starts");
+    wait_state(&urls[0], "serving").await;
+    put(&urls[0], "key", "value").await.expect("a member that serves takes writes");
+}
+
+#[tokio::test]
+async fn a_member_that_takes_long_to_start_responds_to_its_probes() {
+    let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("ports are free");
+    let dir = scratch_dir("starting").expect("a directory");
+    let library = faults::library(&dir).expect("the library is built");
+    cluster.members[0].launcher = faults::launcher(&library, "SYNC_MS=60000");
+    cluster.spawn(0).expect("it starts");
+
+    let url = &cluster.members[0].client_url;
+    wait_state(url, "starting").await;
+    assert_probe_passes(url, "/livez").await;
+    let http::Response { status: code, body: text, .. } = http::get_async(url, "/readyz").await;
+    assert!(code == 503 && text.contains("loads its data"), "{code} {text}");
+    http::Request::post(url, "/v3/kv/range").send_async().await.expect_err("no response");
+
+    cluster.terminate(0).expect("the signal is sent");
+    let status = cluster.wait_exit(0, TIMEOUT / 2).expect("it is ours");
+    assert!(status.is_some_and(|status| status.success()), "{:?}", cluster.log(0));
+    std::fs::remove_dir_all(dir).expect("it is ours");
+}
+
+/// Puts keys over one connection until a put fails. Returns those that were acknowledged.
+async fn write_until_refused(url: &str, client: usize) -> Vec<String> {
+    let mut kv = kv(url);
+    let mut written = Vec::new();
+    loop {
+        let key = format!("load/{client}/{}", written.len());
+        match bounded(kv.put(put_request(&key, "value"))).await {
+            Ok(_) => written.push(key),
+            Err(status) => {
+                assert!(!status.message().contains("etcdserver"), "{status:?}");
+                return written;
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_member_that_stops_responds_to_every_write_that_it_has_taken() {
+    let (mut cluster, urls) = start_three(&[]).await;
+    let first_leader = leader(&urls, TIMEOUT).await.expect("a leader");
+
+    let mut acknowledged = BTreeSet::new();
+    for (round, member) in [(first_leader + 1) % 3, first_leader].into_iter().enumerate() {
+        let requests = futures::stream::pending::<pb::WatchRequest>();
+        let watch = bounded(WatchClient::new(channel(&urls[member])).watch(requests)).await;
+
+        let writers = (0..32).map(|client| write_until_refused(&urls[member], 32 * round + client));
+        let stop = async {
+            while keys_with_prefix(&urls[member], "load/").await.len() < acknowledged.len() + 200 {}
+            cluster.terminate(member).expect("the signal is sent");
+        };
+        let (written, ()) = futures::join!(futures::future::join_all(writers), stop);
+        acknowledged.extend(written.into_iter().flatten());
+
+        let ended = watch.expect("a watch").next().await.expect("an error");
+        assert_eq!(ended.expect_err("it has no events").code(), Code::Unavailable);
+
+        // The connections of this test end only while its runtime runs.
+        let mut status = None;
+        while status.is_none() {
+            status = cluster.wait_exit(member, Duration::from_millis(10)).expect("it is ours");
+            tokio::task::yield_now().await;
+        }
+        assert!(status.is_some_and(|status| status.success()), "{status:?}");
+
+        cluster.spawn(member).expect("it starts again");
+        cluster.wait_ready(member, TIMEOUT).expect("it serves again");
+        assert_eq!(keys_with_prefix(&urls[member], "load/").await, acknowledged);
+    }
+}
+
+#[tokio::test]
+async fn a_first_member_that_bootstraps_its_cluster_again_halts_when_the_real_one_reaches_it() {
+    let mut cluster = Cluster::start(&binary(), 1, &[KUBEADM]).expect("a member starts");
+    let first = cluster.members[0].client_url.clone();
+    for others in [&[0][..], &[0, 1]] {
+        let joiner = cluster.add().expect("ports are free");
+        add_member(&first, &cluster.members[joiner].peer_url, false).await;
+        cluster.join(joiner, others).expect("it joins");
+    }
+
+    put(&first, "key/old", "value").await.expect("a put");
+    let second = cluster.members[1].client_url.clone();
+    assert_eq!(keys_with_prefix(&second, "key/").await.len(), 1);
+
+    // The first member loses its data while the others are down, and founds the cluster again.
+    for member in 0..3 {
+        cluster.kill(member).expect("the member dies");
+    }
+    cluster.wipe(0).expect("it is ours");
+    cluster.spawn(0).expect("it starts");
+    cluster.wait_ready(0, TIMEOUT).expect("nobody can tell it that its cluster exists");
+    put(&first, "key/new", "value").await.expect("a put");
+    for member in [1, 2] {
+        cluster.spawn(member).expect("it starts again");
+    }
+
+    let status = cluster.wait_exit(0, TIMEOUT).expect("it is ours");
+    let log = cluster.log(0).expect("its log");
+    assert_eq!(status.and_then(|status| status.code()), Some(1), "{log}");
+    assert!(log.contains("by its log it is the only voter"), "{log}");
+
+    cluster.wait_ready(1, TIMEOUT).expect("the others go on");
+    assert_eq!(keys_with_prefix(&second, "key/").await, BTreeSet::from(["key/old".to_string()]));
+}
+
+fn copy(from: &Path, to: &Path) {
+    Command::new("cp").arg("-a").args([from, to]).run_ok();
+}
+
+#[tokio::test]
+async fn a_member_from_an_older_copy_recovers_and_no_write_is_lost() {
+    // The leader must outlast the restart of its only follower, on a busy machine too.
+    let (mut cluster, urls) = start_three(&["--election-timeout=4000"]).await;
+    let first = leader(&urls, TIMEOUT).await.expect("a leader");
+    let rolled_back = (first + 1) % 3;
+    let behind = (first + 2) % 3;
+
+    let dir = cluster.members[rolled_back].dir.clone();
+    let old = dir.with_extension("old");
+    cluster.kill(rolled_back).expect("the member dies");
+    copy(&dir, &old);
+    cluster.spawn(rolled_back).expect("it starts again");
+    cluster.wait_ready(rolled_back, TIMEOUT).expect("it serves again");
+
+    cluster.kill(behind).expect("the member dies");
+    for number in 0..20 {
+        put(&urls[first], &format!("key/{number}"), "value").await.expect("two are a quorum");
+    }
+
+    cluster.kill(rolled_back).expect("the member dies");
+    cluster.wipe(rolled_back).expect("it is ours");
+    std::fs::rename(old, dir).expect("it is ours");
+
+    cluster.spawn(rolled_back).expect("it starts");
+    wait_state(&urls[rolled_back], "recovering").await;
+    assert!(cluster.log(rolled_back).expect("its log").contains("has lost log entries"));
+    put(&urls[first], "alone", "value").await.expect_err("it counts for no quorum");
+
+    // The second start has no leader that could prove the loss.
+    for member in [first, rolled_back] {
+        cluster.kill(member).expect("it dies");
+    }
+    for member in [rolled_back, behind] {
+        cluster.spawn(member).expect("it starts");
+    }
+    wait_state(&urls[rolled_back], "recovering").await;
+    wait_state(&urls[behind], "catching-up").await;
+
+    cluster.spawn(first).expect("the old leader starts");
+    cluster.wait_ready(behind, TIMEOUT).expect("two are a quorum");
+    assert_eq!(keys_with_prefix(&urls[behind], "key/").await.len(), 20);
+    wait_state(&urls[rolled_back], "serving").await;
+}

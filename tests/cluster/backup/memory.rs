@@ -1,0 +1,50 @@
+//! Tests that a backup needs little memory, however large the values are.
+
+use crate::binary;
+use crate::support::client::{CALL_MAX, bounded, channel, put, wait_writable};
+use detcd_proto::etcdserverpb::SnapshotRequest;
+use detcd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use harness::{Cluster, usage};
+use std::time::Duration;
+
+/// One step of a backup may read this many values.
+const VALUES: usize = 128;
+const VALUE_BYTES: usize = 1 << 20;
+
+/// Waits for the end of checkpoints and rewrites, which take memory too.
+async fn wait_idle(pids: &[u32]) {
+    for _ in 0..30 {
+        let before = usage::cpu_seconds(pids);
+        tokio::time::sleep(Duration::from_secs(2)).await;
+        if usage::cpu_seconds(pids) - before < 0.05 {
+            return;
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_backup_copies_only_a_few_large_values_at_a_time() {
+    let cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+    let url = cluster.endpoints().remove(0);
+    let pids = cluster.pids();
+    assert!(wait_writable(&url, CALL_MAX).await, "a fresh member takes writes");
+
+    for number in 0..VALUES {
+        put(&url, &format!("k{number}"), &"v".repeat(VALUE_BYTES)).await.expect("a put");
+    }
+    wait_idle(&pids).await;
+
+    usage::reset_peak_rss(&pids);
+    let before = usage::peak_rss_mib(&pids);
+    let mut client = MaintenanceClient::new(channel(&url));
+    let mut stream = bounded(client.snapshot(SnapshotRequest {})).await.expect("a backup");
+    let mut bytes = 0;
+    while let Some(piece) = stream.message().await.expect("a whole backup") {
+        bytes += piece.blob.len();
+    }
+    assert!(bytes > VALUES * VALUE_BYTES, "{bytes} bytes");
+
+    let grown = usage::peak_rss_mib(&pids) - before;
+    println!("the backup took {grown:.0} MiB");
+    assert!(grown < VALUES as f64, "{grown} MiB");
+}

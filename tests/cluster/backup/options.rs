@@ -1,0 +1,98 @@
+//! The options of a restore and of scheduled backups: revision bumps, and which backup is kept.
+
+use crate::binary;
+use crate::support::members::wait_voters_ready;
+use crate::support::tools::ctl;
+use harness::{Cluster, Run, detcdutl, scratch_dir};
+
+#[tokio::test]
+async fn a_restore_can_begin_at_a_given_revision() {
+    const TARGET: i64 = 3_000_000_000_000;
+    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("it starts");
+    let url = cluster.endpoints().remove(0);
+    let dir = scratch_dir("bumped").expect("a directory");
+    let file = dir.join("backup.db");
+    ctl(&url, "put a b");
+
+    // From the second round on, the backup's revision is later than its last record.
+    let rounds = [(TARGET, TARGET), (TARGET + 5, TARGET + 5), (TARGET, TARGET + 5 + 1000)];
+    for (target, expected) in rounds {
+        ctl(&url, &format!("snapshot save {}", file.display()));
+        cluster.kill(0).expect("it runs");
+        cluster.wipe(0).expect("it has a directory");
+
+        let member = &cluster.members[0];
+        detcdutl()
+            .args(["snapshot", "restore", "--bump-revision=1000", "--mark-compacted"])
+            .arg(format!("--bump-revision-to={target}"))
+            .arg(format!("--name={}", member.name))
+            .arg(format!("--initial-cluster={}={}", member.name, member.peer_url))
+            .arg(format!("--initial-advertise-peer-urls={}", member.peer_url))
+            .arg("--data-dir")
+            .args([&member.dir, &file])
+            .run_ok();
+
+        cluster.spawn(0).expect("it starts");
+        wait_voters_ready(std::slice::from_ref(&url)).await;
+        let response = ctl(&url, "get a -w json");
+        assert!(response.contains(&format!("\"revision\":{expected},")), "{response}");
+    }
+    std::fs::remove_dir_all(dir).expect("it was made here");
+}
+
+#[test]
+fn a_restore_refuses_a_bump_that_is_incomplete_or_too_large() {
+    let dir = scratch_dir("refused").expect("a directory");
+    let data_dir = dir.join("data");
+    let cases = [
+        ("--bump-revision-to=9 --mark-compacted", "and also --bump-revision"),
+        ("--bump-revision-to=9 --mark-compacted=false", "needs --mark-compacted"),
+        ("--bump-revision-to=0 --bump-revision=5 --mark-compacted", "between 1 and"),
+        ("--bump-revision-to=0x7fffffffffffffff --bump-revision=5 --mark-compacted", "between 1"),
+        ("--bump-revision=0x7fffffffffffffff --mark-compacted", "must be at most"),
+    ];
+
+    for (flags, expected) in cases {
+        let output = detcdutl()
+            .args(["snapshot", "restore", "backup.db", "--data-dir"])
+            .arg(&data_dir)
+            .args(flags.split(' '))
+            .run();
+        assert!(!output.status.success() && output.stderr.contains(expected), "{output}");
+        assert!(!data_dir.exists());
+    }
+    std::fs::remove_dir_all(dir).expect("it was made here");
+}
+
+#[tokio::test]
+async fn the_newest_backup_is_restored_once_and_outlives_those_of_an_emptied_member() {
+    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("it starts");
+
+    let url = cluster.endpoints().remove(0);
+    let dir = scratch_dir("kept").expect("a directory");
+    let back_up = |name: &str| {
+        let made = ctl(&url, &format!("backup {} --keep=1", dir.display()));
+        std::fs::rename(made.split(':').next().expect("a path"), dir.join(name))
+            .expect("it is there");
+        dir.join(name)
+    };
+
+    ctl(&url, "put a b");
+    let full = back_up("detcd-20010101-000000.db");
+
+    // A member that has lost its data makes a backup too, which must not displace the full one.
+    cluster.kill(0).expect("it runs");
+    cluster.wipe(0).expect("it has a directory");
+    cluster.spawn(0).expect("it starts");
+    wait_voters_ready(std::slice::from_ref(&url)).await;
+    back_up("detcd-20000101-000000.db");
+    assert!(full.exists(), "it has data that the member lacks");
+
+    for expected in ["up to revision 2", "nothing is restored"] {
+        let mut restore = detcdutl();
+        restore.args(["snapshot", "restore", "--keep-existing", "--data-dir"]);
+        let printed = restore.args([&dir.join("data"), &dir]).run_ok();
+        assert!(printed.contains(expected), "{printed}");
+    }
+    std::fs::remove_dir_all(dir).expect("it was made here");
+}

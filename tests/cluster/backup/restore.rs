@@ -1,0 +1,191 @@
+//! A restored cluster is a new cluster, and no start destroys or replaces one that runs.
+
+use crate::binary;
+use crate::support::client::{bounded, get_request, kv, put, status, wait_writable};
+use crate::support::members::{assert_start_fails, wait_logged, wipe};
+use crate::support::timeouts::TIMEOUT;
+use crate::support::tools::{put_and_save, restore, with_backup};
+use harness::{Cluster, Run, detcdutl};
+use std::time::Instant;
+
+fn start(cluster: &mut Cluster, members: &[usize], flags: &[&str]) {
+    for index in members {
+        cluster.spawn_with(*index, flags).expect("it starts");
+    }
+    for index in members {
+        cluster.wait_ready(*index, TIMEOUT).expect("it serves");
+    }
+}
+
+/// Waits until a member takes writes, and reads the key `key`. Empty if the key does not exist.
+async fn value(cluster: &Cluster, index: usize) -> String {
+    let url = &cluster.members[index].client_url;
+    assert!(wait_writable(url, TIMEOUT).await, "m{index} takes writes");
+    let found = bounded(kv(url).range(get_request("key", false))).await.expect("a read");
+    found.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.value)).collect()
+}
+
+#[derive(Debug)]
+struct Ids {
+    cluster: u64,
+    member: u64,
+}
+
+/// The ids of the cluster and of its first member.
+async fn ids(cluster: &Cluster) -> Ids {
+    let status = status(&cluster.members[0].client_url).await.expect("a status");
+    let header = status.header.expect("a header");
+    Ids { cluster: header.cluster_id, member: header.member_id }
+}
+
+#[tokio::test]
+async fn the_same_settings_give_another_cluster_id_and_the_same_member_ids() {
+    let (mut cluster, file) = with_backup().await;
+    let old = ids(&cluster).await;
+    wipe(&mut cluster, &[0, 1, 2]);
+
+    let alone = format!("--initial-cluster=m0={}", cluster.members[0].peer_url);
+    let output = restore(&cluster, 0, &file, &[&alone]);
+    assert!(output.contains("names 1 of the 3 members in the backup"), "{output}");
+
+    wipe(&mut cluster, &[0]);
+    for index in 0..3 {
+        let output = restore(&cluster, index, &file, &[]);
+        assert!(
+            output.contains("a new --initial-cluster-token") && !output.contains("Warn"),
+            "{output}"
+        );
+    }
+
+    start(&mut cluster, &[0, 1, 2], &[]);
+    let new = ids(&cluster).await;
+    assert!(new.cluster != old.cluster && new.member == old.member, "{old:x?} {new:x?}");
+    assert_eq!(value(&cluster, 2).await, "saved");
+
+    // The same backup once more would take a member back in time.
+    wipe(&mut cluster, &[0]);
+    restore(&cluster, 0, &file, &[]);
+    assert_start_fails(&mut cluster, 0, &[], "with a new --initial-cluster-token");
+}
+
+#[tokio::test]
+async fn empty_members_found_no_cluster_beside_a_restored_one_but_can_join_it() {
+    let (mut cluster, file) = with_backup().await;
+    wipe(&mut cluster, &[0, 1, 2]);
+
+    restore(&cluster, 0, &file, &[]);
+    cluster.spawn(0).expect("the restored member starts");
+    wait_logged(&cluster, 0, &["another member is not running yet"]);
+
+    assert_start_fails(&mut cluster, 1, &[], "restore the same backup here");
+    assert_start_fails(
+        &mut cluster,
+        2,
+        &["--initial-cluster-token=other"],
+        "restore the same backup here",
+    );
+    wait_logged(&cluster, 0, &["refused another member", "cluster ID mismatch"]);
+
+    start(&mut cluster, &[1, 2], &["--initial-cluster-state=existing"]);
+    assert_eq!(value(&cluster, 2).await, "saved");
+}
+
+#[tokio::test]
+async fn a_restored_member_does_not_start_beside_the_old_cluster_or_an_empty_one() {
+    let (mut cluster, file) = with_backup().await;
+    put(&cluster.members[1].client_url, "key", "newer").await.expect("a put");
+
+    wipe(&mut cluster, &[0]);
+
+    // As a restore with nothing but `--data-dir` does.
+    let url = "http://localhost:2380";
+    let defaults =
+        [format!("--initial-cluster=m0={url}"), format!("--initial-advertise-peer-urls={url}")];
+    restore(&cluster, 0, &file, &[&defaults[0], &defaults[1]]);
+    assert_eq!(value(&cluster, 1).await, "newer");
+    assert_start_fails(&mut cluster, 0, &[], "which has a leader");
+
+    wipe(&mut cluster, &[0]);
+    restore(&cluster, 0, &file, &[]);
+    assert_start_fails(&mut cluster, 0, &[], "which has a leader");
+    assert_eq!(value(&cluster, 1).await, "newer");
+
+    wipe(&mut cluster, &[1, 2]);
+    start(&mut cluster, &[1, 2], &[]);
+    assert_eq!(value(&cluster, 1).await, "");
+    assert_start_fails(&mut cluster, 0, &[], "which has a leader");
+    wait_logged(&cluster, 1, &["refused another member", "restore the same backup on each"]);
+
+    // The restored data is still there.
+    wipe(&mut cluster, &[1, 2]);
+    restore(&cluster, 1, &file, &[]);
+    start(&mut cluster, &[0, 1], &[]);
+    assert_eq!(value(&cluster, 0).await, "saved");
+}
+
+#[tokio::test]
+async fn members_of_different_backups_refuse_each_other_and_both_say_why() {
+    let (mut cluster, file) = with_backup().await;
+    let later = file.with_file_name("later.db");
+    put_and_save(&cluster, "later", &later).await;
+    wipe(&mut cluster, &[0, 1, 2]);
+
+    let begin = Instant::now();
+    for (index, file) in [file, later].iter().enumerate() {
+        restore(&cluster, index, file, &[]);
+        cluster.spawn(index).expect("it starts");
+    }
+
+    for index in 0..2 {
+        let lines = ["refused another member", "another member refuses this one"];
+        let log = wait_logged(&cluster, index, &[lines[0], lines[1], "no quorum yet"]);
+        assert!(log.contains("restore the same backup on each"), "{log}");
+
+        // Each line is repeated once in ten seconds at most.
+        let most = 1 + begin.elapsed().as_secs() as usize / 10;
+        assert!(lines.iter().all(|line| log.matches(line).count() <= most), "{log}");
+    }
+}
+
+#[tokio::test]
+async fn no_member_is_forced_out_of_a_cluster_that_can_work() {
+    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
+    cluster.kill(0).expect("a member dies");
+    assert_eq!(value(&cluster, 1).await, "");
+
+    // As in the manifest of kubeadm's first node, the settings name nobody else.
+    let alone = format!("--initial-cluster=m0={}", cluster.members[0].peer_url);
+    let flags = ["--force-new-cluster", &alone];
+    assert_start_fails(&mut cluster, 0, &flags, "would destroy a running cluster");
+
+    cluster.kill(2).expect("another dies");
+    assert_start_fails(&mut cluster, 0, &flags, "would destroy a running cluster");
+
+    start(&mut cluster, &[0], &[]);
+    assert_eq!(value(&cluster, 1).await, "");
+}
+
+#[tokio::test]
+async fn a_backup_with_a_changed_value_or_without_its_checksum_is_not_restored() {
+    let cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+    let file = cluster.members[0].dir.with_file_name("backup.db");
+    let data_dir = file.with_file_name("restored");
+    put_and_save(&cluster, "saved", &file).await;
+
+    let intact = std::fs::read(&file).expect("it was saved");
+    let without_checksum = intact[..intact.len() - 32].to_vec();
+    let value_offset = intact.windows(5).position(|bytes| bytes == b"saved").expect("the value");
+    let mut changed = intact;
+    changed[value_offset] ^= 1;
+
+    for (bytes, reason) in [(changed, "does not match"), (without_checksum, "has no checksum")] {
+        std::fs::write(&file, bytes).expect("it is ours");
+
+        let mut command = detcdutl();
+        command.args(["snapshot", "restore", "--data-dir"]).args([&data_dir, &file]);
+        let output = command.run();
+
+        assert!(!output.status.success() && output.stderr.contains(reason), "{output}");
+        assert!(!data_dir.exists());
+    }
+}

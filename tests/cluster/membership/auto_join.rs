@@ -1,0 +1,239 @@
+//! Tests members that promote and add themselves: `--auto-promote` and `--auto-join`.
+
+use crate::binary;
+use crate::support::client::{bounded, channel, get_request, kv, put, wait_writable};
+use crate::support::members::{add_member, wait_voters_ready};
+use crate::support::timeouts::LONG_TIMEOUT;
+use crate::support::tools::ctl;
+use detcd_proto::etcdserverpb as pb;
+use harness::certificates::Certificates;
+use harness::{Cluster, Run, Wait, detcdctl, eventually_async, http, scratch_dir};
+use pb::cluster_client::ClusterClient;
+
+/// Long enough for a change of the members on a busy machine.
+const WAIT: Wait = Wait::up_to(LONG_TIMEOUT).pause_ms(100);
+const JOIN: &str = "--auto-join";
+
+/// A field of the page `/status`, which needs no login.
+async fn status_field(url: &str, field: &str) -> serde_json::Value {
+    let page = http::get_async(url, "/status").await.body;
+    serde_json::from_str::<serde_json::Value>(&page).expect("JSON")[field].clone()
+}
+
+#[derive(Debug, PartialEq)]
+struct ListedMember {
+    id: u64,
+    is_learner: bool,
+}
+
+/// The members of the cluster, as the member at `url` knows them.
+async fn members(url: &str) -> Vec<ListedMember> {
+    let request = pb::MemberListRequest::default();
+    let listed = bounded(ClusterClient::new(channel(url)).member_list(request)).await.unwrap();
+    listed.members.iter().map(|it| ListedMember { id: it.id, is_learner: it.is_learner }).collect()
+}
+
+/// Restarts a cluster of one with the flag, as the manual says.
+async fn start_founder(flags: &[&str]) -> Cluster {
+    let mut cluster = Cluster::start(&binary(), 1, flags).expect("it starts");
+    cluster.kill(0).expect("it runs");
+    cluster.spawn_with(0, &[JOIN]).expect("it starts");
+    wait_voters_ready(&cluster.endpoints()).await;
+    cluster
+}
+
+/// Starts one more server with `--auto-join`. Its `--initial-cluster` names all earlier ones.
+fn join(cluster: &mut Cluster, flags: &[&str]) -> usize {
+    let new = cluster.add().expect("ports");
+    cluster.spawn_with(new, &[&[JOIN], flags].concat()).expect("it starts");
+    new
+}
+
+fn enable_auth(url: &str) {
+    for words in ["user add root:secret", "user grant-role root root", "auth enable"] {
+        ctl(url, words);
+    }
+}
+
+#[tokio::test]
+async fn a_learner_promotes_itself_if_the_leader_has_the_flag_too() {
+    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("it starts");
+    let new = cluster.add().expect("ports");
+    let urls = cluster.endpoints();
+    add_member(&urls[0], &cluster.members[new].peer_url, true).await;
+
+    // The leader runs without the flag, so it refuses the promotion.
+    let flags = ["--auto-promote", "--initial-cluster-state=existing"];
+    cluster.spawn_with(new, &flags).expect("it starts");
+    cluster.wait_for_log(new, "PermissionDenied", WAIT).await;
+
+    cluster.kill(0).expect("it runs");
+    cluster.spawn_with(0, &flags).expect("it starts");
+    wait_voters_ready(&urls).await;
+    assert_eq!(status_field(&urls[1], "voters").await, 2);
+}
+
+#[tokio::test]
+async fn members_join_and_one_that_has_lost_its_data_never_founds_a_cluster() {
+    let mut cluster = start_founder(&[]).await;
+    let alone = format!("--initial-cluster=m0={}", cluster.members[0].peer_url);
+    for _ in 0..2 {
+        join(&mut cluster, &[]);
+    }
+    let urls = cluster.endpoints();
+    wait_voters_ready(&urls).await;
+
+    assert!(wait_writable(&urls[0], LONG_TIMEOUT).await);
+    put(&urls[0], "kept", "yes").await.expect("it has a leader");
+    let cluster_id = status_field(&urls[0], "cluster_id").await;
+    let id = status_field(&urls[0], "member_id").await;
+
+    // The first member comes back empty, with the list that it had before the cluster grew.
+    for member in 0..2 {
+        cluster.kill(member).expect("it runs");
+    }
+    cluster.wipe(0).expect("it has a directory");
+    cluster.spawn_with(0, &[JOIN, &alone]).expect("it starts");
+    cluster.wait_for_log(0, "no member of --initial-cluster runs a cluster", WAIT).await;
+
+    // With the full list it finds no quorum, and says so.
+    cluster.kill(0).expect("it runs");
+    cluster.spawn_with(0, &[JOIN]).expect("it starts");
+    cluster.wait_for_log(0, "has no data", WAIT).await;
+    let runbook = "members.md#a-majority-is-lost-for-good";
+    eventually_async(WAIT, runbook, async || {
+        status_field(&urls[0], "reason").await.to_string().contains(runbook)
+    })
+    .await;
+
+    assert_eq!(status_field(&urls[0], "state").await, "joining");
+    let found = detcdctl(&urls.join(",")).arg("doctor").run().stdout;
+    let found = found.split_whitespace().collect::<Vec<_>>().join(" ");
+    assert!(found.contains("it has no data") && found.contains("waiting does not help"), "{found}");
+
+    cluster.spawn_with(1, &[JOIN]).expect("it starts");
+    wait_voters_ready(&urls).await;
+    assert_eq!(status_field(&urls[0], "cluster_id").await, cluster_id);
+    assert_ne!(status_field(&urls[0], "member_id").await, id);
+    assert_eq!(bounded(kv(&urls[0]).range(get_request("kept", true))).await.unwrap().count, 1);
+    let learners: Vec<bool> = members(&urls[0]).await.iter().map(|it| it.is_learner).collect();
+    assert_eq!(learners, [false; 3]);
+}
+
+#[tokio::test]
+async fn a_copy_of_the_settings_of_a_member_does_not_replace_it() {
+    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("they start");
+    for member in 0..3 {
+        cluster.kill(member).expect("it runs");
+        cluster.spawn_with(member, &[JOIN]).expect("it starts");
+    }
+    let urls = cluster.endpoints();
+    wait_voters_ready(&urls).await;
+    let before = members(&urls[0]).await;
+
+    // A fourth process gets the name and the peer URL of the third member.
+    let first = &cluster.members[0].peer_url;
+    let own = &cluster.members[2].peer_url;
+    let advertised = format!("--initial-advertise-peer-urls={own}");
+    let listed = format!("--initial-cluster=m0={first},m2={own}");
+    let copy = join(&mut cluster, &["--name=m2", &advertised, &listed]);
+    cluster.wait_for_log(copy, "another member runs at its peer URL", WAIT).await;
+
+    // The copy does not reach the member, which has all its data.
+    cluster.kill(2).expect("it runs");
+    cluster.wait_for_log(copy, "the leader does not reach this process", WAIT).await;
+    assert_eq!(members(&urls[0]).await, before);
+}
+
+/// Waits until the page `/status` of a member that tries to join gives this reason.
+async fn wait_refusal(cluster: &Cluster, index: usize, reason: &str) {
+    let request = http::Request::get(&cluster.members[index].client_url, "/status");
+    eventually_async(WAIT, reason, async || {
+        request.send_async().await.is_ok_and(|response| response.body.contains(reason))
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_server_without_the_token_or_a_certificate_does_not_join() {
+    let dir = scratch_dir("joins").expect("a place for temporary files");
+    let path = dir.join("audit.log");
+    let audit = [JOIN, &format!("--audit-log={}", path.display()), "--audit-rules=cluster"];
+    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("it starts");
+    let url = cluster.endpoints().remove(0);
+    let joiner = join(&mut cluster, &["--initial-cluster-token=staging"]);
+    wait_refusal(&cluster, joiner, "the leader runs without --auto-join").await;
+
+    cluster.kill(0).expect("it runs");
+    cluster.spawn_with(0, &audit).expect("it starts");
+    wait_refusal(&cluster, joiner, "another --initial-cluster-token").await;
+
+    enable_auth(&url);
+    cluster.kill(joiner).expect("it runs");
+    cluster.spawn_with(joiner, &[JOIN]).expect("it starts");
+    wait_refusal(&cluster, joiner, "it needs a certificate").await;
+
+    assert_eq!(ctl(&url, "--user=root:secret member list").lines().count(), 1);
+    let is_recorded =
+        |line: &str| line.contains("ADD_LEARNER") && line.contains("PermissionDenied");
+    let lines = || std::fs::read_to_string(&path).unwrap_or_default();
+    eventually_async(WAIT, "a line in the audit log", async || lines().lines().any(is_recorded))
+        .await;
+    std::fs::remove_dir_all(dir).expect("it was made here");
+}
+
+#[tokio::test]
+async fn a_member_with_a_certificate_joins_although_clients_need_a_login() {
+    let certificates = Certificates::new().expect("they are made");
+    let files = certificates.peer_flags();
+    let flags = [&files[0], &files[1], &files[2], "--peer-client-cert-auth"];
+    let mut cluster = Cluster::prepare(&binary(), 1, &flags).expect("a directory");
+    let secure = |url: &mut String| *url = url.replace("http:", "https:");
+    secure(&mut cluster.members[0].peer_url);
+    cluster.spawn(0).expect("it starts");
+    wait_voters_ready(&cluster.endpoints()).await;
+
+    enable_auth(&cluster.members[0].client_url);
+    cluster.kill(0).expect("it runs");
+    cluster.spawn_with(0, &[JOIN]).expect("it starts");
+
+    let new = cluster.add().expect("ports");
+    secure(&mut cluster.members[new].peer_url);
+    cluster.spawn_with(new, &[JOIN]).expect("it starts");
+    wait_voters_ready(&cluster.endpoints()).await;
+    assert_eq!(status_field(&cluster.members[new].client_url, "voters").await, 2);
+}
+
+#[tokio::test]
+async fn a_dead_learner_keeps_nobody_out_unless_a_limit_is_given() {
+    let mut cluster = start_founder(&[]).await;
+    let url = cluster.endpoints().remove(0);
+    add_member(&url, "http://127.0.0.1:1", true).await;
+    let dead = members(&url).await.into_iter().find(|it| it.is_learner).expect("a learner").id;
+
+    cluster.kill(0).expect("it runs");
+    cluster.spawn_with(0, &[JOIN, "--max-learners=1"]).expect("it starts");
+    wait_voters_ready(&cluster.endpoints()).await;
+    let new = join(&mut cluster, &[]);
+    cluster.wait_for_log(new, &format!("{dead:x}, or use `detcdctl member remove`"), WAIT).await;
+
+    cluster.kill(0).expect("it runs");
+    cluster.spawn_with(0, &[JOIN]).expect("it starts");
+    wait_voters_ready(&cluster.endpoints()).await;
+    assert_eq!(members(&url).await.len(), 3);
+}
+
+#[tokio::test]
+async fn a_member_that_has_lost_only_its_log_recovers_under_its_id() {
+    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("they start");
+    let urls = cluster.endpoints();
+    let before = members(&urls[0]).await;
+
+    cluster.kill(2).expect("it runs");
+    std::fs::remove_dir_all(cluster.members[2].dir.join("member/wal")).expect("it has a log");
+    cluster.spawn_with(2, &[JOIN]).expect("it starts");
+
+    cluster.wait_for_log(2, "the log is damaged", WAIT).await;
+    wait_voters_ready(&urls).await;
+    assert_eq!(members(&urls[2]).await, before);
+}

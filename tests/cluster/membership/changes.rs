@@ -1,0 +1,422 @@
+//! Tests that add and remove members while clients write. The history of the clients must be
+//! linearizable, and a removed member must report its removal and end.
+
+use crate::binary;
+use crate::support::client::{bounded, channel, kv, leader, put, wait_writable};
+use crate::support::members::add_member;
+use crate::support::timeouts::TIMEOUT;
+use detcd_proto::etcdserverpb as pb;
+use harness::{Cluster, Wait, eventually_async, retry_async};
+use history::linearizability::{Verdict, check};
+use history::{Generator, History, Operation, Outcome, Range};
+use history::{Request, Span, Weights, Workload, wire};
+use pb::cluster_client::ClusterClient;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+use tonic::{Code, Status};
+
+/// How a refused membership change is repeated.
+const RETRY: Wait = Wait::up_to(TIMEOUT).pause_ms(200);
+/// How long a client waits for a response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+const CLIENTS: u64 = 4;
+
+/// The data that the clients share: the addresses of the members, and the history.
+struct Load {
+    begin: Instant,
+    urls: Mutex<Vec<String>>,
+    history: Mutex<History>,
+    is_over: AtomicBool,
+}
+
+impl Load {
+    fn now(&self) -> u64 {
+        u64::try_from(self.begin.elapsed().as_nanos()).expect("a test is short")
+    }
+
+    /// Sends one request to one member, and adds the outcome to the history.
+    async fn ask(&self, client: u64, member: usize, request: Request) -> Outcome {
+        let url = self.urls.lock().expect("no client panics")[member].clone();
+
+        let called = self.now();
+        let mut caller = kv(&url);
+        let call = wire::send(&mut caller, &request);
+        let outcome = match tokio::time::timeout(RESPONSE_TIMEOUT, call).await {
+            Ok(Ok(reply)) => Outcome::Done(reply),
+            Ok(Err(status)) => wire::failure(&status),
+            Err(_) => Outcome::Unknown("the client gave up".to_string()),
+        };
+        let returned = self.now();
+
+        let known = outcome.clone();
+        let operation = Operation { client, member, request, called, returned, outcome: known };
+        self.history.lock().expect("no client panics").push(operation);
+        outcome
+    }
+}
+
+/// A client that sends one request after the other to the present members.
+async fn client(load: Arc<Load>, client: u64) {
+    let weights = Weights { put: 3, get: 9, range: 0, delete: 2, transaction: 6 };
+    let workload = Workload { keys: 5, weights };
+
+    let mut generator = Generator::new(7, client, &workload);
+    let mut number = 0;
+    while !load.is_over.load(Ordering::SeqCst) {
+        let members = load.urls.lock().expect("no client panics").len();
+        let request = generator.request();
+        number += 1;
+        if let Outcome::Done(reply) = load.ask(client, number % members, request.clone()).await {
+            generator.learn(&request, &reply);
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+fn cluster_client(url: &str) -> ClusterClient<tonic::transport::Channel> {
+    ClusterClient::new(channel(url))
+}
+
+async fn promote(url: &str, id: u64) {
+    let request = pb::MemberPromoteRequest { id };
+    retry_async(RETRY, async || bounded(cluster_client(url).member_promote(request)).await)
+        .await
+        .expect("the learner is promoted");
+}
+
+/// Removes a member. Repeats the request while a member has been connected for too short a time.
+async fn remove(url: &str, id: u64) {
+    retry_async(RETRY, async || {
+        let request = pb::MemberRemoveRequest { id };
+        match bounded(cluster_client(url).member_remove(request)).await {
+            Ok(_) => Ok(()),
+            // The response to an earlier request was lost.
+            Err(status) if status.code() == Code::NotFound => Ok(()),
+            Err(status) => Err(status),
+        }
+    })
+    .await
+    .expect("the member is removed");
+}
+
+async fn id_of(url: &str, name: &str) -> u64 {
+    let request = pb::MemberListRequest { linearizable: true };
+    let list = bounded(cluster_client(url).member_list(request)).await.expect("a list of members");
+    let member = list.members.into_iter().find(|member| member.name == name);
+    member.unwrap_or_else(|| panic!("{name} is no member")).id
+}
+
+/// Adds a member to the running ones, as a voter or first as a learner.
+async fn grow(cluster: &mut Cluster, load: &Load, running: &mut Vec<usize>, by_learner: bool) {
+    let url = cluster.members[running[0]].client_url.clone();
+
+    let index = cluster.add().expect("free ports");
+    let id = add_member(&url, &cluster.members[index].peer_url, by_learner).await;
+    cluster.join(index, running).expect("the member joins");
+    if by_learner {
+        promote(&url, id).await;
+    }
+
+    running.push(index);
+    load.urls.lock().expect("no client panics").push(cluster.members[index].client_url.clone());
+}
+
+/// Removes one of the running members, and waits until it ends.
+async fn shrink(cluster: &mut Cluster, load: &Load, running: &mut Vec<usize>, victim: usize) {
+    let gone = cluster.members[victim].client_url.clone();
+    running.retain(|index| *index != victim);
+    load.urls.lock().expect("no client panics").retain(|url| *url != gone);
+
+    let url = cluster.members[running[0]].client_url.clone();
+    let id = id_of(&url, &cluster.members[victim].name).await;
+    remove(&url, id).await;
+
+    let ended = cluster.wait_exit(victim, TIMEOUT).expect("its process can be asked");
+    let log = cluster.log(victim).expect("its log");
+    assert!(ended.is_some(), "{victim} was removed and goes on:\n{log}");
+    assert!(log.contains("removed from the cluster"), "{log}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_clients_see_is_linearizable_while_members_come_and_go() {
+    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+    let load = Arc::new(Load {
+        begin: Instant::now(),
+        urls: Mutex::new(cluster.endpoints()),
+        history: Mutex::default(),
+        is_over: AtomicBool::new(false),
+    });
+    let clients: Vec<_> =
+        (0..CLIENTS).map(|number| tokio::spawn(client(load.clone(), number))).collect();
+
+    let mut running = vec![0];
+    for by_learner in [false, true, false, true] {
+        grow(&mut cluster, &load, &mut running, by_learner).await;
+    }
+
+    // Remove the leader first, then a follower.
+    let urls: Vec<String> = load.urls.lock().expect("no client panics").clone();
+    let leader_index = leader(&urls, TIMEOUT).await.expect("a leader");
+    let victim = running[leader_index];
+    shrink(&mut cluster, &load, &mut running, victim).await;
+    let last = *running.last().expect("four are left");
+    shrink(&mut cluster, &load, &mut running, last).await;
+    assert_eq!(running.len(), 3);
+
+    load.is_over.store(true, Ordering::SeqCst);
+    for client in clients {
+        client.await.expect("a client does not panic");
+    }
+
+    // Writes with an unknown outcome may have made the revisions that no other write made. Reads at
+    // these revisions show what they did.
+    let gaps = load.history.lock().expect("no client panics").unexplained_revisions();
+    for revision in gaps {
+        let mut range = Range::of(Span::all());
+        range.revision = revision;
+        load.ask(CLIENTS, 0, Request::Range(range)).await;
+    }
+
+    let history = load.history.lock().expect("no client panics").clone();
+    println!("{} operations, {} acknowledged", history.operations.len(), history.acknowledged());
+    assert!(history.acknowledged() > 500, "too little load");
+    match check(&history) {
+        Ok(verdict) => assert_eq!(verdict, Verdict::Consistent),
+        Err(violation) => panic!("{violation:?}"),
+    }
+}
+
+/// Waits until a member ends by itself. Returns its log.
+fn log_after_exit(cluster: &mut Cluster, index: usize) -> String {
+    let status = cluster.wait_exit(index, TIMEOUT).expect("its process can be asked");
+    let log = cluster.log(index).expect("its log");
+    assert!(status.is_some(), "it goes on:\n{log}");
+    log
+}
+
+#[tokio::test]
+async fn a_member_without_its_data_is_refused_and_replaced() {
+    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
+    let url = cluster.members[0].client_url.clone();
+    put(&url, "key", "value").await.expect("a put");
+
+    cluster.kill(2).expect("a member dies");
+    cluster.wipe(2).expect("its disk is lost");
+    cluster.spawn(2).expect("it starts under its old id");
+    let log = log_after_exit(&mut cluster, 2);
+    assert!(log.contains("has already been bootstrapped"), "{log}");
+
+    let id = id_of(&url, "m2").await;
+    remove(&url, id).await;
+
+    // The id of an initial member can be computed from its address, so it stays refused forever.
+    cluster.spawn(2).expect("it starts under its old id again");
+    let log = log_after_exit(&mut cluster, 2);
+    assert!(log.contains("permanently removed from the cluster"), "{log}");
+
+    cluster.wipe(2).expect("what it left");
+    let new = add_member(&url, &cluster.members[2].peer_url, false).await;
+    assert_ne!(new, id);
+    cluster.join(2, &[0, 1]).expect("it joins under another id");
+
+    let mut newcomer = kv(&cluster.members[2].client_url);
+    let request = pb::RangeRequest { key: "key".into(), ..Default::default() };
+    let read = bounded(newcomer.range(request)).await.expect("a read");
+    assert_eq!(read.kvs.len(), 1);
+}
+
+#[tokio::test]
+async fn a_member_removed_while_it_was_down_ends_when_it_comes_back() {
+    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
+    let url = cluster.members[0].client_url.clone();
+
+    cluster.kill(2).expect("a member dies");
+    let id = id_of(&url, "m2").await;
+    remove(&url, id).await;
+
+    cluster.spawn(2).expect("it comes back");
+    let log = log_after_exit(&mut cluster, 2);
+    assert!(log.contains("permanently removed from the cluster"), "{log}");
+    assert!(wait_writable(&url, TIMEOUT).await, "the others go on");
+}
+
+#[tokio::test]
+async fn a_removed_member_stays_until_a_quorum_of_the_others_knows() {
+    let flags = ["--strict-reconfig-check=false"];
+    let mut cluster = Cluster::start(&binary(), 3, &flags).expect("three members start");
+    let leader_index = leader(&cluster.endpoints(), TIMEOUT).await.expect("a leader");
+    let stays = (leader_index + 1) % 3;
+    let away = (leader_index + 2) % 3;
+
+    cluster.kill(away).expect("a member dies");
+    let url = cluster.members[leader_index].client_url.clone();
+    let id = id_of(&url, &cluster.members[leader_index].name).await;
+    remove(&url, id).await;
+
+    // One of the two others does not know of the removal yet, and might need this member's vote.
+    let left = cluster.wait_exit(leader_index, Duration::from_secs(4)).expect("it can be asked");
+    assert!(left.is_none(), "it left before a quorum knew");
+
+    cluster.spawn(away).expect("the other one comes back");
+    let log = log_after_exit(&mut cluster, leader_index);
+    assert!(log.contains("permanently removed from the cluster"), "{log}");
+    assert!(wait_writable(&cluster.members[stays].client_url, TIMEOUT).await, "the others go on");
+}
+
+#[tokio::test]
+async fn a_removed_member_stops_although_the_quorum_needs_one_that_it_never_knew() {
+    let flags = ["--strict-reconfig-check=false"];
+    let mut cluster = Cluster::start(&binary(), 3, &flags).expect("three members start");
+    let url = cluster.members[0].client_url.clone();
+    assert!(wait_writable(&cluster.members[2].client_url, TIMEOUT).await, "it has started");
+
+    let id = id_of(&url, &cluster.members[2].name).await;
+    cluster.kill(2).expect("a member dies");
+    remove(&url, id).await;
+
+    let successor = cluster.add().expect("free ports");
+    add_member(&url, &cluster.members[successor].peer_url, false).await;
+    cluster.join(successor, &[0, 1]).expect("its successor joins");
+    assert!(wait_writable(&cluster.members[successor].client_url, TIMEOUT).await, "it has joined");
+    cluster.kill(1).expect("another one dies");
+
+    cluster.spawn(2).expect("the removed member comes back");
+    let log = log_after_exit(&mut cluster, 2);
+    assert!(log.contains("permanently removed from the cluster"), "{log}");
+}
+
+/// The checkpoints of a member, newest last.
+fn checkpoints(cluster: &Cluster, index: usize) -> Vec<String> {
+    let data_files = cluster.members[index].dir.join("member/runs");
+    let files = std::fs::read_dir(data_files).expect("a member has checkpoints");
+    let names = files.map(|file| file.expect("a readable directory").file_name());
+    let names = names.map(|name| name.to_string_lossy().into_owned());
+    let mut names: Vec<String> = names.filter(|name| name.ends_with(".manifest")).collect();
+    names.sort();
+    names
+}
+
+#[tokio::test]
+async fn a_removed_member_that_is_killed_while_it_waits_comes_back_to_wait() {
+    let flags = ["--strict-reconfig-check=false", "--snapshot-count=1"];
+    let mut cluster = Cluster::start(&binary(), 3, &flags).expect("three members start");
+    let leader_index = leader(&cluster.endpoints(), TIMEOUT).await.expect("a leader");
+    let stays = (leader_index + 1) % 3;
+    let away = (leader_index + 2) % 3;
+
+    cluster.kill(away).expect("a member dies");
+    let url = cluster.members[leader_index].client_url.clone();
+    let id = id_of(&url, &cluster.members[leader_index].name).await;
+    let before = checkpoints(&cluster, leader_index);
+    remove(&url, id).await;
+    eventually_async(TIMEOUT, "a checkpoint has the removal", async || {
+        checkpoints(&cluster, leader_index).last() != before.last()
+    })
+    .await;
+
+    cluster.kill(leader_index).expect("the removed one dies");
+    cluster.spawn(leader_index).expect("it starts again");
+    let left = cluster.wait_exit(leader_index, Duration::from_secs(4)).expect("it can be asked");
+    let log = cluster.log(leader_index).expect("its log");
+    assert!(left.is_none(), "it does not wait:\n{log}");
+    assert!(log.contains("stops once a quorum of the others has applied that"), "{log}");
+    assert!(!log.contains("ready to serve client requests"), "{log}");
+
+    cluster.spawn(away).expect("the other one comes back");
+    let log = log_after_exit(&mut cluster, leader_index);
+    assert!(log.contains("permanently removed from the cluster"), "{log}");
+    assert!(wait_writable(&cluster.members[stays].client_url, TIMEOUT).await, "the others go on");
+
+    // All members know of the removal now, so this member ends at once.
+    cluster.spawn(leader_index).expect("it starts once more");
+    let log = log_after_exit(&mut cluster, leader_index);
+    assert!(log.contains("permanently removed from the cluster"), "{log}");
+}
+
+#[tokio::test]
+async fn the_data_of_another_member_is_refused_by_name() {
+    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
+
+    cluster.kill(1).expect("a member dies");
+    cluster.kill(2).expect("another dies");
+    cluster.members[2].dir = cluster.members[1].dir.clone();
+
+    cluster.spawn(2).expect("the process starts");
+    let log = log_after_exit(&mut cluster, 2);
+    assert!(log.contains("belongs to member m1"), "{log}");
+}
+
+#[tokio::test]
+async fn a_survivor_goes_on_alone_and_the_others_cannot_come_back() {
+    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
+    let url = cluster.members[0].client_url.clone();
+    let learner = add_member(&url, "http://127.0.0.1:1", true).await;
+    put(&url, "key", "value").await.expect("a put");
+
+    for index in 0..3 {
+        cluster.kill(index).expect("a member dies");
+    }
+    cluster.spawn_with(0, &["--force-new-cluster"]).expect("a survivor starts");
+    cluster.wait_ready(0, TIMEOUT).expect("it serves alone");
+
+    let request = pb::MemberListRequest { linearizable: true };
+    let list = bounded(cluster_client(&url).member_list(request)).await.expect("a list of members");
+    let names: Vec<&str> = list.members.iter().map(|member| member.name.as_str()).collect();
+    assert_eq!(names, ["m0"], "the learner {learner:x} is gone too");
+
+    let request = pb::RangeRequest { key: "key".into(), ..Default::default() };
+    assert_eq!(bounded(kv(&url).range(request)).await.expect("a read").kvs.len(), 1);
+    put(&url, "key", "another value").await.expect("a put");
+
+    for index in 1..3 {
+        cluster.spawn(index).expect("another one comes back");
+        let log = log_after_exit(&mut cluster, index);
+        assert!(log.contains("permanently removed from the cluster"), "{log}");
+    }
+}
+
+/// Puts until one succeeds. Returns how many failed before.
+async fn count_failed_puts(url: &str) -> Result<usize, Status> {
+    for failed in 0..3 {
+        match put(url, "key", "value").await {
+            Ok(_) => return Ok(failed),
+            Err(status) if failed == 2 => return Err(status),
+            Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
+        }
+    }
+    unreachable!("the third attempt returns")
+}
+
+/// Waits for a moment for a member to exit.
+fn has_exited(cluster: &mut Cluster, index: usize) -> bool {
+    let status = cluster.wait_exit(index, Duration::from_millis(20)).expect("it can be asked");
+    status.is_some() || !cluster.is_running(index)
+}
+
+#[tokio::test]
+async fn a_rolling_restart_costs_a_client_a_retry_at_the_most() {
+    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
+    let urls = cluster.endpoints();
+    assert!(wait_writable(&urls[0], TIMEOUT).await, "a fresh cluster takes writes");
+
+    for index in 0..3 {
+        cluster.terminate(index).expect("a signal");
+        let url = &urls[(index + 1) % 3];
+        let begin = Instant::now();
+        loop {
+            let failed = count_failed_puts(url).await.expect("one of three attempts succeeds");
+            assert!(failed <= 1, "{failed} attempts failed while {index} stopped");
+
+            if has_exited(&mut cluster, index) {
+                break;
+            }
+            assert!(begin.elapsed() < TIMEOUT, "{index} does not stop");
+        }
+
+        cluster.spawn(index).expect("it starts again");
+        cluster.wait_ready(index, TIMEOUT).expect("it serves again");
+        let failed = count_failed_puts(url).await.expect("one of three attempts succeeds");
+        assert!(failed <= 1, "{failed} attempts failed after {index} came back");
+    }
+}

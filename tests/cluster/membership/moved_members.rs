@@ -1,0 +1,210 @@
+//! Members whose peer URLs are wrong for a while, and members whose connections are slow to open.
+
+use crate::binary;
+use crate::support::client::{bounded, channel, put, status};
+use crate::support::members::{make_undialable, move_leader, restart_with};
+use crate::support::members::{unused_url, wait_all_serve, wait_logged};
+use crate::support::timeouts::LONG_TIMEOUT;
+use crate::support::tools::doctor;
+use detcd_proto::etcdserverpb as pb;
+use harness::certificates::Certificates;
+use harness::{Cluster, eventually_async};
+use pb::cluster_client::ClusterClient;
+use pb::lease_client::LeaseClient;
+use std::time::Duration;
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
+
+/// Longer than the election timeout, with which all timeouts between members begin.
+const STALL: Duration = Duration::from_millis(1500);
+
+/// Changes the peer URL of a member through that member itself.
+async fn update(cluster: &Cluster, index: usize, peer_url: &str) {
+    let url = &cluster.members[index].client_url;
+    let id = status(url).await.expect("it serves").header.expect("a header").member_id;
+    let request = pb::MemberUpdateRequest { id, peer_ur_ls: vec![peer_url.to_string()] };
+    bounded(ClusterClient::new(channel(url)).member_update(request)).await.expect("it is updated");
+}
+
+#[tokio::test]
+async fn urls_at_which_nobody_listens_stop_nothing_and_can_be_undone() {
+    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("it starts");
+    for index in 0..2 {
+        update(&cluster, index, &unused_url()).await;
+    }
+    wait_logged(&cluster, 2, &["cannot reach another member"]);
+    wait_all_serve(&cluster).await;
+
+    // This process can dial nobody, and is only dialed.
+    restart_with(&mut cluster, 2, &[]);
+    for index in 0..2 {
+        update(&cluster, index, &cluster.members[index].peer_url).await;
+    }
+    wait_all_serve(&cluster).await;
+}
+
+#[tokio::test]
+async fn peer_tls_is_turned_on_by_updating_all_urls_before_the_restarts() {
+    let certificates = Certificates::new().expect("files");
+    let flags = certificates.peer_flags();
+    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("it starts");
+    for index in 0..3 {
+        cluster.members[index].peer_url = cluster.members[index].peer_url.replace("http", "https");
+        update(&cluster, index, &cluster.members[index].peer_url).await;
+    }
+    wait_all_serve(&cluster).await;
+
+    for index in 0..3 {
+        cluster.kill(index).expect("it dies");
+        cluster.spawn_with(index, &flags.each_ref().map(String::as_str)).expect("it starts");
+    }
+    wait_all_serve(&cluster).await;
+}
+
+#[tokio::test]
+async fn a_member_at_a_new_address_serves_and_leads_before_its_url_is_updated() {
+    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("it starts");
+    let urls = cluster.endpoints();
+    for index in 0..3 {
+        cluster.members[index].peer_url = unused_url();
+        restart_with(&mut cluster, index, &["--feature-gates=InitialCorruptCheck=true"]);
+        move_leader(&urls, index).await;
+
+        let follower = &urls[(index + 1) % 3];
+        eventually_async(LONG_TIMEOUT, "a renewal is forwarded", async || {
+            renew(follower).await.is_ok()
+        })
+        .await;
+        eventually_async(LONG_TIMEOUT, "doctor warns", async || {
+            doctor(follower).contains("can't dial")
+        })
+        .await;
+
+        update(&cluster, index, &cluster.members[index].peer_url).await;
+        wait_all_serve(&cluster).await;
+        eventually_async(LONG_TIMEOUT, "the warning of doctor is gone", async || {
+            !doctor(follower).contains("can't dial")
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn a_crash_does_not_bring_back_a_url_that_was_corrected() {
+    let mut cluster = Cluster::start(&binary(), 2, &[]).expect("it starts");
+    update(&cluster, 0, &unused_url()).await;
+    update(&cluster, 0, &cluster.members[0].peer_url).await;
+
+    // No later entry carries the commit index to the disk.
+    tokio::time::sleep(Duration::from_secs(5)).await;
+    make_undialable(&mut cluster, 1);
+    wait_all_serve(&cluster).await;
+}
+
+async fn renew(url: &str) -> Result<(), tonic::Status> {
+    let renewals = futures::stream::iter([pb::LeaseKeepAliveRequest { id: 1 }]);
+    let mut responses = bounded(LeaseClient::new(channel(url)).lease_keep_alive(renewals)).await?;
+    responses.message().await.map(drop)
+}
+
+#[tokio::test]
+async fn a_leader_that_nobody_can_dial_replicates() {
+    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("it starts");
+    let urls = cluster.endpoints();
+    make_undialable(&mut cluster, 0);
+    move_leader(&urls, 0).await;
+    put(&urls[1], "long", &"v".repeat(1 << 20)).await.expect("the leader pulls it");
+
+    // A follower can't forward a renewal. It says so instead of waiting for another leader.
+    let error = renew(&urls[1]).await.expect_err("the leader is out of reach");
+    assert!(error.message().ends_with("possibly due to connection lost"), "{error}");
+}
+
+#[tokio::test]
+async fn a_member_that_has_missed_the_move_of_its_leader_fetches_a_snapshot() {
+    miss_the_move_of_the_leader(/* changes_initial_flags */ true).await;
+}
+
+#[tokio::test]
+async fn a_moved_leader_is_found_although_its_initial_flags_name_the_old_address() {
+    miss_the_move_of_the_leader(/* changes_initial_flags */ false).await;
+}
+
+/// The leader moves to a new peer URL while the third member is down.
+async fn miss_the_move_of_the_leader(changes_initial_flags: bool) {
+    let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=1"];
+    let mut cluster = Cluster::start(&binary(), 3, &flags).expect("it starts");
+    let urls = cluster.endpoints();
+    move_leader(&urls, 0).await;
+    cluster.kill(2).expect("it dies");
+
+    let new_url = unused_url();
+    update(&cluster, 0, &new_url).await;
+    if changes_initial_flags {
+        cluster.members[0].peer_url.clone_from(&new_url);
+    }
+    restart_with(&mut cluster, 0, &[&format!("--listen-peer-urls={new_url}")]);
+    move_leader(&urls[..2], 0).await;
+    for number in 0..200 {
+        put(&urls[0], "key", &number.to_string()).await.expect("there is a leader");
+    }
+
+    cluster.spawn(2).expect("it starts");
+    cluster.wait_ready(2, LONG_TIMEOUT).expect("it serves");
+    wait_logged(&cluster, 2, &["snapshot installed"]);
+}
+
+/// Puts a proxy in front of a member's peer port that stalls each new connection. Returns the flag
+/// with which the member listens behind it.
+async fn stall_handshakes(cluster: &mut Cluster, index: usize) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let member = &mut cluster.members[index];
+    let target = member.peer_url.replace("http://", "");
+    let flag = format!("--listen-peer-urls=https://{target}");
+    member.peer_url = format!("https://{}", listener.local_addr().expect("it is bound"));
+
+    tokio::spawn(async move {
+        while let Ok((mut caller, _)) = listener.accept().await {
+            let target = target.clone();
+            tokio::spawn(async move {
+                tokio::time::sleep(STALL).await;
+                copy_bidirectional(&mut caller, &mut TcpStream::connect(target).await?).await
+            });
+        }
+    });
+    flag
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_elect_compare_join_and_fetch_snapshots_although_each_handshake_stalls() {
+    let certificates = Certificates::new().expect("files");
+    let peer_flags = certificates.peer_flags();
+    let mut flags: Vec<&str> = peer_flags.iter().map(String::as_str).collect();
+    flags.push("--feature-gates=InitialCorruptCheck=true");
+    flags.extend(["--snapshot-count=10", "--snapshot-catchup-entries=1"]);
+
+    let mut cluster = Cluster::prepare(&binary(), 2, &flags).expect("ports");
+    let listens =
+        [stall_handshakes(&mut cluster, 0).await, stall_handshakes(&mut cluster, 1).await];
+    for (index, listen) in listens.iter().enumerate() {
+        cluster.spawn_with(index, &[listen]).expect("it starts");
+    }
+    wait_all_serve(&cluster).await;
+
+    let url = cluster.members[0].client_url.clone();
+    for number in 0..50 {
+        put(&url, "key", &number.to_string()).await.expect("there is a leader");
+    }
+
+    let joiner = cluster.add().expect("ports");
+    let listen = stall_handshakes(&mut cluster, joiner).await;
+    let peer_ur_ls = vec![cluster.members[joiner].peer_url.clone()];
+    let add = pb::MemberAddRequest { peer_ur_ls, is_learner: true };
+    eventually_async(LONG_TIMEOUT, "the learner is added", async || {
+        bounded(ClusterClient::new(channel(&url)).member_add(add.clone())).await.is_ok()
+    })
+    .await;
+    cluster.spawn_with(joiner, &[&listen, "--initial-cluster-state=existing"]).expect("it starts");
+    cluster.wait_ready(joiner, LONG_TIMEOUT).expect("it joins");
+    wait_logged(&cluster, joiner, &["snapshot installed"]);
+}

@@ -1,0 +1,90 @@
+//! Tests with more connections than a process may have: disk and operator must still be served.
+
+use crate::binary;
+use crate::support::client::{bounded, kv, put_request, wait_writable};
+use anyhow::ensure;
+use harness::{Cluster, Wait, http, retry_async, scratch_dir};
+use std::fs;
+use std::net::TcpStream;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+const TIMEOUT: Duration = Duration::from_secs(40);
+/// More connections than a member with 400 file descriptors can accept.
+const IDLE: usize = 600;
+
+/// Starts a member that may open only this many files and sockets. Returns also the directory of
+/// its start script.
+fn start(descriptors: usize) -> (PathBuf, Cluster) {
+    let dir = scratch_dir("descriptors").expect("a directory");
+    let script = dir.join("detcd");
+    let server = binary();
+    let text = format!("#!/bin/sh\nulimit -n {descriptors}\nexec {} \"$@\"\n", server.display());
+    fs::write(&script, text).expect("a script");
+    fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).expect("it may be run");
+
+    let cluster = Cluster::start(&script, 1, &["--snapshot-count=20"]).expect("a member starts");
+    (dir, cluster)
+}
+
+#[tokio::test]
+async fn idle_connections_leave_room_for_the_disk_and_the_operator() {
+    let (dir, cluster) = start(400);
+    let url = cluster.endpoints().remove(0);
+    assert!(wait_writable(&url, TIMEOUT).await, "it takes writes");
+    let host = url.strip_prefix("http://").expect("a plain address").to_string();
+
+    // Beyond the limit, the oldest of them are closed.
+    let idle: Vec<_> = (0..IDLE).filter_map(|_| TcpStream::connect(&host).ok()).collect();
+    let metrics = retry_async(Wait::up_to(TIMEOUT).pause_ms(100), async || {
+        let response =
+            http::Request::get(&url, "/metrics").http_1_1().send_with_timeout(TIMEOUT)?;
+        ensure!(response.status == 200, "{response:?}");
+        Ok(response.body)
+    })
+    .await
+    .expect("an operator finds a place");
+    let refused = "detcd_refused_connections_total{port=\"clients\"} ";
+    assert!(metrics.lines().any(|line| line.starts_with(refused)), "nobody was refused");
+
+    drop(idle);
+    assert!(wait_writable(&url, TIMEOUT).await, "places are given back");
+
+    // Checkpoints and log segments need files while all connections are in use.
+    let mut writer = kv(&url);
+    bounded(writer.put(put_request("first", ""))).await.expect("it has a connection");
+    let idle: Vec<_> = (0..IDLE).filter_map(|_| TcpStream::connect(&host).ok()).collect();
+    let value = "v".repeat(1 << 20);
+    for _ in 0..70 {
+        bounded(writer.put(put_request("large", &value))).await.expect("it goes on");
+    }
+    drop(idle);
+    fs::remove_dir_all(dir).expect("it was made here");
+}
+
+#[tokio::test]
+async fn a_member_with_too_many_open_files_waits_and_goes_on() {
+    // Less than the lowest limit for connections, together with the files that a member needs.
+    let (dir, cluster) = start(40);
+    let url = cluster.endpoints().remove(0);
+    assert!(wait_writable(&url, TIMEOUT).await, "it takes writes");
+    let host = url.strip_prefix("http://").expect("a plain address").to_string();
+
+    let mut writer = kv(&url);
+    bounded(writer.put(put_request("first", ""))).await.expect("it has a connection");
+    let idle: Vec<_> = (0..60).filter_map(|_| TcpStream::connect(&host).ok()).collect();
+
+    let begin = Instant::now();
+    while !cluster.log(0).expect("it has a log").contains("too many open files") {
+        assert!(begin.elapsed() < TIMEOUT, "no file was missing");
+
+        // The log waits until it can open its next segment, and this put waits with it.
+        let put = writer.put(put_request("more", &"v".repeat(1 << 20)));
+        let _unknown = tokio::time::timeout(Duration::from_secs(1), put).await;
+    }
+
+    drop(idle);
+    assert!(wait_writable(&url, TIMEOUT).await, "it does not go on");
+    fs::remove_dir_all(dir).expect("it was made here");
+}

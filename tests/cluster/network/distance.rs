@@ -1,0 +1,18 @@
+//! Members with a long round trip time between them become ready and serve reads.
+
+use crate::binary;
+use crate::support::client::{bounded, get_request, kv};
+use harness::Cluster;
+use std::time::Duration;
+
+/// A follower's read takes two round trips, which is longer than the pause before it asks again.
+#[tokio::test]
+async fn distant_followers_become_ready_and_serve_linearizable_reads() {
+    let cluster = Cluster::start_apart(&binary(), 3, &[], Duration::from_millis(300));
+    let cluster = cluster.expect("all members become ready");
+
+    let read = async |url: &String| bounded(kv(url).range(get_request("k", false))).await;
+    for found in futures::future::join_all(cluster.endpoints().iter().map(read)).await {
+        assert_eq!(found.expect("a read").count, 0);
+    }
+}

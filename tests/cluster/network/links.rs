@@ -1,0 +1,271 @@
+//! Links between members that are slow, lose one connection or damage bytes, and what
+//! `--election-timeout` promises.
+
+use crate::binary;
+use crate::support::client::{bounded, channel, get_request, kv, leader, put, status};
+use crate::support::members::make_undialable;
+use crate::support::timeouts::TIMEOUT;
+use detcd_proto::etcdserverpb::lease_client::LeaseClient;
+use detcd_proto::etcdserverpb::{LeaseGrantRequest, LeaseKeepAliveRequest};
+use harness::{Cluster, retry_async};
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{ReadHalf, WriteHalf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::sleep;
+
+/// A fault hits the connection that carries this value.
+const MARKER: &str = "MARKER-MARKER";
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Fault {
+    /// Each connection carries about 400 kB a second.
+    Slow,
+    /// One connection stays open, and delivers nothing more.
+    Silence,
+    /// The same for each connection that carries the marker, so that nothing more is committed.
+    SilenceAlways,
+    /// One bit flips.
+    Flip,
+}
+
+/// The fault of all proxies. One that happens only once is taken out when it does.
+type SharedFault = Arc<Mutex<Option<Fault>>>;
+
+/// Starts three members that reach each other through proxies.
+async fn start_behind_proxies(flags: &[&str]) -> (Cluster, SharedFault) {
+    let mut cluster = Cluster::prepare(&binary(), 3, flags).expect("ports");
+    let fault = SharedFault::default();
+
+    let mut listen_flags = Vec::new();
+    for member in &mut cluster.members {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let proxy_url = format!("http://{}", listener.local_addr().expect("an address"));
+        let listen_url = std::mem::replace(&mut member.peer_url, proxy_url);
+        listen_flags.push(format!("--listen-peer-urls={listen_url}"));
+        tokio::spawn(proxy(listener, listen_url.replace("http://", ""), fault.clone()));
+    }
+
+    start_each_with(&mut cluster, &listen_flags);
+    (cluster, fault)
+}
+
+/// Starts each member with its own flag, and waits until all of them serve.
+fn start_each_with(cluster: &mut Cluster, flags: &[String]) {
+    for (index, flag) in flags.iter().enumerate() {
+        cluster.spawn_with(index, &[flag]).expect("it starts");
+    }
+    for index in 0..flags.len() {
+        cluster.wait_ready(index, TIMEOUT).expect("it serves");
+    }
+}
+
+/// Forwards each connection to `target`, with the fault that is set at the time.
+async fn proxy(listener: TcpListener, target: String, fault: SharedFault) {
+    while let Ok((mut client, _)) = listener.accept().await {
+        let Ok(mut server) = TcpStream::connect(&target).await else { continue };
+        let fault = fault.clone();
+        tokio::spawn(async move {
+            let (from_client, to_client) = client.split();
+            let (from_server, to_server) = server.split();
+            tokio::select! {
+                biased;
+                _ = copy(from_client, to_server, &fault) => {}
+                _ = copy(from_server, to_client, &fault) => {}
+            }
+        });
+    }
+}
+
+/// Copies one direction of a connection.
+async fn copy(
+    mut from: ReadHalf<'_>,
+    mut to: WriteHalf<'_>,
+    fault: &SharedFault,
+) -> io::Result<()> {
+    to.as_ref().set_nodelay(true)?;
+    let mut buffer = vec![0; 32 << 10];
+    while let length @ 1.. = from.read(&mut buffer).await? {
+        let data = &mut buffer[..length];
+        let is_slow = *fault.lock().unwrap() == Some(Fault::Slow);
+
+        if is_slow {
+            sleep(Duration::from_millis(length as u64 / 400)).await;
+        } else if let Some(at) = find_marker(data) {
+            let due = *fault.lock().unwrap();
+            fault.lock().unwrap().take_if(|fault| *fault != Fault::SilenceAlways);
+            match due {
+                Some(Fault::Silence | Fault::SilenceAlways) => std::future::pending().await,
+                Some(Fault::Flip) => data[at] ^= 1,
+                Some(Fault::Slow) | None => {}
+            }
+        }
+        to.write_all(data).await?;
+    }
+    Ok(())
+}
+
+/// The offset of [`MARKER`] in these bytes.
+fn find_marker(data: &[u8]) -> Option<usize> {
+    data.windows(MARKER.len()).position(|part| part == MARKER.as_bytes())
+}
+
+async fn leader_of(cluster: &Cluster) -> usize {
+    leader(&cluster.endpoints(), TIMEOUT).await.expect("a leader")
+}
+
+async fn highest_term(cluster: &Cluster) -> u64 {
+    let mut term = 0;
+    for url in cluster.endpoints() {
+        term = term.max(status(&url).await.expect("it runs").raft_term);
+    }
+    term
+}
+
+/// A member does not have a key yet.
+#[derive(Debug)]
+struct KeyMissing;
+
+/// Puts a value through the leader, and waits until each running member has the key.
+async fn replicate(cluster: &Cluster, key: &str, value: &str) {
+    let urls = cluster.endpoints();
+    put(&urls[leader_of(cluster).await], key, value).await.expect("it is committed");
+
+    for index in (0..3).filter(|index| cluster.is_running(*index)) {
+        let url = &urls[index];
+        let found = retry_async(TIMEOUT, async || {
+            let response = bounded(kv(url).range(get_request(key, true))).await;
+            response.unwrap_or_default().kvs.pop().ok_or(KeyMissing)
+        });
+        assert!(found.await.expect("it arrives").value == value, "{url} has another value");
+    }
+}
+
+fn count_in_logs(cluster: &Cluster, text: &str) -> usize {
+    (0..3).map(|index| cluster.log(index).expect("a log").matches(text).count()).sum()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_put_that_travels_for_longer_than_the_election_timeout_deposes_no_leader() {
+    let (cluster, fault) = start_behind_proxies(&["--election-timeout=2000"]).await;
+    let term = highest_term(&cluster).await;
+
+    *fault.lock().unwrap() = Some(Fault::Slow);
+    replicate(&cluster, "long", &"x".repeat(1_400_000)).await;
+
+    assert_eq!(highest_term(&cluster).await, term);
+    assert_eq!(count_in_logs(&cluster, "replacing the connections"), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_silent_connection_for_entries_is_replaced_although_heartbeats_arrive() {
+    let (mut cluster, fault) = start_behind_proxies(&["--election-timeout=3000"]).await;
+
+    // With one follower, both faults hit the same link.
+    cluster.kill((leader_of(&cluster).await + 1) % 3).expect("it runs");
+    for key in ["first", "second"] {
+        *fault.lock().unwrap() = Some(Fault::Silence);
+        replicate(&cluster, key, MARKER).await;
+    }
+
+    assert!(count_in_logs(&cluster, "the connection for entries is silent for 5s") > 0);
+    assert_eq!(count_in_logs(&cluster, "is silent for 10s"), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_flipped_bit_does_not_reach_the_log() {
+    let (cluster, fault) = start_behind_proxies(&[]).await;
+
+    *fault.lock().unwrap() = Some(Fault::Flip);
+    replicate(&cluster, "key", MARKER).await;
+
+    assert!(count_in_logs(&cluster, "a message was damaged on its way") > 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn followers_that_pull_their_messages_also_replace_bad_connections() {
+    let (mut cluster, fault) = start_behind_proxies(&["--election-timeout=3000"]).await;
+    let leader = leader_of(&cluster).await;
+    make_undialable(&mut cluster, (leader + 1) % 3);
+    make_undialable(&mut cluster, (leader + 2) % 3);
+
+    for (key, injected) in [("silence", Fault::Silence), ("flip", Fault::Flip)] {
+        *fault.lock().unwrap() = Some(injected);
+        replicate(&cluster, key, MARKER).await;
+        assert_eq!(*fault.lock().unwrap(), None);
+    }
+}
+
+#[tokio::test]
+async fn a_leader_may_pause_for_less_than_the_election_timeout() {
+    let cluster = Cluster::start(&binary(), 3, &["--election-timeout=6000"]).expect("it starts");
+    let leader = leader_of(&cluster).await;
+    let term = highest_term(&cluster).await;
+
+    cluster.freeze(leader).expect("it runs");
+    sleep(Duration::from_millis(4_200)).await;
+    cluster.signal(leader, "-CONT").expect("it runs");
+
+    replicate(&cluster, "key", "value").await;
+    assert_eq!(highest_term(&cluster).await, term);
+}
+
+#[tokio::test]
+async fn a_member_with_a_long_election_timeout_does_not_replace_a_killed_leader() {
+    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("it starts");
+
+    // Among equals, the member with the lowest id would go first.
+    let mut ids = Vec::new();
+    for url in cluster.endpoints() {
+        ids.push(status(&url).await.expect("it runs").header.expect("a header").member_id);
+    }
+    let remote = (0..3).min_by_key(|index| ids[*index]).expect("three members");
+
+    cluster.kill(remote).expect("it runs");
+    leader_of(&cluster).await;
+    let flags = ["--election-timeout=10000", "--heartbeat-interval=300"];
+    cluster.spawn_with(remote, &flags).expect("it starts");
+    cluster.wait_ready(remote, TIMEOUT).expect("it serves");
+
+    // It must have been heard by both others, and have no longer log than they.
+    sleep(Duration::from_secs(1)).await;
+    replicate(&cluster, "key", "value").await;
+    cluster.kill(leader_of(&cluster).await).expect("it runs");
+    assert_ne!(leader_of(&cluster).await, remote);
+}
+
+async fn renew(url: String, id: i64) -> Result<i64, tonic::Status> {
+    let requests = futures::stream::iter([LeaseKeepAliveRequest { id }]);
+    let mut responses = bounded(LeaseClient::new(channel(&url)).lease_keep_alive(requests)).await?;
+    Ok(responses.message().await?.expect("a response").ttl)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_renewal_that_needs_a_commit_holds_up_no_other() {
+    let (mut cluster, fault) = start_behind_proxies(&["--election-timeout=3000"]).await;
+    let grant = async |url: &str, id| {
+        let mut client = LeaseClient::new(channel(url));
+        bounded(client.lease_grant(LeaseGrantRequest { id, ttl: 600 })).await.expect("a leader");
+    };
+
+    // After a second, the next leader logs the remaining TTL of the lease 1, which it inherits.
+    let first_leader = leader_of(&cluster).await;
+    grant(&cluster.endpoints()[first_leader], 1).await;
+    cluster.kill(first_leader).expect("it runs");
+    let url = cluster.endpoints().remove(leader_of(&cluster).await);
+    grant(&url, 2).await;
+    sleep(Duration::from_secs(3)).await;
+
+    *fault.lock().unwrap() = Some(Fault::SilenceAlways);
+    let stuck = tokio::time::timeout(Duration::from_secs(1), put(&url, "key", MARKER)).await;
+    assert!(stuck.is_err(), "nothing is committed");
+
+    let inherited = tokio::spawn(renew(url.clone(), 1));
+    for _ in 0..3 {
+        sleep(Duration::from_millis(200)).await;
+        assert_eq!(renew(url.clone(), 2).await.expect("it needs no commit"), 600);
+    }
+    assert!(!inherited.is_finished(), "it waits for its commit");
+}

@@ -1,0 +1,408 @@
+//! How members reach each other: slow and failing name lookups, several peer URLs, connections that
+//! go silent, the causes in the log, and listening sockets.
+
+use crate::binary;
+use crate::support::client::{bounded, channel, leader, put};
+use crate::support::members::{assert_start_fails, wait_all_serve, wait_logged};
+use crate::support::timeouts::TIMEOUT;
+use detcd_proto::etcdserverpb as pb;
+use harness::certificates::Certificates;
+use harness::{Cluster, Run, faults, free_ports};
+use pb::cluster_client::ClusterClient;
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Notify;
+
+fn port(url: &str) -> &str {
+    url.rsplit(':').next().expect("a port")
+}
+
+/// Members with peer URLs like `http://m0.test:1234`, each with a file of host names of its own.
+struct Named {
+    cluster: Cluster,
+    library: PathBuf,
+}
+
+impl Named {
+    fn prepare(count: usize, scheme: &str, flags: &[&str]) -> Named {
+        let cluster = Cluster::prepare(&binary(), count, flags).expect("ports");
+        let dir = cluster.members[0].dir.parent().expect("the cluster's directory");
+        let mut named = Named { library: faults::library(dir).expect("it builds"), cluster };
+        for index in 0..count {
+            named.name(index, scheme);
+        }
+        named
+    }
+
+    /// Gives a member a peer URL with a host name, and its own file of host names.
+    fn name(&mut self, index: usize, scheme: &str) {
+        let member = &mut self.cluster.members[index];
+        member.peer_url = format!("{scheme}://m{index}.test:{}", port(&member.peer_url));
+        let hosts = format!("HOSTS={}", member.dir.with_extension("hosts").display());
+        member.launcher = faults::launcher(&self.library, &hosts);
+    }
+
+    /// Makes each lookup of a member take `ms` milliseconds, and return these addresses. Without
+    /// addresses, the lookup fails.
+    fn resolve(&self, index: usize, ms: u64, addresses: &str) {
+        let mut hosts = String::new();
+        for other in 0..3 {
+            hosts.push_str(format!("m{other}.test {ms} {addresses}").trim());
+            hosts.push('\n');
+        }
+
+        let file = self.cluster.members[index].dir.with_extension("hosts");
+        fs::write(file, hosts).expect("a file");
+    }
+
+    /// Starts a member that listens for its peers at this IP address.
+    fn spawn(&mut self, index: usize, address: &str, more: &[&str]) {
+        let url = &self.cluster.members[index].peer_url;
+        let listen =
+            format!("--listen-peer-urls={}", url.replace(&format!("m{index}.test"), address));
+        self.cluster.spawn_with(index, &[&[listen.as_str()], more].concat()).expect("it starts");
+    }
+
+    fn ready(&mut self, index: usize) {
+        self.cluster.wait_ready(index, TIMEOUT).expect("it serves");
+    }
+}
+
+#[test]
+fn members_find_each_other_while_lookups_are_slow_or_fail_and_addresses_change() {
+    let certificates = Certificates::for_hosts(&["m0.test", "m1.test", "m2.test"]).expect("files");
+    let flags = certificates.peer_flags();
+    let mut named = Named::prepare(3, "https", &flags.each_ref().map(String::as_str));
+    for index in 0..3 {
+        // Nobody listens at the first two addresses.
+        named.resolve(index, 1200, "::1 127.0.0.9 127.0.0.1");
+        named.spawn(index, "127.0.0.1", &[]);
+    }
+    for index in 0..3 {
+        named.ready(index);
+    }
+    wait_logged(&named.cluster, 0, &["a name lookup was slow", "/etc/resolv.conf"]);
+
+    // The lookups of one member fail, and those of the other hang.
+    named.resolve(0, 0, "");
+    named.resolve(1, 3_600_000, "");
+    named.resolve(2, 0, "127.0.0.1");
+    named.cluster.kill(2).expect("it dies");
+    named.spawn(2, "127.0.0.1", &[]);
+    named.ready(2);
+
+    // Connections to 127.0.0.2 come from 127.0.0.1, for which the certificate must be valid.
+    named.cluster.kill(2).expect("it dies");
+    for index in 0..2 {
+        named.resolve(index, 0, "127.0.0.1 127.0.0.2");
+    }
+    named.spawn(2, "127.0.0.2", &[]);
+    named.ready(2);
+    wait_logged(&named.cluster, 0, &["using another address of a member", "at 127.0.0.2"]);
+}
+
+#[tokio::test]
+async fn a_name_in_one_setting_matches_its_address_in_another() {
+    let mut named = Named::prepare(1, "http", &[]);
+    let by_address = |url: &str| format!("http://127.0.0.1:{}", port(url));
+    let first = by_address(&named.cluster.members[0].peer_url);
+    let listen = format!("--listen-peer-urls={first}");
+    let advertise = format!("--initial-advertise-peer-urls={first}");
+
+    named.resolve(0, 0, "127.0.0.7");
+    assert_start_fails(&mut named.cluster, 0, &[&listen, &advertise], "but missing from");
+
+    // The name does not resolve yet.
+    named.resolve(0, 0, "");
+    named.spawn(0, "127.0.0.1", &[&advertise]);
+    wait_logged(&named.cluster, 0, &["failed to resolve URL Host"]);
+    named.resolve(0, 0, "127.0.0.1");
+    named.ready(0);
+
+    let second = named.cluster.add().expect("ports");
+    let url = named.cluster.members[0].client_url.clone();
+    let peer_ur_ls = vec![named.cluster.members[second].peer_url.clone()];
+    let add = pb::MemberAddRequest { peer_ur_ls, is_learner: true };
+    bounded(ClusterClient::new(channel(&url)).member_add(add)).await.expect("it is added");
+
+    named.name(second, "http");
+    named.resolve(second, 1200, "127.0.0.1");
+    let own = named.cluster.members[second].peer_url.clone();
+    let members = format!("--initial-cluster=m0={first},m1={own}");
+    named.spawn(second, "127.0.0.1", &[&members, "--initial-cluster-state=existing"]);
+    named.ready(second);
+
+    // The tools resolve names too.
+    let member = &named.cluster.members[0];
+    let file = member.dir.with_extension("db");
+    let mut save = Command::new(&member.launcher[0]);
+    save.args(&member.launcher[1..]).arg(harness::binary("detcdctl"));
+    named.resolve(0, 2200, "127.0.0.9 127.0.0.1");
+    save.arg(format!("--endpoints=m0.test:{}", port(&url))).arg("--command-timeout=60s");
+    save.args(["snapshot", "save"]).arg(&file).run_ok();
+
+    named.resolve(0, 0, "127.0.0.1");
+    let mut restore = Command::new(&member.launcher[0]);
+    restore.args(&member.launcher[1..]).arg(harness::binary("detcdutl"));
+    restore.args(["snapshot", "restore", "--name=m0", &advertise]).arg(&file);
+    restore.arg(format!("--initial-cluster=m0={}", member.peer_url));
+    restore.arg("--data-dir").arg(member.dir.with_extension("new")).run_ok();
+}
+
+#[tokio::test]
+async fn a_member_joins_although_the_check_of_its_certificate_takes_long() {
+    let certificates = Certificates::for_hosts(&["m0.test", "m1.test"]).expect("files");
+    let flags = certificates.peer_flags();
+    let mut named = Named::prepare(1, "https", &flags.each_ref().map(String::as_str));
+    named.resolve(0, 2500, "127.0.0.1");
+    named.spawn(0, "127.0.0.1", &[]);
+    named.ready(0);
+
+    let second = named.cluster.add().expect("ports");
+    named.name(second, "https");
+    named.resolve(second, 0, "127.0.0.1");
+    let [first, own] = [0, second].map(|index| named.cluster.members[index].peer_url.clone());
+
+    let add = pb::MemberAddRequest { peer_ur_ls: vec![own.clone()], is_learner: true };
+    let mut client = ClusterClient::new(channel(&named.cluster.members[0].client_url));
+    bounded(client.member_add(add)).await.expect("it is added");
+
+    let members = format!("--initial-cluster=m0={first},m1={own}");
+    named.spawn(second, "127.0.0.1", &[&members, "--initial-cluster-state=existing"]);
+    named.ready(second);
+}
+
+#[test]
+fn a_member_that_cannot_resolve_a_name_says_so_and_serves() {
+    let mut named = Named::prepare(2, "http", &[]);
+    named.resolve(1, 0, "127.0.0.1");
+    for index in 0..2 {
+        named.spawn(index, "127.0.0.1", &[]);
+    }
+
+    wait_logged(
+        &named.cluster,
+        0,
+        &["cannot reach another member", "lookup m1.test", "resolv.conf"],
+    );
+    named.ready(0);
+    let established = "established TCP streaming connection with remote peer";
+    wait_logged(&named.cluster, 0, &[established, "peer became active", "remote-peer-id"]);
+
+    named.cluster.kill(1).expect("it dies");
+    let lost = ["lost TCP streaming connection with remote peer", "peer became inactive"];
+    assert_eq!(wait_logged(&named.cluster, 0, &lost).matches(established).count(), 1);
+}
+
+/// Starts two members with their own `flags`. Both advertise `scheme`, but the second one listens
+/// with `listen_scheme`.
+fn start_two(scheme: &str, flags: [&[&str]; 2], listen_scheme: &str) -> Cluster {
+    let mut cluster = Cluster::prepare(&binary(), 2, &[]).expect("ports");
+    let listen = cluster.members[1].peer_url.replace("http", listen_scheme);
+    let listen = format!("--listen-peer-urls={listen}");
+    for member in &mut cluster.members {
+        member.peer_url = member.peer_url.replace("http", scheme);
+    }
+
+    cluster.spawn_with(0, flags[0]).expect("it starts");
+    cluster.spawn_with(1, &[flags[1], &[&listen]].concat()).expect("it starts");
+    cluster
+}
+
+#[test]
+fn both_sides_say_that_tokens_certificates_or_schemes_differ() {
+    let files = [(); 2].map(|()| Certificates::new().expect("files"));
+    let [ours, theirs] = files.each_ref().map(Certificates::peer_flags);
+    let ours = ours.each_ref().map(String::as_str);
+    let theirs = theirs.each_ref().map(String::as_str);
+
+    let tokens = start_two("http", [&[], &["--initial-cluster-token=other"]], "http");
+    let signers = start_two("https", [&ours, &theirs], "https");
+    let plain_port = start_two("https", [&ours, &ours], "http");
+    let secure_port = start_two("http", [&[], &ours], "https");
+
+    let unreached = "cannot reach another member";
+    let rejected = "rejected connection on peer";
+    for index in 0..2 {
+        wait_logged(&tokens, index, &["refuses this one", "--initial-cluster-token"]);
+        wait_logged(&signers, index, &[unreached, rejected, "must be signed by a CA"]);
+    }
+    for cluster in [&plain_port, &secure_port] {
+        wait_logged(cluster, 0, &[unreached, "one side uses http and the other https"]);
+        wait_logged(cluster, 1, &[rejected, "one side uses http and the other https"]);
+    }
+}
+
+#[test]
+fn both_sides_say_that_a_certificate_is_used_from_another_address() {
+    let certificates = Certificates::for_hosts(&["127.0.0.2"]).expect("files");
+    let flags = certificates.peer_flags();
+    let flags = flags.each_ref().map(String::as_str);
+    let mut cluster = Cluster::prepare(&binary(), 2, &flags).expect("ports");
+    for member in &mut cluster.members {
+        member.peer_url = format!("https://127.0.0.2:{}", port(&member.peer_url));
+    }
+
+    for index in 0..2 {
+        cluster.spawn(index).expect("it starts");
+    }
+    let causes = ["was used from 127.0.0.1", "this member's certificate is not valid for"];
+    wait_logged(&cluster, 0, &[causes[0], causes[1], "--peer-skip-client-san-verification"]);
+}
+
+/// Passes connections on to a member, until it is told to drop their data.
+#[derive(Default)]
+struct Forwarder {
+    /// Silences the connections that are open.
+    silence: Notify,
+    /// New connections are silent too.
+    is_down: AtomicBool,
+    /// New connections are never silenced.
+    spares_new: AtomicBool,
+}
+
+impl Forwarder {
+    /// Listens at `address`, and forwards to the URL `to`. Returns the forwarder and its URL.
+    async fn start(address: &str, to: &str) -> (Arc<Forwarder>, String) {
+        let listener = TcpListener::bind((address, 0)).await.expect("a port");
+        let url = format!("http://{}", listener.local_addr().expect("it is bound"));
+        let forwarder = Arc::<Forwarder>::default();
+        let to = to.replace("http://", "");
+        let shared = forwarder.clone();
+        tokio::spawn(async move {
+            while let Ok((from, _)) = listener.accept().await {
+                tokio::spawn(shared.clone().pass(from, to.clone()));
+            }
+        });
+        (forwarder, url)
+    }
+
+    async fn pass(self: Arc<Self>, mut from: TcpStream, to: String) {
+        let silenced = self.silence.notified();
+        let is_spared = self.spares_new.load(Ordering::SeqCst);
+
+        let Ok(mut to) = TcpStream::connect(to).await else { return };
+        if !self.is_down.load(Ordering::SeqCst) {
+            tokio::select! {
+                biased;
+                () = silenced, if !is_spared => {}
+                _ = copy_bidirectional(&mut from, &mut to) => return,
+            }
+        }
+        std::future::pending().await
+    }
+}
+
+/// Starts three members that are reached through forwarders at these addresses, and that also
+/// advertise the `dead` URLs, each with their own port.
+async fn start_forwarded(addresses: &[&str], dead: &[&str]) -> (Cluster, Vec<Vec<Arc<Forwarder>>>) {
+    let mut cluster = Cluster::prepare(&binary(), 3, &[]).expect("ports");
+    let mut forwarders = Vec::new();
+    let mut advertised = Vec::new();
+    let mut all = Vec::new();
+    for member in &cluster.members {
+        let at = |url: &&str| format!("{url}:{}", port(&member.peer_url));
+        let mut own = Vec::new();
+        let mut urls = dead.iter().map(at).collect::<Vec<_>>();
+        for address in addresses {
+            let (forwarder, url) = Forwarder::start(address, &member.peer_url).await;
+            own.push(forwarder);
+            urls.push(url);
+        }
+
+        all.extend(urls.iter().map(|url| format!("{}={url}", member.name)));
+        advertised.push(format!("--initial-advertise-peer-urls={}", urls.join(",")));
+        forwarders.push(own);
+    }
+
+    let all = format!("--initial-cluster={}", all.join(","));
+    for (index, advertised) in advertised.iter().enumerate() {
+        cluster.spawn_with(index, &[advertised, &all]).expect("it starts");
+    }
+    for index in 0..3 {
+        cluster.wait_ready(index, TIMEOUT).expect("it serves");
+    }
+    (cluster, forwarders)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_second_peer_url_is_enough() {
+    let (cluster, _forwarders) = start_forwarded(&["127.0.0.3"], &["http://127.0.0.2"]).await;
+    wait_all_serve(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn either_peer_url_may_go_silent_later() {
+    let (cluster, forwarders) = start_forwarded(&["127.0.0.3", "127.0.0.4"], &[]).await;
+    wait_all_serve(&cluster).await;
+
+    // First one member loses a URL, and its own streams go on. Then all lose one, and the other.
+    for (members, lost) in [(&forwarders[..1], 0), (&forwarders[..], 0), (&forwarders[..], 1)] {
+        for own in members {
+            own[1 - lost].is_down.store(false, Ordering::SeqCst);
+            own[lost].is_down.store(true, Ordering::SeqCst);
+            own[lost].silence.notify_waiters();
+        }
+        wait_all_serve(&cluster).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_silent_stream_is_opened_again_although_its_sender_hears_heartbeats() {
+    let (mut cluster, forwarders) = start_forwarded(&["127.0.0.1"], &[]).await;
+    wait_all_serve(&cluster).await;
+    let leader = leader(&cluster.endpoints(), TIMEOUT).await.expect("a leader");
+
+    // One follower gets new connections, with which the leader keeps its quorum.
+    let forwarder = &forwarders[leader][0];
+    let spared = (leader + 1) % 3;
+
+    cluster.kill(spared).expect("it dies");
+    forwarder.spares_new.store(true, Ordering::SeqCst);
+    cluster.spawn(spared).expect("it starts");
+    cluster.wait_ready(spared, TIMEOUT).expect("it serves");
+
+    forwarder.silence.notify_waiters();
+    wait_all_serve(&cluster).await;
+}
+
+#[tokio::test]
+async fn the_unspecified_addresses_serve_both_families() {
+    let has_ipv6 = TcpListener::bind("[::1]:0").await.is_ok();
+    for (all, has_ipv6) in [("0.0.0.0", has_ipv6), ("[::]", has_ipv6), ("[::]", false)] {
+        let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("ports");
+        if !has_ipv6 {
+            let dir = cluster.members[0].dir.parent().expect("the cluster's directory");
+            let library = faults::library(dir).expect("it builds");
+            cluster.members[0].launcher = faults::launcher(&library, "NO_IPV6=1");
+        }
+
+        let port = port(&cluster.members[0].client_url).to_string();
+        let listen = format!("--listen-client-urls=http://{all}:{port}");
+        cluster.spawn_with(0, &[&listen]).expect("it starts");
+        cluster.wait_ready(0, TIMEOUT).expect("it serves");
+
+        let mut hosts = vec!["127.0.0.1"];
+        if has_ipv6 {
+            hosts.push("[::1]");
+        }
+        for host in hosts {
+            put(&format!("http://{host}:{port}"), "a", "b").await.expect(host);
+        }
+    }
+}
+
+#[test]
+fn a_port_is_shared_only_with_socket_reuse_port() {
+    let shared = format!("--listen-metrics-urls=http://127.0.0.1:{}", free_ports(1).unwrap()[0]);
+    let flags = [shared.as_str(), "--socket-reuse-port"];
+    let _first = Cluster::start(&binary(), 1, &flags).expect("it starts");
+    let _second = Cluster::start(&binary(), 1, &flags).expect("it starts too");
+    let mut third = Cluster::prepare(&binary(), 1, &[]).expect("ports");
+    assert_start_fails(&mut third, 0, &flags[..1], "another program may use it");
+}

@@ -1,0 +1,65 @@
+//! Tests the audit log of a real member: it names users and keys, and holds no secrets.
+
+use crate::binary;
+use crate::support::auth::{SECRET, enable_auth};
+use crate::support::client::{kv, put_request, wait_writable};
+use anyhow::ensure;
+use harness::{Cluster, retry_async, scratch_dir};
+use serde_json::Value;
+use std::time::Duration;
+use tonic::Request;
+
+const TIMEOUT: Duration = Duration::from_secs(40);
+/// The call, the user, the first written key and the outcome in a line of the audit log.
+fn summarize(line: &str) -> String {
+    let line: Value = serde_json::from_str(line).expect("a line of JSON");
+    let field = |name: &str| line[name].as_str().unwrap_or("-");
+    assert_eq!(field("from"), "127.0.0.1");
+
+    let key = line["writes"][0].as_str().unwrap_or("-");
+    format!("{} {} {key} {}", field("call"), field("user"), field("outcome"))
+}
+
+#[tokio::test]
+async fn the_audit_log_says_who_did_what_and_holds_no_secrets() {
+    let dir = scratch_dir("audit").expect("a place for temporary files");
+    let path = dir.join("audit.log");
+    let file = format!("--audit-log={}", path.display());
+    let flags = [&file[..], "--audit-rules=users,denied,writes:/secret/"];
+    let cluster = Cluster::start(&binary(), 1, &flags).expect("a member starts");
+    let url = cluster.endpoints().remove(0);
+    assert!(wait_writable(&url, TIMEOUT).await, "a fresh member takes writes");
+
+    let token = enable_auth(&url).await;
+    let mut kv = kv(&url);
+    kv.put(put_request("/other", SECRET)).await.expect_err("nobody has signed in");
+    for key in ["/other", "/secret/a"] {
+        let mut request = Request::new(put_request(key, SECRET));
+        request.metadata_mut().insert("token", token.parse().expect("ASCII"));
+        kv.put(request).await.expect("root may do everything");
+    }
+
+    let text = retry_async(TIMEOUT, async || {
+        let text = std::fs::read_to_string(&path).expect("it was made at the start");
+        ensure!(text.contains("/secret/a"), "the last line is missing: {text}");
+        Ok(text)
+    })
+    .await
+    .unwrap();
+
+    assert!(!text.contains(SECRET) && !text.contains(&token), "{text}");
+    let summaries: Vec<String> = text.lines().map(summarize).collect();
+    assert_eq!(
+        summaries,
+        [
+            "etcdserverpb.Auth/UserAdd - - OK",
+            "etcdserverpb.Auth/UserGrantRole - - OK",
+            "etcdserverpb.Auth/AuthEnable - - OK",
+            "etcdserverpb.Auth/Authenticate - - OK",
+            "etcdserverpb.KV/Put - /other InvalidArgument",
+            "etcdserverpb.KV/Put root /secret/a OK",
+        ]
+    );
+
+    std::fs::remove_dir_all(&dir).expect("it is ours");
+}

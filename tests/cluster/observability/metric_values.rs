@@ -1,0 +1,301 @@
+//! Compares all metrics with those of etcd after the same workload: types, labels, buckets, and how
+//! far the leader and a follower have counted.
+//!
+//! `REWRITE=1` with etcd 3.7.1 in `DETCD_PROGRAM` records the expected lines.
+
+use super::script::{TIMEOUT, WAIT};
+use crate::binary;
+use crate::support::client::{bounded, channel, get_request, leader, op, put, put_request};
+use crate::support::metrics::{metric_value, metrics_page};
+use anyhow::ensure;
+use detcd_proto::etcdserverpb as pb;
+use futures::stream::{StreamExt, iter, pending};
+use harness::{Cluster, Wait, eventually, eventually_async, http, retry_async};
+use pb::request_op::Request;
+use pb::watch_request::RequestUnion;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tonic::transport::Channel;
+
+const RECORDED: &str = "tests/cluster/observability/testdata/metrics.txt";
+
+/// What detcd lacks on purpose, by the beginning of the name (`docs/reference/compatibility.md`).
+const MISSING: [&str; 10] = [
+    "go_",
+    "promhttp_",
+    "etcd_server_go_version",
+    "etcd_debugging_store_",
+    "etcd_debugging_server_watch_send_loop_",
+    "etcd_debugging_disk_backend_commit_",
+    "etcd_debugging_snap_save_marshalling_",
+    "etcd_grpc_proxy_",
+    "process_network_",
+    "process_virtual_memory_max_bytes",
+];
+
+/// Values that depend on time, or on how data is stored and sent.
+const UNEQUAL: [&str; 12] = [
+    "process_",
+    "os_",
+    "etcd_disk_",
+    "etcd_network_",
+    "etcd_mvcc_db_",
+    "etcd_debugging_mvcc_db_",
+    "etcd_debugging_mvcc_index_",
+    "etcd_server_slow_",
+    "etcd_server_heartbeat_",
+    "etcd_debugging_snap_",
+    "etcd_snap_",
+    "detcd_",
+];
+
+/// The same, by any part of a series. Expiry is an operation of its own in detcd, and etcd counts
+/// the end of a stream as a message.
+const UNEQUAL_PARTS: [&str; 6] = [
+    "_bucket{",
+    "seconds_sum",
+    "=\"LeaseExpire\"",
+    "op=\"LeaseRevoke",
+    "type=\"LeaseRevoke",
+    "msg_received_total{grpc_method=\"LeaseKeepAlive",
+];
+
+/// Reads and writes as Kubernetes does, and fails in a few ways.
+async fn use_keys(channel: &Channel) {
+    let mut kv = pb::kv_client::KvClient::new(channel.clone());
+    let is_absent = |key: &'static str| pb::Compare { key: key.into(), ..Default::default() };
+    let put = |key, prev_kv| pb::PutRequest { prev_kv, ..put_request(key, "value") };
+    let delete = |key: &'static str| pb::DeleteRangeRequest {
+        key: key.into(),
+        prev_kv: true,
+        ..Default::default()
+    };
+    let read = || op(Request::RequestRange(get_request("a", false)));
+
+    for prev_kv in [false, true, true] {
+        bounded(kv.put(put("w", prev_kv))).await.expect("a put");
+        bounded(kv.range(get_request("w", prev_kv))).await.expect("a read");
+
+        let compare = vec![is_absent("a"), is_absent("b")];
+        let success = vec![op(Request::RequestPut(put("a", true)))];
+        let txn = pb::TxnRequest { compare: compare.clone(), success, failure: vec![read()] };
+        bounded(kv.txn(txn)).await.expect("a transaction");
+        let txn = pb::TxnRequest { compare, success: Vec::new(), failure: vec![read(); 16] };
+        bounded(kv.txn(txn)).await.expect("a transaction that reads");
+    }
+
+    let success = vec![op(Request::RequestDeleteRange(delete("a"))); 2];
+    bounded(kv.txn(pb::TxnRequest { success, ..Default::default() })).await.expect("deletions");
+    bounded(kv.delete_range(delete("none"))).await.expect("a deletion");
+
+    bounded(kv.put(put("", false))).await.expect_err("no key");
+    bounded(kv.put(pb::PutRequest { lease: 99, ..put("a", false) })).await.expect_err("no lease");
+
+    let compaction = pb::CompactionRequest { revision: 3, physical: true };
+    bounded(kv.compact(compaction)).await.expect("a compaction");
+    let old = pb::RangeRequest { revision: 2, ..get_request("w", false) };
+    bounded(kv.range(old)).await.expect_err("it is compacted");
+}
+
+/// Revokes one lease and lets another expire, each with two keys.
+async fn use_leases(channel: &Channel) {
+    let mut leases = pb::lease_client::LeaseClient::new(channel.clone());
+    let mut kv = pb::kv_client::KvClient::new(channel.clone());
+    for (id, ttl, keys) in [(7, 600, ["k1", "k2"]), (8, 3, ["k3", "k4"])] {
+        bounded(leases.lease_grant(pb::LeaseGrantRequest { ttl, id })).await.expect("a grant");
+        let put = |key| pb::PutRequest { lease: id, ..put_request(key, "v") };
+        let success = keys.map(|key| op(Request::RequestPut(put(key)))).into();
+        bounded(kv.txn(pb::TxnRequest { success, ..Default::default() })).await.expect("puts");
+    }
+
+    let requests = iter([pb::LeaseKeepAliveRequest { id: 7 }; 3]);
+    let mut alive = bounded(leases.lease_keep_alive(requests)).await.expect("a stream");
+    while alive.message().await.expect("a response").is_some() {}
+    bounded(leases.lease_revoke(pb::LeaseRevokeRequest { id: 7 })).await.expect("a revocation");
+}
+
+/// Makes the calls whose effects on the metrics are compared.
+async fn workload(url: &str) {
+    let channel = channel(url);
+    let create = pb::WatchCreateRequest { key: "w".into(), prev_kv: true, ..Default::default() };
+    let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let mut watches = pb::watch_client::WatchClient::new(channel.clone());
+    let mut events = bounded(watches.watch(iter([create]).chain(pending()))).await.expect("one");
+    events.message().await.expect("it is created");
+
+    use_keys(&channel).await;
+    use_leases(&channel).await;
+
+    let mut maintenance = pb::maintenance_client::MaintenanceClient::new(channel.clone());
+    bounded(maintenance.status(pb::StatusRequest {})).await.expect("a status");
+    bounded(maintenance.hash_kv(pb::HashKvRequest { revision: 0 })).await.expect("a hash");
+    bounded(maintenance.hash(pb::HashRequest {})).await.expect("a hash");
+
+    let mut auth = pb::auth_client::AuthClient::new(channel.clone());
+    bounded(auth.role_add(pb::AuthRoleAddRequest { name: "r".into() })).await.expect("a role");
+    let mut cluster = pb::cluster_client::ClusterClient::new(channel);
+    bounded(cluster.member_list(pb::MemberListRequest::default())).await.expect("members");
+
+    for path in ["/health", "/readyz", "/livez"] {
+        http::get(url, path);
+    }
+
+    // The watch stays open.
+    tokio::spawn(async move { while events.message().await.is_ok_and(|next| next.is_some()) {} });
+}
+
+/// The samples of a page, by their names with labels.
+fn samples(page: &str) -> BTreeMap<&str, f64> {
+    let lines =
+        page.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.rsplit_once(' '));
+    lines.filter_map(|(name, value)| Some((name, value.parse().ok()?))).collect()
+}
+
+/// A line for each metric, with its type, the names of its labels, and its buckets.
+fn shapes(page: &str) -> Vec<String> {
+    let samples = samples(page);
+    let types = page.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
+    types.map(|(name, kind)| shape(&samples, name, kind)).collect()
+}
+
+/// The line of [`shapes`] for one metric.
+fn shape(samples: &BTreeMap<&str, f64>, name: &str, kind: &str) -> String {
+    let start = if kind == "histogram" { format!("{name}_bucket{{") } else { format!("{name}{{") };
+    let labels = samples.keys().filter_map(|series| series.strip_prefix(&start));
+    let pairs = labels.flat_map(|all| all.split(',')).filter_map(|pair| pair.split_once('='));
+
+    let mut names = BTreeSet::new();
+    let mut bounds = Vec::new();
+    for (label, text) in pairs {
+        names.insert(label);
+        if label == "le"
+            && let Ok(bound) = text.trim_matches(['"', '}']).parse::<f64>()
+        {
+            bounds.push(bound);
+        }
+    }
+    bounds.sort_by(f64::total_cmp);
+    bounds.dedup();
+
+    // The last bound is `+Inf`, which every histogram has.
+    let buckets = match bounds[..] {
+        [first, .., last, _] => format!(" {} from {first} to {last}", bounds.len() - 1),
+        _ => String::new(),
+    };
+    format!("{name} {kind} {}{buckets}", Vec::from_iter(names).join(",")).trim().to_string()
+}
+
+/// Whether a series must change by the same amount in etcd and in detcd.
+fn is_compared(series: &str) -> bool {
+    !UNEQUAL_PARTS.iter().any(|part| series.contains(part))
+        && !UNEQUAL.iter().any(|start| series.starts_with(start))
+}
+
+/// The number of entries that a member has `committed` or `applied`.
+fn proposals(url: &str, kind: &str) -> f64 {
+    metric_value(&metrics_page(url), &format!("etcd_server_proposals_{kind}"))
+}
+
+/// A line for each series that has changed, with the difference.
+fn changes(before: &str, after: &str, who: &str) -> Vec<String> {
+    let before = samples(before);
+
+    let mut lines = Vec::new();
+    for (series, value) in samples(after) {
+        let change = value - before.get(series).unwrap_or(&0.0);
+        if change != 0.0 && is_compared(series) {
+            lines.push(format!("{series} {who} {change:+}"));
+        }
+    }
+    lines
+}
+
+#[tokio::test]
+async fn the_same_workload_gives_the_metrics_of_etcd() {
+    // A change of the leader would be counted.
+    let flags = ["--metrics=extensive", "--election-timeout=2000"];
+    let cluster = Cluster::start(&binary(), 3, &flags).expect("three members start");
+    let urls = cluster.endpoints();
+    let leader_index = leader(&urls, TIMEOUT).await.expect("somebody leads");
+    let members = [("leader", &urls[leader_index]), ("follower", &urls[(leader_index + 1) % 3])];
+
+    for url in &urls {
+        eventually(WAIT, "a version", || metrics_page(url).contains("cluster_version=\"3.7\"} 1"));
+    }
+
+    // etcd's gauges of the log are only right after a write.
+    put(&urls[leader_index], "first", "").await.expect("a put");
+    eventually(WAIT, "both have it", || {
+        members.iter().all(|(_, url)| {
+            let is_level =
+                |kind| proposals(url, kind) == proposals(&urls[leader_index], "committed");
+            is_level("committed") && is_level("applied")
+        })
+    });
+
+    let before = members.map(|(_, url)| metrics_page(url));
+    workload(&urls[leader_index]).await;
+
+    let lines = || {
+        let mut lines = BTreeSet::new();
+        for ((who, url), before) in members.iter().zip(&before) {
+            let after = metrics_page(url);
+            lines.extend(shapes(&after).into_iter().chain(changes(before, &after, who)));
+        }
+        lines.retain(|line| !MISSING.iter().any(|start| line.starts_with(start)));
+        lines
+    };
+
+    if std::env::var_os("REWRITE").is_some() {
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        let text: String = lines().iter().map(|line| format!("{line}\n")).collect();
+        std::fs::write(RECORDED, text).expect("it can be written");
+    }
+
+    let recorded = std::fs::read_to_string(RECORDED).expect("it was recorded");
+    let theirs = BTreeSet::from_iter(recorded.lines().map(String::from));
+    retry_async(Wait::up_to(TIMEOUT).pause_ms(300), async || {
+        let ours = lines();
+        let lacking: Vec<_> = theirs.difference(&ours).collect();
+
+        // detcd may have more metrics, but counts nothing else in those of etcd.
+        let is_count = |line: &&String| line.contains(" leader ") || line.contains(" follower ");
+        let more: Vec<_> = ours.difference(&theirs).filter(is_count).collect();
+        ensure!(
+            lacking.is_empty() && more.is_empty(),
+            "only etcd: {lacking:#?}\nonly detcd: {more:#?}"
+        );
+        Ok(())
+    })
+    .await
+    .unwrap();
+}
+
+#[tokio::test]
+async fn calls_that_are_given_up_or_refused_are_counted() {
+    let mut cluster = Cluster::start(&binary(), 2, &[]).expect("two members start");
+    let url = cluster.endpoints().remove(0);
+    let count = |name: &str| metric_value(&metrics_page(&url), name);
+    let handled = |code: &str, method: &str| {
+        count(&format!("grpc_server_handled_total{{grpc_code=\"{code}\",grpc_method=\"{method}\""))
+    };
+    assert_eq!(count("grpc_server_handling_seconds"), 0.0, "it needs --metrics=extensive");
+
+    cluster.kill(1).expect("it dies");
+    let mut kv = pb::kv_client::KvClient::new(channel(&url));
+    let put = tokio::spawn(async move { kv.put(put_request("a", "b")).await.map(drop) });
+    let wait = Wait::up_to(TIMEOUT).pause_ms(20);
+    eventually_async(wait, "it is pending", async || count("etcd_server_proposals_pending") > 0.0)
+        .await;
+
+    put.abort();
+    eventually_async(wait, "it is given up", async || handled("Canceled", "Put") == 1.0).await;
+    assert!(count("etcd_server_proposals_failed_total") >= 1.0);
+
+    eventually_async(wait, "no leader", async || count("etcd_server_has_leader") == 0.0).await;
+    let mut request = tonic::Request::new(pending::<pb::WatchRequest>());
+    request.metadata_mut().insert("hasleader", "true".parse().expect("a value"));
+    let mut watches = pb::watch_client::WatchClient::new(channel(&url));
+    bounded(watches.watch(request)).await.expect_err("there is no leader");
+    assert_eq!(handled("Unavailable", "Watch"), 1.0);
+}

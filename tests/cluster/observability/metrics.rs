@@ -1,0 +1,217 @@
+//! Tests that every declared metric gets values, with three busy members.
+
+use crate::binary;
+use crate::support::client::{bounded, channel, get_request, kv};
+use crate::support::client::{leader, op, put, put_request, wait_writable};
+use crate::support::metrics::{metric_value, metrics_page};
+use anyhow::ensure;
+use detcd_proto::etcdserverpb as pb;
+use detcd_server::METRIC_NAMES;
+use futures::{StreamExt, stream};
+use harness::{Cluster, Wait, http, retry_async};
+use pb::alarm_request::AlarmAction;
+use pb::lease_client::LeaseClient;
+use pb::maintenance_client::MaintenanceClient;
+use pb::request_op::Request;
+use pb::watch_client::WatchClient;
+use pb::watch_request::RequestUnion;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_secs(40);
+
+/// These metrics have nothing to count in detcd.
+const ALWAYS_ZERO: [&str; 1] = ["etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds"];
+
+/// These metrics need faults or features that this test does not use.
+const NOT_HERE: [&str; 55] = [
+    "detcd_audit_lost_lines_total",
+    "detcd_certificate_end_timestamp_seconds",
+    "detcd_client_calls",
+    "detcd_client_limited",
+    "detcd_damaged_runs",
+    "detcd_disk_full",
+    "detcd_failed_handshakes_total",
+    "detcd_foreign_members",
+    "detcd_limited_total",
+    "detcd_log_lost_lines_total",
+    "detcd_misaddressed_members",
+    "detcd_disk_stall_seconds",
+    "detcd_wal_stall_seconds",
+    "detcd_quarantined",
+    "detcd_quarantines_total",
+    "detcd_raft_violations_total",
+    "detcd_refused_connections_total",
+    "detcd_repaired_values_total",
+    "detcd_scrub_bytes_total",
+    "detcd_scrub_damage_total",
+    "detcd_set_aside_bytes",
+    "detcd_tls_reload_failed",
+    "detcd_unsafe_no_fsync",
+    "detcd_value_reads_total",
+    "etcd_debugging_mvcc_pending_events_total",
+    "etcd_debugging_mvcc_slow_watcher_total",
+    "etcd_disk_backend_defrag_duration_seconds",
+    "etcd_disk_defrag_inflight",
+    "etcd_mvcc_db_open_read_transactions",
+    "etcd_network_peer_received_failures_total",
+    "etcd_network_server_stream_failures_total",
+    "etcd_network_snapshot_receive_failures",
+    "etcd_network_snapshot_receive_inflights_total",
+    "etcd_network_snapshot_receive_success",
+    "etcd_network_snapshot_receive_total_duration_seconds",
+    "etcd_network_snapshot_send_failures",
+    "etcd_network_snapshot_send_inflights_total",
+    "etcd_network_snapshot_send_success",
+    "etcd_network_snapshot_send_total_duration_seconds",
+    "etcd_server_healthcheck",
+    "etcd_server_healthchecks_total",
+    "etcd_server_health_failures",
+    "etcd_server_heartbeat_send_failures_total",
+    "etcd_server_is_learner",
+    "etcd_server_learner_promote_failures",
+    "etcd_server_learner_promote_successes",
+    "etcd_server_proposals_failed_total",
+    "etcd_server_proposals_pending",
+    "etcd_server_read_indexes_failed_total",
+    "etcd_server_slow_apply_total",
+    "etcd_server_slow_read_indexes_total",
+    "etcd_server_snapshot_apply_in_progress_total",
+    "etcd_snap_db_save_total_duration_seconds",
+    "os_fd_limit",
+    "process_max_fds",
+];
+
+/// The metrics with a sample that is not 0. For a histogram, its count matters.
+fn nonzero_metrics(text: &str) -> BTreeSet<String> {
+    let mut found = BTreeSet::new();
+    for line in text.lines().filter(|line| !line.starts_with('#')) {
+        let Some((name, value)) = line.rsplit_once(' ') else { continue };
+        let name = name.split('{').next().expect("a split has a first part");
+        if value.parse::<f64>().is_ok_and(|value| value != 0.0) {
+            found.insert(name.to_string());
+            found.extend(name.strip_suffix("_count").map(str::to_string));
+        }
+    }
+    found
+}
+
+/// Makes one call of every kind that a metric counts.
+async fn use_everything(url: &str) {
+    put(url, "a", "b").await.expect("a put");
+    bounded(kv(url).range(get_request("a", false))).await.expect("a read");
+
+    let parts = vec![
+        op(Request::RequestPut(put_request("c", "d"))),
+        op(Request::RequestDeleteRange(pb::DeleteRangeRequest {
+            key: "a".into(),
+            ..Default::default()
+        })),
+    ];
+    let txn = pb::TxnRequest { success: parts, ..Default::default() };
+    let txn = bounded(kv(url).txn(txn)).await.expect("a transaction");
+    let revision = txn.header.expect("a response has a header").revision;
+
+    let mut leases = LeaseClient::new(channel(url));
+    let grant = |id| pb::LeaseGrantRequest { ttl: 1, id };
+    for id in [7, 8] {
+        bounded(leases.lease_grant(grant(id))).await.expect("a grant");
+    }
+    bounded(leases.lease_revoke(pb::LeaseRevokeRequest { id: 7 })).await.expect("a revocation");
+    let alive = futures::stream::iter([pb::LeaseKeepAliveRequest { id: 8 }]);
+    let mut alive = bounded(leases.lease_keep_alive(alive)).await.expect("a keep-alive");
+    alive.message().await.expect("a response");
+
+    let mut maintenance = MaintenanceClient::new(channel(url));
+    let hash = pb::HashKvRequest { revision: 0 };
+    bounded(maintenance.hash_kv(hash)).await.expect("a hash");
+    bounded(maintenance.hash(pb::HashRequest {})).await.expect("a hash");
+    let mut backup = bounded(maintenance.snapshot(pb::SnapshotRequest {})).await.expect("a backup");
+    while backup.message().await.expect("a piece").is_some() {}
+
+    let activate = pb::AlarmRequest {
+        action: AlarmAction::Activate.into(),
+        member_id: 1,
+        alarm: pb::AlarmType::Nospace.into(),
+    };
+    bounded(maintenance.alarm(activate)).await.expect("an alarm");
+
+    let compaction = pb::CompactionRequest { revision, physical: true };
+    bounded(kv(url).compact(compaction)).await.expect("a compaction");
+}
+
+/// Opens a watch of the key `w`, and waits until the watcher is created.
+async fn watch(url: &str) -> tonic::Streaming<pb::WatchResponse> {
+    let key = "w".into();
+    let create = pb::WatchCreateRequest { key, ..Default::default() };
+    let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let requests = stream::iter([create]).chain(stream::pending());
+
+    let mut stream = bounded(WatchClient::new(channel(url)).watch(requests)).await.expect("one");
+    stream.message().await.expect("it is created");
+    stream
+}
+
+#[tokio::test]
+async fn every_declared_metric_moves_or_is_known_not_to() {
+    // Any gate will do.
+    let flags = ["--feature-gates=PriorityRequest=true"];
+    let mut cluster = Cluster::start(&binary(), 3, &flags).expect("three members start");
+    let urls = cluster.endpoints();
+    assert!(wait_writable(&urls[0], TIMEOUT).await, "a fresh cluster takes writes");
+
+    let mut events = watch(&urls[0]).await;
+    put(&urls[0], "w", "seen").await.expect("a put");
+    events.message().await.expect("an event");
+
+    // So much data that the log needs a checkpoint.
+    let value = "v".repeat(1 << 20);
+    for _ in 0..70 {
+        put(&urls[0], "large", &value).await.expect("a put of a mebibyte");
+    }
+
+    for path in ["/health", "/readyz", "/livez"] {
+        http::get(&urls[0], path);
+    }
+    use_everything(&urls[0]).await;
+
+    // The other members lose their leader, and have a peer that they can't reach.
+    let leader_index = leader(&urls, TIMEOUT).await.expect("somebody leads");
+    let mut found = nonzero_metrics(&metrics_page(&urls[leader_index]));
+    cluster.kill(leader_index).expect("it dies");
+    let survivors: Vec<String> =
+        (0..3).filter(|index| *index != leader_index).map(|index| urls[index].clone()).collect();
+    leader(&survivors, TIMEOUT).await.expect("somebody else leads");
+
+    retry_async(Wait::up_to(TIMEOUT).pause_ms(200), async || {
+        for url in &survivors {
+            found.extend(nonzero_metrics(&metrics_page(url)));
+        }
+
+        let mut missing = METRIC_NAMES.to_vec();
+        missing.retain(|name| !found.contains(*name));
+        missing.retain(|name| !ALWAYS_ZERO.contains(name) && !NOT_HERE.contains(name));
+        ensure!(missing.is_empty(), "never moved: {missing:?}");
+        Ok(())
+    })
+    .await
+    .unwrap();
+
+    let zero = ALWAYS_ZERO.iter().filter(|name| found.contains(**name));
+    assert_eq!(zero.count(), 0, "what is always 0 moved");
+}
+
+#[tokio::test]
+async fn a_watcher_is_counted_as_soon_as_it_is_created() {
+    let cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+    let url = cluster.endpoints().remove(0);
+
+    let mut streams = Vec::new();
+    for count in 1..=5 {
+        streams.push(watch(&url).await);
+        assert_eq!(
+            metric_value(&metrics_page(&url), "etcd_debugging_mvcc_watcher_total"),
+            f64::from(count)
+        );
+    }
+}

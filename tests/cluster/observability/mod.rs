@@ -1,0 +1,19 @@
+//! What a member tells its operator: logs, metrics and recordings.
+//!
+//! - [`audit`]: the audit log.
+//! - [`log_outputs`]: where the log goes, and its rotation.
+//! - [`log_texts`]: the log lines that tools search for.
+//! - [`metric_values`]: the metrics in comparison with those of etcd.
+//! - [`metrics`]: every declared metric gets a value.
+//! - [`recording`]: the timeline of an outage.
+//! - [`script`]: starts a member with redirected outputs, for these tests.
+//! - [`side_channels`]: none of these outputs can stall a member.
+
+mod audit;
+mod log_outputs;
+mod log_texts;
+mod metric_values;
+mod metrics;
+mod recording;
+mod script;
+mod side_channels;

@@ -1,0 +1,217 @@
+//! A blocked log, a hanging file, a slow reader of the metrics or a stray signal never stops or
+//! stalls a member.
+
+use super::script::{TIMEOUT, WAIT, prepare_script, start_script};
+use crate::support::client::{put, wait_writable};
+use crate::support::metrics::metric_value;
+use harness::{Cluster, eventually, faults, http};
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::os::unix::net::UnixDatagram;
+use std::os::unix::process::ExitStatusExt;
+
+/// Makes the pipe `p`, with a reader that never reads, and fills it.
+const FULL_PIPE: &str =
+    "mkfifo p; exec 3<>p; dd if=/dev/zero of=p bs=512 count=9000 oflag=nonblock 2>/dev/null";
+
+/// Checks that the member takes writes, responds to its probe, and ends on SIGTERM.
+async fn serves_and_stops(cluster: &mut Cluster, url: &str) {
+    for _ in 0..20 {
+        put(url, "a", "b").await.expect("a put");
+    }
+    assert_eq!(http::get(url, "/livez").status, 200);
+
+    cluster.terminate(0).expect("a signal");
+    let status = cluster.wait_exit(0, TIMEOUT).expect("a process");
+    assert!(status.is_some_and(|status| status.success()), "{status:?}");
+}
+
+/// Checks that a member that this script starts serves, and stops when it is told to.
+async fn survives(script: &str) {
+    let (mut cluster, _) = prepare_script(script);
+    let url = start_script(&mut cluster).await;
+    serves_and_stops(&mut cluster, &url).await;
+}
+
+#[tokio::test]
+async fn blocked_pipes_delay_neither_calls_nor_the_end_nor_another_output() {
+    let flags = "--audit-log=p --log-outputs=stdout,stderr,p,log";
+    let (mut cluster, dir) = prepare_script(&format!(r#"{FULL_PIPE}; exec "$@" {flags} >&3 2>&3"#));
+    let url = start_script(&mut cluster).await;
+    serves_and_stops(&mut cluster, &url).await;
+
+    let log = std::fs::read_to_string(dir.join("log")).expect("a log");
+    assert!(log.contains("received signal; shutting down"), "{log}");
+}
+
+#[tokio::test]
+async fn closed_streams_and_pipes_without_a_reader_stop_nothing() {
+    survives(r#"exec "$@" --log-outputs=stdout,stderr >&- 2>&-"#).await;
+    survives(r#"mkfifo p; exec 3<>p 4>p 3<&-; exec "$@" --log-outputs=stdout,stderr >&4 2>&4"#)
+        .await;
+}
+
+#[tokio::test]
+async fn lines_wait_for_the_reader_of_an_audit_pipe() {
+    let (mut cluster, dir) = prepare_script(r#"mkfifo p; exec "$@" --audit-log=p"#);
+    start_script(&mut cluster).await;
+    assert!(cluster.log(0).expect("a log").contains("nobody reads it"));
+
+    // `start_script` has made a put.
+    let pipe = std::io::BufReader::new(std::fs::File::open(dir.join("p")).expect("a pipe"));
+    let first = std::io::BufRead::lines(pipe).next().expect("a line").expect("a text");
+    assert!(first.contains("KV/Put"), "{first}");
+}
+
+#[tokio::test]
+async fn lines_that_a_full_disk_refuses_are_counted() {
+    let (mut cluster, _) = prepare_script(r#"exec "$@" --audit-log=/dev/full 2>/dev/full"#);
+    let url = start_script(&mut cluster).await;
+    for name in ["detcd_log_lost_lines_total", "detcd_audit_lost_lines_total"] {
+        eventually(WAIT, name, || metric_value(&http::get(&url, "/metrics").body, name) > 0.0);
+    }
+    serves_and_stops(&mut cluster, &url).await;
+}
+
+#[tokio::test]
+async fn a_hanging_file_system_under_logs_recording_and_metrics_stops_nothing() {
+    let scratch = harness::scratch_dir("preload").expect("a directory");
+    let library = faults::library(&scratch).expect("it builds");
+
+    let launcher = |path: &str| faults::launcher(&library, &format!("HANG_PATH={path}")).join(" ");
+    let flags = "--log-outputs=flight/log --enable-log-rotation --audit-log=flight/audit";
+    let logs = format!(r#"exec {} "$@" {flags}"#, launcher("flight/"));
+
+    let metrics = async {
+        let (mut cluster, _) =
+            prepare_script(&format!(r#"exec {} "$@""#, launcher("/proc/self/limits")));
+        let url = start_script(&mut cluster).await;
+        let mut asker = TcpStream::connect(&url["http://".len()..]).expect("a listener");
+        asker.write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n").expect("it is read");
+        put(&url, "a", "b").await.expect("a put");
+        assert_eq!(http::get(&url, "/livez").status, 200);
+        drop(asker);
+        serves_and_stops(&mut cluster, &url).await;
+    };
+
+    tokio::join!(survives(&logs), metrics);
+    std::fs::remove_dir_all(scratch).expect("it is ours");
+}
+
+/// Sends `GET /metrics` on the HTTP/2 stream `id`, and waits for the headers of the response.
+fn request_metrics(stream: &mut TcpStream, id: u8) {
+    const HEADERS: u8 = 1;
+    const END_STREAM_AND_HEADERS: u8 = 5;
+
+    let fields = b"\x82\x86\x04\x08/metrics\x01\x09localhost";
+    let head = [0, 0, fields.len() as u8, HEADERS, END_STREAM_AND_HEADERS, 0, 0, 0, id];
+    stream.write_all(&[&head[..], fields].concat()).expect("it is read");
+
+    let mut head = [0; 9];
+    while head[3] != HEADERS {
+        stream.read_exact(&mut head).expect("a frame");
+        let mut payload = vec![0; usize::from(u16::from_be_bytes([head[1], head[2]]))];
+        stream.read_exact(&mut payload).expect("its payload");
+    }
+}
+
+/// While many pages wait for their readers, the member serves the same text again, instead of
+/// keeping a new one in memory for each request.
+#[tokio::test]
+async fn pages_of_metrics_that_nobody_reads_come_to_share_their_text() {
+    let (mut cluster, _) = prepare_script(r#"exec "$@""#);
+    let url = start_script(&mut cluster).await;
+    let mut stream = TcpStream::connect(&url["http://".len()..]).expect("a listener");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("a socket");
+
+    // HTTP/2 with a window of 0, so that no body can be sent.
+    let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\x06\x04\0\0\0\0\0\0\x04\0\0\0\0";
+    stream.write_all(preface).expect("it is read");
+    for id in (1..140).step_by(2) {
+        request_metrics(&mut stream, id);
+    }
+
+    // The count of these requests would move in a new text.
+    let checks = || {
+        http::get(&url, "/health");
+        metric_value(&http::get(&url, "/metrics").body, "etcd_server_health_success")
+    };
+    eventually(WAIT, "a text is shared", || checks() == checks());
+
+    serves_and_stops(&mut cluster, &url).await;
+}
+
+#[tokio::test]
+async fn a_supervisor_that_does_not_read_stops_nothing() {
+    let (mut cluster, dir) = prepare_script(r#"NOTIFY_SOCKET="$0/notify" exec "$@""#);
+    let _supervisor = UnixDatagram::bind(dir.join("notify")).expect("a socket");
+
+    // A new sender is refused only when the queue of the receiver is full.
+    let send = || {
+        let sender = UnixDatagram::unbound().expect("a socket");
+        sender.set_nonblocking(true).expect("a socket");
+        sender.send_to(b"x", dir.join("notify"))
+    };
+    while send().is_ok() {}
+
+    let url = start_script(&mut cluster).await;
+    serves_and_stops(&mut cluster, &url).await;
+}
+
+#[test]
+fn a_failure_and_a_panic_end_the_process_also_with_a_blocked_standard_error() {
+    let scratch = harness::scratch_dir("preload").expect("a directory");
+    let library = faults::library(&scratch).expect("it builds");
+    let panics = faults::launcher(&library, "NO_ENTROPY=1").join(" ");
+
+    let cases = [
+        (r#""$@" --no-such-flag 2>&3"#.to_string(), (Some(2), None), ""),
+        (r#""$@" --data-dir=/dev/null/x 2>&3"#.to_string(), (Some(1), None), "/dev/null/x"),
+        (format!(r#"{panics} "$@" 2>&3"#), (None, Some(6)), "panicked at"),
+    ];
+
+    let spawned = cases.map(|(command, ending, reason)| {
+        let script = format!("ulimit -c 0; {FULL_PIPE}; exec {command} --log-outputs=stderr,log");
+        let (mut cluster, dir) = prepare_script(&script);
+        cluster.spawn(0).expect("it starts");
+        (cluster, dir, ending, reason)
+    });
+
+    for (mut cluster, dir, ending, reason) in spawned {
+        let status = cluster.wait_exit(0, TIMEOUT).expect("a process").expect("it ends");
+        assert_eq!((status.code(), status.signal()), ending, "{reason}");
+        let log = std::fs::read_to_string(dir.join("log")).unwrap_or_default();
+        let is_reported = |line: &str| line.contains(r#""level":"fatal""#) && line.contains(reason);
+        assert!(reason.is_empty() || log.lines().any(is_reported), "{log}");
+    }
+    std::fs::remove_dir_all(scratch).expect("it is ours");
+}
+
+#[tokio::test]
+async fn signals_that_go_ignores_are_ignored_from_the_start_and_sigquit_ends_with_2() {
+    // The member waits for its configuration.
+    let (mut cluster, dir) = prepare_script(r#"mkfifo p; exec "$1" --config-file=p"#);
+    cluster.spawn(0).expect("it starts");
+    eventually(WAIT, "the pipe is made", || dir.join("p").exists());
+    let mut file = std::fs::File::create(dir.join("p")).expect("the member reads it");
+
+    let send_all = |cluster: &Cluster| {
+        for name in "HUP USR1 USR2 PIPE ALRM XCPU XFSZ VTALRM PROF 29 30 40".split(' ') {
+            cluster.signal(0, &format!("-{name}")).expect("a signal");
+        }
+    };
+    send_all(&cluster);
+
+    for flag in cluster.flags(0) {
+        writeln!(file, "{}", flag[2..].replacen('=', ": ", 1)).expect("the member lives");
+    }
+    drop(file);
+
+    let url = cluster.endpoints().remove(0);
+    assert!(wait_writable(&url, TIMEOUT).await, "{:?}", cluster.log(0));
+    send_all(&cluster);
+    put(&url, "a", "b").await.expect("a put");
+
+    cluster.signal(0, "-QUIT").expect("a signal");
+    assert_eq!(cluster.wait_exit(0, TIMEOUT).expect("a process").and_then(|s| s.code()), Some(2));
+}

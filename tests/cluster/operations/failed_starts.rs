@@ -1,0 +1,172 @@
+//! A member that can't start exits with an error that names the cause: a port in use, a directory
+//! of etcd, or a corrupt WAL. A torn write at the end of the WAL is no such cause.
+
+use crate::binary;
+use crate::support::client::{bounded, get_request, host, kv, put};
+use harness::Cluster;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// The timeout for a start or an exit on a busy machine.
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Checks that a member ends by itself with a failure. Returns its log.
+fn fails_to_start(cluster: &mut Cluster, index: usize) -> String {
+    cluster.spawn(index).expect("the binary runs");
+    let status = cluster.wait_exit(index, TIMEOUT).expect("a process to wait for");
+    let log = cluster.log(index).expect("the log");
+    let status = status.unwrap_or_else(|| panic!("still runs after {TIMEOUT:?}:\n{log}"));
+    assert!(!status.success(), "{status:?}:\n{log}");
+    assert!(!log.contains("panicked"), "an error, not a panic:\n{log}");
+    log
+}
+
+#[test]
+fn a_port_in_use_is_named() {
+    let holder = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+    let mut second = Cluster::prepare(&binary(), 1, &[]).expect("a second is prepared");
+    let taken = holder.members[0].client_url.clone();
+    second.members[0].client_url.clone_from(&taken);
+
+    let log = fails_to_start(&mut second, 0);
+    assert!(log.contains(host(&taken)), "the log names {taken}:\n{log}");
+    assert!(log.to_lowercase().contains("in use"), "{log}");
+}
+
+#[test]
+fn a_data_directory_that_cannot_be_made_is_named() {
+    let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("a member is prepared");
+    let blocker = cluster.members[0].dir.with_extension("file");
+    fs::write(&blocker, "not a directory").expect("a file in the way");
+    cluster.members[0].dir = blocker.join("data");
+
+    let log = fails_to_start(&mut cluster, 0);
+    assert!(log.contains(&*blocker.to_string_lossy()), "the log names the path:\n{log}");
+}
+
+#[test]
+fn a_directory_of_etcd_with_its_log_elsewhere_is_refused_with_the_import_command() {
+    let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("a member is prepared");
+    let dir = cluster.members[0].dir.clone();
+    fs::create_dir_all(dir.join("member/snap")).expect("a directory of etcd");
+    fs::write(dir.join("member/snap/db"), "its database").expect("a file");
+
+    let log = fails_to_start(&mut cluster, 0);
+    assert!(log.contains("detcdutl snapshot restore --skip-hash-check"), "{log}");
+    assert!(!dir.join("member/runs").exists(), "nothing was begun there");
+}
+
+#[test]
+fn a_log_of_etcd_is_not_reported_as_corrupt() {
+    let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("a member is prepared");
+    let wal = cluster.members[0].dir.with_extension("wal");
+    fs::create_dir_all(&wal).expect("a directory for the log");
+
+    // A checksum of 0, with which every log segment of etcd begins.
+    let begin = [4, 0, 0, 0, 0, 0, 0, 0x84, 8, 4, 16, 0, 0, 0, 0, 0];
+    let segment = wal.join("0000000000000000-0000000000000000.wal");
+    fs::write(&segment, begin).expect("a file");
+
+    let flag = format!("--wal-dir={}", wal.display());
+    cluster.spawn_with(0, &[&flag]).expect("the process starts");
+    let status = cluster.wait_exit(0, TIMEOUT).expect("its end").expect("it ends in time");
+    let log = cluster.log(0).expect("its log");
+
+    assert!(!status.success(), "{log}");
+    for part in ["holds the log of an etcd", "name both", "detcdutl snapshot restore"] {
+        assert!(log.contains(part), "{part}: {log}");
+    }
+    assert!(!log.contains("is corrupt"), "{log}");
+    assert_eq!(fs::read(&segment).expect("it is there"), begin, "it stays as it is");
+}
+
+/// All files below a directory whose path contains `part`.
+fn files_with(dir: &Path, part: &str) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(dir).expect("a directory").map(|entry| entry.expect("an entry")) {
+        let path = entry.path();
+        if path.is_dir() {
+            found.extend(files_with(&path, part));
+        } else if path.to_string_lossy().contains(part) {
+            found.push(path);
+        }
+    }
+    found
+}
+
+/// Finds these bytes in the log. Returns the file and the position.
+fn find(dir: &Path, needle: &[u8]) -> (PathBuf, usize) {
+    for path in files_with(dir, "wal") {
+        let bytes = fs::read(&path).expect("a readable file");
+        if let Some(at) = bytes.windows(needle.len()).position(|window| window == needle) {
+            return (path, at);
+        }
+    }
+    panic!("no file below {} holds {:?}", dir.display(), String::from_utf8_lossy(needle));
+}
+
+/// A member with some keys, which was killed.
+async fn killed_member() -> Cluster {
+    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+    let url = cluster.endpoints().remove(0);
+    for number in 0..20 {
+        put(&url, &format!("key-{number:02}"), &format!("value-{number:02}")).await.expect("a put");
+    }
+    cluster.kill(0).expect("the member dies");
+    cluster
+}
+
+#[tokio::test]
+async fn corruption_before_the_end_of_the_log_stops_the_member() {
+    let mut cluster = killed_member().await;
+
+    let (path, at) = find(&cluster.members[0].dir, b"value-05");
+    let mut bytes = fs::read(&path).expect("a readable file");
+    bytes[at] ^= 0x40;
+    fs::write(&path, &bytes).expect("a writable file");
+
+    let log = fails_to_start(&mut cluster, 0);
+    let name = path.file_name().expect("a file").to_string_lossy().into_owned();
+    assert!(log.contains(&name), "the log names {name}:\n{log}");
+
+    // The failed start has changed nothing, so the member starts once the byte is right again.
+    bytes[at] ^= 0x40;
+    fs::write(&path, &bytes).expect("a writable file");
+    cluster.spawn(0).expect("the member starts");
+    cluster.wait_ready(0, TIMEOUT).expect("with the corruption undone it serves");
+}
+
+#[tokio::test]
+async fn a_torn_end_of_the_log_is_cut() {
+    let mut cluster = killed_member().await;
+    let url = cluster.endpoints().remove(0);
+
+    cluster.spawn(0).expect("the member starts");
+    cluster.wait_ready(0, TIMEOUT).expect("the member serves");
+    let long = "the last value ".repeat(300);
+    put(&url, "last", &long).await.expect("a put");
+    cluster.kill(0).expect("the member dies");
+
+    let (path, at) = find(&cluster.members[0].dir, b"the last value ");
+    let mut bytes = fs::read(&path).expect("a readable file");
+
+    // A power cut keeps or loses whole sectors. Here the last write lost all sectors except its
+    // first.
+    bytes[at.next_multiple_of(512)..].fill(0);
+    fs::write(&path, &bytes).expect("a writable file");
+
+    cluster.spawn(0).expect("the member starts");
+    cluster.wait_ready(0, TIMEOUT).expect("a torn end is no corruption");
+    let read = bounded(kv(&url).range(get_request("key-19", false))).await.expect("a read");
+    assert_eq!(read.kvs[0].value.as_ref(), b"value-19");
+    let read = bounded(kv(&url).range(get_request("last", false))).await.expect("a read");
+    assert!(read.kvs.is_empty(), "half a value is no value");
+    put(&url, "after", "value").await.expect("a put after the cut");
+
+    cluster.kill(0).expect("the member dies");
+    cluster.spawn(0).expect("the member starts");
+    cluster.wait_ready(0, TIMEOUT).expect("the log is intact");
+    let read = bounded(kv(&url).range(get_request("after", false))).await.expect("a read");
+    assert_eq!(read.kvs.len(), 1, "the put after the cut is kept");
+}

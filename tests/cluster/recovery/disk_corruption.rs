@@ -1,0 +1,482 @@
+//! Tests of corrupt files. If a data file is corrupt while its member is running, the member still
+//! returns correct values and replaces the data file. If all checkpoints are corrupt while a member
+//! is down, it gets its state from another member.
+
+use crate::binary;
+use crate::support::client::{bounded, channel, get_request, kv};
+use crate::support::client::{leader, put, put_request, wait_writable};
+use crate::support::files::checkpoint_files;
+use crate::support::members::wait_state;
+use detcd_proto::etcdserverpb as pb;
+use detcd_storage::SegmentName;
+use harness::{Cluster, Run, Wait, detcdutl, signal};
+use pb::compare::{CompareResult, CompareTarget, TargetUnion};
+use pb::maintenance_client::MaintenanceClient;
+use pb::request_op::Request;
+use std::collections::BTreeMap;
+use std::fs;
+use std::fs::OpenOptions;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+/// Generous, because the machine may be busy.
+const TIMEOUT: Duration = Duration::from_secs(180);
+const KEYS: usize = 200;
+/// Bytes among the records of the first block, whatever these records are.
+const CORRUPT_BYTES: std::ops::Range<u64> = 100..110;
+
+/// The data files of a member, oldest first.
+fn data_files(data_dir: &Path) -> Vec<PathBuf> {
+    checkpoint_files(data_dir, "run")
+}
+
+/// The length of a file, or 0 if it has been removed.
+fn size_bytes(file: &Path) -> u64 {
+    fs::metadata(file).map_or(0, |found| found.len())
+}
+
+/// All values that a member returns.
+async fn read_all(url: &str) -> BTreeMap<Vec<u8>, Vec<u8>> {
+    let mut request = get_request("d/", false);
+    request.range_end = "d0".into();
+    let response = bounded(kv(url).range(request)).await.expect("a read of all");
+    response.kvs.iter().map(|kv| (kv.key.to_vec(), kv.value.to_vec())).collect()
+}
+
+/// Changes some bytes in the first block of a file.
+fn corrupt_file(data_file: &Path) {
+    let file =
+        OpenOptions::new().read(true).write(true).open(data_file).expect("the file is there");
+    for offset in CORRUPT_BYTES {
+        let mut byte = [0];
+        file.read_exact_at(&mut byte, offset).expect("a data file is longer");
+        file.write_all_at(&[byte[0] ^ 0x55], offset).expect("the disk takes a byte");
+    }
+}
+
+/// Three members, of which one follower has a corrupt data file.
+struct Corrupted {
+    cluster: Cluster,
+    leader_index: usize,
+    victim: usize,
+}
+
+/// Starts three members that keep no values in memory, writes, and corrupts a data file of one
+/// member.
+async fn corrupt_cluster(flag: &str) -> Corrupted {
+    let flags = ["--snapshot-count=50", "--resident-bytes=0", flag];
+    let cluster = Cluster::start(&binary(), 3, &flags).expect("three members start");
+    let urls = cluster.endpoints();
+    assert!(wait_writable(&urls[0], TIMEOUT).await, "a fresh cluster takes writes");
+
+    let leader_index = leader(&urls, TIMEOUT).await.expect("a leader");
+    for number in 0..KEYS {
+        let value = format!("{number:0>100}");
+        put(&urls[leader_index], &format!("d/{number}"), &value).await.expect("a put");
+    }
+
+    let victim = (leader_index + 1) % urls.len();
+    let data_dir = &cluster.members[victim].dir;
+    let begin = Instant::now();
+    let mut before = Vec::new();
+
+    // When no new data files appear any more, the largest one has values that no other data file
+    // has.
+    let largest = loop {
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        let now = data_files(data_dir);
+        if now == before
+            && let Some(largest) = now.iter().max_by_key(|file| size_bytes(file))
+        {
+            break largest.clone();
+        }
+        before = now;
+        assert!(begin.elapsed() < TIMEOUT, "no checkpoint was taken");
+    };
+
+    corrupt_file(&largest);
+    Corrupted { cluster, leader_index, victim }
+}
+
+/// Flips a bit in many bytes of a data file, except at its beginning and end.
+fn corrupt_blocks(data_file: &Path) {
+    const STRIDE: u64 = 64;
+    let file =
+        OpenOptions::new().read(true).write(true).open(data_file).expect("the file is there");
+    let length = file.metadata().expect("it is open").len();
+    let mut offset = STRIDE;
+    while offset + STRIDE < length {
+        let mut byte = [0];
+        file.read_exact_at(&mut byte, offset).expect("it is so long");
+        file.write_all_at(&[byte[0] ^ 0x55], offset).expect("the disk takes a byte");
+        offset += STRIDE;
+    }
+}
+
+/// Replaces the value `old` by `new`. The result depends on the value that the member has.
+async fn swap(url: &str, key: &str, old: &str, new: &str) {
+    let compare = pb::Compare {
+        result: CompareResult::Equal.into(),
+        target: CompareTarget::Value.into(),
+        key: key.to_string().into(),
+        target_union: Some(TargetUnion::Value(old.to_string().into())),
+        ..Default::default()
+    };
+
+    let put = pb::RequestOp { request: Some(Request::RequestPut(put_request(key, new))) };
+    let txn = pb::TxnRequest { compare: vec![compare], success: vec![put], ..Default::default() };
+    let swapped = bounded(kv(url).txn(txn)).await.expect("a quorum is there");
+    assert!(swapped.succeeded, "{key} was not {old}");
+}
+
+async fn wait_for_repair(cluster: &Cluster, victim: usize) {
+    cluster.wait_for_log(victim, "a corrupt data file was replaced", TIMEOUT).await;
+}
+
+#[tokio::test]
+async fn a_corrupt_value_is_not_served_and_comes_back_from_another_member() {
+    let Corrupted { mut cluster, leader_index, victim } =
+        corrupt_cluster("--scrub-bytes-per-second=0").await;
+    let urls = cluster.endpoints();
+    let expected = read_all(&urls[leader_index]).await;
+
+    assert_eq!(read_all(&urls[victim]).await, expected, "what is read is what was written");
+    wait_for_repair(&cluster, victim).await;
+
+    // The new data file is complete, so the member can start from it.
+    cluster.kill(victim).expect("the member dies");
+    cluster.spawn(victim).expect("the member starts again");
+    cluster.wait_ready(victim, TIMEOUT).expect("the member serves again");
+    assert_eq!(read_all(&urls[victim]).await, expected);
+}
+
+/// The largest data file of a member.
+fn largest(data_dir: &Path) -> PathBuf {
+    let files = data_files(data_dir).into_iter();
+    files.max_by_key(|file| size_bytes(file)).expect("a member has data files")
+}
+
+async fn hash_kv(url: &str, revision: i64) -> u32 {
+    let mut client = MaintenanceClient::new(channel(url));
+    bounded(client.hash_kv(pb::HashKvRequest { revision })).await.expect("a hash").hash
+}
+
+#[tokio::test]
+async fn a_stream_and_a_hash_wait_for_the_repair_as_well() {
+    let Corrupted { cluster, leader_index, victim } =
+        corrupt_cluster("--scrub-bytes-per-second=0").await;
+    let urls = cluster.endpoints();
+
+    let mut request = get_request("d/", false);
+    request.range_end = "d0".into();
+
+    let mut stream = bounded(kv(&urls[victim]).range_stream(request)).await.expect("a stream");
+    let mut found = BTreeMap::new();
+    while let Some(response) = stream.message().await.expect("what was corrupt comes back") {
+        let kvs = response.range_response.expect("a part of the range").kvs;
+        found.extend(kvs.iter().map(|kv| (kv.key.to_vec(), kv.value.to_vec())));
+    }
+    assert_eq!(found, read_all(&urls[leader_index]).await);
+
+    wait_for_repair(&cluster, victim).await;
+    corrupt_file(&largest(&cluster.members[victim].dir));
+    let response = put(&urls[victim], "last", "put").await.expect("a put");
+    let revision = response.header.expect("a header").revision;
+
+    // HashKV is local, and the follower that responded may have applied the put before the leader.
+    read_all(&urls[leader_index]).await;
+    assert_eq!(
+        hash_kv(&urls[victim], revision).await,
+        hash_kv(&urls[leader_index], revision).await
+    );
+}
+
+#[tokio::test]
+async fn the_scrub_finds_corruption_that_nobody_reads() {
+    let Corrupted { cluster, victim, .. } =
+        corrupt_cluster("--scrub-bytes-per-second=100000000").await;
+    wait_for_repair(&cluster, victim).await;
+}
+
+#[tokio::test]
+async fn a_member_that_lacks_a_value_which_all_others_have_compacted_is_rebuilt() {
+    let Corrupted { cluster, leader_index, victim } =
+        corrupt_cluster("--scrub-bytes-per-second=0").await;
+    let urls = cluster.endpoints();
+
+    let pid = cluster.pids()[victim];
+    signal(pid, "-STOP");
+    for file in data_files(&cluster.members[victim].dir) {
+        corrupt_blocks(&file);
+    }
+
+    // To apply these transactions, the stopped member needs the values that it has lost.
+    let mut revision = 0;
+    for number in 0..KEYS {
+        swap(&urls[leader_index], &format!("d/{number}"), &format!("{number:0>100}"), "new").await;
+        let response = put(&urls[leader_index], "d/last", "new").await.expect("a put");
+        revision = response.header.expect("a header").revision;
+    }
+
+    for url in urls.iter().filter(|url| **url != urls[victim]) {
+        let compact = pb::CompactionRequest { revision, physical: true };
+
+        // The second call fails because the compaction is already done.
+        let _done = bounded(kv(url).compact(compact)).await;
+    }
+    signal(pid, "-CONT");
+    cluster.wait_for_log(victim, "a corrupt value can't be repaired", TIMEOUT).await;
+    cluster.wait_for_log(victim, "the state of this member is trusted", TIMEOUT).await;
+
+    let expected = read_all(&urls[leader_index]).await;
+    assert!(expected.values().all(|value| value == b"new"));
+    assert_eq!(read_all(&urls[victim]).await, expected);
+}
+
+/// Values of this size fill more than one segment of the log. So its beginning is released, and
+/// only the checkpoints have the state there.
+const LARGE_BYTES: usize = 1 << 20;
+const LARGE_COUNT: usize = 110;
+const LARGE_KEYS: usize = 20;
+
+/// Starts members and writes until every log has released its first entry.
+async fn with_released_logs(members: usize) -> Cluster {
+    let cluster = start_members(members).await;
+    put_large(&cluster, 0..LARGE_COUNT).await;
+    wait_for_release(&cluster, 1).await;
+    cluster
+}
+
+async fn start_members(members: usize) -> Cluster {
+    let flags = ["--snapshot-count=15", "--scrub-bytes-per-second=0"];
+    let cluster = Cluster::start(&binary(), members, &flags).expect("the members start");
+    assert!(wait_writable(&cluster.endpoints()[0], TIMEOUT).await, "a fresh cluster takes writes");
+    cluster
+}
+
+/// Writes these large values through the first member.
+async fn put_large(cluster: &Cluster, numbers: std::ops::Range<usize>) {
+    let url = cluster.endpoints()[0].clone();
+    let begin = Instant::now();
+    for number in numbers {
+        let value = number.to_string().repeat(LARGE_BYTES / number.to_string().len());
+
+        // The leader may be down. Writing the same value twice gives the same state.
+        while let Err(status) = put(&url, &format!("d/{}", number % LARGE_KEYS), &value).await {
+            assert!(begin.elapsed() < TIMEOUT, "{status:?}");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }
+}
+
+/// Waits until no running member has this entry in its log any more.
+async fn wait_for_release(cluster: &Cluster, entry: u64) {
+    let begin = Instant::now();
+    let log = |index: usize| cluster.members[index].dir.join("member/wal");
+    let holds = |index: usize| cluster.is_running(index) && holds_entry(&log(index), entry);
+    while (0..cluster.members.len()).any(holds) {
+        assert!(begin.elapsed() < TIMEOUT, "no log was released");
+
+        // A log is released by checkpoints, and these need writes. A failed one does no harm.
+        let _written = put(&cluster.endpoints()[0], "more", "writes").await;
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+}
+
+fn holds_entry(dir: &Path, entry: u64) -> bool {
+    let files = fs::read_dir(dir).expect("a member has a log");
+    let names = files.map(|file| file.expect("a readable directory").file_name());
+    let mut segments = names.filter_map(|name| SegmentName::parse(name.to_str()?));
+    segments.any(|segment| segment.first_index <= entry)
+}
+
+/// Flips bits in all checkpoint files of a member with this extension.
+fn corrupt_all(data_dir: &Path, ending: &str) {
+    let paths = checkpoint_files(data_dir, ending);
+    assert!(!paths.is_empty(), "there is nothing to corrupt");
+
+    for path in &paths {
+        corrupt_file(path);
+    }
+}
+
+/// Whether a member has logged this text since its last start.
+fn has_logged(cluster: &Cluster, member: usize, text: &str) -> bool {
+    cluster.log(member).expect("the member writes a log").contains(text)
+}
+
+/// Starts a member with corrupt checkpoints, kills it while it fetches its state, and starts it
+/// again. Then it must return the same data as the other members.
+async fn interrupt_rebuild(cluster: &mut Cluster, victim: usize) {
+    const REBUILDING: &str = "rebuilding the state from another member";
+    cluster.spawn(victim).expect("the member starts");
+    cluster.wait_for_log(victim, REBUILDING, Wait::up_to(TIMEOUT).pause_ms(5)).await;
+    assert!(
+        has_logged(cluster, victim, "no checkpoint can be loaded"),
+        "{:?}",
+        cluster.log(victim)
+    );
+    cluster.kill(victim).expect("the member dies");
+    cluster.spawn(victim).expect("the member starts again");
+    cluster.wait_ready(victim, TIMEOUT).expect("the member serves again");
+}
+
+#[tokio::test]
+async fn a_member_whose_checkpoints_are_all_corrupt_takes_the_state_of_another() {
+    let mut cluster = with_released_logs(3).await;
+    let urls = cluster.endpoints();
+    let leader_index = leader(&urls, TIMEOUT).await.expect("a leader");
+    let victim = (leader_index + 1) % urls.len();
+
+    let data_dir = cluster.members[victim].dir.clone();
+    let expected = read_all(&urls[leader_index]).await;
+    assert_eq!(expected.len(), LARGE_KEYS);
+
+    for ending in ["manifest", "run"] {
+        cluster.kill(victim).expect("the member dies");
+        corrupt_all(&data_dir, ending);
+        interrupt_rebuild(&mut cluster, victim).await;
+        assert!(read_all(&urls[victim]).await == expected, "after corruption of each {ending}");
+    }
+
+    put(&urls[victim], "after", "it").await.expect("the member takes part");
+}
+
+#[tokio::test]
+async fn a_lone_member_whose_checkpoints_are_all_corrupt_says_so_and_ends() {
+    let mut cluster = with_released_logs(1).await;
+    cluster.kill(0).expect("the member dies");
+    corrupt_all(&cluster.members[0].dir.clone(), "manifest");
+
+    cluster.spawn(0).expect("the process starts");
+    let exit = cluster.wait_exit(0, TIMEOUT).expect("it ends").expect("in time");
+    assert!(!exit.success(), "{exit:?}");
+    let log = cluster.log(0).expect("the member writes a log");
+    for part in [".manifest is corrupt at byte", "no other member", "restore a backup"] {
+        assert!(log.contains(part), "{part}: {log}");
+    }
+}
+
+/// Kills the first two of three members and corrupts all their checkpoints.
+fn lose_two_states(cluster: &mut Cluster) {
+    for index in [0, 1] {
+        cluster.kill(index).expect("the member dies");
+        corrupt_all(&cluster.members[index].dir.clone(), "manifest");
+    }
+}
+
+fn start_all(cluster: &mut Cluster) {
+    for index in 0..cluster.members.len() {
+        cluster.spawn(index).expect("the member starts");
+    }
+}
+
+#[tokio::test]
+async fn a_majority_without_a_state_goes_on_from_one_that_lags() {
+    let mut cluster = with_released_logs(3).await;
+    let urls = cluster.endpoints();
+
+    cluster.kill(2).expect("the member dies");
+    put_large(&cluster, LARGE_COUNT..LARGE_COUNT + 3).await;
+    put(&urls[0], "d/last", "acknowledged by a majority").await.expect("a put");
+    let expected = read_all(&urls[1]).await;
+
+    lose_two_states(&mut cluster);
+    start_all(&mut cluster);
+    for index in 0..3 {
+        cluster.wait_ready(index, TIMEOUT).expect("the member serves again");
+    }
+
+    for index in [0, 1] {
+        assert!(
+            has_logged(&cluster, index, "no checkpoint can be loaded"),
+            "{:?}",
+            cluster.log(index)
+        );
+    }
+    for url in &urls {
+        assert!(read_all(url).await == expected, "at {url}");
+    }
+
+    put(&urls[2], "after", "it").await.expect("all take part");
+}
+
+/// Streams a backup into a file, as `etcdctl snapshot save` does.
+async fn save(url: &str, file: &Path) {
+    let mut client = MaintenanceClient::new(channel(url));
+    let response = bounded(client.snapshot(pb::SnapshotRequest {})).await.expect("a backup");
+    let mut stream = response;
+    let mut bytes = Vec::new();
+    while let Some(piece) = stream.message().await.expect("a whole backup") {
+        bytes.extend_from_slice(&piece.blob);
+    }
+    fs::write(file, bytes).expect("space for a backup");
+}
+
+/// Restores the data directory of every member from a backup, as the runbook describes.
+fn restore(cluster: &Cluster, file: &Path) {
+    let all: Vec<String> =
+        cluster.members.iter().map(|m| format!("{}={}", m.name, m.peer_url)).collect();
+    for member in &cluster.members {
+        let broken = member.dir.with_extension("broken");
+        fs::rename(&member.dir, &broken).expect("what was there is kept");
+        detcdutl()
+            .args(["snapshot", "restore"])
+            .arg(file)
+            .args(["--name", &member.name, "--initial-cluster", &all.join(",")])
+            .args(["--initial-cluster-token", "test"])
+            .args(["--initial-advertise-peer-urls", &member.peer_url])
+            .arg("--data-dir")
+            .arg(&member.dir)
+            .run_ok();
+    }
+}
+
+#[tokio::test]
+async fn entries_that_no_member_has_any_more_are_given_up_with_a_forced_cluster() {
+    let mut cluster = start_members(3).await;
+    let urls = cluster.endpoints();
+    put_large(&cluster, 0..20).await;
+    let expected = read_all(&urls[2]).await;
+    assert!(!expected.is_empty());
+
+    // The third member misses entries, which the others then release from their logs.
+    cluster.kill(2).expect("the member dies");
+    put_large(&cluster, 20..23).await;
+    let mut client = MaintenanceClient::new(channel(&urls[0]));
+    let missed = bounded(client.status(pb::StatusRequest {})).await.expect("a status").raft_index;
+    put_large(&cluster, 23..LARGE_COUNT + 20).await;
+    wait_for_release(&cluster, missed).await;
+
+    lose_two_states(&mut cluster);
+    start_all(&mut cluster);
+
+    // No member's state reaches the first entry in the logs of the others.
+    cluster.wait_for_log(0, "cannot rebuild this member's state", TIMEOUT).await;
+    wait_state(&urls[2], "catching-up").await;
+    put(&urls[2], "key", "value").await.expect_err("nobody leads");
+
+    // The operator makes a backup of the member that lags, and restores all members from it.
+    for index in 0..3 {
+        cluster.kill(index).expect("the member dies");
+    }
+    cluster.spawn_with(2, &["--force-new-cluster"]).expect("the member that lags starts alone");
+    cluster.wait_ready(2, TIMEOUT).expect("it serves what it has");
+
+    let file = cluster.members[2].dir.with_extension("db");
+    save(&urls[2], &file).await;
+    assert!(read_all(&urls[2]).await == expected, "it has all that it had before it lagged");
+
+    for index in 0..3 {
+        cluster.kill(index).expect("the member dies");
+    }
+    restore(&cluster, &file);
+    start_all(&mut cluster);
+
+    for (index, url) in urls.iter().enumerate() {
+        cluster.wait_ready(index, TIMEOUT).expect("the member serves again");
+        assert!(read_all(url).await == expected, "at {index}");
+    }
+    put(&urls[0], "after", "it").await.expect("a new cluster takes writes");
+}

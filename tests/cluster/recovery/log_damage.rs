@@ -1,0 +1,341 @@
+//! Tests of damage to the write-ahead log. A member of a cluster heals by itself. A single member
+//! and a damaged majority stop, and `detcdutl salvage` keeps what is left.
+
+use crate::binary;
+use crate::support::client::{bounded, channel, get_request, keys_with_prefix, kv};
+use crate::support::client::{leader, put, put_request, status, wait_writable};
+use crate::support::files::{
+    checkpoint_files, edit_wal, flip_wal_end, flip_wal_value, last_segment,
+};
+use crate::support::members::{start_three, wait_state};
+use crate::support::tools::{restore, salvage};
+use crate::support::values::defragment;
+use detcd_proto::etcdserverpb::cluster_client::ClusterClient;
+use harness::{Cluster, eventually_async};
+use rand::SeedableRng;
+use rand::distr::{Alphanumeric, SampleString};
+use rand::rngs::SmallRng;
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+const TIMEOUT: Duration = Duration::from_secs(180);
+const KEYS: usize = 40;
+
+async fn fill(url: &str) {
+    for number in 0..KEYS {
+        put(url, &format!("key/{number:02}"), &format!("value-{number:02}")).await.expect("a put");
+    }
+}
+
+/// Zeroes the last 4 KiB of the WAL, as a disk does that loses synced writes.
+fn zero_tail(dir: &Path) {
+    edit_wal(dir, |bytes, end| bytes[end / 512 * 512 - 4096..].fill(0));
+}
+
+#[tokio::test]
+async fn a_follower_heals_any_damage_of_its_log() {
+    let (mut cluster, urls) = start_three(&["--election-timeout=4000"]).await;
+    let leader_index = leader(&urls, TIMEOUT).await.expect("a leader");
+    let victim = (leader_index + 1) % 3;
+    let dir = cluster.members[victim].dir.clone();
+
+    type Damage = fn(&Path);
+    let damages: [(Damage, &str); 5] = [
+        (|dir| flip_wal_value(dir, "value-20"), "does not campaign until"),
+        (flip_wal_end, "counts for no quorum"),
+        (zero_tail, "has lost log entries"),
+        (|dir| fs::remove_file(last_segment(dir)).unwrap(), "of the log is gone"),
+        (|dir| fs::remove_dir_all(dir.join("member/wal")).unwrap(), "of the log is gone"),
+    ];
+
+    for (damage, text) in damages {
+        fill(&urls[victim]).await;
+        cluster.kill(victim).expect("it dies");
+        damage(&dir);
+
+        cluster.spawn(victim).expect("it starts");
+        cluster.wait_for_log(victim, text, TIMEOUT).await;
+        cluster.wait_for_log(victim, "has recovered what its disk had lost", TIMEOUT).await;
+        wait_state(&urls[victim], "serving").await;
+        assert_eq!(keys_with_prefix(&urls[victim], "key/").await.len(), KEYS, "after {text}");
+    }
+
+    cluster.kill(leader_index).expect("the leader dies");
+    assert!(wait_writable(&urls[victim], TIMEOUT).await, "it votes and counts again");
+    let names = fs::read_dir(dir.join("member/wal")).unwrap().map(|it| it.unwrap().file_name());
+    assert!(!names.into_iter().any(|name| name.to_string_lossy().ends_with(".damaged")));
+}
+
+#[tokio::test]
+async fn a_first_member_that_loses_its_whole_log_remembers_that_it_is_not_alone() {
+    let flags = ["--strict-reconfig-check=false"];
+    let mut cluster = Cluster::start(&binary(), 1, &flags).expect("a member starts");
+    for _ in 0..2 {
+        let new = cluster.add().expect("ports are free");
+        let peer_ur_ls = vec![cluster.members[new].peer_url.clone()];
+        let request = detcd_proto::etcdserverpb::MemberAddRequest { peer_ur_ls, is_learner: false };
+        let mut client = ClusterClient::new(channel(&cluster.members[0].client_url));
+        bounded(client.member_add(request)).await.expect("it is added");
+        cluster.join(new, &(0..new).collect::<Vec<_>>()).expect("it joins");
+    }
+
+    let url = cluster.endpoints().remove(0);
+    fill(&url).await;
+
+    cluster.kill(0).expect("it dies");
+    fs::remove_file(last_segment(&cluster.members[0].dir)).expect("it is ours");
+    cluster.spawn(0).expect("it starts");
+
+    cluster.wait_for_log(0, "has recovered what its disk had lost", TIMEOUT).await;
+    wait_state(&url, "serving").await;
+    assert_eq!(keys_with_prefix(&url, "key/").await.len(), KEYS);
+}
+
+#[tokio::test]
+async fn a_running_member_writes_a_deleted_log_again() {
+    let (mut cluster, urls) = start_three(&[]).await;
+    fill(&urls[0]).await;
+
+    fs::remove_file(last_segment(&cluster.members[0].dir)).expect("it is ours");
+    cluster.wait_for_log(0, "the damaged log was replaced", TIMEOUT).await;
+    cluster.kill(0).expect("it dies");
+    assert!(salvage(&cluster.members[0].dir, &[]).contains("lost     nothing"));
+}
+
+#[tokio::test]
+async fn the_scrub_repairs_the_log_and_the_vote_files_of_an_idle_single_member() {
+    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+    let url = cluster.endpoints().remove(0);
+    let dir = cluster.members[0].dir.clone();
+    fill(&url).await;
+
+    flip_wal_value(&dir, "value-20");
+    fs::remove_file(dir.join("member/vote.1")).expect("it is ours");
+    cluster.wait_for_log(0, "the damaged log was replaced", TIMEOUT).await;
+
+    cluster.kill(0).expect("it dies");
+    assert!(dir.join("member/vote.1").exists());
+    cluster.spawn(0).expect("it starts");
+    cluster.wait_ready(0, TIMEOUT).expect("it serves");
+    assert_eq!(keys_with_prefix(&url, "key/").await.len(), KEYS);
+}
+
+#[tokio::test]
+async fn a_single_member_skips_damage_that_a_checkpoint_covers() {
+    let mut cluster = Cluster::start(&binary(), 1, &["--snapshot-count=10"]).expect("it starts");
+    let url = cluster.endpoints().remove(0);
+    let dir = cluster.members[0].dir.clone();
+    fill(&url).await;
+    while checkpoint_files(&dir, "manifest").is_empty() {
+        fill(&url).await;
+    }
+
+    cluster.kill(0).expect("it dies");
+    flip_wal_value(&dir, "value-00");
+
+    cluster.spawn(0).expect("it starts");
+    cluster.wait_ready(0, TIMEOUT).expect("it serves");
+    cluster.wait_for_log(0, "no needed entry is lost", TIMEOUT).await;
+    assert_eq!(keys_with_prefix(&url, "key/").await.len(), KEYS);
+}
+
+/// Checks that a member exits with this text in its log, and recommends a salvage.
+fn stops_with(cluster: &mut Cluster, member: usize, text: &str) {
+    let status = cluster.wait_exit(member, TIMEOUT).expect("it is ours");
+    let log = cluster.log(member).expect("its log");
+    assert_eq!(status.and_then(|status| status.code()), Some(1), "{log}");
+    assert!(log.contains(text) && log.contains("detcdutl salvage"), "{log}");
+}
+
+#[tokio::test]
+async fn a_single_member_stops_and_is_salvaged() {
+    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+    let url = cluster.endpoints().remove(0);
+    let dir = cluster.members[0].dir.clone();
+    fill(&url).await;
+    let last = status(&url).await.expect("a status").raft_index;
+
+    cluster.kill(0).expect("it dies");
+    flip_wal_value(&dir, "value-30");
+
+    let report = salvage(&dir, &[]);
+    assert!(report.contains(&format!("lost     entries {} to {last}\n", last - 9)), "{report}");
+
+    cluster.spawn(0).expect("it starts");
+    stops_with(&mut cluster, 0, "no other member");
+
+    salvage(&dir, &["--write"]);
+    cluster.spawn(0).expect("it starts");
+    cluster.wait_ready(0, TIMEOUT).expect("it serves");
+    assert_eq!(keys_with_prefix(&url, "key/").await.len(), 30);
+}
+
+/// Has a single member drop the entries that its checkpoint covers, by damage to one of them.
+fn drop_covered_log(cluster: &mut Cluster, covered_key: &str) {
+    cluster.kill(0).expect("it dies");
+    flip_wal_value(&cluster.members[0].dir, covered_key);
+    cluster.spawn(0).expect("it starts");
+    cluster.wait_ready(0, TIMEOUT).expect("it serves");
+}
+
+/// Whether a member has written the hint file of a data file.
+fn has_hint_file(dir: &Path) -> bool {
+    let Ok(mut entries) = fs::read_dir(dir.join("member/runs/outlines")) else { return false };
+    entries.any(|entry| entry.unwrap().path().extension().is_some_and(|end| end == "run"))
+}
+
+/// Flips a bit in the middle of a member's largest data file.
+fn corrupt_largest_data_file(dir: &Path) {
+    let path =
+        checkpoint_files(dir, "run").into_iter().max_by_key(|it| it.metadata().unwrap().len());
+    let path = path.expect("a data file");
+
+    let mut bytes = fs::read(&path).expect("it is there");
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    fs::write(&path, bytes).expect("it is ours");
+}
+
+/// The revisions that a line in the report of a salvage names as lost.
+fn lost_revisions(line: &str) -> Option<std::ops::RangeInclusive<i64>> {
+    let (_, revisions) = line.split_once("changes of revisions ")?;
+    let (first, last) = revisions.split_once(" to ")?;
+    Some(first.parse().ok()?..=last.parse().ok()?)
+}
+
+/// A salvage loses one block of a corrupt data file, and its report names exactly the lost keys.
+#[tokio::test]
+async fn what_is_left_of_a_corrupt_data_file_becomes_a_backup() {
+    // Only large values get a hint file, which names the keys of a lost block.
+    for (value_bytes, count) in [(20_000, 120), (300, 400)] {
+        let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+        let url = cluster.endpoints().remove(0);
+        let dir = cluster.members[0].dir.clone();
+
+        let mut written = BTreeMap::new();
+        for number in 0..count {
+            let key = format!("key/{number:03}");
+            let mut rng = SmallRng::seed_from_u64(number);
+            let value = Alphanumeric.sample_string(&mut rng, value_bytes);
+            put(&url, &key, &value).await.expect("a put");
+            written.insert(key, (status(&url).await.unwrap().header.unwrap().revision, value));
+        }
+
+        defragment(&url).await;
+        eventually_async(TIMEOUT, "a hint file is written", async || {
+            value_bytes < 512 || has_hint_file(&dir)
+        })
+        .await;
+
+        drop_covered_log(&mut cluster, &format!("key/{:03}", count - 2));
+        put(&url, "key/in-the-log", "last").await.expect("a put");
+        written.insert("key/in-the-log".into(), (i64::MAX, "last".into()));
+        cluster.kill(0).expect("it dies");
+
+        corrupt_largest_data_file(&dir);
+
+        let file = dir.with_file_name("salvaged.db");
+
+        let report = salvage(&dir, &["--backup", file.to_str().expect("it is text")]);
+        cluster.wipe(0).expect("its directory is removed");
+        restore(&cluster, 0, &file, &["--bump-revision=1000", "--mark-compacted"]);
+        cluster.spawn(0).expect("it starts");
+        cluster.wait_ready(0, TIMEOUT).expect("it serves");
+
+        let gap = report.lines().find_map(lost_revisions);
+        assert_eq!(gap.is_some(), value_bytes < 512, "{report}");
+
+        let mut lost = 0;
+        for (key, (revision, value)) in &written {
+            let is_lost = report.contains(&format!("lost     the key \"{key}\""))
+                || gap.as_ref().is_some_and(|gap| gap.contains(revision));
+            let read = bounded(kv(&url).range(get_request(key, false))).await.expect("a read");
+            let found = read.kvs.first().map(|kv| &kv.value[..]);
+            let expected = if is_lost { None } else { Some(value.as_bytes()) };
+            assert!(found == expected, "{key} after {report}");
+            lost += usize::from(is_lost);
+        }
+        assert!((1..=(16 << 10) / value_bytes + 1).contains(&lost), "one block: {report}");
+    }
+}
+
+#[tokio::test]
+async fn a_salvaged_backup_names_the_keys_whose_transactions_are_in_doubt() {
+    use detcd_proto::etcdserverpb::{self as pb, compare, request_op::Request};
+    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+    let url = cluster.endpoints().remove(0);
+    let dir = cluster.members[0].dir.clone();
+    fill(&url).await;
+    defragment(&url).await;
+    drop_covered_log(&mut cluster, "key/38");
+
+    // Without its key the delete takes no revision, so the compare fails.
+    let delete = pb::DeleteRangeRequest { key: "key/00".into(), ..Default::default() };
+    bounded(kv(&url).delete_range(delete)).await.expect("a delete");
+    put(&url, "later", "old").await.expect("a put");
+    let revision = status(&url).await.unwrap().header.unwrap().revision;
+
+    let compare = vec![pb::Compare {
+        key: "later".into(),
+        target: compare::CompareTarget::Mod.into(),
+        target_union: Some(compare::TargetUnion::ModRevision(revision)),
+        ..Default::default()
+    }];
+    let request = Some(Request::RequestPut(put_request("later", "new")));
+    let txn = pb::TxnRequest { compare, success: vec![pb::RequestOp { request }], failure: vec![] };
+    assert!(bounded(kv(&url).txn(txn)).await.expect("a transaction").succeeded);
+
+    cluster.kill(0).expect("it dies");
+    let backup = |name| salvage(&dir, &["--backup", dir.with_file_name(name).to_str().unwrap()]);
+    assert!(backup("whole.db").contains("lost     no entry\nsaved    40 keys"));
+
+    for path in &checkpoint_files(&dir, "run") {
+        fs::remove_file(path).expect("it is ours");
+    }
+    let report = backup("rest.db");
+    assert!(
+        report.contains("revisions 2 to 41\n") && report.contains("doubtful the key \"later\"")
+    );
+}
+
+#[tokio::test]
+async fn a_damaged_majority_stops_unless_it_can_prove_that_nothing_is_lost() {
+    let (mut cluster, urls) = start_three(&[]).await;
+    let intact = leader(&urls, TIMEOUT).await.expect("a leader");
+    let damaged = [(intact + 1) % 3, (intact + 2) % 3];
+
+    // All members stop with equal logs, and two of them come back with damage.
+    let mut restart = async |damage: fn(&Path)| {
+        fill(&urls[intact]).await;
+        for url in &urls {
+            keys_with_prefix(url, "key/").await;
+        }
+        for member in 0..3 {
+            cluster.kill(member).expect("it dies");
+        }
+        for member in &damaged {
+            damage(&cluster.members[*member].dir);
+        }
+        for member in 0..3 {
+            cluster.spawn(member).expect("it starts");
+        }
+        cluster.wait_for_log(damaged[0], "the log is damaged", TIMEOUT).await;
+    };
+
+    restart(|dir| flip_wal_value(dir, "value-20")).await;
+    for url in &urls {
+        wait_state(url, "serving").await;
+    }
+
+    restart(flip_wal_end).await;
+    for member in &damaged {
+        stops_with(&mut cluster, *member, "none can be elected");
+    }
+
+    cluster.kill(intact).expect("it dies");
+    cluster.spawn_with(damaged[0], &["--force-new-cluster"]).expect("it starts");
+    cluster.wait_ready(damaged[0], TIMEOUT).expect("it serves");
+    assert_eq!(keys_with_prefix(&urls[damaged[0]], "key/").await.len(), KEYS);
+}

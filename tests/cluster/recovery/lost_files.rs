@@ -1,0 +1,65 @@
+//! Tests of checkpoint files that are deleted, cut, zeroed or replaced.
+
+use crate::binary;
+use crate::support::client::leader;
+use crate::support::files::{checkpoint_files, is_intact};
+use crate::support::timeouts::LONG_TIMEOUT;
+use crate::support::values::{DATA_FILE_VALUES, check_values, defragment, fill_data_files};
+use harness::{Cluster, eventually_async};
+use std::fs;
+use std::fs::File;
+use std::path::Path;
+
+#[tokio::test]
+async fn a_lone_member_writes_deleted_files_again_while_it_has_them_open() {
+    let mut cluster = Cluster::start(&binary(), 1, &["--resident-bytes=0"]).expect("it starts");
+    let url = fill_data_files(&cluster, 0).await;
+    let dir = cluster.members[0].dir.clone();
+
+    for extension in ["run", "manifest"] {
+        for path in &checkpoint_files(&dir, extension) {
+            fs::remove_file(path).expect("it is there");
+        }
+        eventually_async(LONG_TIMEOUT, "the checkpoints are written again", || is_intact(&dir))
+            .await;
+    }
+
+    cluster.kill(0).expect("it ends");
+    cluster.spawn(0).expect("it starts");
+    check_values(&url, 0..DATA_FILE_VALUES).await;
+}
+
+fn set_len(path: &Path, len: u64) {
+    let file = File::options().write(true).open(path).expect("it is there");
+    file.set_len(len).expect("the disk works");
+}
+
+#[tokio::test]
+async fn files_that_are_lost_in_any_way_come_back_from_other_members() {
+    let flags = ["--resident-bytes=0", "--scrub-bytes-per-second=1000000000"];
+    let mut cluster = Cluster::start(&binary(), 3, &flags).expect("they start");
+    let victim = (leader(&cluster.endpoints(), LONG_TIMEOUT).await.expect("a leader") + 1) % 3;
+    let url = fill_data_files(&cluster, victim).await;
+    let dir = cluster.members[victim].dir.clone();
+
+    for path in &checkpoint_files(&dir, "run") {
+        set_len(path, 1000);
+    }
+    check_values(&url, 0..DATA_FILE_VALUES).await;
+    eventually_async(LONG_TIMEOUT, "the cut files are replaced", || is_intact(&dir)).await;
+
+    let delete: fn(&Path) = |path| fs::remove_file(path).expect("it is there");
+    let empty: fn(&Path) = |path| set_len(path, 0);
+    for (extension, lose) in [("run", delete), ("manifest", delete), ("manifest", empty)] {
+        defragment(&url).await;
+        cluster.kill(victim).expect("it ends");
+        for path in &checkpoint_files(&dir, extension) {
+            lose(path);
+        }
+
+        cluster.spawn(victim).expect("it starts");
+        cluster.wait_ready(victim, LONG_TIMEOUT).expect("it serves again");
+        check_values(&url, 0..DATA_FILE_VALUES).await;
+        eventually_async(LONG_TIMEOUT, "both checkpoints are intact", || is_intact(&dir)).await;
+    }
+}

@@ -1,0 +1,257 @@
+//! Faults that Raft does not survive: a majority goes back to old copies, or a member is wiped
+//! beside one without a quorum. No member may destroy data then, and the operator must be told.
+
+use crate::binary;
+use crate::support::client::{bounded, channel, keys_with_prefix, put, status};
+use crate::support::files::{checkpoint_files, flip_wal_value};
+use crate::support::members::{assert_start_fails, move_leader, wait_logged, wait_state, wipe};
+use crate::support::timeouts::LONG_TIMEOUT;
+use crate::support::tools::{doctor, output_of, restore, salvage, with_backup};
+use detcd_proto::etcdserverpb as pb;
+use harness::{Cluster, Run, eventually_async};
+use pb::cluster_client::ClusterClient;
+use std::fs;
+use std::process::Command;
+
+async fn put_keys(url: &str, prefix: &str, count: usize) {
+    for number in 0..count {
+        put(url, &format!("{prefix}/{number}"), &format!("{prefix}-{number}"))
+            .await
+            .expect("a put");
+    }
+}
+
+fn start(cluster: &mut Cluster, members: &[usize]) {
+    for member in members {
+        cluster.spawn(*member).expect("it starts");
+    }
+    for member in members {
+        cluster.wait_ready(*member, LONG_TIMEOUT).expect("it serves");
+    }
+}
+
+/// Stops a member with SIGTERM, and waits until it has exited.
+fn stop(cluster: &mut Cluster, member: usize) {
+    cluster.terminate(member).expect("it runs");
+    cluster.wait_exit(member, LONG_TIMEOUT).expect("it is ours").expect("it ends");
+}
+
+/// Runs members 0 and 1 from old copies, in the same term in which member 2, which is down, has
+/// committed 50 keys that they lack.
+async fn rolled_back_majority() -> Cluster {
+    // A split vote gives the two histories different terms, which is an easier case.
+    for _ in 0..10 {
+        let mut cluster = Cluster::start(&binary(), 3, &[]).expect("it starts");
+        let urls = cluster.endpoints();
+        for member in 0..3 {
+            cluster.kill(member).expect("it dies");
+        }
+        for member in &cluster.members[..2] {
+            Command::new("cp")
+                .arg("-a")
+                .arg(&member.dir)
+                .arg(member.dir.with_extension("old"))
+                .run_ok();
+        }
+
+        start(&mut cluster, &[0, 1]);
+        start(&mut cluster, &[2]);
+        put_keys(&urls[2], "first", 50).await;
+        let term = status(&urls[2]).await.expect("it serves").raft_term;
+        stop(&mut cluster, 2);
+
+        wipe(&mut cluster, &[0, 1]);
+        for member in &cluster.members[..2] {
+            fs::rename(member.dir.with_extension("old"), &member.dir).expect("it is ours");
+        }
+        start(&mut cluster, &[0, 1]);
+        if status(&urls[0]).await.expect("it serves").raft_term == term {
+            return cluster;
+        }
+    }
+    panic!("the two histories never had the same term");
+}
+
+#[tokio::test]
+async fn a_member_that_has_committed_beyond_its_leader_halts_and_keeps_its_data() {
+    let mut cluster = rolled_back_majority().await;
+    cluster.spawn(2).expect("it starts");
+    cluster.wait_exit(2, LONG_TIMEOUT).expect("it is ours").expect("it halts");
+    wait_logged(&cluster, 2, &["two histories"]);
+    assert!(doctor(&cluster.members[0].client_url).contains("has lost entries"));
+
+    // After a fatal line, Bitnami's image would delete the directory.
+    assert!(!cluster.log(2).expect("its log").contains("fatal"));
+    assert_start_fails(&mut cluster, 2, &[], "has halted");
+    assert!(!cluster.log(2).expect("its log").contains("fatal"));
+
+    let dir = &cluster.members[2].dir;
+    let saved = salvage(dir, &["--backup", dir.with_extension("db").to_str().unwrap()]);
+    assert!(saved.contains("saved    50 keys"), "{saved}");
+}
+
+#[tokio::test]
+async fn a_member_that_differs_only_by_its_hash_sets_its_data_aside_before_the_rebuild() {
+    let mut cluster = rolled_back_majority().await;
+    let urls = cluster.endpoints();
+
+    put_keys(&urls[0], "second", 60).await;
+    cluster.spawn(2).expect("it starts");
+    wait_logged(&cluster, 2, &["set the old files aside", "snapshot installed"]);
+    wait_state(&urls[2], "serving").await;
+    assert_eq!(keys_with_prefix(&urls[2], "second/").await.len(), 60);
+    eventually_async(LONG_TIMEOUT, "doctor reports it", async || {
+        doctor(&urls[0]).contains("old data aside")
+    })
+    .await;
+
+    let dir = cluster.members[2].dir.clone();
+    let flag = format!("--data-dir={}", dir.display());
+    assert!(output_of("detcdutl", &["set-aside", "list", &flag]).contains("differed"));
+
+    let backup = dir.with_extension("db");
+    salvage(&dir.join("set-aside/repair-1"), &["--backup", backup.to_str().unwrap()]);
+
+    let mut restored = Cluster::prepare(&binary(), 1, &[]).expect("ports");
+    restore(&restored, 0, &backup, &[]);
+    start(&mut restored, &[0]);
+    assert_eq!(keys_with_prefix(&restored.members[0].client_url, "first/").await.len(), 50);
+
+    output_of("detcdutl", &["set-aside", "remove", &flag]);
+    eventually_async(LONG_TIMEOUT, "it is gone", async || {
+        !doctor(&urls[0]).contains("old data aside")
+    })
+    .await;
+    assert_eq!(keys_with_prefix(&urls[2], "second/").await.len(), 60);
+}
+
+#[tokio::test]
+async fn a_flipped_bit_in_the_log_costs_nothing_after_a_stop_or_a_quiet_time() {
+    for is_clean_stop in [true, false] {
+        let mut cluster = Cluster::start(&binary(), 1, &[]).expect("it starts");
+        let url = cluster.members[0].client_url.clone();
+        let dir = cluster.members[0].dir.clone();
+
+        put_keys(&url, "key", 30).await;
+        if is_clean_stop {
+            stop(&mut cluster, 0);
+        } else {
+            eventually_async(LONG_TIMEOUT, "a checkpoint", async || {
+                !checkpoint_files(&dir, "manifest").is_empty()
+            })
+            .await;
+            cluster.kill(0).expect("it dies");
+        }
+
+        flip_wal_value(&dir, "key-10");
+        start(&mut cluster, &[0]);
+        assert_eq!(keys_with_prefix(&url, "key/").await.len(), 30);
+    }
+}
+
+#[tokio::test]
+async fn the_member_that_stopped_first_needs_no_snapshot_after_a_restart_of_all() {
+    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("it starts");
+    let urls = cluster.endpoints();
+    move_leader(&urls, 2).await;
+
+    stop(&mut cluster, 0);
+    put_keys(&urls[1], "key", 10).await;
+    stop(&mut cluster, 1);
+    stop(&mut cluster, 2);
+
+    start(&mut cluster, &[0, 1, 2]);
+    assert_eq!(keys_with_prefix(&urls[0], "key/").await.len(), 10);
+    assert!(!cluster.log(0).expect("its log").contains("snapshot installed"));
+}
+
+#[tokio::test]
+async fn doctor_reports_an_empty_cluster_beside_a_restored_member() {
+    let (mut cluster, backup) = with_backup().await;
+    wipe(&mut cluster, &[0, 1, 2]);
+    restore(&cluster, 0, &backup, &[]);
+
+    start(&mut cluster, &[1, 2]);
+    let url = cluster.members[1].client_url.clone();
+    assert!(!doctor(&url).contains("another cluster"));
+
+    assert_start_fails(&mut cluster, 0, &[], "was restored from a backup");
+    let report = doctor(&url);
+    assert!(
+        report.contains("another cluster") && report.contains("restore it on each"),
+        "{report}"
+    );
+}
+
+#[tokio::test]
+async fn a_vote_request_halts_a_wiped_founder_unless_it_was_forced() {
+    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("it starts");
+    let url = cluster.members[0].client_url.clone();
+
+    let second = cluster.add().expect("ports");
+    let peer_ur_ls = vec![cluster.members[second].peer_url.clone()];
+    let add = pb::MemberAddRequest { peer_ur_ls, is_learner: false };
+    bounded(ClusterClient::new(channel(&url)).member_add(add)).await.expect("it is added");
+    cluster.join(second, &[0]).expect("it joins");
+    move_leader(&cluster.endpoints(), 0).await;
+
+    wipe(&mut cluster, &[0]);
+    cluster.spawn(0).expect("it starts");
+    cluster.wait_exit(0, LONG_TIMEOUT).expect("it is ours").expect("it halts");
+    wait_logged(&cluster, 0, &["by its log it is the only voter"]);
+
+    // The operator chooses this history. That also holds for the starts without the flag.
+    cluster.spawn_with(0, &["--force-new-cluster"]).expect("it starts");
+    cluster.wait_ready(0, LONG_TIMEOUT).expect("it serves");
+
+    stop(&mut cluster, 0);
+    start(&mut cluster, &[0]);
+    wait_logged(&cluster, 0, &["peer became active"]);
+    let three_campaigns = std::time::Duration::from_secs(6);
+    assert_eq!(cluster.wait_exit(0, three_campaigns).expect("it is ours"), None);
+}
+
+#[tokio::test]
+async fn a_member_serves_after_a_rebuild_from_two_that_have_never_heard_of_it() {
+    // If the two histories have different terms, the member halts instead.
+    for _ in 0..10 {
+        let mut cluster = Cluster::start(&binary(), 3, &[]).expect("it starts");
+        let urls = cluster.endpoints();
+        put_keys(&urls[2], "first", 5).await;
+        let term = status(&urls[2]).await.expect("it serves").raft_term;
+        cluster.kill(2).expect("it dies");
+
+        wipe(&mut cluster, &[0, 1]);
+        start(&mut cluster, &[0, 1]);
+        put_keys(&urls[0], "second", 30).await;
+        if status(&urls[0]).await.expect("it serves").raft_term != term {
+            continue;
+        }
+
+        cluster.spawn(2).expect("it starts");
+        wait_logged(&cluster, 2, &["set the old files aside", "snapshot installed"]);
+        wait_state(&urls[2], "serving").await;
+        assert_eq!(keys_with_prefix(&urls[2], "second/").await.len(), 30);
+        return;
+    }
+    panic!("the two histories never had the same term");
+}
+
+#[tokio::test]
+async fn a_start_that_is_refused_sets_nothing_aside() {
+    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("it starts");
+    let dir = cluster.members[0].dir.clone();
+    move_leader(&cluster.endpoints(), 1).await;
+    put_keys(&cluster.members[0].client_url, "key", 3).await;
+
+    stop(&mut cluster, 0);
+    let newest =
+        checkpoint_files(&dir, "manifest").into_iter().max().expect("a checkpoint at the stop");
+    fs::write(newest, "garbage").expect("it is ours");
+
+    assert_start_fails(&mut cluster, 0, &["--force-new-cluster"], "--force-new-cluster");
+    assert!(!dir.join("set-aside").exists());
+
+    start(&mut cluster, &[0]);
+    assert!(dir.join("set-aside/repair-1").exists());
+}

@@ -1,0 +1,232 @@
+//! Tests a member with wrong data and correct checksums: it must be detected, return no data, and
+//! get its state from the others, which continue to work.
+
+use crate::binary;
+use crate::support::client::{bounded, channel, get_request, kv, put, wait_writable};
+use crate::support::timeouts::TIMEOUT;
+use bytes::Bytes;
+use detcd_env::{Disk, RealDisk};
+use detcd_proto::etcdserverpb as pb;
+use detcd_storage::data_file::{DataFile, DataFileMeta};
+use detcd_storage::data_file_writer::write_file;
+use detcd_storage::manifest::Manifest;
+use harness::{Cluster, Wait, eventually_async, retry_async};
+use pb::alarm_request::AlarmAction;
+use pb::maintenance_client::MaintenanceClient;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Instant;
+use tonic::{Code, Status};
+
+const FLAGS: [&str; 1] = ["--snapshot-count=50"];
+/// The name of the manifest section with the state hash.
+const HASH: &str = "state-hash";
+
+/// What happens to the state hash in the manifest when a checkpoint is altered.
+#[derive(PartialEq)]
+enum StateHash {
+    /// The member finds the change when it loads the checkpoint.
+    Keep,
+    /// Only a comparison with other members finds the change.
+    Remove,
+}
+
+/// Changes the value of `key` in the newest checkpoint of a stopped member, and corrects all
+/// checksums. Unless the state hash is kept, nothing on this disk shows the change.
+async fn alter(member_dir: &Path, key: &str, value: &str, state_hash: StateHash) {
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk::blocking());
+    let dir = member_dir.join("member").join("runs");
+    let newest = Manifest::sequences(&*disk, &dir).await.expect("a directory of data files")[0];
+    let mut manifest = Manifest::load(&*disk, &dir, newest).await.expect("a manifest");
+
+    let mut altered = 0;
+    for meta in &mut manifest.files {
+        let file = DataFile::open(&*disk, &dir, meta.id).await.expect("a listed file");
+        let mut scan = file.scan();
+        let mut records = Vec::new();
+        while let Some(stored) = scan.next().await.expect("it verifies") {
+            records.push(stored.record);
+        }
+
+        for record in records.iter_mut().filter(|record| record.key == key && !record.tombstone) {
+            assert_eq!(record.value.len(), value.len());
+            record.value = Bytes::from(value.to_string());
+            altered += 1;
+        }
+
+        let id = manifest.next_file;
+        manifest.next_file += 1;
+        let written =
+            write_file(&disk, &dir, (id, file.format()), records.into_iter(), |_, _| {}).await;
+        let written = written.expect("there is space").expect("there are records");
+        *meta = DataFileMeta { live_bytes: meta.live_bytes, ..written };
+    }
+    assert_eq!(altered, 1, "{key} stands in the checkpoint");
+
+    manifest.sequence += 1;
+    assert!(manifest.section(HASH).is_some(), "the manifest holds a hash");
+    if state_hash == StateHash::Remove {
+        manifest.sections.retain(|(name, _)| name != HASH);
+    }
+    manifest.store(&*disk, &dir).await.expect("there is space");
+}
+
+/// Starts three members. Each has a checkpoint that contains the key `kept`.
+async fn start_with_checkpoints(flags: &[&str]) -> Cluster {
+    let flags = [&FLAGS, flags].concat();
+    let cluster = Cluster::start(&binary(), 3, &flags).expect("three members start");
+    let urls = cluster.endpoints();
+    assert!(wait_writable(&urls[0], TIMEOUT).await, "a fresh cluster takes writes");
+
+    put(&urls[0], "kept", "true").await.expect("a put");
+    for number in 0..200 {
+        put(&urls[number % 3], &format!("other/{number}"), "value").await.expect("a put");
+    }
+    cluster
+}
+
+/// Kills a member, and waits until the others have a leader again.
+async fn take_down(cluster: &mut Cluster, member: usize) {
+    cluster.kill(member).expect("the member dies");
+    let other = &cluster.endpoints()[(member + 1) % 3];
+    assert!(wait_writable(other, TIMEOUT).await, "two members of three take writes");
+}
+
+async fn read(url: &str, serializable: bool) -> Result<Bytes, Status> {
+    let response = bounded(kv(url).range(get_request("kept", serializable))).await?;
+    Ok(response.kvs[0].value.clone())
+}
+
+async fn hash_kv(url: &str, revision: i64) -> Result<u32, Status> {
+    let mut client = MaintenanceClient::new(channel(url));
+    Ok(bounded(client.hash_kv(pb::HashKvRequest { revision })).await?.hash)
+}
+
+/// Writes through the healthy members until the corrupt one reports that its state is trusted
+/// again. All writes must succeed. Returns the responses of the corrupt member until then.
+async fn heal(cluster: &Cluster, corrupt: usize) -> Vec<Result<Bytes, Status>> {
+    let urls = cluster.endpoints();
+    let others: Vec<&String> = (0..3).filter(|m| *m != corrupt).map(|m| &urls[m]).collect();
+
+    let begin = Instant::now();
+    let mut responses = Vec::new();
+    for number in 0.. {
+        put(others[number % 2], &format!("meanwhile/{number}"), "x").await.expect("they go on");
+        responses.push(read(&urls[corrupt], true).await);
+
+        let log = cluster.log(corrupt).expect("the member writes a log");
+        if log.contains("the state of this member is trusted") {
+            assert!(log.contains("rebuilding the state from another member"), "{log}");
+            break;
+        }
+        assert!(begin.elapsed() < TIMEOUT, "not healed:\n{log}");
+    }
+    println!("healed after {:?}, {} responses", begin.elapsed(), responses.len());
+
+    assert!(wait_writable(&urls[corrupt], TIMEOUT).await, "it catches up");
+    let response = put(&urls[corrupt], "after", "x").await.expect("it takes writes again");
+    let revision = response.header.expect("a response has a header").revision;
+    assert_eq!(read(&urls[corrupt], false).await.expect("it serves again"), "true");
+
+    // HashKV is local, so that member has to apply the put first.
+    read(others[0], false).await.expect("a linearizable read");
+    let right = hash_kv(others[0], revision).await.expect("a hash");
+    eventually_async(TIMEOUT, "the states are equal", async || {
+        hash_kv(&urls[corrupt], revision).await.ok() == Some(right)
+    })
+    .await;
+
+    assert!((0..3).all(|index| cluster.is_running(index)), "nobody stopped");
+    responses
+}
+
+/// Whether a read of the key `kept` returned an altered value.
+fn is_altered(response: &Result<Bytes, Status>) -> bool {
+    matches!(response, Ok(value) if value != "true")
+}
+
+fn is_data_loss(response: &Result<Bytes, Status>) -> bool {
+    response.as_ref().is_err_and(|status| status.code() == Code::DataLoss)
+}
+
+#[tokio::test]
+async fn a_member_that_differs_from_the_others_is_found_and_rebuilt() {
+    let mut cluster = start_with_checkpoints(&[]).await;
+    take_down(&mut cluster, 2).await;
+    alter(&cluster.members[2].dir, "kept", "bent", StateHash::Remove).await;
+
+    cluster.spawn(2).expect("the member starts");
+    let responses = heal(&cluster, 2).await;
+
+    // Once the corruption is detected, the member returns no data until it is repaired.
+    let served = responses.iter().position(is_altered).unwrap_or(0);
+    if let Some(found) = responses.iter().skip(served).position(Result::is_err) {
+        let found = served + found;
+        assert!(!responses[found..].iter().any(is_altered), "{responses:?}");
+    }
+
+    // No client is told of corruption: it would give up instead of asking another member.
+    assert!(!responses.iter().any(is_data_loss), "{responses:?}");
+
+    // The member has stored its new state, so it also survives a kill.
+    cluster.kill(2).expect("the member dies");
+    cluster.spawn(2).expect("the member starts again");
+    cluster.wait_ready(2, TIMEOUT).expect("the member serves again");
+    assert_eq!(read(&cluster.endpoints()[2], false).await.expect("it serves"), "true");
+}
+
+#[tokio::test]
+async fn a_checkpoint_that_differs_from_its_state_hash_is_never_served() {
+    let mut cluster = start_with_checkpoints(&[]).await;
+    take_down(&mut cluster, 1).await;
+    alter(&cluster.members[1].dir, "kept", "bent", StateHash::Keep).await;
+
+    cluster.spawn(1).expect("the member starts");
+    let responses = heal(&cluster, 1).await;
+    assert!(!responses.iter().any(is_altered), "{responses:?}");
+}
+
+#[tokio::test]
+async fn with_the_initial_check_nothing_is_served_before_it_is_compared() {
+    let mut cluster = start_with_checkpoints(&["--experimental-initial-corrupt-check=true"]).await;
+    take_down(&mut cluster, 0).await;
+    alter(&cluster.members[0].dir, "kept", "bent", StateHash::Remove).await;
+
+    cluster.spawn(0).expect("the member starts");
+    let responses = heal(&cluster, 0).await;
+    assert!(!responses.iter().any(is_altered), "{responses:?}");
+}
+
+#[tokio::test]
+async fn without_an_agreeing_majority_the_cluster_is_stopped_and_nothing_rebuilt() {
+    let mut cluster = start_with_checkpoints(&[]).await;
+    for (member, value) in [(1, "bent"), (2, "warp")] {
+        cluster.kill(member).expect("the member dies");
+        alter(&cluster.members[member].dir, "kept", value, StateHash::Remove).await;
+    }
+    for member in [1, 2] {
+        cluster.spawn(member).expect("the member starts");
+    }
+
+    let urls = cluster.endpoints();
+    let refused = retry_async(Wait::up_to(TIMEOUT).pause_ms(0), async || {
+        match put(&urls[0], "any", "thing").await {
+            Err(status) if status.code() == Code::DataLoss => Ok(status),
+            other => Err(other),
+        }
+    })
+    .await
+    .expect("an alarm is raised");
+    assert_eq!(refused.message(), "etcdserver: corrupt cluster");
+
+    let list = pb::AlarmRequest { action: AlarmAction::Get.into(), ..Default::default() };
+    let mut client = MaintenanceClient::new(channel(&urls[0]));
+    let alarms = bounded(client.alarm(list)).await.expect("alarms always get a response").alarms;
+    assert_eq!(alarms, [pb::AlarmMember { member_id: 0, alarm: pb::AlarmType::Corrupt.into() }]);
+
+    for member in 0..3 {
+        assert!(cluster.is_running(member), "nobody stopped");
+        let log = cluster.log(member).expect("the member writes a log");
+        assert!(!log.contains("rebuilding"), "{log}");
+    }
+}

@@ -1,0 +1,367 @@
+//! Each test floods a member in one way. A quiet client must be served meanwhile, the leader must
+//! not change, and the member must stay below its memory limit.
+
+use super::greedy::{self, connect, data, frame, head, http2, message, send, size};
+use super::greedy::{AGAIN, DATA, END_HEADERS, END_STREAM, HEADERS, RST_STREAM, WINDOW_UPDATE};
+use super::target::{Target, WAIT, signed, with_few_descriptors};
+use crate::binary;
+use crate::support::auth::{SECRET, enable_auth};
+use crate::support::client::{bounded, channel, get_request, kv, leader, put, put_request, status};
+use crate::support::timeouts::TIMEOUT;
+use detcd_proto::etcdserverpb as pb;
+use detcd_proto::etcdserverpb::auth_client::AuthClient;
+use detcd_proto::etcdserverpb::kv_client::KvClient;
+use detcd_proto::etcdserverpb::watch_client::WatchClient;
+use detcd_proto::etcdserverpb::watch_request::RequestUnion;
+use futures::future::join_all;
+use futures::{StreamExt, stream};
+use harness::certificates::Certificates;
+use harness::{Cluster, http, retry_async, usage};
+use std::io::Write;
+use std::time::Duration;
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+use tonic::{Code, Request};
+
+/// Sends all but the last byte of a long JSON request.
+async fn send_unfinished_json(url: &str) -> TcpStream {
+    let mut stream = connect(url).await;
+    let head = "POST /v3/kv/put HTTP/1.1\r\nhost: x\r\ncontent-length: 4000001\r\n\r\n";
+    let request = [head.as_bytes(), &vec![b' '; 4_000_000]].concat();
+
+    // The server does not read most of them.
+    let _unread = timeout(Duration::from_secs(2), stream.write_all(&request)).await;
+    stream
+}
+
+#[tokio::test]
+async fn unfinished_requests_hold_up_nobody_else() {
+    let target = Target::start(&[]).await;
+
+    // The frames are made first: that takes long, and the quiet client has the same thread.
+    let body = message(false, &vec![0; 1 << 20]);
+    let put = |id| {
+        [frame(HEADERS, END_HEADERS, id, &head("KV/Put")), data(id, &body[..1 << 20])].concat()
+    };
+    let frames = Vec::from_iter((0..size(20, 600)).map(|n| put(2 * n + 3))).concat();
+
+    let puts = async |completes_call| send(http2(&target.url, completes_call).await, &frames).await;
+    let flood = async {
+        let json = join_all((0..size(17, 100)).map(|_| send_unfinished_json(&target.url))).await;
+        (json, puts(false).await, puts(true).await)
+    };
+    let _open = target.withstands(flood).await;
+}
+
+#[tokio::test]
+async fn calls_without_a_body_hold_up_nobody_else_and_the_operator_sees_who_sends_them() {
+    let target = Target::start(&[]).await;
+
+    let mut frames = frame(HEADERS, END_HEADERS, 3, &head("KV/Put"));
+    frames.extend((2..40_000).flat_map(|n| frame(HEADERS, END_HEADERS, 2 * n + 1, AGAIN)));
+
+    let calls =
+        async |completes_call| send(http2(&target.url, completes_call).await, &frames).await;
+    let _open = target.withstands(async { (calls(false).await, calls(true).await) }).await;
+
+    target.shows("detcd_client_bytes{client=\"address:127.0.0.2\"}").await;
+    target.shows("detcd_client_limited{action=\"evicted\",client=\"stranger:127.0.0.2\"} 1").await;
+    target.shows("detcd_client_limited{action=\"refused\",client=\"address:127.0.0.2\"} 1").await;
+
+    let log = target.cluster.log(target.member).expect("it has a log");
+    assert!(log.contains("\"client\":\"stranger:127.0.0.2\""), "{log}");
+}
+
+#[tokio::test]
+async fn silent_connections_keep_no_probe_and_no_client_out() {
+    let target = Target::start(&[]).await;
+    let silent = async |url| join_all((0..size(400, 3000)).map(|_| connect(url))).await;
+    let flood = async { (silent(&target.probes).await, silent(&target.url).await) };
+    let _open = target.withstands(flood).await;
+}
+
+#[tokio::test]
+async fn silent_connections_to_the_peer_ports_keep_no_member_out() {
+    let certificates = Certificates::new().expect("certificates");
+    let flags = certificates.peer_flags();
+    let more = ["--peer-client-cert-auth", "--heartbeat-interval=300", "--election-timeout=3000"];
+    let flags: Vec<&str> = flags.iter().map(String::as_str).chain(more).collect();
+
+    let mut cluster = Cluster::prepare(&binary(), 3, &flags).expect("ports are free");
+    for member in &mut cluster.members {
+        member.peer_url = member.peer_url.replace("http:", "https:");
+        member.launcher = with_few_descriptors();
+    }
+
+    let urls = cluster.endpoints();
+    cluster.spawn(0).expect("it starts");
+    cluster.spawn(1).expect("it starts");
+    leader(&urls[..2], TIMEOUT).await.expect("a leader");
+
+    // A new connection takes the place of each that is closed.
+    let keep_silent = async |url: String| {
+        loop {
+            greedy::until(&mut connect(&url).await, DATA).await;
+            sleep(Duration::from_millis(200)).await;
+        }
+    };
+    let peers = cluster.members[..2].iter().map(|member| member.peer_url.clone());
+    let silent = tokio::spawn(join_all(peers.cycle().take(2 * size(150, 600)).map(keep_silent)));
+    sleep(Duration::from_millis(500)).await;
+
+    cluster.spawn(2).expect("it starts");
+    retry_async(WAIT, async || put(&urls[2], "joined", "").await)
+        .await
+        .expect("the third member joins");
+    status(&urls[2]).await.expect("it reports its status");
+    assert!(!silent.is_finished(), "the silent connections have ended with a panic");
+}
+
+#[tokio::test]
+async fn streams_that_are_reset_take_no_memory() {
+    let target = Target::start(&[]).await;
+
+    // A window update of 0 bytes makes the server reset the stream. The last flood resets each
+    // stream only when the stream id has grown by 20.
+    const CANCEL: u32 = 8;
+    let floods = [(RST_STREAM, CANCEL, 0), (WINDOW_UPDATE, 0, 0), (RST_STREAM, CANCEL, 20)];
+    for (kind, payload, lag) in floods {
+        let mut frames = frame(HEADERS, END_HEADERS, 1, &head("KV/Put"));
+        for id in (3..5000).step_by(2) {
+            frames.extend(frame(HEADERS, END_HEADERS, id, AGAIN));
+            if id > lag {
+                frames.extend(frame(kind, 0, id - lag, &payload.to_be_bytes()));
+            }
+        }
+
+        let resets = async |_| send(http2(&target.url, false).await, &frames).await;
+        target.withstands(join_all((0..size(10, 800)).map(resets))).await;
+    }
+}
+
+#[tokio::test]
+async fn pages_that_are_never_read_and_invented_versions_cost_little() {
+    let target = Target::start(&[]).await;
+    let get = |n| frame(HEADERS, END_HEADERS | END_STREAM, 2 * n + 1, b"\x82\x86\x04\x08/metrics");
+    let frames: Vec<u8> = (0..size(1200, 12_000)).flat_map(get).collect();
+
+    let flood = async {
+        let mut kv = KvClient::new(greedy::channel(&target.url));
+        for minor in 0..100 {
+            let mut request = Request::new(get_request("k", true));
+            let version = format!("3.{minor}").parse().expect("ASCII");
+            request.metadata_mut().insert("client-api-version", version);
+            bounded(kv.range(request)).await.expect("any version is served");
+        }
+
+        let pages = async |url| send(http2(url, false).await, &frames).await;
+        (pages(&target.probes).await, pages(&target.url).await)
+    };
+    let _open = target.withstands(flood).await;
+
+    let metrics = http::get_async(&target.probes, "/metrics").await.body;
+    assert!(metrics.matches("client_api_version=").count() <= 22, "{metrics}");
+}
+
+/// Decoded, each of these transactions would take far more memory than `withstands` allows.
+#[tokio::test]
+async fn transactions_of_empty_operations_are_not_decoded() {
+    let target = Target::start(&[]).await;
+
+    // In protobuf, these two bytes are an empty operation in the field `success`.
+    let txn = b"\x12\0".repeat(1_000_000);
+    let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::best());
+    gzip.write_all(&txn).expect("it is in memory");
+    let bodies = [message(false, &txn), message(true, &gzip.finish().expect("it is in memory"))];
+
+    let call = async |body: &Vec<u8>| {
+        let head = [&head("KV/Txn")[..], b"\0\x0dgrpc-encoding\x04gzip"].concat();
+        let frames =
+            [frame(HEADERS, END_HEADERS, 1, &head), data(1, body), frame(DATA, END_STREAM, 1, &[])];
+        let mut stream = http2(&target.url, false).await;
+        stream.write_all(&frames.concat()).await.expect("it reads");
+        let response = greedy::until(&mut stream, HEADERS).await.expect("a response");
+        assert!(String::from_utf8_lossy(&response).contains("too%20many%20operations"));
+    };
+    // These nested transactions have few commas, so counting commas does not find them.
+    let nested =
+        format!("{}{{}}{},", r#"{"request_txn":{"success":["#.repeat(30), "]}}".repeat(30));
+    let json = async |operations: String| {
+        let body = format!("{{\"success\":[{operations}{{}}]}}");
+        let request = http::Request::post(&target.url, "/v3/kv/txn").body(body);
+        let stream = connect(&target.url).await;
+        let response = request.send_async_on(stream).await.expect("a response");
+        assert!(response.body.contains("too many operations"), "{response:?}");
+    };
+
+    let flood = async {
+        join_all(bodies.iter().cycle().take(size(4, 12)).map(call)).await;
+        join_all(["{},".repeat(1_000_000), nested.repeat(4400)].map(json)).await;
+    };
+    target.withstands(flood).await;
+}
+
+#[tokio::test]
+async fn logins_that_are_wrong_or_cancelled_do_not_starve_a_real_one() {
+    let mut target = Target::start(&[]).await;
+    target.token = Some(enable_auth(&target.url).await);
+
+    let greedy = AuthClient::new(greedy::channel(&target.url));
+    let login = |name: String, limit| {
+        let mut auth = greedy.clone();
+        let password = "wrong".to_string();
+        async move {
+            timeout(limit, auth.authenticate(pb::AuthenticateRequest { name, password })).await
+        }
+    };
+
+    let flood = async {
+        for _ in 0..size(100, 1000) {
+            login("root".into(), Duration::from_millis(5)).await.expect_err("it takes a second");
+        }
+
+        let threads = usage::threads(&target.cluster.pids()[target.member..=target.member]).len();
+        let cores = std::thread::available_parallelism().map_or(0, usize::from);
+        assert!(threads < 20 + cores, "{threads}");
+
+        join_all((0..3).map(|_| login("n".repeat(1_500_000), TIMEOUT))).await;
+        let mut wrong: stream::FuturesUnordered<_> =
+            (0..400).map(|_| login("root".into(), 10 * TIMEOUT)).collect();
+        wrong.next().await;
+
+        // The real login must overtake most of the wrong ones that wait.
+        let name = "root".to_string();
+        let password = SECRET.to_string();
+        let mut auth = AuthClient::new(channel(&target.url));
+        let real = bounded(auth.authenticate(pb::AuthenticateRequest { name, password }));
+        let mut before = std::pin::pin!(wrong.take_until(real));
+        let count = before.as_mut().count().await;
+        assert!(count < 100, "{count} wrong logins came first");
+        assert!(before.is_stopped());
+    };
+    target.withstands(flood).await;
+
+    let log = target.cluster.log(target.member).expect("it has a log");
+    assert!(log.len() < 100_000, "{} bytes", log.len());
+}
+
+#[tokio::test]
+async fn long_reads_that_are_sent_together_wait_for_each_other_and_all_succeed() {
+    let target = Target::start(&[]).await;
+    let mut greedy =
+        KvClient::new(greedy::channel(&target.url)).max_decoding_message_size(usize::MAX);
+    for key in 0..20 {
+        let put = put_request(&format!("long/{key}"), &"v".repeat(1 << 20));
+        bounded(greedy.put(put)).await.expect("a put");
+    }
+
+    let all = pb::RangeRequest { range_end: "long0".into(), ..get_request("long/", false) };
+    let read =
+        async |_| greedy.clone().range(all.clone()).await.map(|all| all.into_inner().kvs.len());
+    let counts = target.withstands(join_all((0..size(20, 60)).map(read))).await;
+    assert!(counts.iter().all(|count| matches!(count, Ok(20))), "{counts:?}");
+
+    // Now it reads none of its responses. A read beyond the quiet client's share is served too.
+    let body = message(false, &prost::Message::encode_to_vec(&all));
+    let call = |id| {
+        [frame(HEADERS, END_HEADERS, id, &head("KV/Range")), frame(DATA, END_STREAM, id, &body)]
+            .concat()
+    };
+    let frames: Vec<u8> = (0..60).flat_map(|n| call(2 * n + 3)).collect();
+
+    let flood = async {
+        let open = send(http2(&target.url, true).await, &frames).await;
+        assert_eq!(bounded(kv(&target.url).range(all.clone())).await.expect("a read").count, 20);
+        open
+    };
+    target.withstands(flood).await;
+}
+
+#[tokio::test]
+async fn watch_streams_keep_nothing_of_long_events_or_of_cancelled_watchers() {
+    let target = Target::start(&[]).await;
+    let channel = greedy::channel(&target.url);
+
+    let watch = async |requests: Vec<RequestUnion>| {
+        let count = requests.len();
+        let requests = requests.into_iter().map(|it| pb::WatchRequest { request_union: Some(it) });
+        let requests = stream::iter(requests).chain(stream::pending());
+        let mut responses =
+            bounded(WatchClient::new(channel.clone()).watch(requests)).await.expect("a stream");
+        assert_eq!(responses.by_ref().take(count).count().await, count);
+        responses
+    };
+
+    let create = |key: &str, watch_id| {
+        let key = key.to_string().into();
+        RequestUnion::CreateRequest(pb::WatchCreateRequest { key, watch_id, ..Default::default() })
+    };
+    let cancel = |watch_id| RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id });
+
+    let flood = async {
+        let mut open = Vec::new();
+        let mut greedy = KvClient::new(channel.clone());
+
+        // Together they would take much of the budget.
+        for _ in 0..10 {
+            let creates = (1..5000).map(|id| create("k", id));
+            open.push(watch(creates.chain((1..5000).map(cancel)).collect()).await);
+        }
+
+        let mut long = join_all((0..300).map(|_| watch(vec![create("long", 1)]))).await;
+        bounded(greedy.put(put_request("long", &"v".repeat(1 << 20)))).await.expect("a put");
+        let mut events: stream::FuturesUnordered<_> =
+            long.iter_mut().map(tonic::Streaming::message).collect();
+        while let Some(event) = events.next().await {
+            assert_eq!(event.expect("it stays open").map(|it| it.events.len()), Some(1));
+        }
+    };
+    target.withstands(flood).await;
+}
+
+#[tokio::test]
+async fn a_user_over_its_limit_is_told_when_to_try_again_and_others_are_not() {
+    let mut target = Target::start(&["--user-limits=*:requests=5,ann:watches=2"]).await;
+    let mut auth = AuthClient::new(channel(&target.url));
+
+    let name = "ann".to_string();
+    let password = SECRET.to_string();
+    let add = pb::AuthUserAddRequest {
+        name: name.clone(),
+        password: password.clone(),
+        ..Default::default()
+    };
+    auth.user_add(add).await.expect("a new user");
+    let grant = pb::AuthUserGrantRoleRequest { user: name.clone(), role: "root".into() };
+    auth.user_grant_role(grant).await.expect("the role of root always exists");
+
+    target.token = Some(enable_auth(&target.url).await);
+    let token = bounded(auth.authenticate(pb::AuthenticateRequest { name, password })).await;
+    let token = Some(token.expect("the right password").token);
+
+    let create = pb::WatchCreateRequest { key: "k".into(), ..Default::default() };
+    let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let creates = signed(token.as_deref(), stream::iter(vec![create; 3]).chain(stream::pending()));
+    let watch = bounded(WatchClient::new(channel(&target.url)).watch(creates)).await;
+    let reasons =
+        watch.expect("a stream").take(3).map(|reply| reply.expect("a reply").cancel_reason);
+    let reasons: Vec<String> = reasons.collect().await;
+    assert!(reasons[..2] == ["", ""] && reasons[2].ends_with("too many requests"), "{reasons:?}");
+
+    let greedy = kv(&target.url);
+    let read =
+        async |_| greedy.clone().range(signed(token.as_deref(), get_request("k", true))).await;
+    let reads = target.withstands(join_all((0..200).map(read))).await;
+    let refusal = reads.iter().find_map(|read| read.as_ref().err()).expect("one is refused");
+    assert_eq!(
+        (refusal.code(), refusal.message()),
+        (Code::ResourceExhausted, "etcdserver: too many requests")
+    );
+
+    let hint = refusal.metadata().get("grpc-retry-pushback-ms").and_then(|ms| ms.to_str().ok());
+    sleep(Duration::from_millis(hint.and_then(|ms| ms.parse().ok()).expect("a hint"))).await;
+    sleep(Duration::from_millis(200)).await;
+    read(0).await.expect("its time has come");
+    target.shows("detcd_client_limited{action=\"refused\",client=\"user:ann\"} 1").await;
+}

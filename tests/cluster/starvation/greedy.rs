@@ -1,0 +1,115 @@
+//! A greedy client: it writes raw HTTP/2 frames, and connects from an address of its own, so that a
+//! member can tell it from the quiet client.
+
+use crate::support::client::CALL_MAX;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpSocket, TcpStream};
+use tonic::transport::{Channel, Endpoint};
+
+const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
+
+// Types of HTTP/2 frames (RFC 9113, section 6).
+pub(super) const DATA: u8 = 0;
+pub(super) const HEADERS: u8 = 1;
+pub(super) const RST_STREAM: u8 = 3;
+const SETTINGS: u8 = 4;
+const PING: u8 = 6;
+pub(super) const WINDOW_UPDATE: u8 = 8;
+
+// Flags of HTTP/2 frames.
+const ACK: u8 = 1;
+pub(super) const END_STREAM: u8 = 1;
+pub(super) const END_HEADERS: u8 = 4;
+
+/// The size of a flood: `full` with `DETCD_FLOOD=full`, and otherwise one that a debug build takes.
+pub(super) fn size(usual: usize, full: usize) -> usize {
+    if std::env::var_os("DETCD_FLOOD").is_some() { full } else { usual }
+}
+
+/// Opens a TCP connection from the address of the greedy client.
+pub(super) async fn connect(url: &str) -> TcpStream {
+    let socket = TcpSocket::new_v4().expect("a descriptor is free");
+    socket.bind(SocketAddr::new(ADDRESS, 0)).expect("all of 127/8 is loopback");
+    let address = url.rsplit('/').next().and_then(|address| address.parse().ok());
+    socket.connect(address.expect("an address")).await.expect("it listens")
+}
+
+/// A gRPC channel from the address of the greedy client.
+pub(super) fn channel(url: &str) -> Channel {
+    let endpoint = Endpoint::from_shared(url.to_string()).expect("an address of a member");
+    endpoint.local_address(Some(ADDRESS)).connect_lazy()
+}
+
+/// One HTTP/2 frame.
+pub(super) fn frame(kind: u8, flags: u8, stream: usize, payload: &[u8]) -> Vec<u8> {
+    let length = (payload.len() as u32).to_be_bytes();
+    let stream = (stream as u32).to_be_bytes();
+    [&length[1..], &[kind, flags], &stream, payload].concat()
+}
+
+/// The head of a call in HPACK. It enters its fields into the table, for `AGAIN`.
+pub(super) fn head(method: &str) -> Vec<u8> {
+    let path = format!("/etcdserverpb.{method}");
+    let length = [path.len() as u8];
+    [b"\x83\x86\x44", &length[..], path.as_bytes(), b"\x5f\x10application/grpc"].concat()
+}
+
+/// The same head as the last one, in four bytes.
+pub(super) const AGAIN: &[u8] = b"\x83\x86\xbf\xbe";
+
+/// The frames of a body, which does not end with them.
+pub(super) fn data(stream: usize, body: &[u8]) -> Vec<u8> {
+    Vec::from_iter(body.chunks(16 << 10).map(|part| frame(DATA, 0, stream, part))).concat()
+}
+
+/// A message with its prefix.
+pub(super) fn message(is_compressed: bool, bytes: &[u8]) -> Vec<u8> {
+    [&[is_compressed.into()][..], &(bytes.len() as u32).to_be_bytes(), bytes].concat()
+}
+
+/// Opens an HTTP/2 connection. With `completes_call`, it completes a call on stream 1 first, after
+/// which the member no longer treats the connection as that of an unauthenticated client.
+pub(super) async fn http2(url: &str, completes_call: bool) -> TcpStream {
+    let mut stream = connect(url).await;
+    let mut sent = [&detcd_net::http2::PREFACE[..], &frame(SETTINGS, 0, 0, &[])].concat();
+    if completes_call {
+        sent.extend(frame(HEADERS, END_HEADERS, 1, &head("KV/Txn")));
+        sent.extend(frame(DATA, END_STREAM, 1, &[0; 5]));
+    }
+
+    stream.write_all(&sent).await.expect("it reads");
+
+    if completes_call {
+        until(&mut stream, HEADERS).await.expect("it responds");
+    }
+    stream
+}
+
+/// The payload of the next frame of this kind; `None` if the connection ends first.
+pub(super) async fn until(stream: &mut (impl AsyncReadExt + Unpin), kind: u8) -> Option<Vec<u8>> {
+    loop {
+        let mut head = [0; 9];
+        stream.read_exact(&mut head).await.ok()?;
+        let [high, middle, low, found_kind, flags, ..] = head;
+        let mut payload = vec![0; u32::from_be_bytes([0, high, middle, low]) as usize];
+        stream.read_exact(&mut payload).await.ok()?;
+
+        // A ping of the server is no response to ours.
+        if found_kind == kind && (kind != PING || flags == ACK) {
+            return Some(payload);
+        }
+    }
+}
+
+/// Sends frames, and waits until the server has taken them or has closed the connection.
+pub(super) async fn send(mut stream: TcpStream, frames: &[u8]) -> TcpStream {
+    let (mut reading, mut writing) = stream.split();
+    let write = async {
+        writing.write_all(frames).await?;
+        writing.write_all(&frame(PING, 0, 0, &[0; 8])).await
+    };
+    let both = async { tokio::join!(write, until(&mut reading, PING)) };
+    let _closed = tokio::time::timeout(6 * CALL_MAX, both).await.expect("the server reads on");
+    stream
+}

@@ -1,0 +1,44 @@
+//! Writes and reads many keys of a chosen size.
+
+use crate::support::client::{bounded, get_request, kv, op, put_request};
+use detcd_proto::etcdserverpb as pb;
+use detcd_proto::etcdserverpb::request_op::Request;
+use tonic::Status;
+
+/// Reads all keys with a prefix that ends with a slash.
+pub(super) fn prefix_request(prefix: &str) -> pb::RangeRequest {
+    pb::RangeRequest { range_end: prefix.replace('/', "0").into(), ..get_request(prefix, false) }
+}
+
+/// Like [`put_keys`], but returns the first refusal.
+pub(super) async fn try_put_keys(
+    url: &str,
+    prefix: &str,
+    count: usize,
+    key_bytes: usize,
+    value_bytes: usize,
+) -> Result<(), Status> {
+    let mut client = kv(url);
+    let value = "v".repeat(value_bytes);
+
+    // A transaction has at most 100 puts, and about 500 kB.
+    let batch_size = (500_000 / (key_bytes + value_bytes)).clamp(1, 100);
+    let numbers: Vec<usize> = (0..count).collect();
+    for batch in numbers.chunks(batch_size) {
+        let puts = batch.iter().map(|n| put_request(&format!("{prefix}{n:x<key_bytes$}"), &value));
+        let success = puts.map(|put| op(Request::RequestPut(put))).collect();
+        bounded(client.txn(pb::TxnRequest { success, ..Default::default() })).await?;
+    }
+    Ok(())
+}
+
+/// Puts `count` keys below a prefix. Their numbers are padded to `key_bytes`.
+pub(super) async fn put_keys(
+    url: &str,
+    prefix: &str,
+    count: usize,
+    key_bytes: usize,
+    value_bytes: usize,
+) {
+    try_put_keys(url, prefix, count, key_bytes, value_bytes).await.expect("they fit");
+}

@@ -1,0 +1,141 @@
+//! The member that gets a flood, and the quiet client that it must serve meanwhile.
+
+use super::greedy::size;
+use crate::binary;
+use crate::support::client::{bounded, channel, get_request, kv, leader, put_request};
+use crate::support::timeouts::TIMEOUT;
+use detcd_proto::etcdserverpb as pb;
+use detcd_proto::etcdserverpb::lease_client::LeaseClient;
+use futures::stream;
+use harness::{Cluster, Wait, eventually_async, free_ports, http, usage};
+use std::time::Duration;
+use tokio::time::sleep;
+use tonic::Request;
+
+/// How long a test waits for an effect of a flood.
+pub(super) const WAIT: Wait = Wait::up_to(TIMEOUT).pause_ms(100);
+/// The memory limit of each member.
+const MEMORY_MIB: usize = 256;
+
+/// The leader of a cluster, which gets the floods.
+pub(super) struct Target {
+    pub(super) cluster: Cluster,
+    /// The index of the leader in `cluster`.
+    pub(super) member: usize,
+    pub(super) url: String,
+    /// The URL for probes and metrics.
+    pub(super) probes: String,
+    /// The token of root, once authentication is on.
+    pub(super) token: Option<String>,
+}
+
+impl Target {
+    /// Starts one member, or three for floods of full size, with these additional flags.
+    pub(super) async fn start(more: &[&str]) -> Target {
+        let memory = format!("--memory-limit-bytes={}", MEMORY_MIB << 20);
+        let count = size(1, 3);
+        let mut cluster =
+            Cluster::prepare(&binary(), count, &[&[&*memory], more].concat()).expect("ports");
+
+        let ports = free_ports(count).expect("ports are free");
+        let probes = |member: usize| format!("http://127.0.0.1:{}", ports[member]);
+        for member in 0..count {
+            let flag = format!("--listen-metrics-urls={}", probes(member));
+            cluster.members[member].launcher = with_few_descriptors();
+            cluster.spawn_with(member, &[&flag]).expect("it starts");
+        }
+        for member in 0..count {
+            cluster.wait_ready(member, TIMEOUT).expect("it serves");
+        }
+
+        let member = leader(&cluster.endpoints(), TIMEOUT).await.expect("a leader");
+        let url = cluster.endpoints().remove(member);
+        Target { cluster, member, url, probes: probes(member), token: None }
+    }
+
+    fn signed<T>(&self, message: T) -> Request<T> {
+        signed(self.token.as_deref(), message)
+    }
+
+    /// Everything that a quiet client does, over new connections. Nothing may fail.
+    async fn use_once(&self) {
+        let mut kv = kv(&self.url);
+        for value in ["short".to_string(), "v".repeat(200_000)] {
+            bounded(kv.put(self.signed(put_request("quiet", &value)))).await.expect("a put");
+            bounded(kv.range(self.signed(get_request("quiet", false)))).await.expect("a read");
+        }
+
+        let mut leases = LeaseClient::new(channel(&self.url));
+        let grant = self.signed(pb::LeaseGrantRequest { ttl: 600, id: 0 });
+        let id = bounded(leases.lease_grant(grant)).await.expect("a lease").id;
+        let renewals = self.signed(stream::iter([pb::LeaseKeepAliveRequest { id }]));
+        let mut renewed = bounded(leases.lease_keep_alive(renewals)).await.expect("a stream");
+        assert_eq!(renewed.message().await.expect("a renewal").map(|it| it.ttl), Some(600));
+
+        for (url, path) in [(&self.probes, "/livez"), (&self.url, "/readyz")] {
+            assert_eq!(http::get_async(url, path).await.status, 200, "{path}");
+        }
+
+        let json = http::Request::post(&self.url, "/v3/auth/status")
+            .send_async()
+            .await
+            .expect("a response");
+        assert!(json.status == 200 || self.token.is_some(), "{json:?}");
+    }
+
+    /// Runs the quiet client during a flood, and while what it has left behind is still open.
+    pub(super) async fn withstands<T>(&self, flood: impl Future<Output = T>) -> T {
+        let term_before = self.term().await;
+
+        let is_over = std::cell::Cell::new(false);
+        let flood = async {
+            let left = flood.await;
+            is_over.set(true);
+            left
+        };
+        let quiet = async {
+            while !is_over.get() {
+                self.use_once().await;
+                sleep(Duration::from_millis(50)).await;
+            }
+            self.use_once().await;
+        };
+        let (left, ()) = tokio::join!(flood, quiet);
+
+        assert_eq!(self.term().await, term_before, "the leader has changed");
+        let peak = usage::peak_rss_mib(&self.cluster.pids()[self.member..=self.member]);
+        println!("the peak of memory was {peak:.0} MiB");
+        assert!(peak < MEMORY_MIB as f64, "{peak} MiB");
+        left
+    }
+
+    /// The Raft term in the response to a read.
+    async fn term(&self) -> Option<u64> {
+        let read = bounded(kv(&self.url).range(self.signed(get_request("k", false)))).await;
+        read.expect("a read").header.map(|header| header.raft_term)
+    }
+
+    /// Waits until the metrics have this line.
+    pub(super) async fn shows(&self, line: &str) {
+        eventually_async(WAIT, &format!("the metrics have {line}"), async || {
+            http::get_async(&self.probes, "/metrics").await.body.contains(line)
+        })
+        .await;
+    }
+}
+
+/// A launcher that leaves a member 128 connections for its peer port, 32 for probes, and 1,700 for
+/// clients.
+pub(super) fn with_few_descriptors() -> Vec<String> {
+    detcd_env::descriptors::raise_limit().expect("this process needs more");
+    ["sh", "-c", "ulimit -n 2048 && exec \"$0\" \"$@\""].map(String::from).to_vec()
+}
+
+/// A request with this token, if there is one.
+pub(super) fn signed<T>(token: Option<&str>, message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    if let Some(token) = token {
+        request.metadata_mut().insert("token", token.parse().expect("ASCII"));
+    }
+    request
+}

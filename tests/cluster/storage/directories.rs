@@ -1,0 +1,197 @@
+//! The data directory on real machines: odd file systems, volumes, and operators who move files.
+
+use crate::binary;
+use crate::support::client::{bounded, get_request, kv, put};
+use crate::support::space::SmallDisk;
+use crate::support::timeouts::TIMEOUT;
+use detcd_proto::etcdserverpb::CompactionRequest;
+use harness::{Cluster, Output, Run, detcdctl, detcdutl, skip};
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Command;
+
+/// Starts the only member, and checks that it takes a write.
+async fn start(cluster: &mut Cluster) {
+    cluster.spawn(0).expect("the process starts");
+    cluster.wait_ready(0, TIMEOUT).expect("it is ready");
+    put(&cluster.members[0].client_url, "started", "yes").await.expect("it takes writes");
+}
+
+async fn start_in(dir: &Path) {
+    let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("ports are free");
+    cluster.members[0].dir = dir.to_path_buf();
+    start(&mut cluster).await;
+}
+
+/// Runs a restore with the member's own settings. It may fail.
+fn restore(cluster: &Cluster, file: &Path) -> Output {
+    let mut flags = cluster.flags(0);
+    flags.retain(|flag| !["listen", "client", "state"].iter().any(|word| flag.contains(word)));
+
+    let mut command = detcdutl();
+    command.args(["snapshot", "restore", "--skip-hash-check"]).arg(file).args(flags).run()
+}
+
+/// The log of a member that ends with an error.
+fn failure(cluster: &mut Cluster) -> String {
+    let ended = cluster.wait_exit(0, TIMEOUT).expect("it can be asked");
+    let log = cluster.log(0).expect("its log");
+    assert!(ended.is_some_and(|status| !status.success()), "{ended:?}: {log}");
+    log
+}
+
+/// Bitnami's image deletes the data directory if the log has a line of the level `fatal`.
+#[test]
+fn the_refusal_of_a_directory_of_etcd_is_not_fatal() {
+    let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("ports are free");
+    let snap = cluster.members[0].dir.join("member/snap");
+    fs::create_dir_all(&snap).expect("a directory");
+    fs::write(snap.join("db"), "x").expect("a file");
+
+    cluster.spawn(0).expect("the process starts");
+    let log = failure(&mut cluster);
+    assert!(log.contains("the member ends") && !log.contains("fatal"), "{log}");
+}
+
+/// etcd creates its database before it finds that it can't read the log.
+#[tokio::test]
+async fn a_database_of_etcd_in_our_directory_is_ignored_unless_it_has_keys() {
+    let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("ports are free");
+    let url = cluster.members[0].client_url.clone();
+    let database = cluster.members[0].dir.join("member/snap/db");
+
+    start(&mut cluster).await;
+    put(&url, "key", "ours").await.expect("a put");
+    cluster.kill(0).expect("it dies");
+
+    fs::write(&database, "").expect("a file");
+    start(&mut cluster).await;
+    let read = bounded(kv(&url).range(get_request("key", false))).await.expect("a read");
+    assert_eq!(read.kvs[0].value, "ours");
+    assert!(!database.exists() && database.with_extension("ignored-1").exists());
+
+    detcdctl(&url).args(["snapshot", "save"]).arg(&database).run_ok();
+    cluster.kill(0).expect("it dies");
+    cluster.spawn(0).expect("the process starts");
+    let log = failure(&mut cluster);
+    assert!(log.contains("also has files of etcd") && database.exists(), "{log}");
+}
+
+/// Like ramfs, a tmpfs without a limit reports no blocks at all. Docker's `/dev/shm` has 64 MiB.
+#[tokio::test]
+async fn a_file_system_of_no_or_little_size_takes_writes() {
+    for mebibytes in [0, 64] {
+        let Some(disk) = SmallDisk::mount("small", mebibytes) else {
+            return skip("this process may not mount a file system");
+        };
+        start_in(&disk.dir.join("m0")).await;
+    }
+}
+
+#[tokio::test]
+async fn a_small_volume_takes_more_writes_than_its_size() {
+    let Some(disk) = SmallDisk::mount("rewritten", 96) else {
+        return skip("this process may not mount a file system");
+    };
+    let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("ports are free");
+    cluster.members[0].dir = disk.dir.join("m0");
+    start(&mut cluster).await;
+
+    let url = cluster.members[0].client_url.clone();
+    let value = "v".repeat(500_000);
+    for number in 0..250 {
+        let put = put(&url, "key", &value).await.unwrap_or_else(|e| panic!("put {number}: {e}"));
+        let revision = put.header.expect("a header").revision;
+        let compaction = CompactionRequest { revision, physical: true };
+        bounded(kv(&url).compact(compaction)).await.expect("a compaction");
+    }
+}
+
+/// `/proc` refuses a sync just like a root of squashfs or EROFS.
+#[tokio::test]
+async fn a_parent_directory_need_not_support_a_sync() {
+    let dir = harness::scratch_dir("parents").expect("a directory");
+    start_in(Path::new(&format!("/proc/self/root{}/m0", dir.display()))).await;
+    fs::remove_dir_all(dir).expect("it was made here");
+}
+
+#[tokio::test]
+async fn a_volume_is_restored_after_its_member_directory_was_removed() {
+    let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("ports are free");
+    let dir = cluster.members[0].dir.clone();
+    let url = cluster.members[0].client_url.clone();
+    let file = dir.with_file_name("backup.db");
+    fs::create_dir_all(dir.join("lost+found")).expect("a directory");
+
+    start(&mut cluster).await;
+    put(&url, "key", "saved").await.expect("a put");
+    detcdctl(&url).args(["snapshot", "save"]).arg(&file).run_ok();
+    cluster.kill(0).expect("it dies");
+
+    assert!(!restore(&cluster, &file).status.success(), "a member was overwritten");
+    let errors = restore(&cluster, &dir.join("member/snap/db")).stderr;
+    assert!(errors.contains("--force-new-cluster"));
+
+    fs::remove_dir_all(dir.join("member")).expect("it is there");
+    let restored = restore(&cluster, &file);
+    assert!(restored.status.success(), "{restored:?}");
+    start(&mut cluster).await;
+    let read = bounded(kv(&url).range(get_request("key", false))).await.expect("a read");
+    assert_eq!(read.kvs[0].value, "saved");
+}
+
+#[tokio::test]
+async fn a_member_stops_when_its_files_are_taken_away() {
+    let scripts = ["rm -r member", "mv member old && cp -r old member"];
+    for script in scripts {
+        let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("ports are free");
+        start(&mut cluster).await;
+
+        let mut shell = Command::new("sh");
+        let done = shell.args(["-c", script]).current_dir(&cluster.members[0].dir).status();
+        assert!(done.expect("a shell").success());
+
+        let log = failure(&mut cluster);
+        assert!(log.contains("was removed, emptied or replaced"), "{script}: {log}");
+    }
+}
+
+#[tokio::test]
+async fn a_single_member_writes_its_deleted_log_again() {
+    let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("ports are free");
+    start(&mut cluster).await;
+    let url = cluster.endpoints().remove(0);
+    let wal = cluster.members[0].dir.join("member/wal");
+    put(&url, "key", "kept").await.expect("a put");
+
+    for file in fs::read_dir(&wal).expect("a log").flatten() {
+        fs::remove_file(file.path()).expect("it is ours");
+    }
+    cluster.wait_for_log(0, "the damaged log was replaced", TIMEOUT).await;
+
+    cluster.kill(0).expect("it dies");
+    start(&mut cluster).await;
+    let read = bounded(kv(&url).range(get_request("key", false))).await.expect("a read");
+    assert_eq!(read.kvs[0].value, "kept");
+}
+
+#[tokio::test]
+async fn a_member_names_files_of_another_user_and_suggests_chown() {
+    let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("ports are free");
+    let member = cluster.members[0].dir.join("member");
+    fs::create_dir_all(&member).expect("a directory");
+    let set_mode = |mode| fs::set_permissions(&member, fs::Permissions::from_mode(mode));
+    set_mode(0).expect("it is ours");
+    if fs::read_dir(&member).is_ok() {
+        // Root loses its right to ignore modes.
+        let launcher = ["setpriv", "--bounding-set=-dac_override,-dac_read_search"];
+        cluster.members[0].launcher = launcher.map(String::from).into();
+    }
+
+    cluster.spawn(0).expect("the process starts");
+    let log = failure(&mut cluster);
+    assert!(log.contains("m0/member: Permission denied") && log.contains("chown -R"), "{log}");
+
+    set_mode(0o700).expect("it is ours");
+}

@@ -1,0 +1,67 @@
+//! Tests that the space of compacted data comes back without further writes.
+
+use crate::binary;
+use crate::support::client::{bounded, get_request, kv, wait_writable};
+use crate::support::files::bytes_in;
+use crate::support::timeouts::LONG_TIMEOUT;
+use crate::support::values::{VALUE_BYTES, check_values, compact};
+use crate::support::values::{defragment, delete_all, put_values, value_key};
+use detcd_proto::etcdserverpb as pb;
+use harness::{Cluster, eventually_async};
+use std::fs;
+
+/// A member with 48 values, of which most are in data files.
+async fn start_filled() -> (Cluster, String) {
+    let flags = ["--snapshot-count=20", "--resident-bytes=0"];
+    let cluster = Cluster::start(&binary(), 1, &flags).expect("it starts");
+    let url = cluster.endpoints().remove(0);
+    assert!(wait_writable(&url, LONG_TIMEOUT).await, "a fresh member takes writes");
+
+    put_values(&url, 0..48).await.expect("there is space");
+    let runs = cluster.members[0].dir.join("member/runs");
+    eventually_async(LONG_TIMEOUT, "checkpoints are taken", async || {
+        bytes_in(&runs) > 30 * VALUE_BYTES
+    })
+    .await;
+    (cluster, url)
+}
+
+#[tokio::test]
+async fn compacted_data_leaves_the_disk_without_writes_and_also_after_a_restart() {
+    for restarts in [false, true] {
+        let (mut cluster, url) = start_filled().await;
+        compact(&url, delete_all(&url).await).await;
+        if restarts {
+            cluster.kill(0).expect("it ends");
+            cluster.spawn(0).expect("it starts");
+        }
+
+        let member = cluster.members[0].dir.join("member");
+        let segments = || fs::read_dir(member.join("wal")).expect("it is there").count();
+        let is_free = || async { bytes_in(&member.join("runs")) < VALUE_BYTES && segments() == 1 };
+        eventually_async(LONG_TIMEOUT, "the space is free", is_free).await;
+    }
+}
+
+#[tokio::test]
+async fn defragment_returns_when_the_space_is_free() {
+    let (mut cluster, url) = start_filled().await;
+    // Without a defragment, so little garbage is not worth a rewrite.
+    let mut revision = 0;
+    for number in (0..48).step_by(4) {
+        let delete = pb::DeleteRangeRequest { key: value_key(number).into(), ..Default::default() };
+        let deleted = bounded(kv(&url).delete_range(delete)).await.expect("a delete");
+        revision = deleted.header.expect("a response has a header").revision;
+    }
+
+    compact(&url, revision).await;
+    defragment(&url).await;
+    let bytes = bytes_in(&cluster.members[0].dir.join("member/runs"));
+    assert!((36 * VALUE_BYTES..37 * VALUE_BYTES).contains(&bytes), "{bytes} for 36 values");
+
+    cluster.kill(0).expect("it ends");
+    cluster.spawn(0).expect("it starts");
+    check_values(&url, (0..48).filter(|number| number % 4 != 0)).await;
+    let deleted = bounded(kv(&url).range(get_request(&value_key(4), false))).await;
+    assert_eq!(deleted.expect("a read").count, 0);
+}

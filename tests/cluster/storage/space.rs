@@ -1,0 +1,223 @@
+//! Tests of an exceeded quota and of a full disk: what is refused, what still works, and how the
+//! member recovers.
+
+use crate::binary;
+use crate::support::client::{bounded, channel, get_request, kv};
+use crate::support::client::{leader, put, put_request, status, wait_writable};
+use crate::support::members::{make_undialable, move_leader, wait_state};
+use crate::support::space::{EXCEEDED, SmallDisk, alarms, assert_refused};
+use crate::support::timeouts::LONG_TIMEOUT;
+use crate::support::values::{VALUE_BYTES, check_values, delete_all, put_values};
+use detcd_proto::etcdserverpb as pb;
+use harness::{Cluster, eventually_async, http, scratch_dir, skip};
+use pb::alarm_request::AlarmAction;
+use pb::lease_client::LeaseClient;
+use pb::maintenance_client::MaintenanceClient;
+use pb::request_op::Request;
+use tonic::Status;
+
+fn value(bytes: usize) -> String {
+    "v".repeat(bytes)
+}
+
+async fn grant(url: &str) -> Result<pb::LeaseGrantResponse, Status> {
+    let request = pb::LeaseGrantRequest { ttl: 60, id: 0 };
+    bounded(LeaseClient::new(channel(url)).lease_grant(request)).await
+}
+
+fn txn(op: Request) -> pb::TxnRequest {
+    let success = vec![pb::RequestOp { request: Some(op) }];
+    pb::TxnRequest { success, ..Default::default() }
+}
+
+/// Puts until one is refused. Returns the number of successful puts.
+async fn fill(url: &str, bytes: usize) -> usize {
+    for number in 0.. {
+        match put(url, &format!("fill/{number}"), &value(bytes)).await {
+            Ok(_) => assert!(number < 10_000, "the quota is not kept"),
+            refused => {
+                assert_refused("a put above the quota", refused);
+                return number;
+            }
+        }
+    }
+    unreachable!("the loop ends with a refusal")
+}
+
+async fn wait_for_alarm(url: &str) {
+    eventually_async(LONG_TIMEOUT, "an alarm", async || {
+        !alarms(url, AlarmAction::Get, 0).await.is_empty()
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_quota_refuses_what_takes_room_and_is_cleared_by_compaction() {
+    let quota = ["--quota-backend-bytes=4194304"];
+    let cluster = Cluster::start(&binary(), 3, &quota).expect("three members start");
+    let urls = cluster.endpoints();
+    let first = &urls[0];
+    let second = &urls[1];
+    assert!(wait_writable(first, LONG_TIMEOUT).await, "a fresh cluster takes writes");
+
+    let count = fill(first, 64 << 10).await;
+    assert!((55..=64).contains(&count), "{count} puts of 64 KiB fit into 4 MiB");
+
+    wait_for_alarm(second).await;
+
+    assert_refused("a put at another member", put(second, "a", "b").await);
+    assert_refused("a lease", grant(second).await);
+    let writes = txn(Request::RequestPut(put_request("a", "b")));
+    assert_refused("a transaction with a put", bounded(kv(second).txn(writes)).await);
+
+    let reads = txn(Request::RequestRange(get_request("fill/0", false)));
+    bounded(kv(second).txn(reads)).await.expect("a transaction without a put");
+    let read = bounded(kv(second).range(get_request("fill/0", false))).await;
+    assert_eq!(read.expect("reads go on").kvs.len(), 1);
+
+    let output = status(first).await.expect("the status goes on");
+    assert!(output.errors.iter().any(|text| text.contains("alarm:NOSPACE")), "{:?}", output.errors);
+    assert_eq!(output.db_size_quota, 4 << 20);
+    assert!(output.db_size as u64 > (4 << 20) * 9 / 10, "{}", output.db_size);
+
+    // If an operator clears the alarm, the next write that exceeds the quota raises it again.
+    for alarm in alarms(first, AlarmAction::Get, 0).await {
+        alarms(first, AlarmAction::Deactivate, alarm.member_id).await;
+    }
+    fill(first, 64 << 10).await;
+    wait_for_alarm(second).await;
+
+    let revision = delete_all(second).await;
+    let compaction = pb::CompactionRequest { revision, physical: true };
+    bounded(kv(second).compact(compaction)).await.expect("compaction goes on");
+    let mut client = MaintenanceClient::new(channel(second));
+    bounded(client.defragment(pb::DefragmentRequest {})).await.expect("it responds");
+
+    let cleared = || async { alarms(first, AlarmAction::Get, 0).await.is_empty() };
+    eventually_async(LONG_TIMEOUT, "every member took its alarm back", cleared).await;
+    for url in &urls {
+        put(url, "again", "yes").await.expect("there is space");
+    }
+}
+
+/// Deletes keys that do not exist, with names of a mebibyte, so that only the log grows.
+async fn grow_log(url: &str, mebibytes: usize) {
+    for number in 0..mebibytes {
+        let key = format!("{number}/{}", value(1 << 20)).into();
+        let request = pb::DeleteRangeRequest { key, ..Default::default() };
+        bounded(kv(url).delete_range(request)).await.expect("deletes go on");
+    }
+}
+
+/// The page `/status` of a member, which it serves in every state.
+async fn status_page(url: &str) -> serde_json::Value {
+    let response = http::Request::get(url, "/status").send_async().await;
+    let body = response.map(|response| response.body).unwrap_or_default();
+    serde_json::from_str(&body).unwrap_or_default()
+}
+
+/// Starts three members. The first has its data directory on `disk`, and these flags.
+fn start_on(disk: &SmallDisk, flags: &[&str]) -> Cluster {
+    let mut cluster = Cluster::prepare(&binary(), 3, &[]).expect("ports are free");
+    cluster.members[0].dir = disk.dir.join("m0");
+    cluster.spawn_with(0, flags).expect("it starts");
+    for index in 1..3 {
+        cluster.spawn(index).expect("it starts");
+    }
+    for index in 0..3 {
+        cluster.wait_ready(index, LONG_TIMEOUT).expect("it is ready");
+    }
+    cluster
+}
+
+#[tokio::test]
+async fn a_full_member_steps_aside_unless_the_cluster_needs_it() {
+    let Some(disk) = SmallDisk::mount("full", 400) else {
+        return skip("this process may not mount a file system");
+    };
+    let mut cluster = start_on(&disk, &["--disk-reserve-bytes=134217728"]);
+    let urls = cluster.endpoints();
+
+    put(&urls[0], "kept", "value").await.expect("there is space");
+    move_leader(&urls, 0).await;
+
+    // The first put that fails is turned away with its connection, and none is refused for space.
+    let filler = disk.fill(1 << 20);
+    eventually_async(LONG_TIMEOUT, "it turns clients away", async || {
+        let Err(status) = put(&urls[0], "a", "b").await else { return false };
+        assert_ne!(status.message(), EXCEEDED);
+        true
+    })
+    .await;
+
+    wait_state(&urls[0], "disk-full").await;
+    assert_eq!(http::get_async(&urls[0], "/readyz").await.status, 503);
+    leader(&urls[1..], LONG_TIMEOUT).await.expect("another member leads");
+    for url in &urls[1..] {
+        put(url, "meanwhile", "yes").await.expect("the others have space");
+    }
+
+    cluster.kill(2).expect("it ends");
+    wait_state(&urls[0], "serving").await;
+    assert_refused("a put on a full disk", put(&urls[0], "a", "b").await);
+    assert!(alarms(&urls[1], AlarmAction::Get, 0).await.is_empty(), "that is no alarm");
+    let read = bounded(kv(&urls[0]).range(get_request("kept", false))).await;
+    assert_eq!(read.expect("reads go on").kvs.len(), 1);
+
+    // More than the free part of a segment, so that the log needs the reserve.
+    grow_log(&urls[0], 80).await;
+    let errors = status(&urls[0]).await.expect("the status goes on").errors;
+    assert!(errors.iter().any(|text| text.contains("disk of this member is full")), "{errors:?}");
+
+    std::fs::remove_file(filler).expect("it is there");
+    assert!(wait_writable(&urls[0], LONG_TIMEOUT).await, "the member takes writes again");
+    assert!(disk.dir.join("m0/member/reserve").exists(), "the reserve stands again");
+}
+
+#[tokio::test]
+async fn a_follower_without_checkpoints_raises_no_alarm_and_bounds_its_entries() {
+    let Some(disk) = SmallDisk::mount("no-checkpoints", 100) else {
+        return skip("this process may not mount a file system");
+    };
+    let wal_dir = scratch_dir("wal").expect("a scratch directory");
+    let cluster = start_on(&disk, &[&format!("--wal-dir={}", wal_dir.display())]);
+    let urls = cluster.endpoints();
+    move_leader(&urls, 1).await;
+
+    let filler = disk.fill(0);
+    wait_state(&urls[0], "disk-full").await;
+
+    // On this volume, the bound is 32 MiB.
+    let count = (48 << 20) / VALUE_BYTES;
+    put_values(&urls[1], 0..count).await.expect("the others have space");
+    assert!(alarms(&urls[1], AlarmAction::Get, 0).await.is_empty());
+
+    // Without the third member, the quorum would depend on one that takes no entries.
+    let id = status(&urls[2]).await.expect("it serves").header.expect("a header").member_id;
+    let mut client = pb::cluster_client::ClusterClient::new(channel(&urls[1]));
+    let removed = bounded(client.member_remove(pb::MemberRemoveRequest { id })).await;
+    assert_eq!(removed.expect_err("it is refused").message(), "etcdserver: unhealthy cluster");
+
+    let applied = status_page(&urls[0]).await["applied"].as_u64().expect("a number");
+    assert!(applied < count * 9 / 10, "it has taken {applied} of {count} entries");
+
+    std::fs::remove_file(filler).expect("it is there");
+    wait_state(&urls[0], "serving").await;
+    check_values(&urls[0], [0, count - 1].into_iter()).await;
+    drop(cluster);
+    std::fs::remove_dir_all(wal_dir).expect("it was made here");
+}
+
+#[tokio::test]
+async fn a_full_member_steps_aside_for_a_voter_that_it_cannot_dial() {
+    let Some(disk) = SmallDisk::mount("hidden-voter", 100) else {
+        return skip("this process may not mount a file system");
+    };
+    let mut cluster = start_on(&disk, &[]);
+    let urls = cluster.endpoints();
+    move_leader(&urls, 1).await;
+    make_undialable(&mut cluster, 2);
+
+    disk.fill(0);
+    wait_state(&urls[0], "disk-full").await;
+}

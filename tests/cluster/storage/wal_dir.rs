@@ -1,0 +1,79 @@
+//! A WAL in a directory of its own (`--wal-dir`): the member finds it again, and a copy of the
+//! member never writes to it.
+
+use crate::binary;
+use crate::support::client::{put, written_keys};
+use harness::{Cluster, Run};
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+/// Generous, because the machine may be busy.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+#[tokio::test]
+async fn a_log_on_a_disk_of_its_own_is_never_left_behind() {
+    let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("a member is prepared");
+    let url = cluster.endpoints().remove(0);
+    let wal_dir = cluster.members[0].dir.with_extension("wal");
+    let flag = |dir: &Path| format!("--wal-dir={}", dir.display());
+
+    cluster.spawn_with(0, &[&flag(&wal_dir)]).expect("the binary runs");
+    cluster.wait_ready(0, TIMEOUT).expect("the member serves");
+    put(&url, "w/key", "value").await.expect("a put");
+    assert!(!cluster.members[0].dir.join("member/wal").exists(), "the log is elsewhere");
+
+    cluster.kill(0).expect("the member dies");
+
+    // Without the flag it finds its log. With another directory in the flag, it refuses to begin a
+    // new log.
+    cluster.spawn(0).expect("the member starts again");
+    cluster.wait_ready(0, TIMEOUT).expect("the member serves again");
+    assert_eq!(written_keys(&url).await.len(), 1);
+
+    cluster.kill(0).expect("the member dies");
+    let other = cluster.members[0].dir.with_extension("other");
+    cluster.spawn_with(0, &[&flag(&other)]).expect("the binary runs");
+    let status = cluster.wait_exit(0, TIMEOUT).expect("a process to wait for");
+    assert!(status.is_some_and(|status| !status.success()), "{status:?}");
+    let log = cluster.log(0).expect("the member writes a log");
+    assert!(log.contains(&*wal_dir.to_string_lossy()), "it says where the log is:\n{log}");
+}
+
+#[tokio::test]
+async fn a_rehearsal_on_copies_leaves_the_original_log_alone() {
+    let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("a member is prepared");
+    let url = cluster.endpoints().remove(0);
+    let original = cluster.members[0].dir.with_extension("original");
+    let original_log = original.join("log").display().to_string();
+    cluster.members[0].dir = original.join("data");
+    cluster.spawn_with(0, &["--wal-dir", &original_log]).expect("the binary runs");
+    cluster.wait_ready(0, TIMEOUT).expect("the member serves");
+    put(&url, "w/key", "value").await.expect("a put");
+    cluster.kill(0).expect("the member dies");
+
+    let copy = original.with_extension("copy");
+    let untouched = original.with_extension("untouched");
+    for target in [&copy, &untouched] {
+        assert!(Command::new("cp").arg("-a").arg(&original).arg(target).succeeds());
+    }
+
+    cluster.members[0].dir = copy.join("data");
+    let verified =
+        harness::detcdutl().args(["verify", "--data-dir"]).arg(copy.join("data")).output();
+    let warning = String::from_utf8(verified.expect("it runs").stderr).expect("text");
+    assert!(warning.contains("that is the log of the original"), "{warning}");
+
+    cluster.spawn_with(0, &["--force-new-cluster"]).expect("the binary runs");
+    let status = cluster.wait_exit(0, TIMEOUT).expect("a process to wait for");
+    assert!(status.is_some_and(|status| !status.success()), "{status:?}");
+    let log = cluster.log(0).expect("the member writes a log");
+    let refusal = log.lines().last().expect("it says why");
+    assert!(refusal.contains("a copy of the log") && !refusal.contains(&original_log), "{refusal}");
+
+    let flag = format!("--wal-dir={}", copy.join("log").display());
+    cluster.spawn_with(0, &["--force-new-cluster", &flag]).expect("the binary runs");
+    cluster.wait_ready(0, TIMEOUT).expect("the copy serves");
+    assert_eq!(written_keys(&url).await.len(), 1);
+    assert!(Command::new("diff").arg("-r").arg(original).arg(untouched).succeeds());
+}

@@ -1,0 +1,145 @@
+//! Starts, changes and observes the members of a cluster.
+
+use super::client::{bounded, channel, leader, status, wait_writable};
+use super::timeouts::{LONG_TIMEOUT, TIMEOUT};
+use crate::binary;
+use anyhow::ensure;
+use detcd_proto::etcdserverpb as pb;
+use harness::{Cluster, Wait, eventually_async, free_ports, http, retry, retry_async};
+use pb::cluster_client::ClusterClient;
+use pb::lease_client::LeaseClient;
+use pb::maintenance_client::MaintenanceClient;
+
+const READINESS_WAIT: Wait = Wait::up_to(LONG_TIMEOUT).pause_ms(100);
+const ADD_MEMBER_WAIT: Wait = Wait::up_to(TIMEOUT).pause_ms(200);
+
+/// Waits until these members are voters that serve.
+pub(crate) async fn wait_voters_ready(urls: &[String]) {
+    for url in urls {
+        let probe = http::Request::get(url, "/readyz");
+        eventually_async(READINESS_WAIT, &format!("readiness of {url}"), async || {
+            probe.send_async().await.is_ok_and(|response| response.status == 200)
+        })
+        .await;
+    }
+}
+
+/// Adds a member. Repeats the request while the cluster refuses it because a member has been
+/// connected for too short a time.
+pub(crate) async fn add_member(url: &str, peer_url: &str, is_learner: bool) -> u64 {
+    let added = retry_async(ADD_MEMBER_WAIT, async || {
+        let request = pb::MemberAddRequest { peer_ur_ls: vec![peer_url.to_string()], is_learner };
+        let outcome = bounded(ClusterClient::new(channel(url)).member_add(request)).await;
+        if let Err(status) = &outcome {
+            assert_eq!(status.message(), "etcdserver: unhealthy cluster");
+        }
+        outcome
+    })
+    .await
+    .expect("the member is added");
+    added.member.expect("the member that was added").id
+}
+
+/// A URL at which nobody listens.
+pub(crate) fn unused_url() -> String {
+    format!("http://127.0.0.1:{}", free_ports(1).expect("a port")[0])
+}
+
+/// Kills a member, starts it with these additional flags, and waits until it serves.
+pub(crate) fn restart_with(cluster: &mut Cluster, index: usize, flags: &[&str]) {
+    cluster.kill(index).expect("it dies");
+    cluster.spawn_with(index, flags).expect("it starts");
+    cluster.wait_ready(index, LONG_TIMEOUT).expect("it serves");
+}
+
+/// Restarts a member so that it can dial the others, but they can't dial it.
+pub(crate) fn make_undialable(cluster: &mut Cluster, index: usize) {
+    restart_with(cluster, index, &[&format!("--listen-peer-urls={}", unused_url())]);
+}
+
+/// Waits until each member takes writes, and gets a response to a call that it forwards.
+pub(crate) async fn wait_all_serve(cluster: &Cluster) {
+    for url in cluster.endpoints() {
+        assert!(wait_writable(&url, TIMEOUT).await, "{url} takes no writes");
+        let mut client = LeaseClient::new(channel(&url));
+        let request = pb::LeaseTimeToLiveRequest { id: 1, keys: false };
+        let outcome =
+            retry_async(TIMEOUT, async || bounded(client.lease_time_to_live(request)).await).await;
+        assert!(outcome.is_ok(), "{url} does not reach its leader: {outcome:?}");
+    }
+}
+
+/// Kills these members, and removes their data directories.
+pub(crate) fn wipe(cluster: &mut Cluster, members: &[usize]) {
+    for index in members {
+        cluster.kill(*index).expect("a member dies");
+        cluster.wipe(*index).expect("its directory is removed");
+    }
+}
+
+/// Waits until the member's log has all these words. Returns the log.
+pub(crate) fn wait_logged(cluster: &Cluster, index: usize, words: &[&str]) -> String {
+    retry(Wait::up_to(TIMEOUT).pause_ms(20), || {
+        let log = cluster.log(index).expect("its log");
+        let has_all = words.iter().all(|words| log.contains(words));
+        ensure!(has_all, "no {words:?} in the log of m{index}:\n{log}");
+        Ok(log)
+    })
+    .unwrap()
+}
+
+/// Starts a member, which must exit with these words.
+pub(crate) fn assert_start_fails(cluster: &mut Cluster, index: usize, flags: &[&str], words: &str) {
+    // A member that responds too late counts as absent, and the machine may be busy.
+    let flags = [flags, &["--election-timeout=20000"]].concat();
+    cluster.spawn_with(index, &flags).expect("the process starts");
+
+    let ended = cluster.wait_exit(index, TIMEOUT).expect("it can be asked");
+    let log = cluster.log(index).expect("its log");
+    assert!(ended.is_some_and(|status| !status.success()) && log.contains(words), "{log}");
+}
+
+/// Makes the member at `urls[target]` the leader.
+pub(crate) async fn move_leader(urls: &[String], target: usize) {
+    let target_id =
+        status(&urls[target]).await.expect("it is up").header.expect("a header").member_id;
+    eventually_async(LONG_TIMEOUT, "the leadership moved", async || {
+        let Some(now) = leader(urls, LONG_TIMEOUT).await else { return false };
+        if now == target {
+            return true;
+        }
+
+        let mut client = MaintenanceClient::new(channel(&urls[now]));
+        drop(bounded(client.move_leader(pb::MoveLeaderRequest { target_id })).await);
+        false
+    })
+    .await;
+}
+
+/// The state in `/status`; empty if the member does not respond.
+pub(crate) async fn member_state(url: &str) -> String {
+    let Ok(response) = http::Request::get(url, "/status").send_async().await else {
+        return String::new();
+    };
+    let status: serde_json::Value = serde_json::from_str(&response.body).unwrap_or_default();
+    status["state"].as_str().unwrap_or_default().to_string()
+}
+
+/// Waits until `/status` at `url` names this state.
+pub(crate) async fn wait_state(url: &str, wanted: &str) {
+    retry_async(Wait::up_to(TIMEOUT).pause_ms(20), async || {
+        let found = member_state(url).await;
+        ensure!(found == wanted, "{url} is {found:?}, not {wanted}");
+        Ok(())
+    })
+    .await
+    .unwrap();
+}
+
+/// Starts three members, and waits until they take writes. Returns also their client URLs.
+pub(crate) async fn start_three(flags: &[&str]) -> (Cluster, Vec<String>) {
+    let cluster = Cluster::start(&binary(), 3, flags).expect("three members start");
+    let urls = cluster.endpoints();
+    assert!(wait_writable(&urls[0], TIMEOUT).await, "a fresh cluster takes writes");
+    (cluster, urls)
+}

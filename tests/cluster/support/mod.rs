@@ -1,0 +1,21 @@
+//! What the tests of several subjects share. There are no tests here.
+//!
+//! - [`auth`]: enables authentication.
+//! - [`client`]: calls to one member.
+//! - [`files`]: the files in a data directory.
+//! - [`members`]: starts, changes and observes members.
+//! - [`metrics`]: reads metrics.
+//! - [`space`]: small file systems and alarms.
+//! - [`timeouts`]: how long a test waits.
+//! - [`tools`]: runs `detcdctl` and `detcdutl`.
+//! - [`values`]: large values.
+
+pub(crate) mod auth;
+pub(crate) mod client;
+pub(crate) mod files;
+pub(crate) mod members;
+pub(crate) mod metrics;
+pub(crate) mod space;
+pub(crate) mod timeouts;
+pub(crate) mod tools;
+pub(crate) mod values;

@@ -1,0 +1,77 @@
+//! Small file systems, and the errors and alarms of a member that is out of space.
+
+use super::client::{bounded, channel};
+use detcd_proto::etcdserverpb as pb;
+use harness::{Run, scratch_dir};
+use pb::alarm_request::AlarmAction;
+use pb::maintenance_client::MaintenanceClient;
+use std::fs::File;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use tonic::{Code, Status};
+
+/// The error of a write that is refused for lack of space.
+pub(crate) const EXCEEDED: &str = "etcdserver: mvcc: database space exceeded";
+
+/// Checks that a call was refused for lack of space.
+pub(crate) fn assert_refused<T: std::fmt::Debug>(what: &str, response: Result<T, Status>) {
+    let status = response.expect_err(what);
+    assert_eq!(status.code(), Code::ResourceExhausted, "{what}: {status:?}");
+    assert_eq!(status.message(), EXCEEDED, "{what}");
+}
+
+/// Lists all alarms, or raises or clears the alarm `NOSPACE` of one member.
+pub(crate) async fn alarms(url: &str, action: AlarmAction, member_id: u64) -> Vec<pb::AlarmMember> {
+    let alarm = if action == AlarmAction::Get { 0 } else { pb::AlarmType::Nospace as i32 };
+    let request = pb::AlarmRequest { action: action.into(), member_id, alarm };
+    let mut client = MaintenanceClient::new(channel(url));
+    bounded(client.alarm(request)).await.expect("alarms always get a response").alarms
+}
+
+/// A small file system, mounted until this value is dropped.
+pub(crate) struct SmallDisk {
+    pub(crate) dir: PathBuf,
+}
+
+impl SmallDisk {
+    /// None if this process may not mount file systems.
+    pub(crate) fn mount(label: &str, mebibytes: u64) -> Option<SmallDisk> {
+        let dir = scratch_dir(label).expect("a scratch directory");
+        let size = format!("size={mebibytes}m");
+        let mut mount = Command::new("mount");
+        mount.args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(&dir);
+        if !mount.succeeds() {
+            std::fs::remove_dir(&dir).expect("it is empty");
+            return None;
+        }
+        Some(SmallDisk { dir })
+    }
+
+    /// Uses all of its space except this many bytes. Returns the file that takes the space.
+    pub(crate) fn fill(&self, free_bytes: u64) -> PathBuf {
+        let path = self.dir.join("filler");
+        let mut file = File::create(&path).expect("a file fits");
+        while available_bytes(&self.dir) > free_bytes {
+            let bytes = (available_bytes(&self.dir) - free_bytes).min(16 << 20);
+            let bytes = usize::try_from(bytes).expect("it is small");
+            file.write_all(&vec![1; bytes]).expect("there was space");
+        }
+        path
+    }
+}
+
+/// The free space of the file system that holds `dir`.
+pub(crate) fn available_bytes(dir: &Path) -> u64 {
+    let text = Command::new("df").args(["--output=avail", "-B1"]).arg(dir).run().stdout;
+    let line = text.lines().nth(1).expect("df names one file system");
+    line.trim().parse().expect("a number of bytes")
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        if Command::new("umount").arg("-l").arg(&self.dir).succeeds() {
+            drop(std::fs::remove_dir(&self.dir));
+        }
+    }
+}

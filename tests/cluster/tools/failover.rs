@@ -1,0 +1,248 @@
+//! The commands of `detcdctl` that run for long outlive the member to which they are connected.
+
+use crate::binary;
+use harness::{Cluster, Run, detcdctl, retry, signal, wait_or_kill};
+use std::io::{BufRead, BufReader};
+use std::process::{Child, Stdio};
+use std::sync::mpsc;
+use std::sync::mpsc::Receiver;
+use std::thread;
+use std::time::Duration;
+
+/// Generous, because the machine may be busy.
+const TIMEOUT: Duration = Duration::from_secs(50);
+
+/// A command of `detcdctl` in the background. It is killed when it is dropped.
+struct Background {
+    child: Child,
+    lines: Receiver<String>,
+}
+
+impl Background {
+    fn start(endpoints: &str, line: &str) -> Background {
+        let mut command = detcdctl(endpoints);
+        command.arg("--command-timeout=30s").args(line.split(' ')).stdout(Stdio::piped());
+        let mut child = command.spawn().expect("it starts");
+
+        let output = BufReader::new(child.stdout.take().expect("it is piped"));
+        let (sender, lines) = mpsc::channel();
+        let forward = move || {
+            for line in output.lines().map_while(Result::ok) {
+                if sender.send(line).is_err() {
+                    break;
+                }
+            }
+        };
+        thread::Builder::new().spawn(forward).expect("a thread starts");
+        Background { child, lines }
+    }
+
+    /// Waits for the next lines of its output, and returns the last of them.
+    #[track_caller]
+    fn read(&self, count: usize) -> String {
+        let mut last = String::new();
+        for _ in 0..count {
+            last = self.lines.recv_timeout(TIMEOUT).expect("it prints a line");
+        }
+        last
+    }
+
+    #[track_caller]
+    fn stop(mut self) {
+        signal(self.child.id(), "-TERM");
+        let status = wait_or_kill(&mut self.child, TIMEOUT).expect("it can be awaited");
+        assert!(status.success(), "{status}");
+    }
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        // It may have ended already.
+        drop(self.child.kill());
+        drop(self.child.wait());
+    }
+}
+
+/// Writes the key `key`, and retries until the cluster takes it.
+fn put(url: &str, value: &str) {
+    retry(TIMEOUT, || detcdctl(url).args(["put", "key", value]).try_run_ok())
+        .expect("it is written");
+}
+
+fn count_keys(url: &str, prefix: &str) -> usize {
+    let list = ["get", prefix, "--prefix", "--keys-only"];
+    let keys = retry(TIMEOUT, || detcdctl(url).args(list).try_run_ok()).expect("a member responds");
+    keys.split_whitespace().count()
+}
+
+#[track_caller]
+fn wait_for_keys(url: &str, prefix: &str, expected: usize) {
+    let check = || match count_keys(url, prefix) {
+        count if count == expected => Ok(()),
+        count => Err(count),
+    };
+    retry(TIMEOUT, check).expect("the prefix has the expected number of keys");
+}
+
+#[test]
+fn a_watch_returns_to_its_member_if_the_others_are_down() {
+    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("it starts");
+    let url = cluster.endpoints().remove(0);
+    let absent = cluster.add().expect("ports are free");
+    let endpoints = format!("{url},{}", cluster.members[absent].client_url);
+
+    put(&url, "before");
+    let watch = Background::start(&endpoints, "watch key --rev=1");
+    assert_eq!(watch.read(3), "before");
+
+    cluster.kill(0).expect("it runs");
+    cluster.members.truncate(1);
+    cluster.spawn(0).expect("it starts again");
+    put(&url, "after");
+    assert_eq!(watch.read(3), "after");
+}
+
+#[test]
+fn locks_and_elections_go_on_after_a_crash() {
+    locks_and_elections_go_on_after("-KILL");
+}
+
+#[test]
+fn locks_and_elections_go_on_after_a_shutdown() {
+    locks_and_elections_go_on_after("-TERM");
+}
+
+#[test]
+fn locks_and_elections_go_on_after_a_freeze() {
+    locks_and_elections_go_on_after("-STOP");
+}
+
+/// Sends a signal to the member at which a lock and an election are held, awaited and observed.
+fn locks_and_elections_go_on_after(fault: &str) {
+    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("they start");
+    let urls = cluster.endpoints();
+    let endpoints = urls[..2].join(",");
+
+    // Member 1 is down at first, so that all commands connect to member 0.
+    cluster.kill(1).expect("it runs");
+    put(&urls[0], "there is a leader");
+
+    // No lease expires during this test, so only its release can end the lock.
+    let holder = Background::start(&endpoints, "lock --ttl=600 jobs");
+    holder.read(1);
+    let waiter = Background::start(&endpoints, "lock --ttl=600 jobs echo entered");
+    wait_for_keys(&urls[0], "jobs", 2);
+
+    let leader = Background::start(&endpoints, "elect vote first");
+    assert_eq!(leader.read(2), "first");
+    let listener = Background::start(&endpoints, "elect --listen vote");
+    assert_eq!(listener.read(2), "first");
+
+    cluster.spawn(1).expect("it starts again");
+    put(&urls[1], "it has caught up");
+    cluster.signal(0, fault).expect("it runs");
+    put(&urls[1], "there is a leader again");
+    assert!(waiter.lines.try_recv().is_err(), "the lock has two holders");
+
+    leader.stop();
+    assert_eq!(count_keys(&urls[1], "vote"), 0);
+    holder.stop();
+    assert_eq!(waiter.read(1), "entered");
+
+    let _successor = Background::start(&endpoints, "elect vote second");
+    assert_eq!(listener.read(2), "second");
+}
+
+#[test]
+fn candidates_keep_their_places_while_there_is_no_quorum() {
+    let mut cluster = Cluster::start(&binary(), 2, &[]).expect("they start");
+    let url = cluster.endpoints().remove(0);
+
+    let first = Background::start(&url, "elect vote first");
+    assert_eq!(first.read(2), "first");
+    let second = Background::start(&url, "elect vote second");
+    wait_for_keys(&url, "vote", 2);
+    let third = Background::start(&url, "elect vote third");
+    wait_for_keys(&url, "vote", 3);
+
+    // The outage is longer than a request may wait for a leader.
+    cluster.kill(1).expect("it runs");
+    let listener = Background::start(&url, "elect --listen vote");
+    thread::sleep(Duration::from_secs(10));
+    cluster.spawn(1).expect("it starts again");
+    assert_eq!(listener.read(2), "first");
+    assert_eq!(count_keys(&url, "vote"), 3);
+
+    first.stop();
+    assert_eq!([second.read(2), listener.read(2)], ["second"; 2]);
+    second.stop();
+    assert_eq!([third.read(2), listener.read(2)], ["third"; 2]);
+}
+
+#[test]
+fn a_waiter_whose_lease_has_expired_does_not_run_its_program() {
+    let cluster = Cluster::start(&binary(), 1, &[]).expect("it starts");
+    let url = cluster.endpoints().remove(0);
+
+    let holder = Background::start(&url, "lock --ttl=600 jobs");
+    holder.read(1);
+    let mut waiter = Background::start(&url, "lock --ttl=10 jobs echo entered");
+    wait_for_keys(&url, "jobs", 2);
+
+    // Its turn comes and goes while it is suspended.
+    signal(waiter.child.id(), "-STOP");
+    holder.stop();
+    wait_for_keys(&url, "jobs", 0);
+    signal(waiter.child.id(), "-CONT");
+
+    let status = wait_or_kill(&mut waiter.child, TIMEOUT).expect("it can be awaited");
+    assert_eq!(status.code(), Some(1));
+    assert!(waiter.lines.recv().is_err(), "the program has run");
+}
+
+#[test]
+fn a_lock_tells_what_became_of_its_lease_and_its_program() {
+    let cluster = Cluster::start(&binary(), 1, &[]).expect("it starts");
+    let url = cluster.endpoints().remove(0);
+    let lock = |flag: &str, script: &str| {
+        let mut command = detcdctl(&url);
+        command.args(["lock", flag, "jobs", "--", "sh", "-c", script]);
+        command.env("CTL", harness::binary("detcdctl")).env("URL", &url).run()
+    };
+
+    let default = lock("--ttl=0", "$CTL --endpoints=$URL lease timetolive ${ETCD_LOCK_KEY#jobs/}");
+    assert!(default.stdout.contains("granted with TTL(60s)"), "{default}");
+
+    let killed = lock("--ttl=60", "kill -TERM $$");
+    assert_eq!(killed.status.code(), Some(255));
+    assert!(killed.stderr.contains("signal: terminated"), "{killed}");
+
+    let revoke = "$CTL --endpoints=$URL lease revoke ${ETCD_LOCK_KEY#jobs/} && sleep 12";
+    let lost = lock("--ttl=9", revoke);
+    assert!(lost.status.success() && lost.stderr.contains("the lock may be lost"), "{lost}");
+}
+
+#[test]
+fn a_mirror_waits_for_its_destination() {
+    const SETTLE: Duration = Duration::from_secs(3);
+
+    let source = Cluster::start(&binary(), 1, &[]).expect("it starts");
+    let mut destination = Cluster::start(&binary(), 1, &[]).expect("it starts");
+    let source_url = source.endpoints().remove(0);
+    let destination_url = destination.endpoints().remove(0);
+
+    put(&source_url, "value");
+    let mut mirror = Background::start(&source_url, &format!("make-mirror {destination_url}"));
+    wait_for_keys(&destination_url, "key", 1);
+
+    // No write may be under way when the destination dies, and the next one must find it dead.
+    thread::sleep(SETTLE);
+    destination.kill(0).expect("it runs");
+    thread::sleep(SETTLE);
+    detcdctl(&source_url).args(["put", "key2", "value"]).run_ok();
+    thread::sleep(SETTLE);
+
+    destination.spawn(0).expect("it starts again");
+    wait_for_keys(&destination_url, "key", 2);
+    assert!(mirror.child.try_wait().expect("it can be awaited").is_none());
+}

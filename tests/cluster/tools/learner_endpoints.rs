@@ -1,0 +1,81 @@
+//! `detcdctl` works if some of its endpoints are learners, which refuse most requests.
+
+use crate::binary;
+use crate::support::timeouts::TIMEOUT;
+use harness::{Cluster, Run, detcdctl, retry};
+use std::io::{BufRead, BufReader};
+use std::process::Stdio;
+
+/// The client takes the endpoint that connects first, so one run may miss the learner.
+const ROUNDS: usize = 3;
+const REFUSAL: &str = "rpc not supported for learner";
+
+#[test]
+fn a_command_leaves_a_learner_for_a_voter() {
+    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+    let second = cluster.add().expect("ports are free");
+    let voter = cluster.members[0].client_url.clone();
+    let learner = cluster.members[second].client_url.clone();
+    let peer_url = cluster.members[second].peer_url.clone();
+
+    let add = ["member", "add", "m1", "--learner", "--peer-urls", &peer_url];
+    retry(TIMEOUT, || detcdctl(&voter).args(add).try_run_ok()).expect("the learner is added");
+    cluster.join(second, &[0]).expect("it joins");
+    let read = ["get", "key", "--consistency=s"];
+    retry(TIMEOUT, || detcdctl(&learner).args(read).try_run_ok()).expect("the learner serves");
+
+    // Without a voter among the endpoints, the refusal is the result.
+    let refused = detcdctl(&format!("{learner},{learner}")).args(["put", "key", "lost"]).run();
+    assert!(refused.combined().contains(REFUSAL), "{refused}");
+
+    let endpoints = format!("{learner},{learner},{voter}");
+    let granted = detcdctl(&voter).args(["lease", "grant", "600"]).run_ok();
+    let lease = granted.split_whitespace().nth(1).expect("the id is printed");
+    let renew = format!("lease keep-alive --once {lease}");
+    for round in 0..ROUNDS {
+        for line in ["put key value", "get key", "get key --stream", "user list", &renew] {
+            detcdctl(&endpoints).args(line.split(' ')).run_ok();
+        }
+
+        detcdctl(&endpoints).args(["lock", "name", "true"]).run_ok();
+
+        // The client logs in first, although authentication is off.
+        detcdctl(&endpoints).args(["--user=root:secret", "get", "key"]).run_ok();
+        assert_eq!(first_line(&endpoints, &["watch", "key", "--rev=1"]), "PUT");
+
+        // A candidate that is killed stays the leader until its lease expires.
+        let election = format!("election-{round}");
+        let leader = first_line(&endpoints, &["elect", &election, "candidate"]);
+        assert!(leader.starts_with(&election), "{leader}");
+        assert_eq!(first_line(&endpoints, &["elect", "--listen", &election]), leader);
+    }
+
+    // No write was applied twice.
+    let fields = detcdctl(&voter).args(["get", "key", "--write-out=fields"]).run_ok();
+    assert!(fields.contains(&format!("\"Version\" : {ROUNDS}\n")), "{fields}");
+
+    // If the only other endpoint is dead, the refusal is not hidden behind a timeout.
+    let absent = cluster.add().expect("ports are free");
+    let endpoints = format!("{learner},{}", cluster.members[absent].client_url);
+    for line in ["get key --stream", "put key lost"] {
+        let refused = detcdctl(&endpoints).args(line.split(' ')).run();
+        assert!(refused.combined().contains(REFUSAL), "{refused}");
+    }
+
+    // A learner logs nobody in, which is no reason for a warning.
+    let report = detcdctl(&voter).args(["doctor", "--user=root:secret"]).run().stdout;
+    let finding = report.lines().find(|line| line.contains("I can't examine"));
+    assert!(finding.is_some_and(|line| line.starts_with("ADVICE")), "{report}");
+}
+
+/// Runs a command that does not end by itself, until it has printed a line.
+fn first_line(endpoints: &str, args: &[&str]) -> String {
+    let mut child =
+        detcdctl(endpoints).args(args).stdout(Stdio::piped()).spawn().expect("it starts");
+    let output = BufReader::new(child.stdout.take().expect("it is piped"));
+    let line = output.lines().next();
+
+    child.kill().expect("it can be killed");
+    child.wait().expect("it ends");
+    line.expect("it prints a line").expect("the line is text")
+}
