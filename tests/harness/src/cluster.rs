@@ -3,6 +3,7 @@
 //! The binary may be detcd or etcd: both are started with the same flags.
 
 use crate::command::wait_for_exit;
+use crate::connection_threads::ConnectionThreads;
 use crate::forwarder::Forwarder;
 use crate::{Wait, free_ports, retry_async, scratch_dir};
 use std::ffi::OsStr;
@@ -66,6 +67,7 @@ pub struct Cluster {
     extra: Vec<String>,
     /// One for each initial member after `start_apart`. Otherwise empty.
     delayed_ports: Vec<DelayedPort>,
+    connection_threads: Option<ConnectionThreads>,
 }
 
 /// A peer port that the other members reach through a forwarder.
@@ -117,6 +119,7 @@ impl Cluster {
             dir: scratch_dir("cluster")?,
             extra: extra.iter().map(ToString::to_string).collect(),
             delayed_ports: Vec::new(),
+            connection_threads: ConnectionThreads::for_this_test(),
         };
         for _ in 0..count {
             cluster.add()?;
@@ -225,7 +228,12 @@ impl Cluster {
 
         let launcher = self.members[index].launcher.iter().map(OsStr::new);
         let mut words = launcher.chain([self.binary.as_os_str()]);
-        let child = Command::new(words.next().expect("the binary at least"))
+        let mut command = Command::new(words.next().expect("the binary at least"));
+        if let Some(threads) = &self.connection_threads {
+            threads.configure(&mut command, index);
+        }
+
+        let child = command
             .args(words)
             .args(self.flags(index))
             .args(more)

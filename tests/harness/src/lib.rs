@@ -40,6 +40,7 @@ mod archiver;
 mod cargo;
 mod cluster;
 mod command;
+mod connection_threads;
 mod frozen;
 mod scratch;
 mod skip;
