@@ -1,6 +1,20 @@
 //! Tests that need foreign tools, root or minutes. Plain `cargo test` ignores them, and
 //! `cargo compat [FILTER]` runs them. `cargo xtask` fetches the tools.
 //!
+//! | folder | tests |
+//! |---|---|
+//! | `clients` | etcdctl and the client libraries, against etcd and against detcd |
+//! | `command_line` | the flags, variables and files of the server and of its tools |
+//! | `deployments` | what Bitnami's chart, kubespray and Talos do with etcd |
+//! | `differential` | the responses to random requests, compared with those of etcd |
+//! | `faults` | damaged disks, network partitions and a sick member |
+//! | `fuzzed` | requests with extreme values in every field |
+//! | `http2` | foreign implementations of HTTP/2 |
+//! | `manual` | the commands and the pictures of the manual |
+//! | `operations` | migration, upgrade and monitoring |
+//!
+//! `common` has what they share. The other folders hold the programs that they run.
+//!
 //! | variable | names |
 //! |---|---|
 //! | `DETCD_ETCD`, `DETCD_ETCDCTL` | a real etcd and its client |
@@ -17,117 +31,110 @@
 //!
 //! `differential`, `fleets`, `fuzzed`, `partitions` and `sick_member` have variables of their own.
 
-mod cases;
 mod clients;
+mod command_line;
+mod common;
 mod deployments;
 mod differential;
-mod disk_faults;
-mod every_setting;
-mod fleets;
-mod formats;
+mod faults;
 mod fuzzed;
-mod generate;
-mod guide;
-mod held;
 mod http2;
-mod migration;
-mod monitoring;
-mod nginx;
-mod pages;
-mod partitions;
-mod pictures;
-mod raw;
-mod runbooks;
-mod script;
-mod settings;
-mod sick_member;
-mod side;
-mod three_members;
-mod upgrade;
-mod users;
-mod watches;
-mod wire;
+mod manual;
+mod operations;
 
-use libtest_mimic::{Arguments, Trial};
+use anyhow::Result;
+use command_line::cases;
+use faults::{partitions, sick_member};
+use libtest_mimic::{Arguments, Failed, Trial};
+use manual::{pages, runbooks};
 use std::process::ExitCode;
 
-type Outcome<T = ()> = Result<T, String>;
-
 fn main() -> ExitCode {
+    // Two tests start copies of this process in namespaces of their own.
     if let Ok(name) = std::env::var(partitions::INSIDE) {
         return partitions::run_inside(&name);
     }
     if let Ok(case) = std::env::var(sick_member::INSIDE) {
         return sick_member::run_inside(&case);
     }
-    let mut trials = vec![
-        trial("clients::binary", clients::binary),
-        trial("clients::etcdctl", clients::etcdctl),
-        trial("clients::python", clients::python),
-        trial("differential::requests", || runtime().block_on(differential::run())),
-        trial("differential::users", || runtime().block_on(differential::users())),
-        trial("disk_faults", disk_faults::run),
-        trial("every_setting", every_setting::run),
-        Trial::test("fleets::honest", fleets::honest).with_ignored_flag(true),
-        Trial::test("fleets::limits", fleets::limits).with_ignored_flag(true),
-        trial("formats", formats::run),
-        trial("fuzzed::errors", fuzzed::errors),
-        trial("fuzzed::storm", fuzzed::storm),
-        trial("guide::detcdctl", guide::with_detcdctl),
-        trial("guide::etcdctl", || guide::run(&settings::tool("DETCD_ETCDCTL")?)),
-        trial("http2::h2spec", http2::h2spec),
-        trial("http2::java", http2::java),
-        trial("http2::nginx", http2::nginx),
-        trial("http2::node", http2::node),
-        trial("migration::both_ways", || runtime().block_on(migration::run())),
-        trial("monitoring", || monitoring::run(&settings::tool("DETCD_PROMETHEUS")?)),
-        Trial::test("nginx::gateway_streams", nginx::gateway_streams).with_ignored_flag(true),
-        trial("pictures::real", pictures::real),
-        trial("pictures::live", pictures::live),
-        trial("pictures::simulated", pictures::simulated),
-        Trial::test("sick_member", sick_member::run).with_ignored_flag(true),
-        trial("upgrade::rolling", || upgrade::run(&settings::tool("DETCD_OLD")?)),
-    ];
-    trials.extend(cases::FILES.map(|file| trial(&format!("cases::{file}"), || cases::check(file))));
-    trials.extend(pages::PAGES.map(|page| trial(&format!("pages::{page}"), || pages::check(page))));
-    for name in runbooks::SCENARIOS {
-        trials.push(trial(&format!("pages::runbooks::{name}"), || runbooks::check(name)));
-    }
-    for (name, steps) in deployments::ALL {
-        let named = |server| format!("deployments::{server}::{name}");
-        trials.push(trial(&named("detcd"), move || deployments::on_detcd(steps)));
-        trials.push(trial(&named("etcd"), move || deployments::on_etcd(steps)));
-    }
-    for name in partitions::names() {
-        trials.push(trial(&format!("partitions::{name}"), || partitions::run(name)));
-    }
-    let mut arguments = Arguments::from_args();
+
+    let mut trials = single_trials();
+    trials.extend(listed_trials());
+
     // The tests have time limits, and their output is not captured.
+    let mut arguments = Arguments::from_args();
     arguments.test_threads.get_or_insert(1);
     libtest_mimic::run(&arguments, trials).exit_code()
 }
 
-fn trial(name: &str, test: impl FnOnce() -> Outcome + Send + 'static) -> Trial {
-    let run = || {
+/// The stages in `tests/xtask` select tests by these names.
+fn single_trials() -> Vec<Trial> {
+    vec![
+        trial("clients::binary", clients::libraries::binary),
+        trial("clients::etcdctl", clients::etcdctl::run),
+        trial("clients::python", clients::libraries::python),
+        trial("differential::requests", differential::requests_and_watches),
+        trial("differential::users", differential::users),
+        trial("disk_faults", faults::disk::run),
+        trial("every_setting", command_line::every_setting::run),
+        trial_without_tools("fleets::honest", clients::fleets::honest),
+        trial_without_tools("fleets::limits", clients::fleets::limits),
+        trial("formats", clients::etcdctl::formats::run),
+        trial("fuzzed::errors", fuzzed::errors),
+        trial("fuzzed::storm", fuzzed::storm),
+        trial("guide::detcdctl", manual::guide::with_detcdctl),
+        trial("guide::etcdctl", manual::guide::with_etcdctl),
+        trial("http2::h2spec", http2::h2spec),
+        trial("http2::java", http2::java),
+        trial("http2::nginx", http2::nginx),
+        trial("http2::node", http2::node),
+        trial("migration::both_ways", operations::migration::run),
+        trial("monitoring", operations::monitoring::run),
+        trial_without_tools("nginx::gateway_streams", http2::gateway::streams),
+        trial("pictures::real", manual::pictures::real),
+        trial("pictures::live", manual::pictures::live),
+        trial("pictures::simulated", manual::pictures::simulated),
+        trial_without_tools("sick_member", sick_member::run),
+        trial("upgrade::rolling", operations::upgrade::run),
+    ]
+}
+
+/// The tests that exist once for each entry of a list.
+fn listed_trials() -> Vec<Trial> {
+    let mut trials = Vec::new();
+    for file in cases::FILES {
+        trials.push(trial(&format!("cases::{file}"), || cases::check(file)));
+    }
+    for page in pages::PAGES {
+        trials.push(trial(&format!("pages::{page}"), || pages::check(page)));
+    }
+    for scenario in runbooks::SCENARIOS {
+        trials.push(trial(&format!("pages::runbooks::{scenario}"), || runbooks::check(scenario)));
+    }
+    for (name, steps) in deployments::ALL {
+        let on_detcd = format!("deployments::detcd::{name}");
+        let on_etcd = format!("deployments::etcd::{name}");
+        trials.push(trial(&on_detcd, move || deployments::on_detcd(steps)));
+        trials.push(trial(&on_etcd, move || deployments::on_etcd(steps)));
+    }
+    for name in partitions::names() {
+        trials.push(trial(&format!("partitions::{name}"), || partitions::run(name)));
+    }
+    trials
+}
+
+/// A test that may use `detcdctl` and `detcdutl`.
+fn trial(name: &str, test: impl FnOnce() -> Result<()> + Send + 'static) -> Trial {
+    trial_without_tools(name, || {
         // Cargo may have to build the tools. That must not happen beside running members.
         harness::binary("detcdctl");
         harness::binary("detcdutl");
-        Ok(test()?)
-    };
-    Trial::test(name, run).with_ignored_flag(true)
+        test()
+    })
 }
 
-/// A runtime that only uses the calling thread.
-fn runtime() -> tokio::runtime::Runtime {
-    let mut builder = tokio::runtime::Builder::new_current_thread();
-    builder.enable_all().build().expect("a runtime")
-}
-
-fn text(error: impl std::fmt::Display) -> String {
-    error.to_string()
-}
-
-/// Fails unless the count of faults, which were printed before, is zero.
-fn no_faults(count: u64) -> Outcome {
-    if count == 0 { Ok(()) } else { Err(format!("{count} faults; see the output above")) }
+fn trial_without_tools(name: &str, test: impl FnOnce() -> Result<()> + Send + 'static) -> Trial {
+    // The alternate format prints the causes of an error too.
+    let trial = Trial::test(name, || test().map_err(|error| Failed::from(format!("{error:#}"))));
+    trial.with_ignored_flag(true)
 }

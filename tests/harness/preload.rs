@@ -1,12 +1,20 @@
-//! A library that is loaded into a real member before all others: it makes the disk slow
-//! (`SYNC_MS`), the clock wrong (`CLOCK_AHEAD_S`), or name lookups slow (`HOSTS`), lets files hang
-//! (`HANG_PATH`), or takes away the random numbers (`NO_ENTROPY`) or IPv6 (`NO_IPV6`).
-//! Syncs hang while the file `SYNC_HANGS_WHILE` exists. `harness::faults` builds it.
+//! A library that injects faults into a real member, by replacing functions of the C library.
+//! `harness::faults` builds it, and loads it with `LD_PRELOAD`.
+//!
+//! | variable | fault |
+//! |---|---|
+//! | `SYNC_MS` | each sync takes this much longer |
+//! | `SYNC_HANGS_WHILE` | syncs hang while this file exists |
+//! | `HANG_PATH` | opening a path that contains this text hangs |
+//! | `CLOCK_AHEAD_S` | the wall clock is ahead by this much |
+//! | `HOSTS` | name lookups are slow or fail, as this file says; see `getaddrinfo` |
+//! | `NO_ENTROPY` | there are no random numbers |
+//! | `NO_IPV6` | there is no IPv6 |
 
 use std::ffi::{CStr, CString, c_char, c_int, c_long, c_void};
 
 #[repr(C)]
-pub struct Time {
+pub struct Timespec {
     seconds: i64,
     nanoseconds: c_long,
 }
@@ -27,6 +35,7 @@ fn next(name: &CStr) -> *mut c_void {
     unsafe { dlsym(RTLD_NEXT as *mut c_void, name.as_ptr()) }
 }
 
+/// The number in an environment variable, or 0 if it is not set.
 fn setting(name: &CStr) -> i32 {
     // SAFETY: the text of a variable ends with a zero, and no member changes its environment.
     unsafe {
@@ -53,11 +62,11 @@ pub extern "C" fn fdatasync(file: c_int) -> c_int {
 /// # Safety
 /// `time` points to a place for the time.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn clock_gettime(clock: c_int, time: *mut Time) -> c_int {
+pub unsafe extern "C" fn clock_gettime(clock: c_int, time: *mut Timespec) -> c_int {
     const REALTIME: c_int = 0;
     // SAFETY: this is the type of the C library's function, and the caller vouches for the place.
     unsafe {
-        let read: extern "C" fn(c_int, *mut Time) -> c_int =
+        let read: extern "C" fn(c_int, *mut Timespec) -> c_int =
             std::mem::transmute(next(c"clock_gettime"));
         let outcome = read(clock, time);
         if clock == REALTIME && outcome == 0 {
@@ -85,14 +94,18 @@ pub extern "C" fn socket(family: c_int, kind: c_int, protocol: c_int) -> c_int {
 
 /// The C library's `struct addrinfo`.
 #[repr(C)]
-pub struct Found {
+pub struct AddrInfo {
     numbers: [c_int; 5],
     pointers: [*mut c_void; 2],
-    next: *mut Found,
+    next: *mut AddrInfo,
 }
 
-type LookUp =
-    unsafe extern "C" fn(*const c_char, *const c_char, *const Found, *mut *mut Found) -> c_int;
+type LookUp = unsafe extern "C" fn(
+    *const c_char,
+    *const c_char,
+    *const AddrInfo,
+    *mut *mut AddrInfo,
+) -> c_int;
 
 /// Takes names that end in `.test` from the file `HOSTS`. Each of its lines has a name, the
 /// milliseconds that its lookup takes, and its addresses. Without any, the name server fails.
@@ -103,8 +116,8 @@ type LookUp =
 pub unsafe extern "C" fn getaddrinfo(
     host: *const c_char,
     service: *const c_char,
-    hints: *const Found,
-    mut list: *mut *mut Found,
+    hints: *const AddrInfo,
+    mut list: *mut *mut AddrInfo,
 ) -> c_int {
     const NO_NAME: c_int = -2;
     const TRY_AGAIN: c_int = -3;
@@ -113,13 +126,18 @@ pub unsafe extern "C" fn getaddrinfo(
     unsafe {
         let look_up: LookUp = std::mem::transmute(next(c"getaddrinfo"));
         let name = if host.is_null() { "".into() } else { CStr::from_ptr(host).to_string_lossy() };
-        let Some(file) = std::env::var_os("HOSTS").filter(|_| name.ends_with(".test")) else {
+        if !name.ends_with(".test") {
+            return look_up(host, service, hints, list);
+        }
+        let Some(file) = std::env::var_os("HOSTS") else {
             return look_up(host, service, hints, list);
         };
+
         let text = std::fs::read_to_string(file).unwrap_or_default();
         let line = text.lines().find(|line| line.split(' ').next() == Some(&name));
         let mut words = line.unwrap_or_default().split(' ').skip(1);
         usleep(words.next().map_or(0, |ms| ms.parse::<u32>().unwrap() * 1000));
+
         let mut outcome = if line.is_some() { TRY_AGAIN } else { NO_NAME };
         for address in words {
             outcome = look_up(CString::new(address).unwrap().as_ptr(), service, hints, list);

@@ -1,6 +1,6 @@
 //! A gRPC client that calls any RPC by its name, with messages written as JSON.
 
-#[path = "../compat/raw.rs"]
+#[path = "../compat/common/raw.rs"]
 mod raw;
 
 use base64::Engine;
@@ -12,18 +12,43 @@ use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor};
 use serde_json::{Value, json};
 use std::time::Duration;
 use tonic::transport::Channel;
-use tonic::{Request, Status, Streaming};
+use tonic::{Code, Request, Status, Streaming};
 
 /// Each step takes less time, unless it hangs.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) const WAIT: Wait = Wait::up_to(TIMEOUT).pause_ms(20);
 pub(crate) const PASSWORD: &str = "hunter2";
 
-/// Bytes as JSON has them.
-pub(crate) fn b(text: &str) -> String {
+/// Encodes a field of bytes, such as a key, for a request in JSON.
+pub(crate) fn base64(text: &str) -> String {
     base64::engine::general_purpose::STANDARD.encode(text)
 }
 
+/// All that a caller learns from a failed call. Unlike a `Status`, it can be compared.
+#[derive(Debug, PartialEq)]
+pub(crate) enum CallError {
+    Status(Code, String),
+    /// With the reason.
+    WatchCanceled(String),
+}
+
+impl CallError {
+    /// Whether the server's message contains `text`.
+    pub(crate) fn contains(&self, text: &str) -> bool {
+        match self {
+            CallError::Status(_, message) => message.contains(text),
+            CallError::WatchCanceled(reason) => reason.contains(text),
+        }
+    }
+}
+
+impl From<Status> for CallError {
+    fn from(status: Status) -> CallError {
+        CallError::Status(status.code(), status.message().to_string())
+    }
+}
+
+/// A connection to one member. Without a token, its calls are anonymous.
 #[derive(Clone)]
 pub(crate) struct Client {
     channel: Channel,
@@ -33,25 +58,25 @@ pub(crate) struct Client {
 }
 
 /// The responses of one call.
-pub(crate) struct Responses(MethodDescriptor, Streaming<Bytes>);
+pub(crate) struct Responses {
+    method: MethodDescriptor,
+    stream: Streaming<Bytes>,
+}
 
 impl Responses {
-    /// The next response, or the text of the error. `Null` at the end.
-    pub(crate) async fn next(&mut self) -> Result<Value, String> {
-        let next = tokio::time::timeout(TIMEOUT, self.1.message()).await.expect("no hang");
-        let Some(bytes) = next.map_err(text)? else { return Ok(Value::Null) };
-        let message = DynamicMessage::decode(self.0.output(), bytes).expect("a response");
+    /// The next response, or `Null` at the end.
+    pub(crate) async fn next(&mut self) -> Result<Value, CallError> {
+        let next = tokio::time::timeout(TIMEOUT, self.stream.message()).await.expect("no hang");
+        let Some(bytes) = next? else { return Ok(Value::Null) };
+        let message = DynamicMessage::decode(self.method.output(), bytes).expect("a response");
         let value = serde_json::to_value(message).expect("JSON");
+
         // A watcher is refused within its stream.
         match value["cancelReason"].as_str() {
-            Some(reason) => Err(reason.to_string()),
+            Some(reason) => Err(CallError::WatchCanceled(reason.to_string())),
             None => Ok(value),
         }
     }
-}
-
-fn text(status: Status) -> String {
-    format!("{:?}: {}", status.code(), status.message())
 }
 
 impl Client {
@@ -68,17 +93,18 @@ impl Client {
     }
 
     /// Begins a call. Of two RPCs with this name, such as `Watch`, etcd's is taken.
-    pub(crate) async fn open(&self, name: &str, request: Value) -> Result<Responses, String> {
+    pub(crate) async fn open(&self, name: &str, request: Value) -> Result<Responses, CallError> {
         let method = self.methods.iter().find(|method| method.name() == name).expect(name);
         let message = DynamicMessage::deserialize(method.input(), request).expect("a request");
         self.send(method, &message).await
     }
 
+    /// Like `open`, with a message that is already built.
     pub(crate) async fn send(
         &self,
         method: &MethodDescriptor,
         message: &DynamicMessage,
-    ) -> Result<Responses, String> {
+    ) -> Result<Responses, CallError> {
         let first = futures::stream::iter([Bytes::from(message.encode_to_vec())]);
         // etcd ends a stream whose client has closed its side.
         let rest = futures::stream::pending().take(usize::from(method.is_client_streaming()));
@@ -86,26 +112,36 @@ impl Client {
         if let Some(token) = &self.token {
             request.metadata_mut().insert("token", token.parse().expect("ASCII"));
         }
+
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
         let mut grpc = tonic::client::Grpc::new(self.channel.clone());
-        grpc.ready().await.map_err(|error| error.to_string())?;
+        grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
         let call = grpc.streaming(request, path.parse().expect("a path"), raw::Raw);
         let opened = tokio::time::timeout(TIMEOUT, call).await.expect("no hang");
-        Ok(Responses(method.clone(), opened.map_err(text)?.into_inner()))
+        Ok(Responses { method: method.clone(), stream: opened?.into_inner() })
     }
 
     /// The first response of a call.
-    pub(crate) async fn call(&self, name: &str, request: Value) -> Result<Value, String> {
+    pub(crate) async fn call(&self, name: &str, request: Value) -> Result<Value, CallError> {
         self.open(name, request).await?.next().await
+    }
+
+    /// Like `call`, with a message that is already built.
+    pub(crate) async fn call_method(
+        &self,
+        method: &MethodDescriptor,
+        message: &DynamicMessage,
+    ) -> Result<Value, CallError> {
+        self.send(method, message).await?.next().await
     }
 
     /// A call that must succeed.
     pub(crate) async fn ok(&self, name: &str, request: Value) -> Value {
-        self.call(name, request).await.unwrap_or_else(|error| panic!("{name}: {error}"))
+        self.call(name, request).await.unwrap_or_else(|error| panic!("{name}: {error:?}"))
     }
 
     pub(crate) async fn put(&self, key: &str, value: &str) {
-        self.ok("Put", json!({"key": b(key), "value": b(value)})).await;
+        self.ok("Put", json!({"key": base64(key), "value": base64(value)})).await;
     }
 
     pub(crate) async fn sign_in(&self, name: &str) -> Client {
@@ -123,12 +159,12 @@ impl Client {
 
     /// Gives the role `own` a permission for the keys below `/own/`.
     pub(crate) async fn grant_own(&self, kind: &str) {
-        let perm = json!({"permType": kind, "key": b("/own/"), "rangeEnd": b("/own0")});
+        let perm = json!({"permType": kind, "key": base64("/own/"), "rangeEnd": base64("/own0")});
         self.ok("RoleGrantPermission", json!({"name": "own", "perm": perm})).await;
     }
 
     /// Turns authentication on, with `root`, and `ann` who has the role `own`. Returns root.
-    pub(crate) async fn enable(&self) -> Client {
+    pub(crate) async fn enable_auth(&self) -> Client {
         self.ok("RoleAdd", json!({"name": "own"})).await;
         self.grant_own("READWRITE").await;
         self.add_user("root", "root").await;

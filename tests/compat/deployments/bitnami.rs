@@ -1,13 +1,11 @@
 //! Bitnami's image and chart. Their scripts set variables, some of them empty, and decide from the
 //! output of the server and the client whether to keep a data directory.
 
-use super::{Pairs, Site, WAIT, check, pairs};
-use crate::{Outcome, text};
+use super::site::{FOUR, Pairs, Site, THREE, WAIT, pairs};
+use anyhow::{Context, Result, ensure};
 use harness::{Run, retry};
 use std::fs::{self, File};
 
-const THREE: [usize; 3] = [0, 1, 2];
-const FOUR: [usize; 4] = [0, 1, 2, 3];
 const TOKEN: &str = "etcd-cluster-k8s";
 /// With this in its log, a restarted member keeps its data.
 const CONNECTED: &str = "established TCP streaming connection with remote peer";
@@ -19,44 +17,48 @@ const OUTSIDE: [&str; 4] = [
     r#""level":"fatal""#,
 ];
 
-pub(super) fn run(site: &mut Site) -> Outcome {
+pub(super) fn run(site: &mut Site) -> Result<()> {
     first_start(site)?;
-    site.ctl_until(&THREE, "put key first")?;
+    site.ctl_until_ok(&THREE, "put key first")?;
 
     site.stop(1)?;
     // Older images take a directory without this one for broken.
-    check(site.nodes[1].dir.join("member/snap").is_dir(), "there is no member/snap")?;
-    check(restart(site, 1, &[0, 2])?, "a member has lost its data at a restart")?;
-    site.expect(&THREE, "first")?;
+    ensure!(site.nodes[1].dir.join("member/snap").is_dir(), "there is no member/snap");
+    let has_kept_data = restart(site, 1, &[0, 2])?;
+    ensure!(has_kept_data, "a member has lost its data at a restart");
+    site.expect_cluster(&THREE, "first")?;
 
     join(site, 3, &THREE)?;
-    site.expect(&FOUR, "first")?;
+    site.expect_cluster(&FOUR, "first")?;
 
     // Older charts remove a member before its pod stops, and later read what the client printed.
     site.stop(3)?;
-    let id = site.member_id(&THREE, 3)?.ok_or("the fourth member is not listed")?;
-    let removed = site.ctl_until(&THREE, &format!("member remove {id}"))?;
+    let id = site.member_id(&THREE, 3)?.context("the fourth member is not listed")?;
+    let removed = site.ctl_until_ok(&THREE, &format!("member remove {id}"))?;
     let words: Vec<&str> = removed.split_whitespace().collect();
-    check(matches!(words[..], ["Member", _, "removed", "from", "cluster", _]), &removed)?;
-    check(!restart(site, 3, &THREE)?, "a removed member has kept its data")?;
-    site.expect(&FOUR, "first")?;
+    ensure!(matches!(words[..], ["Member", _, "removed", "from", "cluster", _]), "{removed}");
+    let has_kept_data = restart(site, 3, &THREE)?;
+    ensure!(!has_kept_data, "a removed member has kept its data");
+    site.expect_cluster(&FOUR, "first")?;
 
     site.stop(3)?;
-    fs::remove_dir_all(site.nodes[3].dir.join("member/wal")).map_err(text)?;
-    let recovers = site.utl.ends_with("detcdutl");
-    check(restart(site, 3, &THREE)? == recovers, "only detcd recovers from a lost log")?;
-    site.expect(&FOUR, "first")?;
+    fs::remove_dir_all(site.nodes[3].dir.join("member/wal"))?;
+    let is_detcd = site.programs.name == "detcd";
+    let has_kept_data = restart(site, 3, &THREE)?;
+    ensure!(has_kept_data == is_detcd, "only detcd recovers from a lost log");
+    site.expect_cluster(&FOUR, "first")?;
 
     recover(site)?;
 
     // The fourth volume is left over from another installation.
     site.wipe(3)?;
-    site.restore(&site.utl, 3, &FOUR, "another")?;
-    check(!restart(site, 3, &THREE)?, "a member of another cluster has kept its data")?;
-    site.expect(&FOUR, "saved")
+    site.restore(&site.programs.utl, 3, &FOUR, "another")?;
+    let has_kept_data = restart(site, 3, &THREE)?;
+    ensure!(!has_kept_data, "a member of another cluster has kept its data");
+    site.expect_cluster(&FOUR, "saved")
 }
 
-fn start(site: &mut Site, index: usize, more: Pairs) -> Outcome {
+fn start(site: &mut Site, index: usize, more: Pairs) -> Result<()> {
     let port = site.nodes[index].client_port;
     let mut variables = pairs(&[
         ("ETCD_NAME", &site.nodes[index].name),
@@ -66,7 +68,7 @@ fn start(site: &mut Site, index: usize, more: Pairs) -> Outcome {
         ("ETCD_ADVERTISE_CLIENT_URLS", &format!("{},http://localhost:{port}", site.url(port))),
         ("ETCD_LISTEN_PEER_URLS", &site.peer_url(index)),
         ("ETCD_INITIAL_ADVERTISE_PEER_URLS", &site.peer_url(index)),
-        ("ETCD_INITIAL_CLUSTER", &site.cluster(&THREE)),
+        ("ETCD_INITIAL_CLUSTER", &site.initial_cluster(&THREE)),
         ("ETCD_INITIAL_CLUSTER_TOKEN", TOKEN),
         ("ETCD_INITIAL_CLUSTER_STATE", ""),
         ("ETCD_LOG_LEVEL", "info"),
@@ -81,71 +83,93 @@ fn start(site: &mut Site, index: usize, more: Pairs) -> Outcome {
         // Not in the chart: it keeps the test short.
         ("ETCD_BCRYPT_COST", "4"),
     ]);
-    variables.extend(pairs(&[("ETCD_LOGGER", "zap")]).into_iter().filter(|_| site.is_old));
+
+    if site.is_old {
+        variables.extend(pairs(&[("ETCD_LOGGER", "zap")]));
+    }
     variables.extend(more);
     site.start(index, &variables, &Pairs::new())
 }
 
 /// The first member turns authentication on, and then is started for good.
-fn first_start(site: &mut Site) -> Outcome {
-    THREE.into_iter().try_for_each(|index| start(site, index, Pairs::new()))?;
-    site.ctl_until(&[0], "member list")?;
+fn first_start(site: &mut Site) -> Result<()> {
+    for index in THREE {
+        start(site, index, Pairs::new())?;
+    }
+    site.ctl_until_ok(&[0], "member list")?;
+
     let password = site.dir.join("password");
-    fs::write(&password, "secret\n").map_err(text)?;
+    fs::write(&password, "secret\n")?;
     retry(WAIT, || {
         let mut add = site.ctl_command(&[0], "user add root --interactive=false");
-        add.stdin(File::open(&password).map_err(text)?).try_run_ok().map_err(text)
+        add.stdin(File::open(&password)?).try_run_ok()
     })?;
-    site.ctl_until(&[0], "user grant-role root root")?;
-    site.ctl_until(&[0], "auth enable")?;
+    site.ctl_until_ok(&[0], "user grant-role root root")?;
+    site.ctl_until_ok(&[0], "auth enable")?;
+
     site.ctl_variables = pairs(&[("ETCDCTL_USER", "root:secret")]);
     if !site.is_old {
-        let status = site.ctl_until(&[1], "auth status")?;
-        check(status.contains("Authentication Status: true"), &status)?;
+        let status = site.ctl_until_ok(&[1], "auth status")?;
+        ensure!(status.contains("Authentication Status: true"), "{status}");
     }
+
     site.stop(0)?;
     start(site, 0, Pairs::new())?;
-    site.ctl_until(&THREE, "endpoint status --cluster").map(drop)
+    site.ctl_until_ok(&THREE, "endpoint status --cluster")?;
+    Ok(())
 }
 
 /// Starts a node with data in a healthy cluster. Returns whether it has kept the data.
-fn restart(site: &mut Site, index: usize, others: &[usize]) -> Outcome<bool> {
-    let is_outside = |log: &str| OUTSIDE.iter().any(|words| log.contains(words));
+fn restart(site: &mut Site, index: usize, others: &[usize]) -> Result<bool> {
     let existing = pairs(&[("ETCD_INITIAL_CLUSTER_STATE", "existing")]);
+
+    // The script first starts the server only to read its log.
     start(site, index, existing.clone())?;
     retry(WAIT, || {
         let log = site.log(index);
-        check(log.contains(CONNECTED) || is_outside(&log), "the script waits for ever")
+        ensure!(log.contains(CONNECTED) || is_outside(&log), "the script waits for ever");
+        Ok(())
     })?;
     site.stop(index)?;
-    if !is_outside(&site.log(index)) {
-        return start(site, index, existing).map(|()| true);
+
+    if is_outside(&site.log(index)) {
+        site.wipe(index)?;
+        join(site, index, others)?;
+        return Ok(false);
     }
-    site.wipe(index)?;
-    join(site, index, others).map(|()| false)
+    start(site, index, existing)?;
+    Ok(true)
+}
+
+/// Whether a log tells the script that the node is no member of the cluster.
+fn is_outside(log: &str) -> bool {
+    OUTSIDE.iter().any(|words| log.contains(words))
 }
 
 /// Starts a node without data in a running cluster.
-fn join(site: &mut Site, index: usize, others: &[usize]) -> Outcome {
+fn join(site: &mut Site, index: usize, others: &[usize]) -> Result<()> {
     if let Some(id) = site.member_id(others, index)? {
-        site.ctl_until(others, &format!("member remove {id}"))?;
+        site.ctl_until_ok(others, &format!("member remove {id}"))?;
     }
-    let variables = site.add(others, index, "")?;
-    check(variables.len() == 4, format!("member add has printed {variables:?}"))?;
+
+    let variables = site.add(others, index, &[])?;
+    ensure!(variables.len() == 4, "member add has printed {variables:?}");
+
     // The script keeps them in the data directory.
-    fs::create_dir(&site.nodes[index].dir).map_err(text)?;
-    fs::write(site.nodes[index].dir.join("new_member_envs"), "").map_err(text)?;
+    fs::create_dir(&site.nodes[index].dir)?;
+    fs::write(site.nodes[index].dir.join("new_member_envs"), "")?;
     start(site, index, variables)
 }
 
 /// After a disaster, each node restores the last backup under the old token.
-fn recover(site: &mut Site) -> Outcome {
+fn recover(site: &mut Site) -> Result<()> {
     site.save(0)?;
-    FOUR.into_iter().for_each(|index| site.kill(index));
+    site.kill(&FOUR);
+
     for index in THREE {
         site.wipe(index)?;
-        site.restore(&site.utl, index, &THREE, TOKEN)?;
+        site.restore(&site.programs.utl, index, &THREE, TOKEN)?;
         start(site, index, Pairs::new())?;
     }
-    site.expect(&THREE, "saved")
+    site.expect_cluster(&THREE, "saved")
 }

@@ -1,38 +1,38 @@
 //! kubespray's roles `etcd` and `recover_control_plane`: a file of variables, TLS on all ports, and
 //! tasks that read the output of the client.
 
-use super::{Pairs, Site, WAIT, check, pairs};
-use crate::{Outcome, text};
-use harness::{Run, retry};
-use std::process::Command;
+use super::site::{FOUR, Pairs, Site, THREE, WAIT, pairs};
+use anyhow::{Result, ensure};
+use harness::retry;
 
-const THREE: [usize; 3] = [0, 1, 2];
-const FOUR: [usize; 4] = [0, 1, 2, 3];
 const TOKEN: &str = "k8s_etcd";
 
-pub(super) fn run(site: &mut Site) -> Outcome {
+pub(super) fn run(site: &mut Site) -> Result<()> {
     site.use_tls();
-    let version = Command::new(&site.server).arg("--version").try_run_ok().map_err(text)?;
-    check(version.starts_with("etcd Version: 3."), &version)?;
-    THREE.into_iter().try_for_each(|index| start(site, index, &THREE, "new"))?;
-    site.ctl_until(&THREE, "endpoint --cluster status")?;
-    site.ctl_until(&THREE, "endpoint --cluster health")?;
-    site.ctl_until(&THREE, "put key first")?;
+    let version = site.programs.version()?;
+    ensure!(version.starts_with("etcd Version: 3."), "{version}");
+
+    for index in THREE {
+        start(site, index, &THREE, "new")?;
+    }
+    site.ctl_until_ok(&THREE, "endpoint --cluster status")?;
+    site.ctl_until_ok(&THREE, "endpoint --cluster health")?;
+    site.ctl_until_ok(&THREE, "put key first")?;
 
     // Once the cluster is healthy, the file says `existing`.
     site.stop(1)?;
     start(site, 1, &THREE, "existing")?;
-    site.expect(&THREE, "first")?;
+    site.expect_cluster(&THREE, "first")?;
 
     join(site, &FOUR)?;
-    site.expect(&FOUR, "first")?;
+    site.expect_cluster(&FOUR, "first")?;
 
     site.save(0)?;
-    (1..4).for_each(|index| site.kill(index));
+    site.kill(&[1, 2, 3]);
     recover(site)
 }
 
-fn start(site: &mut Site, index: usize, cluster: &[usize], state: &str) -> Outcome {
+fn start(site: &mut Site, index: usize, cluster: &[usize], state: &str) -> Result<()> {
     let files = &site.certificates;
     let variables = pairs(&[
         ("ETCD_NAME", &site.nodes[index].name),
@@ -41,7 +41,7 @@ fn start(site: &mut Site, index: usize, cluster: &[usize], state: &str) -> Outco
         ("ETCD_ADVERTISE_CLIENT_URLS", &site.client_url(index)),
         ("ETCD_LISTEN_PEER_URLS", &site.peer_url(index)),
         ("ETCD_INITIAL_ADVERTISE_PEER_URLS", &site.peer_url(index)),
-        ("ETCD_INITIAL_CLUSTER", &site.cluster(cluster)),
+        ("ETCD_INITIAL_CLUSTER", &site.initial_cluster(cluster)),
         ("ETCD_INITIAL_CLUSTER_STATE", state),
         ("ETCD_INITIAL_CLUSTER_TOKEN", TOKEN),
         ("ETCD_METRICS", "basic"),
@@ -73,36 +73,43 @@ fn start(site: &mut Site, index: usize, cluster: &[usize], state: &str) -> Outco
 }
 
 /// Adds the last of these nodes to the others.
-fn join(site: &mut Site, nodes: &[usize]) -> Outcome {
+fn join(site: &mut Site, nodes: &[usize]) -> Result<()> {
     let (index, others) = nodes.split_last().expect("a node joins");
-    site.add(others, *index, "")?;
+    site.add(others, *index, &[])?;
+
     // A playbook that is run again takes this error for success. Two voters have no quorum now,
     // and an old etcd says `unhealthy cluster`.
     if others.len() > 1 && !site.is_old {
         let line = format!("member add again --peer-urls={}", site.peer_url(*index));
         retry(WAIT, || {
             let errors = site.ctl(others, &line)?.stderr;
-            check(errors.contains("Peer URLs already exists"), errors)
+            ensure!(errors.contains("Peer URLs already exists"), "{errors}");
+            Ok(())
         })?;
-        check(site.member_id(others, *index)?.is_some(), "the new member is not listed")?;
+        ensure!(site.member_id(others, *index)?.is_some(), "the new member is not listed");
     }
+
     start(site, *index, nodes, "existing")
 }
 
 /// Without a quorum, the first node restores a backup alone, and the others join it.
-fn recover(site: &mut Site) -> Outcome {
+fn recover(site: &mut Site) -> Result<()> {
     retry(WAIT, || {
         let health = site.ctl(&FOUR, "endpoint health --command-timeout=1s --dial-timeout=1s")?;
-        let unhealthy = health.stderr.lines().filter(|line| line.contains("is unhealthy"));
-        check(unhealthy.count() == 4, &health.stderr)?;
-        check(health.stderr.contains("Error: unhealthy cluster"), &health.stderr)
+        let errors = health.stderr;
+        let unhealthy = errors.lines().filter(|line| line.contains("is unhealthy"));
+        ensure!(unhealthy.count() == 4, "{errors}");
+        ensure!(errors.contains("Error: unhealthy cluster"), "{errors}");
+        Ok(())
     })?;
+
     site.stop(0)?;
     site.wipe(0)?;
-    site.restore(&site.utl, 0, &[0], TOKEN)?;
+    site.restore(&site.programs.utl, 0, &[0], TOKEN)?;
     start(site, 0, &[0], "existing")?;
-    site.expect(&[0], "saved")?;
+    site.expect_cluster(&[0], "saved")?;
+
     site.wipe(1)?;
     join(site, &[0, 1])?;
-    site.expect(&[0, 1], "saved")
+    site.expect_cluster(&[0, 1], "saved")
 }

@@ -1,40 +1,43 @@
 //! Talos. Its first node bootstraps alone, and the others join as learners. A node with data gets
 //! no initial cluster. Talos restores with etcd's library, whatever server it then starts.
 
-use super::{Pairs, Site, check, etcdutl, pairs};
-use crate::Outcome;
+use super::site::{FOUR, Pairs, Site, THREE, pairs};
+use crate::common::programs::etcdutl;
+use anyhow::{Context, Result, ensure};
 
-const FOUR: [usize; 4] = [0, 1, 2, 3];
-
-pub(super) fn run(site: &mut Site) -> Outcome {
+pub(super) fn run(site: &mut Site) -> Result<()> {
     site.use_tls();
-    let alone = site.cluster(&[0]);
+    let alone = site.initial_cluster(&[0]);
     start(site, 0, &[("initial-cluster", &alone), ("initial-cluster-state", "new")])?;
-    site.ctl_until(&[0], "put key first")?;
-    (1..3).try_for_each(|index| join(site, index))?;
+    site.ctl_until_ok(&[0], "put key first")?;
+    join(site, 1)?;
+    join(site, 2)?;
 
     // All nodes reboot at once.
-    (0..3).for_each(|index| site.kill(index));
-    (0..3).try_for_each(|index| start(site, index, &[]))?;
-    site.expect(&FOUR[..3], "first")?;
+    site.kill(&THREE);
+    for index in THREE {
+        start(site, index, &[])?;
+    }
+    site.expect_cluster(&THREE, "first")?;
 
     join(site, 3)?;
-    site.expect(&FOUR, "first")?;
+    site.expect_cluster(&FOUR, "first")?;
 
     site.save(0)?;
     for index in FOUR {
-        site.kill(index);
+        site.kill(&[index]);
         site.wipe(index)?;
     }
     site.restore(&etcdutl()?, 0, &[0], "")?;
     start(site, 0, &[])?;
     join(site, 1)?;
+
     let left = site.nodes[0].dir.join("member.etcd");
-    check(!left.exists(), "etcd's files would stay behind if a script removed `member`")?;
-    site.expect(&[0, 1], "saved")
+    ensure!(!left.exists(), "etcd's files would stay behind if a script removed `member`");
+    site.expect_cluster(&[0, 1], "saved")
 }
 
-fn start(site: &mut Site, index: usize, more: &[(&str, &str)]) -> Outcome {
+fn start(site: &mut Site, index: usize, more: &[(&str, &str)]) -> Result<()> {
     let files = &site.certificates;
     let mut flags = pairs(&[
         ("name", &site.nodes[index].name),
@@ -54,6 +57,7 @@ fn start(site: &mut Site, index: usize, more: &[(&str, &str)]) -> Outcome {
         ("peer-key-file", &files.key()),
         ("peer-trusted-ca-file", &files.ca()),
     ]);
+
     if !site.is_old {
         flags.extend(pairs(&[
             ("listen-client-http-urls", &site.url(site.nodes[index].http_port)),
@@ -67,17 +71,18 @@ fn start(site: &mut Site, index: usize, more: &[(&str, &str)]) -> Outcome {
 }
 
 /// Adds a node to all before it, and promotes it once it has caught up.
-fn join(site: &mut Site, index: usize) -> Outcome {
+fn join(site: &mut Site, index: usize) -> Result<()> {
     let others = &FOUR[..index];
-    site.add(others, index, " --learner")?;
-    let id = site.member_id(others, index)?.ok_or("the learner is not listed")?;
+    site.add(others, index, &["--learner"])?;
+    let id = site.member_id(others, index)?.context("the learner is not listed")?;
+
     let promote = format!("member promote {id}");
-    check(
-        !site.ctl(others, &promote)?.status.success(),
-        "a learner was promoted before its start",
-    )?;
-    let cluster = site.cluster(&FOUR[..=index]);
+    let is_promoted = site.ctl(others, &promote)?.status.success();
+    ensure!(!is_promoted, "a learner was promoted before its start");
+
+    let cluster = site.initial_cluster(&FOUR[..=index]);
     start(site, index, &[("initial-cluster", &cluster), ("initial-cluster-state", "existing")])?;
-    site.ctl_until(others, &promote)?;
-    site.ctl_until(&[index], "endpoint health").map(drop)
+    site.ctl_until_ok(others, &promote)?;
+    site.ctl_until_ok(&[index], "endpoint health")?;
+    Ok(())
 }

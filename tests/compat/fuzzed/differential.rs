@@ -1,248 +1,256 @@
 //! Sends the same fuzzed requests one after the other to one etcd and one detcd. If etcd refuses a
 //! request, detcd must refuse it with the same code and text.
 
+use super::client::{Client, Response};
 use super::draw::{Form, Fuzzed, Generator};
-use super::wire::{Reply, Wire};
-use super::{Options, monitor};
+use super::options::Options;
+use super::{intended, monitor};
+use anyhow::Result;
 use harness::Cluster;
 use prost::bytes::Bytes;
 use prost_reflect::DynamicMessage;
 use sim_fuzzers::requests::Known;
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::pin::pin;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
+use tokio::time::sleep;
 
 /// If neither server responds to a call within this time, the call is waiting for something.
-const SILENT: Duration = Duration::from_millis(150);
+const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_millis(150);
 /// After one server has responded, the other one has this much time.
-const OTHER_MAX: Duration = Duration::from_secs(5);
+const SECOND_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// After a cancelled call, both servers get this much time to clean up.
-const SETTLE: Duration = Duration::from_millis(30);
-
-/// A difference that is intended or has no meaning.
-struct Meant {
-    /// The name of the call, or empty for all calls.
-    call: &'static str,
-    /// The beginnings of etcd's and detcd's responses.
-    etcd: &'static str,
-    detcd: &'static str,
-    why: &'static str,
-}
-
-/// Makes the table shorter.
-const fn meant(
-    call: &'static str,
-    etcd: &'static str,
-    detcd: &'static str,
-    why: &'static str,
-) -> Meant {
-    Meant { call, etcd, detcd, why }
-}
-
-const MEANT: &[Meant] = &[
-    meant(
-        "",
-        "Internal grpc: ",
-        "Internal failed to decode Protobuf message: ",
-        "bytes that are no message: the text is that of the protobuf library",
-    ),
-    meant("", "InvalidArgument unexpected EOF", "InvalidArgument ", NO_JSON),
-    meant("", "InvalidArgument proto:", "InvalidArgument ", NO_JSON),
-    meant(
-        "",
-        "InvalidArgument proto:",
-        "",
-        "JSON with a field twice, or with nonsense in one that no message has",
-    ),
-    meant("Watch", "Internal grpc: ", "Ok", "etcd 3.5 breaks a filter below zero on its own way"),
-    meant("LeaseKeepAlive", "Ok", "Ok at another revision", "a stream in JSON without an object"),
-    meant("Watch", "waits", "InvalidArgument ", "a stream whose first object is no JSON"),
-    meant("LeaseKeepAlive", "Ok", "InvalidArgument ", "a stream whose first object is no JSON"),
-    meant("", "", "InvalidArgument etcdserver: invalid sort option", UNKNOWN_ENUM),
-    meant("", "", "InvalidArgument etcdserver: unknown value of ", UNKNOWN_ENUM),
-    meant("RangeStream", "Unimplemented unknown method", "", "etcd has the call since 3.7"),
-    meant(
-        "Downgrade",
-        "Ok",
-        "FailedPrecondition etcdserver: no inflight downgrade job",
-        "etcd 3.5 refuses to cancel a downgrade that nobody began, later releases do not",
-    ),
-];
-
-const NO_JSON: &str = "what is no JSON: the text is that of the JSON library";
-const UNKNOWN_ENUM: &str = "a number outside its enum (docs/reference/compatibility.md)";
+const SETTLE_TIME: Duration = Duration::from_millis(30);
+/// The codes that a client may get from a server that is ending.
+const CODES_OF_A_CRASH: [&str; 4] = ["Unknown", "Unavailable", "Internal", "Cancelled"];
+/// How much of a text counts for the kind of a response.
+const KIND_LENGTH_MAX: usize = 200;
 
 /// One of the two servers.
-struct Side {
+struct Server {
     cluster: Cluster,
-    wire: Wire,
+    client: Client,
     known: Known,
 }
 
-/// The response of one server to one request.
+/// What one server did with one request.
 #[derive(PartialEq)]
 struct Verdict {
-    /// The code and the text of a refusal, or "Ok".
+    /// The code and the text of a refusal, "Ok", or "waits".
     text: String,
     /// The revision in the header, if there is one.
     revision: Option<i64>,
+    /// Whether the process has ended.
+    has_crashed: bool,
+}
+
+/// How often each kind of difference has occurred.
+#[derive(Default)]
+struct Differences {
+    intended: BTreeMap<&'static str, u64>,
+    unintended: BTreeMap<String, u64>,
 }
 
 /// Compares all responses. Returns the number of different kinds of differences.
-pub(crate) async fn run(options: &Options, etcd: &Path) -> Result<u64, String> {
-    let (drawer, begin) = (Generator::new(options.seed), Instant::now());
-    let (mut theirs, mut ours) = (Side::start(etcd).await?, Side::start(&options.binary).await?);
-    let (mut kinds, mut meant) = (BTreeMap::<String, u64>::new(), BTreeMap::<&str, u64>::new());
+pub(super) async fn run(options: &Options, etcd_binary: &Path) -> Result<usize> {
+    let generator = Generator::new(options.seed);
+    let begin = Instant::now();
+    let mut etcd = Server::start(etcd_binary).await?;
+    let mut detcd = Server::start(&options.binary).await?;
+
+    let mut differences = Differences::default();
     let mut compared = 0;
-    for number in options.from..options.from + options.requests {
-        let (a, b) = (drawer.draw(number, &theirs.known), drawer.draw(number, &ours.known));
-        if !is_compared(&a) || !options.has(a.method.name()) {
+    for number in options.numbers.clone() {
+        // The two requests differ only in what they know of their server, such as its id.
+        let request = generator.draw(number, &etcd.known);
+        let detcd_request = generator.draw(number, &detcd.known);
+        if !is_compared(&request) || !options.includes(request.method.name()) {
             continue;
         }
         compared += 1;
-        let (first, second) = both(&mut theirs.wire, &a, &mut ours.wire, &b).await;
-        if options.print {
-            println!("{}\n  etcd {}\n  detcd {}", a.describe(), first.text, second.text);
+
+        let (mut expected, mut found) =
+            send_to_both(&mut etcd.client, &request, &mut detcd.client, &detcd_request).await;
+        if options.is_verbose {
+            println!("{}\n  etcd {}\n  detcd {}", request.describe(), expected.text, found.text);
         }
-        let deaths = [theirs.has_ended(&first).await, ours.has_ended(&second).await];
-        if first == second && deaths == [false; 2] {
-            let revision = first.revision.unwrap_or_default();
-            theirs.known.revision.fetch_max(revision, Ordering::Relaxed);
-            ours.known.revision.fetch_max(revision, Ordering::Relaxed);
+
+        expected.has_crashed = etcd.has_ended(&expected).await;
+        found.has_crashed = detcd.has_ended(&found).await;
+        let has_crash = expected.has_crashed || found.has_crashed;
+        if expected == found && !has_crash {
+            let revision = expected.revision.unwrap_or_default();
+            etcd.known.revision.fetch_max(revision, Ordering::Relaxed);
+            detcd.known.revision.fetch_max(revision, Ordering::Relaxed);
             continue;
         }
-        if first.revision != second.revision || deaths != [false; 2] {
-            // The two states differ from here on, so begin again with new servers.
-            (theirs, ours) = (Side::start(etcd).await?, Side::start(&options.binary).await?);
+
+        // The two states differ from here on, so begin again with new servers.
+        if expected.revision != found.revision || has_crash {
+            etcd = Server::start(etcd_binary).await?;
+            detcd = Server::start(&options.binary).await?;
         }
-        let revisions = match (first.revision, second.revision) {
-            (Some(first), Some(second)) => format!(" (revisions {first} and {second})"),
-            _ => String::new(),
-        };
-        let say =
-            |verdict: &Verdict, died: bool| if died { "ends".to_string() } else { verdict.kind() };
-        let (first, second) = (say(&first, deaths[0]), say(&second, deaths[1]));
-        if let Some(why) = why_meant(a.method.name(), &first, &second) {
-            *meant.entry(why).or_default() += 1;
-            continue;
-        }
-        let kind = format!("{}\n    etcd  {first}\n    detcd {second}", a.method.name());
-        let count = kinds.entry(kind.clone()).or_default();
-        *count += 1;
-        if *count == 1 {
-            println!("DIFFERENT: {kind}{revisions}\n    {}", a.describe());
-        }
+        differences.add(&request, &expected, &found);
     }
-    for (why, count) in meant {
-        println!("{count:>7} as meant: {why}");
-    }
-    for (kind, count) in &kinds {
-        println!("{count:>7} different: {kind}");
-    }
-    let (seed, took) = (options.seed, begin.elapsed().as_secs_f64());
-    println!(
-        "seed {seed}: {compared} requests in {took:.0} s, {} kinds of differences",
-        kinds.len()
-    );
-    Ok(kinds.len() as u64)
+
+    differences.print();
+    let kinds = differences.unintended.len();
+    let seconds = begin.elapsed().as_secs_f64();
+    let seed = options.seed;
+    println!("seed {seed}: {compared} requests in {seconds:.0} s, {kinds} kinds of differences");
+    Ok(kinds)
 }
 
-/// The Auth service does not exist yet, except for AuthStatus.
-fn is_compared(fuzzed: &Fuzzed) -> bool {
-    let service = fuzzed.method.parent_service();
-    service.name() != "Auth" || fuzzed.method.name() == "AuthStatus"
+/// Of the Auth service, only AuthStatus is compared here. `differential::users` has the rest.
+fn is_compared(request: &Fuzzed) -> bool {
+    let service = request.method.parent_service();
+    service.name() != "Auth" || request.method.name() == "AuthStatus"
 }
 
-fn why_meant(call: &str, etcd: &str, detcd: &str) -> Option<&'static str> {
-    let fits = |meant: &&Meant| {
-        (meant.call.is_empty() || meant.call == call)
-            && etcd.starts_with(meant.etcd)
-            && detcd.starts_with(meant.detcd)
-    };
-    MEANT.iter().find(fits).map(|meant| meant.why)
-}
+/// Sends a request to both servers at once. After one has responded, waits for the other. Returns
+/// the verdicts of etcd and of detcd.
+async fn send_to_both(
+    etcd: &mut Client,
+    etcd_request: &Fuzzed,
+    detcd: &mut Client,
+    detcd_request: &Fuzzed,
+) -> (Verdict, Verdict) {
+    let mut etcd_response = None;
+    let mut detcd_response = None;
 
-/// Sends a request to both servers at once. After one has responded, waits for the other.
-async fn both(theirs: &mut Wire, a: &Fuzzed, ours: &mut Wire, b: &Fuzzed) -> (Verdict, Verdict) {
-    let (mut first, mut second) = (None, None);
+    // The end of this block cancels the calls that still wait.
     {
-        let mut left = std::pin::pin!(theirs.send(a));
-        let mut right = std::pin::pin!(ours.send(b));
-        let mut limit = SILENT;
-        while first.is_none() || second.is_none() {
+        let mut etcd_call = pin!(etcd.send(etcd_request));
+        let mut detcd_call = pin!(detcd.send(detcd_request));
+        let mut timeout = FIRST_RESPONSE_TIMEOUT;
+        while etcd_response.is_none() || detcd_response.is_none() {
             tokio::select! {
                 biased;
-                response = &mut left, if first.is_none() => first = Some(describe(a, &response)),
-                response = &mut right, if second.is_none() => second = Some(describe(b, &response)),
-                () = tokio::time::sleep(limit) => break,
+                response = &mut etcd_call, if etcd_response.is_none() => {
+                    etcd_response = Some(response);
+                }
+                response = &mut detcd_call, if detcd_response.is_none() => {
+                    detcd_response = Some(response);
+                }
+                () = sleep(timeout) => break,
             }
-            limit = OTHER_MAX;
+            timeout = SECOND_RESPONSE_TIMEOUT;
         }
     }
-    let waits = |verdict: Option<Verdict>| {
-        verdict.unwrap_or(Verdict { text: "waits".to_string(), revision: None })
-    };
-    if first.is_none() || second.is_none() {
-        tokio::time::sleep(SETTLE).await;
+
+    if etcd_response.is_none() || detcd_response.is_none() {
+        sleep(SETTLE_TIME).await;
     }
-    (waits(first), waits(second))
+    (Verdict::new(etcd_request, etcd_response), Verdict::new(detcd_request, detcd_response))
 }
 
-fn describe(fuzzed: &Fuzzed, response: &Reply) -> Verdict {
-    if response.code != tonic::Code::Ok {
-        return Verdict { text: format!("{:?} {}", response.code, response.text), revision: None };
-    }
-    Verdict { text: "Ok".to_string(), revision: revision(fuzzed, &response.message) }
-}
-
-/// The revision in the header of a response.
-fn revision(fuzzed: &Fuzzed, message: &Bytes) -> Option<i64> {
-    if fuzzed.method.name() == "Snapshot" {
-        // A backup has its revision in the last one of many messages.
-        return None;
-    }
-    if let Form::Json { .. } = fuzzed.form {
-        let body: serde_json::Value = serde_json::from_slice(message).ok()?;
-        let body = body.get("result").unwrap_or(&body);
-        return body["header"]["revision"].as_str()?.parse().ok();
-    }
-    let message = DynamicMessage::decode(fuzzed.method.output(), &message[..]).ok()?;
-    let header = message.get_field_by_name("header")?;
-    header.as_message()?.get_field_by_name("revision")?.as_i64()
-}
-
-impl Verdict {
-    /// The text without its numbers.
-    fn kind(&self) -> String {
-        let revision = self.revision.map_or(String::new(), |_| " at another revision".to_string());
-        let mut kind = String::new();
-        for letter in self.text.chars().take(200) {
-            let letter = if letter.is_ascii_digit() { '0' } else { letter };
-            if !(letter == '0' && kind.ends_with('0')) {
-                kind.push(letter);
-            }
-        }
-        kind + &revision
-    }
-}
-
-impl Side {
-    async fn start(binary: &Path) -> Result<Side, String> {
-        let cluster = Cluster::start(binary, 1, &[]).map_err(|error| error.to_string())?;
+impl Server {
+    async fn start(binary: &Path) -> Result<Server> {
+        let cluster = Cluster::start(binary, 1, &[])?;
         let urls = cluster.endpoints();
-        let before = monitor::cluster_status(&urls).await?;
-        let (members, leader) = (before.members, before.leader);
-        let known = Known { members, leader, revision: AtomicI64::new(1), lasting: true };
-        Ok(Side { wire: Wire::new(&urls[0]), cluster, known })
+
+        let status = monitor::cluster_status(&urls).await?;
+        let known = Known {
+            members: status.members,
+            leader: status.leader,
+            revision: AtomicI64::new(1),
+            lasting: true,
+        };
+        Ok(Server { client: Client::new(&urls[0]), cluster, known })
     }
 
     /// Whether the process has ended. This can only be seen a moment after its last response.
     async fn has_ended(&mut self, verdict: &Verdict) -> bool {
-        let is_last = ["Unknown", "Unavailable", "Internal", "Cancelled"];
-        if is_last.iter().any(|code| verdict.text.starts_with(code)) {
-            tokio::time::sleep(SETTLE).await;
+        if CODES_OF_A_CRASH.iter().any(|code| verdict.text.starts_with(code)) {
+            sleep(SETTLE_TIME).await;
         }
         self.cluster.find_ended().is_ok_and(|ended| ended.is_some())
+    }
+}
+
+impl Verdict {
+    fn new(request: &Fuzzed, response: Option<Response>) -> Verdict {
+        let mut revision = None;
+        let text = match response {
+            None => "waits".to_string(),
+            Some(response) if response.code == tonic::Code::Ok => {
+                revision = header_revision(request, &response.message);
+                "Ok".to_string()
+            }
+            Some(response) => format!("{:?} {}", response.code, response.text),
+        };
+        Verdict { text, revision, has_crashed: false }
+    }
+
+    /// The text with each number replaced by 0, so that similar responses count as one kind.
+    fn kind(&self) -> String {
+        if self.has_crashed {
+            return "ends".to_string();
+        }
+
+        let mut kind = String::new();
+        for letter in self.text.chars().take(KIND_LENGTH_MAX) {
+            if !letter.is_ascii_digit() {
+                kind.push(letter);
+            } else if !kind.ends_with('0') {
+                kind.push('0');
+            }
+        }
+
+        if self.revision.is_some() {
+            kind += " at another revision";
+        }
+        kind
+    }
+}
+
+/// The revision in the header of the response to this request.
+fn header_revision(request: &Fuzzed, message: &Bytes) -> Option<i64> {
+    // A backup has its revision in the last one of many messages.
+    if request.method.name() == "Snapshot" {
+        return None;
+    }
+
+    if let Form::Json { .. } = request.form {
+        // The gateway wraps the messages of a stream in `result`.
+        let body: serde_json::Value = serde_json::from_slice(message).ok()?;
+        let body = body.get("result").unwrap_or(&body);
+        return body["header"]["revision"].as_str()?.parse().ok();
+    }
+
+    let message = DynamicMessage::decode(request.method.output(), &message[..]).ok()?;
+    let header = message.get_field_by_name("header")?;
+    header.as_message()?.get_field_by_name("revision")?.as_i64()
+}
+
+impl Differences {
+    /// Counts a difference. Prints the first one of each kind that is not intended.
+    fn add(&mut self, request: &Fuzzed, etcd: &Verdict, detcd: &Verdict) {
+        let call = request.method.name();
+        if let Some(reason) = intended::reason(call, &etcd.kind(), &detcd.kind()) {
+            *self.intended.entry(reason).or_default() += 1;
+            return;
+        }
+
+        let kind = format!("{call}\n    etcd  {}\n    detcd {}", etcd.kind(), detcd.kind());
+        if !self.unintended.contains_key(&kind) {
+            let revisions = match (etcd.revision, detcd.revision) {
+                (Some(etcd), Some(detcd)) => format!(" (revisions {etcd} and {detcd})"),
+                _ => String::new(),
+            };
+            println!("DIFFERENT: {kind}{revisions}\n    {}", request.describe());
+        }
+        *self.unintended.entry(kind).or_default() += 1;
+    }
+
+    fn print(&self) {
+        for (reason, count) in &self.intended {
+            println!("{count:>7} as intended: {reason}");
+        }
+        for (kind, count) in &self.unintended {
+            println!("{count:>7} different: {kind}");
+        }
     }
 }

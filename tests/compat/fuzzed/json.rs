@@ -7,7 +7,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
 /// A message in JSON, with the field names of the protocol.
-pub(crate) fn text(message: &DynamicMessage) -> String {
+pub(super) fn text(message: &DynamicMessage) -> String {
     let options = SerializeOptions::new().use_proto_field_name(true);
     let mut text = Vec::new();
     let mut writer = serde_json::Serializer::new(&mut text);
@@ -16,34 +16,36 @@ pub(crate) fn text(message: &DynamicMessage) -> String {
 }
 
 /// The path of a call. None if the gateway does not have it.
-pub(crate) fn path(method: &MethodDescriptor) -> Option<String> {
+pub(super) fn path(method: &MethodDescriptor) -> Option<String> {
     let path = gateway_path(method.parent_service().full_name(), method.name())?;
     Some(format!("/v3/{path}"))
 }
 
 /// An invalid request, or one that is barely valid.
-pub(crate) fn broken(text: &str, rng: &mut StdRng) -> String {
-    let deep = "[".repeat(5000);
-    let objects = "{\"success\":[{\"request_txn\":".repeat(200);
+pub(super) fn broken(text: &str, rng: &mut StdRng) -> String {
+    if rng.random_range(0..4) == 0 {
+        let half = text.chars().count() / 2;
+        return text.chars().take(half).collect();
+    }
+
+    let nested_arrays = "[".repeat(5000);
+    let nested_txns = r#"{"success":[{"request_txn":"#.repeat(200);
     let texts = [
         "",
         "null",
         "[]",
         "\"x\"",
-        "{\"key\":5}",
-        "{\"key\":\"!!\"}",
-        "{\"key\":\"YQ\",\"key\":\"YQ==\"}",
-        "{\"lease\":1e400}",
-        "{\"ID\":\"-\"}",
-        "{\"limit\":1.5,\"key\":\"YQ==\"}",
-        "{\"\\u0000\":1}",
-        "{\"key\":\"\\ud800\"}",
-        "{\"sort_order\":\"UPWARD\",\"key\":\"YQ==\"}",
-        &deep,
-        &objects,
+        r#"{"key":5}"#,
+        r#"{"key":"!!"}"#,
+        r#"{"key":"YQ","key":"YQ=="}"#,
+        r#"{"lease":1e400}"#,
+        r#"{"ID":"-"}"#,
+        r#"{"limit":1.5,"key":"YQ=="}"#,
+        r#"{"\u0000":1}"#,
+        r#"{"key":"\ud800"}"#,
+        r#"{"sort_order":"UPWARD","key":"YQ=="}"#,
+        &nested_arrays,
+        &nested_txns,
     ];
-    if rng.random_range(0..4) == 0 {
-        return text.chars().take(text.chars().count() / 2).collect();
-    }
     texts.choose(rng).expect("not empty").to_string()
 }

@@ -1,102 +1,132 @@
-//! Watches the members while fuzzed requests are sent: their processes, leader, term and memory,
-//! and how long `/version` takes.
+//! Watches the members while fuzzed requests are sent: their leader, term and state, how long
+//! `/version` takes, and why one has ended.
 
+use crate::common::grpc::connect_lazy;
+use anyhow::{Context, Result, ensure};
 use detcd_proto::etcdserverpb as pb;
+use harness::Cluster;
 use pb::maintenance_client::MaintenanceClient;
-use std::io::{Read, Write};
+use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
-use tonic::transport::Endpoint;
 
 /// The time between two checks of one member.
-const PACE: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A member that does not respond within this time has stopped.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The status that all members report.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct ClusterStatus {
-    pub(crate) members: Vec<u64>,
-    pub(crate) leader: u64,
-    pub(crate) term: u64,
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct ClusterStatus {
+    pub(super) members: Vec<u64>,
+    pub(super) leader: u64,
+    term: u64,
+}
+
+/// The hash of all versions between two revisions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct StateHash {
+    hash: u32,
+    revision: i64,
+    compact_revision: i64,
 }
 
 /// Asks each member for the leader and the term. Fails if they differ.
-pub(crate) async fn cluster_status(urls: &[String]) -> Result<ClusterStatus, String> {
-    let mut before = ClusterStatus { members: Vec::new(), leader: 0, term: 0 };
+pub(super) async fn cluster_status(urls: &[String]) -> Result<ClusterStatus> {
+    let mut cluster = ClusterStatus::default();
     for url in urls {
-        let endpoint = Endpoint::from_shared(url.clone()).expect("an address of a member");
-        let mut client = MaintenanceClient::new(endpoint.connect_lazy());
+        let mut client = MaintenanceClient::new(connect_lazy(url));
         let call = client.status(pb::StatusRequest::default());
-        let response = tokio::time::timeout(RESPONSE_TIMEOUT, call).await;
-        let status = response.map_err(|_| format!("{url} does not respond"))?;
-        let status = status.map_err(|status| format!("{url}: {status}"))?.into_inner();
-        before.members.push(status.header.map_or(0, |header| header.member_id));
-        if before.leader != 0 && (before.leader, before.term) != (status.leader, status.raft_term) {
-            return Err(format!("members disagree: {before:?} and {status:?}"));
+        let status = tokio::time::timeout(RESPONSE_TIMEOUT, call)
+            .await
+            .with_context(|| format!("{url} does not respond"))?
+            .with_context(|| url.clone())?
+            .into_inner();
+        cluster.members.push(status.header.map_or(0, |header| header.member_id));
+
+        if cluster.leader != 0 {
+            let agrees = status.leader == cluster.leader && status.raft_term == cluster.term;
+            ensure!(agrees, "members disagree: {cluster:?} and {status:?}");
         }
-        (before.leader, before.term) = (status.leader, status.raft_term);
+        cluster.leader = status.leader;
+        cluster.term = status.raft_term;
     }
-    Ok(before)
+    Ok(cluster)
 }
 
-/// The hash of all versions up to a revision, with that revision and the compact revision.
-pub(crate) type Hash = (u32, i64, i64);
-
 /// Waits until all members have the same hash over all their data.
-pub(crate) async fn same_hash(urls: &[String]) -> Result<Hash, String> {
+pub(super) async fn wait_for_same_hash(urls: &[String]) -> Result<StateHash> {
     let begin = Instant::now();
     loop {
         let mut hashes = Vec::new();
         for url in urls {
-            let endpoint = Endpoint::from_shared(url.clone()).expect("an address of a member");
-            let mut client = MaintenanceClient::new(endpoint.connect_lazy());
-            let response = client.hash_kv(pb::HashKvRequest::default()).await;
-            let hash = response.map_err(|status| format!("{url}: {status}"))?.into_inner();
-            hashes.push((hash.hash, hash.hash_revision, hash.compact_revision));
+            hashes.push(state_hash(url).await.with_context(|| url.clone())?);
         }
         if hashes.iter().all(|hash| *hash == hashes[0]) {
             return Ok(hashes[0]);
         }
+
         // The members may still end leases, one after the other.
-        if begin.elapsed() > RESPONSE_TIMEOUT {
-            return Err(format!("the members differ: {hashes:?}"));
-        }
-        tokio::time::sleep(PACE).await;
+        ensure!(begin.elapsed() <= RESPONSE_TIMEOUT, "the members differ: {hashes:?}");
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Requests `/version` from all members until `stop` is set. Returns the times in microseconds.
-pub(crate) fn probe(urls: &[String], stop: &AtomicBool) -> Vec<u64> {
-    let mut streams: Vec<Option<TcpStream>> = urls.iter().map(|_| None).collect();
+async fn state_hash(url: &str) -> Result<StateHash> {
+    let mut client = MaintenanceClient::new(connect_lazy(url));
+    let response = client.hash_kv(pb::HashKvRequest::default()).await?.into_inner();
+    Ok(StateHash {
+        hash: response.hash,
+        revision: response.hash_revision,
+        compact_revision: response.compact_revision,
+    })
+}
+
+/// Requests `/version` from all members until `stop` is set. Returns the sorted response times.
+pub(super) fn probe_version(urls: &[String], stop: &AtomicBool) -> Vec<Duration> {
+    let mut connections: Vec<Option<TcpStream>> = urls.iter().map(|_| None).collect();
     let mut times = Vec::new();
+
     while !stop.load(Ordering::Relaxed) {
-        for (url, stream) in urls.iter().zip(&mut streams) {
+        for (url, connection) in urls.iter().zip(&mut connections) {
             let begin = Instant::now();
-            if ask(url, stream).is_err() {
-                *stream = None;
+            if request_version(url, connection).is_err() {
+                *connection = None;
             }
-            times.push(begin.elapsed().as_micros() as u64);
+            times.push(begin.elapsed());
         }
-        std::thread::sleep(PACE);
+        std::thread::sleep(POLL_INTERVAL);
     }
+
     times.sort_unstable();
     times
 }
 
-fn ask(url: &str, stream: &mut Option<TcpStream>) -> std::io::Result<()> {
+/// Opens the connection first, if there is none.
+fn request_version(url: &str, connection: &mut Option<TcpStream>) -> io::Result<()> {
     let address = url.trim_start_matches("http://");
-    let stream = match stream {
+    let stream = match connection {
         Some(stream) => stream,
-        None => stream.insert(TcpStream::connect(address)?),
+        None => connection.insert(TcpStream::connect(address)?),
     };
     stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
     write!(stream, "GET /version HTTP/1.1\r\nhost: {address}\r\n\r\n")?;
+
     let mut response = [0; 4096];
     if stream.read(&mut response)? == 0 {
-        Err(std::io::ErrorKind::UnexpectedEof.into())
-    } else {
-        Ok(())
+        return Err(io::ErrorKind::UnexpectedEof.into());
     }
+    Ok(())
+}
+
+/// The panic message of a member that has ended, or else its last log line.
+pub(super) fn cause_of_exit(cluster: &Cluster, index: usize) -> String {
+    let log = cluster.log(index).unwrap_or_default();
+    let panic: Vec<&str> = log.lines().skip_while(|line| !line.contains("panic")).take(3).collect();
+
+    if panic.is_empty() {
+        return log.lines().last().unwrap_or_default().to_string();
+    }
+    panic.join(" ")
 }

@@ -1,4 +1,4 @@
-// The client of tests/compat/sick_member. It has all endpoints and default settings, and counts
+// The client of ../faults/sick_member. It has all endpoints and default settings, and counts
 // what it loses while the first member has a fault.
 
 package main

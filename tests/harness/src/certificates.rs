@@ -10,11 +10,13 @@ use std::{fs, io};
 /// A CA, and one certificate that members and clients share. Its common name is `root`.
 ///
 /// Invariant: when this value is dropped, the files are removed.
-pub struct Certificates(PathBuf);
+pub struct Certificates {
+    dir: PathBuf,
+}
 
 impl Drop for Certificates {
     fn drop(&mut self) {
-        drop(fs::remove_dir_all(&self.0));
+        drop(fs::remove_dir_all(&self.dir));
     }
 }
 
@@ -40,7 +42,7 @@ impl Certificates {
     }
 
     fn make(hosts: &[&str], time: Option<Duration>) -> Result<Certificates, Box<dyn Error>> {
-        let certificates = Certificates(scratch_dir("certificates")?);
+        let certificates = Certificates { dir: scratch_dir("certificates")? };
 
         let mut ca = CertificateParams::default();
         ca.distinguished_name.push(DnType::CommonName, "authority");
@@ -87,7 +89,7 @@ impl Certificates {
     }
 
     fn file(&self, name: &str) -> String {
-        self.0.join(name).display().to_string()
+        self.dir.join(name).display().to_string()
     }
 
     /// Starts members with TLS on all ports. Peers must always present a certificate, and clients

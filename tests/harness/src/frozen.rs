@@ -17,7 +17,9 @@ const SCRIPT: &str = r#"
 
 /// A file system on which every change hangs, until this is dropped. Drop it before its members,
 /// because a process that hangs there can't be killed.
-pub struct FrozenFileSystem(Child);
+pub struct FrozenFileSystem {
+    script: Child,
+}
 
 impl FrozenFileSystem {
     /// Freezes the file system at `mount_point`.
@@ -29,8 +31,11 @@ impl FrozenFileSystem {
         command.args(["-c", SCRIPT]).arg(mount_point).stdin(Stdio::piped()).stdout(Stdio::piped());
 
         // In a group of its own, the script survives a Ctrl-C.
-        let mut frozen = FrozenFileSystem(command.process_group(0).spawn()?);
-        if frozen.0.stdout.as_mut().expect("it is piped").read(&mut [0])? == 0 {
+        let mut frozen = FrozenFileSystem { script: command.process_group(0).spawn()? };
+
+        // The script prints an empty line once the file system is frozen.
+        let output = frozen.script.stdout.as_mut().expect("it is piped");
+        if output.read(&mut [0])? == 0 {
             return Err(io::Error::other(format!("cannot freeze {}", mount_point.display())));
         }
         Ok(frozen)
@@ -40,6 +45,6 @@ impl FrozenFileSystem {
 impl Drop for FrozenFileSystem {
     fn drop(&mut self) {
         // This closes the script's input first.
-        drop(self.0.wait());
+        drop(self.script.wait());
     }
 }

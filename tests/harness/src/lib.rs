@@ -7,7 +7,8 @@
 //! | wait for a condition | [`eventually`], [`eventually_async`] |
 //! | repeat an operation until it succeeds | [`retry`], [`retry_async`] |
 //! | run a program | [`Run`], [`detcdctl`], [`detcdutl`] |
-//! | run commands in one shell, and get the output of each | [`Transcript`] |
+//! | run commands in one shell, and get the output of each | [`ShellSession`] |
+//! | read a file of commands with their expected output | [`transcript`] |
 //! | send an HTTP request | [`http`] |
 //! | report that a test can't run on this machine | [`skip()`] |
 //!
@@ -34,6 +35,7 @@ pub mod forwarder;
 pub mod http;
 pub mod simulator;
 pub mod terminal;
+pub mod transcript;
 pub mod usage;
 
 mod archiver;
@@ -43,8 +45,8 @@ mod command;
 mod connection_threads;
 mod frozen;
 mod scratch;
+mod shell_session;
 mod skip;
-mod transcript;
 mod wait;
 
 pub use archiver::Archiver;
@@ -53,6 +55,6 @@ pub use cluster::{Cluster, Member};
 pub use command::{Output, Run, detcdctl, detcdutl, signal, wait_or_kill};
 pub use frozen::FrozenFileSystem;
 pub use scratch::{free_ports, scratch_dir};
+pub use shell_session::ShellSession;
 pub use skip::skip;
-pub use transcript::Transcript;
 pub use wait::{Wait, eventually, eventually_async, retry, retry_async};

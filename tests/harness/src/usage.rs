@@ -63,6 +63,7 @@ pub fn machine_busy_seconds() -> f64 {
         .skip(1)
         .filter_map(|field| field.parse().ok())
         .collect();
+
     // The fields are user nice system idle iowait irq softirq steal; all except idle and iowait are
     // work.
     let total: u64 = fields.iter().take(8).sum();
@@ -73,17 +74,17 @@ pub fn machine_busy_seconds() -> f64 {
 
 /// The sum of the processes' resident memory at its peak, in MiB.
 pub fn peak_rss_mib(pids: &[u32]) -> f64 {
-    sum_status(pids, "VmHWM:")
+    sum_status_mib(pids, "VmHWM:")
 }
 
 /// The sum of the processes' resident memory at this moment, in MiB.
 pub fn rss_mib(pids: &[u32]) -> f64 {
-    sum_status(pids, "VmRSS:")
+    sum_status_mib(pids, "VmRSS:")
 }
 
 /// The part of [`rss_mib`] that no file backs, so that the kernel cannot drop it.
 pub fn anonymous_mib(pids: &[u32]) -> f64 {
-    sum_status(pids, "RssAnon:")
+    sum_status_mib(pids, "RssAnon:")
 }
 
 /// Resets the peak memory of these processes to the present value.
@@ -111,7 +112,8 @@ pub fn disk_bytes(dir: &Path) -> u64 {
     sizes.sum()
 }
 
-fn sum_status(pids: &[u32], field: &str) -> f64 {
+/// The sum of a field of `/proc/PID/status` over these processes, in MiB.
+fn sum_status_mib(pids: &[u32], field: &str) -> f64 {
     let kib: u64 = pids
         .iter()
         .filter_map(|pid| fs::read_to_string(format!("/proc/{pid}/status")).ok())

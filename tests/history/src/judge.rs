@@ -2,20 +2,22 @@
 //! (`tests/compat/judge`): what the clients saw in a run, and a falsified copy of it. Each file
 //! contains our own verdict.
 
+use crate::Nanos;
 use crate::linearizability::{self, Verdict};
-use crate::model::{Model, Reply, ReplyBody, Request};
+use crate::model::{Model, Range, Reply, ReplyBody, Request};
 use crate::operations::{History, Operation, Outcome};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
 use std::path::Path;
+use std::{fs, io};
 
 /// Writes a history that our checker accepts, and a falsified copy if one can be made.
 ///
 /// # Errors
 /// When a file can't be written.
-pub fn write(dir: &Path, name: &str, history: &History, seed: u64) -> Result<(), String> {
+pub fn write(dir: &Path, name: &str, history: &History, seed: u64) -> io::Result<()> {
     save(dir, &format!("{name}-true"), "consistent", history)?;
 
     let Ok((Verdict::Consistent, model)) = linearizability::replay(history) else { return Ok(()) };
@@ -30,74 +32,93 @@ pub fn write(dir: &Path, name: &str, history: &History, seed: u64) -> Result<(),
     save(dir, &format!("{name}-false"), verdict, &falsified)
 }
 
-fn save(dir: &Path, name: &str, verdict: &str, history: &History) -> Result<(), String> {
+fn save(dir: &Path, name: &str, verdict: &str, history: &History) -> io::Result<()> {
     let operations: Vec<Value> = history.operations.iter().filter_map(operation).collect();
     let text = json!({ "verdict": verdict, "operations": operations }).to_string();
     let path = dir.join(format!("{name}.json"));
-    std::fs::write(&path, text).map_err(|e| format!("{}: {e}", path.display()))
+    fs::write(&path, text)
+        .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))
 }
 
 /// Converts an operation, if it is a write or a linearizable read of the newest state.
 fn operation(operation: &Operation) -> Option<Value> {
-    let takes_part = match &operation.request {
-        Request::Range(range) => !range.serializable && range.revision == 0,
-        Request::Put(_) | Request::Delete(_) | Request::Txn(_) => true,
-    };
+    if let Request::Range(range) = &operation.request
+        && !reads_newest_state(range)
+    {
+        return None;
+    }
+
     let reply = match &operation.outcome {
         Outcome::Done(reply) => Some(reply),
         Outcome::Unknown(_) if operation.request.may_write() => None,
         Outcome::Unknown(_) | Outcome::Refused(_) | Outcome::Failed(_) => return None,
     };
-    takes_part.then(|| {
-        json!({
-            "client": operation.client,
-            "called": operation.called,
-            "returned": operation.returned,
-            "request": operation.request,
-            "reply": reply,
-        })
-    })
+    Some(json!({
+        "client": operation.client,
+        "called": operation.called,
+        "returned": operation.returned,
+        "request": operation.request,
+        "reply": reply,
+    }))
+}
+
+fn reads_newest_state(range: &Range) -> bool {
+    !range.serializable && range.revision == 0
 }
 
 /// The same history with one read that is wrong: it saw the state before a write that had been
 /// acknowledged when it was called, or it missed a key.
 fn falsify(history: &History, model: &Model, seed: u64) -> Option<History> {
     let mut rng = StdRng::seed_from_u64(seed);
-    let acknowledged_before = |called: u64| {
-        let wrote = history.operations.iter().filter(move |o| o.returned < called);
-        wrote.filter_map(|o| match &o.outcome {
-            Outcome::Done(reply) if reply.body.wrote() => Some(reply.revision),
-            _ => None,
-        })
-    };
-    let stale = rng.random_bool(0.5);
-    let mut wrong = Vec::new();
-    for (i, o) in history.operations.iter().enumerate() {
-        let (Request::Range(range), Outcome::Done(reply)) = (&o.request, &o.outcome) else {
-            continue;
-        };
-        if range.serializable || range.revision != 0 || range.count_only {
+    let is_stale = rng.random_bool(0.5);
+
+    let mut wrong_replies = Vec::new();
+    for (index, operation) in history.operations.iter().enumerate() {
+        let Request::Range(range) = &operation.request else { continue };
+        let Outcome::Done(reply) = &operation.outcome else { continue };
+        if !reads_newest_state(range) || range.count_only {
             continue;
         }
-        let reply = if stale {
-            let Some(newest) = acknowledged_before(o.called).max() else { continue };
-            Reply { revision: newest - 1, body: model.range_at(range, newest - 1) }
+
+        let wrong = if is_stale {
+            stale_reply(history, model, range, operation.called)
         } else {
-            match &reply.body {
-                ReplyBody::Range { kvs, .. } if !kvs.is_empty() => {}
-                _ => continue,
-            }
-            let body = ReplyBody::Range { kvs: Vec::new(), count: 0, more: false };
-            Reply { revision: reply.revision, body }
+            without_keys(reply)
         };
-        wrong.push((i, reply));
+        if let Some(wrong) = wrong {
+            wrong_replies.push((index, wrong));
+        }
     }
 
-    let (i, reply) = wrong.choose(&mut rng)?.clone();
+    let (index, reply) = wrong_replies.choose(&mut rng)?.clone();
     let mut falsified = history.clone();
-    falsified.operations[i].outcome = Outcome::Done(reply);
+    falsified.operations[index].outcome = Outcome::Done(reply);
+
     // Later requests can't make the read correct, and would only cost the checker time.
-    let returned = falsified.operations[i].returned;
-    falsified.operations.retain(|o| o.called <= returned);
+    let returned = falsified.operations[index].returned;
+    falsified.operations.retain(|operation| operation.called <= returned);
     Some(falsified)
+}
+
+/// A response that lacks the last write acknowledged before `called`. `None` without such a write.
+fn stale_reply(history: &History, model: &Model, range: &Range, called: Nanos) -> Option<Reply> {
+    let earlier = history.operations.iter().filter(|operation| operation.returned < called);
+    let written = earlier.filter_map(|operation| match &operation.outcome {
+        Outcome::Done(reply) if reply.body.wrote() => Some(reply.revision),
+        _ => None,
+    });
+
+    let revision = written.max()? - 1;
+    Some(Reply { revision, body: model.range_at(range, revision) })
+}
+
+/// The response to a read, as if it had found nothing. `None` if it did find nothing.
+fn without_keys(reply: &Reply) -> Option<Reply> {
+    let ReplyBody::Range { kvs, .. } = &reply.body else { return None };
+    if kvs.is_empty() {
+        return None;
+    }
+
+    let body = ReplyBody::Range { kvs: Vec::new(), count: 0, more: false };
+    Some(Reply { revision: reply.revision, body })
 }

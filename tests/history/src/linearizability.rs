@@ -23,6 +23,8 @@ const STEPS_MAX: u64 = 400_000;
 /// the end as often as it takes. If one exception was early and shows late, a search that tries all
 /// orders of the last writes first would never reach it.
 const EXCEPTIONS_MAX: [usize; 4] = [1, 2, 3, usize::MAX];
+/// Many responses show the same revision. This many of its versions are kept to identify its write.
+const OBSERVED_PER_REVISION_MAX: usize = 8;
 
 /// The result for a history in which no violation was found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,8 +48,9 @@ pub fn replay(history: &History) -> Result<(Verdict, Model), Violation> {
 
 fn run(history: &History) -> Result<(Verdict, Replay<'_>), Violation> {
     let mut replay = Replay::new(&history.operations)?;
-    replay.see_streams(&history.streams);
+    replay.observe_streams(&history.streams);
     replay.check_refusals()?;
+
     let verdict = replay.run()?;
     if verdict == Verdict::Consistent {
         replay.check_real_time()?;
@@ -66,6 +69,7 @@ pub fn settle(history: &History) -> Result<Option<History>, Violation> {
     if verdict == Verdict::Inconclusive {
         return Ok(None);
     }
+
     let mut settled = history.clone();
     let end = history.operations.iter().map(|o| o.returned).max().unwrap_or(0);
     for (revision, i) in replay.filled.iter().rev() {
@@ -74,6 +78,7 @@ pub fn settle(history: &History) -> Result<Option<History>, Violation> {
         operation.outcome = Outcome::Done(replay.model.apply(&operation.request));
         operation.returned = end;
     }
+
     settled.operations.retain(|o| !matches!(o.outcome, Outcome::Unknown(_)));
     Ok(Some(settled))
 }
@@ -81,13 +86,38 @@ pub fn settle(history: &History) -> Result<Option<History>, Violation> {
 /// A revision that no acknowledged write explains, and the attempts to explain it.
 struct Gap {
     revision: i64,
+    /// The writes of unknown outcome that could have made it, in the order of their calls.
     candidates: Vec<usize>,
+    /// How many of them have been tried.
     tried: usize,
-    /// The candidates that fitted at first and were passed over.
+    /// How many of them fitted here, but led to a violation at a later revision.
     exceptions: usize,
 }
 
-/// The replay of a history against the model.
+/// The call or the return of an operation. These sort by time.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Moment {
+    at: Nanos,
+    place: Place,
+}
+
+/// Where an operation takes effect. The write of a revision comes before all that read it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Place {
+    revision: i64,
+    is_read: bool,
+    /// The index of the operation in the history.
+    operation: usize,
+}
+
+impl Place {
+    /// Reads of one revision may take effect in any order, so the index does not count.
+    fn is_after(self, other: Place) -> bool {
+        (self.revision, self.is_read) > (other.revision, other.is_read)
+    }
+}
+
+/// The replay of a history against the model. It names operations by their index in the history.
 ///
 /// Invariant: `filled` holds one operation for each gap below the revision of the model.
 struct Replay<'a> {
@@ -107,8 +137,11 @@ struct Replay<'a> {
     filled: BTreeMap<i64, usize>,
     /// The earliest return of an operation at or after each revision.
     deadlines: BTreeMap<i64, Nanos>,
+    /// The highest revision that any client saw.
     highest: i64,
+    /// The attempts so far to place a write of unknown outcome.
     steps: u64,
+    /// The element of `EXCEPTIONS_MAX` that limits the present pass.
     exceptions_max: usize,
     /// A candidate was left out because there were too many exceptions.
     is_cut_short: bool,
@@ -131,70 +164,80 @@ impl<'a> Replay<'a> {
             exceptions_max: 0,
             is_cut_short: false,
         };
+
         for (i, operation) in operations.iter().enumerate() {
             match &operation.outcome {
-                Outcome::Done(reply) => replay.sort_in(i, reply)?,
+                Outcome::Done(reply) => replay.add_acknowledged(i, reply)?,
                 Outcome::Unknown(_) if operation.request.may_write() => replay.unknown.push(i),
                 Outcome::Unknown(_) | Outcome::Refused(_) | Outcome::Failed(_) => {}
             }
         }
+
         replay.unknown.sort_by_key(|i| (operations[*i].called, *i));
         replay.set_deadlines();
         Ok(replay)
     }
 
-    fn sort_in(&mut self, i: usize, reply: &'a Reply) -> Result<(), Violation> {
-        if reply.revision < 1 {
+    /// Records an acknowledged operation under its revision, as a write or as a read.
+    fn add_acknowledged(&mut self, i: usize, reply: &'a Reply) -> Result<(), Violation> {
+        let revision = reply.revision;
+        if revision < 1 {
             return Err(self.violation(i, "a response has no revision"));
         }
-        self.highest = self.highest.max(reply.revision);
+        self.highest = self.highest.max(revision);
+        self.observe_versions(i, reply)?;
+
+        if !reply.body.wrote() {
+            return self.add_read(i, revision);
+        }
+        if let Some(other) = self.writes.insert(revision, i) {
+            let other = describe(other, &self.operations[other]);
+            let text =
+                format!("two acknowledged writes have revision {revision}; the other is {other}");
+            return Err(self.violation(i, &text));
+        }
+        Ok(())
+    }
+
+    /// Records the versions that a response shows. None may be newer than its header.
+    fn observe_versions(&mut self, i: usize, reply: &'a Reply) -> Result<(), Violation> {
         let mut beyond = None;
-        let observed = &mut self.observed;
         reply.body.each_kv(&mut |kv| {
-            let seen: &mut Vec<&KeyValue> = observed.entry(kv.mod_revision).or_default();
-            if seen.len() < 8 {
+            let seen = self.observed.entry(kv.mod_revision).or_default();
+            if seen.len() < OBSERVED_PER_REVISION_MAX {
                 seen.push(kv);
             }
             if kv.mod_revision > reply.revision {
                 beyond = Some(kv.mod_revision);
             }
         });
+
         if let Some(beyond) = beyond {
-            return Err(self.violation(
-                i,
-                &format!("shows revision {beyond} under a header of {}", reply.revision),
-            ));
+            let text = format!("shows revision {beyond} under a header of {}", reply.revision);
+            return Err(self.violation(i, &text));
         }
-        if !reply.body.wrote() {
-            // A read of an old state is checked as soon as the replay gets there: it is what tells
-            // the writes of unknown outcome apart.
-            let seen = match &self.operations[i].request {
-                Request::Range(range) if range.revision > reply.revision => {
-                    return Err(self.violation(i, "a future revision was answered"));
-                }
-                Request::Range(range) if range.revision > 0 => range.revision,
-                _ => reply.revision,
-            };
-            self.reads.entry(seen).or_default().push(i);
-            return Ok(());
-        }
-        if let Some(other) = self.writes.insert(reply.revision, i) {
-            return Err(self.violation(
-                i,
-                &format!(
-                    "two acknowledged writes have revision {}; the other is {}",
-                    reply.revision,
-                    describe(other, &self.operations[other])
-                ),
-            ));
-        }
+        Ok(())
+    }
+
+    /// A read of an old state is recorded under that state's revision, so that it is checked as
+    /// soon as the replay gets there. Such reads tell the writes of unknown outcome apart.
+    fn add_read(&mut self, i: usize, header_revision: i64) -> Result<(), Violation> {
+        let seen = match &self.operations[i].request {
+            Request::Range(range) if range.revision > header_revision => {
+                return Err(self.violation(i, "a future revision was answered"));
+            }
+            Request::Range(range) if range.revision > 0 => range.revision,
+            _ => header_revision,
+        };
+        self.reads.entry(seen).or_default().push(i);
         Ok(())
     }
 
     /// Watch events help to identify writes of unknown outcome, as reads do. Whether the events are
     /// correct is checked by the checker of watches.
-    fn see_streams(&mut self, streams: &'a [Stream]) {
+    fn observe_streams(&mut self, streams: &'a [Stream]) {
         let deliveries = streams.iter().flat_map(|s| &s.deliveries);
+
         // The last writes may have been seen only by watchers. Each of these must be a write of
         // unknown outcome.
         let most = self.highest + self.unknown.len() as i64;
@@ -210,6 +253,7 @@ impl<'a> Replay<'a> {
                 None => self.deleted.entry(event.revision).or_default().push(&event.key),
             }
         }
+
         self.set_deadlines();
     }
 
@@ -229,8 +273,10 @@ impl<'a> Replay<'a> {
     fn run(&mut self) -> Result<Verdict, Violation> {
         let mut verdict = Ok(Verdict::Inconclusive);
         for exceptions_max in EXCEPTIONS_MAX {
-            (self.exceptions_max, self.is_cut_short) = (exceptions_max, false);
+            self.exceptions_max = exceptions_max;
+            self.is_cut_short = false;
             self.forget_from(2);
+
             verdict = self.replay_all();
             if verdict.is_ok() || !self.is_cut_short {
                 break;
@@ -242,8 +288,9 @@ impl<'a> Replay<'a> {
     /// Replays every revision, going back to an earlier gap when nothing fits any more.
     fn replay_all(&mut self) -> Result<Verdict, Violation> {
         let mut gaps: Vec<Gap> = Vec::new();
-        let mut deepest: Option<(i64, Violation)> = None;
+        let mut furthest_failure: Option<(i64, Violation)> = None;
         self.check_reads(1)?;
+
         while self.model.revision() < self.highest {
             let next = self.model.revision() + 1;
             let step = match self.writes.get(&next) {
@@ -255,15 +302,20 @@ impl<'a> Replay<'a> {
                 }
             };
             let Err(violation) = step else { continue };
-            if deepest.as_ref().is_none_or(|(revision, _)| *revision < next) {
-                deepest = Some((next, violation));
+
+            // If no order fits, the one that got furthest shows the violation best.
+            if furthest_failure.as_ref().is_none_or(|(revision, _)| *revision < next) {
+                furthest_failure = Some((next, violation));
             }
+
+            // Go back to the last gap that has another candidate.
             loop {
                 if self.steps > STEPS_MAX {
                     return Ok(Verdict::Inconclusive);
                 }
                 if gaps.is_empty() {
-                    return Err(deepest.expect("a step failed").1);
+                    let (_, violation) = furthest_failure.expect("a step failed");
+                    return Err(violation);
                 }
                 if self.fill(&mut gaps).is_ok() {
                     break;
@@ -275,18 +327,23 @@ impl<'a> Replay<'a> {
 
     /// Tries the next candidates of the last gap; drops the gap when none fits.
     fn fill(&mut self, gaps: &mut Vec<Gap>) -> Result<(), Violation> {
-        let before: usize = gaps.iter().rev().skip(1).map(|gap| gap.exceptions).sum();
+        let earlier_exceptions: usize = gaps.iter().rev().skip(1).map(|gap| gap.exceptions).sum();
         let gap = gaps.last_mut().expect("called with a gap");
         let revision = gap.revision;
-        // The present candidate did not lead to the end.
-        gap.exceptions += usize::from(self.filled.contains_key(&revision));
+
+        // If the gap is filled already, that candidate has led to a violation.
+        if self.filled.contains_key(&revision) {
+            gap.exceptions += 1;
+        }
         self.forget_from(revision);
+
         let mut reason = format!("no write with an unknown outcome explains revision {revision}");
         while gap.tried < gap.candidates.len() {
-            if before + gap.exceptions > self.exceptions_max {
+            if earlier_exceptions + gap.exceptions > self.exceptions_max {
                 self.is_cut_short = true;
                 break;
             }
+
             let i = gap.candidates[gap.tried];
             gap.tried += 1;
             self.steps += 1;
@@ -303,6 +360,7 @@ impl<'a> Replay<'a> {
                 self.model.undo_to(revision - 1);
             }
         }
+
         gaps.pop();
         let at = self.deadlines.get(&revision).copied().filter(|at| *at != Nanos::MAX);
         Err(Violation::new(Guarantee::Linearizability, at, reason))
@@ -320,16 +378,18 @@ impl<'a> Replay<'a> {
     fn candidates(&self, revision: i64) -> Vec<usize> {
         let used: BTreeSet<usize> = self.filled.values().copied().collect();
         let deadline = self.deadlines.get(&revision).copied().unwrap_or(Nanos::MAX);
+
         let mut candidates: Vec<usize> = Vec::new();
         for i in &self.unknown {
             let operation = &self.operations[*i];
-            let same = |j: &usize| self.operations[*j].request == operation.request;
-            let tagged = matches!(operation.request, Request::Put(_));
             if operation.called > deadline || used.contains(i) {
                 continue;
             }
+
             // Put values are unique, so such writes are never equal and need not be compared.
-            if tagged || !candidates.iter().any(same) {
+            let is_duplicate = !matches!(operation.request, Request::Put(_))
+                && candidates.iter().any(|j| self.operations[*j].request == operation.request);
+            if !is_duplicate {
                 candidates.push(*i);
             }
         }
@@ -352,6 +412,7 @@ impl<'a> Replay<'a> {
                 return Err(Violation::new(Guarantee::Linearizability, None, text));
             }
         }
+
         for key in self.deleted.get(&revision).into_iter().flatten() {
             if !self.model.deletes(key, revision) {
                 let text =
@@ -368,6 +429,7 @@ impl<'a> Replay<'a> {
         if expected.revision != revision {
             return Err(self.violation(i, "the model writes nothing here"));
         }
+
         self.shows_observed(revision)?;
         self.check_reads(revision)
     }
@@ -397,42 +459,47 @@ impl<'a> Replay<'a> {
     }
 
     /// No operation may take effect before one that had returned before it was called.
-    ///
-    /// A write of revision r has place 2r, everything that saw r without writing has 2r + 1.
     fn check_real_time(&self) -> Result<(), Violation> {
-        let mut calls: Vec<(Nanos, i64, usize)> = Vec::new();
-        let mut returns: Vec<(Nanos, i64, usize)> = Vec::new();
+        let mut calls = Vec::new();
+        let mut returns = Vec::new();
         for (i, operation) in self.operations.iter().enumerate() {
             let Outcome::Done(reply) = &operation.outcome else { continue };
-            let place = reply.revision * 2 + i64::from(!reply.body.wrote());
-            returns.push((operation.returned, place, i));
+            let place =
+                Place { revision: reply.revision, is_read: !reply.body.wrote(), operation: i };
+            returns.push(Moment { at: operation.returned, place });
+
             // A serializable read may see an older state, but none from the future.
-            let serializable =
-                matches!(&operation.request, Request::Range(range) if range.serializable);
-            if !serializable {
-                calls.push((operation.called, place, i));
+            if !matches!(&operation.request, Request::Range(range) if range.serializable) {
+                calls.push(Moment { at: operation.called, place });
             }
         }
-        for (revision, i) in &self.filled {
-            calls.push((self.operations[*i].called, revision * 2, *i));
+
+        // A write of unknown outcome has a call, but no return.
+        for (&revision, &i) in &self.filled {
+            let place = Place { revision, is_read: false, operation: i };
+            calls.push(Moment { at: self.operations[i].called, place });
         }
         calls.sort_unstable();
         returns.sort_unstable();
-        let mut returned = returns.iter().peekable();
-        let mut highest: Option<(i64, usize)> = None;
-        for (called, place, i) in calls {
-            while let Some((_, other, j)) = returned.next_if(|(at, ..)| *at < called) {
-                highest = highest.max(Some((*other, *j)));
+
+        let mut returns = returns.iter().peekable();
+        let mut highest_returned: Option<Place> = None;
+        for call in calls {
+            while let Some(returned) = returns.next_if(|returned| returned.at < call.at) {
+                highest_returned = highest_returned.max(Some(returned.place));
             }
-            if let Some((other, j)) = highest.filter(|(other, _)| *other > place) {
+
+            if let Some(other) = highest_returned
+                && other.is_after(call.place)
+            {
                 let text = format!(
                     "takes effect at revision {}, but an operation that had returned saw or made \
                      revision {}: {}",
-                    place / 2,
-                    other / 2,
-                    describe(j, &self.operations[j])
+                    call.place.revision,
+                    other.revision,
+                    describe(other.operation, &self.operations[other.operation])
                 );
-                return Err(self.violation(i, &text));
+                return Err(self.violation(call.place.operation, &text));
             }
         }
         Ok(())

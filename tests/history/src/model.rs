@@ -8,6 +8,9 @@
 use serde::Serialize;
 use std::collections::BTreeMap;
 
+/// A read at this revision sees all writes, including those of the running transaction.
+pub(crate) const NEWEST: i64 = i64::MAX;
+
 /// A key with its value and its revisions, as a client sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct KeyValue {
@@ -147,16 +150,16 @@ pub struct Txn {
 impl Txn {
     /// Whether it puts a key and deletes it too. Then it is refused in every state.
     pub(crate) fn writes_twice(&self) -> bool {
-        let puts = || {
-            self.success.iter().filter_map(|request| match request {
-                Request::Put(put) => Some(&put.key),
-                _ => None,
-            })
-        };
         self.success.iter().any(|request| match request {
-            Request::Delete(delete) => puts().any(|key| delete.span.contains(key)),
-            _ => false,
+            Request::Delete(delete) => self.puts_into(&delete.span),
+            Request::Range(_) | Request::Put(_) | Request::Txn(_) => false,
         })
+    }
+
+    fn puts_into(&self, span: &Span) -> bool {
+        self.success
+            .iter()
+            .any(|request| matches!(request, Request::Put(put) if span.contains(&put.key)))
     }
 }
 
@@ -258,8 +261,15 @@ pub struct Model {
     revision: i64,
     /// The keys that each revision changed, in the order of the writes.
     order: BTreeMap<i64, Vec<String>>,
-    /// `None` is a deletion.
-    versions: BTreeMap<String, Vec<(i64, Option<KeyValue>)>>,
+    versions: BTreeMap<String, Vec<Version>>,
+}
+
+/// What one revision did to a key.
+#[derive(Clone, Debug)]
+struct Version {
+    revision: i64,
+    /// `None` is a tombstone.
+    kv: Option<KeyValue>,
 }
 
 impl Default for Model {
@@ -291,23 +301,25 @@ impl Model {
     /// The response to a read at revision `at`.
     pub(crate) fn range_at(&self, range: &Range, at: i64) -> ReplyBody {
         let mut kvs: Vec<KeyValue> = Vec::new();
-        let mut count = 0;
+
         for (key, versions) in self.candidates(&range.span) {
             if !range.span.contains(key) {
                 continue;
             }
             if let Some(kv) = version_at(versions, at) {
-                count += 1;
                 kvs.push(kv.clone());
             }
         }
+
+        let count = kvs.len() as i64;
         if range.count_only {
             return ReplyBody::Range { kvs: Vec::new(), count, more: false };
         }
+
         if range.descending {
             kvs.reverse();
         }
-        let more = range.limit > 0 && kvs.len() as i64 > range.limit;
+        let more = range.limit > 0 && count > range.limit;
         if more {
             kvs.truncate(range.limit as usize);
         }
@@ -321,8 +333,7 @@ impl Model {
     /// the writes.
     pub(crate) fn changes(&self, revision: i64, span: &Span) -> Vec<WatchEvent> {
         let Some(keys) = self.order.get(&revision) else { return Vec::new() };
-        let made = |key: &&String| span.contains(key);
-        keys.iter().filter(made).map(|key| self.change(key, revision)).collect()
+        keys.iter().filter(|key| span.contains(key)).map(|key| self.change(key, revision)).collect()
     }
 
     /// Whether revision `revision` deleted `key`.
@@ -332,12 +343,13 @@ impl Model {
     }
 
     fn change(&self, key: &str, revision: i64) -> WatchEvent {
-        let (kv, prev) = (self.get(key, revision), self.get(key, revision - 1));
+        let kv = self.get(key, revision);
+        let prev = self.get(key, revision - 1);
         WatchEvent { key: key.into(), revision, kv: kv.cloned(), prev: prev.cloned() }
     }
 
     fn push(&mut self, key: &str, revision: i64, kv: Option<KeyValue>) {
-        self.versions.entry(key.into()).or_default().push((revision, kv));
+        self.versions.entry(key.into()).or_default().push(Version { revision, kv });
         self.order.entry(revision).or_default().push(key.into());
     }
 
@@ -345,7 +357,7 @@ impl Model {
     pub(crate) fn undo_to(&mut self, revision: i64) {
         assert!(revision <= self.revision, "{revision} is beyond {}", self.revision);
         for versions in self.versions.values_mut() {
-            while versions.last().is_some_and(|(r, _)| *r > revision) {
+            while versions.last().is_some_and(|version| version.revision > revision) {
                 versions.pop();
             }
         }
@@ -353,18 +365,17 @@ impl Model {
         self.revision = revision;
     }
 
-    fn candidates(
-        &self,
-        span: &Span,
-    ) -> impl Iterator<Item = (&String, &Vec<(i64, Option<KeyValue>)>)> {
-        let single = span.end.is_empty();
-        self.versions.range(span.key.clone()..).take(if single { 1 } else { usize::MAX })
+    /// The keys from the start of `span` on. Those beyond its end may be among them.
+    fn candidates(&self, span: &Span) -> impl Iterator<Item = (&String, &Vec<Version>)> {
+        let count_max = if span.end.is_empty() { 1 } else { usize::MAX };
+        self.versions.range(span.key.clone()..).take(count_max)
     }
 
+    /// Carries out `request`, whose writes get the revision `next`.
     fn execute(&mut self, request: &Request, next: i64) -> ReplyBody {
         match request {
             Request::Range(range) => {
-                let at = if range.revision > 0 { range.revision } else { i64::MAX };
+                let at = if range.revision > 0 { range.revision } else { NEWEST };
                 self.range_at(range, at)
             }
             Request::Put(put) => self.put(put, next),
@@ -379,7 +390,7 @@ impl Model {
     }
 
     fn put(&mut self, put: &Put, next: i64) -> ReplyBody {
-        let prev = self.get(&put.key, i64::MAX).cloned();
+        let prev = self.get(&put.key, NEWEST).cloned();
         let kv = KeyValue {
             key: put.key.clone(),
             value: put.value.clone(),
@@ -388,18 +399,20 @@ impl Model {
             version: prev.as_ref().map_or(1, |p| p.version + 1),
             lease: put.lease,
         };
+
         self.push(&put.key, next, Some(kv));
-        ReplyBody::Put { prev: prev.filter(|_| put.prev_kv) }
+        ReplyBody::Put { prev: if put.prev_kv { prev } else { None } }
     }
 
     fn delete(&mut self, delete: &Delete, next: i64) -> ReplyBody {
-        let ReplyBody::Range { kvs, .. } = self.range_at(&Range::of(delete.span.clone()), i64::MAX)
+        let ReplyBody::Range { kvs, .. } = self.range_at(&Range::of(delete.span.clone()), NEWEST)
         else {
             unreachable!("a range answers with a range");
         };
         for kv in &kvs {
             self.push(&kv.key, next, None);
         }
+
         let deleted = kvs.len() as i64;
         ReplyBody::Delete { deleted, prevs: if delete.prev_kv { kvs } else { Vec::new() } }
     }
@@ -407,7 +420,7 @@ impl Model {
     /// Whether a comparison holds. An absent key has version and revisions 0; comparing the value
     /// of an absent key never holds.
     fn holds(&self, compare: &Compare) -> bool {
-        let kv = self.get(&compare.key, i64::MAX);
+        let kv = self.get(&compare.key, NEWEST);
         let number = |f: fn(&KeyValue) -> i64| kv.map_or(0, f);
         let order = match &compare.operand {
             Operand::Version(n) => number(|kv| kv.version).cmp(n),
@@ -418,6 +431,7 @@ impl Model {
                 None => return false,
             },
         };
+
         match compare.relation {
             Relation::Equal => order.is_eq(),
             Relation::Less => order.is_lt(),
@@ -426,8 +440,8 @@ impl Model {
     }
 }
 
-fn version_at(versions: &[(i64, Option<KeyValue>)], at: i64) -> Option<&KeyValue> {
-    versions.iter().rev().find(|(revision, _)| *revision <= at).and_then(|(_, kv)| kv.as_ref())
+fn version_at(versions: &[Version], at: i64) -> Option<&KeyValue> {
+    versions.iter().rfind(|version| version.revision <= at)?.kv.as_ref()
 }
 
 #[cfg(test)]
@@ -446,43 +460,48 @@ mod tests {
 
     #[test]
     fn versions_and_revisions_follow_the_generations_of_a_key() {
-        let mut m = Model::default();
-        assert_eq!(m.apply(&put("a", "1")).revision, 2);
-        let second = m.apply(&put("a", "2"));
+        let mut model = Model::default();
+        assert_eq!(model.apply(&put("a", "1")).revision, 2);
+        let second = model.apply(&put("a", "2"));
         assert_eq!(keys(&second.body), ["a=1"]);
-        let gone = m.apply(&Request::Delete(Delete { span: Span::one("a"), prev_kv: true }));
+
+        let gone = model.apply(&Request::Delete(Delete { span: Span::one("a"), prev_kv: true }));
         assert_eq!((gone.revision, keys(&gone.body)), (4, vec!["a=2".to_string()]));
-        let none = m.apply(&Request::Delete(Delete { span: Span::one("a"), prev_kv: true }));
+
+        let none = model.apply(&Request::Delete(Delete { span: Span::one("a"), prev_kv: true }));
         assert_eq!((none.revision, none.body.wrote()), (4, false));
-        m.apply(&put("a", "3"));
-        let kv = m.get("a", 5).expect("written at 5");
+
+        model.apply(&put("a", "3"));
+        let kv = model.get("a", 5).expect("written at 5");
         assert_eq!((kv.create_revision, kv.mod_revision, kv.version), (5, 5, 1));
-        let kv = m.get("a", 3).expect("written at 3");
+        let kv = model.get("a", 3).expect("written at 3");
         assert_eq!((kv.create_revision, kv.mod_revision, kv.version), (2, 3, 2));
-        assert_eq!(m.get("a", 4), None);
+        assert_eq!(model.get("a", 4), None);
     }
 
     #[test]
     fn ranges_follow_the_rules_of_range_end() {
-        let mut m = Model::default();
+        let mut model = Model::default();
         for k in ["a", "b", "c", "d"] {
-            m.apply(&put(k, k));
+            model.apply(&put(k, k));
         }
-        let read = |span: Span| keys(&m.range_at(&Range::of(span), i64::MAX)).join(" ");
+
+        let read = |span: Span| keys(&model.range_at(&Range::of(span), NEWEST)).join(" ");
         assert_eq!(read(Span::one("b")), "b=b");
         assert_eq!(read(Span::one("bb")), "");
         assert_eq!(read(Span { key: "b".into(), end: "d".into() }), "b=b c=c");
         assert_eq!(read(Span { key: "c".into(), end: "\0".into() }), "c=c d=d");
         assert_eq!(read(Span::all()), "a=a b=b c=c d=d");
+
         let limited = Range { limit: 1, descending: true, ..Range::of(Span::all()) };
-        let ReplyBody::Range { kvs, count, more } = m.range_at(&limited, 4) else { panic!() };
+        let ReplyBody::Range { kvs, count, more } = model.range_at(&limited, 4) else { panic!() };
         assert_eq!((kvs[0].key.as_str(), kvs.len(), count, more), ("c", 1, 3, true));
     }
 
     #[test]
     fn a_transaction_is_one_revision_and_undo_takes_it_back_whole() {
-        let mut m = Model::default();
-        m.apply(&put("a", "1"));
+        let mut model = Model::default();
+        model.apply(&put("a", "1"));
         let txn = Request::Txn(Txn {
             compares: vec![Compare {
                 key: "a".into(),
@@ -492,21 +511,25 @@ mod tests {
             success: vec![put("b", "x"), put("c", "y"), Request::Range(Range::of(Span::all()))],
             failure: vec![Request::Range(Range::of(Span::one("a")))],
         });
-        let reply = m.apply(&txn);
+
+        let reply = model.apply(&txn);
         assert_eq!(reply.revision, 3);
         let ReplyBody::Txn { succeeded: true, responses } = &reply.body else {
             panic!("{reply:?}")
         };
         assert_eq!(keys(&responses[2]), ["a=1", "b=x", "c=y"]);
-        m.apply(&put("a", "2"));
-        let ReplyBody::Txn { succeeded: false, .. } = m.apply(&txn).body else { panic!() };
-        m.undo_to(2);
-        assert_eq!(keys(&m.range_at(&Range::of(Span::all()), i64::MAX)), ["a=1"]);
+
+        model.apply(&put("a", "2"));
+        let ReplyBody::Txn { succeeded: false, .. } = model.apply(&txn).body else { panic!() };
+
+        model.undo_to(2);
+        assert_eq!(keys(&model.range_at(&Range::of(Span::all()), NEWEST)), ["a=1"]);
+
         let absent = Compare {
             key: "zz".into(),
             relation: Relation::NotEqual,
             operand: Operand::Value("v".into()),
         };
-        assert!(!m.holds(&absent), "comparing the value of an absent key never holds");
+        assert!(!model.holds(&absent), "comparing the value of an absent key never holds");
     }
 }

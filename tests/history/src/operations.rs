@@ -80,11 +80,13 @@ impl History {
                 }
             }
         }
+
         let deliveries = self.streams.iter().flat_map(|stream| &stream.deliveries);
         let seen = deliveries.flat_map(|delivery| &delivery.events).map(|event| event.revision);
         // Each of them needs a write of unknown outcome, so there can't be more than operations.
         let most = highest + self.operations.len() as i64;
         highest = seen.filter(|revision| *revision <= most).fold(highest, i64::max);
+
         (2..=highest).filter(|r| !explained.contains(r)).collect()
     }
 }

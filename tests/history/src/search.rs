@@ -3,7 +3,7 @@
 //! `linearizability`, so the results of the two can be compared.
 
 use crate::Nanos;
-use crate::model::{Model, Request, Span};
+use crate::model::{Model, NEWEST, Range, Request, Span};
 use crate::operations::{Operation, Outcome};
 use std::collections::BTreeSet;
 
@@ -18,10 +18,13 @@ pub(crate) enum Finding {
 
 struct Search<'a> {
     operations: Vec<&'a Operation>,
+    /// For each operation, whether it is in the order so far.
     done: Vec<bool>,
+    /// The number of acknowledged operations that are not in the order yet.
     left: usize,
+    /// Each visited state: `done`, and the contents of the store.
     seen: BTreeSet<(Vec<bool>, String)>,
-    steps: u64,
+    steps_left: u64,
 }
 
 /// Whether there is an order of `operations` that the model could have produced.
@@ -31,7 +34,9 @@ pub(crate) fn search(operations: &[Operation], steps_max: u64) -> Finding {
     let operations: Vec<&Operation> = operations.iter().filter(|o| takes_part(o)).collect();
     let done = vec![false; operations.len()];
     let left = operations.iter().filter(|o| matches!(o.outcome, Outcome::Done(_))).count();
-    let mut search = Search { operations, done, left, seen: BTreeSet::new(), steps: steps_max };
+
+    let mut search =
+        Search { operations, done, left, seen: BTreeSet::new(), steps_left: steps_max };
     match search.extend(&Model::default()) {
         Some(true) => Finding::Linearizable,
         Some(false) => Finding::NotLinearizable,
@@ -54,17 +59,19 @@ impl Search<'_> {
         if self.left == 0 {
             return Some(true);
         }
-        let state =
-            format!("{:?}", model.range_at(&crate::model::Range::of(Span::all()), i64::MAX));
+
+        let state = format!("{:?}", model.range_at(&Range::of(Span::all()), NEWEST));
         if !self.seen.insert((self.done.clone(), state)) {
             return Some(false);
         }
+
         let horizon = self.horizon();
         for i in 0..self.operations.len() {
             if self.done[i] || self.operations[i].called > horizon {
                 continue;
             }
-            self.steps = self.steps.checked_sub(1)?;
+
+            self.steps_left = self.steps_left.checked_sub(1)?;
             let mut next = model.clone();
             let reply = next.apply(&self.operations[i].request);
             let known = match &self.operations[i].outcome {
@@ -72,6 +79,7 @@ impl Search<'_> {
                 Outcome::Done(_) => true,
                 Outcome::Unknown(_) | Outcome::Refused(_) | Outcome::Failed(_) => false,
             };
+
             self.done[i] = true;
             self.left -= usize::from(known);
             if self.extend(&next)? {
@@ -96,7 +104,7 @@ impl Search<'_> {
 mod tests {
     use super::*;
     use crate::linearizability;
-    use crate::model::{Delete, Put, Range};
+    use crate::model::{Delete, Put};
     use crate::operations::History;
     use rand::rngs::StdRng;
     use rand::seq::IndexedRandom;
@@ -118,11 +126,14 @@ mod tests {
             };
             effects.push((100 + rng.random_range(0..100), n, request));
         }
+
         effects.sort_by_key(|(at, n, _)| (*at, *n));
+
         let mut model = Model::default();
         let mut operations = Vec::new();
         for (at, client, request) in effects {
-            let (called, returned) = (at - rng.random_range(0..60), at + rng.random_range(0..60));
+            let called = at - rng.random_range(0..60);
+            let returned = at + rng.random_range(0..60);
             let outcome = if rng.random_bool(0.15) {
                 if rng.random_bool(0.5) {
                     model.apply(&request);
@@ -133,10 +144,12 @@ mod tests {
             };
             operations.push(Operation { client, member: 0, request, called, returned, outcome });
         }
+
         operations.sort_by_key(|o| o.returned);
         History { operations, ..History::default() }
     }
 
+    /// Copies an outcome to another operation, delays an operation, or removes one.
     fn falsify(history: &mut History, rng: &mut StdRng) {
         let n = history.operations.len();
         let i = rng.random_range(0..n);
@@ -159,12 +172,14 @@ mod tests {
     #[test]
     fn both_checkers_agree_on_true_and_on_falsified_histories() {
         let mut rng = StdRng::seed_from_u64(11);
-        let (mut passed, mut rejected) = (0, 0);
+        let mut passed = 0;
+        let mut rejected = 0;
         for round in 0..3000 {
             let mut history = random_history(&mut rng);
             if round % 2 == 1 {
                 falsify(&mut history, &mut rng);
             }
+
             let by_revision = linearizability::check(&history);
             let by_search = search(&history.operations, 2_000_000);
             let expected = match &by_revision {
@@ -172,12 +187,14 @@ mod tests {
                 Err(_) => Finding::NotLinearizable,
             };
             assert_eq!(by_search, expected, "{by_revision:?} for {history:#?}");
+
             match by_search {
                 Finding::Linearizable => passed += 1,
                 Finding::NotLinearizable => rejected += 1,
                 Finding::Inconclusive => panic!("short histories are decided"),
             }
         }
+
         assert!(passed > 1500 && rejected > 500, "{passed} passed, {rejected} rejected");
     }
 }

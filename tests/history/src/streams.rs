@@ -41,9 +41,9 @@ pub struct Stream {
 impl Stream {
     /// The highest revision in an event or a progress report of the stream.
     pub fn seen(&self) -> i64 {
-        let of = |d: &Delivery| {
-            d.events.iter().map(|e| e.revision).max().unwrap_or(0).max(d.progress.unwrap_or(0))
-        };
-        self.deliveries.iter().map(of).max().unwrap_or(0).max(self.start - 1)
+        let events = self.deliveries.iter().flat_map(|delivery| &delivery.events);
+        let reports = self.deliveries.iter().filter_map(|delivery| delivery.progress);
+        let highest = events.map(|event| event.revision).chain(reports).max();
+        highest.unwrap_or(0).max(self.start - 1)
     }
 }

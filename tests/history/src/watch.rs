@@ -25,10 +25,11 @@ pub fn check(model: &Model, stream: &Stream) -> Result<(), Violation> {
     if let Some(at) = stream.cut_off {
         return Err(broken(stream, Guarantee::Reliable, Some(at), "canceled without being asked"));
     }
-    order(stream)?;
-    silence(stream)?;
-    truth(model, stream)?;
-    completeness(model, stream)
+
+    check_order(stream)?;
+    check_final_revision(stream)?;
+    check_events(model, stream)?;
+    check_complete(model, stream)
 }
 
 fn broken(stream: &Stream, guarantee: Guarantee, at: Option<Nanos>, text: &str) -> Violation {
@@ -38,13 +39,16 @@ fn broken(stream: &Stream, guarantee: Guarantee, at: Option<Nanos>, text: &str) 
 
 /// Checks what the messages alone can show: order, repetitions, split revisions, and events that a
 /// progress report had covered.
-fn order(stream: &Stream) -> Result<(), Violation> {
+fn check_order(stream: &Stream) -> Result<(), Violation> {
     let mut seen: BTreeSet<(i64, &str)> = BTreeSet::new();
-    let (mut reached, mut promised) = (0, stream.start - 1);
+    let mut reached = 0;
+    let mut promised = stream.start - 1;
+
     for delivery in &stream.deliveries {
         let fail =
             |guarantee, text: String| Err(broken(stream, guarantee, Some(delivery.at), &text));
-        let before = reached;
+
+        let reached_earlier = reached;
         for event in &delivery.events {
             let revision = event.revision;
             if !seen.insert((revision, &event.key)) {
@@ -61,12 +65,15 @@ fn order(stream: &Stream) -> Result<(), Violation> {
             if revision < reached {
                 return fail(Guarantee::Ordered, format!("{event:?} after revision {reached}"));
             }
-            if revision == before {
+            if revision == reached_earlier {
                 return fail(Guarantee::Atomic, format!("{event:?} in a message of its own"));
             }
             reached = revision;
         }
-        if let Some(progress) = delivery.progress.filter(|progress| *progress < stream.start - 1) {
+
+        if let Some(progress) = delivery.progress
+            && progress < stream.start - 1
+        {
             let text = format!("a promise of {progress} before the start {}", stream.start);
             return fail(Guarantee::Bookmarkable, text);
         }
@@ -76,16 +83,21 @@ fn order(stream: &Stream) -> Result<(), Violation> {
 }
 
 /// Checks that a watcher which waited for the newest revision until the end was told of it.
-fn silence(stream: &Stream) -> Result<(), Violation> {
-    let Some(owed) = stream.owed.filter(|owed| stream.seen() < *owed) else { return Ok(()) };
-    let heard = stream.deliveries.last().map_or(stream.opened, |delivery| delivery.at);
-    let (seen, ms) = (stream.seen(), stream.closed.saturating_sub(heard) / 1_000_000);
+fn check_final_revision(stream: &Stream) -> Result<(), Violation> {
+    let Some(owed) = stream.owed else { return Ok(()) };
+    let seen = stream.seen();
+    if seen >= owed {
+        return Ok(());
+    }
+
+    let last_message = stream.deliveries.last().map_or(stream.opened, |delivery| delivery.at);
+    let ms = stream.closed.saturating_sub(last_message) / 1_000_000;
     let text = format!("knows of revision {seen}, and not of {owed}, after {ms} ms of silence");
     Err(broken(stream, Guarantee::Reliable, Some(stream.closed), &text))
 }
 
 /// Checks that each event is true.
-fn truth(model: &Model, stream: &Stream) -> Result<(), Violation> {
+fn check_events(model: &Model, stream: &Stream) -> Result<(), Violation> {
     for delivery in &stream.deliveries {
         let fail =
             |guarantee, text: String| Err(broken(stream, guarantee, Some(delivery.at), &text));
@@ -97,7 +109,8 @@ fn truth(model: &Model, stream: &Stream) -> Result<(), Violation> {
             if due.kv != event.kv {
                 return fail(Guarantee::Reliable, format!("{event:?} where {due:?} was due"));
             }
-            let expected = due.prev.filter(|_| stream.prev_kv);
+
+            let expected = if stream.prev_kv { due.prev } else { None };
             if event.prev != expected {
                 let text = format!("{event:?}, but the version before was {expected:?}");
                 return fail(Guarantee::PrevKv, text);
@@ -108,38 +121,47 @@ fn truth(model: &Model, stream: &Stream) -> Result<(), Violation> {
 }
 
 /// Checks that no event is missing, and that events of one revision are in the order of the writes.
-fn completeness(model: &Model, stream: &Stream) -> Result<(), Violation> {
+fn check_complete(model: &Model, stream: &Stream) -> Result<(), Violation> {
     let delivered: Vec<&WatchEvent> = stream.deliveries.iter().flat_map(|d| &d.events).collect();
-    let shown: BTreeSet<i64> = delivered.iter().map(|event| event.revision).collect();
-    let promised = stream.deliveries.iter().filter_map(|d| d.progress.map(|p| (p, d.at)));
-    let promise = promised.max();
     let last = stream.owed.unwrap_or(0).max(stream.seen()).min(model.revision());
-    let due = (stream.start..=last).flat_map(|revision| model.changes(revision, &stream.span));
-    let mut next = delivered.iter();
-    for due in due {
-        let missing = |guarantee, at| {
-            Err(broken(stream, guarantee, at, &format!("{due:?} was never delivered")))
-        };
-        if next.clone().next().is_some_and(|e| e.revision == due.revision && e.key == due.key) {
-            next.next();
-            continue;
+    let all_due = (stream.start..=last).flat_map(|revision| model.changes(revision, &stream.span));
+
+    for (index, due) in all_due.enumerate() {
+        if !delivered.get(index).is_some_and(|event| is_same_change(event, &due)) {
+            return Err(explain_missing(stream, &delivered, &due));
         }
-        if delivered.iter().any(|e| e.revision == due.revision && e.key == due.key) {
-            let text = format!("{due:?} is not in the order of the writes");
-            return Err(broken(stream, Guarantee::Ordered, None, &text));
-        }
-        if shown.contains(&due.revision) {
-            return missing(Guarantee::Atomic, None);
-        }
-        if let Some((_, at)) = promise.filter(|(promise, _)| due.revision <= *promise) {
-            return missing(Guarantee::Bookmarkable, Some(at));
-        }
-        if shown.first().is_some_and(|first| due.revision < *first) {
-            return missing(Guarantee::Resumable, None);
-        }
-        return missing(Guarantee::Reliable, None);
     }
     Ok(())
+}
+
+/// Names the guarantee that is broken when the event `due` is not in its place.
+fn explain_missing(stream: &Stream, delivered: &[&WatchEvent], due: &WatchEvent) -> Violation {
+    if delivered.iter().any(|event| is_same_change(event, due)) {
+        let text = format!("{due:?} is not in the order of the writes");
+        return broken(stream, Guarantee::Ordered, None, &text);
+    }
+
+    let text = format!("{due:?} was never delivered");
+    let shown: BTreeSet<i64> = delivered.iter().map(|event| event.revision).collect();
+    if shown.contains(&due.revision) {
+        return broken(stream, Guarantee::Atomic, None, &text);
+    }
+
+    let reports = stream.deliveries.iter().filter_map(|d| Some((d.progress?, d.at)));
+    if let Some((promised, at)) = reports.max()
+        && due.revision <= promised
+    {
+        return broken(stream, Guarantee::Bookmarkable, Some(at), &text);
+    }
+
+    if shown.first().is_some_and(|first| due.revision < *first) {
+        return broken(stream, Guarantee::Resumable, None, &text);
+    }
+    broken(stream, Guarantee::Reliable, None, &text)
+}
+
+fn is_same_change(one: &WatchEvent, other: &WatchEvent) -> bool {
+    one.revision == other.revision && one.key == other.key
 }
 
 #[cfg(test)]
@@ -152,7 +174,7 @@ mod tests {
         Request::Put(Put::of(key, value))
     }
 
-    fn world() -> Model {
+    fn five_writes() -> Model {
         let mut model = Model::default();
         model.apply(&put("a", "1"));
         model.apply(&put("z", "2"));
@@ -164,7 +186,7 @@ mod tests {
     }
 
     /// The true stream over a and b from revision 2: 2, 4 (two events), 5, 6.
-    fn truth(model: &Model) -> Stream {
+    fn true_stream(model: &Model) -> Stream {
         let span = Span { key: "a".into(), end: "c".into() };
         let delivery =
             |revision| Delivery { at: 7, events: model.changes(revision, &span), progress: None };
@@ -187,58 +209,73 @@ mod tests {
 
     #[test]
     fn a_true_stream_passes() {
-        let model = world();
-        check(&model, &truth(&model)).expect("true");
+        let model = five_writes();
+        check(&model, &true_stream(&model)).expect("true");
+
         // If nothing was demanded at the end, the stream may stop after any revision.
-        let mut cut = truth(&model);
+        let mut cut = true_stream(&model);
         cut.owed = None;
         cut.deliveries.truncate(2);
         check(&model, &cut).expect("true so far");
     }
 
+    /// Asserts that the true stream breaks this guarantee after `change`.
+    #[track_caller]
+    fn rejected(guarantee: Guarantee, change: impl Fn(&mut Stream)) {
+        let model = five_writes();
+        let mut stream = true_stream(&model);
+        change(&mut stream);
+
+        let violation = check(&model, &stream).expect_err("a false stream");
+        assert_eq!(violation.guarantee, guarantee, "{violation}");
+    }
+
     #[test]
     fn each_false_stream_is_rejected_under_its_name() {
-        let model = world();
-        let rejected = |guarantee, change: &dyn Fn(&mut Stream)| {
-            let mut stream = truth(&model);
-            change(&mut stream);
-            let violation = check(&model, &stream).expect_err("a false stream");
-            assert_eq!(violation.guarantee, guarantee, "{violation}");
-        };
-        rejected(Guarantee::Resumable, &|s| {
+        rejected(Guarantee::Resumable, |s| {
             s.deliveries.remove(3);
             s.deliveries.remove(0);
         });
-        rejected(Guarantee::Resumable, &|s| s.start = 3);
-        rejected(Guarantee::Bookmarkable, &|s| drop(s.deliveries.remove(1)));
-        rejected(Guarantee::Bookmarkable, &|s| s.deliveries[3].progress = Some(6));
-        rejected(Guarantee::Reliable, &|s| {
+        rejected(Guarantee::Resumable, |s| s.start = 3);
+
+        rejected(Guarantee::Bookmarkable, |s| drop(s.deliveries.remove(1)));
+        rejected(Guarantee::Bookmarkable, |s| s.deliveries[3].progress = Some(6));
+
+        rejected(Guarantee::Reliable, |s| {
             s.deliveries.remove(3);
             s.deliveries.remove(1);
         });
-        rejected(Guarantee::Reliable, &|s| drop(s.deliveries.pop()));
-        rejected(Guarantee::Reliable, &|s| s.deliveries[0].events[0].kv = None);
-        rejected(Guarantee::Reliable, &|s| s.cut_off = Some(5));
-        rejected(Guarantee::Reliable, &|s| (s.owed, s.closed) = (Some(7), 108));
-        rejected(Guarantee::Bookmarkable, &|s| {
+        rejected(Guarantee::Reliable, |s| drop(s.deliveries.pop()));
+        rejected(Guarantee::Reliable, |s| s.deliveries[0].events[0].kv = None);
+        rejected(Guarantee::Reliable, |s| s.cut_off = Some(5));
+
+        rejected(Guarantee::Reliable, |s| {
+            s.owed = Some(7);
+            s.closed = 108;
+        });
+        rejected(Guarantee::Bookmarkable, |s| {
             let early = Delivery { at: 7, events: vec![], progress: Some(s.start - 2) };
             s.deliveries.insert(0, early);
         });
-        rejected(Guarantee::Ordered, &|s| s.deliveries.swap(0, 1));
-        rejected(Guarantee::Ordered, &|s| s.deliveries[1].events.swap(0, 1));
-        rejected(Guarantee::Unique, &|s| s.deliveries.push(s.deliveries[0].clone()));
-        rejected(Guarantee::Unique, &|s| s.deliveries.insert(1, s.deliveries[0].clone()));
-        rejected(Guarantee::Atomic, &|s| drop(s.deliveries[1].events.pop()));
-        rejected(Guarantee::Atomic, &|s| {
+
+        rejected(Guarantee::Ordered, |s| s.deliveries.swap(0, 1));
+        rejected(Guarantee::Ordered, |s| s.deliveries[1].events.swap(0, 1));
+
+        rejected(Guarantee::Unique, |s| s.deliveries.push(s.deliveries[0].clone()));
+        rejected(Guarantee::Unique, |s| s.deliveries.insert(1, s.deliveries[0].clone()));
+
+        rejected(Guarantee::Atomic, |s| drop(s.deliveries[1].events.pop()));
+        rejected(Guarantee::Atomic, |s| {
             let late = s.deliveries[1].events.pop().expect("two events");
             let at = s.deliveries[1].at;
             s.deliveries.insert(2, Delivery { at, events: vec![late], progress: None });
         });
-        rejected(Guarantee::PrevKv, &|s| s.deliveries[2].events[0].prev = None);
-        rejected(Guarantee::PrevKv, &|s| {
+
+        rejected(Guarantee::PrevKv, |s| s.deliveries[2].events[0].prev = None);
+        rejected(Guarantee::PrevKv, |s| {
             let version = s.deliveries[0].events[0].kv.clone();
             s.deliveries[2].events[0].prev = version;
         });
-        rejected(Guarantee::PrevKv, &|s| s.prev_kv = false);
+        rejected(Guarantee::PrevKv, |s| s.prev_kv = false);
     }
 }

@@ -150,16 +150,19 @@ fn text(bytes: &Bytes) -> String {
 pub fn delivery(at: Nanos, response: api::WatchResponse) -> Delivery {
     let revision = response.header.as_ref().map_or(0, |h| h.revision);
     let events: Vec<WatchEvent> = response.events.into_iter().map(event).collect();
-    let progress = events.is_empty().then_some(revision);
+    let progress = if events.is_empty() { Some(revision) } else { None };
     Delivery { at, events, progress }
 }
 
 fn event(event: mvccpb::Event) -> WatchEvent {
-    let deleted = event.r#type() == mvccpb::event::EventType::Delete;
+    let is_deletion = event.r#type() == mvccpb::event::EventType::Delete;
     let kv = key_value(event.kv.expect("an event names its key"));
-    let (key, revision) = (kv.key.clone(), kv.mod_revision);
-    let prev = event.prev_kv.map(key_value);
-    WatchEvent { key, revision, kv: (!deleted).then_some(kv), prev }
+    WatchEvent {
+        key: kv.key.clone(),
+        revision: kv.mod_revision,
+        kv: if is_deletion { None } else { Some(kv) },
+        prev: event.prev_kv.map(key_value),
+    }
 }
 
 /// Sends a request to a member once.

@@ -118,12 +118,13 @@ impl Generator {
     }
 
     fn span(&mut self) -> Span {
-        let (a, b) = (self.key(), self.key());
+        let one = self.key();
+        let other = self.key();
         match self.rng.random_range(0..6) {
             0 => Span::all(),
-            1 => Span { key: a, end: "\0".into() },
-            2 => Span::one(a),
-            _ => Span { key: a.clone().min(b.clone()), end: format!("{}x", a.max(b)) },
+            1 => Span { key: one, end: "\0".into() },
+            2 => Span::one(one),
+            _ => Span { key: one.clone().min(other.clone()), end: format!("{}x", one.max(other)) },
         }
     }
 
@@ -141,7 +142,7 @@ impl Generator {
         let mut range = Range::of(self.span());
         range.serializable = self.rng.random_bool(0.2);
         if self.rng.random_bool(0.25) {
-            range.revision = self.old_revision();
+            range.revision = self.recent_revision(30);
         }
         if self.rng.random_bool(0.3) {
             range.limit = self.rng.random_range(1..=5);
@@ -157,9 +158,10 @@ impl Generator {
         Request::Delete(Delete { span, prev_kv: self.rng.random_bool(0.3) })
     }
 
-    fn old_revision(&mut self) -> i64 {
+    /// A revision up to `age_max` before the newest that this client saw, or the one after it.
+    fn recent_revision(&mut self, age_max: u64) -> i64 {
         let newest = self.revision as u64;
-        self.rng.random_range(newest.saturating_sub(30).max(1)..=newest + 1) as i64
+        self.rng.random_range(newest.saturating_sub(age_max).max(1)..=newest + 1) as i64
     }
 
     /// Compares what this client saw of up to three keys, writes them if nothing changed, and reads
@@ -168,33 +170,45 @@ impl Generator {
         let mut keys: Vec<String> = (0..self.rng.random_range(1..=3)).map(|_| self.key()).collect();
         keys.sort();
         keys.dedup();
+
         let mut txn = Txn { compares: Vec::new(), success: Vec::new(), failure: Vec::new() };
         for key in keys {
-            if let Some(seen) = self.seen.get(&key).filter(|_| self.rng.random_bool(0.7)) {
-                txn.compares.push(self.compare(key.clone(), *seen));
+            if let Some(&seen) = self.seen.get(&key)
+                && self.rng.random_bool(0.7)
+            {
+                txn.compares.push(self.compare(key.clone(), seen));
             }
-            let write = match self.rng.random_range(0..8) {
-                0 => Request::Delete(Delete { span: Span::one(key.clone()), prev_kv: true }),
-                1 => Request::Range(Range::of(Span::one(key.clone()))),
-                _ => {
-                    let prev_kv = self.rng.random_bool(0.3);
-                    Request::Put(Put { prev_kv, ..Put::of(key.clone(), self.value()) })
-                }
-            };
-            txn.success.push(write);
+            txn.success.push(self.operation_on(&key));
             txn.failure.push(Request::Range(Range::of(Span::one(key))));
         }
         if self.rng.random_bool(0.15) {
             txn.success.push(Request::Range(Range::of(Span::all())));
         }
+
+        self.add_edge_case(&mut txn);
+        Request::Txn(txn)
+    }
+
+    /// What a transaction does with one of its keys if the comparisons hold: mostly a put.
+    fn operation_on(&mut self, key: &str) -> Request {
+        match self.rng.random_range(0..8) {
+            0 => Request::Delete(Delete { span: Span::one(key), prev_kv: true }),
+            1 => Request::Range(Range::of(Span::one(key))),
+            _ => {
+                let prev_kv = self.rng.random_bool(0.3);
+                Request::Put(Put { prev_kv, ..Put::of(key, self.value()) })
+            }
+        }
+    }
+
+    /// Makes one transaction in three an unusual one.
+    fn add_edge_case(&mut self, txn: &mut Txn) {
         match self.rng.random_range(0..12) {
             // The whole transaction is refused if this revision does not exist yet.
             0 => {
-                let key = format!("k{:02}", self.rng.random_range(0..self.workload.keys));
-                let newest = self.revision as u64;
-                let revision = self.rng.random_range(newest.saturating_sub(40).max(1)..=newest + 1);
-                let range = Range { revision: revision as i64, ..Range::of(Span::one(key)) };
-                txn.success.push(Request::Range(range));
+                let span = Span::one(self.key());
+                let revision = self.recent_revision(40);
+                txn.success.push(Request::Range(Range { revision, ..Range::of(span) }));
             }
             // The whole transaction is refused, including the operations before this one.
             1 => {
@@ -202,10 +216,13 @@ impl Generator {
                 txn.success.push(Request::Put(Put { lease: NO_LEASE, ..put }));
             }
             // The client wants to know only whether the comparisons hold.
-            2 => (txn.success, txn.failure) = (Vec::new(), Vec::new()),
+            2 => {
+                txn.success.clear();
+                txn.failure.clear();
+            }
             // The whole transaction is refused, because it would write this key twice.
             3 => {
-                let key = format!("k{:02}", self.rng.random_range(0..self.workload.keys));
+                let key = self.key();
                 let put = Put::of(key.clone(), format!("o{}-{}", self.client, self.writes));
                 let span = Span { key, end: "z".into() };
                 let delete = Delete { span, prev_kv: false };
@@ -213,9 +230,9 @@ impl Generator {
             }
             _ => {}
         }
-        Request::Txn(txn)
     }
 
+    /// A comparison that holds if the key is still at revision `seen`. Its kind varies with `seen`.
     fn compare(&self, key: String, seen: i64) -> Compare {
         let (relation, operand) = match seen {
             0 => (Relation::Equal, Operand::Create(0)),
@@ -242,13 +259,17 @@ mod tests {
         let workload = Workload { keys: 5, weights };
         let mut model = Model::default();
         let mut clients: Vec<_> = (0..3).map(|c| Generator::new(3, c, &workload)).collect();
+
         let mut values = BTreeSet::new();
-        let (mut succeeded, mut failed, mut written) = (0, 0, 0);
+        let mut succeeded = 0;
+        let mut failed = 0;
+        let mut written = 0;
         for round in 0..3000 {
             let client = &mut clients[round % 3];
             let request = client.request();
             let reply = model.apply(&request);
             client.learn(&request, &reply);
+
             match (&request, &reply.body) {
                 (Request::Put(put), _) => {
                     written += 1;
@@ -259,6 +280,7 @@ mod tests {
                 (_, _) => {}
             }
         }
+
         assert_eq!(values.len(), written);
         assert!(succeeded > 50 && failed > 20, "{succeeded} succeeded, {failed} failed");
     }

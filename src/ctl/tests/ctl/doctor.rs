@@ -13,17 +13,22 @@ use std::time::Duration;
 /// Generous, because the machine may be busy.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The output of `doctor`, and its exit code.
-fn diagnosis(endpoints: &str) -> (String, Option<i32>) {
-    let output = run(endpoints, &["doctor".to_string()], "");
-    (output.stdout, output.status.code())
+/// What `doctor` has printed, and its exit code.
+struct Diagnosis {
+    text: String,
+    code: Option<i32>,
+}
+
+fn diagnosis(endpoints: &str) -> Diagnosis {
+    let output = run(endpoints, &words("doctor"), "");
+    Diagnosis { text: output.stdout, code: output.status.code() }
 }
 
 /// Repeats `work` until the doctor says this.
 fn finds(endpoints: &str, words: &str, mut work: impl FnMut()) -> String {
     retry(Wait::up_to(TIMEOUT).pause_ms(0), || {
         work();
-        let (found, _) = diagnosis(endpoints);
+        let found = diagnosis(endpoints).text;
         ensure!(found.contains(words), "no {words:?} in\n{found}");
         Ok(found)
     })
@@ -44,34 +49,51 @@ fn prepare(count: usize, flags: &[&str]) -> Cluster {
 }
 
 fn start_all(cluster: &mut Cluster) {
-    let count = cluster.members.len();
-    (0..count).for_each(|index| cluster.spawn(index).expect("it starts"));
-    (0..count).for_each(|index| cluster.wait_ready(index, TIMEOUT).expect("it serves"));
+    for index in 0..cluster.members.len() {
+        cluster.spawn(index).expect("it starts");
+    }
+    wait_for_all(cluster);
+}
+
+fn wait_for_all(cluster: &mut Cluster) {
+    for index in 0..cluster.members.len() {
+        cluster.wait_ready(index, TIMEOUT).expect("it serves");
+    }
+}
+
+fn put_until_refused(endpoints: &str, value_bytes: usize) {
+    let put = ["put".to_string(), "a".to_string(), "x".repeat(value_bytes)];
+    while run(endpoints, &put, "").status.success() {}
 }
 
 #[test]
-fn members_that_are_down_and_a_quota_that_is_exceeded() {
+fn it_names_an_exceeded_quota_and_members_that_are_down() {
     let mut cluster = start(3, &["--quota-backend-bytes=200000"]);
     let all = cluster.endpoints().join(",");
-    let (healthy, code) = diagnosis(&all);
-    assert_eq!((healthy.contains("BROKEN"), code), (false, Some(0)), "{healthy}");
+
+    let Diagnosis { text: healthy, code } = diagnosis(&all);
+    assert!(!healthy.contains("BROKEN"), "{healthy}");
+    assert_eq!(code, Some(0), "{healthy}");
     assert!(healthy.contains("Everybody who reaches a client port"), "{healthy}");
     assert!(healthy.contains("are not encrypted"), "{healthy}");
+
     let version = Command::new(harness::binary("detcd")).arg("--version").run().stdout;
     let version = version.split_whitespace().last().expect("the last word is detcd's version");
     assert!(version.starts_with(concat!(env!("CARGO_PKG_VERSION"), "+")), "{version}");
     assert!(healthy.contains(&format!("They run detcd {version}.")), "{healthy}");
 
-    for (size, share) in [(50_000, "% of the quota is used"), (5_000, ""), (500, "")] {
-        let put = ["put".to_string(), "a".to_string(), "x".repeat(size)];
-        while run(&all, &put, "").status.success() {}
-        assert!(diagnosis(&all).0.contains(share), "no {share:?}");
-    }
-    let (full, code) = diagnosis(&all);
-    assert_eq!((full.contains("BROKEN   The quota is exceeded"), code), (true, Some(1)), "{full}");
+    put_until_refused(&all, 50_000);
+    let nearly_full = diagnosis(&all).text;
+    assert!(nearly_full.contains("% of the quota is used"), "{nearly_full}");
+
+    put_until_refused(&all, 5_000);
+    put_until_refused(&all, 500);
+    let Diagnosis { text: full, code } = diagnosis(&all);
+    assert!(full.contains("BROKEN   The quota is exceeded"), "{full}");
+    assert_eq!(code, Some(1), "{full}");
 
     let other = start(1, &[]);
-    let (mixed, _) = diagnosis(&format!("{},{all}", other.endpoints()[0]));
+    let mixed = diagnosis(&format!("{},{all}", other.endpoints()[0])).text;
     assert!(mixed.contains("belong to different clusters"), "{mixed}");
 
     cluster.kill(1).expect("it runs");
@@ -79,8 +101,9 @@ fn members_that_are_down_and_a_quota_that_is_exceeded() {
     finds(&first, "0 more may fail before writes stop", || {});
     cluster.kill(2).expect("it runs");
     finds(&first, "BROKEN   m2 is down", || {});
-    let (two_down, code) = diagnosis(&first);
-    assert_eq!((is_drastic(&two_down), code), (false, Some(1)), "{two_down}");
+    let Diagnosis { text: two_down, code } = diagnosis(&first);
+    assert!(!is_drastic(&two_down), "{two_down}");
+    assert_eq!(code, Some(1), "{two_down}");
 }
 
 /// Whether the advice could cost data.
@@ -89,49 +112,56 @@ fn is_drastic(found: &str) -> bool {
 }
 
 /// Checks that the doctor admits that it sees nothing, and gives this advice.
-fn is_blind(endpoint: &str, flags: &str, advice: &str) {
+fn assert_sees_nothing(endpoint: &str, flags: &str, advice: &str) {
     let output = run(endpoint, &words(format!("doctor --dial-timeout=20s {flags}").trim()), "");
     let found = &output.stdout;
-    let admits = found.contains("UNKNOWN  I can't see the cluster") && found.contains(advice);
-    let guesses = found.contains("BROKEN") || is_drastic(found);
-    assert_eq!((admits, guesses, output.status.code()), (true, false, Some(2)), "{flags}: {found}");
+
+    assert!(found.contains("UNKNOWN  I can't see the cluster"), "{flags}: {found}");
+    assert!(found.contains(advice), "{flags}: {found}");
+    assert!(!found.contains("BROKEN") && !is_drastic(found), "{flags}: {found}");
+    assert_eq!(output.status.code(), Some(2), "{flags}: {found}");
 }
 
 #[test]
-fn a_healthy_cluster_that_cannot_be_seen() {
-    let (ours, others) = (Certificates::new().expect("made"), Certificates::new().expect("made"));
+fn it_does_not_call_a_cluster_broken_that_it_cannot_reach() {
+    let ours = Certificates::new().expect("made");
+    let others = Certificates::new().expect("made");
     let binary = Path::new(harness::binary("detcd"));
     let secure = ours.start(binary, 1, true).expect("a member starts");
     let url = secure.endpoints().remove(0);
+
     let trust = |of: &Certificates| format!("--cacert={}", of.ca());
-    is_blind(&url, &trust(&others), "Name its CA with --cacert");
-    is_blind(&url, &trust(&ours), "with --cert and --key");
+    assert_sees_nothing(&url, &trust(&others), "Name its CA with --cacert");
+    assert_sees_nothing(&url, &trust(&ours), "with --cert and --key");
     let foreign =
         format!("{} --cert={} --key={}", trust(&ours), others.certificate(), others.key());
-    is_blind(&url, &foreign, "with --cert and --key");
-    is_blind(&url.replace("https:", "http:"), "", "whether it needs https://");
+    assert_sees_nothing(&url, &foreign, "with --cert and --key");
+    assert_sees_nothing(&url.replace("https:", "http:"), "", "whether it needs https://");
 
     let mut plain = start(1, &[]);
     let url = plain.endpoints().remove(0);
-    is_blind(&url.replace("http:", "https:"), "", "Try http://");
-    is_blind(&plain.members[0].peer_url, "", "that it is a client port");
+    assert_sees_nothing(&url.replace("http:", "https:"), "", "Try http://");
+    assert_sees_nothing(&plain.members[0].peer_url, "", "that it is a client port");
+
     for line in ["user add root:secret", "auth enable"] {
         printed(&url, line, "");
     }
-    is_blind(&url, "", "Log in with --user");
-    is_blind(&url, "--user=root:wrong", "Log in with --user");
+    assert_sees_nothing(&url, "", "Log in with --user");
+    assert_sees_nothing(&url, "--user=root:wrong", "Log in with --user");
+
     plain.kill(0).expect("it runs");
-    is_blind(&url, "", "Nothing listens there");
+    assert_sees_nothing(&url, "", "Nothing listens there");
 }
 
 #[test]
-fn members_that_are_only_out_of_reach_from_here() {
+fn members_that_only_the_client_cannot_reach_are_not_called_down() {
     let mut cluster = prepare(3, &[]);
     for index in 0..3 {
         let hidden = format!("--advertise-client-urls=http://127.0.0.1:{}", index + 1);
         cluster.spawn_with(index, &[&hidden]).expect("it starts");
     }
-    (0..3).for_each(|index| cluster.wait_ready(index, TIMEOUT).expect("it serves"));
+    wait_for_all(&mut cluster);
+
     let words = "But 3 of 3 voting members are in contact with each other";
     let found = finds(&cluster.endpoints()[0], words, || {});
     assert!(!found.contains("BROKEN") && !is_drastic(&found), "{found}");
@@ -140,20 +170,26 @@ fn members_that_are_only_out_of_reach_from_here() {
 #[test]
 fn the_first_member_after_a_power_cut_is_not_called_corrupt() {
     let mut cluster = start(3, &["--feature-gates=InitialCorruptCheck=true"]);
-    let (all, first) = (cluster.endpoints().join(","), cluster.endpoints().remove(0));
-    (0..3).for_each(|index| cluster.kill(index).expect("it runs"));
+    let all = cluster.endpoints().join(",");
+    let first = cluster.endpoints().remove(0);
+    for index in 0..3 {
+        cluster.kill(index).expect("it runs");
+    }
     cluster.spawn(0).expect("it starts");
+
     let reason = "it waits for the others to compare its data";
     for endpoints in [&all, &first] {
         let found = finds(endpoints, &format!("m0 serves no clients: {reason}"), || {});
         finds(endpoints, "BROKEN   No quorum: 1 of 3", || {});
         assert!(!found.contains("are corrupt") && !is_drastic(&found), "{found}");
     }
+
     // Other commands give the reason too.
     let status = words("endpoint status --dial-timeout=200ms --command-timeout=1s");
     eventually(TIMEOUT, "endpoint status gives the reason", || {
         run(&first, &status, "").stderr.contains(reason)
     });
+
     cluster.spawn(1).expect("it starts");
     finds(&all, "2 of 3 members respond", || {});
 }
@@ -165,16 +201,18 @@ fn a_member_that_was_added_and_not_started_is_counted_once() {
     printed(&running, "member add m1 --learner --peer-urls=http://127.0.0.1:2", "");
 
     let both = format!("{running},http://127.0.0.1:1");
-    let (found, _) = diagnosis(&both);
+    let found = diagnosis(&both).text;
     assert!(found.starts_with("1 of 2 members respond."), "{found}");
 }
 
 #[test]
 fn a_member_that_takes_no_calls_costs_no_write() {
-    let (cluster, mut lonely) = (start(1, &[]), prepare(3, &[]));
+    let cluster = start(1, &[]);
+    let mut lonely = prepare(3, &[]);
     lonely.spawn(0).expect("it starts");
     let closed = lonely.endpoints().remove(0);
     finds(&closed, "m0 serves no clients", || {});
+
     for _ in 0..5 {
         printed(&format!("{closed},{}", cluster.endpoints()[0]), "put key value", "");
     }
@@ -182,7 +220,7 @@ fn a_member_that_takes_no_calls_costs_no_write() {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: LD_PRELOAD")]
-fn a_slow_disk_and_a_wrong_clock() {
+fn it_names_a_slow_disk_and_a_wrong_clock() {
     let dir = scratch_dir("faults").expect("a directory");
     let library = faults::library(&dir).expect("a compiler");
     let mut cluster = prepare(3, &[]);
@@ -191,8 +229,10 @@ fn a_slow_disk_and_a_wrong_clock() {
     start_all(&mut cluster);
     let all = cluster.endpoints().join(",");
     let first = cluster.endpoints().remove(0);
+
     let slow = "m1: since its start, the slowest 1% of its disk's syncs";
     let found = finds(&all, slow, || (0..100).for_each(|_| put(&first)));
+
     // The members write whole seconds.
     let says = |seconds| format!("The clock of m2 is about {seconds} s ahead of that of m");
     assert!((59..=61).any(|seconds| found.contains(&says(seconds))), "{found}");
@@ -200,7 +240,7 @@ fn a_slow_disk_and_a_wrong_clock() {
 }
 
 #[test]
-fn leaders_that_change_and_connections_that_stay() {
+fn it_names_frequent_elections_and_too_many_open_files() {
     let cluster = start(3, &[]);
     let all = cluster.endpoints().join(",");
     let ids = run(&all, &words("member list"), "").stdout;
@@ -215,6 +255,7 @@ fn leaders_that_change_and_connections_that_stay() {
     if !cfg!(target_os = "linux") {
         return harness::skip("its second half needs Linux: /proc and prlimit");
     }
+
     // Hardly more files than are open now.
     let pid = cluster.pids()[0].to_string();
     let open = fs::read_dir(format!("/proc/{pid}/fd")).expect("it runs").count();
@@ -225,7 +266,7 @@ fn leaders_that_change_and_connections_that_stay() {
 }
 
 #[test]
-fn members_that_do_not_reach_each_other() {
+fn it_names_members_that_belong_to_different_clusters() {
     let mut cluster = prepare(3, &[]);
     for index in 0..3 {
         // Each believes that it belongs to another cluster.
@@ -237,19 +278,22 @@ fn members_that_do_not_reach_each_other() {
 }
 
 #[test]
-fn a_full_disk() {
+fn it_names_a_full_disk() {
     let mut cluster = prepare(1, &["--disk-reserve-bytes=1000000000000000"]);
     cluster.spawn(0).expect("it starts");
     finds(&cluster.endpoints()[0], "BROKEN   m0: its disk is full", || {});
 }
 
 #[test]
-fn a_corrupt_file() {
+fn it_names_a_corrupt_file() {
     let cluster = start(1, &["--snapshot-count=50", "--resident-bytes=0"]);
     let endpoint = cluster.endpoints().remove(0);
     let runs = cluster.members[0].dir.join("member/runs");
+
     let found = finds(&endpoint, "BROKEN   m0: files are corrupt", || {
-        (0..60).for_each(|_| put(&endpoint));
+        for _ in 0..60 {
+            put(&endpoint);
+        }
         let files = fs::read_dir(&runs).into_iter().flatten().flatten();
         for file in files.filter(|file| file.path().extension().is_some_and(|end| end == "run")) {
             // It may just have been removed.
@@ -263,11 +307,12 @@ fn a_corrupt_file() {
 }
 
 #[test]
-fn a_certificate_that_ends_soon() {
+fn it_warns_of_a_certificate_that_expires_soon() {
     let time = Duration::from_secs(5 * 86_400 + 3600);
     let certificates = Certificates::valid_for(Some(time)).expect("certificates");
     let binary = Path::new(harness::binary("detcd"));
     let cluster = certificates.start(binary, 1, false).expect("a member starts");
+
     let ca = certificates.ca();
     let doctor = ["doctor".to_string(), "--cacert".to_string(), ca];
     let output = run(&cluster.endpoints()[0], &doctor, "");

@@ -10,12 +10,13 @@ use std::time::Duration;
 
 /// Repeats a command until its hint has these words: on a busy machine, the endpoints may not
 /// respond in the short time for which they are examined. Returns the error output.
-fn hints(endpoints: &str, line: &str, cure: &str) -> String {
+fn hints(endpoints: &str, line: &str, advice: &str) -> String {
     retry(Wait::up_to(Duration::from_secs(120)).pause_ms(0), || {
         let output = run(endpoints, &words(&format!("--command-timeout=1s {line}")), "");
         let errors = output.stderr;
-        let has_hint = errors.lines().any(|line| line.starts_with("Hint: ") && line.contains(cure));
-        ensure!(has_hint, "{line}: no {cure:?} in\n{errors}");
+        let has_hint =
+            errors.lines().any(|line| line.starts_with("Hint: ") && line.contains(advice));
+        ensure!(has_hint, "{line}: no {advice:?} in\n{errors}");
         assert!(!output.status.success(), "{errors}");
         Ok(errors)
     })
@@ -23,10 +24,13 @@ fn hints(endpoints: &str, line: &str, cure: &str) -> String {
 }
 
 #[test]
-fn a_lost_quorum() {
+fn hints_name_a_lost_quorum() {
     let mut cluster = start(3, &[]);
     let endpoints = cluster.endpoints();
-    (1..3).for_each(|index| cluster.kill(index).expect("it runs"));
+    for index in 1..3 {
+        cluster.kill(index).expect("it runs");
+    }
+
     let errors = hints(&endpoints[0], "put a b", "1 of 3 voting members");
     assert!(errors.starts_with("Error: context deadline exceeded\nHint: "), "{errors}");
     hints(&endpoints.join(","), "endpoint health", "m2 is down");
@@ -35,19 +39,22 @@ fn a_lost_quorum() {
 }
 
 #[test]
-fn a_wrong_scheme_or_certificate() {
-    let (ours, others) = (Certificates::new().expect("made"), Certificates::new().expect("made"));
+fn hints_name_a_wrong_scheme_or_certificate() {
+    let ours = Certificates::new().expect("made");
+    let others = Certificates::new().expect("made");
     let secure = ours.start(Path::new(harness::binary("detcd")), 1, true).expect("it starts");
     let url = secure.endpoints().remove(0);
+
     hints(&url.replace("https:", "http:"), "get a", "speaks TLS. Use https://");
     hints(&url, &format!("get a --cacert={}", others.ca()), "Name its CA with --cacert");
     hints(&url, &format!("get a --cacert={}", ours.ca()), "with --cert and --key");
 }
 
 #[test]
-fn a_token_that_is_not_valid() {
+fn hints_name_an_invalid_token() {
     let cluster = start(1, &[]);
     let url = cluster.endpoints().remove(0);
+
     for line in ["user add root:pw", "role add root", "user grant-role root root", "auth enable"] {
         printed(&url, line, "");
     }
@@ -57,11 +64,12 @@ fn a_token_that_is_not_valid() {
 }
 
 #[test]
-fn a_wrong_port_or_user() {
+fn hints_name_a_wrong_port_or_user() {
     let port = harness::free_ports(1).expect("a port")[0];
     let metrics = format!("http://127.0.0.1:{port}");
     let cluster = start(1, &[&format!("--listen-metrics-urls={metrics}")]);
     let url = cluster.endpoints().remove(0);
+
     hints(&url.replace("http:", "https:"), "get a", "Try http://");
     hints(&cluster.members[0].peer_url, "put a b", "This is a peer port");
     hints(&metrics, "put a b", "only metrics");
@@ -69,10 +77,12 @@ fn a_wrong_port_or_user() {
     hints(&url, "snapshot save /nowhere/a.db", "Check the path");
     hints(&url, "member remove m0", "the first column");
     hints(&url, "lock a nosuchprogram", "in PATH");
+
     for line in ["put a 1", "put a 2", "compaction 3"] {
         printed(&url, line, "");
     }
     hints(&url, "watch a --rev=1", "Read the keys again");
+
     for line in ["user add root:secret", "auth enable"] {
         printed(&url, line, "");
     }
@@ -85,6 +95,7 @@ fn a_wrong_port_or_user() {
 fn words_in_an_argument_do_not_choose_the_hint() {
     let cluster = start(1, &[]);
     let url = cluster.endpoints().remove(0);
+
     hints(&url, "snapshot save pre-migration/a.db", "Check the path");
     hints(&url, "snapshot status pre-migration/a.db", "Check the path");
     hints(&url, "member remove migrated", "the first column");
@@ -92,7 +103,7 @@ fn words_in_an_argument_do_not_choose_the_hint() {
 }
 
 #[test]
-fn wrong_options() {
+fn hints_name_wrong_options() {
     hints("nowhere", "get a", "HOST:PORT");
     hints("127.0.0.1:1", "get a --cacert=Cargo.toml", "a PEM file");
     hints("127.0.0.1:1", "get a --cert=Cargo.toml", "--cert and --key together");
@@ -101,8 +112,8 @@ fn wrong_options() {
 }
 
 #[test]
-fn wrong_files() {
-    for (line, cure) in [
+fn hints_name_wrong_files() {
+    for (line, advice) in [
         ("snapshot status Cargo.toml", "detcdctl snapshot save"),
         ("verify --data-dir src", "contains a directory called"),
         ("timeline nowhere", "Check the path"),
@@ -110,12 +121,12 @@ fn wrong_files() {
     ] {
         let errors = Command::new(env!("CARGO_BIN_EXE_detcdutl")).args(words(line)).run().stderr;
         let hint = errors.lines().last().and_then(|line| line.strip_prefix("Hint: "));
-        assert!(hint.is_some_and(|hint| hint.contains(cure)), "{line}: {errors}");
+        assert!(hint.is_some_and(|hint| hint.contains(advice)), "{line}: {errors}");
     }
 }
 
 #[test]
-fn a_request_over_the_limit_of_the_client() {
+fn hints_name_the_request_limit_of_the_client() {
     let cluster = start(1, &[]);
     let url = cluster.endpoints().remove(0);
 

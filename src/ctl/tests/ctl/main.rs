@@ -1,9 +1,9 @@
 //! Tests of the client `detcdctl` on real processes: what it prints, the commands of the guide that
 //! users of etcd know, and what its `doctor` finds.
 //!
-//! `testdata/commands.txt` has commands and what they must print (`!` for the error output, `=` for
-//! the exit code). The same texts, but for the hints, came from etcdctl 3.7.1. `REWRITE=1` writes
-//! the file anew.
+//! `testdata/commands.txt` has commands and what they must print, in the format of
+//! `harness::transcript`. The same texts, but for the hints, came from etcdctl 3.7.1. `REWRITE=1`
+//! writes the file anew.
 
 mod backup_compaction;
 mod backup_memory;
@@ -17,10 +17,11 @@ mod restore_newest;
 mod timeline;
 mod top;
 
+use harness::transcript::{Step, Transcript};
 use harness::{Cluster, Output, Run, Wait, eventually, retry, scratch_dir};
 use std::io::Read;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 const TESTDATA: &str = "tests/ctl/testdata/commands.txt";
@@ -37,6 +38,7 @@ fn run(endpoints: &str, words: &[String], input: &str) -> Output {
     command.args(["--endpoints", endpoints]).args(words).run_with_input(input)
 }
 
+/// Runs a command line that must succeed, and returns its standard output.
 fn printed(endpoints: &str, line: &str, input: &str) -> String {
     let output = run(endpoints, &words(line), input);
     assert!(output.status.success(), "{line}: {output}");
@@ -45,19 +47,17 @@ fn printed(endpoints: &str, line: &str, input: &str) -> String {
 
 /// Splits a line at spaces, except within double quotes.
 fn words(line: &str) -> Vec<String> {
-    let (mut words, mut is_open) = (Vec::new(), false);
-    for part in line.split(' ') {
-        let quotes = part.matches('"').count();
-        let text = part.replace('"', "");
-        if is_open {
-            let last: &mut String = words.last_mut().expect("it was opened");
-            last.push(' ');
-            last.push_str(&text);
-        } else {
-            words.push(text);
+    let mut words = Vec::new();
+    let mut word = String::new();
+    let mut is_quoted = false;
+    for letter in line.chars() {
+        match letter {
+            '"' => is_quoted = !is_quoted,
+            ' ' if !is_quoted => words.push(std::mem::take(&mut word)),
+            _ => word.push(letter),
         }
-        is_open ^= quotes % 2 == 1;
     }
+    words.push(word);
     words
 }
 
@@ -70,6 +70,7 @@ fn masked(text: &str) -> String {
             word.push(letter);
             continue;
         }
+
         let is_number = word.len() > 4 && word.bytes().all(|byte| byte.is_ascii_digit());
         // Ids are printed without leading zeros, so they may have fewer than 16 digits.
         let is_id = word.len() > 8 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -80,17 +81,23 @@ fn masked(text: &str) -> String {
         masked.push(letter);
     }
     masked.pop();
+
     let masked = masked.replace('\0', "(zero)");
-    // The widths of a table depend on the ids.
-    let rule = |line: &str| line.starts_with("+-");
-    let lines = masked.lines().map(|line| match rule(line) {
-        true => "+--".to_string(),
+    masked.lines().map(masked_line).collect::<Vec<_>>().join("\n")
+}
+
+/// Removes the widths of a table, which depend on the ids, and the indexes of Raft.
+fn masked_line(line: &str) -> String {
+    if line.starts_with("+-") {
+        "+--".to_string()
+    } else if line.contains("Raft") {
         // Members write some entries by themselves, at moments of their own.
-        false if line.contains("Raft") => line.split(" : ").next().unwrap_or(line).to_string(),
-        false if line.starts_with('|') => line.split_whitespace().collect::<Vec<_>>().join(" "),
-        false => line.to_string(),
-    });
-    lines.collect::<Vec<_>>().join("\n")
+        line.split(" : ").next().unwrap_or(line).to_string()
+    } else if line.starts_with('|') {
+        line.split_whitespace().collect::<Vec<_>>().join(" ")
+    } else {
+        line.to_string()
+    }
 }
 
 #[test]
@@ -99,46 +106,45 @@ fn an_id_that_begins_with_zeros_is_masked_too() {
     assert_eq!(masked(&line), r#""cluster_id":"_","revision":2"#);
 }
 
+/// Masked output as a transcript holds it: in whole lines, without spaces at their ends.
+fn masked_lines(printed: &str) -> String {
+    masked(printed).lines().map(|line| format!("{}\n", line.trim_end())).collect()
+}
+
 #[test]
 fn commands_print_what_etcdctl_prints() {
     let cluster = start(1, &[]);
     let endpoint = cluster.endpoints().remove(0);
-    let address = endpoint.rsplit('/').next().expect("a part").to_string();
-    let expected = std::fs::read_to_string(TESTDATA).expect("it is there");
-    let mut found = String::new();
-    for line in expected.lines().filter_map(|line| line.strip_prefix("$ ")) {
-        let output = run(&address, &words(line), "");
-        found.push_str(&format!("$ {line}\n"));
-        for (mark, printed) in [("  ", &output.stdout), ("! ", &output.stderr)] {
-            let text = masked(printed);
-            for line in text.lines() {
-                found.push_str(format!("{mark}{line}").trim_end());
-                found.push('\n');
-            }
-        }
-        match output.status.code() {
-            Some(0) => {}
-            code => found.push_str(&format!("= {}\n", code.expect("it ends by itself"))),
-        }
+    let address = endpoint.rsplit('/').next().expect("a part");
+    let expected = Transcript::read(Path::new(TESTDATA), |label| panic!("unknown label {label}"));
+    let expected = expected.expect("it is valid");
+
+    let mut found = Transcript::default();
+    for step in &expected.steps {
+        let output = run(address, &words(&step.command), "");
+        found.steps.push(Step {
+            command: step.command.clone(),
+            stdout: masked_lines(&output.stdout),
+            stderr: masked_lines(&output.stderr),
+            exit_code: output.status.code().expect("it ends by itself"),
+        });
     }
+
     if std::env::var_os("REWRITE").is_some() {
-        std::fs::write(TESTDATA, &found).expect("it can be written");
+        std::fs::write(TESTDATA, found.to_string()).expect("it can be written");
         return;
     }
-    let differs = expected.lines().zip(found.lines()).position(|(a, b)| a != b);
-    if let Some(at) = differs {
-        let around = |text: &str| {
-            text.lines().skip(at.saturating_sub(3)).take(6).collect::<Vec<_>>().join("\n")
-        };
-        panic!("line {}:\n{}\n---- is now\n{}", at + 1, around(&expected), around(&found));
+    for (expected, found) in expected.steps.iter().zip(&found.steps) {
+        assert!(expected == found, "\n{expected}---- is now\n{found}");
     }
-    assert_eq!(expected.len(), found.len());
 }
 
 #[test]
 fn a_closed_pipe_ends_the_tools_quietly() {
     let cluster = start(1, &[]);
-    let (ctl, utl) = (env!("CARGO_BIN_EXE_detcdctl"), env!("CARGO_BIN_EXE_detcdutl"));
+    let ctl = env!("CARGO_BIN_EXE_detcdctl");
+    let utl = env!("CARGO_BIN_EXE_detcdutl");
+
     for (tool, line) in
         [(ctl, "put a 1"), (ctl, "endpoint status"), (ctl, "completion bash"), (utl, "version")]
     {
@@ -146,7 +152,10 @@ fn a_closed_pipe_ends_the_tools_quietly() {
         let mut command = Command::new(tool);
         command.env("ETCDCTL_ENDPOINTS", &cluster.endpoints()[0]).args(words(line));
         let output = command.stdout(writer).output().expect("it starts");
-        assert_eq!((output.status.code(), &output.stderr[..]), (Some(141), &b""[..]), "{line}");
+
+        // A shell reports this code for a process that SIGPIPE has ended.
+        assert_eq!(output.status.code(), Some(141), "{line}");
+        assert_eq!(output.stderr, b"", "{line}");
     }
 }
 
@@ -156,11 +165,13 @@ fn the_guide_works_as_it_is_written() {
     let cluster = start(3, &[]);
     let endpoint = cluster.endpoints().remove(0);
     let ctl = |line: &str| printed(&endpoint, line, "");
+
     ctl("put /config/db/url \"jdbc:mysql://mysql:3306/orders\"");
     ctl("put /config/db/password \"secret123\"");
     assert_eq!(ctl("get /config/db/url"), "/config/db/url\njdbc:mysql://mysql:3306/orders\n");
     assert_eq!(ctl("get /config/ --prefix").lines().count(), 4);
     assert_eq!(ctl("del /config/db/password"), "1\n");
+
     let txn = "compares:\nvalue(\"/lock/order\") = \"\"\nsuccess:\nput /lock/order \"node1\"\n\
                failure:\nget /lock/order\n";
     assert_eq!(printed(&endpoint, "txn", txn), "FAILURE\n\n");
@@ -209,44 +220,55 @@ fn the_guide_works_as_it_is_written() {
 }
 
 /// A client that runs until this is dropped.
-struct Running(std::process::Child);
+struct Running {
+    child: Child,
+}
 
 impl Running {
     fn spawn(endpoint: &str, line: &str) -> Running {
         let mut command = Command::new(env!("CARGO_BIN_EXE_detcdctl"));
         command.args(["--endpoints", endpoint]).args(words(line));
-        Running(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts"))
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        Running { child: command.spawn().expect("it starts") }
     }
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
-        drop((self.0.kill(), self.0.wait()));
+        // The process may have ended by itself; then both calls change nothing.
+        drop(self.child.kill());
+        drop(self.child.wait());
     }
 }
 
 #[test]
 fn a_lock_is_given_up_when_its_lease_is_not_renewed() {
     let cluster = start(1, &[]);
-    let mut holder = Running::spawn(&cluster.endpoints()[0], "lock --ttl=5 door");
-    holder.0.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("it has the lock");
+    let mut holder = Running::spawn(&cluster.endpoints()[0], "lock --ttl=5 name");
+    holder.child.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("it has the lock");
+
     cluster.freeze(0).expect("it runs");
-    eventually(WAIT, "it ends", || holder.0.try_wait().expect("it is ours").is_some());
-    let errors = std::io::read_to_string(holder.0.stderr.take().expect("a pipe")).expect("text");
+    eventually(WAIT, "it ends", || holder.child.try_wait().expect("it is ours").is_some());
+    let errors =
+        std::io::read_to_string(holder.child.stderr.take().expect("a pipe")).expect("text");
     assert!(errors.contains("session expired"), "{errors}");
 }
 
 #[test]
 fn a_mirror_signs_in_again_after_a_restart_of_its_source() {
-    let (mut source, target) = (start(1, &[]), start(1, &[]));
-    let (from, to) = (source.endpoints().remove(0), target.endpoints().remove(0));
+    let mut source = start(1, &[]);
+    let target = start(1, &[]);
+    let from = source.endpoints().remove(0);
+    let to = target.endpoints().remove(0);
     for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
         printed(&from, line, "");
     }
+
     let _mirror = Running::spawn(&from, &format!("--user=root:secret make-mirror {to}"));
     for value in ["before", "after"] {
         printed(&from, &format!("--user=root:secret put key {value}"), "");
         eventually(WAIT, value, || printed(&to, "get key", "").contains(value));
+
         source.kill(0).expect("it ends");
         source.spawn(0).expect("it starts");
         source.wait_ready(0, Duration::from_secs(60)).expect("it serves");

@@ -14,6 +14,10 @@ use std::process::{Child, Command};
 const LIMIT: &str = "--max-request-bytes=5000000";
 const FOR_POD: &str = "--manifest=etcd.yaml --image=detcd:1.0.0";
 const FOR_UNIT: &str = "--unit=etcd --program=/bin/sh";
+/// Once detcd is in front, etcd's client port is higher by this much.
+const PRIVATE_PORT_OFFSET: u16 = 10_000;
+/// detcd's peer port is higher than etcd's by this much.
+const PEER_PORT_OFFSET: u16 = 20_000;
 
 /// The machine of the first member.
 struct Node {
@@ -155,8 +159,11 @@ fn each_pod_has_the_limits_and_one_directory_and_only_the_first_founds_a_cluster
     assert!(!node.read("out/final/etcd.yaml").contains("--follow"));
 
     let (_, last_peer) = &node.cluster.addresses()[2];
-    node.assert_has("follow/detcd.yaml", &format!("m2={}", shifted(last_peer, 20_000)));
-    node.assert_has("front/detcd.yaml", &format!("--forward-url={}", node.url(10_000)));
+    node.assert_has("follow/detcd.yaml", &format!("m2={}", shifted(last_peer, PEER_PORT_OFFSET)));
+    node.assert_has(
+        "front/detcd.yaml",
+        &format!("--forward-url={}", node.url(PRIVATE_PORT_OFFSET)),
+    );
     assert!(!node.read("out/follow/detcd.yaml").contains("containerPort"));
     assert_eq!(node.read("out/give-up/etcd.yaml"), node.manifest());
 
@@ -164,7 +171,9 @@ fn each_pod_has_the_limits_and_one_directory_and_only_the_first_founds_a_cluster
     let front: Value = serde_norway::from_str(&node.read("out/front/etcd.yaml")).unwrap();
     let command = front["spec"]["containers"][0]["command"].as_array().unwrap();
     assert!(command.contains(&json!("--experimental-watch-progress-notify-interval=5s")));
-    assert!(command.contains(&json!(format!("--listen-client-urls={}", node.url(10_000)))));
+    assert!(
+        command.contains(&json!(format!("--listen-client-urls={}", node.url(PRIVATE_PORT_OFFSET))))
+    );
     assert!(!command.contains(&json!(node.url(0))));
 }
 
@@ -251,10 +260,14 @@ fn a_service_gets_the_flags_and_variables_of_the_running_process() {
         node.assert_has(&name, "User=etcd\n");
         node.assert_has(&name, "--max-txn-ops=999");
         node.assert_has(&name, "--data-dir=/var/lib/detcd-m0 ");
+        // That directory holds etcd's log, which the way back needs.
         assert!(!node.read(&format!("out/{name}")).contains("wal-dir"));
     }
     node.assert_has("front/etcd.conf", "ExecStart=\nExecStart=/usr/bin/etcd ");
-    node.assert_has("front/etcd.conf", &format!("--listen-client-urls={}", node.url(10_000)));
+    node.assert_has(
+        "front/etcd.conf",
+        &format!("--listen-client-urls={}", node.url(PRIVATE_PORT_OFFSET)),
+    );
 }
 
 #[test]
@@ -270,7 +283,7 @@ fn a_configuration_file_is_copied_with_one_other_line() {
     node.start_service(&[("ETCD_CONFIG_FILE", "settings.yaml")]);
     assert_succeeds(&node.files(FOR_UNIT));
 
-    let expected = format!("{rest}listen-client-urls: '{}'\n", node.url(10_000));
+    let expected = format!("{rest}listen-client-urls: '{}'\n", node.url(PRIVATE_PORT_OFFSET));
     assert_eq!(node.read("out/front/etcd.yaml"), expected);
     node.assert_has("front/etcd.conf", "--config-file=/etc/systemd/system/etcd.service.d/");
     node.assert_has("follow/detcd.service", "--max-txn-ops=999");

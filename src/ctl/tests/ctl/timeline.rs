@@ -91,11 +91,12 @@ fn a_partition_is_fetched_and_saved_without_a_quorum_a_login_or_any_data() {
     }
 
     // Each member comes back on a port that the others do not know.
-    (0..3).for_each(|index| cluster.kill(index).unwrap());
+    for index in 0..3 {
+        cluster.kill(index).unwrap();
+    }
     for (index, port) in free_ports(3).unwrap().into_iter().enumerate() {
-        cluster
-            .spawn_with(index, &[&format!("--listen-peer-urls=http://127.0.0.1:{port}")])
-            .unwrap();
+        let listen = format!("--listen-peer-urls=http://127.0.0.1:{port}");
+        cluster.spawn_with(index, &[&listen]).unwrap();
     }
 
     let file = cluster.members[0].dir.with_extension("jsonl");

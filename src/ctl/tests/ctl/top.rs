@@ -19,6 +19,7 @@ fn it_outlives_its_endpoint_and_the_quorum() {
     let endpoints = cluster.endpoints();
     let put = |at: usize, key: &str| drop(run(&endpoints[at], &words(&format!("put {key} v")), ""));
     let mut top = top(&endpoints[0], 80, 24);
+
     let is_whole = |screen: &str| screen.starts_with("3 of 3 members respond, led by m");
     let screen = top.wait_for(|s| is_whole(s) && s.contains("/before/"), || put(0, "/before/a"));
     for title in ["MEMORY", "writes/s", "reads/s", "request p99", "sync p99"] {
@@ -51,6 +52,7 @@ fn it_sorts_by_a_column() {
     let endpoints = cluster.endpoints();
     let mut top = top(&endpoints[0], 160, 24);
     top.wait_for(|screen| screen.contains("PEER p99") && has_row(screen, "m1", "B"), || {});
+
     // The third column is that of the reads.
     top.press("sss").expect("it runs");
     let is_first = |screen: &str| screen.lines().nth(3).is_some_and(|row| row.starts_with("m1"));
@@ -61,9 +63,11 @@ fn it_sorts_by_a_column() {
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: script of util-linux")]
 fn it_says_why_it_sees_no_members() {
     let mut cluster = start(2, &[]);
-    let (url, peer_url) = (cluster.endpoints().remove(0), cluster.members[0].peer_url.clone());
+    let url = cluster.endpoints().remove(0);
+    let peer_url = cluster.members[0].peer_url.clone();
     let mistaken = top(&peer_url, 80, 24);
     mistaken.wait_for(|screen| has_row(screen, &peer_url, "This is a peer port"), || {});
+
     for line in ["user add root:secret", "auth enable"] {
         printed(&url, line, "");
     }

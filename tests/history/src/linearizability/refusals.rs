@@ -15,6 +15,7 @@ impl Replay<'_> {
                 Request::Txn(txn) => txn.success.iter().map(old_revision).max().unwrap_or(0),
                 Request::Put(_) | Request::Delete(_) => 0,
             };
+
             match operation.outcome {
                 Outcome::Refused(Refusal::Compacted) => {
                     return Err(self.violation(i, "nobody asked for a compaction"));
@@ -38,10 +39,12 @@ impl Replay<'_> {
         Ok(())
     }
 
+    /// An operation that had shown `revision` or a later one before `by` was called.
     fn seen_before(&self, revision: i64, by: &Operation) -> Option<usize> {
         if matches!(&by.request, Request::Range(range) if range.serializable) {
             return None;
         }
+
         let saw = |o: &Operation| match &o.outcome {
             Outcome::Done(reply) => o.returned < by.called && reply.revision >= revision,
             Outcome::Refused(_) | Outcome::Failed(_) | Outcome::Unknown(_) => false,

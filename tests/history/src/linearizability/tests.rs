@@ -32,7 +32,8 @@ impl HistoryBuilder {
 
     fn push(&mut self, request: Request, outcome: Outcome) -> usize {
         self.at += 10;
-        let (called, returned) = (self.at, self.at + 5);
+        let called = self.at;
+        let returned = self.at + 5;
         self.history.push(Operation { client: 0, member: 0, request, called, returned, outcome });
         self.history.operations.len() - 1
     }
@@ -68,28 +69,30 @@ fn delete(key: &str) -> Request {
 
 #[test]
 fn a_true_history_passes() {
-    let mut s = HistoryBuilder::new();
-    s.done(put("a", "1"));
-    s.done(get("a"));
-    s.unknown(put("a", "2"), false);
-    s.unknown(put("a", "3"), true);
-    s.unknown(delete("b"), false);
-    s.unknown(delete("a"), true);
-    s.unknown(delete("a"), false);
-    s.done(get("a"));
-    s.done(delete("a"));
-    s.done(put("a", "4"));
-    s.done(get("a"));
-    s.accepted();
+    let mut builder = HistoryBuilder::new();
+    builder.done(put("a", "1"));
+    builder.done(get("a"));
+    builder.unknown(put("a", "2"), false);
+    builder.unknown(put("a", "3"), true);
+    builder.unknown(delete("b"), false);
+    builder.unknown(delete("a"), true);
+    builder.unknown(delete("a"), false);
+    builder.done(get("a"));
+    builder.done(delete("a"));
+    builder.done(put("a", "4"));
+    builder.done(get("a"));
+
+    builder.accepted();
 }
 
 #[test]
 fn a_last_write_that_only_a_watcher_saw_is_explained() {
-    let mut s = HistoryBuilder::new();
-    s.done(put("a", "1"));
-    s.unknown(put("a", "2"), false);
-    s.unknown(put("b", "3"), true);
-    let kv = s.model.get("b", 3).expect("it was applied").clone();
+    let mut builder = HistoryBuilder::new();
+    builder.done(put("a", "1"));
+    builder.unknown(put("a", "2"), false);
+    builder.unknown(put("b", "3"), true);
+
+    let kv = builder.model.get("b", 3).expect("it was applied").clone();
     let event = WatchEvent { key: "b".into(), revision: 3, kv: Some(kv), prev: None };
     let delivery = Delivery { at: 99, events: vec![event], progress: None };
     let stream = Stream {
@@ -104,76 +107,84 @@ fn a_last_write_that_only_a_watcher_saw_is_explained() {
         owed: None,
         cut_off: None,
     };
-    s.history.streams.push(stream.clone());
-    let (verdict, model) = replay(&s.history).expect("a true history");
+    builder.history.streams.push(stream.clone());
+
+    let (verdict, model) = replay(&builder.history).expect("a true history");
     assert_eq!(verdict, Verdict::Consistent);
     crate::watch::check(&model, &stream).expect("the write explains the event");
 }
 
 #[test]
 fn a_stale_read_is_rejected() {
-    let mut s = HistoryBuilder::new();
-    s.done(put("a", "1"));
-    let stale = s.done(get("a"));
-    let old = s.reply(stale).clone();
-    s.done(put("a", "2"));
-    let read = s.done(get("a"));
-    *s.reply(read) = old;
-    s.rejected("saw or made revision 3");
+    let mut builder = HistoryBuilder::new();
+    builder.done(put("a", "1"));
+    let stale = builder.done(get("a"));
+    let old = builder.reply(stale).clone();
+    builder.done(put("a", "2"));
+    let read = builder.done(get("a"));
+    *builder.reply(read) = old;
+
+    builder.rejected("saw or made revision 3");
     // The same response to a serializable read is allowed.
-    let Request::Range(range) = &mut s.history.operations[read].request else { panic!() };
+    let Request::Range(range) = &mut builder.history.operations[read].request else { panic!() };
     range.serializable = true;
-    s.accepted();
+
+    builder.accepted();
 }
 
 #[test]
 fn a_lost_write_is_rejected() {
-    let mut s = HistoryBuilder::new();
-    s.done(put("a", "1"));
-    s.model.undo_to(1);
-    s.done(put("a", "2"));
-    s.rejected("two acknowledged writes have revision 2");
-    let mut s = HistoryBuilder::new();
-    s.done(put("a", "1"));
-    s.model.undo_to(1);
-    s.done(get("a"));
-    s.rejected("saw or made revision 2");
+    let mut builder = HistoryBuilder::new();
+    builder.done(put("a", "1"));
+    builder.model.undo_to(1);
+    builder.done(put("a", "2"));
+
+    builder.rejected("two acknowledged writes have revision 2");
+    let mut builder = HistoryBuilder::new();
+    builder.done(put("a", "1"));
+    builder.model.undo_to(1);
+    builder.done(get("a"));
+
+    builder.rejected("saw or made revision 2");
 }
 
 #[test]
 fn a_write_applied_twice_is_rejected() {
-    let mut s = HistoryBuilder::new();
-    s.done(put("a", "1"));
-    s.model.apply(&put("a", "1"));
-    s.done(get("a"));
-    s.rejected("revision 3");
-    let mut s = HistoryBuilder::new();
-    s.unknown(put("a", "1"), true);
-    s.model.apply(&put("a", "1"));
-    s.done(get("a"));
-    s.rejected("revision 3");
+    let mut builder = HistoryBuilder::new();
+    builder.done(put("a", "1"));
+    builder.model.apply(&put("a", "1"));
+    builder.done(get("a"));
+
+    builder.rejected("revision 3");
+    let mut builder = HistoryBuilder::new();
+    builder.unknown(put("a", "1"), true);
+    builder.model.apply(&put("a", "1"));
+    builder.done(get("a"));
+
+    builder.rejected("revision 3");
 }
 
 #[test]
 fn a_refused_write_that_was_applied_is_rejected() {
-    let mut s = HistoryBuilder::new();
-    s.done(put("a", "1"));
-    s.model.apply(&put("a", "2"));
-    s.push(put("a", "2"), Outcome::Failed("no leader".into()));
-    s.done(get("a"));
-    s.rejected("revision 3");
+    let mut builder = HistoryBuilder::new();
+    builder.done(put("a", "1"));
+    builder.model.apply(&put("a", "2"));
+    builder.push(put("a", "2"), Outcome::Failed("no leader".into()));
+    builder.done(get("a"));
+
+    builder.rejected("revision 3");
 }
 
 #[test]
 fn falsified_responses_are_rejected() {
     let falsify = |change: &dyn Fn(&mut Reply)| {
-        let mut s = HistoryBuilder::new();
-        s.done(put("a", "1"));
-        s.done(put("b", "2"));
-        let read = s.done(Request::Range(Range::of(Span::all())));
-        s.done(put("c", "3"));
-        change(s.reply(read));
-        assert!(check(&s.history).is_err());
+        let mut builder = HistoryBuilder::new();
+        builder.done(put("a", "1"));
+        builder.done(put("b", "2"));
+        let read = builder.done(Request::Range(Range::of(Span::all())));
+        builder.done(put("c", "3"));
+        change(builder.reply(read));
+        assert!(check(&builder.history).is_err());
     };
     let in_kvs = |change: &'static dyn Fn(&mut Vec<KeyValue>)| {
         move |reply: &mut Reply| match &mut reply.body {
@@ -195,44 +206,50 @@ fn falsified_responses_are_rejected() {
 #[test]
 fn refusals_need_a_reason() {
     let old = |revision| Request::Range(Range { revision, ..Range::of(Span::one("a")) });
-    let mut s = HistoryBuilder::new();
-    s.done(put("a", "1"));
-    s.done(put("a", "2"));
-    s.push(old(2), Outcome::Refused(Refusal::Compacted));
-    s.rejected("nobody asked");
-    let mut s = HistoryBuilder::new();
-    s.done(put("a", "1"));
-    s.done(put("a", "2"));
-    s.push(old(9), Outcome::Refused(Refusal::FutureRevision));
-    s.accepted();
-    s.push(old(3), Outcome::Refused(Refusal::FutureRevision));
-    s.rejected("was seen before");
+    let mut builder = HistoryBuilder::new();
+    builder.done(put("a", "1"));
+    builder.done(put("a", "2"));
+    builder.push(old(2), Outcome::Refused(Refusal::Compacted));
+
+    builder.rejected("nobody asked");
+    let mut builder = HistoryBuilder::new();
+    builder.done(put("a", "1"));
+    builder.done(put("a", "2"));
+    builder.push(old(9), Outcome::Refused(Refusal::FutureRevision));
+
+    builder.accepted();
+    builder.push(old(3), Outcome::Refused(Refusal::FutureRevision));
+
+    builder.rejected("was seen before");
 }
 
 #[test]
 fn a_value_from_nowhere_is_rejected() {
-    let mut s = HistoryBuilder::new();
-    s.done(put("a", "1"));
-    s.unknown(put("a", "2"), false);
-    s.model.apply(&put("a", "ghost"));
-    s.done(get("a"));
-    s.rejected("no write explains");
+    let mut builder = HistoryBuilder::new();
+    builder.done(put("a", "1"));
+    builder.unknown(put("a", "2"), false);
+    builder.model.apply(&put("a", "ghost"));
+    builder.done(get("a"));
+
+    builder.rejected("no write explains");
 }
 
 #[test]
 fn an_unknown_write_may_land_late_but_not_before_its_call() {
-    let mut s = HistoryBuilder::new();
-    s.unknown(put("a", "1"), false);
-    s.done(put("b", "1"));
-    s.model.apply(&put("a", "1"));
-    s.done(get("a"));
-    s.accepted();
-    let mut s = HistoryBuilder::new();
-    s.model.apply(&put("a", "1"));
-    s.done(put("b", "1"));
-    s.done(get("a"));
-    s.unknown(put("a", "1"), false);
-    s.rejected("revision 2");
+    let mut builder = HistoryBuilder::new();
+    builder.unknown(put("a", "1"), false);
+    builder.done(put("b", "1"));
+    builder.model.apply(&put("a", "1"));
+    builder.done(get("a"));
+
+    builder.accepted();
+    let mut builder = HistoryBuilder::new();
+    builder.model.apply(&put("a", "1"));
+    builder.done(put("b", "1"));
+    builder.done(get("a"));
+    builder.unknown(put("a", "1"), false);
+
+    builder.rejected("revision 2");
 }
 
 #[test]
@@ -253,19 +270,20 @@ fn a_settled_history_has_the_writes_that_took_effect() {
 
 #[test]
 fn an_early_exception_from_the_order_is_found_behind_many_others() {
-    let mut s = HistoryBuilder::new();
+    let mut builder = HistoryBuilder::new();
     let value_is = |value: &str| {
         let operand = Operand::Value(value.into());
         Compare { key: "a".into(), relation: Relation::Equal, operand }
     };
-    let first = s.unknown(put("a", "1"), false);
-    s.unknown(put("a", "2"), true);
-    s.model.apply(&s.history.operations[first].request.clone());
+    let first = builder.unknown(put("a", "1"), false);
+    builder.unknown(put("a", "2"), true);
+    builder.model.apply(&builder.history.operations[first].request.clone());
     // Nothing shows the order of these.
     for key in 'b'..'n' {
-        s.unknown(put(&key.to_string(), "1"), true);
+        builder.unknown(put(&key.to_string(), "1"), true);
     }
     let txn = Txn { compares: vec![value_is("1")], success: vec![], failure: vec![] };
-    s.done(Request::Txn(txn));
-    s.accepted();
+    builder.done(Request::Txn(txn));
+
+    builder.accepted();
 }

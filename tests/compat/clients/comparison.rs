@@ -1,0 +1,75 @@
+//! Runs the same clients on a cluster of each server, and compares their outputs.
+
+use crate::common::{no_faults, settings};
+use anyhow::{Context, Result};
+use harness::Cluster;
+
+/// How many of the lines that differ are printed for one output.
+const PRINTED_LINES_MAX: usize = 8;
+
+/// What one script, or one part of a client program, has printed.
+pub(super) struct Printed {
+    pub(super) name: &'static str,
+    pub(super) text: String,
+}
+
+/// The result of clients that printed the same on both servers.
+pub(super) struct Agreement {
+    /// The addresses of the members, for `Cluster::start_like`.
+    pub(super) addresses: Vec<(String, String)>,
+    pub(super) outputs: Vec<Printed>,
+}
+
+/// Runs clients on three members of each server. Fails if the outputs differ.
+pub(super) fn on_both_servers(
+    clients: impl Fn(&mut Cluster) -> Result<Vec<Printed>>,
+) -> Result<Agreement> {
+    let mut etcd = Cluster::start(&settings::tool("DETCD_ETCD")?, 3, &[]).context("etcd")?;
+    let addresses = etcd.addresses();
+    let expected = clients(&mut etcd)?;
+    drop(etcd);
+
+    // Use the same addresses, so that ids computed from them must be the same.
+    let mut detcd = Cluster::start_like(&settings::server(), &addresses).context("detcd")?;
+    let found = clients(&mut detcd)?;
+    drop(detcd);
+
+    compare(&expected, &found)?;
+    Ok(Agreement { addresses, outputs: found })
+}
+
+/// Fails unless each pair of outputs is equal. Prints the first lines that differ.
+pub(super) fn compare(expected: &[Printed], found: &[Printed]) -> Result<()> {
+    assert!(!expected.is_empty(), "a client ran");
+    assert_eq!(expected.len(), found.len(), "the same clients ran on both");
+
+    let mut faults = 0;
+    for (expected, found) in expected.iter().zip(found) {
+        if settings::is_verbose() {
+            println!("{}", expected.text);
+        }
+
+        let line_count = expected.text.lines().count();
+        if expected.text == found.text {
+            println!("same: {}, {line_count} lines", expected.name);
+        } else {
+            println!("DIFFERENT: {}, {line_count} lines", expected.name);
+            print_different_lines(&expected.text, &found.text);
+            faults += 1;
+        }
+    }
+    no_faults(faults)
+}
+
+fn print_different_lines(expected: &str, found: &str) {
+    let expected: Vec<&str> = expected.lines().collect();
+    let found: Vec<&str> = found.lines().collect();
+
+    let numbers = 0..expected.len().max(found.len());
+    let different = numbers.filter(|number| expected.get(*number) != found.get(*number));
+    for number in different.take(PRINTED_LINES_MAX) {
+        println!("  line {number}");
+        println!("    expected: {:?}", expected.get(number));
+        println!("    found:    {:?}", found.get(number));
+    }
+}

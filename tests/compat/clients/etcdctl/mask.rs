@@ -1,0 +1,110 @@
+//! Removes from the output of etcdctl what differs from run to run, or from server to server.
+
+/// The fields whose numbers depend on elections.
+const RANDOM_FIELDS: [&str; 4] =
+    ["\"raft_term\":", "\"RaftTerm\" : ", "\"leader\":", "\"Leader\" : "];
+/// Units and booleans, which change with the numbers beside them.
+const VARYING_WORDS: [&str; 7] = ["kB", "MB", "B", "ms", "s", "true", "false"];
+
+/// What is masked in the output of a command that prints sizes, times or random ids.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mask {
+    /// Numbers, units and booleans. Most ids are computed from addresses, so they must be equal.
+    Numbers,
+    /// Ids too. Their order is another one each time, so the words of each line are sorted.
+    NumbersAndIds,
+}
+
+impl Mask {
+    /// Masks the words of each line, and sorts the lines.
+    pub(super) fn apply(self, output: &str) -> String {
+        let mut lines = Vec::new();
+        for line in scrub(output).lines() {
+            let masked = self.apply_to_line(line);
+            lines.push(match self {
+                Mask::Numbers => masked,
+                Mask::NumbersAndIds => sort_words(&masked),
+            });
+        }
+
+        lines.sort();
+        lines.iter().map(|line| format!("{line}\n")).collect()
+    }
+
+    fn apply_to_line(self, line: &str) -> String {
+        let mut masked = String::new();
+        let mut word = String::new();
+
+        // The added space ends the last word.
+        for letter in line.chars().chain([' ']) {
+            if letter.is_alphanumeric() || letter == '.' {
+                word.push(letter);
+                continue;
+            }
+            masked.push_str(if self.covers(&word) { "_" } else { &word });
+            word.clear();
+
+            // The width of a table depends on its numbers.
+            let is_padding = (letter == ' ' || letter == '-') && masked.ends_with(letter);
+            if !is_padding {
+                masked.push(letter);
+            }
+        }
+        masked.trim_end().replace("_ _", "_").replace("__", "_")
+    }
+
+    fn covers(self, word: &str) -> bool {
+        if is_id(word) {
+            return self == Mask::NumbersAndIds;
+        }
+
+        let is_hash = word.len() > 5 && is_hexadecimal(word);
+        let is_number =
+            word.starts_with(|letter: char| letter.is_ascii_digit()) || word.contains('.');
+        is_hash || is_number || VARYING_WORDS.contains(&word)
+    }
+}
+
+/// Removes the leader and the term, which are random, and how etcdctl 3.7 draws a table.
+pub(super) fn scrub(output: &str) -> String {
+    let mut text: String = output.chars().map(ascii_border).collect();
+    for field in RANDOM_FIELDS {
+        text = mask_number_after(field, &text);
+    }
+    text
+}
+
+/// Ids have 64 bits, few of them zeros at the front. They are printed in hexadecimal or decimal.
+pub(super) fn is_id(word: &str) -> bool {
+    word.len() >= 12 && is_hexadecimal(word)
+}
+
+fn is_hexadecimal(word: &str) -> bool {
+    word.chars().all(|letter| letter.is_ascii_hexdigit())
+}
+
+/// Turns the box-drawing characters of Unicode into the borders of older tables.
+fn ascii_border(letter: char) -> char {
+    match letter {
+        '\u{2500}' => '-',
+        '\u{2502}' => '|',
+        '\u{2503}'..='\u{257f}' => '+',
+        _ => letter,
+    }
+}
+
+fn mask_number_after(field: &str, text: &str) -> String {
+    let mut parts = text.split(field);
+    let mut masked = parts.next().unwrap_or_default().to_string();
+    for part in parts {
+        let rest = part.trim_start_matches(|letter: char| letter.is_ascii_digit());
+        masked += &format!("{field}_{rest}");
+    }
+    masked
+}
+
+fn sort_words(line: &str) -> String {
+    let mut words: Vec<&str> = line.split(|letter: char| !letter.is_alphanumeric()).collect();
+    words.sort_unstable();
+    words.join(" ")
+}

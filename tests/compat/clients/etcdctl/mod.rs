@@ -1,0 +1,60 @@
+//! Compares etcdctl on etcd, etcdctl on detcd, and detcdctl.
+//!
+//! The scripts in `testdata/` have commands but no expected output: what etcdctl prints on a real
+//! etcd is the reference.
+
+pub(crate) mod formats;
+mod mask;
+mod process;
+mod protobuf;
+mod runner;
+mod script;
+
+use super::comparison::{Printed, compare, on_both_servers};
+use crate::common::settings;
+use anyhow::Result;
+use harness::Cluster;
+use runner::Client;
+use std::path::Path;
+
+const SCRIPTS: [&str; 5] = ["kv", "cluster", "lease", "watch", "lock"];
+
+/// etcdctl prints the same on both servers, and `detcdctl` prints that too.
+pub(crate) fn run() -> Result<()> {
+    let etcdctl = settings::tool("DETCD_ETCDCTL")?;
+    let agreement = on_both_servers(|cluster| run_scripts(&etcdctl, cluster))?;
+    let mut expected = agreement.outputs;
+
+    let cluster = Cluster::start_like(&settings::server(), &agreement.addresses)?;
+    let mut found = run_scripts(Path::new(harness::binary("detcdctl")), &cluster)?;
+
+    // Each version of etcdctl has other columns for the state of the members.
+    expected.retain(|output| output.name != "cluster");
+    found.retain(|output| output.name != "cluster");
+
+    // These names have changed in etcdctl 3.7.
+    for output in &mut expected {
+        output.text = output
+            .text
+            .replace("\"ResponseRange\"", "\"response_range\"")
+            .replace("\"ResponsePut\"", "\"response_put\"");
+    }
+
+    println!("detcdctl against etcdctl:");
+    compare(&expected, &found)
+}
+
+fn run_scripts(etcdctl: &Path, cluster: &Cluster) -> Result<Vec<Printed>> {
+    // Use one endpoint, so that all headers come from the same member. Commands that need all
+    // members find them by themselves.
+    let endpoint = &cluster.members[0].client_url;
+    let client = Client { etcdctl, endpoint, format: "simple", dir: &std::env::temp_dir() };
+
+    let mut outputs = Vec::new();
+    for name in SCRIPTS {
+        let lines = script::read(name, "run0")?;
+        let text = runner::run(&lines, client)?.concat();
+        outputs.push(Printed { name, text });
+    }
+    Ok(outputs)
+}

@@ -1,0 +1,7 @@
+//! Runs real clients against detcd and against a real etcd, and compares what they print.
+
+mod comparison;
+pub(crate) mod etcdctl;
+pub(crate) mod fleets;
+mod held_lock;
+pub(crate) mod libraries;

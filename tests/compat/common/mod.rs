@@ -1,0 +1,22 @@
+//! What the tests of several subjects share.
+
+pub(crate) mod grpc;
+pub(crate) mod programs;
+pub(crate) mod raw;
+pub(crate) mod settings;
+pub(crate) mod workload;
+
+use anyhow::{Result, anyhow, ensure};
+use harness::certificates::Certificates;
+use std::time::Duration;
+
+/// Fails unless the count of faults, which were printed before, is zero.
+pub(crate) fn no_faults(count: usize) -> Result<()> {
+    ensure!(count == 0, "{count} faults; see the output above");
+    Ok(())
+}
+
+/// A new CA and a certificate. With a `lifetime`, the certificate expires after that time.
+pub(crate) fn certificates(lifetime: Option<Duration>) -> Result<Certificates> {
+    Certificates::valid_for(lifetime).map_err(|error| anyhow!("making certificates: {error}"))
+}

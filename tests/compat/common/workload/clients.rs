@@ -1,0 +1,153 @@
+//! Clients that put, get, delete and compare-and-swap a few keys and record every call. Each client
+//! uses one member.
+
+use crate::common::grpc::{block_on, connect_lazy};
+use detcd_proto::etcdserverpb::kv_client::KvClient;
+use history::{Generator, History, Operation, Outcome, Weights, Workload, wire};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+use tonic::Status;
+
+/// Clients of one member. The last one only reads: if a leader is cut off, a client that also
+/// writes waits for its writes, and would miss stale reads there.
+const CLIENTS_PER_MEMBER: usize = 3;
+/// A client gives a call up after this time.
+const CALL_TIMEOUT: Duration = Duration::from_millis(1000);
+/// The time between two requests of one client.
+const PAUSE: Duration = Duration::from_millis(25);
+/// The same after a failure. It is longer, because each write of unknown outcome makes the check of
+/// the history harder.
+const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(250);
+
+/// The history of the clients of one cluster. All times are relative to its start.
+pub(crate) struct Observations {
+    begin: Instant,
+    stop: AtomicBool,
+    history: Mutex<History>,
+}
+
+impl Observations {
+    pub(crate) fn new() -> Observations {
+        Observations {
+            begin: Instant::now(),
+            stop: AtomicBool::new(false),
+            history: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn now(&self) -> Duration {
+        self.begin.elapsed()
+    }
+
+    /// The time in the unit of a history.
+    pub(super) fn now_ns(&self) -> u64 {
+        self.now().as_nanos() as u64
+    }
+
+    /// Tells the clients to end after their present calls.
+    pub(super) fn stop(&self) {
+        self.stop.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn history(&self) -> History {
+        self.history.lock().expect("no panic here").clone()
+    }
+
+    /// The longest time between `from` and `to` in which none of these members acknowledged a
+    /// write.
+    pub(crate) fn longest_gap(&self, members: &[usize], from: Duration, to: Duration) -> Duration {
+        let from_ns = from.as_nanos() as u64;
+        let to_ns = to.as_nanos() as u64;
+        let history = self.history.lock().expect("no panic here");
+
+        let mut last_write_ns = from_ns;
+        let mut longest_ns = 0;
+        for operation in &history.operations {
+            // A write that was sent before `from` does not count: it may have succeeded before.
+            if operation.called >= from_ns
+                && members.contains(&operation.member)
+                && is_acknowledged_write(operation)
+            {
+                let returned_ns = operation.returned.min(to_ns);
+                longest_ns = longest_ns.max(returned_ns - last_write_ns);
+                last_write_ns = returned_ns;
+            }
+        }
+        Duration::from_nanos(longest_ns.max(to_ns - last_write_ns))
+    }
+
+    /// Whether this member has acknowledged a write that was sent between `from` and `to`.
+    pub(crate) fn has_written(&self, member: usize, from: Duration, to: Duration) -> bool {
+        self.longest_gap(&[member], from, to) < to - from
+    }
+
+    fn record(&self, operation: Operation) {
+        self.history.lock().expect("no panic here").push(operation);
+    }
+}
+
+fn is_acknowledged_write(operation: &Operation) -> bool {
+    match &operation.outcome {
+        Outcome::Done(reply) => reply.body.wrote(),
+        Outcome::Refused(_) | Outcome::Failed(_) | Outcome::Unknown(_) => false,
+    }
+}
+
+/// Runs the clients of all members until `stop` is called.
+pub(super) fn run(urls: &[String], seed: u64, observations: &Observations) {
+    let clients = (0..CLIENTS_PER_MEMBER * urls.len())
+        .map(|number| run_client(number, urls, seed, observations));
+    block_on(futures::future::join_all(clients));
+}
+
+async fn run_client(number: usize, urls: &[String], seed: u64, observations: &Observations) {
+    let client = number as u64;
+    let member = number % urls.len();
+    let only_reads = number / urls.len() == CLIENTS_PER_MEMBER - 1;
+
+    let weights = if only_reads {
+        Weights { put: 0, get: 4, range: 1, delete: 0, transaction: 0 }
+    } else {
+        Weights { put: 4, get: 4, range: 1, delete: 1, transaction: 4 }
+    };
+    let workload = Workload { keys: 5, weights };
+    let mut generator = Generator::new(seed, client, &workload);
+    let mut kv = KvClient::new(connect_lazy(&urls[member]));
+
+    while !observations.stop.load(Ordering::Relaxed) {
+        let request = generator.request();
+        let called = observations.now_ns();
+        let response = tokio::time::timeout(CALL_TIMEOUT, wire::send(&mut kv, &request)).await;
+        let returned = observations.now_ns();
+
+        let outcome = match response {
+            Ok(Ok(reply)) => {
+                generator.learn(&request, &reply);
+                Outcome::Done(reply)
+            }
+            Ok(Err(status)) => failure(&status),
+            Err(_) => Outcome::Unknown("given up".to_string()),
+        };
+        let has_failed = matches!(outcome, Outcome::Failed(_) | Outcome::Unknown(_));
+        observations.record(Operation { client, member, request, called, returned, outcome });
+
+        if has_failed {
+            // The old connection may send its packets again only seconds after the network has
+            // healed.
+            kv = KvClient::new(connect_lazy(&urls[member]));
+            tokio::time::sleep(PAUSE_AFTER_FAILURE).await;
+        } else {
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+}
+
+/// The outcome of a failed call, as far as the client knows it.
+fn failure(status: &Status) -> Outcome {
+    if status.message() == "tcp connect error" {
+        Outcome::Failed("no connection".to_string())
+    } else {
+        wire::failure(status)
+    }
+}

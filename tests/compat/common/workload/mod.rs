@@ -1,0 +1,57 @@
+//! A workload for real clusters. Its clients record every call, and their history is checked.
+//!
+//! The store must be empty at the start, because the checker expects that.
+
+pub(crate) mod clients;
+pub(crate) mod watchers;
+
+use anyhow::{Context, Result, anyhow};
+use clients::Observations;
+use history::{History, Operation, Outcome, linearizability, watch};
+
+/// Runs the clients of all members while `work` runs.
+pub(crate) fn run_during<T>(
+    urls: &[String],
+    seed: u64,
+    observations: &Observations,
+    work: impl FnOnce() -> T,
+) -> T {
+    std::thread::scope(|scope| {
+        scope.spawn(|| clients::run(urls, seed, observations));
+        let result = work();
+        observations.stop();
+        result
+    })
+}
+
+/// Asks each member for all changes, and checks them with the history of the clients.
+pub(crate) fn check_cluster(urls: &[String], observations: &Observations) -> Result<()> {
+    let mut history = observations.history();
+    history.streams = watchers::all_changes(urls, observations)?;
+    check_history(&history)?;
+    Ok(())
+}
+
+/// Checks the history and what the watchers were told. Returns the history without writes of
+/// unknown outcome, for an external checker: a search over dozens of such writes would never end.
+pub(crate) fn check_history(history: &History) -> Result<History> {
+    let calls = history.operations.len();
+    let done = history.acknowledged();
+    let unknown = history.operations.iter().filter(|operation| is_unknown_write(operation)).count();
+    println!("  {calls} calls, {done} done, {unknown} writes of unknown outcome");
+
+    let settled = linearizability::settle(history)
+        .map_err(|violation| anyhow!("{violation}"))?
+        .context("too many writes of unknown outcome to check the history")?;
+    let (_, model) =
+        linearizability::replay(&settled).map_err(|violation| anyhow!("{violation}"))?;
+
+    for stream in &history.streams {
+        watch::check(&model, stream).map_err(|violation| anyhow!("{violation}"))?;
+    }
+    Ok(settled)
+}
+
+fn is_unknown_write(operation: &Operation) -> bool {
+    matches!(operation.outcome, Outcome::Unknown(_)) && operation.request.may_write()
+}

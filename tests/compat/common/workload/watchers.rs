@@ -1,0 +1,73 @@
+//! Watchers that ask each member for all changes since the store was empty.
+
+use super::clients::Observations;
+use crate::common::grpc::{block_on, connect_lazy};
+use anyhow::{Context, Result, ensure};
+use detcd_proto::etcdserverpb as pb;
+use futures::StreamExt;
+use history::{Span, Stream, wire};
+use pb::watch_client::WatchClient;
+use pb::watch_request::RequestUnion;
+use std::time::Duration;
+
+/// Limit for the pause between two messages.
+const MESSAGE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The changes that each member reports, up to its present revision.
+pub(crate) fn all_changes(urls: &[String], observations: &Observations) -> Result<Vec<Stream>> {
+    let mut streams = Vec::new();
+    for (member, url) in urls.iter().enumerate() {
+        let stream = block_on(changes(member, url, observations));
+        streams.push(stream.with_context(|| format!("the changes of member {member}"))?);
+    }
+    Ok(streams)
+}
+
+async fn changes(member: usize, url: &str, observations: &Observations) -> Result<Stream> {
+    let span = Span::all();
+    let create = pb::WatchCreateRequest {
+        key: wire::bytes(&span.key),
+        range_end: wire::bytes(&span.end),
+        start_revision: 1,
+        prev_kv: true,
+        ..Default::default()
+    };
+    let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    // The stream stays open as long as its requests do.
+    let requests = futures::stream::iter([request]).chain(futures::stream::pending());
+
+    let mut stream = Stream {
+        client: member as u64,
+        member,
+        span,
+        prev_kv: true,
+        start: 1,
+        opened: observations.now_ns(),
+        closed: 0,
+        deliveries: Vec::new(),
+        owed: None,
+        cut_off: None,
+    };
+    let mut responses = WatchClient::new(connect_lazy(url)).watch(requests).await?.into_inner();
+
+    while stream.owed.is_none_or(|owed| stream.seen() < owed) {
+        let message = tokio::time::timeout(MESSAGE_TIMEOUT, responses.message()).await;
+        // The checker of watches says what is missing.
+        let Some(response) = message.unwrap_or(Ok(None))? else { break };
+
+        if response.canceled {
+            stream.cut_off = Some(observations.now_ns());
+            break;
+        }
+        if response.created {
+            stream.owed = response.header.as_ref().map(|header| header.revision);
+        } else {
+            stream.deliveries.push(wire::delivery(observations.now_ns(), response));
+        }
+    }
+
+    let has_responded = stream.owed.is_some() || stream.cut_off.is_some();
+    ensure!(has_responded, "the member has not created the watch");
+    stream.closed = observations.now_ns();
+    Ok(stream)
+}

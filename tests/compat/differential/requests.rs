@@ -1,0 +1,99 @@
+//! Compares the responses to random requests of the KV and Lease services.
+
+use super::generate::{Call, Generator};
+use super::server::{Response, Server, Servers};
+use crate::common::settings;
+use std::collections::BTreeMap;
+use std::time::Instant;
+use tonic::Code;
+
+/// After this many differences the two states are so different that more differences mean nothing.
+const DIFFERENCES_MAX: usize = 5;
+/// Longer requests and responses are cut when they are printed.
+const PRINTED_LENGTH_MAX: usize = 1500;
+
+/// Sends all requests one after the other to both servers. Returns the number of differences.
+pub(super) async fn compare(seed: u64, servers: &mut Servers) -> usize {
+    let request_count: u64 = settings::value("DETCD_REQUESTS", 20_000);
+    let mut generator = Generator::new(seed, settings::value("DETCD_LEASES", true));
+    let mut counts_by_label: BTreeMap<String, u64> = BTreeMap::new();
+    let mut differences = 0;
+    let mut sent = 0;
+
+    let begin = Instant::now();
+    while sent < request_count && differences < DIFFERENCES_MAX {
+        let call = generator.call();
+        sent += 1;
+
+        if generator.chance(1)
+            && let Some(invalid) = generator.with_unknown_enum(call.clone())
+            && !refuses_unknown_enum(&mut servers.detcd, &invalid).await
+        {
+            differences += 1;
+        }
+
+        let (etcd, detcd) = servers.send(&call).await;
+        generator.revision = generator.revision.max(etcd.revision);
+        *counts_by_label.entry(label(&call, &etcd)).or_default() += 1;
+
+        if etcd != detcd {
+            differences += 1;
+            println!("request {sent}: {}", shorten(&format!("{call:?}")));
+            print_response("etcd", &etcd);
+            print_response("detcd", &detcd);
+        }
+    }
+
+    for (label, count) in counts_by_label {
+        println!("{count:>8} {label}");
+    }
+    let seconds = begin.elapsed().as_secs_f64();
+    println!("seed {seed}: {sent} requests in {seconds:.1} s, {differences} differences");
+    differences
+}
+
+/// Sends a call with an invalid enum number, which only detcd gets.
+///
+/// etcd 3.5 ignores some of these numbers, and one combination (a sort order with a sort target
+/// that does not exist) ends its process. detcd refuses all of them.
+async fn refuses_unknown_enum(detcd: &mut Server, call: &Call) -> bool {
+    let response = detcd.send(call).await;
+    if response.code == Code::InvalidArgument {
+        return true;
+    }
+
+    println!("an unknown enum was let through: {}", shorten(&format!("{call:?}")));
+    print_response("detcd", &response);
+    false
+}
+
+/// The kind of call and the kind of response, for the summary table.
+fn label(call: &Call, response: &Response) -> String {
+    let kind = match call {
+        Call::Range(_) => "Range",
+        Call::Put(_) => "Put",
+        Call::DeleteRange(_) => "DeleteRange",
+        Call::Txn(_) => "Txn",
+        Call::Compact(_) => "Compact",
+        Call::LeaseGrant(_) => "LeaseGrant",
+        Call::LeaseRevoke(_) => "LeaseRevoke",
+        Call::LeaseTimeToLive(_) => "LeaseTimeToLive",
+    };
+
+    if response.code == Code::Ok {
+        return format!("{kind}: Ok");
+    }
+    format!("{kind}: {:?} {}", response.code, response.text)
+}
+
+fn print_response(server: &str, response: &Response) {
+    println!("  {server}: {:?} {}", response.code, shorten(&response.text));
+}
+
+fn shorten(text: &str) -> String {
+    if text.len() <= PRINTED_LENGTH_MAX {
+        return text.to_string();
+    }
+    let head: String = text.chars().take(PRINTED_LENGTH_MAX).collect();
+    format!("{head}... ({} bytes)", text.len())
+}

@@ -1,0 +1,275 @@
+//! The calls that the comparison of users and permissions makes.
+
+use detcd_proto::authpb::permission::Type;
+use detcd_proto::authpb::{Permission, UserAddOptions};
+use detcd_proto::etcdserverpb as pb;
+use pb::alarm_request::AlarmAction;
+use pb::request_op::Request as Op;
+use prost::Message;
+use prost::bytes::Bytes;
+
+/// The password of all users that have one.
+pub(super) const PASSWORD: &str = "secret";
+/// The lease of the key `z`, for which only `root` has a permission.
+const LEASE: i64 = 7;
+const NO_LEASE: i64 = 0;
+
+pub(super) struct Call {
+    /// The gRPC path of the method.
+    pub(super) path: String,
+    pub(super) request: Bytes,
+    /// Whether the responses can be compared. Some contain sizes and hashes that differ.
+    pub(super) is_comparable: bool,
+}
+
+/// Creates the users and some keys. `ann` has a few permissions, and `bob` has none.
+pub(super) fn setup() -> Vec<Call> {
+    vec![
+        add_user("root", Some(PASSWORD)),
+        add_user("ann", Some(PASSWORD)),
+        add_user("bob", Some(PASSWORD)),
+        add_user("certificate", None),
+        add_role("few"),
+        grant("few", permission(Type::Read, "a", "c")),
+        grant("few", permission(Type::Readwrite, "b", "")),
+        grant("few", permission(Type::Write, "w", "")),
+        grant_role("ann", "few"),
+        call("Lease/LeaseGrant", pb::LeaseGrantRequest { id: LEASE, ttl: 6000 }),
+        call("KV/Put", put("z", LEASE)),
+        call("KV/Put", put("b", NO_LEASE)),
+    ]
+}
+
+/// Errors of the calls that manage users, whoever makes them.
+pub(super) fn mistakes() -> Vec<Call> {
+    vec![
+        add_user("", Some("x")),
+        add_user("ann", Some("x")),
+        grant_role("nobody", "few"),
+        grant_role("ann", "nothing"),
+        grant_role("ann", "few"),
+        revoke_role("nobody", "few"),
+        revoke_role("ann", "nothing"),
+        add_role(""),
+        add_role("few"),
+        grant("few", None),
+        grant("few", permission(Type::Read, "", "")),
+        grant("few", permission(Type::Read, "b", "a")),
+        grant("nothing", permission(Type::Read, "a", "")),
+        revoke("nothing", "a", ""),
+        revoke("few", "x", ""),
+        get_user("nobody"),
+        get_role("nothing"),
+        delete_user("nobody"),
+        delete_role("nothing"),
+        change_password("nobody", "x"),
+        sign_in("nobody", "x"),
+        sign_in("ann", "wrong"),
+    ]
+}
+
+/// Calls that need some permission.
+pub(super) fn guarded() -> Vec<Call> {
+    let mut calls = kv_and_lease_calls();
+    calls.extend(administrative_calls());
+    calls.extend([watch("b", ""), watch("b", "\0"), watch("", "\0")]);
+    calls.extend(mistakes());
+    calls
+}
+
+fn kv_and_lease_calls() -> Vec<Call> {
+    vec![
+        get("b"),
+        call("KV/Range", range("a", "c")),
+        call("KV/Range", range("a", "d")),
+        call("KV/Range", range("a", "\0")),
+        call("KV/Put", put("b", NO_LEASE)),
+        call("KV/Put", pb::PutRequest { prev_kv: true, ..put("b", NO_LEASE) }),
+        call("KV/Put", put("w", NO_LEASE)),
+        call("KV/Put", pb::PutRequest { prev_kv: true, ..put("w", NO_LEASE) }),
+        call("KV/Put", put("a", NO_LEASE)),
+        call("KV/Put", put("b", LEASE)),
+        call("KV/DeleteRange", delete("w", "")),
+        call("KV/DeleteRange", pb::DeleteRangeRequest { prev_kv: true, ..delete("w", "") }),
+        call("KV/DeleteRange", delete("b", "\0")),
+        call("KV/Txn", pb::TxnRequest::default()),
+        nested_txn(Op::RequestRange(range("b", ""))),
+        nested_txn(Op::RequestRange(range("z", ""))),
+        nested_txn(Op::RequestPut(put("z", NO_LEASE))),
+        nested_txn(Op::RequestDeleteRange(pb::DeleteRangeRequest {
+            prev_kv: true,
+            ..delete("b", "c")
+        })),
+        call("KV/Compact", pb::CompactionRequest { revision: 1, physical: false }),
+        call("Lease/LeaseRevoke", pb::LeaseRevokeRequest { id: LEASE }),
+        call("Lease/LeaseRevoke", pb::LeaseRevokeRequest { id: 99 }),
+        call("Lease/LeaseLeases", pb::LeaseLeasesRequest {}),
+        time_to_live(true),
+        time_to_live(false),
+    ]
+}
+
+fn administrative_calls() -> Vec<Call> {
+    vec![
+        status_only("Cluster/MemberList", pb::MemberListRequest::default()),
+        call("Cluster/MemberRemove", pb::MemberRemoveRequest { id: 1 }),
+        call("Cluster/MemberPromote", pb::MemberPromoteRequest { id: 1 }),
+        status_only("Maintenance/Status", pb::StatusRequest {}),
+        alarm(AlarmAction::Get),
+        alarm(AlarmAction::Deactivate),
+        call("Maintenance/Defragment", pb::DefragmentRequest {}),
+        status_only("Maintenance/Hash", pb::HashRequest {}),
+        status_only("Maintenance/HashKV", pb::HashKvRequest { revision: 0 }),
+        status_only("Maintenance/Snapshot", pb::SnapshotRequest {}),
+        call("Maintenance/MoveLeader", pb::MoveLeaderRequest { target_id: 1 }),
+        call("Auth/AuthStatus", pb::AuthStatusRequest {}),
+        enable(),
+        call("Auth/UserList", pb::AuthUserListRequest {}),
+        call("Auth/RoleList", pb::AuthRoleListRequest {}),
+        get_user("ann"),
+        get_user("root"),
+        get_role("few"),
+        get_role("root"),
+        revoke_role("root", "root"),
+        delete_user("root"),
+        delete_role("root"),
+    ]
+}
+
+/// A call of a method like `KV/Range`.
+fn call(method: &str, request: impl Message) -> Call {
+    let path = format!("/etcdserverpb.{method}");
+    Call { path, request: request.encode_to_vec().into(), is_comparable: true }
+}
+
+/// A call of which only the success or the error is compared.
+fn status_only(method: &str, request: impl Message) -> Call {
+    Call { is_comparable: false, ..call(method, request) }
+}
+
+fn bytes(text: &str) -> Bytes {
+    Bytes::copy_from_slice(text.as_bytes())
+}
+
+fn permission(perm_type: Type, key: &str, range_end: &str) -> Option<Permission> {
+    Some(Permission { perm_type: perm_type.into(), key: bytes(key), range_end: bytes(range_end) })
+}
+
+pub(super) fn enable() -> Call {
+    call("Auth/AuthEnable", pb::AuthEnableRequest {})
+}
+
+pub(super) fn disable() -> Call {
+    call("Auth/AuthDisable", pb::AuthDisableRequest {})
+}
+
+fn add_user(name: &str, password: Option<&str>) -> Call {
+    let request = pb::AuthUserAddRequest {
+        name: name.into(),
+        password: password.unwrap_or_default().into(),
+        options: Some(UserAddOptions { no_password: password.is_none() }),
+        ..Default::default()
+    };
+    call("Auth/UserAdd", request)
+}
+
+pub(super) fn delete_user(name: &str) -> Call {
+    call("Auth/UserDelete", pb::AuthUserDeleteRequest { name: name.into() })
+}
+
+fn change_password(name: &str, password: &str) -> Call {
+    let request = pb::AuthUserChangePasswordRequest {
+        name: name.into(),
+        password: password.into(),
+        ..Default::default()
+    };
+    call("Auth/UserChangePassword", request)
+}
+
+pub(super) fn delete_role(role: &str) -> Call {
+    call("Auth/RoleDelete", pb::AuthRoleDeleteRequest { role: role.into() })
+}
+
+pub(super) fn grant_role(user: &str, role: &str) -> Call {
+    let request = pb::AuthUserGrantRoleRequest { user: user.into(), role: role.into() };
+    call("Auth/UserGrantRole", request)
+}
+
+fn revoke_role(name: &str, role: &str) -> Call {
+    let request = pb::AuthUserRevokeRoleRequest { name: name.into(), role: role.into() };
+    call("Auth/UserRevokeRole", request)
+}
+
+fn add_role(name: &str) -> Call {
+    call("Auth/RoleAdd", pb::AuthRoleAddRequest { name: name.into() })
+}
+
+fn grant(role: &str, perm: Option<Permission>) -> Call {
+    let request = pb::AuthRoleGrantPermissionRequest { name: role.into(), perm };
+    call("Auth/RoleGrantPermission", request)
+}
+
+pub(super) fn revoke(role: &str, key: &str, range_end: &str) -> Call {
+    let request = pb::AuthRoleRevokePermissionRequest {
+        role: role.into(),
+        key: bytes(key),
+        range_end: bytes(range_end),
+    };
+    call("Auth/RoleRevokePermission", request)
+}
+
+fn get_user(name: &str) -> Call {
+    call("Auth/UserGet", pb::AuthUserGetRequest { name: name.into() })
+}
+
+fn get_role(role: &str) -> Call {
+    call("Auth/RoleGet", pb::AuthRoleGetRequest { role: role.into() })
+}
+
+pub(super) fn sign_in(name: &str, password: &str) -> Call {
+    let request = pb::AuthenticateRequest { name: name.into(), password: password.into() };
+    status_only("Auth/Authenticate", request)
+}
+
+pub(super) fn get(key: &str) -> Call {
+    call("KV/Range", range(key, ""))
+}
+
+fn range(key: &str, range_end: &str) -> pb::RangeRequest {
+    pb::RangeRequest { key: bytes(key), range_end: bytes(range_end), ..Default::default() }
+}
+
+fn put(key: &str, lease: i64) -> pb::PutRequest {
+    pb::PutRequest { key: bytes(key), value: bytes("v"), lease, ..Default::default() }
+}
+
+fn delete(key: &str, range_end: &str) -> pb::DeleteRangeRequest {
+    pb::DeleteRangeRequest { key: bytes(key), range_end: bytes(range_end), prev_kv: false }
+}
+
+/// A transaction that hides an operation in a branch that does not run, one level down.
+fn nested_txn(request: Op) -> Call {
+    let hidden = pb::RequestOp { request: Some(request) };
+    let inner = pb::TxnRequest { failure: vec![hidden], ..Default::default() };
+
+    let inner = pb::RequestOp { request: Some(Op::RequestTxn(inner)) };
+    call("KV/Txn", pb::TxnRequest { success: vec![inner], ..Default::default() })
+}
+
+fn time_to_live(keys: bool) -> Call {
+    status_only("Lease/LeaseTimeToLive", pb::LeaseTimeToLiveRequest { id: LEASE, keys })
+}
+
+fn alarm(action: AlarmAction) -> Call {
+    call("Maintenance/Alarm", pb::AlarmRequest { action: action.into(), ..Default::default() })
+}
+
+fn watch(key: &str, range_end: &str) -> Call {
+    let create = pb::WatchCreateRequest {
+        key: bytes(key),
+        range_end: bytes(range_end),
+        ..Default::default()
+    };
+    let request_union = Some(pb::watch_request::RequestUnion::CreateRequest(create));
+    call("Watch/Watch", pb::WatchRequest { request_union })
+}

@@ -1,0 +1,167 @@
+//! The ways in which the files of a member are damaged.
+
+use sim_machine::random::SimRng;
+use std::collections::BTreeMap;
+use std::fs::{self, File, OpenOptions};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::{fmt, io};
+
+const BLOCK_BYTES: u64 = 4096;
+/// The size of the end of a file, which is damaged more often than the rest.
+const TAIL_BYTES: u64 = 300;
+
+/// The contents of files, by their paths.
+pub(super) type Files = BTreeMap<PathBuf, Vec<u8>>;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Damage {
+    FlippedByte,
+    ZeroedBlock,
+    CutFile,
+    DeletedFile,
+    /// One file has the content that it had a moment ago.
+    OlderFile,
+    /// All files are as they were a moment ago.
+    OlderDirectory,
+}
+
+impl Damage {
+    const ALL: [Damage; 6] = [
+        Damage::FlippedByte,
+        Damage::ZeroedBlock,
+        Damage::CutFile,
+        Damage::DeletedFile,
+        Damage::OlderFile,
+        Damage::OlderDirectory,
+    ];
+
+    pub(super) fn draw(rng: &mut SimRng) -> Damage {
+        Damage::ALL[below(rng, Damage::ALL.len() as u64) as usize]
+    }
+
+    /// Damages a random place below `dir`, and describes that place. `older` is an earlier copy.
+    pub(super) fn apply(self, dir: &Path, older: &Files, rng: &mut SimRng) -> io::Result<String> {
+        let files = read_files(dir)?;
+        if self == Damage::OlderDirectory {
+            replace_files(&files, older)?;
+            return Ok("member".to_string());
+        }
+
+        let (path, bytes) = draw_file(files, rng);
+        let offset = draw_offset(&bytes, rng);
+        match self.apply_to_file(&path, &bytes, offset, older) {
+            Ok(()) => {
+                let name = path.strip_prefix(dir).unwrap_or(&path);
+                Ok(format!("{offset} of {}", name.display()))
+            }
+            // A running member has just removed the file.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => self.apply(dir, older, rng),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn apply_to_file(
+        self,
+        path: &Path,
+        bytes: &[u8],
+        offset: u64,
+        older: &Files,
+    ) -> io::Result<()> {
+        match self {
+            Damage::FlippedByte => {
+                let byte = bytes.get(offset as usize).unwrap_or(&0);
+                open(path)?.write_all_at(&[!byte], offset)
+            }
+            Damage::ZeroedBlock => {
+                let block_start = offset / BLOCK_BYTES * BLOCK_BYTES;
+                let length = (used_bytes(bytes) - block_start).min(BLOCK_BYTES);
+                open(path)?.write_all_at(&vec![0; length as usize], block_start)
+            }
+            Damage::CutFile => open(path)?.set_len(offset),
+            Damage::DeletedFile => fs::remove_file(path),
+            Damage::OlderFile | Damage::OlderDirectory => match older.get(path) {
+                Some(older_bytes) => fs::write(path, older_bytes),
+                // In the older copy, the file did not exist yet.
+                None => fs::remove_file(path),
+            },
+        }
+    }
+}
+
+impl fmt::Display for Damage {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Damage::FlippedByte => "flipped byte",
+            Damage::ZeroedBlock => "zeroed block",
+            Damage::CutFile => "cut file",
+            Damage::DeletedFile => "deleted file",
+            Damage::OlderFile => "older file",
+            Damage::OlderDirectory => "older directory",
+        })
+    }
+}
+
+/// The files below `dir`, except for the reserve.
+pub(super) fn read_files(dir: &Path) -> io::Result<Files> {
+    let mut files = Files::new();
+    for entry in fs::read_dir(dir)? {
+        let path = entry?.path();
+        if path.is_dir() {
+            files.append(&mut read_files(&path)?);
+            continue;
+        }
+
+        // A running member may remove a file before it is read.
+        if !path.ends_with("reserve")
+            && let Ok(bytes) = fs::read(&path)
+        {
+            files.insert(path, bytes);
+        }
+    }
+    Ok(files)
+}
+
+pub(super) fn below(rng: &mut SimRng, bound: u64) -> u64 {
+    rng.between(0, bound - 1)
+}
+
+/// Returns true with a probability of `percent`.
+pub(super) fn chance(rng: &mut SimRng, percent: u64) -> bool {
+    below(rng, 1000) < percent * 10
+}
+
+fn replace_files(present: &Files, older: &Files) -> io::Result<()> {
+    for path in present.keys() {
+        fs::remove_file(path)?;
+    }
+    for (path, bytes) in older {
+        fs::write(path, bytes)?;
+    }
+    Ok(())
+}
+
+/// A random file. In half of the cases, only those of the WAL are candidates.
+fn draw_file(mut files: Files, rng: &mut SimRng) -> (PathBuf, Vec<u8>) {
+    if chance(rng, 50) {
+        files.retain(|path, _| path.extension().is_some_and(|extension| extension == "wal"));
+    }
+
+    let index = below(rng, files.len() as u64) as usize;
+    files.into_iter().nth(index).expect("the index is below the count")
+}
+
+fn draw_offset(bytes: &[u8], rng: &mut SimRng) -> u64 {
+    let used = used_bytes(bytes);
+    if chance(rng, 70) { below(rng, used) } else { used - 1 - below(rng, used.min(TAIL_BYTES)) }
+}
+
+/// The size of a file without the zeros at its end, and at least 1.
+fn used_bytes(bytes: &[u8]) -> u64 {
+    let last_used = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
+    last_used as u64 + 1
+}
+
+fn open(path: &Path) -> io::Result<File> {
+    OpenOptions::new().write(true).open(path)
+}

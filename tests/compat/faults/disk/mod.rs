@@ -1,0 +1,117 @@
+//! Damages the files of one follower at a time, in a cluster of three under load, and checks the
+//! history of its clients. The member is killed before the damage or after it, and started again.
+//! Nothing else is done for it.
+//!
+//! `DETCD_ROUNDS` is the number of faults.
+
+mod damage;
+
+use crate::common::workload::clients::Observations;
+use crate::common::{grpc, settings, workload};
+use anyhow::{Context, Result};
+use damage::{Damage, below, chance};
+use detcd_proto::etcdserverpb as pb;
+use harness::Cluster;
+use pb::maintenance_client::MaintenanceClient;
+use sim_machine::random::SimRng;
+use std::collections::BTreeMap;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+const MEMBERS: usize = 3;
+const FLAGS: [&str; 3] = ["--snapshot-count=200", "--resident-bytes=0", "--election-timeout=3000"];
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
+/// The check of a history gets harder with each kill, so a new cluster starts after this many.
+const FAULTS_PER_CLUSTER: u64 = 10;
+
+/// How long members took until they served again.
+type RecoveryTimes = BTreeMap<Damage, Vec<Duration>>;
+
+pub(crate) fn run() -> Result<()> {
+    let seed: u64 = settings::value("DETCD_SEED", 1);
+    let fault_count: u64 = settings::value("DETCD_ROUNDS", 100);
+
+    let mut times = RecoveryTimes::new();
+    for done in (0..fault_count).step_by(FAULTS_PER_CLUSTER as usize) {
+        let count = FAULTS_PER_CLUSTER.min(fault_count - done);
+        test_one_cluster(seed * 1000 + done, count, &mut times)?;
+    }
+
+    for (damage, times) in &mut times {
+        times.sort();
+        let count = times.len();
+        let median = times[count / 2];
+        let longest = times[count - 1];
+        println!(
+            "{damage}: {count} faults, healed in {median:.1?} (median), at most {longest:.1?}"
+        );
+    }
+    Ok(())
+}
+
+fn test_one_cluster(seed: u64, fault_count: u64, times: &mut RecoveryTimes) -> Result<()> {
+    let mut cluster = Cluster::start(&settings::server(), MEMBERS, &FLAGS)?;
+    let urls = cluster.endpoints();
+    let observations = Observations::new();
+    let mut rng = SimRng::new(seed, "disk faults");
+
+    workload::run_during(&urls, seed, &observations, || {
+        (0..fault_count).try_for_each(|_| damage_a_follower(&mut cluster, &mut rng, times))
+    })?;
+
+    for member in 0..MEMBERS {
+        cluster.wait_ready(member, RECOVERY_TIMEOUT)?;
+    }
+    workload::check_cluster(&urls, &observations)
+}
+
+fn damage_a_follower(
+    cluster: &mut Cluster,
+    rng: &mut SimRng,
+    times: &mut RecoveryTimes,
+) -> Result<()> {
+    let followers = find_followers(&cluster.endpoints());
+    let victim = *followers.get(below(rng, 2) as usize).context("fewer than two followers")?;
+    let dir = cluster.members[victim].dir.join("member");
+
+    // The member goes on writing, so that this copy becomes an older state.
+    let older = damage::read_files(&dir)?;
+    sleep(Duration::from_millis(rng.between(500, 2000)));
+
+    let damage = Damage::draw(rng);
+    let is_damaged_while_running = damage != Damage::OlderDirectory && chance(rng, 30);
+    if !is_damaged_while_running {
+        cluster.kill(victim)?;
+    }
+    let place = damage.apply(&dir, &older, rng)?;
+    if is_damaged_while_running {
+        sleep(Duration::from_millis(500));
+        cluster.kill(victim)?;
+    }
+
+    let begin = Instant::now();
+    cluster.spawn(victim)?;
+    let ready = cluster.wait_ready(victim, RECOVERY_TIMEOUT);
+    let log = cluster.log(victim)?;
+    ready.with_context(|| format!("{damage} at {place}, with this log:\n{log}"))?;
+
+    let time = begin.elapsed();
+    let has_recovered = log.contains("has recovered what its disk had lost");
+    println!("m{victim}: {damage} at {place}: ready in {time:.1?}; recovery: {has_recovered}");
+    times.entry(damage).or_default().push(time);
+    Ok(())
+}
+
+fn find_followers(urls: &[String]) -> Vec<usize> {
+    (0..urls.len()).filter(|member| grpc::block_on(is_follower(&urls[*member]))).collect()
+}
+
+/// Whether the member responds, and knows a leader other than itself.
+async fn is_follower(url: &str) -> bool {
+    let Ok(channel) = grpc::connect(url).await else { return false };
+    let response = MaintenanceClient::new(channel).status(pb::StatusRequest {}).await;
+    let Ok(response) = response else { return false };
+
+    let status = response.into_inner();
+    status.leader != 0 && status.header.is_some_and(|header| header.member_id != status.leader)
+}

@@ -1,0 +1,49 @@
+//! Tests partitions of a real network: members are processes in network namespaces with packet
+//! filters between them, and the history of their clients is checked.
+//!
+//! A connected quorum must accept writes within a time limit. After the partition has healed, all
+//! members must accept writes and have the same state, each member must report all changes to a
+//! watcher, and the history must be linearizable. The test needs Linux, root and iproute2.
+//!
+//! `DETCD_HISTORIES` names a directory for the histories, which `tests/compat/judge` can check.
+//! `DETCD_ROUNDS` says how often each partition is repeated. If `DETCD_TEST_DIR` and
+//! `DETCD_TEST_KEEP` are set, the data and the logs of the members are kept there.
+
+mod members;
+mod partition;
+mod round;
+
+use super::network;
+use anyhow::{Result, ensure};
+use partition::Partition;
+use std::process::ExitCode;
+
+/// The variable that names the partition to a process that runs in its own namespaces.
+pub(crate) const INSIDE: &str = "DETCD_INSIDE_PARTITION";
+
+pub(crate) fn names() -> [&'static str; 6] {
+    Partition::ALL.map(Partition::name)
+}
+
+/// Tests one partition, in a copy of this process that calls `run_inside`.
+pub(crate) fn run(name: &str) -> Result<()> {
+    let status = network::in_namespaces()?.env(INSIDE, name).status()?;
+    ensure!(status.success(), "{status}; see the output above");
+    Ok(())
+}
+
+/// Tests one partition, and prints its faults.
+pub(crate) fn run_inside(name: &str) -> ExitCode {
+    let partition = Partition::ALL.into_iter().find(|partition| partition.name() == name);
+    let partition = partition.expect("the parent process has named it");
+
+    let faults = match network::build().and_then(|()| round::run(partition)) {
+        Ok(faults) => faults,
+        Err(error) => vec![error],
+    };
+
+    for fault in &faults {
+        println!("FAILED: {name}: {fault:#}");
+    }
+    if faults.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}

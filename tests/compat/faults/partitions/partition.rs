@@ -1,0 +1,76 @@
+//! The kinds of partitions: which links each one cuts, and which members must still accept writes.
+
+use crate::faults::network::{CLIENTS, Cut};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Partition {
+    /// The leader and the other members lose each other's packets.
+    LeaderAlone,
+    /// The leader loses the packets of the other members, but they get the leader's.
+    LeaderDeaf,
+    /// The other members lose the packets of the leader, but the leader gets theirs.
+    LeaderMute,
+    /// Two of five members on each side, and one member that both sides reach.
+    Bridge,
+    /// The leader is isolated again and again, each time for a fraction of a second.
+    Flapping,
+    /// The members reach each other, but the clients do not reach the leader.
+    ClientsCutOff,
+}
+
+impl Partition {
+    pub(super) const ALL: [Partition; 6] = [
+        Partition::LeaderAlone,
+        Partition::LeaderDeaf,
+        Partition::LeaderMute,
+        Partition::Bridge,
+        Partition::Flapping,
+        Partition::ClientsCutOff,
+    ];
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Partition::LeaderAlone => "leader-alone",
+            Partition::LeaderDeaf => "leader-deaf",
+            Partition::LeaderMute => "leader-mute",
+            Partition::Bridge => "bridge",
+            Partition::Flapping => "flapping",
+            Partition::ClientsCutOff => "clients-cut-off",
+        }
+    }
+
+    /// The size of the cluster.
+    pub(super) fn members(self) -> usize {
+        if self == Partition::Bridge { 5 } else { 3 }
+    }
+
+    /// The links that are cut.
+    pub(super) fn cuts(self, leader: usize) -> Vec<Cut> {
+        let others = self.others(leader);
+        match self {
+            Partition::LeaderAlone | Partition::Flapping => Cut::both_ways(&[leader], &others),
+            Partition::LeaderDeaf => Cut::one_way(&others, &[leader]),
+            Partition::LeaderMute => Cut::one_way(&[leader], &others),
+            // `others[1]` is the member that both sides reach.
+            Partition::Bridge => Cut::both_ways(&[leader, others[0]], &[others[2], others[3]]),
+            Partition::ClientsCutOff => Cut::both_ways(&[CLIENTS], &[leader]),
+        }
+    }
+
+    /// A quorum whose members reach each other and the clients.
+    pub(super) fn connected(self, leader: usize) -> Vec<usize> {
+        let others = self.others(leader);
+        match self {
+            Partition::Bridge => vec![leader, others[0], others[1]],
+            Partition::LeaderAlone
+            | Partition::LeaderDeaf
+            | Partition::LeaderMute
+            | Partition::Flapping
+            | Partition::ClientsCutOff => others,
+        }
+    }
+
+    fn others(self, leader: usize) -> Vec<usize> {
+        (0..self.members()).filter(|member| *member != leader).collect()
+    }
+}

@@ -1,0 +1,212 @@
+//! Measures what one sick member of three costs etcd's Go client, with etcd and with detcd. It
+//! makes the table of `docs/reference/sick-member.md`, which explains the faults and the columns.
+//!
+//! Each case runs in a copy of this process, in network and mount namespaces of its own. The test
+//! needs root, iproute2, strace, loop devices, `mkfs.ext4`, `DETCD_ETCD` and `DETCD_CLIENT`.
+//!
+//! | variable | effect |
+//! |---|---|
+//! | `DETCD_ROWS=full disk,leader: killed` | only the rows whose names contain one of these |
+//! | `DETCD_JOBS` | how many cases run side by side |
+//! | `DETCD_VERBOSE=true` | print the errors of the failed calls |
+//! | `REWRITE=1` | write the table into its page, if all rows were measured |
+
+mod fault;
+mod observer;
+mod table;
+mod testbed;
+
+use crate::common::settings;
+use crate::faults::network;
+use anyhow::{Result, ensure};
+use fault::{Fault, Injected};
+use observer::{Observation, Observer};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::process::{ExitCode, Stdio};
+use std::sync::Mutex;
+use std::time::Duration;
+use std::{fmt, thread};
+use testbed::{SICK, Testbed};
+
+/// The variable that names its case to a process that runs in its own namespaces.
+pub(crate) const INSIDE: &str = "DETCD_INSIDE_SICK_MEMBER";
+
+/// Twice the TTL of the leases, so that one which is not renewed has time to expire.
+const FAULT_DURATION: Duration = Duration::from_secs(20);
+
+/// What the sick member is when its fault begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+enum Role {
+    Follower,
+    Leader,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+enum Server {
+    Etcd,
+    Detcd,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+struct Row {
+    role: Role,
+    fault: Fault,
+}
+
+impl fmt::Display for Row {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.role {
+            Role::Follower => write!(f, "follower: {}", self.fault.name()),
+            Role::Leader => write!(f, "leader: {}", self.fault.name()),
+        }
+    }
+}
+
+type Case = (Row, Server);
+
+/// The result of one case.
+#[derive(Debug, Serialize, Deserialize)]
+struct Measurement {
+    during_fault: Observation,
+    /// Whether all members and all watches served again after the fault had ended.
+    has_recovered: bool,
+}
+
+type Measurements = BTreeMap<Case, Measurement>;
+
+pub(crate) fn run() -> Result<()> {
+    let filter = settings::value("DETCD_ROWS", String::new());
+    let rows = selected_rows(&filter);
+    assert!(!rows.is_empty(), "no row matches DETCD_ROWS={filter}");
+
+    let mut cases = Vec::new();
+    for row in &rows {
+        cases.push((*row, Server::Detcd));
+        if row.fault.reaches_etcd() {
+            cases.push((*row, Server::Etcd));
+        }
+    }
+    let measurements = measure_all(&cases);
+    let is_complete = measurements.len() == cases.len();
+
+    let table = table::render(&rows, &measurements);
+    println!("\n{table}");
+    if settings::should_rewrite() && filter.is_empty() && is_complete {
+        table::rewrite_page(&table)?;
+    }
+
+    let mut failures = Vec::new();
+    for row in rows {
+        let broken = broken_promises(row, &measurements);
+        failures.extend(broken.iter().map(|promise| format!("{row}: {promise}")));
+    }
+    if !is_complete {
+        failures.push("some cases could not be measured; see the output above".to_string());
+    }
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
+    Ok(())
+}
+
+fn selected_rows(filter: &str) -> Vec<Row> {
+    let roles = [Role::Follower, Role::Leader];
+    let rows = roles.into_iter().flat_map(|role| Fault::ALL.map(|fault| Row { role, fault }));
+    rows.filter(|row| filter.split(',').any(|part| row.to_string().contains(part))).collect()
+}
+
+fn broken_promises(row: Row, measurements: &Measurements) -> Vec<&'static str> {
+    let mut broken = Vec::new();
+    let Some(detcd) = measurements.get(&(row, Server::Detcd)) else { return broken };
+    let Observation { puts, reads, lost_leases, .. } = &detcd.during_fault;
+
+    let last_served = Duration::from_millis(puts.last_served_ms.min(reads.last_served_ms));
+    if last_served < FAULT_DURATION * 3 / 4 {
+        broken.push("no put, or no read, was served in the last quarter of the fault");
+    }
+    if !detcd.has_recovered {
+        broken.push("a member or a watch did not serve again after the fault");
+    }
+
+    let etcd = measurements.get(&(row, Server::Etcd));
+    let lost_with_etcd = etcd.map_or(0, |etcd| etcd.during_fault.lost_leases);
+    if row.role == Role::Follower && *lost_leases > lost_with_etcd {
+        broken.push("leases were lost that etcd keeps");
+    }
+    broken
+}
+
+/// Cases mostly wait, so more of them run at once than there are cores.
+fn measure_all(cases: &[Case]) -> Measurements {
+    let queue = &Mutex::new(cases.iter());
+    let jobs = settings::value("DETCD_JOBS", 6);
+    thread::scope(|scope| {
+        let workers: Vec<_> = (0..jobs).map(|_| scope.spawn(|| measure_queued(queue))).collect();
+        workers.into_iter().flat_map(|worker| worker.join().unwrap()).collect()
+    })
+}
+
+fn measure_queued(queue: &Mutex<std::slice::Iter<'_, Case>>) -> Measurements {
+    let mut measurements = Measurements::new();
+    loop {
+        let Some(&(row, server)) = queue.lock().unwrap().next() else { return measurements };
+        match measure_in_namespaces((row, server)) {
+            Ok(measurement) => {
+                if settings::is_verbose() {
+                    println!("{row} ({server:?}): {measurement:?}");
+                }
+                measurements.insert((row, server), measurement);
+            }
+            Err(error) => println!("{row} ({server:?}) was not measured: {error:#}"),
+        }
+    }
+}
+
+/// Starts the copy of this process that calls `run_inside`.
+fn measure_in_namespaces(case: Case) -> Result<Measurement> {
+    let mut command = network::in_namespaces()?;
+    command.env(INSIDE, serde_json::to_string(&case)?).stderr(Stdio::inherit());
+
+    let output = command.output()?;
+    ensure!(output.status.success(), "{}", output.status);
+    Ok(serde_json::from_slice(&output.stdout)?)
+}
+
+/// Measures one case, and prints the result as JSON.
+pub(crate) fn run_inside(case: &str) -> ExitCode {
+    let (row, server) = serde_json::from_str(case).expect("the parent process wrote it");
+    match measure(row, server) {
+        Ok(measurement) => {
+            println!("{}", serde_json::to_string(&measurement).unwrap());
+            ExitCode::SUCCESS
+        }
+        Err(error) => {
+            eprintln!("{row} ({server:?}): {error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+fn measure(row: Row, server: Server) -> Result<Measurement> {
+    let binary = match server {
+        Server::Etcd => settings::tool("DETCD_ETCD")?,
+        Server::Detcd => settings::server(),
+    };
+    let mut testbed = Testbed::new(&binary)?;
+    row.fault.prepare(&mut testbed)?;
+    testbed.start()?;
+
+    let mut observer = Observer::spawn(&testbed)?;
+    observer.prepare(if row.role == Role::Leader { SICK } else { SICK + 1 })?;
+
+    observer.start()?;
+    let injected = Injected::begin(row.fault, &mut testbed)?;
+    thread::sleep(FAULT_DURATION);
+    let during_fault = observer.stop()?;
+
+    injected.end(&mut testbed, &mut observer)?;
+    let recovery = observer.await_recovery();
+    if let Err(error) = &recovery {
+        eprintln!("{row} ({server:?}): {error:#}");
+    }
+    Ok(Measurement { during_fault, has_recovered: recovery.is_ok() })
+}

@@ -1,0 +1,97 @@
+//! Controls the Go client, `go/observer.go`, by commands on its standard input.
+
+use super::testbed::{CA_FILE, Testbed};
+use crate::common::settings;
+use anyhow::{Context, Result};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader, Write};
+use std::process::{Child, ChildStdout, Command, Stdio};
+
+/// When `timeout` ends a client that hangs. A case usually needs half a minute.
+const TIMEOUT: &str = "240s";
+
+/// What the client saw between `start` and `stop`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Observation {
+    pub(super) puts: Calls,
+    pub(super) reads: Calls,
+    pub(super) lost_leases: u64,
+    /// The longest time for which one of the watches got no event.
+    pub(super) silence_ms: u64,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Calls {
+    pub(super) made: u64,
+    pub(super) failed: u64,
+    /// How often each error occurred.
+    errors: BTreeMap<String, u64>,
+    /// When the last successful call began, counted from `start`.
+    pub(super) last_served_ms: u64,
+}
+
+/// The client's process. It ends with its input, when this value is dropped.
+pub(super) struct Observer {
+    process: Child,
+    replies: BufReader<ChildStdout>,
+}
+
+impl Observer {
+    pub(super) fn spawn(testbed: &Testbed) -> Result<Observer> {
+        let mut process = Command::new("timeout")
+            .arg(TIMEOUT)
+            .arg(settings::tool("DETCD_CLIENT")?)
+            .args(["observe", &testbed.cluster.endpoints().join(",")])
+            .env("SSL_CERT_FILE", CA_FILE)
+            // By default, the client logs a warning for each failed call.
+            .env("ETCD_CLIENT_DEBUG", "error")
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()?;
+        let replies = BufReader::new(process.stdout.take().expect("it is a pipe"));
+        Ok(Observer { process, replies })
+    }
+
+    /// Opens watches and keep-alive streams on every member, and moves leadership to this one.
+    pub(super) fn prepare(&mut self, leader: usize) -> Result<()> {
+        self.ask(&format!("prepare {leader}"))
+    }
+
+    /// Starts the puts and reads.
+    pub(super) fn start(&mut self) -> Result<()> {
+        self.ask("start")
+    }
+
+    /// Makes no more calls, and waits for the open ones.
+    pub(super) fn stop(&mut self) -> Result<Observation> {
+        self.ask("stop")
+    }
+
+    /// Tells the cluster a new peer URL of the sick member.
+    pub(super) fn update_peer_url(&mut self, url: &str) -> Result<()> {
+        self.ask(&format!("update-peer-url {url}"))
+    }
+
+    /// Waits until every member serves a put and a read, and every watch gets an event.
+    pub(super) fn await_recovery(&mut self) -> Result<()> {
+        self.ask("await-recovery")
+    }
+
+    fn ask<T: DeserializeOwned>(&mut self, command: &str) -> Result<T> {
+        writeln!(self.process.stdin.as_mut().expect("it is a pipe"), "{command}")?;
+
+        // After a failure, the line is the error's text.
+        let mut reply = String::new();
+        self.replies.read_line(&mut reply)?;
+        serde_json::from_str(&reply).with_context(|| format!("{command}: {reply:?}"))
+    }
+}
+
+impl Drop for Observer {
+    fn drop(&mut self) {
+        // Waiting closes its input first.
+        drop(self.process.wait());
+    }
+}

@@ -1,0 +1,196 @@
+//! Sends generated requests unchanged by gRPC and by HTTP, and returns the responses as bytes.
+
+use super::draw::{Form, Fuzzed};
+use crate::common::grpc;
+use crate::common::raw::Raw;
+use futures::{StreamExt, stream};
+use prost::bytes::Bytes;
+use std::io;
+use std::time::Duration;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+use tonic::client::Grpc;
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+/// Limit for the messages that are read from a stream. No call here needs more.
+const MESSAGES_MAX: usize = 10_000;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The response of a server, as a code, a text and bytes.
+#[derive(Clone, Debug)]
+pub(super) struct Response {
+    pub(super) code: Code,
+    pub(super) text: String,
+    /// The first message of the response, in the same format as the request.
+    pub(super) message: Bytes,
+}
+
+/// A client of one member with a connection for each form.
+pub(super) struct Client {
+    address: String,
+    channel: Channel,
+    http: Option<BufReader<TcpStream>>,
+}
+
+impl Client {
+    /// A client of the member at this address, `http://HOST:PORT`.
+    pub(super) fn new(url: &str) -> Client {
+        let channel = grpc::endpoint(url).connect_timeout(CONNECT_TIMEOUT).connect_lazy();
+        Client { address: url.replace("http://", ""), channel, http: None }
+    }
+
+    /// Sends a request and waits for the end of its response, or for the first message of a call
+    /// that never ends. Dropping the future cancels the call.
+    pub(super) async fn send(&mut self, fuzzed: &Fuzzed) -> Response {
+        match &fuzzed.form {
+            Form::Grpc(messages) => self.send_grpc(fuzzed, messages.clone()).await,
+            Form::Json { path, body } => {
+                match self.send_json(path, body, fuzzed.may_wait()).await {
+                    Ok(response) => response,
+                    Err(error) => refused(&Status::unavailable(error.to_string())),
+                }
+            }
+        }
+    }
+
+    async fn send_grpc(&mut self, fuzzed: &Fuzzed, messages: Vec<Bytes>) -> Response {
+        let path = format!("/{}", fuzzed.full_name()).parse().expect("names make a path");
+        let mut client = Grpc::new(self.channel.clone()).max_decoding_message_size(usize::MAX);
+        if let Err(error) = client.ready().await {
+            return refused(&Status::unavailable(error.to_string()));
+        }
+
+        let rest = if fuzzed.open { stream::pending().boxed() } else { stream::empty().boxed() };
+        let requests = tonic::Request::new(stream::iter(messages).chain(rest));
+        let mut responses = match client.streaming(requests, path, Raw).await {
+            Ok(response) => response.into_inner(),
+            Err(status) => return refused(&status),
+        };
+
+        let mut first = None;
+        for _ in 0..MESSAGES_MAX {
+            match responses.message().await {
+                Ok(Some(message)) => first = first.or(Some(message)),
+                Ok(None) => break,
+                Err(status) => return refused(&status),
+            }
+            if fuzzed.may_wait() {
+                break;
+            }
+        }
+        Response { code: Code::Ok, text: String::new(), message: first.unwrap_or_default() }
+    }
+
+    /// Sends a POST. Reads only one line of a chunked response that may never end. A failed or
+    /// cancelled request closes the connection.
+    async fn send_json(
+        &mut self,
+        path: &str,
+        body: &Bytes,
+        may_wait: bool,
+    ) -> io::Result<Response> {
+        let mut http = match self.http.take() {
+            Some(http) => http,
+            None => BufReader::new(TcpStream::connect(&self.address).await?),
+        };
+
+        let request_head = format!(
+            "POST {path} HTTP/1.1\r\nhost: {}\r\ncontent-length: {}\r\n\r\n",
+            self.address,
+            body.len()
+        );
+        http.get_mut().write_all(&[request_head.as_bytes(), body].concat()).await?;
+
+        let head = read_head(&mut http).await?;
+        let message = match head.content_length {
+            Some(length) => {
+                let mut message = vec![0; length];
+                http.read_exact(&mut message).await?;
+                message
+            }
+            None => read_chunks(&mut http, may_wait).await?,
+        };
+
+        let may_have_more = may_wait && head.content_length.is_none();
+        if !head.closes_connection && !may_have_more {
+            self.http = Some(http);
+        }
+        Ok(json_response(head.status, message.into()))
+    }
+}
+
+fn refused(status: &Status) -> Response {
+    Response { code: status.code(), text: status.message().to_string(), message: Bytes::new() }
+}
+
+/// What the client needs of the status line and the headers of a response.
+struct Head {
+    status: u16,
+    /// None if the body comes in chunks.
+    content_length: Option<usize>,
+    closes_connection: bool,
+}
+
+async fn read_head(http: &mut BufReader<TcpStream>) -> io::Result<Head> {
+    let mut lines = Vec::new();
+    loop {
+        let mut line = String::new();
+        if http.read_line(&mut line).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        if line.trim().is_empty() {
+            break;
+        }
+        lines.push(line.trim().to_lowercase());
+    }
+
+    let status = lines.first().and_then(|line| line.split(' ').nth(1)?.parse().ok());
+    let length = lines.iter().find_map(|line| line.strip_prefix("content-length:"));
+    Ok(Head {
+        status: status.ok_or(io::ErrorKind::InvalidData)?,
+        content_length: length.and_then(|length| length.trim().parse().ok()),
+        closes_connection: lines.iter().any(|line| line.replace(' ', "") == "connection:close"),
+    })
+}
+
+/// Reads all chunks of a body, or only those of its first line.
+async fn read_chunks(
+    http: &mut BufReader<TcpStream>,
+    only_first_line: bool,
+) -> io::Result<Vec<u8>> {
+    let mut message = Vec::new();
+    loop {
+        // A chunk is a line with its length in hexadecimal, then its data, and then CRLF.
+        let mut line = String::new();
+        http.read_line(&mut line).await?;
+        let length =
+            usize::from_str_radix(line.trim(), 16).map_err(|_| io::ErrorKind::InvalidData)?;
+
+        let mut chunk = vec![0; length + "\r\n".len()];
+        http.read_exact(&mut chunk).await?;
+        message.extend_from_slice(&chunk[..length]);
+
+        if length == 0 || (only_first_line && message.ends_with(b"\n")) {
+            return Ok(message);
+        }
+    }
+}
+
+/// The gateway puts the code and the text of a refusal into the body.
+fn json_response(status: u16, message: Bytes) -> Response {
+    if status == 200 {
+        return Response { code: Code::Ok, text: String::new(), message };
+    }
+
+    // The refusal of a stream is wrapped in `error`. Otherwise, `error` may be the text.
+    let body: serde_json::Value = serde_json::from_slice(&message).unwrap_or_default();
+    let error = if body["error"].is_object() { &body["error"] } else { &body };
+
+    let code = error["code"].as_i64().map_or(Code::Unknown, |code| Code::from(code as i32));
+    let text = match error["message"].as_str().or(error["error"].as_str()) {
+        Some(text) => text.to_string(),
+        None => format!("status {status}"),
+    };
+    Response { code, text, message }
+}

@@ -1,0 +1,175 @@
+//! The fuzzed clients of the storm, which send their requests at the same time.
+
+use super::client::Client;
+use super::draw::{Fuzzed, Generator};
+use super::monitor;
+use super::options::Options;
+use crate::common::grpc::block_on;
+use anyhow::Result;
+use harness::Cluster;
+use sim_fuzzers::requests::Known;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::time::Duration;
+use tonic::Code;
+
+/// Limit for the response to a call that must get one.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+/// The same for a request that is sent again, to see whether it ends a member.
+const REPLAY_TIMEOUT: Duration = Duration::from_millis(500);
+/// The number of recent requests that are kept, to find the one that ended a member.
+const RECENT_MAX: usize = 300;
+/// The time between two checks of the processes.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The data that the fuzzed clients share.
+pub(super) struct Fuzzers<'a> {
+    options: &'a Options,
+    generator: Generator,
+    known: &'a Known,
+    next_number: AtomicU64,
+    is_aborted: AtomicBool,
+    recent_numbers: Mutex<VecDeque<u64>>,
+    /// How often each code was returned.
+    codes: Mutex<BTreeMap<String, u64>>,
+    unanswered: AtomicUsize,
+}
+
+impl<'a> Fuzzers<'a> {
+    pub(super) fn new(options: &'a Options, known: &'a Known) -> Fuzzers<'a> {
+        Fuzzers {
+            options,
+            generator: Generator::new(options.seed),
+            known,
+            next_number: AtomicU64::new(options.numbers.start),
+            is_aborted: AtomicBool::new(false),
+            recent_numbers: Mutex::default(),
+            codes: Mutex::default(),
+            unanswered: AtomicUsize::new(0),
+        }
+    }
+
+    /// Sends all requests, spread over these members.
+    pub(super) async fn run(&self, urls: &[String]) {
+        let clients = urls.iter().cycle().take(self.options.at_once);
+        futures::future::join_all(clients.map(|url| self.run_client(url))).await;
+    }
+
+    /// Tells the clients to send no more requests, because a member has ended.
+    pub(super) fn abort(&self) {
+        self.is_aborted.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn is_aborted(&self) -> bool {
+        self.is_aborted.load(Ordering::Relaxed)
+    }
+
+    /// The number of calls that should have got a response and did not.
+    pub(super) fn unanswered_count(&self) -> usize {
+        self.unanswered.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn print(&self, duration: Duration) {
+        let codes = self.codes.lock().expect("no panic here");
+        for (code, count) in codes.iter() {
+            println!("{count:>9} {code}");
+        }
+
+        let Options { seed, numbers, .. } = self.options;
+        let done = self.next_number.load(Ordering::Relaxed).min(numbers.end) - numbers.start;
+        let sent: u64 = codes.values().sum();
+        let seconds = duration.as_secs_f64();
+        println!("seed {seed}: {done} fuzzed requests, sent {sent} times, in {seconds:.0} s");
+    }
+
+    /// Sends the recent requests again, one by one to a new member, and prints those that end it.
+    pub(super) fn find_fatal_requests(&self) -> Result<()> {
+        let Options { binary, seed, .. } = self.options;
+        let mut cluster = Cluster::start(binary, 1, &[])?;
+        let numbers = self.recent_numbers.lock().expect("no panic here").clone();
+
+        println!("the last requests, each by itself:");
+        for number in numbers {
+            let request = self.generator.draw(number, self.known);
+            block_on(async {
+                let mut client = Client::new(&cluster.members[0].client_url);
+                drop(tokio::time::timeout(REPLAY_TIMEOUT, client.send(&request)).await);
+            });
+            std::thread::sleep(POLL_INTERVAL);
+
+            if let Ok(Some(index)) = cluster.find_ended() {
+                let cause = monitor::cause_of_exit(&cluster, index);
+                println!("ENDS A MEMBER: {}\n  {cause}", request.describe());
+                println!("  again: DETCD_SEED={seed} DETCD_FROM={number} DETCD_REQUESTS=1");
+                cluster = Cluster::start(binary, 1, &[])?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends one request after the other to one member.
+    async fn run_client(&self, url: &str) {
+        let mut client = Client::new(url);
+        while !self.is_aborted() {
+            let number = self.next_number.fetch_add(1, Ordering::Relaxed);
+            if number >= self.options.numbers.end {
+                return;
+            }
+
+            let request = self.generator.draw(number, self.known);
+            if !self.options.includes(request.method.name()) {
+                continue;
+            }
+            if self.options.is_verbose {
+                println!("{}", request.describe());
+            }
+
+            self.remember(number);
+            for cancel_after in &request.timeouts {
+                let code = self.send(&mut client, &request, *cancel_after).await;
+                let label = code.map_or("given up".to_string(), |code| format!("{code:?}"));
+                *self.codes.lock().expect("no panic here").entry(label).or_default() += 1;
+            }
+        }
+    }
+
+    fn remember(&self, number: u64) {
+        let mut numbers = self.recent_numbers.lock().expect("no panic here");
+        numbers.push_back(number);
+        if numbers.len() > RECENT_MAX {
+            numbers.pop_front();
+        }
+    }
+
+    /// Sends a request once, and returns the code of its response. Without `cancel_after`, a
+    /// missing response is a fault.
+    async fn send(
+        &self,
+        client: &mut Client,
+        request: &Fuzzed,
+        cancel_after: Option<Duration>,
+    ) -> Option<Code> {
+        let timeout = cancel_after.unwrap_or(RESPONSE_TIMEOUT);
+        let Ok(response) = tokio::time::timeout(timeout, client.send(request)).await else {
+            if self.options.is_verbose {
+                println!("request {}: given up", request.number);
+            }
+            if cancel_after.is_none() && !self.is_aborted() {
+                self.unanswered.fetch_add(1, Ordering::Relaxed);
+                println!("FAULT: no response within {RESPONSE_TIMEOUT:?}: {}", request.describe());
+            }
+            return None;
+        };
+
+        if self.options.is_verbose {
+            println!("request {}: {:?} {}", request.number, response.code, response.text);
+        }
+
+        // The member may have ended. Then this request must stay among the recent ones.
+        if response.code == Code::Unavailable {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Some(response.code)
+    }
+}

@@ -1,0 +1,50 @@
+//! The settings of the fuzzed tests, from environment variables.
+
+use crate::common::settings::{self, value};
+use std::ops::Range;
+use std::path::PathBuf;
+
+pub(super) struct Options {
+    /// The server under test: detcd, or another one to check the test itself.
+    pub(super) binary: PathBuf,
+    /// The numbers of the requests that are sent.
+    pub(super) numbers: Range<u64>,
+    pub(super) members: usize,
+    pub(super) seed: u64,
+    /// The number of fuzzed requests that run at the same time.
+    pub(super) at_once: usize,
+    /// How long the ordinary clients run alone first, in seconds.
+    pub(super) alone_s: u64,
+    /// The highest allowed time for a response to `/version`.
+    pub(super) version_ms_max: u64,
+    /// The highest allowed memory of one member.
+    pub(super) memory_mib_max: u64,
+    /// Whether each request is printed.
+    pub(super) is_verbose: bool,
+    /// The names of calls that are not made, separated by commas.
+    without: String,
+}
+
+impl Options {
+    pub(super) fn read() -> Options {
+        let first: u64 = value("DETCD_FROM", 0);
+        let count: u64 = value("DETCD_REQUESTS", 20_000);
+        Options {
+            binary: settings::server(),
+            numbers: first..first + count,
+            members: value("DETCD_MEMBERS", 3),
+            seed: value("DETCD_SEED", 1),
+            at_once: value("DETCD_AT_ONCE", 32),
+            alone_s: value("DETCD_ALONE_S", 5),
+            version_ms_max: value("DETCD_VERSION_MS_MAX", 100),
+            memory_mib_max: value("DETCD_MEMORY_MIB_MAX", 1024),
+            is_verbose: settings::is_verbose(),
+            without: value("DETCD_WITHOUT", String::new()),
+        }
+    }
+
+    /// Whether requests of this call are sent.
+    pub(super) fn includes(&self, call: &str) -> bool {
+        !self.without.split(',').any(|name| name == call)
+    }
+}

@@ -1,0 +1,99 @@
+//! Foreign implementations of HTTP/2 against ours: a conformance suite, two clients and a proxy.
+//! Each of them checks the responses itself.
+
+pub(crate) mod gateway;
+pub(crate) mod nginx;
+
+use crate::common::certificates;
+use crate::common::settings::{self, tool};
+use anyhow::{Context, Result, ensure};
+use harness::Cluster;
+use nginx::Nginx;
+use std::path::Path;
+use std::process::Command;
+
+/// All but `http2/3.5/2`: after an invalid preface, a port that also speaks HTTP/1 responds in it.
+const SECTIONS: &str = "generic hpack http2/3.5/1 http2/4 http2/5 http2/6 http2/7 http2/8";
+
+/// It reads the body of a POST first. An earlier response would race with the cases about bodies.
+const PATH: &str = "/v3/kv/range";
+
+/// Runs h2spec, with TLS and without.
+pub(crate) fn h2spec() -> Result<()> {
+    let h2spec = tool("DETCD_H2SPEC")?;
+    let certificates = certificates(None)?;
+    let secure = certificates.start(&settings::server(), 1, false)?;
+    let plain = start_member()?;
+
+    run_h2spec(&h2spec, plain, &[])?;
+    run_h2spec(&h2spec, secure, &["--tls", "--insecure"])
+}
+
+fn run_h2spec(h2spec: &Path, cluster: Cluster, flags: &[&str]) -> Result<()> {
+    let address = address(&cluster);
+    let (host, port) = address.split_once(':').expect("it has a port");
+
+    let mut command = Command::new(h2spec);
+    command
+        .args(["--host", host, "--port", port, "--path", PATH, "--timeout", "10"])
+        .args(flags)
+        .args(SECTIONS.split(' '));
+    run(&mut command)
+}
+
+/// Runs grpc-java with both of its transports.
+pub(crate) fn java() -> Result<()> {
+    let jars = tool("DETCD_JARS")?.join("*");
+    let cluster = start_member()?;
+
+    for transport in ["okhttp", "netty"] {
+        let words = ["tests/compat/java/Client.java", transport, &address(&cluster)];
+        run(Command::new("java").arg("-cp").arg(&jars).args(words))?;
+    }
+    Ok(())
+}
+
+/// Runs @grpc/grpc-js.
+pub(crate) fn node() -> Result<()> {
+    let cluster = start_member()?;
+    node_client(&address(&cluster))
+}
+
+/// Runs the same client through nginx, which reuses its connections to the member.
+pub(crate) fn nginx() -> Result<()> {
+    let cluster = start_member()?;
+    let member = address(&cluster);
+
+    let directives = format!(
+        "client_max_body_size 0;
+         upstream member {{ server {member}; keepalive 16; }}
+         server {{ listen ADDRESS http2; location / {{ grpc_pass grpc://member; }} }}"
+    );
+    let nginx = Nginx::start(&tool("DETCD_NGINX")?, &directives)?;
+
+    node_client(&nginx.address)
+}
+
+fn node_client(address: &str) -> Result<()> {
+    let modules = tool("DETCD_NODE_MODULES")?;
+    let mut command = Command::new("node");
+    command.args(["tests/compat/node/client.js", address]).env("NODE_PATH", modules);
+    run(&mut command)
+}
+
+fn start_member() -> Result<Cluster> {
+    Ok(Cluster::start(&settings::server(), 1, &[])?)
+}
+
+/// The host and the port for clients.
+fn address(cluster: &Cluster) -> String {
+    let (_, address) = cluster.members[0].client_url.split_once("://").expect("it is a URL");
+    address.to_string()
+}
+
+/// Runs a program, whose output goes to that of the test.
+fn run(command: &mut Command) -> Result<()> {
+    let status = command.status().with_context(|| format!("starting {command:?}"))?;
+    ensure!(status.success(), "{command:?}: {status}");
+    Ok(())
+}

@@ -1,0 +1,67 @@
+//! A real nginx in front of a member.
+
+use harness::{free_ports, retry, scratch_dir};
+use std::fs;
+use std::io::{self, BufReader, Write};
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+use std::time::Duration;
+
+/// Every step takes less time, unless it hangs.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A running nginx. Dropping it ends the process, and removes its directory.
+pub(crate) struct Nginx {
+    /// Its host and port.
+    pub(crate) address: String,
+    process: Child,
+    dir: PathBuf,
+}
+
+impl Nginx {
+    /// Starts it with these directives of the `http` block, in which `ADDRESS` stands for its own.
+    pub(crate) fn start(binary: &Path, directives: &str) -> io::Result<Nginx> {
+        let dir = scratch_dir("nginx")?;
+        let address = format!("127.0.0.1:{}", free_ports(1)?[0]);
+        let directives = directives.replace("ADDRESS", &address);
+
+        // By default, nginx keeps these files in directories that only root can write.
+        let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
+        let paths = paths.map(|name| format!("{name}_temp_path {name};")).concat();
+        let config = format!(
+            "daemon off; master_process off; pid nginx.pid; events {{ worker_connections 2048; }}
+             http {{ {paths} access_log off; {directives} }}"
+        );
+        fs::write(dir.join("nginx.conf"), config)?;
+
+        let mut command = Command::new(binary);
+        command.args(["-e", "stderr", "-c", "nginx.conf", "-p"]).arg(&dir);
+        let nginx = Nginx { address, process: command.spawn()?, dir };
+
+        retry(TIMEOUT, || nginx.connect())?;
+        Ok(nginx)
+    }
+
+    pub(super) fn connect(&self) -> io::Result<TcpStream> {
+        let stream = TcpStream::connect(&self.address)?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        Ok(stream)
+    }
+
+    /// Sends a request. Returns the connection, on which the response arrives.
+    pub(super) fn post(&self, path: &str, body: &str) -> io::Result<BufReader<TcpStream>> {
+        let mut stream = self.connect()?;
+        let headers = format!("Host: nginx\r\nContent-Length: {}\r\n", body.len());
+        write!(stream, "POST {path} HTTP/1.1\r\n{headers}\r\n{body}")?;
+        Ok(BufReader::new(stream))
+    }
+}
+
+impl Drop for Nginx {
+    fn drop(&mut self) {
+        drop(self.process.kill());
+        drop(self.process.wait());
+        drop(fs::remove_dir_all(&self.dir));
+    }
+}

@@ -1,0 +1,80 @@
+//! Types the commands of the documentation, and looks for the output that it shows.
+//!
+//! Each page is one shell, in a directory, a network and a list of processes of its own.
+
+use super::markdown::{self, Example};
+use crate::common::settings;
+use anyhow::{Result, bail, ensure};
+use harness::{ShellSession, scratch_dir};
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::{env, fs};
+
+/// The pages in `docs/tutorials` and `docs/operations` whose commands are run.
+pub(crate) const PAGES: [&str; 11] = [
+    "first-cluster",
+    "secure",
+    "outages",
+    "backups",
+    "undo",
+    "members",
+    "upgrades",
+    "diagnose",
+    "migration",
+    "monitoring",
+    "patroni",
+];
+const TIMEOUT_SECONDS: &str = "120";
+
+pub(crate) fn check(page: &str) -> Result<()> {
+    let binaries = [settings::tool("DETCD_ETCD")?, settings::tool("DETCD_ETCDCTL")?];
+    let examples = markdown::examples(&fs::read_to_string(find_page(page))?);
+    ensure!(!examples.is_empty(), "it has no commands");
+
+    let dir = scratch_dir("page")?;
+    let outcome = run(&examples, &dir, &binaries);
+    fs::remove_dir_all(dir)?;
+    outcome
+}
+
+/// Runs all examples in one shell, which finds this build and these binaries. An error contains
+/// what was printed.
+pub(super) fn run(examples: &[Example], dir: &Path, binaries: &[PathBuf]) -> Result<()> {
+    let script = ShellSession::script(examples.iter().map(|example| &example.commands));
+
+    // Everything that the page starts ends with it, and it finds all ports free.
+    let mut shell = Command::new("unshare");
+    shell
+        .args(["--user", "--map-root-user", "--net", "--pid", "--fork", "--kill-child"])
+        .args(["--mount-proc", "timeout", TIMEOUT_SECONDS, "bash", "-c"])
+        .arg(format!("ip link set lo up\nset -e\n{script}"))
+        .env("PATH", search_path(binaries)?)
+        .env("ETCDCTL_API", "3")
+        .current_dir(dir);
+    let session = ShellSession::record(&mut shell)?;
+
+    for (index, example) in examples.iter().enumerate() {
+        let output = session.steps.get(index).map_or("", String::as_str);
+        if let Some(line) = example.missing_line(output) {
+            bail!("{line:?} is not printed\n{}", session.shell);
+        }
+    }
+    ensure!(session.shell.status.success(), "{}", session.shell);
+    Ok(())
+}
+
+fn find_page(page: &str) -> PathBuf {
+    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs");
+    let paths = ["tutorials", "operations"].map(|part| docs.join(format!("{part}/{page}.md")));
+    paths.into_iter().find(|path| path.exists()).expect("each of PAGES is in one of these")
+}
+
+/// `PATH`, with the directories of these binaries and of this build in front.
+fn search_path(binaries: &[PathBuf]) -> Result<OsString> {
+    let binaries = binaries.iter().map(PathBuf::as_path).chain([settings::this_build()]);
+    let mut dirs: Vec<PathBuf> = binaries.filter_map(Path::parent).map(Path::to_path_buf).collect();
+
+    dirs.extend(env::split_paths(&env::var_os("PATH").unwrap_or_default()));
+    Ok(env::join_paths(dirs)?)
+}

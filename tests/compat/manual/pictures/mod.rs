@@ -1,0 +1,190 @@
+//! Makes the pictures of the manual from real runs, with Chromium: `top` on a healthy cluster and
+//! in an outage, the timeline of that outage and of a simulated one, and the live page.
+//!
+//! They go to `target/pictures`. `REWRITE=1` copies those that the manual shows to `docs/images`.
+
+mod chromium;
+mod screen;
+
+use crate::common::settings;
+use anyhow::Result;
+use chromium::Size;
+use detcd_client::{Client, Config};
+use detcd_proto::etcdserverpb::{PutRequest, RangeRequest};
+use harness::simulator::simulator;
+use harness::terminal::Terminal;
+use harness::{Cluster, Run, detcdctl, detcdutl, faults, free_ports, scratch_dir};
+use std::path::Path;
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+use std::{fs, thread};
+use tokio::runtime::Runtime;
+
+const INCIDENT: &str = "no-leader-majority-down";
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
+const ROWS: u16 = 24;
+/// Long enough to fill the charts of a narrow screen.
+const HEALTHY_TIME: Duration = Duration::from_secs(30);
+/// The beginnings of the first line of `top`.
+const HEALTHY_SUMMARY: &str = "3 of 3 members respond, led by";
+const OUTAGE_SUMMARY: &str = "1 of 3 members respond, no leader";
+
+/// A client that writes and reads keys with one prefix.
+struct Load {
+    prefix: &'static str,
+    pause_ms: u64,
+}
+
+const LOADS: [Load; 4] = [
+    Load { prefix: "/registry/leases/kube-node-lease/node-", pause_ms: 15 },
+    Load { prefix: "/registry/pods/default/web-", pause_ms: 40 },
+    Load { prefix: "/registry/events/default/web-", pause_ms: 90 },
+    Load { prefix: "/service/orders/members/db-", pause_ms: 400 },
+];
+
+/// The pictures of a real cluster that loses two of three members, and gets them back.
+pub(crate) fn real() -> Result<()> {
+    let mut cluster = Cluster::prepare(&settings::server(), 3, &[])?;
+    start_members(&mut cluster)?;
+    let runtime = Runtime::new()?;
+    for load in LOADS {
+        runtime.spawn(load.run(cluster.endpoints()));
+    }
+
+    let endpoint = &cluster.members[0].client_url;
+    let top = format!("{} --endpoints {endpoint} top", harness::binary("detcdctl"));
+    let narrow = Terminal::start(&top, 80, ROWS)?;
+    let wide = Terminal::start(&top, 160, ROWS)?;
+
+    thread::sleep(HEALTHY_TIME);
+    let mut screens = vec![
+        ("top", wait_for_screen(&narrow, HEALTHY_SUMMARY)),
+        ("top-wide", wait_for_screen(&wide, HEALTHY_SUMMARY)),
+    ];
+
+    for index in [0, 1] {
+        cluster.kill(index)?;
+        thread::sleep(Duration::from_secs(7));
+    }
+    screens.push(("top-outage", wait_for_screen(&narrow, OUTAGE_SUMMARY)));
+    screens.push(("top-wide-outage", wait_for_screen(&wide, OUTAGE_SUMMARY)));
+
+    for index in [0, 1] {
+        cluster.spawn(index)?;
+    }
+    wait_for_screen(&narrow, HEALTHY_SUMMARY);
+    thread::sleep(Duration::from_secs(5));
+
+    let timeline = chromium::output_path("outage", "html")?;
+    detcdutl()
+        .arg("timeline")
+        .args(cluster.members.iter().map(|member| &member.dir))
+        .arg("--page")
+        .arg(&timeline)
+        .stdin(Stdio::null())
+        .try_run_ok()?;
+    drop(runtime);
+    drop(cluster);
+
+    chromium::screenshot_file(&timeline, "outage", Size { width: 1280, height: 560 })?;
+    for (name, screen) in screens {
+        screen::screenshot(&screen, name)?;
+    }
+    Ok(())
+}
+
+/// The live page while one member is down and the disk of another stalls: light and dark, wide and
+/// narrow.
+pub(crate) fn live() -> Result<()> {
+    // The syncs of one member hang while this file exists.
+    let dir = scratch_dir("live")?;
+    let hang_file = dir.join("hang");
+    let library = faults::library(&dir)?;
+    let fault = format!("SYNC_HANGS_WHILE={}", hang_file.display());
+
+    let mut cluster = Cluster::prepare(&settings::server(), 3, &[])?;
+    cluster.members[1].launcher = faults::launcher(&library, &fault);
+    start_members(&mut cluster)?;
+
+    let runtime = Runtime::new()?;
+    let load = Load { prefix: "/registry/pods/web-", pause_ms: 100 };
+    runtime.spawn(load.run(cluster.endpoints()));
+
+    let port = free_ports(1)?[0];
+    let mut command = detcdctl(&cluster.members[0].client_url);
+    let server = command.args(["timeline", &format!("--live={port}")]).spawn()?;
+    let _server = scopeguard::guard(server, |mut server| {
+        drop(harness::wait_or_kill(&mut server, Duration::ZERO));
+    });
+
+    thread::sleep(HEALTHY_TIME / 2);
+    cluster.kill(0)?;
+    thread::sleep(HEALTHY_TIME / 3);
+    fs::write(hang_file, "")?;
+    thread::sleep(HEALTHY_TIME / 3);
+
+    for (name, theme) in [("live", "light"), ("live-dark", "dark")] {
+        let url = format!("http://127.0.0.1:{port}/#theme={theme}");
+        chromium::screenshot(&url, name, Size { width: 1280, height: 1000 })?;
+        chromium::screenshot(&url, &format!("{name}-narrow"), Size { width: 500, height: 1500 })?;
+    }
+    Ok(fs::remove_dir_all(dir)?)
+}
+
+/// The timeline of the README.
+pub(crate) fn simulated() -> Result<()> {
+    let replay = ["replay", &format!("incidents/{INCIDENT}")];
+    simulator(Path::new("."), &replay).stdin(Stdio::null()).try_run_ok()?;
+
+    let page = format!("target/timelines/{INCIDENT}.html");
+    chromium::screenshot_file(Path::new(&page), "timeline", Size { width: 1280, height: 800 })
+}
+
+/// Starts the members under the names of the tutorials, and waits until they serve.
+fn start_members(cluster: &mut Cluster) -> Result<()> {
+    for (index, member) in cluster.members.iter_mut().enumerate() {
+        member.name = format!("m{}", index + 1);
+    }
+
+    for index in 0..cluster.members.len() {
+        cluster.spawn(index)?;
+    }
+    for index in 0..cluster.members.len() {
+        cluster.wait_ready(index, READY_TIMEOUT)?;
+    }
+    Ok(())
+}
+
+fn wait_for_screen(top: &Terminal, summary: &str) -> vt100::Screen {
+    top.wait_for(|screen| screen.starts_with(summary), || {});
+    top.screen()
+}
+
+impl Load {
+    /// Writes and reads keys for ever. Errors are expected.
+    async fn run(self, endpoints: Vec<String>) {
+        let config = Config { endpoints, ..Config::default() };
+        let mut client = Client::connect(config).await.expect("the members serve");
+
+        let begin = Instant::now();
+        for number in 0.. {
+            let key = bytes::Bytes::from(format!("{}{}", self.prefix, number % 50));
+            let value = vec![7; 900].into();
+            let put = PutRequest { key: key.clone(), value, ..Default::default() };
+            let get = RangeRequest { key, ..Default::default() };
+
+            // Two of three writes are followed by a read.
+            let mut has_failed = client.call(put).await.is_err();
+            if !has_failed && number % 3 > 0 {
+                has_failed = client.call(get).await.is_err();
+            }
+            if has_failed {
+                client.reconnect().await;
+            }
+
+            // The load comes in waves, so that the charts are not flat.
+            let wave = 1.0 + (begin.elapsed().as_secs_f64() / 3.0).sin() / 2.0;
+            tokio::time::sleep(Duration::from_millis(self.pause_ms).mul_f64(wave)).await;
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! Types the commands of the runbooks in a disaster, and counts the keys that are left.
+//!
+//! A tutorial builds its own cluster, but a runbook meets one that is broken. So a scenario in
+//! `testdata/runbooks/` breaks a cluster, and then names the sections that the operator follows.
+//! `machines.sh` there stands in for three machines with the Debian package.
+
+use super::markdown::{self, Example};
+use super::pages;
+use anyhow::Result;
+use harness::scratch_dir;
+use std::path::Path;
+use std::{fs, io};
+
+pub(crate) const SCENARIOS: [&str; 7] = [
+    "majority_down",
+    "lost_and_recovering",
+    "hole_in_the_best_log",
+    "single_member",
+    "restore",
+    "archive",
+    "wal_dir",
+];
+const RUNBOOKS: [&str; 4] = ["no-leader", "corruption", "disaster", "data-loss"];
+const SOURCE: &str = env!("CARGO_MANIFEST_DIR");
+
+pub(crate) fn check(scenario: &str) -> Result<()> {
+    let dir = scratch_dir("runbook")?;
+    for runbook in RUNBOOKS {
+        write_sections(runbook, &dir)?;
+    }
+
+    let scripts = format!("{SOURCE}/tests/compat/testdata/runbooks");
+    let commands =
+        format!("SOURCE='{SOURCE}'\n. '{scripts}/machines.sh'\n. '{scripts}/{scenario}.sh'\n");
+    let outcome = pages::run(&[Example { commands, expected: Vec::new() }], &dir, &[]);
+
+    fs::remove_dir_all(dir)?;
+    outcome
+}
+
+/// Writes the commands of each section into a file that is named like `disaster: Go on alone`.
+fn write_sections(runbook: &str, dir: &Path) -> io::Result<()> {
+    let page = fs::read_to_string(format!("{SOURCE}/docs/runbooks/{runbook}.md"))?;
+    for section in page.split("\n##") {
+        let heading = section.lines().next().unwrap_or_default().trim_start_matches(['#', ' ']);
+        let examples = markdown::examples(section);
+        let commands: String = examples.into_iter().map(|example| example.commands).collect();
+
+        if !commands.is_empty() {
+            fs::write(dir.join(format!("{runbook}: {heading}")), commands)?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,159 @@
+//! Lets a real Prometheus watch real members. It runs every query of the dashboard. Alerts must
+//! fire and end: members stop, the space runs out, a disk is slow, a certificate ends soon. Every
+//! series that they or etcd's own alerts and dashboards read must have come from a member or
+//! an archiver.
+
+mod archiver;
+mod prometheus;
+mod queries;
+
+use crate::common::{certificates, settings};
+use anyhow::{Result, ensure};
+use archiver::ArchivedMember;
+use harness::certificates::Certificates;
+use harness::{Cluster, Run, detcdctl, faults};
+use prometheus::AlertState::{Firing, Resolved};
+use prometheus::{Prometheus, Targets};
+use std::fs;
+use std::process::Command;
+use std::time::Duration;
+
+const FLAGS: [&str; 2] = ["--quota-backend-bytes=2000000", "--metrics=extensive"];
+/// A certificate that ends after this time raises an alert.
+const FIVE_DAYS: Duration = Duration::from_secs(5 * 86_400);
+/// How etcd's alert `etcdMembersDown` finds a member that is down but not scraped.
+const UNREACHED: &str = "sum by (To) (rate(etcd_network_peer_sent_failures_total[10s])) > 0.01";
+
+pub(crate) fn run() -> Result<()> {
+    let binary = settings::tool("DETCD_PROMETHEUS")?;
+    Command::new(binary.with_file_name("promtool"))
+        .args(["test", "rules", "packaging/prometheus/alerts_test.yaml"])
+        .try_run_ok()?;
+    println!("promtool: every alert fires when it should, and not before");
+
+    let mut cluster = Cluster::start(settings::this_build(), 3, &FLAGS)?;
+    let expiring = certificates(Some(FIVE_DAYS))?;
+    let tls_cluster = expiring.start(settings::this_build(), 1, false)?;
+    let archived = ArchivedMember::start()?;
+
+    // Three members, the one with TLS, and the archiver.
+    let targets =
+        Targets { cluster: &cluster, tls_cluster: &tls_cluster, archiver: &archived.archiver };
+    let prometheus = Prometheus::start(&binary, &targets)?;
+    prometheus.wait_for_results("up == 1", 5)?;
+
+    queries::check_dashboard(&prometheus, || {
+        ctl(&cluster, &["put", "k", "v"]);
+    })?;
+
+    check_certificate_alerts(&prometheus, &expiring)?;
+    check_slow_disk_alerts(&prometheus, &mut cluster)?;
+    archived.check_alerts(&prometheus)?;
+    check_outage_alerts(&prometheus, &mut cluster)?;
+    check_quota_alert(&prometheus, &cluster)?;
+
+    start_migration(&mut cluster)?;
+    prometheus.wait_for_results("detcd_migration_lag_revisions", 3)?;
+    queries::check_selectors(&prometheus)
+}
+
+/// A certificate ends soon. Its renewal first fails, and then succeeds.
+fn check_certificate_alerts(prometheus: &Prometheus, in_use: &Certificates) -> Result<()> {
+    prometheus.wait_for("detcdCertificateEnds", Firing)?;
+
+    fs::write(in_use.key(), "not a key")?;
+    prometheus.wait_for("detcdTLSReloadFailed", Firing)?;
+
+    let renewed = certificates(None)?;
+    fs::copy(renewed.key(), in_use.key())?;
+    fs::copy(renewed.certificate(), in_use.certificate())?;
+    prometheus.wait_for("detcdCertificateEnds", Resolved)?;
+    prometheus.wait_for("detcdTLSReloadFailed", Resolved)
+}
+
+/// Gives a member a very slow disk, and a full one for its audit log, for a while. (A test machine
+/// may be slow by itself.)
+fn check_slow_disk_alerts(prometheus: &Prometheus, cluster: &mut Cluster) -> Result<()> {
+    const SLOW: usize = 2;
+    let library = faults::library(&prometheus.dir)?;
+
+    // A member responds only once it has synced the write itself.
+    let endpoint = cluster.members[SLOW].client_url.clone();
+    let write = || {
+        detcdctl(&endpoint).args(["put", "a", "b"]).succeeds();
+    };
+
+    cluster.kill(SLOW)?;
+    cluster.members[SLOW].launcher = faults::launcher(&library, "SYNC_MS=700");
+    cluster.spawn_with(SLOW, &["--audit-log=/dev/full", "--audit-rules=all"])?;
+    prometheus.wait_during(write, "etcdVeryHighFsyncDurations", Firing)?;
+    prometheus.wait_during(write, "detcdDroppedLogLines", Firing)?;
+    prometheus.wait_during(write, "etcdGRPCRequestsSlow", Firing)?;
+
+    cluster.kill(SLOW)?;
+    cluster.members[SLOW].launcher.clear();
+    cluster.spawn_with(SLOW, &[])?;
+    prometheus.wait_during(write, "etcdVeryHighFsyncDurations", Resolved)?;
+    prometheus.wait_during(write, "detcdDroppedLogLines", Resolved)
+}
+
+/// One member stops, then a second one, and then both come back.
+fn check_outage_alerts(prometheus: &Prometheus, cluster: &mut Cluster) -> Result<()> {
+    cluster.kill(0)?;
+    prometheus.wait_for("etcdMembersDown", Firing)?;
+    prometheus.wait_for_results(UNREACHED, 1)?;
+
+    cluster.kill(1)?;
+    prometheus.wait_for("etcdNoLeader", Firing)?;
+    prometheus.wait_for("etcdInsufficientMembers", Firing)?;
+
+    // With kubeadm's gate, the only running member waits for the others to compare its data. No
+    // alert may call that data corrupt.
+    cluster.kill(2)?;
+    cluster.spawn_with(2, &["--feature-gates=InitialCorruptCheck=true"])?;
+    prometheus.wait_for("detcdMemberNotServing", Firing)?;
+    let quarantined = prometheus.count_results("max_over_time(detcd_quarantined[10m]) > 0")?;
+    ensure!(quarantined == 0, "a member that waits for the others is called quarantined");
+
+    cluster.spawn(0)?;
+    cluster.spawn(1)?;
+    prometheus.wait_for("detcdMemberNotServing", Resolved)?;
+    prometheus.wait_for("etcdNoLeader", Resolved)?;
+    prometheus.wait_for("etcdInsufficientMembers", Resolved)?;
+    prometheus.wait_for("etcdMembersDown", Resolved)
+}
+
+/// Fills the quota, and frees it again.
+fn check_quota_alert(prometheus: &Prometheus, cluster: &Cluster) -> Result<()> {
+    // The small values fill what the large ones leave.
+    for size in [100_000, 1000] {
+        let value = "x".repeat(size);
+        while ctl(cluster, &["put", "full", &value]) {}
+    }
+    prometheus.wait_for("etcdDatabaseQuotaExceeded", Firing)?;
+
+    // Only a compaction frees the space of what was deleted.
+    ctl(cluster, &["del", "full"]);
+    let mut revision = 2;
+    while ctl(cluster, &["compaction", &revision.to_string()]) {
+        revision += 1;
+    }
+    prometheus.wait_for("etcdDatabaseQuotaExceeded", Resolved)
+}
+
+/// Starts all members anew with `--follow`, without which they have no metrics of a migration.
+fn start_migration(cluster: &mut Cluster) -> Result<()> {
+    for index in 0..cluster.members.len() {
+        cluster.kill(index)?;
+        cluster.wipe(index)?;
+    }
+    for index in 0..cluster.members.len() {
+        cluster.spawn_with(index, &["--follow=http://127.0.0.1:1"])?;
+    }
+    Ok(())
+}
+
+/// Runs the client. Returns whether it succeeded.
+fn ctl(cluster: &Cluster, words: &[&str]) -> bool {
+    detcdctl(&cluster.endpoints().join(",")).args(words).succeeds()
+}
