@@ -19,6 +19,7 @@ use harness::forwarder::Forwarder;
 use harness::http::{Request, Response};
 use harness::{Wait, eventually_async};
 use serde_json::{Value, json};
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -26,35 +27,42 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 
 /// Every step takes less time, unless it hangs.
-const LIMIT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A server that serves clients on its own port.
-struct Port {
+struct Member {
     server: Server,
     address: String,
-    stop: oneshot::Sender<()>,
+    /// Dropping it closes the port.
+    listening: oneshot::Sender<()>,
 }
 
-async fn start() -> Port {
-    start_with(true).await
+impl Member {
+    fn url(&self) -> String {
+        format!("http://{}", self.address)
+    }
+
+    fn stop(self) {
+        drop(self.listening);
+        self.server.stop();
+    }
 }
 
-async fn start_with(gateway: bool) -> Port {
-    start_for(options(gateway, HostPolicy::default())).await
+async fn start() -> Member {
+    start_with(options()).await
 }
 
-/// With so many threads for connections.
-async fn start_on(threads: usize) -> Port {
-    let threads = Threads::start(threads).expect("threads start");
-    let options = options(true, HostPolicy::default());
-    start_for(Options { threads: Some(Arc::new(threads)), ..options }).await
+/// Starts a member whose connections are served by this many threads.
+async fn start_with_threads(count: usize) -> Member {
+    let threads = Threads::start(count).expect("threads start");
+    start_with(Options { threads: Some(Arc::new(threads)), ..options() }).await
 }
 
-async fn start_for(options: Options) -> Port {
-    start_within(Limits::default(), options).await
+async fn start_with(options: Options) -> Member {
+    start_with_limits(Limits::default(), options).await
 }
 
-async fn start_within(limits: Limits, options: Options) -> Port {
+async fn start_with_limits(limits: Limits, options: Options) -> Member {
     let env = Env {
         clock: Arc::new(RealClock::new()),
         disk: Arc::new(MemDisk::new()),
@@ -64,18 +72,20 @@ async fn start_within(limits: Limits, options: Options) -> Port {
     };
     let config = ServerConfig { segment_bytes: 1 << 20, limits, ..ServerConfig::default() };
     let server = Server::start(config, env).await.expect("an empty disk is fine to start from");
-    tokio::time::timeout(LIMIT, server.ready()).await.expect("one member elects itself");
+    tokio::time::timeout(TIMEOUT, server.ready()).await.expect("one member elects itself");
+
     let listener = HttpListener::clients(&server.handle(), options);
-    let (address, stop) = listen(listener).await;
-    Port { server, address, stop }
+    let (address, listening) = listen(listener).await;
+    Member { server, address, listening }
 }
 
-fn options(gateway: bool, policy: HostPolicy) -> Options {
+/// The usual options of a client port: with the JSON gateway, for any host name.
+fn options() -> Options {
     Options {
         descriptors: 1024,
         max_concurrent_streams: 100,
-        gateway,
-        policy,
+        gateway: true,
+        policy: HostPolicy::default(),
         audit: None,
         threads: None,
         keepalive_interval: Duration::from_secs(7200),
@@ -87,10 +97,11 @@ fn options(gateway: bool, policy: HostPolicy) -> Options {
     }
 }
 
-/// Serves a site on its own port until the returned sender is dropped.
+/// Serves a listener on its own port until the returned sender is dropped.
 async fn listen(port: Arc<HttpListener>) -> (String, oneshot::Sender<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("bound").to_string();
+
     let (stop, stopped) = oneshot::channel();
     let shutdown = async move { drop(stopped.await) };
     tokio::spawn(http::serve(
@@ -105,8 +116,9 @@ async fn listen(port: Arc<HttpListener>) -> (String, oneshot::Sender<()>) {
 async fn exchange(address: &str, bytes: &[u8]) -> String {
     let mut stream = TcpStream::connect(address).await.expect("it listens");
     stream.write_all(bytes).await.expect("it reads");
+
     let mut response = Vec::new();
-    let read = tokio::time::timeout(LIMIT, stream.read_to_end(&mut response)).await;
+    let read = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut response)).await;
     // After invalid input, the server may also reset the connection.
     drop(read.expect("it closes"));
     String::from_utf8_lossy(&response).into_owned()
@@ -123,13 +135,16 @@ async fn ask_with(address: &str, method: &str, path: &str, body: &str) -> Respon
 }
 
 #[tokio::test]
-async fn probes_metrics_and_version_stand_beside_grpc() {
-    let Port { server, address, stop } = start().await;
-    let get = |path| ask(&address, "GET", path);
-    let Response { status: code, head, body } = get("/health").await;
-    assert_eq!((code, body.as_str()), (200, "{\"health\":\"true\",\"reason\":\"\"}"));
-    assert!(head.contains("content-type: text/plain"));
+async fn probes_metrics_and_version_are_served_on_the_port_of_grpc() {
+    let member = start().await;
+    let get = |path| ask(&member.address, "GET", path);
+
+    let health = get("/health").await;
+    assert_eq!(health.status, 200);
+    assert_eq!(health.body, "{\"health\":\"true\",\"reason\":\"\"}");
+    assert!(health.head.contains("content-type: text/plain"));
     assert_eq!(get("/livez").await.body, "ok\n");
+
     let verbose = "[+]data_corruption ok\n[+]serializable_read ok\n[+]linearizable_read ok\n\
                    [+]non_learner ok\nok\n";
     assert_eq!(get("/readyz?verbose").await.body, verbose);
@@ -137,17 +152,19 @@ async fn probes_metrics_and_version_stand_beside_grpc() {
     assert_eq!((single.status, single.body.as_str()), (200, "[+]non_learner ok\nok\n"));
     let excluded = get("/readyz?verbose&exclude=linearizable_read&exclude=nonsense").await.body;
     assert!(!excluded.contains("linearizable") && excluded.ends_with("ok\n"));
+
     let version = get("/version").await.body;
     assert!(version.starts_with("{\"etcdserver\":\"3.7.1\",\"etcdcluster\":\"3.7.0\""));
     assert!(get("/debug/vars").await.body.contains("\"raftState\":\"StateLeader\""));
     assert_eq!(get("/nonsense").await.status, 404);
-    assert_eq!(ask(&address, "POST", "/health").await.status, 405);
+    assert_eq!(ask(&member.address, "POST", "/health").await.status, 405);
 
     let put = PutRequest { key: "a".into(), value: "b".into(), ..PutRequest::default() };
-    let client = KvClient::connect(format!("http://{address}")).await;
+    let client = KvClient::connect(member.url()).await;
     let mut client = client.expect("gRPC gets a response on the same port");
     let header = client.put(put).await.expect("there is a leader").into_inner().header;
     assert_eq!(header.expect("filled in").revision, 2);
+
     let metrics = get("/metrics").await.body;
     for line in [
         "etcd_server_has_leader 1",
@@ -158,28 +175,30 @@ async fn probes_metrics_and_version_stand_beside_grpc() {
     ] {
         assert!(metrics.lines().any(|found| found == line), "{line} is missing");
     }
-    drop(stop);
-    server.stop();
+
+    member.stop();
 }
 
 #[tokio::test]
 async fn garbage_ends_its_own_connection_only() {
-    let Port { server, address, stop } = start().await;
-    let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-    let long_frame = [&preface[..], &[0xff, 0xff, 0xff, 1, 4, 0, 0, 0, 1, 7, 7, 7]].concat();
-    let bad_headers = [&preface[..], &[0, 0, 3, 1, 4, 0, 0, 0, 1, 0xff, 0xff, 0xff]].concat();
+    let member = start().await;
+
+    // A HEADERS frame that announces 16 MiB, and one whose payload is no HPACK.
+    let long_frame = [PREFACE, &[0xff, 0xff, 0xff, 1, 4, 0, 0, 0, 1, 7, 7, 7]].concat();
+    let bad_headers = [PREFACE, &[0, 0, 3, 1, 4, 0, 0, 0, 1, 0xff, 0xff, 0xff]].concat();
     for bytes in [&b"\0\x01\x02\xff\r\n\r\n"[..], b"GET\r\n\r\n", &long_frame, &bad_headers] {
-        exchange(&address, bytes).await;
+        exchange(&member.address, bytes).await;
     }
-    assert_eq!(ask(&address, "GET", "/livez").await.status, 200);
+    assert_eq!(ask(&member.address, "GET", "/livez").await.status, 200);
+
     // When the server stops, it closes idle connections.
-    let mut idle = TcpStream::connect(&address).await.expect("it listens");
-    idle.write_all(preface).await.expect("it reads");
-    drop(stop);
+    let mut idle = TcpStream::connect(&member.address).await.expect("it listens");
+    idle.write_all(PREFACE).await.expect("it reads");
+    drop(member.listening);
     let mut rest = Vec::new();
-    let end = tokio::time::timeout(LIMIT, idle.read_to_end(&mut rest)).await;
+    let end = tokio::time::timeout(TIMEOUT, idle.read_to_end(&mut rest)).await;
     assert!(end.is_ok(), "an idle connection outlives its port");
-    server.stop();
+    member.server.stop();
 }
 
 /// Makes a call in JSON. Returns the HTTP status and the object in the response.
@@ -192,91 +211,113 @@ async fn post(address: &str, path: &str, body: &str) -> (u16, Value) {
 
 #[tokio::test]
 async fn calls_in_json_are_those_of_grpc() {
-    let Port { server, address, stop } = start().await;
-    let post = |path, body| post(&address, path, body);
+    let member = start().await;
+    check_json_responses(&member.address).await;
+    check_json_errors(&member.address).await;
+    check_long_json_messages(&member.address).await;
+    member.stop();
+
+    let member = start_with(Options { gateway: false, ..options() }).await;
+    let response = ask_with(&member.address, "POST", "/v3/kv/range", "{}").await;
+    assert_eq!((response.status, response.body.as_str()), (404, "404 page not found\n"));
+    member.stop();
+}
+
+async fn check_json_responses(address: &str) {
     // In base64, `Zm9v` is foo and `YmFy` is bar.
-    let (code, put) = post("/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#).await;
+    let (code, put) = post(address, "/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#).await;
     assert_eq!((code, &put["header"]["revision"]), (200, &json!("2")));
-    let (_, range) = post("/v3beta/kv/range", r#"{"key":"Zm9v","unknown":[1]}"#).await;
+
+    let (_, range) = post(address, "/v3beta/kv/range", r#"{"key":"Zm9v","unknown":[1]}"#).await;
     let kv = json!({
         "key": "Zm9v", "create_revision": "2", "mod_revision": "2", "version": "1", "value": "YmFy"
     });
-    assert_eq!((&range["kvs"], &range["count"]), (&json!([kv]), &json!("1")));
+    assert_eq!(range["kvs"], json!([kv]));
+    assert_eq!(range["count"], json!("1"));
     assert!(range.get("more").is_none(), "zeros are left out");
+
     let swap = r#"{"compare":[{"target":"VERSION","key":"Zm9v","version":"0"}],
         "failure":[{"requestRange":{"key":"Zm9v","limit":1}}]}"#;
-    let (_, txn) = post("/v3/kv/txn", swap).await;
+    let (_, txn) = post(address, "/v3/kv/txn", swap).await;
     assert_eq!(txn["responses"][0]["response_range"]["kvs"], json!([kv]));
     assert!(txn.get("succeeded").is_none());
+}
 
-    let (code, refused) = post("/v3/kv/range", "").await;
+async fn check_json_errors(address: &str) {
+    let (code, refused) = post(address, "/v3/kv/range", "").await;
     let text = "etcdserver: key is not provided";
     assert_eq!((code, refused), (400, json!({ "code": 3, "error": text, "message": text })));
-    assert_eq!(post("/v3/lease/revoke", r#"{"ID":7}"#).await.0, 404);
+    assert_eq!(post(address, "/v3/lease/revoke", r#"{"ID":7}"#).await.0, 404);
+
     // etcd responds to this call through an internal client, which loses the status code.
-    let (code, refused) = post("/v3/lock/lock", r#"{"name":"Zm9v","lease":7}"#).await;
+    let (code, refused) = post(address, "/v3/lock/lock", r#"{"name":"Zm9v","lease":7}"#).await;
     assert_eq!((code, &refused["code"]), (500, &json!(2)), "{refused}");
-    assert_eq!(post("/v3/nonsense", "{}").await.0, 404);
-    for malformed in ["{", "[]", "null", r#"{"key":"!"}"#, r#"{"key":"Zm9v","limit":"x"}"#, "{}{}"]
-    {
-        let (code, refused) = post("/v3/kv/range", malformed).await;
+    assert_eq!(post(address, "/v3/nonsense", "{}").await.0, 404);
+
+    let bodies = ["{", "[]", "null", r#"{"key":"!"}"#, r#"{"key":"Zm9v","limit":"x"}"#, "{}{}"];
+    for malformed in bodies {
+        let (code, refused) = post(address, "/v3/kv/range", malformed).await;
         assert_eq!((code, &refused["code"]), (400, &json!(3)), "{malformed}");
     }
-    let Response { status: code, body, .. } = ask(&address, "GET", "/v3/kv/range").await;
-    assert_eq!((code, body.contains("Method Not Allowed")), (501, true));
+
+    let response = ask(address, "GET", "/v3/kv/range").await;
+    assert_eq!(response.status, 501);
+    assert!(response.body.contains("Method Not Allowed"), "{response:?}");
+}
+
+async fn check_long_json_messages(address: &str) {
     // These messages are so long that they are translated in the blocking pool, in both directions.
     let value = "QUJD".repeat(100_000);
     let put = format!(r#"{{"key":"bG9uZw==","value":"{value}"}}"#);
-    assert_eq!(post("/v3/kv/put", &put).await.0, 200);
-    let (_, range) = post("/v3/kv/range", r#"{"key":"bG9uZw=="}"#).await;
+    assert_eq!(post(address, "/v3/kv/put", &put).await.0, 200);
+    let (_, range) = post(address, "/v3/kv/range", r#"{"key":"bG9uZw=="}"#).await;
     assert_eq!(range["kvs"][0]["value"], value);
+
     // The first is too long for a gRPC message, the second is too long to be read at all.
     for (bytes, limit) in [(3_000_000, "vs. 2097152"), (5_000_000, "vs. 4194304")] {
         let long = format!(r#"{{"key":"Zm9v","value":"{}"}}"#, "AAAA".repeat(bytes / 4));
-        let Response { status: code, body, .. } =
-            ask_with(&address, "POST", "/v3/kv/put", &long).await;
-        assert_eq!((code, body.contains(limit)), (429, true), "{bytes}: {body}");
+        let response = ask_with(address, "POST", "/v3/kv/put", &long).await;
+        assert_eq!(response.status, 429, "{bytes}: {response:?}");
+        assert!(response.body.contains(limit), "{bytes}: {response:?}");
     }
-    drop(stop);
-    server.stop();
-
-    let Port { server, address, stop } = start_with(false).await;
-    let Response { status: code, body, .. } =
-        ask_with(&address, "POST", "/v3/kv/range", "{}").await;
-    assert_eq!((code, body.as_str()), (404, "404 page not found\n"));
-    drop(stop);
-    server.stop();
 }
 
 #[tokio::test]
 async fn a_foreign_host_is_not_served_over_http() {
     let origins = Url::parse_list("http://pages.example:8080").expect("a URL");
     let policy = HostPolicy::new(&origins, &["known.example".to_string()]);
-    let Port { server, address, stop } = start_for(options(true, policy)).await;
-    let ask = |method: &str, path: &str, host: &str, from: &str| {
-        let request =
-            Request::new(method, &address, path).http_1_1().host(host).header("origin", from);
-        let address = address.clone();
-        async move { exchange(&address, &request.encode()).await.to_lowercase() }
+    let member = start_with(Options { policy, ..options() }).await;
+    let ask = async |method: &str, path: &str, host: &str, origin: &str| {
+        let request = Request::new(method, &member.address, path).http_1_1();
+        let request = request.host(host).header("origin", origin);
+        exchange(&member.address, &request.encode()).await.to_lowercase()
     };
+
     for (method, path) in [("GET", "/health"), ("POST", "/v3/cluster/member/list")] {
-        let stranger = ask(method, path, "stranger.example:2379", "x").await;
-        assert!(stranger.starts_with("http/1.1 421 "), "{stranger}");
+        let foreign = ask(method, path, "foreign.example:2379", "x").await;
+        assert!(foreign.starts_with("http/1.1 421 "), "{foreign}");
+
         let known = ask(method, path, "known.example:2379", "http://pages.example:8080").await;
         assert!(known.starts_with("http/1.1 200 "), "{known}");
         assert!(known.contains("access-control-allow-origin: http://pages.example:8080"));
+
         let elsewhere = ask(method, path, "known.example", "http://other.example").await;
         assert!(elsewhere.starts_with("http/1.1 200 ") && !elsewhere.contains("access-control"));
     }
-    drop(stop);
-    server.stop();
+
+    member.stop();
+}
+
+/// One chunk of a body in HTTP/1.1.
+fn chunk(text: &str) -> String {
+    format!("{:x}\r\n{text}\r\n", text.len())
 }
 
 /// The next line of JSON in a stream. Skips the chunk lengths between the lines.
 async fn next_line(stream: &mut BufReader<TcpStream>) -> Value {
     loop {
         let mut line = String::new();
-        let read = tokio::time::timeout(LIMIT, stream.read_line(&mut line)).await;
+        let read = tokio::time::timeout(TIMEOUT, stream.read_line(&mut line)).await;
         assert_ne!(read.expect("a line comes").expect("it reads"), 0, "the stream ended");
         if line.starts_with('{') {
             return serde_json::from_str(&line).expect("JSON");
@@ -285,80 +326,89 @@ async fn next_line(stream: &mut BufReader<TcpStream>) -> Value {
 }
 
 #[tokio::test]
-async fn a_call_that_streams_sends_a_line_a_message() {
-    let Port { server, address, stop } = start().await;
-    let mut stream = TcpStream::connect(&address).await.expect("it listens");
+async fn a_streaming_call_sends_one_line_for_each_message() {
+    let member = start().await;
+    let mut stream = TcpStream::connect(&member.address).await.expect("it listens");
     let create = r#"{"create_request":{"key":"Zm9v","watch_id":"7"}}"#;
-    let length = create.len();
     let head = "POST /v3/watch HTTP/1.1\r\nhost: x\r\ngrpc-metadata-hasleader: true\r\n\
                 transfer-encoding: chunked\r\n\r\n";
-    let request = format!("{head}{length:x}\r\n{create}\r\n");
+    let request = format!("{head}{}", chunk(create));
     stream.write_all(request.as_bytes()).await.expect("it reads");
+
     let mut stream = BufReader::new(stream);
     let created = next_line(&mut stream).await;
-    let (created, id) = (&created["result"]["created"], &created["result"]["watch_id"]);
-    assert_eq!((created, id), (&json!(true), &json!("7")));
-    post(&address, "/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#).await;
+    assert_eq!(created["result"]["created"], json!(true));
+    assert_eq!(created["result"]["watch_id"], json!("7"));
+
+    post(&member.address, "/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#).await;
     let event = &next_line(&mut stream).await["result"]["events"][0];
     assert_eq!((&event["kv"]["value"], &event["kv"]["version"]), (&json!("YmFy"), &json!("1")));
+
     // The client sends another request in the same stream.
     let cancel = r#"{"cancel_request":{"watch_id":7}}"#;
-    let length = cancel.len();
-    let further = format!("{length:x}\r\n{cancel}\r\n");
-    stream.write_all(further.as_bytes()).await.expect("it reads");
+    stream.write_all(chunk(cancel).as_bytes()).await.expect("it reads");
     assert_eq!(next_line(&mut stream).await["result"]["canceled"], json!(true));
     drop(stream);
 
     // A refused stream has the HTTP status of its error, and a single line.
     let odd = b"POST /v3/watch HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\
                 grpc-metadata-client-api-version: \xe9\r\ncontent-length: 2\r\n\r\n{}";
-    let refused = exchange(&address, odd).await;
+    let refused = exchange(&member.address, odd).await;
     assert!(refused.starts_with("HTTP/1.1 400 "), "{refused}");
     assert_eq!(refused.matches("invalid client api version").count(), 1, "{refused}");
+
     // Input that can't be parsed is refused before the response begins.
-    let Response { status: code, body, .. } = ask_with(&address, "POST", "/v3/watch", "{]").await;
-    assert_eq!((code, body.contains("\"code\":3")), (400, true), "{body}");
-    drop(stop);
-    server.stop();
+    let response = ask_with(&member.address, "POST", "/v3/watch", "{]").await;
+    assert_eq!(response.status, 400, "{response:?}");
+    assert!(response.body.contains("\"code\":3"), "{response:?}");
+
+    member.stop();
 }
 
 #[tokio::test]
 async fn a_watch_ends_with_a_client_that_leaves_in_the_middle_of_its_body() {
-    let Port { server, address, stop } = start().await;
+    let member = start().await;
     let create = r#"{"create_request":{"key":"Zm9v"}}"#;
     let head = "POST /v3/watch HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n";
+
     for further in ["", "2\r\n{]\r\n"] {
-        let mut stream = BufReader::new(TcpStream::connect(&address).await.expect("it listens"));
-        let request = format!("{head}{:x}\r\n{create}\r\n", create.len());
+        let mut stream =
+            BufReader::new(TcpStream::connect(&member.address).await.expect("it listens"));
+        let request = format!("{head}{}", chunk(create));
         stream.write_all(request.as_bytes()).await.expect("it reads");
         assert_eq!(next_line(&mut stream).await["result"]["created"], json!(true));
+
         stream.write_all(further.as_bytes()).await.expect("it reads");
         drop(stream);
-        eventually_async(LIMIT, "the stream ends", async || {
-            metric(&address, "etcd_debugging_mvcc_watch_stream_total").await == 0
+        eventually_async(TIMEOUT, "the stream ends", async || {
+            metric(&member.address, "etcd_debugging_mvcc_watch_stream_total").await == 0
         })
         .await;
     }
-    drop(stop);
-    server.stop();
+
+    member.stop();
 }
 
 #[tokio::test]
 async fn a_leader_that_proclaims_without_a_lease_gets_one() {
-    let Port { server, address, stop } = start().await;
-    let address = &address;
-    let post = |path, body: String| async move { post(address, path, &body).await };
-    let campaign = json!({ "name": "Zm9v", "value": "YmFy" });
-    let mut leader = post("/v3/election/campaign", campaign.to_string()).await.1["leader"].take();
+    let member = start().await;
+    let address = &member.address;
+
+    let campaign = json!({ "name": "Zm9v", "value": "YmFy" }).to_string();
+    let (_, mut elected) = post(address, "/v3/election/campaign", &campaign).await;
+    let mut leader = elected["leader"].take();
     let lease = leader.as_object_mut().expect("an object").remove("lease");
-    let proclaim = json!({ "leader": leader, "value": "YmF6" });
-    assert_eq!(post("/v3/election/proclaim", proclaim.to_string()).await.0, 200);
-    let range = post("/v3/kv/range", json!({ "key": leader["key"] }).to_string()).await.1;
+
+    let proclaim = json!({ "leader": leader, "value": "YmF6" }).to_string();
+    assert_eq!(post(address, "/v3/election/proclaim", &proclaim).await.0, 200);
+
+    let get = json!({ "key": leader["key"] }).to_string();
+    let (_, range) = post(address, "/v3/kv/range", &get).await;
     let kv = &range["kvs"][0];
     assert_eq!(kv["value"], "YmF6");
     assert!(kv["lease"].is_string() && kv.get("lease") != lease.as_ref(), "{kv}");
-    drop(stop);
-    server.stop();
+
+    member.stop();
 }
 
 /// A frame of HTTP/2.
@@ -368,37 +418,63 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
 }
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+const FRAME_HEAD_BYTES: usize = 9;
+const PING_FRAME_BYTES: usize = FRAME_HEAD_BYTES + 8;
+
+// The kinds of frames.
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
 const PING: u8 = 6;
 const GOAWAY: u8 = 7;
-/// This flag marks the last frame of the headers.
+
+// Their flags.
 const END_HEADERS: u8 = 4;
 const END_STREAM: u8 = 1;
 const ACK: u8 = 1;
 
-/// The headers of a call, in HPACK without compression: POST, http, the path, the content type.
+// The error codes of RST_STREAM.
+const REFUSED_STREAM: u32 = 7;
+const CANCEL: u32 = 8;
+
+/// A gRPC message without fields: the flag for compression, and a length of 0.
+const EMPTY_MESSAGE: &[u8] = &[0; 5];
+
+/// The headers of a gRPC call, in HPACK without compression.
 fn call(path: &str) -> Vec<u8> {
-    let text = |text: &str| [&[text.len() as u8], text.as_bytes()].concat();
-    let (path, kind) = (text(path), text("application/grpc"));
-    [&[0x83, 0x86, 0x04][..], &path, &[0x0f, 0x10], &kind].concat()
+    // These refer to HPACK's static table: two whole headers, and two names that a value follows.
+    const POST_OVER_HTTP: &[u8] = &[0x83, 0x86];
+    const PATH: &[u8] = &[0x04];
+    const CONTENT_TYPE: &[u8] = &[0x0f, 0x10];
+
+    [POST_OVER_HTTP, PATH, &hpack_string(path), CONTENT_TYPE, &hpack_string("application/grpc")]
+        .concat()
 }
 
-/// Reads frames until one of this kind. Returns its payload, or that of a GOAWAY that comes first.
-async fn until(stream: &mut TcpStream, kind: u8) -> Result<Vec<u8>, String> {
+fn hpack_string(text: &str) -> Vec<u8> {
+    [&[text.len() as u8], text.as_bytes()].concat()
+}
+
+/// Skips frames until one of this kind comes, and returns its payload. Of pings, only a response
+/// counts. Fails if the connection ends first, with the reason in the server's GOAWAY.
+async fn read_frame_of(stream: &mut TcpStream, wanted_kind: u8) -> io::Result<Vec<u8>> {
     loop {
-        let mut head = [0; 9];
-        stream.read_exact(&mut head).await.map_err(|error| error.to_string())?;
+        let mut head = [0; FRAME_HEAD_BYTES];
+        stream.read_exact(&mut head).await?;
         let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
+        let kind = head[3];
+        let flags = head[4];
+
         let mut payload = vec![0; length as usize];
-        stream.read_exact(&mut payload).await.map_err(|error| error.to_string())?;
-        if head[3] == kind && (kind != PING || head[4] == ACK) {
+        stream.read_exact(&mut payload).await?;
+
+        if kind == wanted_kind && (kind != PING || flags == ACK) {
             return Ok(payload);
         }
-        if head[3] == GOAWAY {
-            return Err(String::from_utf8_lossy(&payload[8..]).into_owned());
+        if kind == GOAWAY {
+            // The last stream and the error code come before the text.
+            return Err(io::Error::other(String::from_utf8_lossy(&payload[8..])));
         }
     }
 }
@@ -412,105 +488,123 @@ async fn send_frames(address: &str, frames: &[Vec<u8>]) -> TcpStream {
 }
 
 async fn first_data(stream: &mut TcpStream) -> Vec<u8> {
-    let data = tokio::time::timeout(LIMIT, until(stream, DATA)).await;
+    let data = tokio::time::timeout(TIMEOUT, read_frame_of(stream, DATA)).await;
     data.expect("it responds").expect("the connection stays open")
 }
 
 /// etcdctl 3.4 does this for the endpoints of a member list.
 #[tokio::test]
 async fn the_authority_of_a_call_may_be_a_whole_url() {
-    let Port { server, address, stop } = start().await;
+    let member = start().await;
     for path in ["/etcdserverpb.KV/Txn", "/etcdserverpb.Maintenance/Status"] {
+        // 0x01 is the name `:authority`, and 0x0f the length of its value.
         let head = [&b"\x01\x0fhttp://host:123"[..], &call(path)].concat();
-        let frames = [frame(HEADERS, END_HEADERS, 1, &head), frame(DATA, END_STREAM, 1, &[0; 5])];
-        assert!(first_data(&mut send_frames(&address, &frames).await).await.len() > 5, "{path}");
+        let frames =
+            [frame(HEADERS, END_HEADERS, 1, &head), frame(DATA, END_STREAM, 1, EMPTY_MESSAGE)];
+        let mut stream = send_frames(&member.address, &frames).await;
+        assert!(first_data(&mut stream).await.len() > EMPTY_MESSAGE.len(), "{path}");
     }
-    drop(stop);
-    server.stop();
+
+    member.stop();
 }
 
 /// Alerts count the calls that end with `Unavailable`.
 #[tokio::test]
 async fn a_watch_whose_client_goes_away_counts_as_cancelled() {
-    let Port { server, address, stop } = start().await;
+    let member = start().await;
     let head = frame(HEADERS, END_HEADERS, 1, &call("/etcdserverpb.Watch/Watch"));
+
+    // A gRPC message of five bytes, which creates a watch of the key `k`.
     let create = frame(DATA, 0, 1, b"\0\0\0\0\x05\x0a\x03\x0a\x01k");
-    first_data(&mut send_frames(&address, &[head, create]).await).await;
+    first_data(&mut send_frames(&member.address, &[head, create]).await).await;
+
     let ended = async {
         loop {
-            let metrics = ask(&address, "GET", "/metrics").await.body;
+            let metrics = ask(&member.address, "GET", "/metrics").await.body;
             let mut lines = metrics.lines().filter(|line| line.contains("handled_total{"));
             if let Some(line) = lines.find(|line| line.ends_with(" 1")) {
                 return line.to_string();
             }
         }
     };
-    let ended = tokio::time::timeout(LIMIT, ended).await.expect("the watch ends");
+    let ended = tokio::time::timeout(TIMEOUT, ended).await.expect("the watch ends");
     assert!(ended.contains("\"Canceled\""), "{ended}");
-    drop(stop);
-    server.stop();
+
+    member.stop();
 }
 
 #[tokio::test]
 async fn a_page_in_http2_is_served_only_under_an_allowed_name() {
     let policy = HostPolicy::new(&[], &["good".to_string()]);
-    let Port { server, address, stop } = start_for(options(true, policy)).await;
+    let member = start_with(Options { policy, ..options() }).await;
+
     for (host, begin) in [("good:1", "{\"etcdserver\""), ("evil:1", "This server does not")] {
+        // GET, http, the path, and the authority with its length.
         let head = [b"\x82\x86\x04\x08/version\x01\x06", host.as_bytes()].concat();
         let frames = [frame(HEADERS, END_HEADERS | END_STREAM, 1, &head)];
-        let page = first_data(&mut send_frames(&address, &frames).await).await;
+        let page = first_data(&mut send_frames(&member.address, &frames).await).await;
         assert!(page.starts_with(begin.as_bytes()), "{}", String::from_utf8_lossy(&page));
     }
-    drop(stop);
-    server.stop();
+
+    member.stop();
 }
 
 #[tokio::test]
 async fn a_connection_lives_as_long_as_it_responds_to_pings() {
-    let (keepalive_interval, keepalive_timeout) = (LIMIT / 40, LIMIT / 10);
-    let options =
-        Options { keepalive_interval, keepalive_timeout, ..options(true, HostPolicy::default()) };
-    let Port { server, address, stop } = start_for(options).await;
-    let mut stream = send_frames(&address, &[]).await;
+    let keepalive_interval = TIMEOUT / 40;
+    let keepalive_timeout = TIMEOUT / 10;
+    let options = Options { keepalive_interval, keepalive_timeout, ..options() };
+    let member = start_with(options).await;
+    let mut stream = send_frames(&member.address, &[]).await;
+
     let respond_three = async {
         // The server sends its own settings, and then confirms the client's.
         for _ in 0..2 {
-            until(&mut stream, SETTINGS).await.expect("it is open");
+            read_frame_of(&mut stream, SETTINGS).await.expect("it is open");
         }
+
         for _ in 0..3 {
-            let mut ping = [0; 17];
+            let mut ping = [0; PING_FRAME_BYTES];
             stream.read_exact(&mut ping).await.expect("it is open");
-            assert_eq!(ping[..9], frame(PING, 0, 0, &ping[9..])[..9]);
-            stream.write_all(&frame(PING, ACK, 0, &ping[9..])).await.expect("it reads");
+            let payload = &ping[FRAME_HEAD_BYTES..];
+            assert_eq!(ping[..], frame(PING, 0, 0, payload));
+            stream.write_all(&frame(PING, ACK, 0, payload)).await.expect("it reads");
         }
+
+        // The fourth ping gets no response.
         stream.read_to_end(&mut Vec::new()).await.expect("it closes the connection")
     };
-    let rest = tokio::time::timeout(LIMIT, respond_three).await.expect("it ends");
-    assert_eq!(rest, 17, "one ping got no response");
-    drop(stop);
-    server.stop();
+
+    let rest = tokio::time::timeout(TIMEOUT, respond_three).await.expect("it ends");
+    assert_eq!(rest, PING_FRAME_BYTES, "one ping got no response");
+
+    member.stop();
 }
 
 #[tokio::test]
 async fn thousands_of_calls_may_be_cancelled_together() {
     cancel_thousands(start().await).await;
-    cancel_thousands(start_on(2).await).await;
+    cancel_thousands(start_with_threads(2).await).await;
 }
 
-async fn cancel_thousands(Port { server, address, stop }: Port) {
+async fn cancel_thousands(member: Member) {
     const CALLS: u32 = 5_000;
-    let mut stream = TcpStream::connect(&address).await.expect("it listens");
+    let mut stream = TcpStream::connect(&member.address).await.expect("it listens");
+
+    // Each call is cancelled at once. The ping shows whether the connection survives.
     let mut sent = [PREFACE, &frame(SETTINGS, 0, 0, &[])].concat();
     for n in 0..CALLS {
         sent.extend(frame(HEADERS, END_HEADERS, 2 * n + 1, &call("/etcdserverpb.KV/Range")));
-        sent.extend(frame(RST_STREAM, 0, 2 * n + 1, &8_u32.to_be_bytes()));
+        sent.extend(frame(RST_STREAM, 0, 2 * n + 1, &CANCEL.to_be_bytes()));
     }
     sent.extend(frame(PING, 0, 0, b"are you?"));
     stream.write_all(&sent).await.expect("it reads");
-    let pong = tokio::time::timeout(LIMIT, until(&mut stream, PING)).await.expect("it responds");
-    assert_eq!(pong.as_deref(), Ok(&b"are you?"[..]), "the connection was closed");
-    drop(stop);
-    server.stop();
+
+    let pong =
+        tokio::time::timeout(TIMEOUT, read_frame_of(&mut stream, PING)).await.expect("it responds");
+    assert_eq!(pong.expect("the connection stays open"), b"are you?");
+
+    member.stop();
 }
 
 /// The value of a metric.
@@ -526,35 +620,44 @@ fn small_limits() -> Limits {
 }
 
 #[tokio::test]
-async fn a_client_that_opens_calls_without_end_is_refused_and_gets_all_back() {
-    let Port { server, address, stop } = start_within(small_limits(), unlimited()).await;
-    let admission = server.handle().admission;
-    // Each of these bytes stands for a whole header. Then fewer calls use up the limit.
+async fn endless_new_calls_are_refused_and_their_memory_is_released() {
+    let member = start_with_limits(small_limits(), unlimited_streams()).await;
+    let admission = member.server.handle().admission;
+
+    // In HPACK, one byte can stand for a whole header. With many, fewer calls use up the limit.
+    const INDEXED_HEADER: u8 = 0x90;
     for (headers, calls) in [(0, 600), (250, 100)] {
         for path in ["/etcdserverpb.KV/Put", "/etcdserverpb.Watch/Watch"] {
             let first = frame(HEADERS, END_HEADERS, 1, &call("/etcdserverpb.KV/Txn"));
             let mut stream =
-                send_frames(&address, &[first, frame(DATA, END_STREAM, 1, &[0; 5])]).await;
+                send_frames(&member.address, &[first, frame(DATA, END_STREAM, 1, EMPTY_MESSAGE)])
+                    .await;
             first_data(&mut stream).await;
-            let head = [call(path), vec![0x90; headers]].concat();
+
+            let head = [call(path), vec![INDEXED_HEADER; headers]].concat();
             let opens = (1..=calls).flat_map(|n| frame(HEADERS, END_HEADERS, 2 * n + 1, &head));
             stream.write_all(&opens.collect::<Vec<u8>>()).await.expect("it reads");
-            let reset = tokio::time::timeout(LIMIT, until(&mut stream, RST_STREAM)).await;
-            assert_eq!(reset.expect("one is refused"), Ok(7_u32.to_be_bytes().to_vec()), "{path}");
+            let reset = tokio::time::timeout(TIMEOUT, read_frame_of(&mut stream, RST_STREAM)).await;
+            let reset = reset.expect("one is refused").expect("the connection stays open");
+            assert_eq!(reset, REFUSED_STREAM.to_be_bytes(), "{path}");
+
             let budget = admission.budget_bytes();
             assert!((budget * 2 / 3..budget).contains(&admission.held_bytes()));
             drop(stream);
-            eventually_async(LIMIT, "all memory is released", async || admission.held_bytes() == 0)
-                .await;
+            eventually_async(TIMEOUT, "all memory is released", async || {
+                admission.held_bytes() == 0
+            })
+            .await;
         }
     }
-    assert!(metric(&address, "detcd_limited_total{action=\"refused\"}").await >= 4);
-    drop(stop);
-    server.stop();
+
+    assert!(metric(&member.address, "detcd_limited_total{action=\"refused\"}").await >= 4);
+
+    member.stop();
 }
 
-fn unlimited() -> Options {
-    Options { max_concurrent_streams: u32::MAX, ..options(true, HostPolicy::default()) }
+fn unlimited_streams() -> Options {
+    Options { max_concurrent_streams: u32::MAX, ..options() }
 }
 
 /// Its requests together need eight times the budget, and so do its responses.
@@ -562,110 +665,128 @@ fn unlimited() -> Options {
 async fn a_lone_client_is_slowed_down_and_none_of_its_calls_fails() {
     let limits =
         Limits { memory_bytes: detcd_config::settings::MEMORY_BYTES_MIN, ..Limits::default() };
-    let Port { server, address, stop } = start_within(limits, unlimited()).await;
-    let client = KvClient::connect(format!("http://{address}")).await.expect("it listens");
+    let member = start_with_limits(limits, unlimited_streams()).await;
+    let client = KvClient::connect(member.url()).await.expect("it listens");
+
     let put = |n: usize| {
-        let (key, value) = (format!("k{}", n % 4).into(), vec![7; 400 << 10].into());
+        let key = format!("k{}", n % 4).into();
+        let value = vec![7; 400 << 10].into();
         let mut client = client.clone();
         async move { client.put(PutRequest { key, value, ..Default::default() }).await }
     };
     futures::future::try_join_all((0..240).map(put)).await.expect("all are served");
+
     let read = |_| {
         let all = RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
         let mut client = client.clone();
         async move { client.range(all).await.map(|all| all.into_inner().kvs.len()) }
     };
     assert_eq!(futures::future::try_join_all((0..80).map(read)).await.expect("served"), [4; 80]);
-    assert!(metric(&address, "detcd_limited_total{action=\"delayed\"}").await > 0);
+    assert!(metric(&member.address, "detcd_limited_total{action=\"delayed\"}").await > 0);
+
     drop(client);
-    eventually_async(LIMIT, "all memory is released", async || {
-        server.handle().admission.held_bytes() == 0
+    eventually_async(TIMEOUT, "all memory is released", async || {
+        member.server.handle().admission.held_bytes() == 0
     })
     .await;
-    drop(stop);
-    server.stop();
+
+    member.stop();
 }
 
 /// A distant client would wait a round trip for each update of a window.
 #[tokio::test]
 async fn a_long_put_needs_no_update_of_a_window() {
-    let Port { server, address, stop } = start().await;
+    let member = start().await;
     let put = PutRequest { key: "k".into(), value: vec![7; 1 << 20].into(), ..Default::default() };
     let put = prost::Message::encode_to_vec(&put);
     let body = [&[0][..], &(put.len() as u32).to_be_bytes(), &put].concat();
+
     let mut frames = vec![frame(HEADERS, END_HEADERS, 1, &call("/etcdserverpb.KV/Put"))];
     frames.extend(body.chunks(16 << 10).map(|part| frame(DATA, 0, 1, part)));
     frames.push(frame(DATA, END_STREAM, 1, &[]));
-    let mut stream = send_frames(&address, &frames).await;
-    let settings = until(&mut stream, SETTINGS).await.expect("it is open");
-    assert!(settings.chunks(6).any(|setting| setting == [0, 4, 0, 0x20, 0, 0]), "2 MiB");
-    assert!(first_data(&mut stream).await.len() > 5);
-    drop(stop);
-    server.stop();
+    let mut stream = send_frames(&member.address, &frames).await;
+
+    let settings = read_frame_of(&mut stream, SETTINGS).await.expect("it is open");
+    let initial_window_of_2_mib = [0, 4, 0, 0x20, 0, 0];
+    assert!(settings.chunks(6).any(|setting| setting == initial_window_of_2_mib));
+    assert!(first_data(&mut stream).await.len() > EMPTY_MESSAGE.len());
+
+    member.stop();
 }
 
 #[tokio::test]
-async fn the_windows_of_an_idle_client_count_for_nothing_however_they_have_grown() {
+async fn an_idle_client_holds_little_after_a_large_request() {
     let limits = Limits { max_request_bytes: 8 << 20, ..Limits::default() };
-    let Port { server, address, stop } = start_within(limits, unlimited()).await;
-    let far = Forwarder::start(&address, Duration::from_millis(200)).expect("a free port");
+    let member = start_with_limits(limits, unlimited_streams()).await;
+    let far = Forwarder::start(&member.address, Duration::from_millis(200)).expect("a free port");
     let mut client = KvClient::connect(far.url.clone()).await.expect("it listens");
+
     let range = RangeRequest { key: vec![7; 7 << 20].into(), ..RangeRequest::default() };
     client.range(range).await.expect("it is within the limit");
-    eventually_async(Wait::up_to(LIMIT).pause_ms(20), "little memory is held", async || {
-        (1..64 << 10).contains(&server.handle().admission.held_bytes())
+    eventually_async(Wait::up_to(TIMEOUT).pause_ms(20), "little memory is held", async || {
+        (1..64 << 10).contains(&member.server.handle().admission.held_bytes())
     })
     .await;
-    drop(stop);
-    server.stop();
+
+    member.stop();
 }
 
 #[tokio::test]
 async fn thousands_of_leases_may_be_kept_alive_at_once() {
     keep_thousands_alive(start().await).await;
-    keep_thousands_alive(start_on(2).await).await;
+    keep_thousands_alive(start_with_threads(2).await).await;
 }
 
-async fn keep_thousands_alive(Port { server, address, stop }: Port) {
+async fn keep_thousands_alive(member: Member) {
     const ALIVES: usize = 10_000;
-    let client = LeaseClient::connect(format!("http://{address}")).await;
+    let client = LeaseClient::connect(member.url()).await;
     let mut client = client.expect("gRPC gets a response");
     let grant = LeaseGrantRequest { ttl: 60, id: 0 };
     let id = client.lease_grant(grant).await.expect("granted").into_inner().id;
+
     let requests = (0..ALIVES).map(move |_| LeaseKeepAliveRequest { id });
     let requests = futures::stream::iter(requests).chain(futures::stream::pending());
     let mut responses = client.lease_keep_alive(requests).await.expect("opened").into_inner();
+
     for n in 0..ALIVES {
-        let response = tokio::time::timeout(LIMIT, responses.message()).await.expect("it responds");
+        let response =
+            tokio::time::timeout(TIMEOUT, responses.message()).await.expect("it responds");
         let response = response.unwrap_or_else(|error| panic!("{n} responses, then {error}"));
         assert_eq!(response.expect("there is more").ttl, 60);
     }
-    drop(stop);
-    server.stop();
+
+    member.stop();
 }
 
 #[tokio::test]
-async fn the_peer_port_has_two_pages_and_reads_little_of_a_stranger() {
-    let Port { server, address: _, stop } = start().await;
-    let options = options(false, HostPolicy::default());
-    let service = detcd_server::peer_http_service(server.peer_service());
-    let listener = HttpListener::peers(&server.handle(), service, options);
-    let (address, stop_members) = listen(listener).await;
+async fn the_peer_port_has_two_pages_and_reads_little_from_an_unknown_peer() {
+    let member = start().await;
+    let service = detcd_server::peer_http_service(member.server.peer_service());
+    let options = Options { gateway: false, ..options() };
+    let listener = HttpListener::peers(&member.server.handle(), service, options);
+    let (address, listening_to_peers) = listen(listener).await;
+
     let client = PeerClient::connect(format!("http://{address}")).await;
     let mut client = client.expect("gRPC gets a response");
     for (bytes, refusal) in [(10, "cluster ID mismatch"), (100_000, "the first message")] {
         let header = PeerHeader { peer_urls: vec!["x".repeat(bytes)], ..PeerHeader::default() };
         let batch = PeerBatch { header: Some(header), ..PeerBatch::default() };
         let call = client.messages(futures::stream::iter([batch]));
-        let refused = tokio::time::timeout(LIMIT, call).await.expect("it responds");
-        let refused = refused.expect_err("a stranger");
+
+        let refused = tokio::time::timeout(TIMEOUT, call).await.expect("it responds");
+        let refused = refused.expect_err("the peer is no member");
         assert!(refused.message().starts_with(refusal), "{refused:?}");
     }
-    let Response { status: code, body: members, .. } = ask(&address, "GET", "/members").await;
-    let members: Value = serde_json::from_str(&members).expect("JSON");
-    assert_eq!((code, members[0]["id"].is_u64(), &members[1]), (200, true, &Value::Null));
+
+    let response = ask(&address, "GET", "/members").await;
+    assert_eq!(response.status, 200);
+    let members: Value = serde_json::from_str(&response.body).expect("JSON");
+    assert!(members[0]["id"].is_u64(), "{members}");
+    assert_eq!(members[1], Value::Null);
+
     assert_eq!(ask(&address, "GET", "/downgrade/enabled").await.body, "false");
     assert_eq!(ask(&address, "GET", "/metrics").await.status, 404);
-    drop((stop, stop_members));
-    server.stop();
+
+    drop(listening_to_peers);
+    member.stop();
 }

@@ -23,12 +23,14 @@ async fn start_all(disks: &[MemDisk; 3]) -> Vec<Server> {
         .enumerate()
         .map(|(i, address)| (format!("m{i}"), vec![format!("http://{address}")]))
         .collect();
+
     let mut servers = Vec::new();
     for (i, address) in addresses.iter().enumerate() {
         let server = start(&format!("m{i}"), &cluster, disks[i].clone(), i as u64).await;
         tokio::spawn(serve_peers(server.peer_service(), *address));
         servers.push(server);
     }
+
     for server in &servers {
         server.ready().await;
     }
@@ -64,6 +66,7 @@ async fn start(name: &str, cluster: &[(String, Vec<String>)], disk: MemDisk, see
 async fn what_one_member_acknowledges_every_member_reads() {
     let servers = start_all(&Default::default()).await;
     let caller = Caller::anonymous();
+
     for (i, server) in servers.iter().enumerate() {
         let put = PutRequest {
             key: format!("key{i}").into(),
@@ -72,6 +75,7 @@ async fn what_one_member_acknowledges_every_member_reads() {
         };
         let put = server.handle().kv.put(&caller, put).await.expect("a leader is there");
         assert_eq!(put.header.expect("filled in").revision, 2 + i as i64);
+
         for reader in &servers {
             let range = RangeRequest {
                 key: "key".into(),
@@ -82,8 +86,10 @@ async fn what_one_member_acknowledges_every_member_reads() {
             assert_eq!(range.count, 1 + i as i64);
         }
     }
+
     let hashes: Vec<_> = servers.iter().map(|s| s.handle().state.read().store.hash_kv(4)).collect();
     assert!(hashes.iter().all(|hash| hash.is_ok() && *hash == hashes[0]), "{hashes:?}");
+
     for server in servers {
         server.stop();
     }
@@ -92,13 +98,15 @@ async fn what_one_member_acknowledges_every_member_reads() {
 /// Runs a future. Returns also the longest time in which no other task could run.
 async fn longest_gap<T>(work: impl Future<Output = T>) -> (T, Duration) {
     let mut work = std::pin::pin!(work);
-    let (mut last, mut gap) = (Instant::now(), Duration::ZERO);
+    let mut last = Instant::now();
+    let mut gap = Duration::ZERO;
     loop {
         let done = tokio::select! {
             biased;
             done = &mut work => Some(done),
             () = tokio::time::sleep(Duration::from_millis(5)) => None,
         };
+
         gap = gap.max(last.elapsed());
         last = Instant::now();
         if let Some(done) = done {
@@ -128,52 +136,52 @@ fn swap(key: &str, expected: &str) -> TxnRequest {
 }
 
 #[tokio::test]
-async fn a_slow_read_of_the_disk_holds_up_nobody_else() {
-    const READ: Duration = Duration::from_secs(2);
+async fn a_slow_read_of_the_disk_blocks_no_other_task() {
+    const READ_DELAY: Duration = Duration::from_secs(2);
     // A value so long that two of them hardly ever share a block.
     let value = "v".repeat(3000);
     let disks: [MemDisk; 3] = Default::default();
     let servers = start_all(&disks).await;
     let caller = Caller::anonymous();
-    let put = |key: String| PutRequest {
-        key: key.into(),
-        value: value.clone().into(),
-        ..PutRequest::default()
-    };
+
     for i in 0..40 {
-        servers[0]
-            .handle()
-            .kv
-            .put(&caller, put(format!("key{i}")))
-            .await
-            .expect("a leader is there");
+        let key = format!("key{i}").into();
+        let put = PutRequest { key, value: value.clone().into(), ..PutRequest::default() };
+        servers[0].handle().kv.put(&caller, put).await.expect("a leader is there");
     }
+
+    // Wait until the leader has all values only on its disk.
     let leader = servers.iter().find(|server| server.handle().status.view().is_leader);
     let leader = leader.expect("it took the writes").handle();
     leader.internals.checkpoints.wait_for(leader.status.view().applied).await;
     while leader.state.read().store.resident_bytes() > 0 {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
+
     let term = leader.status.view().term;
-    disks.iter().for_each(|disk| disk.delay_reads(READ));
+    for disk in &disks {
+        disk.delay_reads(READ_DELAY);
+    }
+
     let range =
         RangeRequest { key: "key1".into(), range_end: "key2".into(), ..RangeRequest::default() };
     let begun = Instant::now();
     let (read, gap) = longest_gap(leader.kv.range(&caller, range)).await;
     let read = read.expect("a slow disk is no broken one");
     assert!(read.kvs.len() == 11 && read.kvs.iter().all(|kv| kv.value == value));
-    assert!(gap < READ / 4, "nothing else ran for {gap:?}");
+    assert!(gap < READ_DELAY / 4, "nothing else ran for {gap:?}");
+
     // An entry that depends on a value on disk waits for it, and its response contains the value.
     let (swapped, gap) = longest_gap(leader.kv.txn(&caller, swap("key30", &value))).await;
     let swapped = format!("{:?}", swapped.expect("a slow disk is no broken one"));
     assert!(swapped.contains("succeeded: true") && swapped.contains("prev_kv: Some"), "{swapped}");
-    assert!(gap < READ / 4, "nothing else ran for {gap:?}");
-    assert!(begun.elapsed() >= 2 * READ, "the disk was not slow");
-    assert!(
-        leader.status.view().is_leader && leader.status.view().term == term,
-        "{:?}",
-        leader.status.view()
-    );
+    assert!(gap < READ_DELAY / 4, "nothing else ran for {gap:?}");
+    assert!(begun.elapsed() >= 2 * READ_DELAY, "the disk was not slow");
+
+    // The leader kept sending heartbeats meanwhile.
+    let view = leader.status.view();
+    assert!(view.is_leader && view.term == term, "{view:?}");
+
     for server in servers {
         server.stop();
     }

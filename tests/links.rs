@@ -41,17 +41,22 @@ fn anchor(line: &str) -> Option<String> {
     Some(title.replace(' ', "-").replace(|c: char| !c.is_alphanumeric() && !"-_".contains(c), ""))
 }
 
+/// Whether the file that a link of `page` names exists, with the heading if the link names one.
 fn resolves(page: &Path, link: &str) -> bool {
     let (file, fragment) = link.split_once('#').unwrap_or((link, ""));
     let target = if file.is_empty() { page.to_path_buf() } else { page.with_file_name(file) };
-    let has_anchor = || prose(&target).lines().filter_map(anchor).any(|found| found == fragment);
-    target.exists() && (fragment.is_empty() || has_anchor())
+    if !target.exists() {
+        return false;
+    }
+
+    fragment.is_empty() || prose(&target).lines().filter_map(anchor).any(|found| found == fragment)
 }
 
 /// Fails with everything that `find_broken` returns for any page and its prose.
 fn check(find_broken: impl for<'a> Fn(&Path, &'a str) -> Vec<&'a str>) {
     let pages = pages(root());
     assert!(pages.contains(&root().join("README.md")));
+
     let mut broken = Vec::new();
     for page in pages {
         for name in find_broken(&page, &prose(&page)) {
@@ -71,8 +76,10 @@ fn relative_links_and_their_anchors_exist() {
 
 #[test]
 fn the_manual_lists_every_page() {
-    let (docs, summary) = (root().join("docs"), root().join("docs/SUMMARY.md"));
+    let docs = root().join("docs");
+    let summary = root().join("docs/SUMMARY.md");
     let listed = prose(&summary);
+
     for page in pages(&docs).iter().filter(|page| **page != summary) {
         let name = page.strip_prefix(&docs).expect("it was found there").display();
         assert!(listed.contains(&format!("]({name})")), "add {name} to docs/SUMMARY.md");
@@ -87,6 +94,7 @@ fn pages_that_the_programs_name_exist() {
         let text = fs::read_to_string(&source).expect("a text");
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && !"/.-_".contains(c));
         let words = words.map(|word| word.trim_end_matches('.'));
+
         for page in words.filter(|word| word.starts_with("docs/") && word.ends_with(".md")) {
             assert!(root().join(page).exists(), "{}: {page} does not exist", source.display());
         }

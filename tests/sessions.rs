@@ -9,11 +9,14 @@ use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::compare::{CompareResult, TargetUnion};
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::{
-    AlarmRequest, AlarmType, CompactionRequest, Compare, LeaseGrantRequest, LeaseRevokeRequest,
-    LeaseTimeToLiveRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
+    AlarmRequest, AlarmType, AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
+    CompactionRequest, Compare, LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
+    LeaseTimeToLiveResponse, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
     WatchResponse,
 };
+use detcd_proto::mvccpb::event::EventType;
 use detcd_server::{Caller, Handle, Server, ServerConfig, WatchSession, queue_prefix};
+use detcd_state::apply::request::Op;
 use detcd_state::auth::Identity;
 use futures::FutureExt;
 use std::future::Future;
@@ -24,23 +27,23 @@ use std::time::Duration;
 const STEP: Duration = Duration::from_millis(20);
 
 /// A server, and the clock that the test moves.
-struct World {
+struct Member {
     clock: Arc<ManualClock>,
     server: Server,
 }
 
-impl World {
-    async fn new() -> World {
-        World::start(ServerConfig::default(), Arc::new(MemDisk::new())).await
+impl Member {
+    async fn new() -> Member {
+        Member::start(ServerConfig::default(), Arc::new(MemDisk::new())).await
     }
 
-    async fn start(config: ServerConfig, disk: Arc<MemDisk>) -> World {
+    async fn start(config: ServerConfig, disk: Arc<MemDisk>) -> Member {
         let clock = Arc::new(ManualClock::new());
         let env = environment(clock.clone(), disk);
         let server = Server::start(config, env).await.expect("a sound disk");
-        let world = World { clock, server };
-        world.run(world.server.ready()).await;
-        world
+        let member = Member { clock, server };
+        member.run(member.server.ready()).await;
+        member
     }
 
     fn handle(&self) -> Handle {
@@ -49,7 +52,7 @@ impl World {
 
     /// Moves the clock until the work is done.
     async fn run<T>(&self, work: impl Future<Output = T>) -> T {
-        let pass = async {
+        let timeout = async {
             for _ in 0..10_000 {
                 self.advance(STEP).await;
             }
@@ -57,7 +60,7 @@ impl World {
         tokio::select! {
             biased;
             done = work => done,
-            () = pass => panic!("not done after 200 seconds"),
+            () = timeout => panic!("not done after 200 seconds"),
         }
     }
 
@@ -69,6 +72,7 @@ impl World {
         }
     }
 
+    /// Moves the clock once, and yields until a chain of tasks can have woken each other.
     async fn advance(&self, by: Duration) {
         self.clock.advance(by);
         for _ in 0..12 {
@@ -83,12 +87,30 @@ impl World {
     }
 
     async fn put(&self, key: &str, value: &str, lease: i64) -> i64 {
-        let (key, value) = (Bytes::from(key.to_owned()), Bytes::from(value.to_owned()));
+        let key = Bytes::from(key.to_owned());
+        let value = Bytes::from(value.to_owned());
         let request = PutRequest { key, value, lease, ..Default::default() };
         let put = self.run(self.handle().kv.put(&Caller::anonymous(), request)).await;
         put.expect("a leader is there").header.expect("filled in").revision
     }
 
+    /// Renews a lease. Returns its TTL, which is 0 if it has expired.
+    async fn renew(&self, lease: i64) -> Result<i64, Error> {
+        self.run(self.handle().lease.renew(&Caller::anonymous(), lease)).await
+    }
+
+    async fn time_to_live(&self, request: LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse {
+        let handle = self.handle();
+        let response = self.run(handle.lease.time_to_live(&Caller::anonymous(), request)).await;
+        response.expect("a response")
+    }
+
+    async fn lease_count(&self) -> usize {
+        let listed = self.run(self.handle().lease.list(&Caller::anonymous())).await;
+        listed.expect("listed").leases.len()
+    }
+
+    /// The number of keys with this prefix.
     async fn count(&self, prefix: &str) -> i64 {
         let key = Bytes::from(prefix.to_owned());
         let range_end = Bytes::from(format!("{prefix}~"));
@@ -112,30 +134,31 @@ fn watch(key: &str, start_revision: i64) -> WatchCreateRequest {
 
 #[tokio::test]
 async fn a_lease_ends_when_nobody_keeps_it_alive_and_not_before() {
-    let world = World::new().await;
-    let lease = world.grant(5).await;
-    let put = world.put("key", "value", lease).await;
-    let mut session = world.handle().watch.open().expect("it runs");
+    let member = Member::new().await;
+    let lease = member.grant(5).await;
+    let put = member.put("key", "value", lease).await;
+
+    let mut session = member.handle().watch.open().expect("it runs");
     session.create(&Identity::Anonymous, &watch("key", put + 1));
-    assert!(world.next(&mut session).await.created);
+    assert!(member.next(&mut session).await.created);
 
     for _ in 0..10 {
-        world.pass(Duration::from_secs(4)).await;
-        let ttl = world.run(world.handle().lease.renew(&Caller::anonymous(), lease)).await;
-        assert_eq!(ttl, Ok(5));
+        member.pass(Duration::from_secs(4)).await;
+        assert_eq!(member.renew(lease).await, Ok(5));
     }
-    world.pass(Duration::from_millis(4900)).await;
-    assert_eq!(world.count("key").await, 1);
-    world.pass(Duration::from_millis(700)).await;
-    assert_eq!(world.count("key").await, 0);
-    let event = world.next(&mut session).await.events.remove(0);
-    assert_eq!((event.r#type, event.kv.expect("a key").mod_revision), (1, put + 1));
-    assert_eq!(world.run(world.handle().lease.renew(&Caller::anonymous(), lease)).await, Ok(0));
+
+    member.pass(Duration::from_millis(4900)).await;
+    assert_eq!(member.count("key").await, 1);
+    member.pass(Duration::from_millis(700)).await;
+    assert_eq!(member.count("key").await, 0);
+
+    let event = member.next(&mut session).await.events.remove(0);
+    assert_eq!(event.r#type, EventType::Delete as i32);
+    assert_eq!(event.kv.expect("a key").mod_revision, put + 1);
+
+    assert_eq!(member.renew(lease).await, Ok(0));
     let gone = LeaseTimeToLiveRequest { id: lease, keys: true };
-    let gone = world
-        .run(world.handle().lease.time_to_live(&Caller::anonymous(), gone))
-        .await
-        .expect("a response");
+    let gone = member.time_to_live(gone).await;
     assert_eq!((gone.ttl, gone.granted_ttl), (-1, 0));
 }
 
@@ -144,38 +167,43 @@ async fn a_renewed_lease_has_all_its_time_under_the_next_leader() {
     let disk = Arc::new(MemDisk::new());
     let lease_checkpoint_interval = Duration::from_secs(2);
     let config = ServerConfig { lease_checkpoint_interval, ..ServerConfig::default() };
-    let world = World::start(config.clone(), disk.clone()).await;
-    let lease = world.grant(30).await;
-    world.put("key", "value", lease).await;
-    // The log has a remaining time of some ten seconds, and then the renewal of the lease.
-    world.pass(Duration::from_secs(20)).await;
-    assert_eq!(world.run(world.handle().lease.renew(&Caller::anonymous(), lease)).await, Ok(30));
-    world.server.stop();
+    let member = Member::start(config.clone(), disk.clone()).await;
+    let lease = member.grant(30).await;
+    member.put("key", "value", lease).await;
 
-    let world = World::start(config, disk).await;
-    world.pass(Duration::from_secs(25)).await;
-    assert_eq!(world.count("key").await, 1);
-    world.pass(Duration::from_secs(8)).await;
-    assert_eq!(world.count("key").await, 0);
+    // The log has a remaining time of some ten seconds, and then the renewal of the lease.
+    member.pass(Duration::from_secs(20)).await;
+    assert_eq!(member.renew(lease).await, Ok(30));
+    member.server.stop();
+
+    let member = Member::start(config, disk).await;
+    member.pass(Duration::from_secs(25)).await;
+    assert_eq!(member.count("key").await, 1);
+    member.pass(Duration::from_secs(8)).await;
+    assert_eq!(member.count("key").await, 0);
 }
 
 #[tokio::test]
 async fn a_response_names_the_revision_at_which_its_request_was_applied() {
-    let world = World::new().await;
-    let (handle, caller) = (world.handle(), Caller::anonymous());
-    let lease = world.grant(60).await;
-    let put = world.put("key", "value", lease).await;
+    let member = Member::new().await;
+    let handle = member.handle();
+    let caller = Caller::anonymous();
+    let lease = member.grant(60).await;
+    let put = member.put("key", "value", lease).await;
+
     let grant = handle.lease.grant(&caller, LeaseGrantRequest { ttl: 60, id: 0 });
     let revoke = handle.lease.revoke(&caller, LeaseRevokeRequest { id: lease });
     let compaction = CompactionRequest { revision: put, physical: true };
     let compact = handle.kv.compact(&caller, compaction);
     let alarm = handle.maintenance.alarm(&caller, AlarmRequest::default());
+
     // All requests are in the log together, and the put is applied last.
     let later = PutRequest { key: "later".into(), ..Default::default() };
     let all = async {
         tokio::join!(biased; grant, revoke, compact, alarm, handle.kv.put(&caller, later))
     };
-    let (grant, revoke, compact, alarm, later) = world.run(all).await;
+    let (grant, revoke, compact, alarm, later) = member.run(all).await;
+
     let headers = [
         grant.expect("granted").header,
         revoke.expect("revoked").header,
@@ -189,42 +217,48 @@ async fn a_response_names_the_revision_at_which_its_request_was_applied() {
 
 #[tokio::test]
 async fn a_jump_of_the_wall_clock_ends_nothing() {
-    let world = World::new().await;
-    let lease = world.grant(60).await;
-    world.clock.set_wall(Duration::from_secs(4_000_000_000));
-    world.pass(Duration::from_secs(10)).await;
-    world.clock.set_wall(Duration::ZERO);
+    let member = Member::new().await;
+    let lease = member.grant(60).await;
+
+    member.clock.set_wall(Duration::from_secs(4_000_000_000));
+    member.pass(Duration::from_secs(10)).await;
+    member.clock.set_wall(Duration::ZERO);
+
     let request = LeaseTimeToLiveRequest { id: lease, keys: false };
-    let left = world
-        .run(world.handle().lease.time_to_live(&Caller::anonymous(), request))
-        .await
-        .expect("a response");
+    let left = member.time_to_live(request).await;
     assert!((48..=50).contains(&left.ttl), "{} seconds left", left.ttl);
 }
 
 #[tokio::test]
-async fn requests_for_leases_get_a_response_as_etcd_responds_to_them() {
-    let world = World::new().await;
-    let (handle, caller) = (world.handle(), Caller::anonymous());
+async fn lease_requests_get_the_responses_of_etcd() {
+    let member = Member::new().await;
+    let handle = member.handle();
+    let caller = Caller::anonymous();
     let grant = |ttl, id| handle.lease.grant(&caller, LeaseGrantRequest { ttl, id });
-    assert_eq!(world.run(grant(1, 4711)).await.expect("granted").ttl, 2);
-    assert_eq!(world.run(grant(60, 4711)).await, Err(Error::LeaseExists));
-    assert_eq!(world.run(grant(9_000_000_001, 0)).await, Err(Error::LeaseTtlTooLarge));
-    let given = world.run(grant(-5, 0)).await.expect("granted");
+
+    // A TTL below the minimum is raised to it.
+    assert_eq!(member.run(grant(1, 4711)).await.expect("granted").ttl, 2);
+    assert_eq!(member.run(grant(60, 4711)).await, Err(Error::LeaseExists));
+    assert_eq!(member.run(grant(9_000_000_001, 0)).await, Err(Error::LeaseTtlTooLarge));
+
+    let given = member.run(grant(-5, 0)).await.expect("granted");
     assert!(given.id > 0 && given.ttl == 2);
-    let listed = world.run(handle.lease.list(&Caller::anonymous())).await.expect("listed").leases;
-    assert_eq!(listed.len(), 2);
+    assert_eq!(member.lease_count().await, 2);
+
     let revoke = handle.lease.revoke(&caller, LeaseRevokeRequest { id: 99 });
-    assert_eq!(world.run(revoke).await, Err(Error::LeaseNotFound));
+    assert_eq!(member.run(revoke).await, Err(Error::LeaseNotFound));
 }
 
 #[tokio::test]
 async fn leases_that_fall_due_together_are_gone_soon_and_writes_go_on() {
     const LEASES: i64 = 1_000;
-    let world = World::new().await;
-    let (handle, caller) = (world.handle(), Caller::anonymous());
+    let member = Member::new().await;
+    let handle = member.handle();
+    let caller = Caller::anonymous();
+
     let grants = (1..=LEASES).map(|id| {
-        let (handle, caller) = (&handle, &caller);
+        let handle = &handle;
+        let caller = &caller;
         async move {
             let request = LeaseGrantRequest { ttl: 30, id };
             handle.lease.grant(caller, request).await.expect("granted");
@@ -233,170 +267,189 @@ async fn leases_that_fall_due_together_are_gone_soon_and_writes_go_on() {
             handle.kv.put(caller, put).await.expect("attached");
         }
     });
-    world.run(futures::future::join_all(grants)).await;
-    assert_eq!(world.count("leased/").await, LEASES);
-    world.pass(Duration::from_secs(30)).await;
-    let before = world.clock.now();
-    while world.count("leased/").await > 0 {
-        world.put("other", "write", 0).await;
-        assert!(world.clock.now() - before < Duration::from_secs(5), "leases linger");
+    member.run(futures::future::join_all(grants)).await;
+    assert_eq!(member.count("leased/").await, LEASES);
+
+    member.pass(Duration::from_secs(30)).await;
+    let before = member.clock.now();
+    while member.count("leased/").await > 0 {
+        member.put("other", "write", 0).await;
+        assert!(member.clock.now() - before < Duration::from_secs(5), "leases linger");
     }
-    assert!(
-        world.run(handle.lease.list(&Caller::anonymous())).await.expect("listed").leases.is_empty()
-    );
+    assert_eq!(member.lease_count().await, 0);
 }
 
 #[tokio::test]
-async fn locks_are_handed_on_in_order_and_given_up_by_who_goes_away() {
-    let world = World::new().await;
-    let (handle, caller) = (world.handle(), Caller::anonymous());
+async fn locks_are_granted_in_order_and_a_caller_that_leaves_gives_up_its_place() {
+    let member = Member::new().await;
+    let handle = member.handle();
+    let caller = Caller::anonymous();
     let prefix = queue_prefix(&Bytes::from("lock"));
-    let leases = [world.grant(600).await, world.grant(600).await, world.grant(600).await];
-    let turn =
+    let leases = [member.grant(600).await, member.grant(600).await, member.grant(600).await];
+    let lock =
         |n: usize| handle.lock.queues.take_turn(&caller, &prefix, leases[n], Bytes::new(), || ());
 
-    let first = world.run(turn(0)).await.expect("a response").expect("it is alone");
+    let first = member.run(lock(0)).await.expect("a response").expect("it is alone");
     assert!(!first.waits);
-    let mut second = Box::pin(turn(1));
-    let mut third = Box::pin(turn(2));
-    let settled = async {
-        while world.handle().internals.watchers.hub().stats().watchers < 4 {
+
+    let mut second = Box::pin(lock(1));
+    let mut third = Box::pin(lock(2));
+
+    // Each waiting caller has two watchers.
+    let both_wait = async {
+        while member.handle().internals.watchers.hub().stats().watchers < 4 {
             tokio::task::yield_now().await;
         }
     };
-    let waiting = world.run(async {
+    let waiting = member.run(async {
         tokio::select! {
             biased;
             _ = &mut second => "second",
             _ = &mut third => "third",
-            () = settled => "nobody",
+            () = both_wait => "nobody",
         }
     });
     assert_eq!(waiting.await, "nobody", "the lock is held");
-    assert_eq!(world.count("lock/").await, 3);
+    assert_eq!(member.count("lock/").await, 3);
 
     // A caller that leaves while it waits leaves no key behind, and wakes no other caller.
     drop(second);
-    world.pass(Duration::from_millis(100)).await;
-    assert_eq!(world.count("lock/").await, 2);
-    world.run(handle.lock.queues.leave(&caller, &first.queue_key)).await.expect("left");
-    let third = world.run(third).await.expect("a response").expect("its turn");
+    member.pass(Duration::from_millis(100)).await;
+    assert_eq!(member.count("lock/").await, 2);
+
+    member.run(handle.lock.queues.leave(&caller, &first.queue_key)).await.expect("left");
+    let third = member.run(third).await.expect("a response").expect("it gets the lock");
     assert!(third.queue_key.revision > first.queue_key.revision);
 
     // A lease that asks again keeps its key in the queue.
-    let again = world.run(turn(2)).await.expect("a response").expect("it holds the lock");
+    let again = member.run(lock(2)).await.expect("a response").expect("it holds the lock");
     assert_eq!(again.queue_key, third.queue_key);
 }
 
 #[tokio::test]
 async fn a_call_that_is_sent_again_keeps_the_key_of_the_one_that_was_given_up() {
-    let world = World::new().await;
-    let (handle, caller) = (world.handle(), Caller::anonymous());
+    let member = Member::new().await;
+    let handle = member.handle();
+    let caller = Caller::anonymous();
     let prefix = queue_prefix(&Bytes::from("lock"));
-    let lease = world.grant(600).await;
-    let turn =
+    let lease = member.grant(600).await;
+    let lock =
         || Box::pin(handle.lock.queues.take_turn(&caller, &prefix, lease, Bytes::new(), || ()));
     // The caller leaves while its key is being proposed.
-    let give_up = || assert!(turn().now_or_never().is_none());
+    let give_up = || assert!(lock().now_or_never().is_none());
 
     // Callers that leave, alone or several in a row, also leave the queue.
     for calls in 1..4 {
-        (0..calls).for_each(|_| give_up());
-        world.pass(Duration::from_millis(100)).await;
-        assert_eq!(world.count("lock/").await, 0, "after {calls} calls");
+        for _ in 0..calls {
+            give_up();
+        }
+        member.pass(Duration::from_millis(100)).await;
+        assert_eq!(member.count("lock/").await, 0, "after {calls} calls");
     }
 
     // The caller asks again: the second call gets the lock, whatever happens to the first and a
     // third.
     give_up();
-    let held = world.run(turn()).await.expect("a response").expect("it is alone");
-    world.pass(Duration::from_millis(100)).await;
+    let held = member.run(lock()).await.expect("a response").expect("it is alone");
+    member.pass(Duration::from_millis(100)).await;
     give_up();
-    world.pass(Duration::from_millis(100)).await;
-    assert_eq!(world.count("lock/").await, 1);
-    world.run(handle.lock.queues.leave(&caller, &held.queue_key)).await.expect("left");
-    assert_eq!(world.count("lock/").await, 0);
+    member.pass(Duration::from_millis(100)).await;
+    assert_eq!(member.count("lock/").await, 1);
+    member.run(handle.lock.queues.leave(&caller, &held.queue_key)).await.expect("left");
+    assert_eq!(member.count("lock/").await, 0);
 }
 
 #[tokio::test]
 async fn a_waiter_whose_lease_ran_out_is_refused_at_once() {
-    let world = World::new().await;
-    let (handle, caller) = (world.handle(), Caller::anonymous());
+    let member = Member::new().await;
+    let handle = member.handle();
+    let caller = Caller::anonymous();
     let prefix = queue_prefix(&Bytes::from("lock"));
-    let (holder, waiter) = (world.grant(600).await, world.grant(3).await);
+    let holder = member.grant(600).await;
+    let waiter = member.grant(3).await;
+
     let held = handle.lock.queues.take_turn(&caller, &prefix, holder, Bytes::new(), || ());
-    world.run(held).await.expect("a response").expect("it is alone");
-    let began = world.clock.now();
+    member.run(held).await.expect("a response").expect("it is alone");
+
+    let began = member.clock.now();
     let refused = handle.lock.queues.take_turn(&caller, &prefix, waiter, Bytes::new(), || ());
-    assert!(world.run(refused).await.expect("a response").is_none());
-    assert!(world.clock.now() - began < Duration::from_secs(5));
+    assert!(member.run(refused).await.expect("a response").is_none());
+    assert!(member.clock.now() - began < Duration::from_secs(5));
+
     let unknown = handle.lock.queues.take_turn(&caller, &prefix, 12345, Bytes::new(), || ());
-    assert_eq!(world.run(unknown).await.err(), Some(Error::LeaseNotFound));
+    assert_eq!(member.run(unknown).await.err(), Some(Error::LeaseNotFound));
 }
 
 #[tokio::test]
 async fn an_observer_hears_once_of_a_leader_that_is_older_than_the_compaction() {
-    let world = World::new().await;
-    let (handle, caller) = (world.handle(), Caller::anonymous());
-    let elected = world.put("election/1", "leader", 0).await;
-    world.put("other", "first", 0).await;
-    let revision = world.put("other", "second", 0).await;
+    let member = Member::new().await;
+    let handle = member.handle();
+    let caller = Caller::anonymous();
+
+    let elected = member.put("election/1", "leader", 0).await;
+    member.put("other", "first", 0).await;
+    let revision = member.put("other", "second", 0).await;
     let compaction = CompactionRequest { revision, physical: true };
-    world.run(handle.kv.compact(&caller, compaction)).await.expect("a compaction");
+    member.run(handle.kv.compact(&caller, compaction)).await.expect("a compaction");
 
     let name = Bytes::from("election");
-    let mut observer = world.run(handle.election.observe(&caller, &name)).await.expect("a stream");
-    let first = world.run(observer.next_if_permitted()).await.expect("a leader");
+    let mut observer = member.run(handle.election.observe(&caller, &name)).await.expect("a stream");
+    let first = member.run(observer.next_if_permitted()).await.expect("a leader");
     assert_eq!(first.kv.expect("its key").mod_revision, elected);
 
     tokio::select! {
         biased;
         again = observer.next_if_permitted() => panic!("nothing has changed: {again:?}"),
-        () = world.pass(Duration::from_secs(1)) => {}
+        () = member.pass(Duration::from_secs(1)) => {}
     }
 }
 
 #[tokio::test]
 async fn an_alarm_of_an_unknown_type_is_refused() {
-    let world = World::new().await;
-    let (handle, caller) = (world.handle(), Caller::anonymous());
+    let member = Member::new().await;
+    let handle = member.handle();
+    let caller = Caller::anonymous();
     let request = AlarmRequest { action: AlarmAction::Activate.into(), member_id: 1, alarm: 99 };
-    let response = world.run(handle.maintenance.alarm(&caller, request)).await;
+    let response = member.run(handle.maintenance.alarm(&caller, request)).await;
     assert_eq!(response, Err(Error::UnknownEnum("alarm type")));
 }
 
 #[tokio::test]
-async fn a_watch_of_the_past_meets_the_present() {
-    let world = World::new().await;
+async fn a_watch_from_an_old_revision_catches_up_without_a_gap() {
+    let member = Member::new().await;
     let mut last = 0;
     for n in 0..300 {
-        last = world.put("key", &n.to_string(), 0).await;
+        last = member.put("key", &n.to_string(), 0).await;
     }
-    let mut session = world.handle().watch.open().expect("it runs");
+
+    let mut session = member.handle().watch.open().expect("it runs");
     session.create(&Identity::Anonymous, &watch("key", 2));
-    let created = world.next(&mut session).await;
+    let created = member.next(&mut session).await;
     let header = created.header.expect("filled in");
     assert!(created.created && header.revision == last && header.member_id != 0);
-    world.put("key", "present", 0).await;
+
+    member.put("key", "present", 0).await;
     let mut revisions = Vec::new();
     while revisions.len() < 301 {
-        let response = world.next(&mut session).await;
+        let response = member.next(&mut session).await;
         revisions.extend(response.events.iter().map(|e| e.kv.as_ref().unwrap().mod_revision));
     }
     assert_eq!(revisions, (2..=last + 1).collect::<Vec<_>>());
+
     session.request_progress();
-    let progress = world.next(&mut session).await;
+    let progress = member.next(&mut session).await;
     assert_eq!((progress.watch_id, progress.header.unwrap().revision), (-1, last + 1));
 }
 
 #[tokio::test]
 async fn streams_end_when_the_server_stops() {
-    let world = World::new().await;
-    let mut session = world.handle().watch.open().expect("it runs");
+    let member = Member::new().await;
+
+    let mut session = member.handle().watch.open().expect("it runs");
     session.create(&Identity::Anonymous, &watch("key", 0));
-    assert!(world.next(&mut session).await.created);
-    let handle = world.handle();
-    world.server.stop();
+    assert!(member.next(&mut session).await.created);
+    let handle = member.handle();
+    member.server.stop();
     assert_eq!(session.next().await, Some(Err(Error::Stopped)));
     assert_eq!(session.next().await, None);
     assert_eq!(handle.lease.renew(&Caller::anonymous(), 1).await, Err(Error::Stopped));
@@ -404,44 +457,51 @@ async fn streams_end_when_the_server_stops() {
 
 #[tokio::test]
 async fn salts_and_tokens_do_not_follow_from_the_seed() {
-    use detcd_proto::etcdserverpb::{
-        AuthEnableRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
+    let first = draw_secrets().await;
+    let second = draw_secrets().await;
+
+    assert_ne!(first.password_hash, second.password_hash);
+    assert_ne!(first.token_prefix, second.token_prefix);
+}
+
+struct Secrets {
+    password_hash: String,
+    /// The random part of a simple token.
+    token_prefix: String,
+}
+
+/// Starts a member, always with the same seed, enables authentication, and logs in as root.
+async fn draw_secrets() -> Secrets {
+    let config = ServerConfig { bcrypt_cost: 4, ..ServerConfig::default() };
+    let member = Member::start(config, Arc::new(MemDisk::new())).await;
+    let handle = member.handle();
+    let caller = Caller::anonymous();
+
+    let password_hash = handle.auth.hash_password("a".into()).await.expect("it is short");
+    let user = AuthUserAddRequest {
+        name: "root".into(),
+        hashed_password: password_hash.clone(),
+        ..Default::default()
     };
-    use detcd_state::apply::request::Op;
-    let mut drawn = Vec::new();
-    for _ in 0..2 {
-        let config = ServerConfig { bcrypt_cost: 4, ..ServerConfig::default() };
-        let world = World::start(config, Arc::new(MemDisk::new())).await;
-        let (handle, root) = (world.handle(), || "root".to_string());
-        let hash = handle.auth.hash_password("a".into()).await.expect("it is short");
-        let user = AuthUserAddRequest {
-            name: root(),
-            hashed_password: hash.clone(),
-            ..Default::default()
-        };
-        for op in [
-            Op::AuthUserAdd(user),
-            Op::AuthUserGrantRole(AuthUserGrantRoleRequest { user: root(), role: root() }),
-            Op::AuthEnable(AuthEnableRequest {}),
-        ] {
-            world.run(handle.auth.change_auth(&Caller::anonymous(), op)).await.expect("a leader");
-        }
-        // bcrypt takes real time, so the clock stays where it is.
-        let token = handle
-            .auth
-            .authenticate(&Caller::anonymous(), "root", "a".into())
-            .await
-            .expect("the right password");
-        drawn.push((hash, token.split_once('.').expect("two parts").0.to_string()));
+    let grant = AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
+    for op in
+        [Op::AuthUserAdd(user), Op::AuthUserGrantRole(grant), Op::AuthEnable(AuthEnableRequest {})]
+    {
+        member.run(handle.auth.change_auth(&caller, op)).await.expect("a leader");
     }
-    assert!(drawn[0].0 != drawn[1].0 && drawn[0].1 != drawn[1].1, "{drawn:?}");
+
+    // bcrypt takes real time, so the clock stays where it is.
+    let token = handle.auth.authenticate(&caller, "root", "a".into()).await;
+    let token = token.expect("the right password");
+    let (prefix, _) = token.split_once('.').expect("two parts");
+    Secrets { password_hash, token_prefix: prefix.to_string() }
 }
 
 #[tokio::test]
 async fn a_long_read_transaction_at_a_negative_revision_ends() {
-    let world = World::new().await;
+    let member = Member::new().await;
     for number in 0..10 {
-        world.put(&format!("k{number}"), "v", 0).await;
+        member.put(&format!("k{number}"), "v", 0).await;
     }
 
     // Together, these compares look at more keys than one step of a read may.
@@ -458,29 +518,29 @@ async fn a_long_read_transaction_at_a_negative_revision_ends() {
         failure: Vec::new(),
     };
 
-    let response = world.run(world.handle().kv.txn(&Caller::anonymous(), request)).await;
+    let response = member.run(member.handle().kv.txn(&Caller::anonymous(), request)).await;
     assert_eq!(response, Err(Error::Compacted));
 }
 
 #[tokio::test]
 async fn the_alarm_corrupt_refuses_reads() {
-    let world = World::new().await;
-    let handle = world.handle();
+    let member = Member::new().await;
+    let handle = member.handle();
     let caller = Caller::anonymous();
-    world.put("key", "value", 0).await;
+    member.put("key", "value", 0).await;
 
     let action = AlarmAction::Activate.into();
     let alarm = AlarmRequest { action, member_id: 0, alarm: AlarmType::Corrupt.into() };
-    world.run(handle.maintenance.alarm(&caller, alarm)).await.expect("a leader is there");
+    member.run(handle.maintenance.alarm(&caller, alarm)).await.expect("a leader is there");
 
     for serializable in [false, true] {
         let range = RangeRequest { key: "key".into(), serializable, ..Default::default() };
-        let read = world.run(handle.kv.range(&caller, range.clone())).await;
+        let read = member.run(handle.kv.range(&caller, range.clone())).await;
         assert_eq!(read.err(), Some(Error::Corrupt));
 
         let success = vec![RequestOp { request: Some(Request::RequestRange(range)) }];
         let txn = TxnRequest { success, ..Default::default() };
-        let read = world.run(handle.kv.txn(&caller, txn)).await;
+        let read = member.run(handle.kv.txn(&caller, txn)).await;
         assert_eq!(read.err(), Some(Error::Corrupt));
     }
 }
@@ -495,57 +555,57 @@ fn earlier_version() -> ServerConfig {
 async fn the_feature_version_rises_only_after_the_time_for_going_back() {
     let disk = Arc::new(MemDisk::new());
     let earlier = earlier_version().feature_version;
-    World::start(earlier_version(), disk.clone()).await.server.stop();
+    Member::start(earlier_version(), disk.clone()).await.server.stop();
 
     let config = ServerConfig { rollback_time: Duration::from_secs(30), ..ServerConfig::default() };
-    let world = World::start(config, disk).await;
-    let handle = world.handle();
-    world.put("key", "value", 0).await;
+    let member = Member::start(config, disk).await;
+    let handle = member.handle();
+    member.put("key", "value", 0).await;
 
-    world.pass(Duration::from_secs(25)).await;
+    member.pass(Duration::from_secs(25)).await;
     assert_eq!(handle.state.read().members.feature_version(), earlier);
 
-    world.pass(Duration::from_secs(20)).await;
+    member.pass(Duration::from_secs(20)).await;
     assert_eq!(handle.state.read().members.feature_version(), earlier + 1);
 }
 
 #[tokio::test]
 async fn going_back_too_late_is_refused_and_keeps_the_data() {
     let disk = Arc::new(MemDisk::new());
-    let world = World::start(ServerConfig::default(), disk.clone()).await;
-    world.put("key", "value", 0).await;
+    let member = Member::start(ServerConfig::default(), disk.clone()).await;
+    member.put("key", "value", 0).await;
 
-    world.run(world.server.begin_stop()).await;
-    world.run(world.server.checkpoint_before_stop()).await;
-    world.server.stop();
+    member.run(member.server.begin_stop()).await;
+    member.run(member.server.checkpoint_before_stop()).await;
+    member.server.stop();
 
     let env = environment(Arc::new(ManualClock::new()), disk.clone());
     let started = Server::start(earlier_version(), env).await;
     let refusal = started.map(drop).expect_err("the checkpoint is too new");
     assert!(refusal.to_string().contains("a later version of detcd"), "{refusal}");
 
-    let world = World::start(ServerConfig::default(), disk).await;
-    assert_eq!(world.count("key").await, 1);
+    let member = Member::start(ServerConfig::default(), disk).await;
+    assert_eq!(member.count("key").await, 1);
 
     assert!(refusal.spares_data(), "after a fatal line, Bitnami's image deletes the directory");
 }
 
 #[tokio::test]
 async fn a_password_whose_end_bcrypt_would_ignore_is_refused() {
-    let world = World::new().await;
+    let member = Member::new().await;
 
-    let hash = world.handle().auth.hash_password("x".repeat(73)).await;
+    let hash = member.handle().auth.hash_password("x".repeat(73)).await;
 
     assert_eq!(hash, Err(Error::PasswordTooLong));
 }
 
 #[tokio::test]
 async fn a_long_read_transaction_does_not_fail_in_a_branch_that_it_would_no_longer_take() {
-    let world = World::new().await;
-    let handle = world.handle();
+    let member = Member::new().await;
+    let handle = member.handle();
     let caller = Caller::anonymous();
     for number in 0..10 {
-        world.put(&format!("k{number}"), "v", 0).await;
+        member.put(&format!("k{number}"), "v", 0).await;
     }
 
     // Together, these compares look at more keys than one step of a read may.
@@ -565,9 +625,9 @@ async fn a_long_read_transaction_does_not_fail_in_a_branch_that_it_would_no_long
     let mut txn = std::pin::pin!(handle.kv.txn(&caller, request));
     assert!(futures::poll!(&mut txn).is_pending());
 
-    let revision = world.put("k0", "changed", 0).await;
+    let revision = member.put("k0", "changed", 0).await;
     let compaction = CompactionRequest { revision, physical: false };
-    world.run(handle.kv.compact(&caller, compaction)).await.expect("a leader is there");
+    member.run(handle.kv.compact(&caller, compaction)).await.expect("a leader is there");
 
-    assert_eq!(world.run(txn).await.map(|response| response.succeeded), Ok(false));
+    assert_eq!(member.run(txn).await.map(|response| response.succeeded), Ok(false));
 }

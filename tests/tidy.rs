@@ -160,6 +160,7 @@ impl Source {
         let text = fs::read_to_string(file).expect("sources are readable UTF-8");
         let path = file.strip_prefix(root).expect("below the root");
         let path = path.to_str().expect("names are ASCII").replace('\\', "/");
+
         let code = blank(&text);
         let tests = code.find("#[cfg(test)]\nmod tests {").unwrap_or(code.len());
         let shipped = code[..tests].to_string();
@@ -172,9 +173,15 @@ impl Source {
         Some(format!("{name}/{path}"))
     }
 
-    /// The source folder of this file's crate, and the path below it.
+    /// The source folder of this file's crate, and the path below it. For a test or a benchmark of
+    /// several files, that is the folder of its `main.rs`.
     fn in_crate(&self) -> Option<(&str, &str)> {
-        Some(self.path.split_at(self.path.find("/src/")? + "/src/".len()))
+        if let Some(at) = self.path.find("/src/") {
+            return Some(self.path.split_at(at + "/src/".len()));
+        }
+
+        let mut splits = self.path.match_indices('/').map(|(at, _)| self.path.split_at(at + 1));
+        splits.find(|(folder, _)| root().join(folder).join("main.rs").exists())
     }
 
     fn line_of(&self, offset: usize) -> usize {
@@ -209,6 +216,7 @@ fn sources() -> Vec<Source> {
     }
     files.sort();
     assert!(files.len() > 50, "the tree was not found below {}", root.display());
+
     let mut sources: Vec<Source> = files.iter().map(|file| Source::new(&root, file)).collect();
     let tests: BTreeSet<String> = sources.iter().flat_map(test_files).collect();
     for source in &mut sources {
@@ -224,6 +232,7 @@ fn test_files(source: &Source) -> Vec<String> {
     let folder = source.path.rsplit_once('/').map_or("", |(folder, _)| folder);
     let own = source.path.trim_end_matches(".rs");
     let folder = if own.ends_with("/mod") || own.ends_with("/lib") { folder } else { own };
+
     let declared = source.code.split("#[cfg(test)]\nmod ").skip(1);
     let names = declared.filter_map(|rest| rest.split_once(';').map(|(name, _)| name));
     let names = names.filter(|name| name.bytes().all(|b| b.is_ascii_lowercase() || b == b'_'));
@@ -239,12 +248,13 @@ fn blank(text: &str) -> String {
         let end = match &bytes[at..] {
             [b'/', b'/', ..] => at + line_end(&bytes[at..]),
             [b'/', b'*', ..] => at + find(&bytes[at..], b"*/") + 2,
-            [b'r', b'"' | b'#', ..] if !is_word(bytes, at) => at + raw_string(&bytes[at..]),
+            [b'r', b'"' | b'#', ..] if !follows_name(bytes, at) => at + raw_string(&bytes[at..]),
             [b'"', ..] => at + 1 + quoted(&bytes[at + 1..], b'"'),
             [b'\'', b'\\', ..] => at + 3 + quoted(&bytes[at + 3..], b'\''),
             [b'\'', _, b'\'', ..] => at + 3,
             _ => at + 1,
         };
+
         let end = end.min(bytes.len());
         if end > at + 1 {
             for byte in &mut out[at..end] {
@@ -257,8 +267,13 @@ fn blank(text: &str) -> String {
     String::from_utf8_lossy(&out).into_owned()
 }
 
-fn is_word(bytes: &[u8], at: usize) -> bool {
-    at > 0 && (bytes[at - 1].is_ascii_alphanumeric() || bytes[at - 1] == b'_')
+/// Whether the byte before `at` belongs to a name.
+fn follows_name(bytes: &[u8], at: usize) -> bool {
+    at > 0 && is_in_name(bytes[at - 1])
+}
+
+fn is_in_name(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || byte == b'_'
 }
 
 fn line_end(bytes: &[u8]) -> usize {
@@ -284,6 +299,7 @@ fn raw_string(bytes: &[u8]) -> usize {
     if bytes.get(1 + hashes) != Some(&b'"') {
         return 1;
     }
+
     let close = [&b"\""[..], &b"#".repeat(hashes)].concat();
     2 + hashes + find(&bytes[2 + hashes..], &close) + close.len()
 }
@@ -295,13 +311,15 @@ fn assert_none(offences: Vec<String>) {
 /// The paths after each `crate::` and `super::` in a file's shipped code, as lists of names from
 /// the root of the crate. `use crate::{a, b}` gives two paths.
 fn imports(source: &Source) -> Vec<Vec<&str>> {
-    let (Some((_, path)), code) = (source.in_crate(), &source.shipped) else { return Vec::new() };
+    let Some((_, path)) = source.in_crate() else { return Vec::new() };
+    let code = &source.shipped;
     let mut parent: Vec<&str> = path.trim_end_matches("/mod.rs").split('/').collect();
     parent.pop();
+
     let mut found = Vec::new();
     for (word, base) in [("crate::", &[][..]), ("super::", &parent)] {
         for (at, _) in code.match_indices(word) {
-            if !is_word(code.as_bytes(), at) && !code[..at].ends_with(':') {
+            if !follows_name(code.as_bytes(), at) && !code[..at].ends_with(':') {
                 let paths = branches(&code[at + word.len()..]);
                 found.extend(paths.iter().map(|names| [base, names].concat()));
             }
@@ -315,6 +333,7 @@ fn branches(code: &str) -> Vec<Vec<&str>> {
     if let Some(inside) = code.strip_prefix('{') {
         return split_braces(inside).into_iter().flat_map(branches).collect();
     }
+
     let end = code.find(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     let (first, rest) = code.split_at(end.unwrap_or(code.len()));
     let rests = rest.strip_prefix("::").map_or(vec![Vec::new()], branches);
@@ -323,7 +342,9 @@ fn branches(code: &str) -> Vec<Vec<&str>> {
 
 /// Splits the inside of a list in braces at its commas. `inside` begins after the opening brace.
 fn split_braces(inside: &str) -> Vec<&str> {
-    let (mut depth, mut from, mut parts) = (0, 0, Vec::new());
+    let mut depth = 0;
+    let mut from = 0;
+    let mut parts = Vec::new();
     for (at, c) in inside.char_indices() {
         match c {
             '{' => depth += 1,
@@ -362,38 +383,67 @@ fn raft_stands_alone_and_clients_need_no_server() {
 /// Among the files and folders of one folder, imports run one way.
 #[test]
 fn no_modules_import_each_other() {
-    let sources = sources();
-    let mut edges: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    let edges = import_graph(&sources());
+    assert!(edges.len() > 200, "only {} modules import anything", edges.len());
+    for dir in ["src/", "sim/", "tests/cluster/", "benches/"] {
+        assert!(edges.keys().any(|module| module.starts_with(dir)), "the search misses {dir}");
+    }
+
+    let mut offences = Vec::new();
+    for (module, imported) in &edges {
+        let back: Vec<_> = imported.iter().filter(|other| reaches(&edges, other, module)).collect();
+        if !back.is_empty() {
+            offences.push(format!("{module} imports itself by way of {back:?}"));
+        }
+    }
+    assert_none(offences);
+}
+
+/// For each file or folder, those in the same folder that it imports.
+type ImportGraph = BTreeMap<String, BTreeSet<String>>;
+
+fn import_graph(sources: &[Source]) -> ImportGraph {
     let files: BTreeSet<&str> = sources.iter().map(|source| source.path.as_str()).collect();
-    for source in &sources {
-        let Some((root, _)) = source.in_crate() else { continue };
+
+    let mut edges = ImportGraph::new();
+    for source in sources {
+        let Some((crate_dir, _)) = source.in_crate() else { continue };
         for names in imports(source) {
-            // The longest prefix of the path that is a file names the file.
-            let files_of = |count: usize| {
-                let path = format!("{root}{}", names[..count].join("/"));
-                [format!("{path}.rs"), format!("{path}/mod.rs")]
-            };
-            let mut candidates = (1..=names.len()).rev().flat_map(files_of);
-            let Some(target) = candidates.find(|file| files.contains(&**file)) else { continue };
-            let same = source.path.split('/').zip(target.split('/')).take_while(|(a, b)| a == b);
-            let depth = same.count() + 1;
-            let sibling = |path: &str| path.split('/').take(depth).collect::<Vec<_>>().join("/");
-            if target != source.path {
-                edges.entry(sibling(&source.path)).or_default().insert(sibling(&target));
+            let Some(target) = imported_file(&files, crate_dir, &names) else { continue };
+            if target == source.path {
+                continue;
+            }
+
+            // If `a/b/c.rs` imports `a/d.rs`, that counts as an edge from `a/b` to `a/d.rs`.
+            let shared = source.path.split('/').zip(target.split('/')).take_while(|(a, b)| a == b);
+            let depth = shared.count() + 1;
+            let from = path_prefix(&source.path, depth);
+            edges.entry(from).or_default().insert(path_prefix(&target, depth));
+        }
+    }
+    edges
+}
+
+/// The file that the path of an import names: that of its longest prefix that is a module.
+fn imported_file(files: &BTreeSet<&str>, crate_dir: &str, names: &[&str]) -> Option<String> {
+    for count in (1..=names.len()).rev() {
+        let module = format!("{crate_dir}{}", names[..count].join("/"));
+        for file in [format!("{module}.rs"), format!("{module}/mod.rs")] {
+            if files.contains(file.as_str()) {
+                return Some(file);
             }
         }
     }
-    assert!(edges.len() > 200, "only {} modules import anything", edges.len());
-    let in_cycle = edges.keys().filter(|file| reaches(&edges, file, file));
-    let offences = in_cycle.map(|file| {
-        let others = edges[file].iter().filter(|other| reaches(&edges, other, file));
-        format!("{file} imports itself by way of {:?}", others.collect::<Vec<_>>())
-    });
-    assert_none(offences.collect());
+    None
 }
 
-fn reaches(edges: &BTreeMap<String, BTreeSet<String>>, from: &str, to: &str) -> bool {
-    let (mut seen, mut waiting) = (BTreeSet::new(), vec![from]);
+fn path_prefix(path: &str, depth: usize) -> String {
+    path.split('/').take(depth).collect::<Vec<_>>().join("/")
+}
+
+fn reaches(edges: &ImportGraph, from: &str, to: &str) -> bool {
+    let mut seen = BTreeSet::new();
+    let mut waiting = vec![from];
     while let Some(file) = waiting.pop() {
         for next in edges.get(file).into_iter().flatten() {
             if next == to {
@@ -409,12 +459,11 @@ fn reaches(edges: &BTreeMap<String, BTreeSet<String>>, from: &str, to: &str) -> 
 
 /// Whether the forbidden word occurs here on its own, not as a part of a longer name.
 fn occurs_at(code: &str, at: usize, word: &str) -> bool {
-    let starts = word.starts_with(|c: char| c.is_ascii_alphanumeric());
-    let ends = word.ends_with(|c: char| c.is_ascii_alphanumeric());
-    let after = code.as_bytes().get(at + word.len());
-    let after = after.is_some_and(|byte| byte.is_ascii_alphanumeric() || *byte == b'_');
-    let before = is_word(code.as_bytes(), at);
-    !(starts && before || ends && after)
+    let continues_a_name =
+        word.starts_with(|c: char| c.is_ascii_alphanumeric()) && follows_name(code.as_bytes(), at);
+    let is_continued = word.ends_with(|c: char| c.is_ascii_alphanumeric())
+        && code.as_bytes().get(at + word.len()).is_some_and(|byte| is_in_name(*byte));
+    !continues_a_name && !is_continued
 }
 
 #[test]
@@ -422,9 +471,12 @@ fn what_is_banned_does_not_occur() {
     let mut offences = Vec::new();
     for source in sources() {
         let Some(path) = source.in_src() else { continue };
-        let is_pure = PURE.iter().any(|name| path.starts_with(name));
-        let io = IO.iter().filter(|_| is_pure).map(|word| (*word, &[][..], "no input or output"));
-        for (word, allowed, instead) in BANS.iter().copied().chain(io) {
+        let mut bans = BANS.to_vec();
+        if PURE.iter().any(|name| path.starts_with(name)) {
+            bans.extend(IO.iter().map(|word| (*word, &[][..], "no input or output")));
+        }
+
+        for (word, allowed, instead) in bans {
             if allowed.iter().any(|prefix| path.starts_with(prefix)) {
                 continue;
             }
@@ -482,6 +534,7 @@ fn a_test_can_replace_the_locks_of_the_server() {
         if !path.starts_with("server/") || path == "server/metrics.rs" {
             continue;
         }
+
         for (at, word) in source.shipped.match_indices("std::sync::") {
             let names = branches(&source.shipped[at + word.len()..]).concat();
             if names.iter().any(|name| ["Mutex", "RwLock", "Condvar"].contains(name)) {
@@ -508,6 +561,7 @@ An empty variable, or an empty key in the file, is not set.
 |---|---|---|
 ",
     );
+
     let (working, others): (Vec<&Flag>, Vec<&Flag>) =
         FLAGS.iter().partition(|flag| flag.status == Status::Honoured);
     for flag in working {
@@ -518,9 +572,11 @@ An empty variable, or an empty key in the file, is not set.
         let help = flag.help.replace('\n', " ").replace('|', "\\|");
         page.push_str(&format!("| `{}` | {default} | {help} |\n", flag.name));
     }
+
     let others: Vec<String> = others.iter().map(|flag| format!("- `{}`\n", flag.name)).collect();
     page.push_str("\nThese settings of etcd are accepted with a warning, and have no effect:\n\n");
     page.push_str(&others.concat());
+
     let path = root().join("docs/reference/settings.md");
     if std::env::var_os("REWRITE").is_some() {
         fs::write(&path, &page).expect("the page can be written");
@@ -554,6 +610,7 @@ fn the_two_builds_differ_in_few_places() {
             occurs_at(&code, *at, word) && !code[at + word.len()..].starts_with("::")
         };
         let count = code.match_indices("madsim").filter(is_condition).count();
+
         let budget = MADSIM_BUDGET.iter().find(|(of, _)| *of == path).map_or(0, |(_, n)| *n);
         if count != budget {
             offences.push(format!("{path}: the builds differ in {count} places, not {budget}"));
@@ -574,6 +631,7 @@ fn files_open_with_a_sentence_and_stay_short() {
         if lines > FILE_LINES_MAX {
             offences.push(format!("{path}: {lines} lines of code, of {FILE_LINES_MAX}"));
         }
+
         let name = path.rsplit('/').next().unwrap_or(path).trim_end_matches(".rs");
         if EMPTY_WORDS.iter().any(|word| name.split('_').any(|part| part == *word)) {
             offences.push(format!("{path}: the name says nothing"));
@@ -592,8 +650,9 @@ fn files_open_with_a_sentence_and_stay_short() {
 fn lines_are_narrow_and_ascii() {
     let mut offences = Vec::new();
     for source in sources() {
-        for (number, line) in source.text.lines().enumerate() {
-            let (path, number) = (&source.path, number + 1);
+        for (index, line) in source.text.lines().enumerate() {
+            let path = &source.path;
+            let number = index + 1;
             if !line.is_ascii() {
                 offences.push(format!("{path}:{number}: a letter beyond ASCII"));
             }
@@ -611,15 +670,17 @@ fn functions_fit_a_screen() {
     for source in sources() {
         let code = &source.code;
         for (at, _) in code.match_indices("fn ") {
-            if is_word(code.as_bytes(), at) {
+            if follows_name(code.as_bytes(), at) {
                 continue;
             }
             let Some(end) = body_end(&code[at..]) else { continue };
             let lines = lines_of_code(&code[at..=at + end]);
+
             let is_shipped = at < source.shipped.len() && source.in_src().is_some();
             let most = if is_shipped { FUNCTION_LINES_MAX } else { TEST_LINES_MAX };
             if lines > most {
-                let (path, line) = (&source.path, source.line_of(at));
+                let path = &source.path;
+                let line = source.line_of(at);
                 offences.push(format!("{path}:{line}: {lines} lines of code, of {most}"));
             }
         }

@@ -112,8 +112,8 @@ impl<'a> Member<'a> {
     }
 
     fn client(&self) -> Cmd<'a> {
-        let patient = ["--dial-timeout=60s", "--command-timeout=60s"];
-        emulated(self.sh, "detcdctl").args(["--endpoints", &self.url]).args(patient)
+        let long_timeouts = ["--dial-timeout=60s", "--command-timeout=60s"];
+        emulated(self.sh, "detcdctl").args(["--endpoints", &self.url]).args(long_timeouts)
     }
 
     /// Each key, followed by its value.

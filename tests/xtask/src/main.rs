@@ -42,6 +42,7 @@ fn main() -> ExitCode {
 fn run(arguments: &[&str]) -> Result<ExitCode> {
     env::set_current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."))?;
     let sh = Shell::new()?;
+
     match arguments {
         ["ci", names @ ..] => return run_set(stages::CI, names),
         ["nightly", names @ ..] => return run_set(stages::NIGHTLY, names),
@@ -55,7 +56,8 @@ fn run(arguments: &[&str]) -> Result<ExitCode> {
         ["mutants", rest @ ..] => runner::forward(cmd!(sh, "cargo sim mutants {rest...}").into())?,
         [runner::CHILD, name] => {
             let mut all = stages::CI.iter().chain(stages::NIGHTLY);
-            (all.find(|stage| stage.name == *name).ok_or("no such stage")?.run)(&sh)?;
+            let stage = all.find(|stage| stage.name == *name).ok_or("no such stage")?;
+            (stage.run)(&sh)?;
         }
         [published::CHILD] => published::in_namespaces(&sh)?,
         [package::CHILD] => package::in_namespaces(&sh)?,
@@ -67,9 +69,12 @@ fn run(arguments: &[&str]) -> Result<ExitCode> {
 /// Runs the named stages of a set, or all of them.
 fn run_set(set: &[Stage], names: &[&str]) -> Result<ExitCode> {
     if names == ["--list"] {
-        set.iter().for_each(|stage| println!("{}", stage.name));
+        for stage in set {
+            println!("{}", stage.name);
+        }
         return Ok(ExitCode::SUCCESS);
     }
+
     if let Some(name) = names.iter().find(|name| set.iter().all(|stage| stage.name != **name)) {
         return Err(format!("this set has no stage {name}; --list prints its stages").into());
     }

@@ -15,30 +15,15 @@ const COPIED: [&str; 6] = ["png", "svg", "yaml", "json", "service", "timer"];
 
 pub(crate) fn run(sh: &Shell) -> Result {
     tools::conda(sh, "mdbook", "mdbook");
-    let (book, output) = (work("book"), sh.current_dir().join(OUTPUT));
-    let mut pages = Vec::new();
-    let summary = with_links(&sh.read_file(SUMMARY)?, |link| {
-        pages.push(resolve(Path::new(SUMMARY), link));
-        pages.last().map(|page| page.display().to_string())
-    });
-    sh.write_file(book.join("src/SUMMARY.md"), summary)?;
+    let book = work("book");
+    let output = sh.current_dir().join(OUTPUT);
+
+    let pages = copy_summary(sh, &book)?;
     sh.copy_file("docs/book.toml", &book)?;
     sh.copy_file("docs/book.css", &book)?;
-    let mut files = Vec::new();
-    for page in &pages {
-        let text = with_links(&sh.read_file(page)?, |link| {
-            let target = resolve(page, link);
-            let is_copied = COPIED.iter().any(|end| target.extension() == Some(end.as_ref()));
-            let is_kept = link.contains("://") || is_copied || pages.contains(&target);
-            files.extend((is_copied && !link.contains("://")).then_some(target));
-            is_kept.then(|| link.to_string())
-        });
-        sh.write_file(book.join("src").join(page), text)?;
-    }
-    for file in files {
-        sh.write_file(book.join("src").join(&file), sh.read_binary_file(&file)?)?;
-    }
+    copy_pages(sh, &book, &pages)?;
     cmd!(sh, "mdbook build {book} --dest-dir {output}").run()?;
+
     let mut count = 0;
     for page in pages.iter().map(|page| page.with_extension("html")).chain(["index.html".into()]) {
         count += check_links(sh, &output, &page)?;
@@ -47,10 +32,51 @@ pub(crate) fn run(sh: &Shell) -> Result {
     Ok(())
 }
 
+/// Copies the table of contents to the root of the book. Returns the pages that it lists.
+fn copy_summary(sh: &Shell, book: &Path) -> Result<Vec<PathBuf>> {
+    let mut pages = Vec::new();
+    let summary = with_links(&sh.read_file(SUMMARY)?, |link| {
+        let page = resolve(Path::new(SUMMARY), link);
+        let link_from_root = page.display().to_string();
+        pages.push(page);
+        Some(link_from_root)
+    });
+
+    sh.write_file(book.join("src/SUMMARY.md"), summary)?;
+    Ok(pages)
+}
+
+/// Copies the pages into the book, with the files of the kinds in `COPIED` that they link to.
+fn copy_pages(sh: &Shell, book: &Path, pages: &[PathBuf]) -> Result {
+    let mut files = Vec::new();
+    for page in pages {
+        let text = with_links(&sh.read_file(page)?, |link| {
+            if link.contains("://") {
+                return Some(link.to_string());
+            }
+
+            let target = resolve(page, link);
+            if COPIED.iter().any(|end| target.extension() == Some(end.as_ref())) {
+                files.push(target);
+            } else if !pages.contains(&target) {
+                return None;
+            }
+            Some(link.to_string())
+        });
+        sh.write_file(book.join("src").join(page), text)?;
+    }
+
+    for file in files {
+        sh.write_file(book.join("src").join(&file), sh.read_binary_file(&file)?)?;
+    }
+    Ok(())
+}
+
 /// Gives each link of a page a new target. With `None`, only its text stays.
 fn with_links(page: &str, mut change: impl FnMut(&str) -> Option<String>) -> String {
     let mut parts = page.split("](");
     let mut text = parts.next().unwrap_or_default().to_string();
+
     for part in parts {
         let is_code = text.matches("```").count() % 2 == 1;
         match (part.split_once(')'), text.rfind('[')) {
@@ -71,6 +97,7 @@ fn resolve(page: &Path, link: &str) -> PathBuf {
     if !file.is_empty() {
         path.pop();
     }
+
     for part in Path::new(file).components() {
         match part {
             Component::ParentDir if path.pop() => {}
@@ -86,9 +113,11 @@ fn check_links(sh: &Shell, book: &Path, page: &Path) -> Result<usize> {
     let html = sh.read_file(book.join(page))?;
     let text = html.split("<main>").nth(1).and_then(|rest| rest.split("</main>").next());
     let text = text.ok_or(format!("{} has no text", page.display()))?;
+
     let links = [" href=\"", " src=\""].into_iter().flat_map(|name| text.split(name).skip(1));
     let links = links.filter_map(|rest| rest.split('"').next());
     let links: Vec<&str> = links.filter(|link| !link.contains("://")).collect();
+
     for link in &links {
         let target = book.join(resolve(page, link));
         let exists = match link.split_once('#') {

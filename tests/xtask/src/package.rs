@@ -18,22 +18,28 @@ const AS_DETCD: [&str; 3] = ["--reuid=detcd", "--regid=detcd", "--init-groups"];
 
 /// Packs the unoptimised binaries of the tests under two versions, and tests the packages.
 pub(crate) fn run(sh: &Shell) -> Result {
-    let (xtask, overlay) = (env::current_exe()?, sh.create_dir(work("overlay"))?);
+    let xtask = env::current_exe()?;
+    let overlay = sh.create_dir(work("overlay"))?;
     require_binaries(&["dpkg", "adduser", "systemd-analyze", "setpriv"]);
     require(cmd!(sh, "env -C {overlay} unshare {UNSHARE...} sh -c {MOUNT}"));
     cargo_install(sh, "cargo-deb@3.8.0");
+
     // With a test among its targets, the build has the features of `cargo test` and reuses it.
     cmd!(sh, "cargo build --bins --test ctl").run()?;
     let pack = || cmd!(sh, "cargo deb --package detcd --no-build --profile dev --fast --output");
     pack().arg(work("new.deb")).run()?;
     pack().arg(work("old.deb")).args(["--deb-version", "0.0.1"]).run()?;
+
     Ok(cmd!(sh, "unshare {UNSHARE...} {xtask} {CHILD}").run()?)
 }
 
 /// The test itself. It runs as the first process of new namespaces.
 pub(crate) fn in_namespaces(sh: &Shell) -> Result {
-    let (overlay, old, new) = (work("overlay"), work("old.deb"), work("new.deb"));
+    let overlay = work("overlay");
+    let old = work("old.deb");
+    let new = work("new.deb");
     let root = overlay.join("root");
+
     cmd!(sh, "env -C {overlay} sh -c {MOUNT}").run()?;
     cmd!(sh, "mount --bind /proc {root}/proc").run()?;
     cmd!(sh, "mount --bind /dev {root}/dev").run()?;
@@ -41,16 +47,20 @@ pub(crate) fn in_namespaces(sh: &Shell) -> Result {
     cmd!(sh, "cp {old} {new} {root}").run()?;
     os::unix::fs::chroot(root)?;
     sh.change_dir("/");
+
     cmd!(sh, "dpkg -i /old.deb").run()?;
     let _units = sh.push_dir("/usr/lib/systemd/system");
     cmd!(sh, "systemd-analyze verify ./detcd.service ./detcd-backup.timer").run()?;
     cmd!(sh, "systemd-analyze verify ./detcd-archive.service").run()?;
+
     cmd!(sh, "install -d -o detcd -g detcd /var/lib/detcd").run()?;
     sh.change_dir("/var/lib/detcd");
     with_member(sh, || {
         cmd!(sh, "detcdctl put kept yes").run()?;
         Ok(cmd!(sh, "setpriv {AS_DETCD...} detcdutl backup backups").run()?)
     })?;
+
+    // The data must survive an upgrade and a downgrade.
     for package in ["/new.deb", "/old.deb"] {
         cmd!(sh, "dpkg -i {package}").run()?;
         with_member(sh, || {
@@ -58,6 +68,7 @@ pub(crate) fn in_namespaces(sh: &Shell) -> Result {
             Ok(())
         })?;
     }
+
     cmd!(sh, "dpkg --purge detcd").run()?;
     assert!(!sh.path_exists("/usr/bin/detcd"), "a purge removes the binary");
     assert!(!sh.path_exists("/etc/detcd/detcd.yaml"), "a purge removes the configuration");
@@ -75,6 +86,7 @@ fn with_member(sh: &Shell, client: impl FnOnce() -> Result) -> Result {
         }
         thread::sleep(Duration::from_millis(100));
     }
+
     client()?;
     // SAFETY: the call takes no pointers.
     unsafe { libc::kill(member.id().try_into()?, libc::SIGTERM) };

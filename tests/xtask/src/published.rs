@@ -5,10 +5,10 @@ use crate::release::{BINARIES, PUBLIC_CAS, Release, VERSION, architecture, build
 use crate::tools::{conda, require, work};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Child, Command};
 use std::time::Duration;
 use std::{env, fs, thread};
-use xshell::{Shell, cmd};
+use xshell::{Cmd, Shell, cmd};
 
 /// The internal command that runs `in_namespaces`.
 pub(crate) const CHILD: &str = "run-image";
@@ -36,17 +36,18 @@ pub(crate) fn run(sh: &Shell) -> Result {
     let checked = cmd!(sh, "sha256sum --check SHA256SUMS").read()?;
     assert_eq!(checked.lines().count(), 5, "{checked}");
 
-    let (name, deb) = (format!("detcd-{VERSION}-linux-{arch}"), work("deb"));
+    let name = format!("detcd-{VERSION}-linux-{arch}");
+    let deb = work("deb");
     cmd!(sh, "tar -xzf {name}.tar.gz").run()?;
     cmd!(sh, "dpkg -x detcd_{VERSION}_{arch}.deb {deb}").run()?;
     for binary in BINARIES {
         // There is no library in this root.
-        let printed = cmd!(sh, "chroot {name} /{binary}");
-        let printed =
-            printed.arg(if binary == "detcd" { "--version" } else { "version" }).read()?;
+        let version = if binary == "detcd" { "--version" } else { "version" };
+        let printed = cmd!(sh, "chroot {name} /{binary} {version}").read()?;
         assert!(printed.contains(&format!(" {VERSION}+")), "{printed}");
         cmd!(sh, "cmp {name}/{binary} {deb}/usr/bin/{binary}").run()?;
     }
+
     // There is no source tree in this directory.
     let simulator = sh.current_dir().join(&name).join("detcd-sim");
     let story = cmd!(sh, "{simulator} replay no-leader-partition").read()?;
@@ -56,8 +57,10 @@ pub(crate) fn run(sh: &Shell) -> Result {
     let manifests = manifests.read()?;
     assert!(manifests.contains(&format!("{IMAGE}:{VERSION}")));
     assert!(manifests.contains("alert: etcdNoLeader"));
+
     let sbom = cmd!(sh, "python3 -m json.tool {name}.cdx.json").read()?;
     assert!(sbom.contains("pkg:cargo/rustls@") && !sbom.contains("proptest"));
+
     Ok(cmd!(sh, "unshare {UNSHARE...} {xtask} {CHILD}").run()?)
 }
 
@@ -83,52 +86,126 @@ fn check_joined_images(sh: &Shell, release_dir: &Path) -> Result {
 /// The test of the image. It runs as the first process of new namespaces.
 pub(crate) fn in_namespaces(sh: &Shell) -> Result {
     cmd!(sh, "ip link set lo up").run()?;
-    let (dir, arch) = (work("containers"), architecture());
-    let image = format!("oci-archive:detcd-{VERSION}-image-{arch}.tar");
     sh.change_dir(work("publish"));
-    let inside = |container: &str, options: &[&str], line: &str| {
-        let run = buildah(sh, &dir).args(["run", "--isolation=chroot"]).args(options);
-        run.args([container, "--"]).args(line.split_whitespace())
-    };
-    let peer_url = |n| format!("http://localhost:{n}2380");
-    let all = [1, 2, 3].map(|n| format!("m{n}={}", peer_url(n))).join(",");
-    let mut members = Vec::new();
-    // The path of etcd's image, the command and the user of kubeadm, and our own name.
-    for (n, command, options, data, user) in [
-        (1, "/usr/local/bin/etcd", &[][..], "var/lib/detcd/m1.etcd", 2379),
-        (2, "etcd --data-dir=/var/lib/etcd", &["--user=0"], "var/lib/etcd", 0),
-        (3, "detcd --data-dir=/var/lib/etcd", &[], "var/lib/etcd", 2379),
-    ] {
-        let name = format!("m{n}");
-        buildah(sh, &dir).args(["from", "--quiet", "--name", &name, &image]).run()?;
-        let (peer, client) = (peer_url(n), format!("http://localhost:{n}2379"));
-        let line = format!(
-            "{command} --name={name} --initial-cluster={all} --log-level=warn \
-             --listen-peer-urls={peer} --initial-advertise-peer-urls={peer} \
-             --listen-client-urls={client} --advertise-client-urls={client}"
-        );
-        members.push((Command::from(inside(&name, options, &line)).spawn()?, name, data, user));
+
+    let mut processes = Vec::new();
+    for member in &MEMBERS {
+        processes.push(member.spawn(sh)?);
     }
-    let ctl =
-        |n: u8, words| inside("m1", &[], &format!("etcdctl --endpoints=localhost:{n}2379 {words}"));
-    while ctl(1, "endpoint health --cluster").run().is_err() {
-        for (member, name, ..) in &mut members {
-            if let Some(status) = member.try_wait()? {
-                return Err(format!("{name} has ended: {status}").into());
+    while etcdctl(sh, 1, "endpoint health --cluster").run().is_err() {
+        for (member, process) in MEMBERS.iter().zip(&mut processes) {
+            if let Some(status) = process.try_wait()? {
+                return Err(format!("{} has ended: {status}", member.name()).into());
             }
         }
         thread::sleep(Duration::from_secs(1));
     }
-    ctl(1, "put kept yes").run()?;
-    assert_eq!(ctl(3, "get kept --print-value-only").read()?, "yes");
-    ctl(2, "snapshot save backup.db").run()?;
-    inside("m1", &[], "etcdutl snapshot restore backup.db --data-dir restored").run()?;
-    let found = inside("m1", &[], "detcdctl --endpoints=localhost:12379 doctor").read()?;
+
+    etcdctl(sh, 1, "put kept yes").run()?;
+    assert_eq!(etcdctl(sh, 3, "get kept --print-value-only").read()?, "yes");
+    etcdctl(sh, 2, "snapshot save backup.db").run()?;
+    inside(sh, "m1", &[], "etcdutl snapshot restore backup.db --data-dir restored").run()?;
+    let found = inside(sh, "m1", &[], "detcdctl --endpoints=localhost:12379 doctor").read()?;
     assert!(found.contains("3 of 3 members respond"), "{found}");
-    for (_, name, data, user) in members {
-        let root = buildah(sh, &dir).args(["mount", &name]).read()?;
-        assert_eq!(fs::metadata(format!("{root}/{data}/member"))?.uid(), user, "{name}");
-        assert!(fs::read_to_string(format!("{root}{PUBLIC_CAS}"))?.contains("BEGIN CERTIFICATE"));
+
+    for member in &MEMBERS {
+        member.check_files(sh)?;
     }
     Ok(())
+}
+
+/// A member in a container of its own, which has the member's name.
+struct Member {
+    /// Member 1 has the name `m1`, and the ports 12379 and 12380.
+    number: u8,
+    command: &'static str,
+    /// The options of `buildah run`.
+    options: &'static [&'static str],
+    /// Where its data must end up, below the root of the container.
+    data_dir: &'static str,
+    /// The user that must own the data.
+    user_id: u32,
+}
+
+const MEMBERS: [Member; 3] = [
+    // The path in etcd's image.
+    Member {
+        number: 1,
+        command: "/usr/local/bin/etcd",
+        options: &[],
+        data_dir: "var/lib/detcd/m1.etcd",
+        user_id: 2379,
+    },
+    // The command and the user of kubeadm.
+    Member {
+        number: 2,
+        command: "etcd --data-dir=/var/lib/etcd",
+        options: &["--user=0"],
+        data_dir: "var/lib/etcd",
+        user_id: 0,
+    },
+    // Our own name.
+    Member {
+        number: 3,
+        command: "detcd --data-dir=/var/lib/etcd",
+        options: &[],
+        data_dir: "var/lib/etcd",
+        user_id: 2379,
+    },
+];
+
+impl Member {
+    fn name(&self) -> String {
+        format!("m{}", self.number)
+    }
+
+    fn peer_url(&self) -> String {
+        format!("http://localhost:{}2380", self.number)
+    }
+
+    /// Creates its container from the image, and starts it there.
+    fn spawn(&self, sh: &Shell) -> Result<Child> {
+        let name = self.name();
+        let image = format!("oci-archive:detcd-{VERSION}-image-{}.tar", architecture());
+        containers(sh).args(["from", "--quiet", "--name", &name, &image]).run()?;
+
+        let all =
+            MEMBERS.map(|member| format!("{}={}", member.name(), member.peer_url())).join(",");
+        let peer = self.peer_url();
+        let client = format!("http://localhost:{}2379", self.number);
+        let line = format!(
+            "{} --name={name} --initial-cluster={all} --log-level=warn \
+             --listen-peer-urls={peer} --initial-advertise-peer-urls={peer} \
+             --listen-client-urls={client} --advertise-client-urls={client}",
+            self.command
+        );
+        Ok(Command::from(inside(sh, &name, self.options, &line)).spawn()?)
+    }
+
+    /// Checks the owner of its data, and that its container has the public CAs.
+    fn check_files(&self, sh: &Shell) -> Result {
+        let name = self.name();
+        let root = containers(sh).args(["mount", &name]).read()?;
+
+        let data = fs::metadata(format!("{root}/{}/member", self.data_dir))?;
+        assert_eq!(data.uid(), self.user_id, "{name}");
+        assert!(fs::read_to_string(format!("{root}{PUBLIC_CAS}"))?.contains("BEGIN CERTIFICATE"));
+        Ok(())
+    }
+}
+
+/// A command of buildah for the containers of this stage.
+fn containers(sh: &Shell) -> Cmd<'_> {
+    buildah(sh, &work("containers"))
+}
+
+/// Runs a command line in a container.
+fn inside<'a>(sh: &'a Shell, container: &str, options: &[&str], line: &str) -> Cmd<'a> {
+    let run = containers(sh).args(["run", "--isolation=chroot"]).args(options);
+    run.args([container, "--"]).args(line.split_whitespace())
+}
+
+/// Runs the image's `etcdctl` against the member with this number.
+fn etcdctl<'a>(sh: &'a Shell, number: u8, words: &str) -> Cmd<'a> {
+    inside(sh, "m1", &[], &format!("etcdctl --endpoints=localhost:{number}2379 {words}"))
 }

@@ -61,15 +61,20 @@ impl<'a> Release<'a> {
         if self.profile == "dist" && !cmd!(sh, "git status --porcelain").read()?.is_empty() {
             return Err("a version names one program: commit your changes first".into());
         }
+
         require_binaries(&["musl-gcc", "buildah"]);
         require(cmd!(sh, "helm version --short"));
         cargo_install(sh, "cargo-deb@3.8.0");
         let target = &format!("{}-unknown-linux-musl", env::consts::ARCH);
         require(cmd!(sh, "rustup target add {target}"));
-        let (profile, out, staging) = (self.profile, &self.out, sh.create_temp_dir()?);
+
+        let profile = self.profile;
+        let out = &self.out;
+        let staging = sh.create_temp_dir()?;
         let built = self.build(sh, target)?;
         sh.remove_path(out)?;
         sh.create_dir(out)?;
+
         self.archive(sh, &built, staging.path())?;
         cmd!(sh, "cargo deb --package detcd --no-build --no-strip --profile {profile}")
             .args(["--target", target, "--deb-version", VERSION, "--output"])
@@ -79,8 +84,16 @@ impl<'a> Release<'a> {
         self.chart(sh, staging.path())?;
         let sbom = format!("detcd-{VERSION}-linux-{}.cdx.json", architecture());
         sh.write_file(out.join(sbom), bill_of_materials(sh, target)?)?;
+        self.checksums(sh)
+    }
+
+    /// Writes `SHA256SUMS` for all files of the release, and prints it.
+    fn checksums(&self, sh: &Shell) -> Result {
+        let out = &self.out;
         let files = sh.read_dir(out)?;
-        let (names, _dir) = (files.iter().filter_map(|file| file.file_name()), sh.push_dir(out));
+        let names = files.iter().filter_map(|file| file.file_name());
+
+        let _dir = sh.push_dir(out);
         let sums = cmd!(sh, "sha256sum").args(names).read()?;
         sh.write_file("SHA256SUMS", format!("{sums}\n"))?;
         println!("{}:\n{sums}", out.display());
@@ -97,9 +110,11 @@ impl<'a> Release<'a> {
             let head = cmd!(sh, "git rev-parse HEAD").read()?;
             build = build.env("DETCD_COMMIT", &head[..8]);
         }
+
         let setting = |text| format!("--config=profile.{profile}.{text}");
         let settings = ["debug=false", "strip='debuginfo'", "incremental=false"].map(setting);
         build.args(settings).args(PACKAGES).arg("--target-dir=target").run()?;
+
         let dir = if profile == "dev" { "debug" } else { profile };
         Ok(sh.current_dir().join("target").join(target).join(dir))
     }
@@ -117,12 +132,15 @@ impl<'a> Release<'a> {
 
     fn archive(&self, sh: &Shell, built: &Path, staging: &Path) -> Result {
         let name = format!("detcd-{VERSION}-linux-{}", architecture());
-        let (dir, out) = (sh.create_dir(staging.join(&name))?, &self.out);
+        let dir = sh.create_dir(staging.join(&name))?;
+        let out = &self.out;
+
         let binaries = BINARIES.map(|binary| built.join(binary));
         let pages = ["README", "ARCHITECTURE", "CHANGELOG", "CONTRIBUTING", "SECURITY", "STYLE"];
         let pages = pages.map(|page| format!("{page}.md"));
         cmd!(sh, "cp -R {binaries...} {pages...} LICENSE docs examples packaging {dir}").run()?;
         sh.copy_file(self.build_simulator(sh)?, dir.join("detcd-sim"))?;
+
         let owner = ["--owner=0", "--group=0", "--numeric-owner", "--sort=name"];
         Ok(cmd!(sh, "tar {owner...} -czf {out}/{name}.tar.gz -C {staging} {name}").run()?)
     }
@@ -139,6 +157,7 @@ impl<'a> Release<'a> {
         for (link, binary) in LINKS {
             os::unix::fs::symlink(binary, bin.join(link))?;
         }
+
         let tag = format!("{}:{VERSION}", self.image);
         let file = self.out.join(format!("detcd-{VERSION}-image-{}.tar", architecture()));
         buildah(sh, staging)
@@ -146,15 +165,19 @@ impl<'a> Release<'a> {
             .arg(format!("--build-arg=VERSION={VERSION}"))
             .arg(context)
             .run()?;
+
         let archive = format!("oci-archive:{}:{tag}", file.display());
         buildah(sh, staging).args(["push", "--quiet", &tag, &archive]).run()?;
+
         // Without root, only buildah may delete the files of other users.
         Ok(buildah(sh, staging).args(["rmi", "--all"]).run()?)
     }
 
     fn chart(&self, sh: &Shell, staging: &Path) -> Result {
-        let (chart, out) = (staging.join("chart"), &self.out);
+        let chart = staging.join("chart");
+        let out = &self.out;
         cmd!(sh, "cp -RL {CHART} {chart}").run()?;
+
         let values = sh.read_file(chart.join("values.yaml"))?;
         let named = values.replace("repository: detcd", &format!("repository: {}", self.image));
         sh.write_file(chart.join("values.yaml"), named)?;
@@ -182,13 +205,16 @@ fn bill_of_materials(sh: &Shell, target: &str) -> Result<String> {
 fn component(line: &str) -> Option<String> {
     let (package, rest) = line.split_once('|')?;
     let mut words = package.split(' ');
-    let (name, version) = (words.next()?, words.next()?.strip_prefix('v')?);
+    let name = words.next()?;
+    let version = words.next()?.strip_prefix('v')?;
     let license = rest.split('|').next()?.replace('/', " OR ").replace("  ", " ");
+
     // Our own crates have their path here, and are not in the registry.
     let purl = match words.next() {
         Some(_) => String::new(),
         None => format!(r#""purl": "pkg:cargo/{name}@{}", "#, version.replace('+', "%2B")),
     };
+
     let licenses = format!(r#""licenses": [{{"expression": "{license}"}}]"#);
     Some(format!(
         r#"{{"type": "library", "name": "{name}", "version": "{version}", {purl}{licenses}}}"#

@@ -53,6 +53,7 @@ pub(crate) fn run<'a>(stages: impl Iterator<Item = &'a Stage>) -> Result<ExitCod
     for signal in [SIGHUP, SIGINT, SIGTERM] {
         signal_hook::flag::register(signal, interrupted.clone())?;
     }
+
     let xtask = env::current_exe()?;
     let begin = Instant::now();
     // It is removed when it is dropped.
@@ -125,6 +126,7 @@ fn run_child(
     let path = work.join(format!("{}.log", stage.name));
     let file = File::create(&path)?;
     let mut output = BufReader::new(File::open(&path)?);
+
     // The tests of most stages keep a core busy, unlike those of plain `cargo test`.
     let test_threads = thread::available_parallelism()?;
     let mut child = without_cargo_variables(&mut Command::new(xtask))
@@ -137,13 +139,18 @@ fn run_child(
         .stderr(file)
         .process_group(0)
         .spawn()?;
+
     let deadline = Instant::now() + Duration::from_secs(stage.minutes_max * 60);
-    let (mut log, mut line, mut is_over) = (Vec::new(), Vec::new(), false);
+    let mut log = Vec::new();
+    let mut line = Vec::new();
+    let mut is_over = false;
     while !is_over {
         thread::sleep(Duration::from_millis(100));
         is_over = child.try_wait()?.is_some()
             || Instant::now() > deadline
             || interrupted.load(Ordering::Relaxed);
+
+        // An incomplete line waits in `line` for its end, unless the stage is over.
         while output.read_until(b'\n', &mut line)? > 0 && (is_over || line.ends_with(b"\n")) {
             let text = String::from_utf8_lossy(&line).trim_end().to_string();
             line.clear();
@@ -153,10 +160,12 @@ fn run_child(
             }
         }
     }
+
     // SAFETY: the call takes no pointers. It also ends what a finished stage has left running.
     unsafe { libc::killpg(child.id().try_into()?, libc::SIGKILL) };
     let status = child.wait()?.code();
     fs::remove_file(path)?;
+
     if interrupted.load(Ordering::Relaxed) {
         return Err("interrupted".into());
     }
@@ -195,12 +204,24 @@ fn skip_reports(log: &[String]) -> impl Iterator<Item = &str> {
 
 /// The lines of a failed stage that say most about the failure.
 fn excerpt(log: &[String]) -> impl Iterator<Item = String> {
+    const ERROR_LINES_MAX: usize = 20;
+    const LINES_PER_PANIC: usize = 16;
+    const PANIC_LINES_MAX: usize = 64;
+    const LAST_LINES: usize = 12;
+    const COLUMNS_MAX: usize = 400;
+
     let errors = log.iter().filter(|line| line.contains("FAILED") || line.starts_with("error"));
-    let is_failure = |line: &String| line.contains("panicked at") || line.starts_with("---- ");
-    let starts = (0..log.len()).filter(move |at| is_failure(&log[*at]));
-    let details = starts.flat_map(|at| log[at..].iter().take(16));
-    let last = &log[log.len().saturating_sub(12)..];
-    errors.take(20).chain(details.take(64)).chain(last).map(|line| line.chars().take(400).collect())
+    let panic_starts = (0..log.len()).filter(|at| begins_panic(&log[*at]));
+    let panics = panic_starts.flat_map(|at| log[at..].iter().take(LINES_PER_PANIC));
+    let last = &log[log.len().saturating_sub(LAST_LINES)..];
+
+    let lines = errors.take(ERROR_LINES_MAX).chain(panics.take(PANIC_LINES_MAX)).chain(last);
+    lines.map(|line| line.chars().take(COLUMNS_MAX).collect())
+}
+
+/// Whether a panic's message, or the captured output of a failed test, begins in this line.
+fn begins_panic(line: &str) -> bool {
+    line.contains("panicked at") || line.starts_with("---- ")
 }
 
 #[cfg(test)]

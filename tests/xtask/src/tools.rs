@@ -34,10 +34,12 @@ pub(crate) fn conda(sh: &Shell, binary: &str, package: &str) {
     if is_in(&path, binary) {
         return;
     }
+
     let dir = work(binary);
     if !dir.exists() {
         require(cmd!(sh, "micromamba create -q -y -p {dir} -c conda-forge {package}"));
     }
+
     path.push(":");
     path.push(dir.join("bin"));
     sh.set_var("PATH", path);
@@ -80,6 +82,7 @@ fn unpack_debian(sh: &Shell, packages: &[&str], dir: &Path) -> Result {
         require(cmd!(sh, "apt-get -qq update"));
         require(cmd!(sh, "apt-get -qq download {packages...}"));
     }
+
     for deb in sh.read_dir(".")? {
         cmd!(sh, "dpkg -x {deb} .").run()?;
     }
@@ -97,7 +100,8 @@ pub(crate) fn etcd(sh: &Shell) -> Result {
 
 /// Builds a release of etcd, such as `v3.7.1`, from its Go module. Returns its directory.
 pub(crate) fn etcd_release(sh: &Shell, version: &str) -> Result<PathBuf> {
-    let (dir, server) = (sh.create_dir(work(version))?, "go.etcd.io/etcd/server/v3");
+    let dir = sh.create_dir(work(version))?;
+    let server = "go.etcd.io/etcd/server/v3";
     let _dir = sh.push_dir(&dir);
     sh.write_file("go.mod", "module release\n")?;
     require(cmd!(sh, "go get {server}@{version}"));
@@ -123,7 +127,8 @@ pub(crate) fn python(sh: &Shell, name: &str, packages: &[&str]) -> PathBuf {
 
 /// Builds the Go module in a directory of `tests/compat`. Returns the binary.
 pub(crate) fn go(sh: &Shell, dir: &str) -> Result<PathBuf> {
-    let (binary, _dir) = (work(dir), sh.push_dir(format!("tests/compat/{dir}")));
+    let binary = work(dir);
+    let _dir = sh.push_dir(format!("tests/compat/{dir}"));
     require(cmd!(sh, "go mod download"));
     cmd!(sh, "go build -buildvcs=false -o {binary} .").run()?;
     Ok(binary)
@@ -131,7 +136,8 @@ pub(crate) fn go(sh: &Shell, dir: &str) -> Result<PathBuf> {
 
 /// Builds the tool that `go.mod` names in a directory of `tests/compat`. Returns the binary.
 pub(crate) fn go_tool(sh: &Shell, dir: &str) -> Result<PathBuf> {
-    let (binary, _dir) = (work(dir), sh.push_dir(format!("tests/compat/{dir}")));
+    let binary = work(dir);
+    let _dir = sh.push_dir(format!("tests/compat/{dir}"));
     require(cmd!(sh, "go mod download"));
     cmd!(sh, "go build -buildvcs=false -o {binary} tool").run()?;
     Ok(binary)
@@ -162,6 +168,7 @@ pub(crate) fn cargo_deny(sh: &Shell) -> PathBuf {
     if binary.exists() || !is_installed("cargo-deny") && create.run().is_ok() {
         return binary;
     }
+
     cargo_install(sh, "cargo-deny");
     PathBuf::from("cargo-deny")
 }
