@@ -94,6 +94,8 @@ fn single_trials() -> Vec<Trial> {
         trial("pictures::real", manual::pictures::real),
         trial("pictures::live", manual::pictures::live),
         trial("pictures::simulated", manual::pictures::simulated),
+        trial_without_tools("proxies::gateway", || clients::proxies::check("gateway")),
+        trial_without_tools("proxies::grpc-proxy", || clients::proxies::check("grpc-proxy")),
         trial_without_tools("sick_member", sick_member::run),
         trial("upgrade::rolling", operations::upgrade::run),
     ]

@@ -5,3 +5,4 @@ pub(crate) mod etcdctl;
 pub(crate) mod fleets;
 mod held_lock;
 pub(crate) mod libraries;
+pub(crate) mod proxies;

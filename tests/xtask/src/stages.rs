@@ -49,6 +49,7 @@ pub(crate) const CI: &[Stage] = &[
     stage("formats", 20, |sh| against_etcd(sh, "formats")),
     stage("migration", 20, |sh| against_etcd(sh, "migration::")),
     stage("deployments", 20, |sh| against_etcd(sh, "deployments::detcd")),
+    stage("proxies", 20, |sh| against_etcd(sh, "proxies::")),
     stage("pages", 20, |sh| {
         require_binaries(&["python3", "curl", "openssl"]);
         require(cmd!(sh, "unshare --user --map-root-user --net --pid --fork --mount-proc true"));
