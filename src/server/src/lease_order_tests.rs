@@ -1,4 +1,4 @@
-//! Tests on a whole server that no wait lets a renewal overtake the remaining TTL of its lease.
+//! Tests on a whole server in which order renewals, remaining TTLs and expiries reach the log.
 
 use crate::{Caller, Server, ServerConfig};
 use detcd_env::recorder::NoRecorder;
@@ -51,6 +51,13 @@ async fn run<T>(clock: &ManualClock, work: impl Future<Output = T>) -> T {
     }
 }
 
+/// Lets the other tasks run until `condition` holds.
+async fn until(condition: impl Fn() -> bool) {
+    while !condition() {
+        tokio::task::yield_now().await;
+    }
+}
+
 #[tokio::test]
 async fn a_lease_that_is_renewed_during_a_bulk_load_keeps_its_time_under_the_next_leader() {
     let clock = Arc::new(ManualClock::new());
@@ -86,4 +93,33 @@ async fn a_lease_that_is_renewed_during_a_bulk_load_keeps_its_time_under_the_nex
         let left = run(&clock, handle.lease.time_to_live(&caller, request)).await.unwrap();
         assert!(expected.contains(&left.ttl), "{left:?}");
     }
+}
+
+#[tokio::test]
+async fn an_expiry_does_not_wait_until_the_remaining_ttls_of_all_other_leases_are_saved() {
+    const SHORT_ID: i64 = 1;
+    /// Their remaining TTLs take six entries.
+    const OTHER_LEASES: i64 = 6_000;
+
+    let clock = Arc::new(ManualClock::new());
+    let caller = Caller::anonymous();
+    let server = start(&clock, &Arc::new(MemDisk::new())).await;
+    let handle = server.handle();
+    let applied = || handle.status.view().applied;
+
+    let grants = (FIRST_ID..FIRST_ID + OTHER_LEASES)
+        .map(|id| handle.lease.grant(&caller, LeaseGrantRequest { id, ttl: 600 }));
+    assert!(run(&clock, join_all(grants)).await.iter().all(Result::is_ok));
+    let short = handle.lease.grant(&caller, LeaseGrantRequest { id: SHORT_ID, ttl: 26 });
+    run(&clock, short).await.expect("the id is new");
+
+    // All remaining TTLs are due now. The short lease expires once the first of them are saved.
+    let before = applied();
+    clock.advance(Duration::from_secs(25));
+    run(&clock, until(|| applied() > before)).await;
+    clock.advance(Duration::from_secs(2));
+    run(&clock, until(|| !handle.state.read().lessor.exists(SHORT_ID))).await;
+
+    let entries = applied() - before;
+    assert!(entries <= 4, "the lease has ended only after {entries} entries");
 }

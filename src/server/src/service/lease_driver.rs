@@ -149,6 +149,10 @@ impl LeaseDriver {
             return;
         }
         while self.lifecycle.check_trusted().is_ok() {
+            // Many leases need many proposals. An expiry must not wait for them all, and neither
+            // must a renewal that comes too late for it.
+            self.expire(term).await;
+
             let _saving = self.saving_ttls.lock().await;
             let due = self.deadlines.write().due_checkpoints(now, CHECKPOINT_BATCH.get());
             if due.is_empty() {
