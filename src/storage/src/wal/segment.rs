@@ -18,8 +18,9 @@ const MAGIC: [u8; 8] = *b"detcdWAL";
 /// The version of the segment format that this binary writes. It reads no other version.
 pub(crate) const VERSION: u32 = 1;
 pub(crate) const HEADER_BYTES: u64 = 512;
-/// Bytes per read.
-const READ_BYTES: Threshold = Threshold::new("segment/read-bytes", 256 << 10, 512);
+/// Bytes per read. Each simulated read takes time, so with much less than the lower value, a start
+/// would take seconds.
+const READ_BYTES: Threshold = Threshold::new("segment/read-bytes", 256 << 10, 8 << 10);
 /// The smallest part of a file that a file system reports as unreadable.
 const BLOCK_BYTES: usize = 4096;
 const CRC_AT: usize = HEADER_BYTES as usize - 4;
