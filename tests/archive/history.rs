@@ -95,3 +95,16 @@ fn a_decoder_changes_what_is_shown_but_not_what_is_written() -> Result<()> {
     bed.client.put("large", &"x".repeat(300_000))?;
     check_contains(&bed.run("history large --decoder cat")?, "300000 bytes")
 }
+
+#[test]
+fn history_says_what_it_does_not_show() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    bed.client.put_leased("app/lock")?;
+    for line in ["put key 1", "put key 2", "del app/lock", "compact 4"] {
+        bed.run(line)?;
+    }
+
+    check_contains(&bed.run("history app/")?, "add --prefix")?;
+    check_contains(&bed.run("history app/ --prefix --deletions")?, "a lease are not counted")?;
+    check_contains(&bed.run("history key")?, "the previous value is gone")
+}

@@ -55,9 +55,16 @@ fn an_undo_does_not_guess_between_the_archive_and_a_wiped_cluster() -> Result<()
     bed.client.put("key", "archived")?;
     bed.start_archiver(&[])?.stop()?;
 
+    let preview = "undo key --to latest --archive TARGET --dry-run";
+    let warning = "history differs from the archive's";
+    assert!(!bed.run(preview)?.contains(warning));
+
+    // The new cluster first lacks the archive's revision, and then has other keys at it.
     bed.replace_cluster(&[])?;
+    check_contains(&bed.run(preview)?, warning)?;
     bed.client.put("key", "unrelated")?;
     bed.client.put("key", "unarchived")?;
+    check_contains(&bed.run(preview)?, warning)?;
 
     let ambiguous = bed.ctl("undo key --to 2 --archive TARGET -y").run();
     check_failure(&ambiguous, FAILED, "give --timeline 1")?;

@@ -47,6 +47,9 @@ pub struct Undo {
     pub revision: i64,
     /// The timeline from which they were read; `None` for the cluster's own history.
     pub timeline: Option<i64>,
+    /// The cluster's own history contradicts that timeline. So the cluster was restored or emptied,
+    /// or the archive is that of another cluster with the same id.
+    pub is_of_other_history: bool,
     /// The revision of the cluster that the plan is based on.
     pub planned_at: i64,
     /// What will be written, in that order: by selector, and then by key.
@@ -109,7 +112,7 @@ impl Undo {
         archive: Option<&Archive>,
         options: &UndoOptions,
     ) -> Result<Undo> {
-        let Past { revision, timeline, keys: mut wanted } =
+        let Past { revision, timeline, is_of_other_history, keys: mut wanted } =
             read_past(client, archive, options).await?;
         let (planned_at, mut current) = read_cluster(client, &options.keys, 0).await?;
 
@@ -119,8 +122,14 @@ impl Undo {
             current.clear();
         }
 
-        let mut undo =
-            Undo { revision, timeline, planned_at, changes: Vec::new(), leased: Vec::new() };
+        let mut undo = Undo {
+            revision,
+            timeline,
+            is_of_other_history,
+            planned_at,
+            changes: Vec::new(),
+            leased: Vec::new(),
+        };
         let mut known_leases = BTreeMap::new();
         for change in diff(current, wanted) {
             match lease_state(client, &change, &mut known_leases).await? {
@@ -185,6 +194,7 @@ impl Undo {
 struct Past {
     revision: i64,
     timeline: Option<i64>,
+    is_of_other_history: bool,
     keys: Keys,
 }
 
@@ -210,34 +220,39 @@ async fn read_past(
         result => result?,
     };
 
+    // An operator who names the timeline has decided that it is the right one.
+    let is_chosen = options.timeline.is_some();
     let id = target.timeline.id;
-    if options.timeline.is_none() {
+    if !is_chosen {
         let request = RangeRequest { count_only: true, ..set.0[0].range() };
         let header = client.call(request).await?.header.unwrap_or_default();
         cluster::check_id(id.cluster_id, header.cluster_id)?;
     }
 
+    let revision = target.revision;
     let keys = archive.read_keys(&target, set).await?;
-
-    // The operator may have taken the number from the cluster or from the archive.
-    if let Point::Revision(revision) = options.point
-        && options.timeline.is_none()
-    {
-        match read_history(client, set, revision).await {
-            Ok(own) if own.keys != keys => {
-                return Err(Error::AmbiguousRevision { revision, timeline: id.number });
-            }
-            Ok(_) | Err(Error::Compacted(_)) => {}
-            Err(Error::Cluster(error)) if error.is(ApiError::FutureRevision) => {}
-            Err(error) => return Err(error),
-        }
+    let mut past = Past { revision, timeline: Some(id.number), is_of_other_history: false, keys };
+    if is_chosen {
+        return Ok(past);
     }
-    Ok(Past { revision: target.revision, timeline: Some(id.number), keys })
+
+    past.is_of_other_history = match read_history(client, set, revision).await {
+        Ok(own) if own.keys == past.keys => false,
+        // The operator may have taken the number from the cluster or from the archive.
+        Ok(_) if matches!(options.point, Point::Revision(_)) => {
+            return Err(Error::AmbiguousRevision { revision, timeline: id.number });
+        }
+        Ok(_) => true,
+        Err(Error::Cluster(error)) if error.is(ApiError::FutureRevision) => true,
+        Err(Error::Compacted(_)) => false,
+        Err(error) => return Err(error),
+    };
+    Ok(past)
 }
 
 async fn read_history(client: &mut Client, set: &KeySet, revision: i64) -> Result<Past> {
     let (revision, keys) = read_cluster(client, set, revision).await?;
-    Ok(Past { revision, timeline: None, keys })
+    Ok(Past { revision, timeline: None, is_of_other_history: false, keys })
 }
 
 /// Reads all keys of a set at `revision` (0: the current one). Returns that revision too.

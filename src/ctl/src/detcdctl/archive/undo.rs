@@ -18,6 +18,9 @@ use detcd_archive::{Error, LeaseState, Point, SkipReason, Undo, UndoOptions};
 /// A preview lists at most this many keys of each kind. `--dry-run` lists all.
 const PREVIEW_KEYS_MAX: usize = 20;
 
+const OTHER_HISTORY: &str = "Warning: this cluster's history differs from the archive's. Unless \
+    the cluster was restored or emptied since, the archive belongs to another cluster.";
+
 const AFTER_HELP: &str = "\
 It shows what it would do, and asks. It writes ordinary transactions, so watchers see the changes.
 Keys that were created since are deleted, unless --only-deleted is given. A key that changes after
@@ -90,6 +93,9 @@ pub(crate) async fn run(args: Flags, options: &Options) -> Result<()> {
     }
     print_preview(&undo, &args);
     note_idle_arguments(&undo, &args)?;
+    if undo.is_of_other_history {
+        println!("{OTHER_HISTORY}");
+    }
     if args.dry_run {
         return Ok(());
     }

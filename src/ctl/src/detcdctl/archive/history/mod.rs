@@ -7,7 +7,7 @@ mod when;
 use super::matching::Matching;
 use super::target::{self, Scratch};
 use super::values::Decoder;
-use crate::detcdctl::args::{bytes, exactly};
+use crate::detcdctl::args::bytes;
 use crate::detcdctl::failure::Result;
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::quoting::quote;
@@ -36,7 +36,7 @@ Examples:
 pub(crate) struct Flags {
     /// The key, prefix or pattern.
     #[arg(value_name = "KEY", value_parser = bytes())]
-    words: Vec<Bytes>,
+    word: Bytes,
     #[command(flatten)]
     matching: Matching,
     /// Number of most recent changes, or of bursts, to print; 0 for all.
@@ -99,8 +99,7 @@ async fn read(
     options: &Options,
     visit: &mut (dyn FnMut(Moment, Event) + Send),
 ) -> Result<History> {
-    let [word] = exactly(args.words.clone(), "history takes one key")?;
-    let selector = args.matching.selector(word)?;
+    let selector = args.matching.selector(args.word.clone())?;
     let Some(archive) = &args.archive else {
         cluster::read(options, &selector, visit).await?;
         return Ok(History::default());
@@ -174,6 +173,13 @@ fn print_none(what: &str, args: &Flags) {
             "There is no such {what} since the last compaction. For older ones, give --archive."
         );
     }
+
+    if args.matching.is_exact() {
+        println!("For the keys below this one, add --prefix; for a pattern, --glob.");
+    }
+    if args.deletions {
+        println!("Keys with a lease are not counted. To see those too, leave out --deletions.");
+    }
 }
 
 /// What has happened to which key, and a diff against the previous value.
@@ -198,8 +204,14 @@ async fn describe(event: Event, args: &Flags) -> Result<String> {
 
     let lease =
         if kv.lease == 0 { String::new() } else { format!("  lease {:016x}", LeaseId(kv.lease)) };
+    let title = format!("{title}  version {}  {} bytes{lease}", kv.version, kv.value.len());
+
+    // Without the previous value, the diff shows each line as added.
+    let is_whole = kv.version > 1 && event.prev_kv.is_none();
+    let note =
+        if is_whole { "  (the previous value is gone; this is the whole new one)" } else { "" };
     let diff = args.decoder.diff(event.prev_kv.as_ref(), &kv).await?;
-    Ok(format!("{title}  version {}  {} bytes{lease}\n{diff}", kv.version, kv.value.len()))
+    Ok(format!("{title}{note}\n{diff}"))
 }
 
 /// The event as `watch` prints it.
