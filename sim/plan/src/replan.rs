@@ -81,8 +81,12 @@ pub fn replan(
         plan.actions.push(Action::at((warm_up_us - election_us) / 1_000, fault));
     }
 
+    plan.actions.extend(chosen.iter().filter_map(|cause| action(cause, from)));
+    if chosen.iter().any(|cause| cause.kind == Kind::NoProgress) {
+        warnings.push("calls have timed out for an unknown cause, which is not replayed".into());
+    }
+
     // After the last fault, the cluster gets time for several elections.
-    plan.actions.extend(chosen.iter().map(|cause| action(cause, from)));
     let last = chosen.iter().map(|cause| cause.to).max().unwrap_or(first.to);
     plan.duration_ms = (last - from + 6 * election_us + 1_000_000) / 1_000;
     plan.workload.operations = proposals_between(recordings, from, last).clamp(50, 3_000);
@@ -202,8 +206,9 @@ fn leader_before(timeline: &Timeline, at: Micros) -> Option<usize> {
     earlier.rev().find_map(|leadership| leadership.member)
 }
 
-/// The action that repeats a recorded fault, in a plan that begins at the wall time `from`.
-fn action(cause: &Cause, from: WallMicros) -> Action {
+/// The action that repeats a recorded fault, in a plan that begins at the wall time `from`. `None`
+/// if only its effect is known.
+fn action(cause: &Cause, from: WallMicros) -> Option<Action> {
     let target = Target::Member(cause.members[0]);
     let for_ms = (cause.to - cause.from) / 1_000;
     let fault = match cause.kind {
@@ -229,8 +234,9 @@ fn action(cause: &Cause, from: WallMicros) -> Action {
             Fault::Delay { from_ms, to_ms: from_ms + 1, for_ms }
         }
         Kind::ClockJump { by_ms } => Fault::WallJump { target, by_ms },
+        Kind::NoProgress => return None,
     };
-    Action::at((cause.from - from) / 1_000, fault)
+    Some(Action::at((cause.from - from) / 1_000, fault))
 }
 
 /// The cluster as it was recorded, without faults.

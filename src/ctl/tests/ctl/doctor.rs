@@ -273,8 +273,11 @@ fn it_names_members_that_belong_to_different_clusters() {
         let token = format!("--initial-cluster-token={index}");
         cluster.spawn_with(index, &[&token]).expect("it starts");
     }
-    let found = finds(&cluster.endpoints().join(","), "BROKEN   No leader", || {});
-    assert!(found.contains("belong to different clusters"), "{found}");
+
+    // The first member has no leader before the others have even loaded their data.
+    let all = cluster.endpoints().join(",");
+    finds(&all, "belong to different clusters", || {});
+    finds(&all, "BROKEN   No leader", || {});
 }
 
 #[test]
@@ -321,4 +324,20 @@ fn it_warns_of_a_certificate_that_expires_soon() {
         found.contains("WARNING  m0: a certificate in --cert-file expires in 5 days."),
         "{found}"
     );
+}
+
+#[test]
+fn without_a_quorum_it_does_not_advise_a_login() {
+    let mut cluster = start(3, &[]);
+    let all = cluster.endpoints().join(",");
+    for line in ["user add root:secret", "user grant-role root root", "auth enable"] {
+        let output = run(&all, &words(line), "");
+        assert!(output.status.success(), "{output}");
+    }
+
+    cluster.kill(1).expect("it runs");
+    cluster.kill(2).expect("it runs");
+
+    let found = finds(&all, "BROKEN   No quorum", || {});
+    assert!(!found.contains("I can't"), "{found}");
 }

@@ -38,6 +38,8 @@ pub enum Kind {
         /// Their mean duration.
         round_trip_us: u64,
     },
+    /// Calls timed out while the member applied nothing, and no other fault explains that.
+    NoProgress,
     /// The wall clock jumped.
     ClockJump {
         /// Negative for a jump back.
@@ -59,6 +61,7 @@ impl Kind {
             Kind::Partition => "partition",
             Kind::Silence => "silence",
             Kind::SlowLinks { .. } => "slow-links",
+            Kind::NoProgress => "no-progress",
             Kind::ClockJump { .. } => "clock-jump",
         }
     }
@@ -67,7 +70,11 @@ impl Kind {
     pub fn is_certain(self) -> bool {
         !matches!(
             self,
-            Kind::Unreachable { .. } | Kind::LongSync | Kind::Silence | Kind::SlowLinks { .. }
+            Kind::Unreachable { .. }
+                | Kind::LongSync
+                | Kind::Silence
+                | Kind::SlowLinks { .. }
+                | Kind::NoProgress
         )
     }
 
@@ -135,6 +142,7 @@ impl Cause {
             Kind::SlowLinks { .. } => {
                 format!("messages are slow {links} (the network or an overloaded member)")
             }
+            Kind::NoProgress => format!("calls to {name} time out (the cause is unknown)"),
             Kind::ClockJump { by_ms } => format!("the clock of {name} jumps by {by_ms} ms"),
         }
     }

@@ -1,8 +1,8 @@
 //! Names the faults of a cluster from what its members have observed. It does no I/O.
 //!
 //! `doctor`, `top`, the hints, the timeline and the replay all take their causes from [`diagnose`].
-//! `evidence` turns the lines of the recordings into periods, and `process`, `disk` and `network`
-//! hold the rules. `cargo sim diagnosis` scores them against faults whose truth is known.
+//! `evidence` turns the lines of the recordings into periods, and `process`, `disk`, `network` and
+//! `progress` hold the rules. `cargo sim diagnosis` scores them against known faults.
 
 mod cause;
 mod disk;
@@ -10,6 +10,7 @@ mod evidence;
 mod network;
 mod periods;
 mod process;
+mod progress;
 mod roster;
 #[cfg(test)]
 mod tests;
@@ -51,6 +52,11 @@ pub fn diagnose(observations: &Observations) -> Diagnosis {
         causes.extend(disk::causes(&evidence, member));
     }
     causes.extend(network::causes(&evidence, &causes));
+
+    let explained = causes.clone();
+    for member in 0..roster.names.len() {
+        causes.extend(progress::causes(&evidence, member, &explained));
+    }
 
     let start = observations.start();
     for cause in &mut causes {

@@ -74,6 +74,14 @@ impl Process {
         })
     }
 
+    /// From the start of this time on, it gives up one call each second until its end.
+    fn gives_up(self, time: RangeInclusive<u64>) -> Process {
+        let count = time.end() - time.start() + 1;
+        self.during(*time.start()..=u64::MAX, |summary, seconds| {
+            summary.vitals.as_mut().unwrap().given_up = count.min(seconds + 1);
+        })
+    }
+
     fn says(mut self, at: u64, what: What) -> Process {
         self.lines.push((at, what));
         self
@@ -245,4 +253,32 @@ fn a_removed_member_counts_only_until_its_removal() {
     assert_eq!(diagnosis.cluster_size(&observations), 2);
     assert_eq!(diagnosis.voters_at(&observations, EPOCH + 5 * SECOND), [0, 1, 2]);
     assert_eq!(diagnosis.voters_at(&observations, EPOCH + 15 * SECOND), [0, 2]);
+}
+
+/// The causes in a cluster of three, in which m1 and m2 have noticed nothing.
+fn causes_with(m0: Process) -> Vec<String> {
+    causes(&observe([m0, Process::new(1, 0..=40), Process::new(2, 0..=40)]))
+}
+
+#[test]
+fn calls_that_time_out_without_a_known_fault_are_reported_while_they_do() {
+    let open = causes_with(Process::new(0, 0..=40).gives_up(21..=35));
+    assert_eq!(open, ["calls to m0 time out (the cause is unknown) for 20.00 s so far"]);
+
+    let over = causes_with(Process::new(0, 0..=40).gives_up(11..=15));
+    assert_eq!(over, ["calls to m0 time out (the cause is unknown) for 5.00 s"]);
+}
+
+#[test]
+fn calls_that_time_out_are_no_fault_by_themselves() {
+    let once = Process::new(0, 0..=40).gives_up(39..=39);
+    assert!(causes_with(once).is_empty());
+
+    let applying = Process::new(0, 0..=40)
+        .gives_up(21..=40)
+        .during(0..=40, |summary, seconds| summary.applied = seconds + 1);
+    assert!(causes_with(applying).is_empty());
+
+    let stalled = Process::new(0, 0..=40).gives_up(25..=40).stalls(20..=40);
+    assert_eq!(causes_with(stalled), ["the disk of m0 is stalled for 20.00 s so far"]);
 }

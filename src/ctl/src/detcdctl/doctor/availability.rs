@@ -36,7 +36,10 @@ pub(crate) fn diagnose(probes: &[Probe], faults: Option<&Diagnosis>, report: &mu
     for probe in probes {
         report_state(probe, report);
     }
-    report_unexamined(probes, report);
+    // A login needs a quorum, so advice on the address or the password would mislead.
+    if !faults.is_some_and(Diagnosis::stops_writes) {
+        report_unexamined(probes, report);
+    }
     if !has_reported_silent_members {
         report_silent_members(probes, faults, report);
     }

@@ -9,7 +9,8 @@ pub(crate) fn open_faults(diagnosis: &Diagnosis) -> Vec<Finding> {
 }
 
 pub(crate) fn finding(diagnosis: &Diagnosis, cause: &Cause) -> Finding {
-    let severity = if diagnosis.stops_writes() { Severity::Broken } else { Severity::Warning };
+    let do_calls_fail = diagnosis.stops_writes() || cause.kind == Kind::NoProgress;
+    let severity = if do_calls_fail { Severity::Broken } else { Severity::Warning };
     let mut what = format!("{}: {}.", diagnosis.describe(cause), cause.evidence);
     // The sentence about an absent member begins with its name.
     if !cause.kind.is_absence() {
@@ -29,7 +30,7 @@ fn remedy(kind: Kind) -> &'static str {
     match kind {
         Kind::Down => {
             "Start it on its own data directory. If it can't start, delete nothing, and read its \
-             log."
+             log. If it does run, a firewall on its machine rejects all connections."
         }
         Kind::Paused => "Check the CPU limit, the load and the swap of its machine.",
         Kind::Unreachable { .. } => {
@@ -48,6 +49,10 @@ fn remedy(kind: Kind) -> &'static str {
         }
         Kind::LongSync | Kind::Silence => "Look again in a few seconds.",
         Kind::SlowLinks { .. } => "Check the network between them, and their CPU load.",
+        Kind::NoProgress => {
+            "Read the members' logs. If they say that the connection for entries is silent, the \
+             network drops large packets: check its MTU."
+        }
         Kind::ClockJump { .. } => "Check the time service of its machine.",
     }
 }
