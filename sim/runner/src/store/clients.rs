@@ -20,8 +20,12 @@ use sim_cluster::event_log::images;
 use sim_machine::random::SimRng;
 use sim_machine::timer::{sleep, timeout};
 use sim_plan::Plan;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// The share of the random requests that go to [`Client::spawn_starved`].
+const STARVED_CALLS_PER_MILLE: u64 = 100;
 
 struct Client {
     server: Handle,
@@ -87,20 +91,41 @@ impl Client {
     async fn send_requests(mut self, mean_pause_ms: u64) {
         loop {
             self.pause(2 * mean_pause_ms).await;
-            let call = record(&self.server, &self.recorder, self.generator.request());
+            let request = self.generator.request();
 
             // A member writes its log anew if it finds damage there. That must lose nothing.
             if self.rng.chance(2) {
                 self.server.internals.rewrite_log().await;
             }
 
+            if self.rng.chance(STARVED_CALLS_PER_MILLE) {
+                self.spawn_starved(request);
+                continue;
+            }
+
             // Some calls are dropped at whatever step they have reached.
+            let call = record(&self.server, &self.recorder, request);
             if self.rng.chance(50) {
                 drop(timeout(Duration::from_millis(self.rng.below(20)), call).await);
             } else {
                 call.await;
             }
         }
+    }
+
+    /// Makes a call whose task runs only now and then, as on a connection thread that is starved of
+    /// CPU time. Many writes and compactions then pass between two of its steps.
+    fn spawn_starved(&mut self, request: Request) {
+        let server = self.server.clone();
+        let recorder = self.recorder.clone();
+        let pause = Duration::from_millis(self.rng.log_between(5, 200));
+
+        tokio::spawn(async move {
+            let mut call = pin!(record(&server, &recorder, request));
+            while futures::poll!(&mut call).is_pending() {
+                sleep(pause).await;
+            }
+        });
     }
 
     /// Holds one lease after the other, with a key. It renews each at random, and often too late.
