@@ -7,8 +7,8 @@ use detcd_state::mvcc::ResponseSize;
 
 /// An idle connection with HTTP/2.
 pub const CONNECTION_BYTES: usize = 8 << 10;
-/// An idle connection with HTTP/1.
-pub const HTTP1_CONNECTION_BYTES: usize = 22 << 10;
+/// An idle connection with HTTP/1. It takes 18 to 22 KiB, as its buffers get fresh or used pages.
+pub const HTTP1_CONNECTION_BYTES: usize = 26 << 10;
 /// What TLS adds to a connection, from its first byte on.
 pub const TLS_BYTES: usize = 10 << 10;
 /// An open call on the general path, without its headers.
