@@ -4,11 +4,13 @@ use super::calls::{compact, delete, grant, put, puts, ttl};
 use super::pair::{Pair, switched};
 use crate::binary;
 use crate::support::client::{get_request, put_request};
+use crate::support::metrics::metric;
 use crate::support::timeouts::LONG_TIMEOUT;
 use detcd_client::{Client, Config};
 use detcd_proto::etcdserverpb as pb;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
-use harness::{Cluster, Run, eventually_async};
+use harness::forwarder::Forwarder;
+use harness::{Cluster, Run, Wait, eventually_async};
 use std::process::Command;
 use std::time::Duration;
 
@@ -267,6 +269,58 @@ async fn a_switch_is_refused_if_the_hashes_differ() {
 
     let mut client = pair.client(pair.public.clone()).await;
     assert_eq!(client.call(get_request("other", false)).await.expect("a read").count, 1);
+}
+
+/// A comparison checks the revision of the source, then asks it for each lease, and then for its
+/// hash. With many leases and a slow link, there is time to write to it in between.
+#[tokio::test]
+async fn a_write_to_the_source_during_a_comparison_is_not_blamed_on_the_copy() {
+    const LEASES: i64 = 20;
+    const ROUND_TRIP: Duration = Duration::from_millis(25);
+    const LEASE_CALLS: &str = r#"grpc_server_started_total{grpc_method="LeaseTimeToLive""#;
+
+    harness::binary("detcdctl");
+    let mut pair = Pair::new(1);
+    let source_url = pair.source.members[0].client_url.clone();
+    let link = Forwarder::start(&source_url, ROUND_TRIP).expect("a forwarder");
+    pair.flags = vec![format!("--follow={}", link.url)];
+    pair.follow().await;
+    pair.must("switch").await;
+
+    let mut source = pair.client(pair.source.endpoints()).await;
+    let mut client = pair.client(pair.public.clone()).await;
+    let written = put(&mut client, "a", 0).await;
+    pair.until("the write-back", |state, _| state.written == written).await;
+    for id in 1..=LEASES {
+        grant(&mut client, id, 600).await;
+    }
+
+    // After this the source has all leases, and only the next command asks for them again.
+    pair.must("compare").await;
+    let calls_before = metric(&source_url, LEASE_CALLS).await;
+
+    // Both clusters get the same next revision, with different keys.
+    let write_to_both = async {
+        let wait = Wait::up_to(LONG_TIMEOUT).pause_ms(5);
+        eventually_async(wait, "a call for a lease", async || {
+            metric(&source_url, LEASE_CALLS).await > calls_before
+        })
+        .await;
+        put(&mut source, "stray", 0).await;
+        put(&mut client, "b", 0).await;
+    };
+    let (compared, ()) = tokio::join!(pair.migrate("compare"), write_to_both);
+
+    // On a slow machine the writes may come too late to disturb the comparison.
+    let expected = match &compared {
+        Ok(_) => format!("The hashes at revision {written} are equal"),
+        Err(_) => format!("the source is at revision {}, not {written}", written + 1),
+    };
+    assert!(format!("{compared:?}").contains(&expected), "{compared:?}");
+
+    let state = pair.until("a divergence", |state, _| !state.divergence.is_empty()).await;
+    assert!(state.divergence.contains("another client has written to it"), "{state:?}");
+    assert!(state.comparison.is_some_and(|last| last.is_equal), "{state:?}");
 }
 
 #[tokio::test]

@@ -29,15 +29,22 @@ impl Session {
         self.expect_equal(theirs).await?.ok_or_else(|| mismatch_text(theirs, &copier.link).into())
     }
 
-    /// Compares the hash of the source at its latest revision with this cluster's, after a switch.
-    /// Returns that revision. A hash depends on the compact revision, so the source is first
-    /// compacted as far as this cluster.
-    pub(super) async fn compare_written(&self, link: &mut Link) -> Outcome<i64> {
+    /// Compares the hash of the source with this cluster's, after a switch. The source must still
+    /// be at the revision `written`, which is returned. A hash depends on the compact revision, so
+    /// the source is first compacted as far as this cluster.
+    pub(super) async fn compare_written(&self, link: &mut Link, written: i64) -> Outcome<i64> {
         let mut theirs = self.source_hash(link, 0).await?;
         let revision = self.migrator.state.read().store.compact_revision();
         if theirs.compact_revision < revision {
             self.compact_source(link, revision).await?;
             theirs = self.source_hash(link, 0).await?;
+        }
+
+        // A lease may have expired there meanwhile. Different hashes would blame the copy for that;
+        // the next session finds the true cause.
+        if theirs.hash_revision != written {
+            let found = theirs.hash_revision;
+            return Err(format!("the source is at revision {found}, not {written}").into());
         }
         self.expect_equal(theirs)
             .await?

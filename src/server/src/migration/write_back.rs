@@ -71,7 +71,7 @@ impl Session {
         }
         if command == MigrationCommand::Compare {
             self.poll_source(&mut writer).await?;
-            let revision = self.compare_written(&mut writer.link).await?;
+            let revision = self.compare_written(&mut writer.link, writer.written).await?;
             self.succeed(&format!("The hashes at revision {revision} are equal.")).await?;
         }
 
@@ -130,7 +130,7 @@ impl Session {
         if is_stopped && written == migration.switched_at {
             // The comparison may have to compact the source, which refuses that under the alarm. It
             // is skipped then.
-            match self.compare_written(&mut link).await {
+            match self.compare_written(&mut link, written).await {
                 Err(failure) if !failure.is(Error::Corrupt) => return Err(failure),
                 Ok(_) | Err(_) => {}
             }
@@ -156,7 +156,7 @@ impl Session {
         let started_at = self.migrator.context.clock.now();
         self.enter(Returning, None).await?;
         self.within(RETURN_TIMEOUT, "the source does not catch up", self.write_all(writer)).await?;
-        let revision = self.compare_written(&mut writer.link).await?;
+        let revision = self.compare_written(&mut writer.link, writer.written).await?;
 
         let leases: Vec<_> = self.migrator.state.read().lessor.grants().collect();
         let ids: Vec<i64> = leases.iter().map(|(id, ..)| *id).collect();
