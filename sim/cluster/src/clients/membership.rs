@@ -183,7 +183,8 @@ impl Operator {
             Fault::RemoveMember { target, loses_disk } => {
                 let slot = self.cluster.resolve(target);
                 let is_removed = self.may_be_removed(slot) && self.remove(slot).await;
-                if is_removed && loses_disk && self.event_log.lock().is_removed(slot) {
+                let is_gone = is_removed && self.event_log.lock().is_removed(slot);
+                if is_gone && loses_disk && self.has_quorum_without(slot) {
                     self.lose(slot);
                 }
                 is_removed
@@ -224,11 +225,15 @@ impl Operator {
         !is_doubtful
     }
 
-    /// Whether a quorum still has its disks if this member is lost.
-    ///
-    /// An added member counts only once it has persisted entries. A removed member may not be lost:
-    /// others that have not applied its removal may still need its vote.
+    /// Whether this member may be lost before its removal. One that an earlier change has removed
+    /// may not: others that have not applied that may still need its vote.
     fn may_lose(&self, lost: usize) -> bool {
+        self.has_quorum_without(lost) && !self.event_log.lock().is_removed(lost)
+    }
+
+    /// Whether a quorum still has its disks if this member is lost. An added member counts only
+    /// once it has persisted entries.
+    fn has_quorum_without(&self, lost: usize) -> bool {
         let event_log = self.event_log.lock();
         let voters = event_log.voters();
         let remaining: Vec<_> = voters
@@ -239,11 +244,11 @@ impl Operator {
             .collect();
 
         // As in etcd, a change takes effect when it is applied. If only the lost member has applied
-        // the last one, the others need a quorum without a voter that it has added.
+        // the last one, the others need a quorum of a configuration that differs by one voter.
         let changed_at = event_log.history.configurations.keys().next_back().copied().unwrap_or(0);
         let is_change_known = remaining.iter().any(|view| view.applied >= changed_at);
         let added = if is_change_known { 0 } else { 1 };
-        remaining.len() > (voters.len() + added) / 2 && !event_log.is_removed(lost)
+        remaining.len() > (voters.len() + added) / 2
     }
 
     /// Adds a member with the peer URL of `slot`, with retries. Returns whether it was added.
