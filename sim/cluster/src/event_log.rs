@@ -56,7 +56,9 @@ pub struct MemberView {
     pub(crate) has_offer: bool,
     /// When it last began to receive a snapshot.
     pub(crate) transfer_began_at: Nanos,
-    /// When it began to receive the snapshot that it has installed last; 0 if there is none.
+    /// The index of the snapshot that it has installed last; 0 if there is none.
+    pub(crate) installed: u64,
+    /// When it began to receive that snapshot.
     pub(crate) install_began_at: Nanos,
     /// The applied index of its newest checkpoint.
     pub checkpoint_index: u64,

@@ -97,7 +97,12 @@ impl SharedEventLog {
             // Without a new fault, one snapshot is enough: the leader keeps the log after it.
             Event::Installed { .. } => {
                 let has_new_fault = event_log.ledger.last_fault_at >= view.install_began_at;
-                (Guarantee::NoNeedlessTransfer, has_new_fault)
+
+                // Connections are replaced for a while after a fault. A member that has followed
+                // the log since its snapshot can miss entries then, and the leader may keep none.
+                let has_followed_log = view.applied > view.installed;
+                let fell_behind_again = has_followed_log && !condition.is_calm(member);
+                (Guarantee::NoNeedlessTransfer, has_new_fault || fell_behind_again)
             }
             Event::DiskFull { full: true } => {
                 (Guarantee::NoNeedlessAlarm, has(condition.full, member))

@@ -475,6 +475,7 @@ impl SharedEventLog {
                     let view = &mut self.lock().members[member];
                     view.applied = index;
                     view.has_offer = false;
+                    view.installed = index;
                     view.install_began_at = view.transfer_began_at;
                     view.loaded_at = now;
                     view.set_checkpoint(index, revision, now);
