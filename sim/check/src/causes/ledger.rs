@@ -65,6 +65,8 @@ pub struct Ledger {
     leads: bool,
     /// Since when the leader has been unable to lead, with the others able to replace it.
     failover_since: Option<Nanos>,
+    /// The highest limit that has applied to this failover so far.
+    failover_limit_max: Nanos,
     /// The number of candidacies since the last election.
     candidacies: u64,
     /// Whether the last election ended a failover, and nothing has disturbed the leadership since.
@@ -332,7 +334,13 @@ impl Ledger {
     }
 
     /// Starts timing a failover if it is new, and records a violation once it exceeds `limit`.
-    fn check_failover_time(&mut self, mut limit: Nanos) {
+    fn check_failover_time(&mut self, limit: Nanos) {
+        // A second fault may silence a leader that has sent heartbeats until now. The shorter limit
+        // for that must not count from the first fault.
+        let earlier_limit = if self.failover_since.is_some() { self.failover_limit_max } else { 0 };
+        self.failover_limit_max = limit.max(earlier_limit);
+        let mut limit = self.failover_limit_max;
+
         // Two candidates may split the vote. Then Raft needs a random timeout, or a few.
         if self.candidacies > 1 {
             limit += 5 * self.conditions.timing.election;

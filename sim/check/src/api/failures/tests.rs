@@ -94,6 +94,23 @@ fn a_leader_must_be_replaced_if_its_links_are_cut_in_either_direction() {
 }
 
 #[test]
+fn a_second_cut_does_not_shorten_the_time_for_a_failover() {
+    let mut ledger = calm();
+    ledger.begin(Cause::CutFrom(0), 0b010);
+    ledger.begin(Cause::CutFrom(0), 0b100);
+
+    // The followers have heard heartbeats until now.
+    ledger.advance(12 * SECOND);
+    ledger.begin(Cause::CutFrom(1), 1);
+    ledger.begin(Cause::CutFrom(2), 1);
+    ledger.advance(13 * SECOND);
+    assert_eq!(ledger.late_failover, None);
+
+    ledger.advance(20 * SECOND);
+    assert!(ledger.late_failover.is_some());
+}
+
+#[test]
 fn three_of_five_members_must_replace_their_leader() {
     let mut ledger = calm();
     ledger.set_voters(0b11111);
