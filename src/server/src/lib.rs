@@ -40,8 +40,6 @@ mod context;
 mod data_files;
 mod handle;
 mod integrity;
-#[cfg(test)]
-mod lease_order_tests;
 mod lifecycle;
 mod lock_order;
 mod membership;
@@ -50,6 +48,8 @@ pub mod migration;
 mod node;
 mod pacing;
 mod peer_service;
+#[cfg(test)]
+mod proposal_order_tests;
 mod rng;
 mod server;
 mod service;

@@ -17,7 +17,7 @@ use crate::data_files::load::positions;
 use crate::data_files::table::{DataFileTable, to_revision};
 use crate::integrity::quarantine::Quarantine;
 use crate::lifecycle::Lifecycle;
-use crate::pacing::{Backlog, Checkpointing};
+use crate::pacing::Checkpointing;
 use crate::space::Space;
 use crate::state::{Records, Removal, State, WriteGuard, Writer};
 use crate::transport::streams::Peers;
@@ -169,8 +169,8 @@ impl Checkpointer {
         let is_frequent = self.handles.context.clock.now() - self.last_started_at < SOON;
         self.adapt_pace_to_write_rate();
 
-        let checkpoints = self.handles.checkpoints.clone();
-        checkpoints.track_lead(self.take_and_evict()).await?;
+        self.take().await?;
+        self.evict().await?;
 
         // If checkpoints are frequent, the rewrites can be left to the next one.
         if is_frequent && self.awaits_removal() {
@@ -181,9 +181,9 @@ impl Checkpointer {
             let Some(range) = self.next_rewrite() else { break };
 
             // If client writes wait for the next checkpoint, only one rewrite may delay it.
-            let backlog =
-                self.handles.checkpoints.backlog(self.handles.context.settings.limits.memory());
-            let rewrites_max = if backlog == Backlog::Normal { REWRITES_IN_A_ROW.get() } else { 1 };
+            let memory = self.handles.context.settings.limits.memory();
+            let writes_may_wait = self.handles.checkpoints.is_late_for(usize::MAX, 0, memory);
+            let rewrites_max = if writes_may_wait { 1 } else { REWRITES_IN_A_ROW.get() };
             if rewrites >= rewrites_max && self.is_due() {
                 return Ok(());
             }
@@ -203,11 +203,6 @@ impl Checkpointer {
             self.take().await?;
         }
         Ok(())
-    }
-
-    async fn take_and_evict(&mut self) -> Result<(), StorageError> {
-        self.take().await?;
-        self.evict().await
     }
 
     /// Rewrites some data files. Returns false if one is corrupt, which is reported for repair, or

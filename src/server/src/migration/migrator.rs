@@ -18,6 +18,7 @@ use detcd_proto::raftpb::{MigrationState, MigrationStep};
 use detcd_proto::{Error, Result};
 use detcd_state::apply::request::Op;
 use detcd_state::mvcc::HistoryChunk;
+use prost::Message;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::pin::pin;
@@ -101,8 +102,8 @@ impl Migrator {
     /// Proposes a change of the migration's state, and waits until it is applied. Apply refuses it
     /// if `epoch` is over. Copied records first wait if checkpoints lag behind.
     pub(super) async fn step(&self, epoch: u64, step: Step) -> Result<()> {
-        if matches!(step, Step::Records(_)) {
-            self.proposer.await_checkpoint().await?;
+        if let Step::Records(records) = &step {
+            self.proposer.await_checkpoint(records.encoded_len()).await?;
         }
 
         let step = MigrationStep { epoch, step: Some(step) };

@@ -14,7 +14,7 @@ use super::violations::Violations;
 use crate::consensus::{Event, Installed, MemberChange, PendingTable, RaftStatus};
 use crate::context::Context;
 use crate::lifecycle::{Change, Lifecycle};
-use crate::pacing::{Backlog, Checkpointing};
+use crate::pacing::Checkpointing;
 use crate::rng::SharedRng;
 use crate::space::Space;
 use crate::state::{LeaseDeadlines, State, Writer};
@@ -349,7 +349,7 @@ impl Node {
     fn awaits_checkpoint(&self) -> bool {
         let settings = &self.handles.context.settings;
         let NodeHandles { checkpoints, space, lifecycle, .. } = &self.handles;
-        checkpoints.backlog(settings.limits.memory()) == Backlog::Overdue
+        checkpoints.is_overdue(settings.limits.memory())
             && !space.lacks_space()
             && !lifecycle.is_quarantined()
     }

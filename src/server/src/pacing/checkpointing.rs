@@ -14,13 +14,15 @@ use tokio::sync::Notify;
 /// The most requests for a checkpoint that are remembered. A member whose request is dropped asks
 /// again.
 const WANTED_MAX: usize = 16;
-/// Large writes are slowed down once this many bytes were applied during one checkpoint, or fewer
-/// if the memory limit is low.
+/// Writes up to this length are the last to wait for a checkpoint. They include those of locks and
+/// leader elections.
+const SHORT_WRITE_BYTES: Threshold = Threshold::new("checkpointing/short-write-bytes", 1024, 64);
+/// How far the longest writes may get ahead of a checkpoint, unless the memory limit is low.
 ///
-/// A bulk load leaves a checkpoint little of the thread. Without this limit, each checkpoint would
-/// be larger than the one before, until the memory limit stopped all writes for many seconds.
-const LEAD_BYTES_MAX: Threshold =
-    Threshold::new("checkpointing/lead-bytes-max", 128 << 20, 64 << 10);
+/// A bulk load leaves a checkpoint little of the thread. With more room, each checkpoint would be
+/// larger than the one before, until the memory limit stopped all writes for many seconds.
+const BULK_ROOM_BYTES: Threshold =
+    Threshold::new("checkpointing/bulk-room-bytes", 128 << 20, 64 << 10);
 
 /// When checkpoints are taken, how much of the log and the values stays in memory after them, and
 /// how fast the scrub reads.
@@ -77,16 +79,6 @@ impl CheckpointOptions {
     }
 }
 
-/// How much memory the applied entries take that no checkpoint includes yet.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Backlog {
-    Normal,
-    /// The writes of this member's clients must wait for the next checkpoint.
-    Late,
-    /// The entries and proposals of other members must wait too.
-    Overdue,
-}
-
 /// Tracks what was applied since the newest checkpoint, and who waits for the next one.
 pub struct Checkpointing {
     pub options: CheckpointOptions,
@@ -99,8 +91,6 @@ pub struct Checkpointing {
     pub(crate) manifests: Signal<Vec<u64>>,
     /// The outcome of the latest call of `reclaim` that is done.
     reclaimed: Signal<Reclaimed>,
-    /// The value of `applied_bytes` when the running checkpoint began; `None` if none runs.
-    running_from_bytes: Signal<Option<u64>>,
     progress: Mutex<Progress>,
 }
 
@@ -150,7 +140,6 @@ impl Checkpointing {
             newest: Signal::new(applied),
             manifests: Signal::default(),
             reclaimed: Signal::default(),
-            running_from_bytes: Signal::default(),
             progress,
         }
     }
@@ -187,50 +176,37 @@ impl Checkpointing {
         progress.applied_bytes - progress.newest_bytes
     }
 
-    /// How far the checkpoints lag behind apply. One is due whenever this is not `Normal`.
-    pub(crate) fn backlog(&self, memory: MemoryLimit) -> Backlog {
-        let bytes = self.unwritten_bytes();
-        let bytes_max = self.unwritten_bytes_max(memory);
+    /// Whether a write of `write_bytes` must wait for the next checkpoint. `pending_bytes` is the
+    /// size of the writes before it that are not applied yet.
+    ///
+    /// New values stay in memory until a checkpoint has written them. One is due after `log_bytes`,
+    /// and the room beyond that is for the writes that arrive while it runs. A write that is twice
+    /// as long may use only half of that room. So those who write most wait first, and leave the
+    /// rest to short writes.
+    pub(crate) fn is_late_for(
+        &self,
+        write_bytes: usize,
+        pending_bytes: usize,
+        memory: MemoryLimit,
+    ) -> bool {
+        let room_bytes = self.unwritten_bytes_max(memory) - self.options.log_bytes;
+        let relative_length = write_bytes.div_ceil(SHORT_WRITE_BYTES.get()).max(1) as u64;
 
-        if bytes / 2 > bytes_max {
-            Backlog::Overdue
-        } else if bytes > bytes_max {
-            Backlog::Late
-        } else {
-            Backlog::Normal
-        }
+        // Even the longest writes get some room, so that they go on beside a quick checkpoint.
+        let bulk_room_bytes = (room_bytes / 4).min(BULK_ROOM_BYTES.get() as u64);
+        let usable_bytes = (room_bytes / relative_length).max(bulk_room_bytes);
+        self.unwritten_bytes() + pending_bytes as u64 > self.options.log_bytes + usable_bytes
     }
 
-    /// The unwritten bytes above which all writes wait.
+    /// Whether the entries and proposals of other members must wait for a checkpoint too. They do
+    /// at twice the bytes at which this member's own clients wait.
+    pub(crate) fn is_overdue(&self, memory: MemoryLimit) -> bool {
+        self.unwritten_bytes() > 2 * self.unwritten_bytes_max(memory)
+    }
+
+    /// The unwritten bytes above which all writes of this member's clients wait.
     fn unwritten_bytes_max(&self, memory: MemoryLimit) -> u64 {
         (memory.queue_bytes() as u64).max(self.options.log_bytes)
-    }
-
-    /// Runs `checkpoint`, and meanwhile keeps track of how far the writes get ahead of it.
-    pub(crate) async fn track_lead<T>(&self, checkpoint: impl Future<Output = T>) -> T {
-        self.running_from_bytes.set(Some(self.applied_bytes()));
-        let outcome = checkpoint.await;
-        self.running_from_bytes.set(None);
-        outcome
-    }
-
-    /// Whether the writes are too far ahead of the running checkpoint.
-    pub(crate) fn is_outrun(&self, memory: MemoryLimit) -> bool {
-        let Some(from_bytes) = self.running_from_bytes.get() else { return false };
-
-        // Large writes must slow down well before all writes have to wait. They get a quarter of
-        // the room. The rest is for those that are already on their way, and for short writes.
-        let room_bytes = self.unwritten_bytes_max(memory) - self.options.log_bytes;
-        let lead_bytes_max = (room_bytes / 4).min(LEAD_BYTES_MAX.get() as u64);
-        self.applied_bytes() - from_bytes > lead_bytes_max
-    }
-
-    /// Completes once the checkpoint that is running now has ended.
-    pub(crate) async fn caught_up(&self) {
-        let running = self.running_from_bytes.get();
-        if running.is_some() {
-            self.running_from_bytes.wait_for(|current| *current != running).await;
-        }
     }
 
     /// Sets this member's position among `members`. Their checkpoints are staggered by it, so that
@@ -312,9 +288,8 @@ impl Checkpointing {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use futures::FutureExt;
 
-    const UNLIMITED: MemoryLimit = MemoryLimit(usize::MAX);
+    const MIB: u64 = 1 << 20;
 
     #[test]
     fn a_request_for_an_entry_that_is_not_applied_holds_up_no_other() {
@@ -329,44 +304,39 @@ mod tests {
         assert!(!checkpoints.is_due());
     }
 
-    #[test]
-    fn writes_that_have_outrun_a_checkpoint_go_on_as_soon_as_it_ends() {
-        let checkpoints = Checkpointing::new(CheckpointOptions::default(), PathBuf::new(), 0);
-        let lead_bytes = LEAD_BYTES_MAX.get() as u64;
-        let mut write = Box::pin(checkpoints.caught_up());
+    /// The unwritten MiB at which a write of this length begins to wait.
+    fn waits_from_mib(write_bytes: usize, memory: MemoryLimit) -> u64 {
+        let options = CheckpointOptions::new(&Flags::default(), memory);
+        let checkpoints = Checkpointing::new(options, PathBuf::new(), 0);
+        checkpoints.applied(1, 1);
+        while !checkpoints.is_late_for(write_bytes, 0, memory) {
+            checkpoints.applied(1, MIB);
+        }
 
-        // What has piled up before, for example during a long repair, does not count.
-        checkpoints.applied(1, 3 * lead_bytes);
-        let checkpoint = checkpoints.track_lead(async {
-            checkpoints.applied(2, lead_bytes);
-            assert!(!checkpoints.is_outrun(UNLIMITED));
-
-            checkpoints.applied(3, 1);
-            assert!(checkpoints.is_outrun(UNLIMITED));
-            assert!(write.as_mut().now_or_never().is_none());
-        });
-        assert!(checkpoint.now_or_never().is_some());
-
-        assert!(!checkpoints.is_outrun(UNLIMITED));
-        assert!(write.now_or_never().is_some());
+        assert!(checkpoints.is_due(), "a write waits for a checkpoint that is not due");
+        checkpoints.unwritten_bytes() / MIB
     }
 
     #[test]
-    fn large_writes_slow_down_before_all_writes_must_wait() {
-        for limit_mib in [256, 1024, 2048, 16384] {
-            let memory = MemoryLimit(limit_mib << 20);
-            let options = CheckpointOptions::new(&Flags::default(), memory);
-            let checkpoints = Checkpointing::new(options, PathBuf::new(), 0);
-            checkpoints.applied(1, options.log_bytes);
+    fn the_longer_a_write_is_the_earlier_it_waits() {
+        let lengths = [0, 1024, 2048, 8192, 1 << 20];
+        let limits = |memory| lengths.map(|length| waits_from_mib(length, memory));
 
-            let checkpoint = checkpoints.track_lead(async {
-                while !checkpoints.is_outrun(memory) {
-                    checkpoints.applied(2, 1 << 20);
-                }
-                checkpoints.backlog(memory)
-            });
-            assert!(checkpoint.now_or_never() == Some(Backlog::Normal), "{limit_mib} MiB");
-        }
+        assert_eq!(limits(MemoryLimit(256 << 20)), [16, 16, 12, 10, 10]);
+        assert_eq!(limits(MemoryLimit(1 << 30)), [64, 64, 48, 40, 40]);
+        assert_eq!(limits(MemoryLimit(16 << 30)), [1024, 1024, 544, 192, 192]);
+    }
+
+    #[test]
+    fn writes_that_are_not_applied_yet_take_room_too() {
+        let memory = MemoryLimit(256 << 20);
+        let options = CheckpointOptions::new(&Flags::default(), memory);
+        let checkpoints = Checkpointing::new(options, PathBuf::new(), 0);
+        checkpoints.applied(1, 8 * MIB);
+
+        assert!(!checkpoints.is_late_for(1 << 20, 2 << 20, memory));
+        assert!(checkpoints.is_late_for(1 << 20, 3 << 20, memory));
+        assert!(!checkpoints.is_late_for(100, 3 << 20, memory));
     }
 
     #[test]

@@ -7,5 +7,5 @@ mod checkpointing;
 mod throttle;
 
 pub use checkpointing::CheckpointOptions;
-pub(crate) use checkpointing::{Backlog, Checkpointing};
+pub(crate) use checkpointing::Checkpointing;
 pub(crate) use throttle::{Pause, Throttle, Throttler};

@@ -10,13 +10,13 @@ use crate::consensus::{Consensus, Event, PendingTable, RaftStatus};
 use crate::context::Context;
 use crate::lifecycle::Lifecycle;
 use crate::metrics::Metrics;
-use crate::pacing::{Backlog, Checkpointing};
+use crate::pacing::Checkpointing;
 use crate::space::Space;
 use crate::state::State;
 use crate::transport::source::Source;
 use crate::transport::streams::Peers;
+use detcd_env::Mono;
 use detcd_env::steps::preemption_point;
-use detcd_env::{Mono, Threshold};
 use detcd_proto::raftpb::ClusterVersion;
 use detcd_proto::{Error, Result, etcdserverpb as api, raftpb};
 use detcd_raft::NodeId;
@@ -30,11 +30,6 @@ use prost::Message;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
-
-/// If a bulk load outruns a checkpoint, writes of at least this size wait for it, but no longer
-/// than `BULK_DELAY_MAX`. Shorter writes, such as those of leader elections, pass.
-const BULK_BYTES_MIN: Threshold = Threshold::new("proposer/bulk-bytes-min", 16 << 10, 1024);
-const BULK_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// Puts requests into the log.
 pub struct Proposer {
@@ -102,23 +97,33 @@ impl Proposer {
             })
             .await?;
 
-        // Wait for memory, in the fair queue, and for a late checkpoint. These waits are rare,
+        // Wait for memory, for a late checkpoint, and in the fair queue. These waits are rare,
         // so they are boxed to keep the future of each write small.
+        let mut apply_bytes = 0;
         if write_memory::may_need_memory(&op) && !caller.permit.is_internal() {
-            Box::pin(write_memory::reserve(&self.state, &caller.permit, &op)).await?;
+            apply_bytes = Box::pin(write_memory::reserve(&self.state, &caller.permit, &op)).await?;
         }
-        let cost = op.encoded_len().max(WRITE_COST_MIN);
-        let is_bulk = cost >= BULK_BYTES_MIN.get();
-        if is_bulk && self.checkpoints.is_outrun(self.context.settings.limits.memory()) {
-            Box::pin(self.context.clock.within(BULK_DELAY_MAX, self.checkpoints.caught_up())).await;
-        }
-        let mut turn = caller.permit.queue(Work::Write, cost);
-        if !turn.has_begun() {
+
+        // A short put with `ignore_value` adds a copy of a value that may be long.
+        let quota_bytes = operation.cost.bytes() as usize;
+        let added_bytes = if quota_bytes > 0 { quota_bytes + apply_bytes } else { 0 };
+        let turn_bytes = op.encoded_len().max(added_bytes).max(WRITE_COST_MIN);
+        let turn = loop {
+            if self.is_checkpoint_late(added_bytes) {
+                Box::pin(self.await_checkpoint(added_bytes)).await?;
+            }
+            let mut turn = caller.permit.queue(Work::Write, turn_bytes);
+            if turn.has_begun() {
+                break turn;
+            }
             Box::pin(self.await_turn(&mut turn)).await?;
-        }
-        if operation.cost.bytes() > 0 && self.is_checkpoint_late() {
-            Box::pin(self.await_checkpoint()).await?;
-        }
+
+            // The writes ahead in the queue may have used up the room. This one then gives its turn
+            // back, or it would keep shorter ones waiting too.
+            if !self.is_checkpoint_late(added_bytes) {
+                break turn;
+            }
+        };
 
         // These checks depend on the state, so they come after the waits.
         next_step(&caller.who).await;
@@ -134,17 +139,20 @@ impl Proposer {
         self.propose_timed(&caller.who, op, Some(turn)).await
     }
 
-    /// Whether writes must wait for a checkpoint. New values stay in memory until a checkpoint has
-    /// written them, so they pile up if it is late. On a full disk, waiting would not help.
+    /// Whether a write that adds this many bytes to the store must wait for a checkpoint. One that
+    /// adds nothing does not, such as a deletion. On a full disk, waiting would not help.
     #[inline]
-    fn is_checkpoint_late(&self) -> bool {
-        self.checkpoints.backlog(self.context.settings.limits.memory()) >= Backlog::Late
+    fn is_checkpoint_late(&self, added_bytes: usize) -> bool {
+        let memory = self.context.settings.limits.memory();
+        let pending_bytes = self.pending.lock().bytes();
+        added_bytes > 0
+            && self.checkpoints.is_late_for(added_bytes, pending_bytes, memory)
             && !self.space.is_disk_full()
     }
 
-    /// Slows writes down to the pace of the checkpoints.
-    pub(crate) async fn await_checkpoint(&self) -> Result<()> {
-        while self.is_checkpoint_late() {
+    /// Slows a write down to the pace of the checkpoints.
+    pub(crate) async fn await_checkpoint(&self, added_bytes: usize) -> Result<()> {
+        while self.is_checkpoint_late(added_bytes) {
             self.lifecycle.check_running()?;
             self.lifecycle.check_trusted()?;
             let next = self.checkpoints.wait_for(self.checkpoints.newest() + 1);

@@ -32,17 +32,17 @@ pub(super) fn may_need_memory(op: &Op) -> bool {
     }
 }
 
-/// Waits until the call has the memory for `op`. The caller must be permitted to read its keys,
-/// because an error tells their size.
+/// Waits until the call has the memory for `op`. Returns the bytes that apply needs beyond the
+/// request. The caller must be permitted to read its keys, because an error tells their size.
 ///
 /// # Errors
 /// `ResponseTooLarge` or `WriteTooLarge` if it can never fit; `OverLimit` if it can't now.
-pub(super) async fn reserve(state: &State, permit: &Permit, op: &Op) -> Result<()> {
+pub(super) async fn reserve(state: &State, permit: &Permit, op: &Op) -> Result<usize> {
     let demand = match op {
         Op::Put(put) => of_put(state, put),
         Op::DeleteRange(deletion) => of_deletion(state, deletion).await,
         Op::Txn(txn) => of_txn(state, permit, txn).await,
-        _ => return Ok(()),
+        _ => return Ok(0),
     };
 
     let response_bytes = permit.response_bytes(demand.response);
@@ -50,7 +50,7 @@ pub(super) async fn reserve(state: &State, permit: &Permit, op: &Op) -> Result<(
         Err(Error::ResponseTooLarge(shortfall)) if demand.apply_bytes > response_bytes => {
             Err(Error::WriteTooLarge(shortfall))
         }
-        outcome => outcome,
+        outcome => outcome.map(|()| demand.apply_bytes),
     }
 }
 

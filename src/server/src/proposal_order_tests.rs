@@ -1,24 +1,26 @@
-//! Tests on a whole server in which order renewals, remaining TTLs and expiries reach the log.
+//! Tests on a whole server in which order writes, renewals, remaining TTLs and expiries reach the
+//! log, and what is checked before.
 
-use crate::{Caller, Server, ServerConfig};
+use crate::{Caller, Handle, Server, ServerConfig};
 use detcd_env::recorder::NoRecorder;
 use detcd_env::{Clock, Env, ManualClock, MemDisk, SeededSecrets};
-use detcd_proto::etcdserverpb::{LeaseGrantRequest, LeaseTimeToLiveRequest};
+use detcd_proto::etcdserverpb::{LeaseGrantRequest, LeaseTimeToLiveRequest, PutRequest};
 use futures::FutureExt;
-use futures::future::{join_all, pending};
+use futures::future::join_all;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 /// Large ids make the remaining TTLs of a thousand leases as long as a bulk write.
 const FIRST_ID: i64 = 1 << 62;
+const MIB: u64 = 1 << 20;
 
 async fn start(clock: &Arc<ManualClock>, disk: &Arc<MemDisk>) -> Server {
     let mut config =
         ServerConfig { lease_checkpoint_interval: Duration::from_secs(20), ..Default::default() };
-    // With these, the first byte that is written during a checkpoint is too far ahead of it.
+    // With these, long writes wait for a checkpoint from 40 MiB on, and short ones from 64 MiB on.
     config.limits.memory_bytes = 1 << 30;
-    config.checkpoints.log_bytes = 1 << 30;
+    config.checkpoints.log_bytes = 32 * MIB;
 
     let secrets = Arc::new(SeededSecrets::new(1));
     let env = Env {
@@ -51,11 +53,39 @@ async fn run<T>(clock: &ManualClock, work: impl Future<Output = T>) -> T {
     }
 }
 
-/// Lets the other tasks run until `condition` holds.
-async fn until(condition: impl Fn() -> bool) {
-    while !condition() {
-        tokio::task::yield_now().await;
-    }
+/// Keeps the member from taking further checkpoints, and pretends that `bytes` wait for one.
+async fn stall_checkpoints(handle: &Handle, clock: &ManualClock, disk: &MemDisk, bytes: u64) {
+    // A checkpoint ends by reading its manifest back.
+    disk.delay_reads(Duration::from_hours(1));
+    let checkpoints = &handle.internals.checkpoints;
+    let applied = handle.status.view().applied;
+    run(clock, checkpoints.wait_for(applied)).await;
+
+    checkpoints.applied(applied, bytes);
+}
+
+#[tokio::test]
+async fn short_writes_pass_long_ones_that_wait_for_a_checkpoint() {
+    let clock = Arc::new(ManualClock::new());
+    let disk = Arc::new(MemDisk::new());
+    let caller = Caller::anonymous();
+    let server = start(&clock, &disk).await;
+    let handle = server.handle();
+    let put = |value_bytes: usize| {
+        let value = vec![0; value_bytes].into();
+        handle.kv.put(&caller, PutRequest { key: "k".into(), value, ..Default::default() })
+    };
+    stall_checkpoints(&handle, &clock, &disk, 50 * MIB).await;
+
+    let mut long = pin!(put(8_000));
+    assert!(long.as_mut().now_or_never().is_none());
+    run(&clock, put(100)).await.expect("there is room for short writes");
+    run(&clock, clock.sleep(Duration::from_secs(2))).await;
+    assert_eq!(handle.state.read().store.revision(), 2, "only the short write is applied");
+
+    let checkpoints = &handle.internals.checkpoints;
+    checkpoints.taken(handle.status.view().applied, checkpoints.applied_bytes());
+    run(&clock, long).await.expect("the checkpoint has made room");
 }
 
 #[tokio::test]
@@ -73,19 +103,17 @@ async fn a_lease_that_is_renewed_during_a_bulk_load_keeps_its_time_under_the_nex
         assert!(run(&clock, join_all(grants)).await.iter().all(Result::is_ok));
         pass(19_500).await;
 
-        // Just before the remaining 20 seconds are saved, writes get ahead of a checkpoint.
-        let checkpoints = &handle.internals.checkpoints;
-        let mut slow_checkpoint = pin!(checkpoints.track_lead(pending::<()>()));
-        assert_eq!(slow_checkpoint.as_mut().now_or_never(), None);
-        checkpoints.applied(handle.status.view().applied, 1);
+        // Just before the remaining 20 seconds are saved, all writes of clients begin to wait.
+        stall_checkpoints(&handle, &clock, &disk, 65 * MIB).await;
         pass(1_000).await;
-        assert!(checkpoints.is_outrun(handle.settings.limits.memory()));
+        assert!(handle.internals.checkpoints.is_late_for(1, 0, handle.settings.limits.memory()));
 
         assert_eq!(run(&clock, handle.lease.renew(&caller, FIRST_ID)).await, Ok(40));
         pass(2_000).await;
     }
 
     server.stop();
+    disk.delay_reads(Duration::ZERO);
     pass(100).await;
     let handle = start(&clock, &disk).await.handle();
     for (id, expected) in [(FIRST_ID, 38..=41), (FIRST_ID + 1, 18..=21)] {
@@ -114,12 +142,22 @@ async fn an_expiry_does_not_wait_until_the_remaining_ttls_of_all_other_leases_ar
     run(&clock, short).await.expect("the id is new");
 
     // All remaining TTLs are due now. The short lease expires once the first of them are saved.
+    // A task of its own sees each entry in time, because it takes turns with those of the server.
     let before = applied();
-    clock.advance(Duration::from_secs(25));
-    run(&clock, until(|| applied() > before)).await;
-    clock.advance(Duration::from_secs(2));
-    run(&clock, until(|| !handle.state.read().lessor.exists(SHORT_ID))).await;
+    let observer = tokio::spawn({
+        let clock = clock.clone();
+        let handle = handle.clone();
+        async move {
+            clock.advance(Duration::from_secs(25));
+            handle.status.next_apply.notified().await;
+            clock.advance(Duration::from_secs(2));
+            while handle.state.read().lessor.exists(SHORT_ID) {
+                handle.status.next_apply.notified().await;
+            }
+            handle.status.view().applied
+        }
+    });
 
-    let entries = applied() - before;
+    let entries = run(&clock, observer).await.expect("it does not panic") - before;
     assert!(entries <= 4, "the lease has ended only after {entries} entries");
 }
