@@ -4,7 +4,11 @@
 use crate::{Caller, Handle, Server, ServerConfig};
 use detcd_env::recorder::NoRecorder;
 use detcd_env::{Clock, Env, ManualClock, MemDisk, SeededSecrets};
+use detcd_proto::Error;
+use detcd_proto::etcdserverpb::{AuthRoleAddRequest, AuthUserAddRequest, AuthUserGrantRoleRequest};
 use detcd_proto::etcdserverpb::{LeaseGrantRequest, LeaseTimeToLiveRequest, PutRequest};
+use detcd_state::apply::request::Op;
+use detcd_state::auth::{Identity, User};
 use futures::FutureExt;
 use futures::future::join_all;
 use std::pin::pin;
@@ -86,6 +90,39 @@ async fn short_writes_pass_long_ones_that_wait_for_a_checkpoint() {
     let checkpoints = &handle.internals.checkpoints;
     checkpoints.taken(handle.status.view().applied, checkpoints.applied_bytes());
     run(&clock, long).await.expect("the checkpoint has made room");
+}
+
+/// A member that lags behind identifies a caller before it has applied all that is committed.
+#[tokio::test]
+async fn a_token_is_refused_if_authentication_was_turned_off_since_its_caller_was_identified() {
+    let clock = Arc::new(ManualClock::new());
+    let server = start(&clock, &Arc::new(MemDisk::new())).await;
+    let handle = server.handle();
+    let change = async |caller: &Caller, op| run(&clock, handle.auth.change_auth(caller, op)).await;
+    let add_role = |name: &str| Op::AuthRoleAdd(AuthRoleAddRequest { name: name.into() });
+    let root_with_token = || {
+        let auth = &handle.state.read().auth;
+        let password = auth.fingerprint_of("root");
+        let user = User { name: "root".into(), revision: auth.revision(), password };
+        Caller { who: Identity::User(user), ..Caller::anonymous() }
+    };
+
+    let root = AuthUserAddRequest { name: "root".into(), ..Default::default() };
+    let grant = AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
+    let enable = Op::AuthEnable(Default::default());
+    for op in [Op::AuthUserAdd(root), Op::AuthUserGrantRole(grant), enable.clone()] {
+        change(&Caller::anonymous(), op).await.expect("authentication is off");
+    }
+
+    let old = root_with_token();
+    change(&old, add_role("a")).await.expect("the token is valid");
+    change(&old, Op::AuthDisable(Default::default())).await.expect("a new role ends no token");
+    change(&old, enable).await.expect("anybody may do that now");
+
+    assert_eq!(change(&old, add_role("b")).await, Err(Error::InvalidAuthToken));
+    let checked = run(&clock, handle.auth.permissions.check_admin(&old)).await;
+    assert_eq!(checked, Err(Error::InvalidAuthToken));
+    change(&root_with_token(), add_role("b")).await.expect("a new token is valid");
 }
 
 #[tokio::test]

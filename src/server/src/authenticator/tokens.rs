@@ -5,6 +5,7 @@ use detcd_env::Mono;
 use detcd_env::locks::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// The most tokens that a member holds. Beyond it, the one that expires first is evicted.
@@ -15,6 +16,8 @@ pub(crate) struct Tokens {
     /// How long a token is valid after its last use.
     ttl: Duration,
     held: Mutex<BTreeMap<String, Token>>,
+    /// The auth revision at which all tokens were last revoked.
+    all_ended_at: AtomicU64,
 }
 
 struct Token {
@@ -24,7 +27,7 @@ struct Token {
 
 impl Tokens {
     pub(crate) fn new(ttl: Duration) -> Tokens {
-        Tokens { ttl, held: Mutex::default() }
+        Tokens { ttl, held: Mutex::default(), all_ended_at: AtomicU64::new(0) }
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Token>> {
@@ -67,8 +70,16 @@ impl Tokens {
         self.lock().retain(|_, token| *token.user != *user);
     }
 
-    pub(crate) fn end_all(&self) {
+    /// Revokes all tokens. `auth_revision` is that of the state which no longer has them.
+    pub(crate) fn end_all(&self, auth_revision: u64) {
         self.lock().clear();
+        self.all_ended_at.store(auth_revision, Ordering::Relaxed);
+    }
+
+    /// Whether `end_all` has revoked the tokens that were valid at this auth revision. The caller
+    /// must have locked the state.
+    pub(crate) fn have_ended_since(&self, auth_revision: u64) -> bool {
+        auth_revision < self.all_ended_at.load(Ordering::Relaxed)
     }
 }
 
@@ -92,7 +103,7 @@ mod tests {
         tokens.end("ann");
         assert_eq!(tokens.user("a.1", at(18)), None);
         assert_eq!(tokens.user("c.3", at(9)).as_deref(), Some("bob"));
-        tokens.end_all();
+        tokens.end_all(7);
         assert_eq!(tokens.user("c.3", at(9)), None);
     }
 }

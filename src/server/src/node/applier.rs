@@ -196,7 +196,7 @@ impl Applier {
             let old_state = state.replace(new);
 
             // The snapshot does not say which passwords have changed, so all tokens are revoked.
-            self.authenticator.tokens.end_all();
+            self.authenticator.tokens.end_all(state.auth.revision());
             self.authenticator.changes.update(|changes| *changes += 1);
 
             self.context.recorder.record(&recorder::Event::Installed {
@@ -435,7 +435,9 @@ impl Applier {
                 return;
             }
             AuthFact::SignedOut(user) => self.authenticator.tokens.end(user),
-            AuthFact::Disabled | AuthFact::Replaced => self.authenticator.tokens.end_all(),
+            AuthFact::Disabled | AuthFact::Replaced => {
+                self.authenticator.tokens.end_all(state.auth.revision())
+            }
             AuthFact::Changed => {}
         }
         self.authenticator.changes.update(|changes| *changes += 1);

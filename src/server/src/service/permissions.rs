@@ -76,19 +76,43 @@ impl Permissions {
         is_permitted(&state.authorizer(&caller.who))
     }
 
+    /// Catches up with the cluster, and returns the caller as it would be identified now.
+    ///
+    /// A member that lags behind may have accepted a token that has ended already. If its password
+    /// has changed, any later check sees that. But only this one sees that authentication was
+    /// turned off, which ends all simple tokens.
+    pub(crate) async fn catch_up(&self, caller: &Caller) -> Result<Caller> {
+        self.consensus.linearizable_barrier().await?;
+
+        let mut caller = caller.clone();
+        let state = self.state.read();
+        let has_simple_token = caller.who.has_token() && self.authenticator.signer.is_none();
+        if has_simple_token
+            && let Identity::User(user) = &caller.who
+            && self.authenticator.tokens.have_ended_since(user.revision)
+        {
+            let is_enabled = state.auth.is_enabled();
+            caller.who = if is_enabled { Identity::BadToken } else { Identity::Anonymous };
+        }
+        Ok(caller)
+    }
+
     /// Checks that the caller has the role `root`. Passes if authentication is off.
     ///
     /// A member that lags behind may not know that a token or a role is gone, so it catches up
     /// first. Without a leader it decides by what it knows: a backup must be possible then.
     pub async fn check_admin(&self, caller: &Caller) -> Result<()> {
         self.check_users_known(caller)?;
+        let is_admin = |authorizer: &Authorizer| authorizer.check(&Needs::Admin);
+
         if matches!(caller.who, Identity::User(_)) && self.status.has_leader() {
-            let caught_up = Box::pin(self.consensus.linearizable_barrier()).await;
-            if caught_up.is_err() && self.status.has_leader() {
-                return caught_up;
+            match Box::pin(self.catch_up(caller)).await {
+                Ok(caller) => return self.check(&caller, is_admin).await,
+                Err(error) if self.status.has_leader() => return Err(error),
+                Err(_) => {}
             }
         }
-        self.check(caller, |authorizer| authorizer.check(&Needs::Admin)).await
+        self.check(caller, is_admin).await
     }
 
     /// With `--follow`, refuses clients until the users of the source are imported. Before that,

@@ -82,9 +82,13 @@ impl Proposer {
         // revision. For other operations this member catches up first, so that the check below
         // detects it.
         let writes_keys = matches!(op, Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_));
-        if caller.who.has_token() && !writes_keys {
-            Box::pin(self.consensus.linearizable_barrier()).await?;
-        }
+        let caught_up;
+        let caller = if caller.who.has_token() && !writes_keys {
+            caught_up = Box::pin(self.permissions.catch_up(caller)).await?;
+            &caught_up
+        } else {
+            caller
+        };
 
         // Apply authorizes the caller again, and has the last word. This early check keeps
         // unauthorized callers out of the log, and away from the checks below: their errors reveal
