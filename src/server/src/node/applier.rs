@@ -75,6 +75,7 @@ impl Applier {
     async fn apply_all(&self, entries: &[Entry], jobs: &mut Jobs) -> bool {
         let mut partly_applied = None;
         let mut needs = NeededBlocks::default();
+        let last_index = entries.last().map(|entry| entry.index);
         for chunk in entries.chunks(CHUNK_ENTRIES.get()) {
             let mut remaining = chunk;
             while !remaining.is_empty() {
@@ -115,7 +116,12 @@ impl Applier {
                 if applied_count == 0 && self.lifecycle.stop_reason().is_some() {
                     return false;
                 }
-                yield_now().await;
+
+                // After the last entry this task waits anyway, and a yield costs a system call.
+                let is_last = applied.last().map(|entry| entry.index) == last_index;
+                if !is_last || !jobs.is_empty() {
+                    yield_now().await;
+                }
             }
         }
 
@@ -127,8 +133,8 @@ impl Applier {
         true
     }
 
-    /// Tells the other tasks that the entries up to `index` are applied. `bytes` is the size of the
-    /// entries since the last call.
+    /// Tells the other tasks that the entries up to `index` are applied. `bytes` is the memory of
+    /// the entries since the last call.
     fn publish_applied(&self, index: Index, bytes: u64) {
         self.status.update(|view| {
             assert!(index >= view.applied, "applied goes back from {} to {index}", view.applied);
@@ -458,6 +464,10 @@ impl Jobs {
             Some(job) => Some(job),
             None => self.inbox.recv().await,
         }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.waiting.is_empty() && self.inbox.is_empty()
     }
 
     /// Completes once a snapshot waits to be installed. The snapshot includes all entries that were
