@@ -274,7 +274,7 @@ async fn receive(
                 metrics.snapshot_receive_success.with_label_values(&labels).inc();
 
                 let metas = transfer.files.iter().map(|file| *file.meta()).collect();
-                return Ok(into_state(transfer, &handles).map(|state| (state, metas)));
+                return Ok(into_state(transfer, &handles).await.map(|state| (state, metas)));
             }
             Err(FetchError::Storage(error)) => return Err(error),
             Err(FetchError::Memory(error)) => {
@@ -492,9 +492,9 @@ async fn fetch(
 
 /// Opens the data files of a whole transfer, and returns its state. `None` if the sender's copy is
 /// corrupt.
-fn into_state(transfer: Transfer, handles: &CheckpointHandles) -> Option<StateMachine> {
+async fn into_state(transfer: Transfer, handles: &CheckpointHandles) -> Option<StateMachine> {
     let received = transfer.manifest.expect("it is whole");
-    let loader = transfer.loader.expect("it is whole");
+    let loader = transfer.loader.expect("it is whole").build_index().await;
     assert_eq!(transfer.files.len(), received.files.len(), "data files received, and named");
     for file in transfer.files {
         handles.files.open(file);

@@ -5,7 +5,7 @@ use super::load::{Loaded, parts, to_borrowed};
 use super::table::DataFileTable;
 use crate::settings::{KeysDoNotFit, MemoryLimit};
 use detcd_env::Threshold;
-use detcd_env::yield_now;
+use detcd_env::{spawn_blocking, yield_now};
 use detcd_state::mvcc::{Restore, Restored, Store};
 use detcd_storage::StorageError;
 use detcd_storage::data_file::{DataFile, DataFileMeta};
@@ -16,6 +16,12 @@ use std::sync::Arc;
 
 /// How many parts (runs of blocks) of a data file are read and decoded at the same time.
 const PARTS_AHEAD: Threshold = Threshold::new("restore/parts-ahead", 4, 1);
+/// A faster load takes up to 12 more bytes for each record. It is used only if the member has this
+/// much memory for each, so that it adds less than 5% of that memory.
+const FAST_LOAD_RECORD_BYTES: usize = 256;
+/// The index of this many records is built in a few milliseconds, which other tasks can wait.
+const INLINE_INDEX_RECORDS_MAX: Threshold =
+    Threshold::new("restore/inline-index-records-max", 10_000, 1);
 
 /// The memory for a store that is loaded.
 #[derive(Clone, Copy)]
@@ -69,7 +75,7 @@ pub(crate) async fn restore(
         loader.add(file, hint_files).await?;
     }
 
-    let mut store = loader.finish(restored);
+    let mut store = loader.build_index().await.finish(restored);
     table.count_swept(store.take_swept(), store.swept_revision());
     Ok(store)
 }
@@ -94,7 +100,14 @@ impl Loader {
         budget: LoadBudget,
     ) -> Loader {
         let space_bytes = if least_bytes > budget.value_bytes { 0 } else { budget.value_bytes };
-        Loader { restore: Restore::new(Some(table.clone())), space_bytes, budget, records }
+
+        // The number of keys is not known yet, but there are no more than records.
+        let free_bytes = budget.limit.loadable_bytes().saturating_sub(budget.old_key_bytes);
+        let keys_max = usize::try_from(records).unwrap_or(usize::MAX);
+        let capacity = if keys_max <= free_bytes / FAST_LOAD_RECORD_BYTES { keys_max } else { 0 };
+
+        let restore = Restore::with_capacity(Some(table.clone()), capacity);
+        Loader { restore, space_bytes, budget, records }
     }
 
     /// Enters the records of the next data file.
@@ -138,6 +151,20 @@ impl Loader {
             self.enter(records, &mut last, is_cold).await?;
         }
         Ok(())
+    }
+
+    /// Sorts the keys, once all data files are added. Otherwise `finish` does it, while all other
+    /// tasks wait.
+    pub(crate) async fn build_index(mut self) -> Loader {
+        if self.restore.records() <= INLINE_INDEX_RECORDS_MAX.get() {
+            self.restore.build_index();
+            return self;
+        }
+        spawn_blocking(move || {
+            self.restore.build_index();
+            self
+        })
+        .await
     }
 
     /// The store. All its data files must be open in the table by now.

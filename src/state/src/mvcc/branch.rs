@@ -27,12 +27,16 @@ pub(super) struct Branch {
 impl Branch {
     /// A branch over two nodes, each given with its number of live keys.
     pub(super) fn new(left: (NodeId, u64), separator: Bytes, right: (NodeId, u64)) -> Branch {
-        let mut branch = Branch {
-            separators: vec![separator],
-            children: vec![left.0, right.0],
-            live: vec![left.1, right.1],
-            ..Branch::default()
-        };
+        Branch::from_children(vec![separator], vec![left.0, right.0], vec![left.1, right.1])
+    }
+
+    /// A branch over `children`, with the separators between them and their numbers of live keys.
+    pub(super) fn from_children(
+        separators: Vec<Bytes>,
+        children: Vec<NodeId>,
+        live: Vec<u64>,
+    ) -> Branch {
+        let mut branch = Branch { separators, children, live, ..Branch::default() };
         branch.rebuild_heads();
         branch
     }

@@ -403,6 +403,7 @@ impl Index {
     }
 }
 
+mod build;
 pub(super) mod cursor;
 #[cfg(test)]
 mod tests;

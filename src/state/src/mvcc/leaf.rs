@@ -48,6 +48,18 @@ impl Leaf {
         Box::new(Leaf { len: 0, prefix: 0, live: 0, heads: [0; LEAF_KEYS], ids: [0; LEAF_KEYS] })
     }
 
+    /// A leaf of these keys, which must ascend and fit. Their newest records say which are live.
+    pub(super) fn from_sorted(keys: &Keys, ids: impl Iterator<Item = KeyId>) -> Box<Leaf> {
+        let mut leaf = Leaf::new();
+        for (slot, id) in ids.enumerate() {
+            leaf.ids[slot] = id;
+            leaf.live |= u64::from(!keys.entry(id).newest().tombstone) << slot;
+            leaf.len += 1;
+        }
+        leaf.rebuild_heads(keys);
+        leaf
+    }
+
     pub(super) fn len(&self) -> usize {
         self.len
     }

@@ -18,6 +18,7 @@
 //! - `log` holds the records in the order of their revisions, in 64 bytes each beside the value.
 //! - `numbers` packs three numbers of a record into the space of one.
 //! - `key_index` lists the revisions of each key, `index` the keys in order, with counts.
+//! - `key_table` finds keys during a restore, until `index` is built.
 //! - `queue` keeps the keys of some ranges in the order of creation, for locks and elections.
 //! - `txn`, `compare`, `range`, `compact`, `history`, `hash`, `recheck` and `restore` are the
 //!   operations of a store.
@@ -44,6 +45,7 @@ mod history;
 mod index;
 mod invariants;
 mod key_index;
+mod key_table;
 mod leaf;
 mod log;
 mod memory;

@@ -518,7 +518,8 @@ impl Harness {
             revision: self.store.revision(),
             compact_revision: self.store.compact_revision(),
         };
-        let mut restore = Restore::new(Some(self.disk.clone()));
+        let mut restore =
+            Restore::with_capacity(Some(self.disk.clone()), self.store.record_count());
         let mut restored_lazy = Restore::new(None);
         for record in self.store.records(Revision::default()) {
             let value = self.store.value_of(record.revision).unwrap().unwrap();

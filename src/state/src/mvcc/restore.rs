@@ -3,8 +3,10 @@
 
 use crate::mvcc::digest::of_record;
 use crate::mvcc::hash_cursor::CompactionHashes;
+use crate::mvcc::index::Index;
 use crate::mvcc::index::cursor::Cursor;
-use crate::mvcc::key_index::Mark;
+use crate::mvcc::key_index::{KeyId, Mark};
+use crate::mvcc::key_table::{KeyTable, Search};
 use crate::mvcc::log::Version;
 use crate::mvcc::numbers::Numbers;
 use crate::mvcc::owned::owned;
@@ -65,17 +67,29 @@ fn narrow_sub(sub: i64) -> u32 {
 }
 
 /// Builds a store from records in ascending order of revision.
+///
+/// Keys come in the order in which they were written, and random inserts into an index get slower
+/// as it grows. So keys are collected in a hash table, and the index is built at the end.
+///
+/// Invariant: each key is either in `table` or in the store's index.
 pub struct Restore {
     store: Store,
+    table: KeyTable,
     cursor: Cursor,
 }
 
 impl Restore {
     /// Begins an empty store. `cold` reads the values that stay on disk.
     pub fn new(cold: Option<SharedColdValues>) -> Restore {
+        Restore::with_capacity(cold, 0)
+    }
+
+    /// Like `new`, but with a hash table for about `keys` keys, which takes 12 bytes for each.
+    /// Further keys are inserted into the index one by one, which is slower.
+    pub fn with_capacity(cold: Option<SharedColdValues>, keys: usize) -> Restore {
         let mut store = Store::new();
         store.cold = cold;
-        Restore { store, cursor: Cursor::default() }
+        Restore { store, table: KeyTable::with_capacity(keys), cursor: Cursor::default() }
     }
 
     /// Adds the next record, with its value in memory or on disk.
@@ -99,27 +113,17 @@ impl Restore {
         // Add the revision to its key, with the same accounting as for a write.
         let sub = narrow_sub(record.revision.sub);
         let mark = Mark { main, sub, tombstone: record.tombstone };
-        let id = match store.index.find_near(&mut self.cursor, &store.keys, record.key) {
-            Ok(id) => {
-                let newest = store.keys.entry(id).newest();
-                if newest.tombstone && !record.tombstone {
-                    store.supersede_tombstone(main, newest);
-                }
-                if newest.tombstone != record.tombstone {
-                    store.index.set_live(&store.keys, id, !record.tombstone);
-                }
-                if !newest.tombstone {
-                    let sum = store.sum(store.record(newest));
-                    store.count_garbage(main, sum);
-                }
-                store.keys.entry_mut(id).push(mark);
+        let id = match self.table.search(&store.keys, record.key) {
+            Search::Found(id) => {
+                self.add_revision(id, mark);
                 id
             }
-            Err(at) => {
+            Search::Vacant(vacancy) => {
                 let id = store.keys.add(record.key, mark);
-                store.index.insert_near(&mut self.cursor, &store.keys, at, id, !record.tombstone);
+                self.table.insert(vacancy, id);
                 id
             }
+            Search::Full => self.add_to_index(record.key, mark),
         };
 
         assert!(record.tombstone || record.version > 0, "a put has a version: {record:?}");
@@ -130,7 +134,56 @@ impl Restore {
         } else {
             Value::Resident(owned(record.value))
         };
-        store.add_record(Version::new((main, sub), id, value, digest), record.numbers());
+        self.store.add_record(Version::new((main, sub), id, value, digest), record.numbers());
+    }
+
+    /// Adds a revision of a key for which the table has no space.
+    fn add_to_index(&mut self, key: &[u8], mark: Mark) -> KeyId {
+        let Store { index, keys, .. } = &mut self.store;
+        match index.find_near(&mut self.cursor, keys, key) {
+            Ok(id) => {
+                if keys.entry(id).newest().tombstone != mark.tombstone {
+                    index.set_live(keys, id, !mark.tombstone);
+                }
+                self.add_revision(id, mark);
+                id
+            }
+            Err(at) => {
+                let id = keys.add(key, mark);
+                index.insert_near(&mut self.cursor, keys, at, id, !mark.tombstone);
+                id
+            }
+        }
+    }
+
+    /// Adds a revision to a key that has one already, and accounts for the one that it replaces.
+    fn add_revision(&mut self, id: KeyId, mark: Mark) {
+        let store = &mut self.store;
+        let newest = store.keys.entry(id).newest();
+        if newest.tombstone && !mark.tombstone {
+            store.supersede_tombstone(mark.main, newest);
+        }
+        if !newest.tombstone {
+            let sum = store.sum(store.record(newest));
+            store.count_garbage(mark.main, sum);
+        }
+        store.keys.entry_mut(id).push(mark);
+    }
+
+    /// Replaces the hash table with an index of all keys. This sorts them, so the caller may do it
+    /// on another thread. Otherwise `finish` does it.
+    pub fn build_index(&mut self) {
+        // Without a table, all keys are in the index already.
+        if !self.table.has_slots() {
+            return;
+        }
+
+        // Free these first, because the sort needs memory too.
+        self.table = KeyTable::default();
+        self.store.index = Index::default();
+        self.cursor = Cursor::default();
+
+        self.store.index = Index::build(&self.store.keys);
     }
 
     /// See `Store::key_memory_bytes`.
@@ -145,6 +198,8 @@ impl Restore {
 
     /// Returns the store, compacted and at the revision that `restored` names.
     pub fn finish(mut self, restored: Restored) -> Store {
+        self.build_index();
+
         let store = &mut self.store;
         store.revision = store.revision.max(restored.revision).max(restored.compact_revision);
         if restored.compact_revision > store.compacted {
@@ -410,6 +465,51 @@ impl Store {
 mod tests {
     use super::*;
     use detcd_proto::etcdserverpb::PutRequest;
+
+    const KEYS: usize = 500;
+    const LAST: i64 = 1000;
+
+    /// Puts and deletes of scattered keys, three in each revision.
+    fn history() -> impl Iterator<Item = Record> {
+        (6..3 * LAST).map(|number| {
+            let tombstone = number % 7 == 0;
+            let or_zero = |field| if tombstone { 0 } else { field };
+            Record {
+                revision: Revision::new(number / 3, number % 3),
+                tombstone,
+                key: format!("key {}", number / 2 * 7919 % KEYS as i64).into(),
+                create_revision: or_zero(2),
+                version: or_zero(number),
+                lease: 0,
+                value: Value::Resident(vec![7; or_zero(number % 5) as usize].into()),
+            }
+        })
+    }
+
+    fn restore_with_capacity(keys: usize, compact_revision: i64) -> Store {
+        let mut restore = Restore::with_capacity(None, keys);
+        history().for_each(|record| restore.push(record, None));
+        restore.finish(Restored { revision: LAST, compact_revision })
+    }
+
+    #[test]
+    fn a_restore_gives_the_same_store_whether_no_some_or_all_keys_fit_into_its_table() {
+        for compact_revision in [-1, LAST / 2, LAST] {
+            for capacity in [1, KEYS / 3, KEYS, 10 * KEYS] {
+                let expected = restore_with_capacity(0, compact_revision);
+                let store = restore_with_capacity(capacity, compact_revision);
+
+                assert_eq!(store.take_work(), expected.take_work());
+                assert_eq!(store.state_hash(), expected.state_hash());
+                assert_eq!(store.live_bytes(), expected.live_bytes());
+                assert_eq!(store.key_count(), expected.key_count());
+                assert_eq!(store.key_memory_bytes(), expected.key_memory_bytes());
+                let first = Revision::default();
+                assert!(store.records(first).eq(expected.records(first)));
+                store.assert_invariants(std::iter::empty());
+            }
+        }
+    }
 
     #[test]
     fn a_step_ends_even_if_a_compaction_keeps_none_of_its_records() {

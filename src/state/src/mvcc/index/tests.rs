@@ -219,3 +219,39 @@ proptest! {
         }
     }
 }
+
+/// Keys in a scattered order, of which every third is deleted. A quarter of them differ only in
+/// their number of trailing zeros, so that their heads always tie.
+fn scattered_keys(count: u32) -> Harness {
+    let mut keys = Keys::default();
+    let mut model = BTreeMap::new();
+    for number in (0..count).map(|number| number * 7919 % count) {
+        let key = if number % 4 == 0 { vec![0; 5 + number as usize].into() } else { key(number) };
+        let live = number % 3 != 0;
+        let id = keys.add(&key, Mark { main: 2, sub: 0, tombstone: !live });
+        model.insert(key, (id, live));
+    }
+    Harness { index: Index::build(&keys), keys, model }
+}
+
+#[test]
+fn an_index_that_is_built_at_once_is_a_sorted_map_and_can_be_changed() {
+    // These include a last leaf with one key, and a last branch with one child.
+    for count in [0, 1, 2, 56, 57, 900, 56 * 56, 56 * 56 + 1, 5000] {
+        let mut harness = scattered_keys(count);
+        harness.index.check(&harness.keys);
+        for (key, (id, _)) in &harness.model {
+            assert_eq!(harness.index.get(&harness.keys, key), Some(*id));
+        }
+        (0..18).for_each(|kind| harness.ask(count / 3, count + 1, kind));
+
+        (count / 2..count + 200).for_each(|number| harness.toggle(key(number)));
+        harness.index.check(&harness.keys);
+        (0..18).for_each(|kind| harness.ask(count / 3, count + 1, kind));
+
+        let all: Vec<Bytes> = harness.model.keys().cloned().collect();
+        all.iter().rev().for_each(|key| harness.remove(key));
+        harness.index.check(&harness.keys);
+        assert_eq!(harness.index.live(), 0);
+    }
+}

@@ -1,0 +1,79 @@
+//! `KeyTable`: finds the id of a key while a store is restored, before its index is built.
+//!
+//! A search in a large index misses the CPU's caches many times, and one in a hash table once.
+//!
+//! The table never grows, and a search tries only a few slots. A key that finds them all taken
+//! must be kept elsewhere. So even keys that were chosen to collide can't make a restore quadratic.
+
+use crate::mvcc::digest::Digest;
+use crate::mvcc::key_index::{KeyId, Keys};
+use detcd_env::Threshold;
+
+/// The most slots that a search tries.
+const PROBES_MAX: Threshold = Threshold::new("key-table/probes-max", 32, 1);
+
+/// The hash of a key in the high half, which is never 0, and its id in the low half.
+type Slot = u64;
+const EMPTY: Slot = 0;
+
+/// A hash table with linear probing. No key is ever removed. The default has no slots.
+#[derive(Default)]
+pub(super) struct KeyTable {
+    slots: Vec<Slot>,
+}
+
+/// The result of a search.
+pub(super) enum Search {
+    Found(KeyId),
+    /// The key is new: every earlier search for it would have found space too.
+    Vacant(Vacancy),
+    /// The key is not in the table, and there is no space for it.
+    Full,
+}
+
+/// The place for a new key.
+pub(super) struct Vacancy {
+    position: usize,
+    hash: u32,
+}
+
+impl KeyTable {
+    /// A table in which nearly all of `count` keys find space. It takes 12 bytes for each.
+    pub(super) fn with_capacity(count: usize) -> KeyTable {
+        KeyTable { slots: vec![EMPTY; count + count / 2] }
+    }
+
+    pub(super) fn has_slots(&self) -> bool {
+        !self.slots.is_empty()
+    }
+
+    pub(super) fn search(&self, keys: &Keys, key: &[u8]) -> Search {
+        if !self.has_slots() {
+            return Search::Full;
+        }
+
+        let mut digest = Digest::new();
+        digest.bytes(key);
+        let digest = digest.finish();
+        let first = (digest % self.slots.len() as u64) as usize;
+        let hash = (digest >> u32::BITS) as u32 | 1;
+
+        // The search does not wrap around, so it tries fewer slots at the end of the table.
+        for position in first..self.slots.len().min(first + PROBES_MAX.get()) {
+            let slot = self.slots[position];
+            if slot == EMPTY {
+                return Search::Vacant(Vacancy { position, hash });
+            }
+            let id = slot as KeyId;
+            if (slot >> KeyId::BITS) as u32 == hash && keys.key(id) == key {
+                return Search::Found(id);
+            }
+        }
+        Search::Full
+    }
+
+    /// Adds the key `id` at the place that `search` has just returned.
+    pub(super) fn insert(&mut self, vacancy: Vacancy, id: KeyId) {
+        self.slots[vacancy.position] = Slot::from(vacancy.hash) << KeyId::BITS | Slot::from(id);
+    }
+}
