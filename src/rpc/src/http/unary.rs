@@ -1,4 +1,5 @@
-//! The fast path for Range, Put and Txn: serves a short, valid request that arrives in one frame.
+//! The fast path for Range, Put, Txn and LeaseGrant: serves a short, valid request that arrives in
+//! one frame.
 //!
 //! The general path builds maps of the headers, and tonic reads the request into a buffer of 8 KiB.
 //! That costs more than the read or write itself. A request that is unusual in any way still takes
@@ -14,7 +15,7 @@ use crate::http::resumed::resumed;
 use bytes::Bytes;
 use detcd_env::Threshold;
 use detcd_net::http2::{Call, Head};
-use detcd_proto::etcdserverpb::{PutRequest, RangeRequest, TxnRequest};
+use detcd_proto::etcdserverpb::{LeaseGrantRequest, PutRequest, RangeRequest, TxnRequest};
 use detcd_proto::unary::Unary;
 use detcd_server::admission::{FREE_BYTES, Permit};
 use http_body_util::BodyExt;
@@ -45,7 +46,8 @@ pub(crate) enum Rest {
 
 /// Whether a gRPC call to `path` may take the fast path.
 pub(crate) fn is_fast(path: &[u8]) -> bool {
-    [RangeRequest::PATH, PutRequest::PATH, TxnRequest::PATH].map(str::as_bytes).contains(&path)
+    let paths = [RangeRequest::PATH, PutRequest::PATH, TxnRequest::PATH, LeaseGrantRequest::PATH];
+    paths.map(str::as_bytes).contains(&path)
 }
 
 /// Responds to a call whose path [`is_fast`]. `from` has the client's certificate and address.
@@ -63,7 +65,7 @@ pub(crate) async fn respond(
 
     let Some(Route { method, handler: Handler::Unary(decode), .. }) = services.route(head.path())
     else {
-        unreachable!("every server has the unary RPCs of the KV service");
+        unreachable!("every server has the RPCs of the fast path");
     };
     let is_txn = head.path() == TxnRequest::PATH.as_bytes();
     let request = match first_message(call.body(), is_txn, *decode).await {
