@@ -43,7 +43,10 @@ impl BatchReader {
             return Err(DamagedBatch);
         }
         if batch.fragment.is_empty() {
-            return Ok(batch.messages);
+            // An entry stays in the log for long, and keeps its message alive. Without the copy it
+            // would keep the whole receive buffer, which can be twice as large.
+            let copies = batch.messages.iter().map(|message| Bytes::copy_from_slice(message));
+            return Ok(copies.collect());
         }
 
         let more_bytes = batch.missing_bytes.saturating_add(batch.fragment.len() as u64);
@@ -97,6 +100,17 @@ mod tests {
         let mut newer = sealed(two_messages()).encode_to_vec();
         prost::encoding::uint64::encode(99, &7, &mut newer);
         assert_eq!(BatchReader::default().read(PeerBatch::decode(&newer[..]).unwrap()), expected);
+    }
+
+    #[test]
+    fn no_message_keeps_the_receive_buffer_alive() {
+        let buffer = Bytes::from(sealed(two_messages()).encode_to_vec());
+        let batch = PeerBatch::decode(buffer.clone()).unwrap();
+        assert!(!buffer.is_unique());
+
+        let messages = BatchReader::default().read(batch).unwrap();
+        assert!(buffer.is_unique());
+        assert_eq!(messages, two_messages().messages);
     }
 
     #[test]
