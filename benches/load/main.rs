@@ -54,7 +54,7 @@ enum Benchmark {
     Compare(workloads::CompareOptions),
     /// A quiet client alone, and beside floods of lists, puts, watches and logins.
     Flood(flood::FloodOptions),
-    /// The memory and the disk space of one member after a fill.
+    /// The memory, the disk space and the time of a restart of one member after a fill.
     Size(size::SizeOptions),
 }
 

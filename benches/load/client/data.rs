@@ -32,3 +32,24 @@ pub(crate) fn mix(number: u64) -> u64 {
     mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
     mixed ^ (mixed >> 31)
 }
+
+/// The number at this position of a fixed random order of `0..count`. Each number comes once.
+pub(crate) fn shuffle(position: u64, count: u64) -> u64 {
+    const ROUNDS: usize = 3;
+    assert!(position < count, "position {position} is not below {count}");
+    let bits = count.next_power_of_two().ilog2().max(2);
+    let mask = (1 << bits) - 1;
+
+    // Each step can be undone, so it permutes the numbers of this many bits. A result that is too
+    // large is permuted again (cycle walking).
+    let mut number = position;
+    loop {
+        for _ in 0..ROUNDS {
+            number = (number + 1).wrapping_mul(0x9E37_79B9_7F4A_7C15) & mask;
+            number ^= number >> (bits / 2);
+        }
+        if number < count {
+            return number;
+        }
+    }
+}

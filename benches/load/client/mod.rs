@@ -12,7 +12,7 @@ pub(crate) use connections::{
     connect, connect_all, connect_leader_first, endpoint, find_leader, kv, make_certificates,
     urls_leader_first,
 };
-pub(crate) use data::{key, mix, value};
+pub(crate) use data::{key, mix, shuffle, value};
 pub(crate) use stamps::Stamps;
 pub(crate) use tickets::Tickets;
 

@@ -17,12 +17,15 @@ use tonic::transport::Channel;
 /// The number of transactions in flight while a store is filled.
 const FILL_CLIENTS: usize = 200;
 
+/// The grant of a lease that does not expire during a run. The server chooses its id.
+pub(crate) const LEASE_GRANT: pb::LeaseGrantRequest = pb::LeaseGrantRequest { ttl: 3600, id: 0 };
+
 pub(crate) fn put(key: Bytes, value: Bytes) -> pb::PutRequest {
     pb::PutRequest { key, value, ..Default::default() }
 }
 
 /// A transaction that gives each of the keys a random value.
-pub(super) fn put_all(keys: impl Iterator<Item = Bytes>, value_bytes: usize) -> pb::TxnRequest {
+pub(crate) fn put_all(keys: impl Iterator<Item = Bytes>, value_bytes: usize) -> pb::TxnRequest {
     let puts = keys.map(|key| Request::RequestPut(put(key, value(value_bytes))));
     pb::TxnRequest { success: puts.map(operation).collect(), ..Default::default() }
 }

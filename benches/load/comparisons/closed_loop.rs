@@ -3,16 +3,13 @@
 use crate::client::{Tickets, connect_all, key, kv, requests, value};
 use crate::report::{Sample, Summary};
 use anyhow::{Result, ensure};
-use detcd_proto::etcdserverpb as pb;
-use pb::lease_client::LeaseClient;
+use detcd_proto::etcdserverpb::lease_client::LeaseClient;
 use std::sync::Arc;
 use std::time::Instant;
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
 const FILL_CONNECTIONS: usize = 50;
-/// No lease expires during a run.
-const LEASE_TTL_SECONDS: i64 = 3600;
 
 /// What the clients do over and over.
 #[derive(Clone, Copy)]
@@ -57,10 +54,7 @@ async fn run_client(channel: Channel, call: Call, tickets: Arc<Tickets>) -> Samp
             Call::Put { value_bytes } => {
                 kv.put(requests::put(key(number), value(value_bytes))).await.map(drop)
             }
-            Call::LeaseGrant => {
-                let grant = pb::LeaseGrantRequest { ttl: LEASE_TTL_SECONDS, id: 0 };
-                leases.lease_grant(grant).await.map(drop)
-            }
+            Call::LeaseGrant => leases.lease_grant(requests::LEASE_GRANT).await.map(drop),
         };
         sample.add(begin, outcome);
     }

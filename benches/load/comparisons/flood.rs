@@ -2,19 +2,21 @@
 
 use super::closed_loop;
 use super::quiet_client::QuietClient;
-use super::rounds::{MEMBERS, RoundOptions, print_table};
+use super::rounds::{MEMBERS, RoundOptions};
 use crate::client::{LARGE_QUOTA, connect, endpoint, find_leader, kv, requests, value};
 use crate::report::{Summary, markdown_table};
 use anyhow::Result;
 use bytes::Bytes;
-use clap::Args;
+use clap::{Args, ValueEnum};
 use detcd_proto::etcdserverpb as pb;
 use futures::future::join_all;
 use futures::{StreamExt, stream};
-use harness::{Cluster, usage};
+use harness::{Cluster, Run, usage};
 use pb::auth_client::AuthClient;
 use pb::watch_client::WatchClient;
 use std::path::Path;
+use std::process::Command;
+use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::oneshot;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
@@ -27,6 +29,12 @@ const FLOOD_CONNECTIONS: usize = 8;
 const FILL_CLIENTS: usize = 500;
 const LIST_KEYS: u64 = 5000;
 const LIST_VALUE_BYTES: usize = 1024;
+const WRITERS: usize = 300;
+/// A multiple of the writers, so that each has keys of its own.
+const WRITER_KEYS: usize = 30 * WRITERS;
+const WRITER_VALUE_BYTES: usize = 8000;
+/// The flag that detcd gets beside the writers. etcd has no such flag.
+const MEMORY_LIMIT: &str = "--memory-limit-bytes=1073741824";
 const WATCHES_PER_STREAM: usize = 10;
 const RESPONSES_PER_STREAM: usize = 10_000;
 /// As both ends of a range, this means all keys.
@@ -38,9 +46,12 @@ const ROOT: &str = "root";
 pub(crate) struct FloodOptions {
     #[command(flatten)]
     rounds: RoundOptions,
+    /// Run only these floods.
+    #[arg(long, value_name = "FLOOD", value_delimiter = ',')]
+    only: Vec<Flood>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Flood {
     /// No flood.
     Alone,
@@ -48,6 +59,8 @@ enum Flood {
     Lists,
     /// Puts of 1 MiB.
     Puts,
+    /// Puts of 8 kB to many keys, which cause one checkpoint after the other.
+    Writers,
     /// Watches of all keys.
     Watches,
     /// Logins with a wrong password.
@@ -55,41 +68,48 @@ enum Flood {
 }
 
 impl Flood {
-    const ALL: [Flood; 5] =
-        [Flood::Alone, Flood::Lists, Flood::Puts, Flood::Watches, Flood::Logins];
-
     fn calls_in_flight(self) -> usize {
         match self {
             Flood::Alone => 0,
             Flood::Lists | Flood::Puts => 64,
+            Flood::Writers => WRITERS,
             Flood::Watches => 500,
             Flood::Logins => 400,
         }
     }
 
-    /// Floods until the sender of `stopped` is dropped.
-    async fn run(self, endpoint: Endpoint, stopped: oneshot::Receiver<()>) {
+    /// Floods until the sender of `stopped` is dropped. Returns the number of successful calls.
+    async fn run(self, endpoint: Endpoint, stopped: oneshot::Receiver<()>) -> u64 {
         let channels: Vec<_> = (0..FLOOD_CONNECTIONS).map(|_| endpoint.connect_lazy()).collect();
-        let callers = channels.iter().cycle().take(self.calls_in_flight());
-        let calls = join_all(callers.map(|channel| self.repeat(channel)));
-        futures::future::select(calls, stopped).await;
+        let successes = AtomicU64::new(0);
+
+        let callers = (0..self.calls_in_flight())
+            .map(|caller| self.repeat(&channels[caller % FLOOD_CONNECTIONS], caller, &successes));
+        futures::future::select(join_all(callers), stopped).await;
+        successes.into_inner()
     }
 
-    /// Makes one call after the other, whether they fail or not.
-    async fn repeat(self, channel: &Channel) {
-        loop {
-            // A call that fails at once must not keep the others from running.
-            if self.call(channel).await.is_err() {
+    /// Makes one call after the other, whether they fail or not. No two calls have the same number.
+    async fn repeat(self, channel: &Channel, caller: usize, successes: &AtomicU64) {
+        for number in (caller..).step_by(self.calls_in_flight()) {
+            if self.call(channel, number).await.is_ok() {
+                successes.fetch_add(1, Ordering::Relaxed);
+            } else {
+                // A call that fails at once must not keep the others from running.
                 tokio::task::yield_now().await;
             }
         }
     }
 
-    async fn call(self, channel: &Channel) -> Result<(), Status> {
+    async fn call(self, channel: &Channel, number: usize) -> Result<(), Status> {
         match self {
             Flood::Alone => unreachable!("it has no calls in flight"),
             Flood::Lists => list_all(channel).await,
-            Flood::Puts => put(channel, 1 << 20).await,
+            Flood::Puts => put(channel, "/flood".into(), 1 << 20).await,
+            Flood::Writers => {
+                let key = format!("/flood/{}", number % WRITER_KEYS);
+                put(channel, key.into(), WRITER_VALUE_BYTES).await
+            }
             Flood::Watches => watch_all(channel).await,
             Flood::Logins => log_in(channel, "wrong").await.map(drop),
         }
@@ -106,25 +126,34 @@ struct Measurement {
 /// Runs all rounds and prints the table.
 pub(crate) async fn run(options: &FloodOptions) -> Result<()> {
     let rounds = &options.rounds;
-    let mut table = markdown_table("flood | p99 ms | failed puts | lost leases | peak RSS MiB");
-    for flood in Flood::ALL {
+    let floods = if options.only.is_empty() { Flood::value_variants() } else { &options.only };
+
+    let mut table =
+        markdown_table("flood | p99 ms | max ms | failed puts | lost leases | peak RSS MiB");
+    for &flood in floods {
         let results = rounds.run(async |binary| measure(binary, flood).await).await?;
         table.add_row([
             format!("{flood:?}"),
             results.cell(|round| round.puts.latency.p99_ms),
+            results.cell(|round| round.puts.latency.max_ms),
             results.cell(|round| round.puts.error_count() as f64),
             results.cell(|round| round.lost_leases as f64),
             results.cell(|round| round.peak_rss_mib),
         ]);
     }
 
-    print_table(&table);
+    rounds.print_table(&table);
     Ok(())
 }
 
 /// Runs one flood on a new cluster.
 async fn measure(binary: &Path, flood: Flood) -> Result<Measurement> {
-    let cluster = Cluster::start(binary, MEMBERS, &[LARGE_QUOTA])?;
+    let mut flags = vec![LARGE_QUOTA];
+    if flood == Flood::Writers && is_detcd(binary)? {
+        flags.push(MEMORY_LIMIT);
+    }
+
+    let cluster = Cluster::start(binary, MEMBERS, &flags)?;
     let url = &cluster.members[find_leader(&cluster).await?].client_url;
     if flood == Flood::Lists {
         closed_loop::fill(url, FILL_CLIENTS, LIST_KEYS, LIST_VALUE_BYTES).await?;
@@ -147,11 +176,16 @@ async fn measure(binary: &Path, flood: Flood) -> Result<Measurement> {
     let puts = quiet_client.run(QUIET_PUTS).await;
     let peak_rss_mib = usage::peak_rss_mib(&cluster.pids());
     drop(stop);
-    thread.join().expect("the flood does not panic");
+    let flood_calls = thread.join().expect("the flood does not panic");
 
     let lost_leases = quiet_client.renew_leases().await?;
-    println!("  {flood:?}: {lost_leases} leases lost; puts: {puts}");
+    println!("  {flood:?}: {flood_calls} calls; {lost_leases} leases lost; puts: {puts}");
     Ok(Measurement { puts, lost_leases, peak_rss_mib })
+}
+
+/// The baseline may be an older detcd, so only the binary can tell.
+fn is_detcd(binary: &Path) -> Result<bool> {
+    Ok(Command::new(binary).arg("--version").try_run_ok()?.contains("detcd Version"))
 }
 
 async fn list_all(channel: &Channel) -> Result<(), Status> {
@@ -159,8 +193,8 @@ async fn list_all(channel: &Channel) -> Result<(), Status> {
     kv(channel).range(list).await.map(drop)
 }
 
-async fn put(channel: &Channel, value_bytes: usize) -> Result<(), Status> {
-    kv(channel).put(requests::put("/flood".into(), value(value_bytes))).await.map(drop)
+async fn put(channel: &Channel, key: Bytes, value_bytes: usize) -> Result<(), Status> {
+    kv(channel).put(requests::put(key, value(value_bytes))).await.map(drop)
 }
 
 /// Opens a stream that gets each put of the quiet client several times, and reads it for a while.

@@ -8,14 +8,15 @@ use comfy_table::Table;
 use std::path::{Path, PathBuf};
 
 pub(super) const MEMBERS: usize = 3;
-/// How often each server is measured, each time on a new cluster.
-const ROUNDS: usize = 3;
 
 #[derive(Args)]
 pub(super) struct RoundOptions {
     /// The baseline: etcd, or another detcd.
     #[arg(long)]
     etcd: PathBuf,
+    /// How often each server is measured, each time on a new cluster.
+    #[arg(long, default_value_t = 3)]
+    rounds: usize,
 }
 
 impl RoundOptions {
@@ -26,22 +27,22 @@ impl RoundOptions {
     ) -> Result<Rounds<T>> {
         let mut etcd = Vec::new();
         let mut detcd = Vec::new();
-        for round in 1..=ROUNDS {
+        for round in 1..=self.rounds {
             for (binary, results) in
                 [(self.etcd.as_path(), &mut etcd), (Path::new(DETCD), &mut detcd)]
             {
-                println!("round {round} of {ROUNDS}: {}", binary.display());
+                println!("round {round} of {}: {}", self.rounds, binary.display());
                 results.push(measure(binary).await?);
             }
         }
         Ok(Rounds { etcd, detcd })
     }
-}
 
-/// Prints a table of [`Rounds::cell`]s, and how to read it.
-pub(super) fn print_table(table: &Table) {
-    println!("\nMembers: {MEMBERS}. Rounds: {ROUNDS}.");
-    println!("A cell shows the medians of etcd / detcd (detcd over etcd).\n\n{table}");
+    /// Prints a table of [`Rounds::cell`]s, and how to read it.
+    pub(super) fn print_table(&self, table: &Table) {
+        println!("\nMembers: {MEMBERS}. Rounds: {}.", self.rounds);
+        println!("A cell shows the medians of etcd / detcd (detcd over etcd).\n\n{table}");
+    }
 }
 
 /// What each round has measured.

@@ -1,7 +1,7 @@
 //! `load compare`: puts, lease grants and watches, one after the other on one cluster.
 
 use super::closed_loop::{self, Call};
-use super::rounds::{MEMBERS, RoundOptions, print_table};
+use super::rounds::{MEMBERS, RoundOptions};
 use super::watchers::Watchers;
 use crate::client::connect_all;
 use crate::report::{CpuTimes, Summary, markdown_table};
@@ -103,7 +103,7 @@ pub(crate) async fn run(options: &CompareOptions) -> Result<()> {
             rounds.cell(|round| round[index].peak_rss_mib),
         ]);
     }
-    print_table(&table);
+    options.rounds.print_table(&table);
     Ok(())
 }
 

@@ -12,17 +12,18 @@ use crate::DETCD;
 use crate::client::make_certificates;
 use anyhow::{Context, Result};
 use clap::ValueEnum;
-use harness::Cluster;
 use harness::certificates::Certificates;
+use harness::{Cluster, free_ports};
 use options::Part;
 use pages::tables;
 use parts::{backup, calls, curve, etcd_tool, failover, kubernetes};
 use results::{Recorder, Results, Server};
 use std::path::Path;
 use std::process::Command;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 const MEMBERS: usize = 3;
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Measures, or reads saved results, and then changes the pages.
 ///
@@ -87,13 +88,14 @@ async fn measure(options: &PublishOptions) -> Result<Results> {
             results.save(file)?;
         }
 
+        println!("{} s: round {round} is complete", begin.elapsed().as_secs());
         results.rounds = round;
         results.save(file)?;
     }
     Ok(results)
 }
 
-/// Measures one part on a new cluster with default settings.
+/// Measures one part on a new cluster.
 async fn measure_part(
     binary: &Path,
     certificates: &Certificates,
@@ -107,7 +109,7 @@ async fn measure_part(
 
     let members = if part == Part::Backup { 1 } else { MEMBERS };
     let mut cluster = if part == Part::Tls {
-        certificates.start(binary, members, true)?
+        start_with_tls(binary, certificates)?
     } else {
         Cluster::start(binary, members, &[])?
     };
@@ -117,9 +119,24 @@ async fn measure_part(
         Part::Curve => curve::measure(&cluster, options, recorder).await,
         Part::Kubernetes => kubernetes::measure(&cluster, options, recorder).await,
         Part::Backup => backup::measure(&cluster, recorder).await,
-        Part::Failover => failover::measure(&mut cluster, recorder).await,
+        Part::Failover => failover::measure(&mut cluster, options, recorder).await,
         Part::EtcdTool => etcd_tool::measure(&cluster, options, recorder).await,
     }
+}
+
+/// Starts members with mutual TLS, and with a separate port for HTTP. Without that port, etcd
+/// passes gRPC through Go's HTTP server, which is slower.
+fn start_with_tls(binary: &Path, certificates: &Certificates) -> Result<Cluster> {
+    let mut cluster = certificates.prepare(binary, MEMBERS, true)?;
+    for (index, port) in free_ports(MEMBERS)?.into_iter().enumerate() {
+        let http_port = format!("--listen-client-http-urls=https://127.0.0.1:{port}");
+        cluster.spawn_with(index, &[&http_port])?;
+    }
+
+    for index in 0..MEMBERS {
+        cluster.wait_ready(index, START_TIMEOUT)?;
+    }
+    Ok(cluster)
 }
 
 /// The name and the version, such as `etcd 3.7.5`. The version of detcd includes its commit.

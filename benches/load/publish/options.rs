@@ -14,7 +14,7 @@ pub(crate) struct PublishOptions {
     #[arg(long, value_name = "PATH", required_if_eq("parts", "etcd-tool"))]
     pub(super) etcd_benchmark: Option<PathBuf>,
     /// How often everything is measured.
-    #[arg(long, default_value_t = 3)]
+    #[arg(long, default_value_t = 5)]
     pub(super) rounds: usize,
     /// Measure only these parts, and change no page.
     #[arg(long, value_delimiter = ',')]
@@ -51,6 +51,7 @@ pub(super) enum Workload {
     SinglePut,
     Put,
     Txn,
+    LeaseGrant,
 }
 
 impl PublishOptions {
@@ -70,6 +71,7 @@ impl Workload {
             Workload::SinglePut => "Puts, 1 client",
             Workload::Put => "Puts, 1,000 clients",
             Workload::Txn => "Transactions, 1,000 clients",
+            Workload::LeaseGrant => "Lease grants, 1,000 clients",
         }
     }
 }

@@ -28,6 +28,16 @@ pub(super) enum Metric {
     Size,
     /// The time that as many bytes take on the same path, without a server or HTTP/2.
     BareTcp,
+    /// A durable append to a file, without a server.
+    BareSync,
+    /// A round trip on loopback, without a server.
+    BareRoundTrip,
+    /// One [`Metric::BareSync`] and two of [`Metric::BareRoundTrip`], which every put needs.
+    LowerBound,
+    /// The median latency as a multiple of [`Metric::LowerBound`].
+    OverLowerBound,
+    /// The CPU time of all members while they have no clients.
+    IdleCpu,
     CpuPerCall,
     ServerCores,
     AnonymousMemory,
@@ -78,6 +88,11 @@ impl Metric {
             Metric::Time => "ms",
             Metric::Size => "MB",
             Metric::BareTcp => "bare TCP ms",
+            Metric::BareSync => "bare sync ms",
+            Metric::BareRoundTrip => "bare round trip ms",
+            Metric::LowerBound => "lower bound ms",
+            Metric::OverLowerBound => "p50 over lower bound",
+            Metric::IdleCpu => "CPU ms/s",
             Metric::CpuPerCall => "CPU us/call",
             Metric::ServerCores => "server cores",
             Metric::AnonymousMemory => "anonymous MiB",
@@ -127,19 +142,36 @@ impl Results {
         rows
     }
 
-    /// One figure of each round in which it was measured.
-    pub(super) fn values(&self, part: Part, row: &str, metric: Metric, server: Server) -> Vec<f64> {
+    /// One figure of each round in which it was measured, by the number of the round.
+    pub(super) fn by_round(
+        &self,
+        part: Part,
+        row: &str,
+        metric: Metric,
+        server: Server,
+    ) -> BTreeMap<usize, f64> {
         self.measurements
             .iter()
             .filter(|measurement| measurement.part == part && measurement.row == row)
             .filter(|measurement| measurement.server == server)
-            .filter_map(|measurement| measurement.figures.get(&metric).copied())
+            .filter_map(|measurement| Some((measurement.round, *measurement.figures.get(&metric)?)))
             .collect()
+    }
+
+    /// detcd over etcd in each round that has measured both, from the lowest ratio to the highest.
+    pub(super) fn ratios(&self, part: Part, row: &str, metric: Metric) -> Vec<f64> {
+        let etcd = self.by_round(part, row, metric, Server::Etcd);
+        let detcd = self.by_round(part, row, metric, Server::Detcd);
+
+        let mut ratios: Vec<f64> =
+            etcd.iter().filter_map(|(round, etcd)| Some(detcd.get(round)? / etcd)).collect();
+        ratios.sort_by(f64::total_cmp);
+        ratios
     }
 
     /// The median over the rounds, or NaN if the figure was not measured.
     pub(super) fn median(&self, part: Part, row: &str, metric: Metric, server: Server) -> f64 {
-        median(self.values(part, row, metric, server))
+        median(self.by_round(part, row, metric, server).into_values().collect())
     }
 }
 

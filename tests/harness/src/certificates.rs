@@ -95,6 +95,11 @@ impl Certificates {
     /// Starts members with TLS on all ports. Peers must always present a certificate, and clients
     /// must if `client_auth` is set.
     pub fn start(&self, binary: &Path, count: usize, client_auth: bool) -> io::Result<Cluster> {
+        self.prepare(binary, count, client_auth)?.start_all()
+    }
+
+    /// Like `start`, but starts nothing.
+    pub fn prepare(&self, binary: &Path, count: usize, client_auth: bool) -> io::Result<Cluster> {
         let mut flags = vec!["--peer-client-cert-auth=true".to_string()];
         for port in ["", "peer-"] {
             flags.push(format!("--{port}cert-file={}", self.certificate()));
@@ -112,6 +117,6 @@ impl Certificates {
             member.client_url = member.client_url.replace("http:", "https:");
             member.peer_url = member.peer_url.replace("http:", "https:");
         }
-        cluster.start_all()
+        Ok(cluster)
     }
 }

@@ -5,10 +5,22 @@ use crate::publish::parts::curve;
 use crate::publish::results::{Metric, Results, Server};
 use crate::report::figure;
 
+/// These depend on the machine or the load generator, so their ratio would not compare the servers.
+const WITHOUT_RATIO: [Metric; 6] = [
+    Metric::GeneratorCores,
+    Metric::BareTcp,
+    Metric::BareSync,
+    Metric::BareRoundTrip,
+    Metric::LowerBound,
+    Metric::OverLowerBound,
+];
+
 pub(super) struct Cell {
     metric: Metric,
     etcd: Value,
     detcd: Value,
+    /// detcd over etcd within each round, from the lowest.
+    round_ratios: Vec<f64>,
 }
 
 impl Cell {
@@ -17,10 +29,11 @@ impl Cell {
             metric,
             etcd: Value::new(results, part, row, metric, Server::Etcd),
             detcd: Value::new(results, part, row, metric, Server::Detcd),
+            round_ratios: results.ratios(part, row, metric),
         }
     }
 
-    /// Whether detcd is worse, however little.
+    /// Whether detcd's median is worse, however little.
     pub(super) fn is_loss(&self) -> bool {
         match self.ratio() {
             Some(ratio) if self.metric == Metric::Rate => ratio < 1.0,
@@ -29,26 +42,29 @@ impl Cell {
         }
     }
 
-    /// Such as `200 / 100 (0.50)`.
+    /// Such as `200 / 100 (0.50, 0.45-0.60)`.
     pub(super) fn text(&self) -> String {
         let etcd = self.etcd.text();
         let detcd = self.detcd.text();
         match self.ratio_text() {
-            Some(ratio) => format!("{etcd} / {detcd} ({ratio})"),
+            Some(ratio) => match self.spread_text() {
+                Some(spread) => format!("{etcd} / {detcd} ({ratio}, {spread})"),
+                None => format!("{etcd} / {detcd} ({ratio})"),
+            },
             None => format!("{etcd} / {}", self.bold_if_loss(detcd)),
         }
     }
 
-    /// A whole line of a table, such as `| title | 200 | 100 | 0.50 |`.
+    /// A whole line of a table, such as `| title | 200 | 100 | 0.50 | 0.45-0.60 |`.
     pub(super) fn as_row(&self, title: &str) -> String {
         let ratio = self.ratio_text().unwrap_or_default();
-        format!("| {title} | {} | {} | {ratio} |\n", self.etcd.text(), self.detcd.text())
+        let spread = self.spread_text().unwrap_or_default();
+        format!("| {title} | {} | {} | {ratio} | {spread} |\n", self.etcd.text(), self.detcd.text())
     }
 
     /// detcd over etcd, if the figures can be compared.
     fn ratio(&self) -> Option<f64> {
-        // These describe the measurement, not a server.
-        if matches!(self.metric, Metric::GeneratorCores | Metric::BareTcp) {
+        if WITHOUT_RATIO.contains(&self.metric) {
             return None;
         }
 
@@ -59,6 +75,12 @@ impl Cell {
 
     fn ratio_text(&self) -> Option<String> {
         Some(self.bold_if_loss(format!("{:.2}", self.ratio()?)))
+    }
+
+    /// The lowest and the highest ratio of one round, if there were several rounds.
+    fn spread_text(&self) -> Option<String> {
+        let [lowest, .., highest] = self.round_ratios[..] else { return None };
+        Some(format!("{lowest:.2}-{highest:.2}"))
     }
 
     fn bold_if_loss(&self, text: String) -> String {

@@ -27,7 +27,7 @@ pub(super) fn write(root: &Path, results: &Results) -> Result<()> {
 
     let setting = setting(results);
     let readme = format!(
-        "![Calls a second of etcd and detcd, in six workloads](docs/images/benchmark.svg)\n\n\
+        "![Calls a second of etcd and detcd, for each workload](docs/images/benchmark.svg)\n\n\
          {}\n{setting}",
         tables::short(results)
     );
@@ -65,7 +65,7 @@ fn durations(results: &Results) -> String {
     let curve = curve::DURATION.as_secs_f64() * results.time_scale;
     let kubernetes = kubernetes::DURATION.as_secs_f64() * results.time_scale;
     format!(
-        "A round measures each workload for {calls:.1} s, each offered rate for {curve:.1} s, and \
+        "A round measures each workload for {calls:.2} s, each offered rate for {curve:.1} s, and \
          the Kubernetes load for {kubernetes:.0} s.\n"
     )
 }

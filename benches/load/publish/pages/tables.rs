@@ -4,16 +4,21 @@ use super::cell::Cell;
 use crate::publish::options::{Part, Workload};
 use crate::publish::parts::kubernetes;
 use crate::publish::results::Metric::{
-    self, AnonymousMemory, BareTcp, CpuPerCall, GeneratorCores, P50, P99, PeakRss, Rate,
-    ServerCores, Size, Time,
+    self, AnonymousMemory, BareRoundTrip, BareSync, BareTcp, CpuPerCall, GeneratorCores, IdleCpu,
+    LowerBound, OverLowerBound, P50, P99, PeakRss, Rate, ServerCores, Size, Time,
 };
 use crate::publish::results::{Results, Server};
 
 const CALLS: &[Metric] = &[Rate, P50, P99, CpuPerCall, AnonymousMemory, PeakRss, GeneratorCores];
 /// The title, part and columns of each table. Its rows are those that have the first column.
-const TABLES: [(&str, Part, &[Metric]); 8] = [
+const TABLES: [(&str, Part, &[Metric]); 10] = [
     ("Without TLS", Part::Plain, CALLS),
     ("With mutual TLS", Part::Tls, CALLS),
+    (
+        "A single put and its lower bound",
+        Part::Plain,
+        &[BareSync, BareRoundTrip, LowerBound, P50, OverLowerBound],
+    ),
     ("Latency by offered puts a second", Part::Curve, &[P50, P99, CpuPerCall, GeneratorCores]),
     ("Latency of the Kubernetes load", Part::Kubernetes, &[P50, P99]),
     (
@@ -22,6 +27,7 @@ const TABLES: [(&str, Part, &[Metric]); 8] = [
         &[ServerCores, AnonymousMemory, PeakRss, GeneratorCores],
     ),
     ("Backup", Part::Backup, &[Time, Size, BareTcp, GeneratorCores]),
+    ("Cost of an idle cluster", Part::Failover, &[IdleCpu]),
     ("Pause of writes", Part::Failover, &[Time]),
     ("With etcd's benchmark tool", Part::EtcdTool, &[Rate, CpuPerCall, GeneratorCores]),
 ];
@@ -64,7 +70,8 @@ pub(crate) fn all(results: &Results) -> String {
 
 /// The few figures that the README shows.
 pub(super) fn short(results: &Results) -> String {
-    let mut text = "| | etcd | detcd | detcd over etcd |\n|---|--:|--:|--:|\n".to_string();
+    let mut text = "| | etcd | detcd | detcd over etcd | in single rounds |\n".to_string();
+    text += "|---|--:|--:|--:|--:|\n";
 
     let puts = Workload::Put.title();
     let title = "Puts a second, 1,000 clients";

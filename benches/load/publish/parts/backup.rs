@@ -14,13 +14,12 @@ use tokio::net::{TcpListener, TcpStream};
 const KEYS: u64 = 25_000;
 const KEYS_PER_TXN: u64 = 10;
 const VALUE_BYTES: usize = 4096;
-const REPEATS: usize = 3;
 /// Each row with its round trip. The near client needs no forwarder.
 const CLIENTS: [(&str, Option<Duration>); 2] =
     [("Near client", None), ("Client 2 ms away", Some(Duration::from_millis(2)))];
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Fills the member, and records several backups by each client.
+/// Fills the member, and records one backup by each client.
 pub(crate) async fn measure(cluster: &Cluster, recorder: &mut Recorder<'_>) -> Result<()> {
     let member = &cluster.members[0].client_url;
     requests::fill(cluster, KEYS, VALUE_BYTES, KEYS_PER_TXN).await?;
@@ -28,17 +27,15 @@ pub(crate) async fn measure(cluster: &Cluster, recorder: &mut Recorder<'_>) -> R
     // The warm-up, which also lets the member finish writing.
     requests::receive_backup(connect(member).await?).await?;
 
-    for _ in 0..REPEATS {
-        for (row, round_trip) in CLIENTS {
-            let (url, _forwarder) = route(member, round_trip)?;
-            let work = async { requests::receive_backup(connect(&url).await?).await };
-            let (bytes, mut figures) = meter::during(cluster, work).await?;
+    for (row, round_trip) in CLIENTS {
+        let (url, _forwarder) = route(member, round_trip)?;
+        let work = async { requests::receive_backup(connect(&url).await?).await };
+        let (bytes, mut figures) = meter::during(cluster, work).await?;
 
-            let bare = bare_tcp(bytes, round_trip).await?;
-            figures.insert(Metric::BareTcp, millis(bare));
-            figures.insert(Metric::Size, bytes as f64 / 1e6);
-            recorder.add(row, figures);
-        }
+        let bare = bare_tcp(bytes, round_trip).await?;
+        figures.insert(Metric::BareTcp, millis(bare));
+        figures.insert(Metric::Size, bytes as f64 / 1e6);
+        recorder.add(row, figures);
     }
     Ok(())
 }

@@ -1,13 +1,14 @@
 //! The highest rate of short calls. Each client sends its next call when the last has returned.
 
-use super::meter;
+use super::{lower_bound, meter};
 use crate::client::{connect_leader_first, key, kv, mix, requests, value};
-use crate::publish::options::{PublishOptions, Workload};
+use crate::publish::options::{Part, PublishOptions, Workload};
 use crate::publish::results::{Figures, Recorder};
 use crate::report::Sample;
 use anyhow::{Context, Result};
 use clap::ValueEnum;
 use detcd_proto::etcdserverpb::kv_client::KvClient;
+use detcd_proto::etcdserverpb::lease_client::LeaseClient;
 use harness::Cluster;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,7 +17,7 @@ use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
 pub(super) const KEYS: u64 = 50_000;
-pub(super) const KEYS_PER_TXN: u64 = 5;
+const KEYS_PER_TXN: u64 = 5;
 pub(super) const VALUE_BYTES: usize = 256;
 pub(super) const CONNECTIONS: usize = 100;
 pub(super) const CLIENTS: u64 = 1000;
@@ -31,9 +32,18 @@ pub(crate) async fn measure(
 ) -> Result<()> {
     requests::fill(cluster, KEYS, VALUE_BYTES, KEYS_PER_TXN).await?;
 
+    let is_plain = recorder.part == Part::Plain;
     for &workload in Workload::value_variants() {
-        let figures = closed_loop(cluster, workload, options).await;
-        recorder.add(workload.title(), figures.context(workload.title())?);
+        if workload == Workload::LeaseGrant && !is_plain {
+            continue;
+        }
+
+        let mut figures =
+            closed_loop(cluster, workload, options).await.context(workload.title())?;
+        if workload == Workload::SinglePut && is_plain {
+            lower_bound::add(&mut figures, cluster)?;
+        }
+        recorder.add(workload.title(), figures);
     }
     Ok(())
 }
@@ -49,7 +59,8 @@ async fn closed_loop(
     let window = Arc::new(Window::default());
     let mut clients = JoinSet::new();
     for (id, channel) in (0..count).zip(channels.iter().cycle()) {
-        let client = Client { id, kv: kv(channel), workload, revision: 0 };
+        let leases = LeaseClient::new(channel.clone());
+        let client = Client { id, kv: kv(channel), leases, workload, revision: 0 };
         clients.spawn(client.run(window.clone()));
     }
     tokio::time::sleep(options.scaled(WARM_UP)).await;
@@ -77,6 +88,7 @@ struct Window {
 struct Client {
     id: u64,
     kv: KvClient<Channel>,
+    leases: LeaseClient<Channel>,
     workload: Workload,
     /// The revision of the client's own key, which its transactions update.
     revision: i64,
@@ -113,6 +125,10 @@ impl Client {
             Workload::Txn => {
                 let put = requests::put(key(KEYS + self.id), value(VALUE_BYTES));
                 self.revision = requests::update(&mut self.kv, put, self.revision).await?;
+                Ok(())
+            }
+            Workload::LeaseGrant => {
+                self.leases.lease_grant(requests::LEASE_GRANT).await?;
                 Ok(())
             }
         }

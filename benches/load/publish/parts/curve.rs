@@ -1,6 +1,6 @@
 //! The latency of puts at rising rates, in an open loop, until the server is saturated.
 
-use super::calls::{CONNECTIONS, KEYS, KEYS_PER_TXN, VALUE_BYTES};
+use super::calls::{CONNECTIONS, KEYS, VALUE_BYTES};
 use super::meter;
 use crate::client::{connect_leader_first, key, kv, mix, requests, schedule, value};
 use crate::publish::options::{Part, PublishOptions};
@@ -15,10 +15,12 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 /// The offered rates, in puts a second. Each is also the name of its row.
-const RATES: [u64; 19] = [
-    100, 250, 500, 1000, 2000, 3000, 4000, 6000, 8000, 12_000, 16_000, 20_000, 24_000, 32_000,
-    48_000, 64_000, 96_000, 128_000, 192_000,
+const RATES: [u64; 17] = [
+    100, 250, 500, 1000, 2000, 4000, 6000, 8000, 12_000, 16_000, 24_000, 32_000, 48_000, 64_000,
+    96_000, 128_000, 192_000,
 ];
+/// The curve shows no memory, so its fill may use large transactions.
+const KEYS_PER_TXN: u64 = 100;
 const WARM_UP_RATE: u64 = 500;
 pub(crate) const DURATION: Duration = Duration::from_secs(2);
 /// A server that achieves less of the offered rate is saturated.
@@ -61,8 +63,8 @@ pub(crate) async fn measure(
 
 /// Whether the server has kept up with the rate of this row in most rounds.
 pub(crate) fn is_sustained(results: &Results, row: &str, server: Server) -> bool {
-    let achieved = results.values(Part::Curve, row, Metric::Achieved, server);
-    let rounds = achieved.iter().filter(|percent| **percent >= ACHIEVED_PERCENT_MIN).count();
+    let achieved = results.by_round(Part::Curve, row, Metric::Achieved, server);
+    let rounds = achieved.values().filter(|percent| **percent >= ACHIEVED_PERCENT_MIN).count();
     2 * rounds > results.rounds
 }
 

@@ -1,8 +1,9 @@
-//! The pause of writes when the leader of an idle cluster is lost.
+//! The CPU time of an idle cluster, and the pause of writes when its leader is lost.
 
 use crate::client::{connect_all, find_leader, kv, requests};
+use crate::publish::options::PublishOptions;
 use crate::publish::results::{Metric, Recorder};
-use crate::report::millis;
+use crate::report::{exact_cpu_time, millis};
 use anyhow::{Result, bail};
 use bytes::Bytes;
 use harness::Cluster;
@@ -10,6 +11,9 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tonic::transport::Channel;
 
+/// Just after a start, a member has work left and elections differ, so one election timeout passes.
+const AFTER_START: Duration = Duration::from_secs(1);
+const IDLE_DURATION: Duration = Duration::from_secs(4);
 /// Each of the other members gets a put this often.
 const PUT_INTERVAL: Duration = Duration::from_millis(10);
 /// How long an election or a restart may take.
@@ -24,21 +28,33 @@ enum Loss {
     Frozen,
 }
 
-/// Loses the leader once in each way.
-pub(crate) async fn measure(cluster: &mut Cluster, recorder: &mut Recorder<'_>) -> Result<()> {
-    for (loss, row) in [(Loss::Killed, "Leader killed"), (Loss::Frozen, "Leader frozen")] {
-        // Elections differ just after a start, so let one election timeout pass.
-        tokio::time::sleep(Duration::from_secs(1)).await;
+/// Leaves the cluster alone for a while, and then loses the leader once in each way.
+pub(crate) async fn measure(
+    cluster: &mut Cluster,
+    options: &PublishOptions,
+    recorder: &mut Recorder<'_>,
+) -> Result<()> {
+    tokio::time::sleep(AFTER_START).await;
+    let idle = options.scaled(IDLE_DURATION);
+    let cpu_ms = millis(exact_cpu_time(&cluster.pids(), idle).await?);
+    recorder.add("No clients", [(Metric::IdleCpu, cpu_ms / idle.as_secs_f64())].into());
 
-        let pause = lose_leader(cluster, loss).await?;
-        recorder.add(row, [(Metric::Time, millis(pause))].into());
-    }
+    let leader = find_leader(cluster).await?;
+    let pause = lose_leader(cluster, leader, Loss::Killed).await?;
+    recorder.add("Leader killed", [(Metric::Time, millis(pause))].into());
+
+    cluster.spawn(leader)?;
+    cluster.wait_ready(leader, TIMEOUT)?;
+    tokio::time::sleep(AFTER_START).await;
+
+    let leader = find_leader(cluster).await?;
+    let pause = lose_leader(cluster, leader, Loss::Frozen).await?;
+    recorder.add("Leader frozen", [(Metric::Time, millis(pause))].into());
     Ok(())
 }
 
-/// Takes the leader away, times the pause, and brings the member back.
-async fn lose_leader(cluster: &mut Cluster, loss: Loss) -> Result<Duration> {
-    let leader = find_leader(cluster).await?;
+/// Takes the leader away, and times the pause.
+async fn lose_leader(cluster: &mut Cluster, leader: usize, loss: Loss) -> Result<Duration> {
     let mut followers = cluster.endpoints();
     followers.remove(leader);
     let channels = connect_all(&followers, followers.len()).await?;
@@ -47,12 +63,7 @@ async fn lose_leader(cluster: &mut Cluster, loss: Loss) -> Result<Duration> {
         Loss::Killed => cluster.kill(leader)?,
         Loss::Frozen => cluster.freeze(leader)?,
     }
-    let pause = time_until_put_succeeds(&channels).await?;
-
-    cluster.kill(leader)?;
-    cluster.spawn(leader)?;
-    cluster.wait_ready(leader, TIMEOUT)?;
-    Ok(pause)
+    time_until_put_succeeds(&channels).await
 }
 
 /// A put that was forwarded to the lost leader can hang, so none waits for an earlier one.

@@ -6,4 +6,5 @@ pub(super) mod curve;
 pub(super) mod etcd_tool;
 pub(super) mod failover;
 pub(super) mod kubernetes;
+mod lower_bound;
 mod meter;
