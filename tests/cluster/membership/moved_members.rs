@@ -154,6 +154,27 @@ async fn miss_the_move_of_the_leader(changes_initial_flags: bool) {
     wait_logged(&cluster, 2, &["snapshot installed"]);
 }
 
+/// The update is in the log, but the member can't follow the log without its snapshot.
+#[tokio::test]
+async fn a_member_that_waits_for_a_snapshot_learns_of_an_update_of_its_leaders_url() {
+    let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=1"];
+    let mut cluster = Cluster::start(&binary(), 3, &flags).expect("it starts");
+    let urls = cluster.endpoints();
+    cluster.kill(2).expect("it dies");
+
+    let new_url = unused_url();
+    restart_with(&mut cluster, 0, &[&format!("--listen-peer-urls={new_url}")]);
+    move_leader(&urls[..2], 0).await;
+    for number in 0..200 {
+        put(&urls[0], "key", &number.to_string()).await.expect("there is a leader");
+    }
+
+    cluster.spawn(2).expect("it starts");
+    wait_logged(&cluster, 2, &["a snapshot was interrupted"]);
+    update(&cluster, 0, &new_url).await;
+    wait_logged(&cluster, 2, &["snapshot installed"]);
+}
+
 /// Puts a proxy in front of a member's peer port that stalls each new connection. Returns the flag
 /// with which the member listens behind it.
 async fn stall_handshakes(cluster: &mut Cluster, index: usize) -> String {

@@ -237,12 +237,26 @@ impl Link {
     async fn keep_pulling(&self, mut control: PeerClient<Channel>, mut bulk: PeerClient<Channel>) {
         loop {
             let next_at = self.clock.now() + self.retry_pause;
-            match self.pull(&mut control, &mut bulk).await.map_err(|status| status.code()) {
+            let ended = tokio::select! {
+                biased;
+                () = self.own_urls_changed() => Ok(()),
+                ended = self.pull(&mut control, &mut bulk) => ended,
+            };
+
+            match ended.map_err(|status| status.code()) {
                 Err(RECONNECT) => return,
                 // detcd 0.3 lacks this call, so a retry is useless.
                 Err(Code::Unimplemented) => return std::future::pending().await,
                 Ok(()) | Err(_) => self.clock.sleep_until(next_at).await,
             }
+        }
+    }
+
+    /// Completes when a pull that begins now has named outdated URLs of this member.
+    async fn own_urls_changed(&self) {
+        let named = self.peer.pull_header().peer_urls;
+        while self.peer.pull_header().peer_urls == named {
+            self.peer.own_url_added.notified().await;
         }
     }
 

@@ -66,6 +66,8 @@ pub(crate) struct Peer {
     pub(super) connection: Signal<Option<PeerClient<Channel>>>,
     /// Notified when another route may be better than the one of that connection.
     pub(super) route_in_doubt: Notify,
+    /// Notified when the list of members gives this member a URL that its flag lacks.
+    pub(super) own_url_added: Notify,
     /// Notified when the peer has said for how long it has not heard from this member.
     pub(super) silence_reported: Notify,
     /// The peer's newest `PullMessages` call that is not in use. An older one may belong to a dead
@@ -159,6 +161,7 @@ impl Peer {
             ),
             connection: Signal::new(None),
             route_in_doubt: Notify::new(),
+            own_url_added: Notify::new(),
             silence_reported: Notify::new(),
             pull: Mutex::new(None),
             pull_arrived: Notify::new(),

@@ -64,7 +64,10 @@ impl Peers {
     /// Adds a member, or replaces its addresses. A connection that works is kept until one to the
     /// new addresses works.
     pub(crate) fn set(&self, id: NodeId, urls: &[String]) {
-        if id == self.handles.context.settings.member_id || urls.is_empty() {
+        if id == self.handles.context.settings.member_id {
+            return self.announce_own_urls(urls);
+        }
+        if urls.is_empty() {
             return;
         }
 
@@ -81,6 +84,18 @@ impl Peers {
         peer.contact.urls.set(urls.to_vec());
         let link = tokio::spawn(Link::new(peer.clone()).run());
         peers.insert(id, LinkedPeer { peer, link });
+    }
+
+    /// Tells the peers of this member's new URLs. One that needs a snapshot from this member can't
+    /// learn them from the log.
+    fn announce_own_urls(&self, urls: &[String]) {
+        let advertised = &self.handles.context.settings.peer_urls;
+        if urls.iter().all(|url| advertised.contains(url)) {
+            return;
+        }
+        for LinkedPeer { peer, .. } in self.lock().values() {
+            peer.own_url_added.notify_one();
+        }
     }
 
     /// Sets the complete list of members that can be reached.
