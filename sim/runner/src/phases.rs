@@ -6,7 +6,7 @@
 //! checkers accept few failures. Everything is recorded in one `event_log`, whose checkers look at
 //! each event at once. The history of the clients is checked at the end.
 
-use crate::faults::{disaster, tasks};
+use crate::faults::{disaster, log_damage, tasks};
 use crate::post_heal::{large_keyspace, lease_failover, planned, rollback, space, wrong_urls};
 use crate::{archive, beyond_raft, faults, heal, store, switch};
 use sim_check::api;
@@ -232,6 +232,14 @@ async fn supervise(cluster: Cluster, mut stops: mpsc::UnboundedReceiver<Stop>) {
         event_log.line(format_args!("m{member} has stopped: {}", stop.reason));
         if membership::is_gone(&cluster, &stop) {
             event_log.reach("removed member stopped");
+            event_log.lock().members[member].out = true;
+            cluster.hold_down(member, /* power_cut */ false);
+            continue;
+        }
+
+        let names_vote_file = stop.reason.contains("/vote.");
+        if names_vote_file && log_damage::may_have_lost_identity(&cluster, member) {
+            event_log.line(format_args!("m{member} must be replaced"));
             event_log.lock().members[member].out = true;
             cluster.hold_down(member, /* power_cut */ false);
             continue;

@@ -49,6 +49,16 @@ fn is_vote_file(path: &str) -> bool {
     path.ends_with("/vote.0") || path.ends_with("/vote.1")
 }
 
+/// Whether damage may have destroyed every record of who a member is, so that it must refuse to
+/// start. That takes a first start which was cut short after one vote file.
+pub(crate) fn may_have_lost_identity(cluster: &Cluster, member: usize) -> bool {
+    let disk = cluster.disk(member);
+    let has_run = cluster.event_log().lock().members[member].applied > 0;
+    let dirs = [wal_dir(disk), Path::new(DATA_DIR).join("member")];
+    let vote_files = dirs.iter().flat_map(|dir| written_files(disk, dir, is_vote_file));
+    cluster.is_log_corrupt(member) && !has_run && vote_files.count() == 1
+}
+
 /// Whether the damage between two images of a disk looks like a torn write: a sector of the last
 /// segment has turned to zeros, and its last batch is no longer intact. This deliberately does not
 /// use the server's parser, which is under test.
