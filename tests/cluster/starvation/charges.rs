@@ -20,6 +20,9 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+/// How often things are added until their charge must agree with their cost.
+const BATCHES_MAX: usize = 4;
+
 /// The memory of a member, in bytes.
 struct Usage {
     /// What admission control has charged.
@@ -96,22 +99,31 @@ impl Member {
 
     /// Compares the cost of `count` things with their charge. Some more come first, which load the
     /// code and fill the caches.
+    ///
+    /// A buffer or a thread that appears meanwhile can add some megabytes once. So if the two do
+    /// not agree, as many things again are added, and all are compared. A wrong charge stays wrong.
     async fn check<T>(&self, count: usize, make: impl AsyncFn(usize) -> T) {
         let mut held = Vec::new();
-        for number in 0..count / 2 {
-            held.push(make(count + number).await);
+        for _ in 0..count / 2 {
+            held.push(make(held.len()).await);
         }
         let before = self.usage().await;
 
-        for number in 0..count {
-            held.push(make(number).await);
-        }
-        let after = self.usage().await;
+        for batches in 1..=BATCHES_MAX {
+            for _ in 0..count {
+                held.push(make(held.len()).await);
+            }
+            let after = self.usage().await;
 
-        let charge = (after.charged - before.charged) / count as f64;
-        let cost = (after.resident - before.resident) / count as f64;
-        println!("each is charged {charge:.0} bytes, and takes {cost:.0}");
-        assert!((cost..=2.0 * cost).contains(&charge));
+            let measured = (batches * count) as f64;
+            let charge = (after.charged - before.charged) / measured;
+            let cost = (after.resident - before.resident) / measured;
+            println!("each of {measured} is charged {charge:.0} bytes, and takes {cost:.0}");
+            if (cost..=2.0 * cost).contains(&charge) {
+                return;
+            }
+        }
+        panic!("the charge is not between the cost and twice that");
     }
 
     /// Opens a connection with `count` calls of a method. Each sends `body`, and stays open.
