@@ -56,7 +56,7 @@ pub struct Plan {
     /// the thresholds from this plan.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub beyond_raft: bool,
-    /// The run fuzzes one member without a network (`runner/store`). It ignores the actions.
+    /// The run fuzzes one member without a network (`runner/store`). It draws its own faults.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub fuzzes_store: bool,
 }
@@ -96,6 +96,12 @@ pub enum InvalidPlan {
     /// The clients would have no request to draw.
     #[error("at least one of the `weights` must be above 0")]
     NoRequests,
+    /// With 0 in this field, the run would never end, or would panic.
+    #[error("`{0}` must be above 0")]
+    Zero(&'static str),
+    /// The store fuzzer would ignore a part of the plan, or could not run it.
+    #[error("a plan with `fuzzes_store` must have {0}")]
+    UnfitForStore(&'static str),
     /// The survivor of the disaster is not one of the first members.
     #[error("`survivor` must be below `members`")]
     NoSurvivor,
@@ -412,6 +418,9 @@ impl Plan {
         plan.actions.sort_by_key(|action| action.at_ms);
 
         plan.validate_options()?;
+        if plan.fuzzes_store {
+            plan.validate_for_store()?;
+        }
         plan.validate_phase(plan.duration_ms, &plan.actions)?;
         if let Some(phase) = &plan.second_phase {
             plan.validate_phase(phase.duration_ms, &phase.actions)?;
@@ -446,6 +455,29 @@ impl Plan {
         }
         if self.disaster.is_some_and(|disaster| disaster.survivor >= options.members) {
             return Err(InvalidPlan::NoSurvivor);
+        }
+        if options.apply_step_keys == 0 {
+            return Err(InvalidPlan::Zero("apply_step_keys"));
+        }
+        if options.thresholds.lowered_per_mille > 0 && options.thresholds.spread == 0 {
+            return Err(InvalidPlan::Zero("spread"));
+        }
+        Ok(())
+    }
+
+    /// Rejects what the store fuzzer would silently ignore, or can't do.
+    fn validate_for_store(&self) -> Result<(), InvalidPlan> {
+        let rules = [
+            (self.all_actions().next().is_none(), "no actions"),
+            (self.options.members == 1, "one member"),
+            (!self.workload.users, "no users"),
+            (self.workload.operations > 0, "some `operations`"),
+            (self.duration_ms >= 100, "a `duration_ms` of at least 100"),
+        ];
+        for (holds, rule) in rules {
+            if !holds {
+                return Err(InvalidPlan::UnfitForStore(rule));
+            }
         }
         Ok(())
     }
@@ -550,6 +582,26 @@ mod tests {
         assert_eq!(refusal(|plan| plan.workload.weights = Weights::default()), NoRequests);
         assert_eq!(refusal(|plan| plan.actions = cut), NeverHealed(9));
         assert_eq!(refusal(|plan| plan.second_phase = Some(short_phase)), ActionTooLate(9));
+        assert_eq!(refusal(|plan| plan.options.apply_step_keys = 0), Zero("apply_step_keys"));
+    }
+
+    #[test]
+    fn the_store_fuzzer_refuses_a_plan_that_it_would_not_follow() {
+        fn read(edit: impl FnOnce(&mut Plan)) -> Result<Plan, InvalidPlan> {
+            let mut plan = Plan::store(7);
+            edit(&mut plan);
+            Plan::from_toml(&plan.to_toml())
+        }
+        let loss = vec![Action::at(9, Fault::Loss { per_mille: 10, for_ms: 1 })];
+
+        use InvalidPlan::{UnfitForStore, Zero};
+        assert_eq!(read(|_| {}), Ok(Plan::store(7)));
+        assert_eq!(read(|plan| plan.actions = loss), Err(UnfitForStore("no actions")));
+        assert_eq!(read(|plan| plan.options.members = 3), Err(UnfitForStore("one member")));
+        assert_eq!(read(|plan| plan.workload.users = true), Err(UnfitForStore("no users")));
+        assert!(matches!(read(|plan| plan.workload.operations = 0), Err(UnfitForStore(_))));
+        assert!(matches!(read(|plan| plan.duration_ms = 50), Err(UnfitForStore(_))));
+        assert_eq!(read(|plan| plan.options.thresholds.spread = 0), Err(Zero("spread")));
     }
 
     #[test]
