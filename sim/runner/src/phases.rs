@@ -237,11 +237,13 @@ async fn supervise(cluster: Cluster, mut stops: mpsc::UnboundedReceiver<Stop>) {
             continue;
         }
 
-        let names_vote_file = stop.reason.contains("/vote.");
-        if names_vote_file && log_damage::may_have_lost_identity(&cluster, member) {
-            event_log.line(format_args!("m{member} must be replaced"));
-            event_log.lock().members[member].out = true;
-            cluster.hold_down(member, /* power_cut */ false);
+        let names_damage = stop.reason.contains("this copy can't be trusted");
+        if names_damage && log_damage::may_have_lost_identity(&cluster, member) {
+            // It has promised nothing to anybody, so its operator may start it anew.
+            event_log.line(format_args!("m{member} gets an empty log"));
+            cluster.hold_down(member, /* power_cut */ true);
+            log_damage::remove_log(cluster.disk(member));
+            tokio::spawn(restart_later(cluster.clone(), stop, DOWN_MS));
             continue;
         }
 

@@ -45,18 +45,27 @@ fn written_files(disk: &SimDisk, dir: &Path, is_wanted: fn(&str) -> bool) -> Vec
     files
 }
 
+fn vote_files(disk: &SimDisk) -> Vec<WrittenFile> {
+    let dirs = [wal_dir(disk), Path::new(DATA_DIR).join("member")];
+    dirs.iter().flat_map(|dir| written_files(disk, dir, is_vote_file)).collect()
+}
+
 fn is_vote_file(path: &str) -> bool {
     path.ends_with("/vote.0") || path.ends_with("/vote.1")
 }
 
 /// Whether damage may have destroyed every record of who a member is, so that it must refuse to
-/// start. That takes a first start which was cut short after one vote file.
+/// start. That takes a first start which was cut short before it had both vote files.
 pub(crate) fn may_have_lost_identity(cluster: &Cluster, member: usize) -> bool {
-    let disk = cluster.disk(member);
     let has_run = cluster.event_log().lock().members[member].applied > 0;
-    let dirs = [wal_dir(disk), Path::new(DATA_DIR).join("member")];
-    let vote_files = dirs.iter().flat_map(|dir| written_files(disk, dir, is_vote_file));
-    cluster.is_log_corrupt(member) && !has_run && vote_files.count() == 1
+    cluster.is_log_corrupt(member) && !has_run && vote_files(cluster.disk(member)).len() < 2
+}
+
+/// Removes the segments of the log, and the vote files.
+pub(crate) fn remove_log(disk: &SimDisk) {
+    for file in segments(disk).into_iter().chain(vote_files(disk)) {
+        disk.vanish(&file.path);
+    }
 }
 
 /// Whether the damage between two images of a disk looks like a torn write: a sector of the last
@@ -129,12 +138,7 @@ pub(crate) fn damage_log(
 /// member's log as corrupt.
 fn draw_place_in_log(cluster: &Cluster, member: usize, rng: &mut SimRng) -> Option<Place> {
     let disk = cluster.disk(member);
-    let dirs = [wal_dir(disk), Path::new(DATA_DIR).join("member")];
-    let mut files = if rng.chance(150) {
-        dirs.iter().flat_map(|dir| written_files(disk, dir, is_vote_file)).collect()
-    } else {
-        segments(disk)
-    };
+    let mut files = if rng.chance(150) { vote_files(disk) } else { segments(disk) };
     if files.is_empty() {
         return None;
     }
