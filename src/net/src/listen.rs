@@ -17,9 +17,11 @@ pub trait Listen: Send + Sync {
 }
 
 /// The bytes of a connection.
-pub trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
+pub trait Socket: AsyncRead + AsyncWrite + Send + Unpin {
+    /// Makes closing the socket discard the output that it has not sent, and reset the connection.
+    /// It does nothing where no kernel would keep that output.
+    fn discard_output_on_close(&self) {}
+}
 
 /// A new connection, before its first byte is read. It may move to the runtime of another thread.
 pub struct Accepted {

@@ -68,7 +68,7 @@ pub use node::reconfig_check::MembershipOptions;
 pub use pacing::CheckpointOptions;
 pub use peer_service::PeerService;
 pub use server::{Server, peer_http_service, serve_peers};
-pub use settings::Limits;
+pub use settings::{Limits, MemoryLimit};
 pub use startup::statefulset::{Kubernetes, KubernetesError, StatefulSet, StatefulSetError};
 pub use startup::{server_config::ServerConfig, start_error::StartError};
 pub use transport::batch::{BatchReader, DamagedBatch};

@@ -6,6 +6,7 @@
 //! - [`greedy`]: the client that sends the floods.
 //! - [`keys`]: writes many keys, for `charges` and `memory`.
 //! - [`memory`]: responses and keys at the memory limit.
+//! - [`sockets`]: the buffers of the kernel, with clients that do not read.
 //! - [`target`]: the member that gets the floods.
 
 mod charges;
@@ -13,4 +14,5 @@ mod floods;
 mod greedy;
 mod keys;
 mod memory;
+mod sockets;
 mod target;

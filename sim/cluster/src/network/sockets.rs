@@ -344,6 +344,8 @@ impl AsyncRead for SimSocket {
     }
 }
 
+impl detcd_net::Socket for SimSocket {}
+
 impl AsyncWrite for SimSocket {
     /// Writes as many bytes as fit into the simulated socket buffer.
     fn poll_write(

@@ -23,7 +23,9 @@ use detcd_net::tls::monitor::{FileStatus, TlsFile};
 use detcd_net::tls::{self, Listener, SocketOptions, monitor};
 use detcd_proto::HttpService;
 use detcd_rpc::http::Threads;
-use detcd_server::{Dialer, Limits, Server, ServerConfig, StatefulSet, peer_http_service};
+use detcd_server::{
+    Dialer, Limits, MemoryLimit, Server, ServerConfig, StatefulSet, peer_http_service,
+};
 use detcd_state::auth::Signer;
 use futures::future::BoxFuture;
 use outputs::FLUSH;
@@ -164,8 +166,11 @@ impl Host for System {
             let clients =
                 [&config.listen_client_urls[..], &config.listen_client_http_urls].concat();
             let reuses_port = config.flags.socket_reuse_port;
-            let usual = SocketOptions { reuses_port, ..Default::default() };
-            let timed = SocketOptions { write_timeout: Some(config.raft_write_timeout), ..usual };
+            let common = SocketOptions { reuses_port, ..Default::default() };
+            let timed = SocketOptions { write_timeout: Some(config.raft_write_timeout), ..common };
+            // Under cgroups v2, the sockets of many clients count against the memory limit.
+            let limit = MemoryLimit::of(config);
+            let usual = SocketOptions { unsent_bytes_max: Some(limit.socket_bytes()), ..common };
             let peers = &config.listen_peer_urls;
             let probes = &config.listen_metrics_urls;
 

@@ -64,6 +64,8 @@ impl Platform for Portable {
         Ok(())
     }
 
+    fn limit_unsent(&self, _: BorrowedFd<'_>, _: usize) {}
+
     /// The memory of the machine.
     fn memory_limit_bytes(&self) -> Option<usize> {
         system_value(libc::_SC_PHYS_PAGES)?.checked_mul(system_value(libc::_SC_PAGESIZE)?)

@@ -74,7 +74,7 @@ fn dialing_options(config: &Config) -> SocketOptions {
     } else {
         None
     };
-    SocketOptions { reuses_port: false, write_timeout: Some(config.raft_write_timeout), local }
+    SocketOptions { write_timeout: Some(config.raft_write_timeout), local, ..Default::default() }
 }
 
 /// Validates the files that `Ports::open` would read, without generating any certificate.

@@ -27,6 +27,9 @@ pub struct SocketOptions {
     pub reuses_port: bool,
     /// A connection ends when sent data stays unacknowledged for this time (`TCP_USER_TIMEOUT`).
     pub write_timeout: Option<Duration>,
+    /// A write waits while this many bytes are still to be sent (`TCP_NOTSENT_LOWAT`). Unlike a
+    /// smaller socket buffer, it does not limit the bytes in flight to a distant client.
+    pub unsent_bytes_max: Option<usize>,
     /// The source address of outgoing connections, if the destination has the same IP family.
     pub local: Option<IpAddr>,
 }
@@ -35,10 +38,13 @@ impl SocketOptions {
     fn apply(self, socket: &socket2::Socket) -> io::Result<()> {
         socket.set_tcp_nodelay(true)?;
         socket.set_tcp_keepalive(&KEEPALIVE)?;
-        match self.write_timeout {
-            Some(timeout) => platform::current().set_write_timeout(socket.as_fd(), timeout),
-            None => Ok(()),
+        if let Some(timeout) = self.write_timeout {
+            platform::current().set_write_timeout(socket.as_fd(), timeout)?;
         }
+        if let Some(bytes) = self.unsent_bytes_max {
+            platform::current().limit_unsent(socket.as_fd(), bytes);
+        }
+        Ok(())
     }
 
     /// Listens on an address. Both `0.0.0.0` and `[::]` stand for all addresses of both families,
@@ -138,7 +144,13 @@ mod tests {
         let write_timeout = Some(Duration::from_secs(5));
         // Only Linux has more than one loopback address.
         let from = IpAddr::from([127, 0, 0, if cfg!(target_os = "linux") { 2 } else { 1 }]);
-        let options = SocketOptions { reuses_port: false, write_timeout, local: Some(from) };
+        let unsent_bytes_max = Some(20_000);
+        let options = SocketOptions {
+            reuses_port: false,
+            write_timeout,
+            unsent_bytes_max,
+            local: Some(from),
+        };
         let listener = options.listen(local()).unwrap();
         let dialed = options.connect(&route(listener.local_addr().unwrap())).await.unwrap();
         let Socket::Tcp(dialed) = dialed else { panic!("it has an address") };
@@ -149,6 +161,8 @@ mod tests {
             assert_eq!(socket.tcp_keepalive_time().unwrap(), Duration::from_secs(30));
             #[cfg(target_os = "linux")]
             assert_eq!(socket.tcp_user_timeout().unwrap(), write_timeout);
+            #[cfg(target_os = "linux")]
+            assert_eq!(socket.tcp_notsent_lowat().unwrap(), 20_000);
         }
     }
 

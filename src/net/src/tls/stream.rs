@@ -1,8 +1,11 @@
 //! A connection: over TCP or a socket in the file system, with TLS or without.
 
+use crate::listen;
+use socket2::SockRef;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsStream;
@@ -23,6 +26,24 @@ pub enum Stream {
     Plain(Socket),
     /// After a TLS handshake.
     Secure(Box<TlsStream<Socket>>),
+}
+
+impl listen::Socket for Socket {
+    fn discard_output_on_close(&self) {
+        if let Socket::Tcp(stream) = self {
+            // It fails only for a connection that has ended already.
+            drop(SockRef::from(stream).set_linger(Some(Duration::ZERO)));
+        }
+    }
+}
+
+impl listen::Socket for Stream {
+    fn discard_output_on_close(&self) {
+        match self {
+            Stream::Plain(socket) => socket.discard_output_on_close(),
+            Stream::Secure(stream) => stream.get_ref().0.discard_output_on_close(),
+        }
+    }
 }
 
 /// Evaluates `$call` on the value inside the enum `$name`, whichever variant it is.

@@ -142,12 +142,6 @@ impl ClientCalls {
             // The buffer of the output grows by doubling.
             permit.set(Charge::Buffered, unread_bytes + 2 * output_bytes);
         }
-        // While output is backed up, admission control blames a delay on the client.
-        if output_bytes > 0 {
-            permit.await_client();
-        } else {
-            permit.await_server();
-        }
 
         if unread == 0 {
             self.is_throttled = false;

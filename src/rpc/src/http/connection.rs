@@ -1,6 +1,7 @@
 //! Serves one connection from its first byte to its end.
 
 use crate::http::calls::{Client, ClientCalls};
+use crate::http::charged_socket::ChargedSocket;
 use crate::http::gateway::{self, paths::behind_prefix};
 use crate::http::listener::{HttpListener, Role, is_grpc};
 use crate::http::settings;
@@ -11,7 +12,7 @@ use detcd_net::{Accepted, Opened, Socket, SubjectNames};
 use detcd_proto::{Error, to_status};
 use detcd_server::Calls;
 use detcd_server::admission::charges::{
-    CALL_BYTES, CONNECTION_BYTES, HTTP1_CONNECTION_BYTES, TLS_BYTES,
+    self, CALL_BYTES, CONNECTION_BYTES, HTTP1_CONNECTION_BYTES, TLS_BYTES,
 };
 use detcd_server::admission::{Charge, ClientId, Permit};
 use detcd_server::audit::Address;
@@ -89,12 +90,16 @@ pub(crate) async fn serve(
         listener.acceptor.count_failure(from, "the client speaks TLS on a port without it");
     }
 
+    let is_http2 = first == PREFACE;
+    let full_bytes = charges::unsent_bytes(listener.settings.limits.memory(), is_secure, is_http2);
+    let stream = ChargedSocket::new(stream, permit.clone(), full_bytes);
+
     let heard = Signal::new(clock.now());
     let client =
         Arc::new(Client { listener, permit: permit.clone(), extensions, is_secure, heard });
     let ending = Ending { clock: &*clock, stopped };
 
-    if first == PREFACE {
+    if is_http2 {
         let admitted = tokio::select! {
             biased;
             admitted = client.listener.admit() => admitted,
@@ -246,7 +251,7 @@ impl AsyncRead for &OpenPage {
 
 /// Serves an HTTP/2 connection. Its I/O runs in a separate task, so that the timers here are not
 /// polled for each frame.
-async fn serve_http2(stream: Box<dyn Socket>, client: Arc<Client>, ending: &Ending<'_>) {
+async fn serve_http2(stream: ChargedSocket, client: Arc<Client>, ending: &Ending<'_>) {
     let session = Arc::new(Mutex::new(Session::new(settings::http2(&client.listener))));
     if matches!(client.listener.role, Role::Clients(..)) {
         lock(&session).limit_output(client.listener.settings.limits.memory().output_bytes());

@@ -7,6 +7,7 @@
 //! There is no router and no middleware, because every request would pay for them.
 
 mod calls;
+mod charged_socket;
 mod connection;
 mod deadline;
 mod gateway;

@@ -576,6 +576,6 @@ impl Budget {
 fn stalled_bytes(slot: &Slot) -> usize {
     // An HTTP/1 connection shares its progress flags with its call, so it looks stalled while that
     // call waits for memory. A connection therefore counts only if it buffers data.
-    let is_responsible = slot.kind == SlotKind::Call || slot.held.of(Charge::Buffered) > 0;
+    let is_responsible = slot.kind == SlotKind::Call || slot.held.buffer_bytes() > 0;
     if is_responsible && slot.stalled_secs >= PATIENCE_SECS { slot.held.bytes() } else { 0 }
 }

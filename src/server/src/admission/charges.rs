@@ -3,6 +3,7 @@
 //! `tests/cluster/starvation/charges.rs` measures them on a real process, and demands that each is
 //! between the real cost and twice that.
 
+use crate::settings::MemoryLimit;
 use detcd_state::mvcc::ResponseSize;
 
 /// An idle connection with HTTP/2.
@@ -20,6 +21,22 @@ pub const WATCHER_BYTES: usize = 800;
 /// A key of a response, beside its name and value: as a message, and while it becomes JSON.
 const KEY_BYTES: usize = 160;
 const JSON_KEY_BYTES: usize = 1 << 10;
+/// What one layer below a connection may hold for a client that does not read.
+const LAYER_BYTES: usize = 64 << 10;
+
+/// The memory of the output that waits below a connection while a write to it must wait.
+pub fn unsent_bytes(limit: MemoryLimit, is_secure: bool, is_http2: bool) -> usize {
+    // The kernel checks its bound only before it begins another packet, of up to 64 KiB.
+    let mut bytes = limit.socket_bytes() + LAYER_BYTES;
+    if is_secure {
+        bytes += LAYER_BYTES;
+    }
+    // Our HTTP/2 counts its own buffer, but the library for HTTP/1 does not.
+    if !is_http2 {
+        bytes += LAYER_BYTES;
+    }
+    bytes
+}
 
 /// The most memory that a response takes on its way to the socket.
 #[inline]

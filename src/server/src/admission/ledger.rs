@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 /// The position of a slot in the ledger. It is used again after the slot is closed.
 pub(super) type SlotId = usize;
 
-/// What is counted. The first three are bytes of the one budget.
+/// What is counted. The first four are bytes of the one budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Charge {
     /// The connection or the call itself, with its watchers. It may stay for ever.
@@ -18,6 +18,8 @@ pub enum Charge {
     Data,
     /// Bytes that are counted only after they are in memory, such as input that no call has read.
     Buffered,
+    /// The output in the socket of a connection whose client does not keep up.
+    Unsent,
     /// The number of connections to the client port.
     Connections,
     /// The number of watchers.
@@ -26,7 +28,7 @@ pub enum Charge {
 
 /// An amount of each `Charge`.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Held([usize; 5]);
+pub(super) struct Held([usize; 6]);
 
 impl Held {
     pub(super) fn of(&self, charge: Charge) -> usize {
@@ -34,7 +36,12 @@ impl Held {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.of(Charge::Fixed) + self.of(Charge::Data) + self.of(Charge::Buffered)
+        self.of(Charge::Fixed) + self.of(Charge::Data) + self.buffer_bytes()
+    }
+
+    /// The bytes that were counted only after they were in memory.
+    pub(super) fn buffer_bytes(&self) -> usize {
+        self.of(Charge::Buffered) + self.of(Charge::Unsent)
     }
 
     /// Updates this sum after one of its terms has changed from `before` to `after`.

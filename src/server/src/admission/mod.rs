@@ -254,7 +254,7 @@ impl AdmissionState {
         let held = ledger.totals.proven;
         for (pool, bytes) in [
             ("calls", held.of(Charge::Fixed)),
-            ("data", held.of(Charge::Data) + held.of(Charge::Buffered)),
+            ("data", held.of(Charge::Data) + held.buffer_bytes()),
             ("strangers", ledger.totals.unauthenticated.bytes()),
         ] {
             metrics.admitted_bytes.with_label_values(&[pool]).set(to_gauge(bytes));

@@ -308,6 +308,12 @@ impl Cuttable {
     }
 }
 
+impl Socket for Cuttable {
+    fn discard_output_on_close(&self) {
+        self.socket.discard_output_on_close();
+    }
+}
+
 impl AsyncRead for Cuttable {
     fn poll_read(
         self: Pin<&mut Self>,

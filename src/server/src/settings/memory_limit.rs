@@ -9,6 +9,7 @@
 //! The keys may take only half of the usable memory. Deleting them first adds a tombstone for each,
 //! and a member that receives a snapshot holds two states for a moment.
 
+use detcd_config::settings::Config;
 use std::fmt;
 
 const MIB: usize = 1 << 20;
@@ -20,6 +21,11 @@ const PROGRAM_BYTES: usize = 16 * MIB;
 pub struct MemoryLimit(pub(crate) usize);
 
 impl MemoryLimit {
+    /// The limit in these settings, or 4 GiB if neither they nor the system name one.
+    pub fn of(config: &Config) -> MemoryLimit {
+        MemoryLimit(config.memory_limit_bytes.unwrap_or(4 << 30))
+    }
+
     /// The size of each cache: of blocks, of values, and of entries for slow followers. A
     /// checkpoint is due after as many bytes of entries.
     pub(crate) fn cache_bytes(self) -> usize {
@@ -40,6 +46,13 @@ impl MemoryLimit {
     /// The most bytes buffered for the socket of one client. There may be a thousand clients.
     pub fn output_bytes(self) -> usize {
         self.0 / 4096
+    }
+
+    /// The most bytes that the kernel takes for one client before it can send them: 16 KiB with a
+    /// limit of 256 MiB. Where memory allows more, the link stays busy while the member does other
+    /// work.
+    pub fn socket_bytes(self) -> usize {
+        (self.output_bytes() / 4).clamp(16 << 10, MIB)
     }
 
     /// The memory that is left for the store and for clients.

@@ -2,7 +2,8 @@
 
 mod memory_limit;
 
-pub(crate) use memory_limit::{KeysDoNotFit, MemoryLimit};
+pub(crate) use memory_limit::KeysDoNotFit;
+pub use memory_limit::MemoryLimit;
 
 use detcd_config::flags::Flags;
 use detcd_config::settings::{Automation, Config};
@@ -97,7 +98,7 @@ impl Default for Limits {
 impl Limits {
     /// The limits of a member that is started with `config`.
     pub(crate) fn new(config: &Config) -> Limits {
-        let memory_bytes = config.memory_limit_bytes.unwrap_or(4 << 30);
+        let memory_bytes = MemoryLimit::of(config).0;
         Limits {
             max_compared_keys: 100_000,
             max_request_bytes: config.max_request_bytes,

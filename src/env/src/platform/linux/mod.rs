@@ -108,17 +108,12 @@ impl Platform for Linux {
     fn set_write_timeout(&self, socket: BorrowedFd<'_>, timeout: Duration) -> io::Result<()> {
         // The kernel takes 31 bits of milliseconds.
         let timeout_ms = c_int::try_from(timeout.as_millis()).unwrap_or(c_int::MAX);
-        // SAFETY: the descriptor is open, and the pointer is valid for the length beside it.
-        let code = unsafe {
-            libc::setsockopt(
-                socket.as_raw_fd(),
-                libc::IPPROTO_TCP,
-                libc::TCP_USER_TIMEOUT,
-                (&raw const timeout_ms).cast(),
-                size_of::<c_int>() as libc::socklen_t,
-            )
-        };
-        if code == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+        set_tcp_option(socket, libc::TCP_USER_TIMEOUT, timeout_ms)
+    }
+
+    fn limit_unsent(&self, socket: BorrowedFd<'_>, bytes: usize) {
+        let bytes = c_int::try_from(bytes).unwrap_or(c_int::MAX);
+        drop(set_tcp_option(socket, libc::TCP_NOTSENT_LOWAT, bytes));
     }
 
     fn memory_limit_bytes(&self) -> Option<usize> {
@@ -179,4 +174,14 @@ fn overwrite_in_place(file: &File) {
             libc::ioctl(file.as_raw_fd(), libc::FS_IOC_SETFLAGS, &flags);
         }
     }
+}
+
+/// Sets an option of tcp(7) that takes an integer.
+fn set_tcp_option(socket: BorrowedFd<'_>, option: c_int, value: c_int) -> io::Result<()> {
+    let pointer = (&raw const value).cast();
+    let length = size_of::<c_int>() as libc::socklen_t;
+    // SAFETY: the descriptor is open, and the pointer is valid for the length beside it.
+    let code =
+        unsafe { libc::setsockopt(socket.as_raw_fd(), libc::IPPROTO_TCP, option, pointer, length) };
+    if code == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
