@@ -21,6 +21,9 @@ pub trait Socket: AsyncRead + AsyncWrite + Send + Unpin {
     /// Makes closing the socket discard the output that it has not sent, and reset the connection.
     /// It does nothing where no kernel would keep that output.
     fn discard_output_on_close(&self) {}
+
+    /// Lets the kernel take as much output as its buffer holds, whatever bound the port has set.
+    fn lift_output_limit(&self) {}
 }
 
 /// A new connection, before its first byte is read. It may move to the runtime of another thread.

@@ -47,14 +47,13 @@ impl Queues {
     }
 }
 
-/// Starts a JSON watch of the key `k`, and reads no more than its status.
-async fn stalled_watcher(url: &str) -> TcpStream {
-    let body = r#"{"create_request":{"key":"aw=="}}"#;
+/// Sends a JSON call on a new connection, and reads no more than the status of its response.
+async fn begin_call(url: &str, path: &str, body: &str) -> TcpStream {
     let length = body.len();
     let request =
-        format!("POST /v3/watch HTTP/1.1\r\nhost: x\r\ncontent-length: {length}\r\n\r\n{body}");
+        format!("POST /v3/{path} HTTP/1.1\r\nhost: x\r\ncontent-length: {length}\r\n\r\n{body}");
 
-    // With a small buffer on this side, fewer events fill that of the member.
+    // With a small buffer on this side, less output fills that of the member.
     let socket = TcpSocket::new_v4().expect("a descriptor is free");
     socket.set_recv_buffer_size(8 << 10).expect("any size is allowed");
     let address = url.trim_start_matches("http://").parse().expect("an address");
@@ -63,18 +62,28 @@ async fn stalled_watcher(url: &str) -> TcpStream {
 
     let mut status = [0; 12];
     stream.read_exact(&mut status).await.expect("it responds");
-    assert_eq!(&status, b"HTTP/1.1 200");
+    assert_eq!(String::from_utf8_lossy(&status), "HTTP/1.1 200");
     stream
+}
+
+/// Starts a member with little memory, and returns it with its URL.
+fn start() -> (Cluster, String) {
+    detcd_env::descriptors::raise_limit().expect("this process needs more");
+    let limit = format!("--memory-limit-bytes={LIMIT_BYTES}");
+    let cluster = Cluster::start(&binary(), 1, &[&limit]).expect("it starts");
+    let url = cluster.endpoints().remove(0);
+    (cluster, url)
+}
+
+/// Starts a JSON watch of the key `k` that is never read.
+async fn stalled_watcher(url: &str) -> TcpStream {
+    begin_call(url, "watch", r#"{"create_request":{"key":"aw=="}}"#).await
 }
 
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc/net/tcp")]
 async fn stalled_watchers_are_evicted_and_leave_nothing_in_the_kernel() {
-    detcd_env::descriptors::raise_limit().expect("this process needs more");
-    let limit = format!("--memory-limit-bytes={LIMIT_BYTES}");
-    let cluster = Cluster::start(&binary(), 1, &[&limit]).expect("it starts");
-    let url = cluster.endpoints().remove(0);
-
+    let (_cluster, url) = start();
     let mut watchers = Vec::new();
     for _ in 0..WATCHERS {
         watchers.push(stalled_watcher(&url).await);
@@ -95,4 +104,40 @@ async fn stalled_watchers_are_evicted_and_leave_nothing_in_the_kernel() {
 
     let closed = Queues::of(&url).closed;
     assert!(closed < 1 << 20, "closed sockets hold {closed} bytes");
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: a bound on unsent bytes")]
+async fn stalled_watchers_make_room_for_the_first_call_of_a_new_connection() {
+    let (_cluster, url) = start();
+
+    // With full buffers, they take more than 70 % of the budget, but not all of it.
+    let mut watchers = Vec::new();
+    for _ in 0..165 {
+        watchers.push(stalled_watcher(&url).await);
+    }
+    let budget = metric(&url, "detcd_client_budget_bytes").await;
+    eventually_async(LONG_TIMEOUT, "memory is scarce", async || {
+        put(&url, "k", &"v".repeat(6000)).await.expect("a short put is served");
+        metric(&url, "detcd_admitted_bytes").await > 0.8 * budget
+    })
+    .await;
+
+    let long_put = format!(r#"{{"key":"bA==","value":"{}"}}"#, "A".repeat(28_000));
+    begin_call(&url, "kv/put", &long_put).await;
+}
+
+#[tokio::test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: socket buffers that grow")]
+async fn a_slow_client_gets_its_whole_response_after_the_member_has_stopped() {
+    let (mut cluster, url) = start();
+    put(&url, "k", &"v".repeat(240_000)).await.expect("a put");
+    let mut slow_client = begin_call(&url, "kv/range", r#"{"key":"aw=="}"#).await;
+
+    cluster.terminate(0).expect("it runs");
+    assert!(cluster.wait_exit(0, LONG_TIMEOUT).expect("it was started").is_some());
+
+    let mut rest = String::new();
+    slow_client.read_to_string(&mut rest).await.expect("the connection is not reset");
+    assert!(rest.contains(r#""count":"1"}"#), "it ends after {} bytes", rest.len());
 }

@@ -167,19 +167,24 @@ impl Host for System {
                 [&config.listen_client_urls[..], &config.listen_client_http_urls].concat();
             let reuses_port = config.flags.socket_reuse_port;
             let common = SocketOptions { reuses_port, ..Default::default() };
-            let timed = SocketOptions { write_timeout: Some(config.raft_write_timeout), ..common };
+            let write_timeout = Some(config.raft_write_timeout);
+            let for_peers = SocketOptions { write_timeout, ..common };
             // Under cgroups v2, the sockets of many clients count against the memory limit.
-            let limit = MemoryLimit::of(config);
-            let usual = SocketOptions { unsent_bytes_max: Some(limit.socket_bytes()), ..common };
+            let unsent_bytes_max = Some(MemoryLimit::of(config).socket_bytes());
+            let for_clients = SocketOptions { unsent_bytes_max, ..common };
             let peers = &config.listen_peer_urls;
             let probes = &config.listen_metrics_urls;
 
             Ok(Ports {
                 descriptors: raise_limit(),
-                peers: boxed(Listener::bind_all(peers, peer_tls, timed, "members").await?),
-                clients: boxed(Listener::bind_all(&clients, client_tls, usual, "clients").await?),
-                probes: boxed(Listener::bind_all(probes, client_tls, usual, "metrics").await?),
-                front: open_front(config, client_tls, usual).await?,
+                peers: boxed(Listener::bind_all(peers, peer_tls, for_peers, "members").await?),
+                clients: boxed(
+                    Listener::bind_all(&clients, client_tls, for_clients, "clients").await?,
+                ),
+                probes: boxed(
+                    Listener::bind_all(probes, client_tls, for_clients, "metrics").await?,
+                ),
+                front: open_front(config, client_tls, for_clients).await?,
                 dialer: Dialer::new(tls.dialer, Resolver::default()),
                 observes_process: true,
             })

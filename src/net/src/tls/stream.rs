@@ -1,8 +1,10 @@
 //! A connection: over TCP or a socket in the file system, with TLS or without.
 
 use crate::listen;
+use detcd_env::platform;
 use socket2::SockRef;
 use std::io::{self, IoSlice};
+use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -35,14 +37,30 @@ impl listen::Socket for Socket {
             drop(SockRef::from(stream).set_linger(Some(Duration::ZERO)));
         }
     }
+
+    fn lift_output_limit(&self) {
+        if let Socket::Tcp(stream) = self {
+            platform::current().limit_unsent(stream.as_fd(), usize::MAX);
+        }
+    }
+}
+
+impl Stream {
+    fn socket(&self) -> &Socket {
+        match self {
+            Stream::Plain(socket) => socket,
+            Stream::Secure(stream) => stream.get_ref().0,
+        }
+    }
 }
 
 impl listen::Socket for Stream {
     fn discard_output_on_close(&self) {
-        match self {
-            Stream::Plain(socket) => socket.discard_output_on_close(),
-            Stream::Secure(stream) => stream.get_ref().0.discard_output_on_close(),
-        }
+        self.socket().discard_output_on_close();
+    }
+
+    fn lift_output_limit(&self) {
+        self.socket().lift_output_limit();
     }
 }
 

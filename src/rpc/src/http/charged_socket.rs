@@ -7,6 +7,7 @@
 
 use detcd_net::Socket;
 use detcd_server::admission::{Charge, Permit};
+use futures::future::BoxFuture;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -20,33 +21,44 @@ pub(super) struct ChargedSocket {
     /// The memory that the buffers take when they are full.
     full_bytes: usize,
     is_full: bool,
+    /// Completes when the member begins to stop; `None` once a write has noticed that.
+    stopping: Option<BoxFuture<'static, ()>>,
 }
 
 impl ChargedSocket {
-    pub(super) fn new(socket: Box<dyn Socket>, permit: Permit, full_bytes: usize) -> ChargedSocket {
-        ChargedSocket { socket, permit, full_bytes, is_full: false }
+    pub(super) fn new(
+        socket: Box<dyn Socket>,
+        permit: Permit,
+        full_bytes: usize,
+        stopping: BoxFuture<'static, ()>,
+    ) -> ChargedSocket {
+        ChargedSocket { socket, permit, full_bytes, is_full: false, stopping: Some(stopping) }
     }
 
-    /// Passes on the result of a write or a flush. If that must wait, the client is to blame.
-    fn charge_if_pending<T>(&mut self, polled: Poll<T>) -> Poll<T> {
-        if polled.is_ready() {
-            return polled;
-        }
-
+    /// Records that a write or a flush must wait for the client.
+    fn wait_for_client(&mut self, cx: &mut Context<'_>) {
         self.permit.await_client();
         if !self.is_full {
             self.is_full = true;
             self.permit.set(Charge::Unsent, self.full_bytes);
         }
-        Poll::Pending
+
+        // A member that stops hands the rest of a response to the kernel, which goes on sending it
+        // to a slow client after the process has ended.
+        if let Some(stopping) = &mut self.stopping
+            && stopping.as_mut().poll(cx).is_ready()
+        {
+            self.stopping = None;
+            self.socket.lift_output_limit();
+        }
     }
 }
 
 impl Drop for ChargedSocket {
-    /// The kernel would go on offering a closed socket's output for minutes, so an eviction would
-    /// not free that memory. The rest of the output is lost in any case.
+    /// The kernel would go on offering a stalled client its output for minutes, so an eviction
+    /// would not free that memory.
     fn drop(&mut self) {
-        if self.is_full {
+        if self.is_full && self.stopping.is_some() {
             self.socket.discard_output_on_close();
         }
     }
@@ -69,7 +81,10 @@ impl AsyncWrite for ChargedSocket {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.socket).poll_write(cx, bytes);
-        self.charge_if_pending(polled)
+        if polled.is_pending() {
+            self.wait_for_client(cx);
+        }
+        polled
     }
 
     fn poll_write_vectored(
@@ -78,7 +93,10 @@ impl AsyncWrite for ChargedSocket {
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.socket).poll_write_vectored(cx, parts);
-        self.charge_if_pending(polled)
+        if polled.is_pending() {
+            self.wait_for_client(cx);
+        }
+        polled
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -87,12 +105,14 @@ impl AsyncWrite for ChargedSocket {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let polled = Pin::new(&mut self.socket).poll_flush(cx);
-        if polled.is_ready() && self.is_full {
+        if polled.is_pending() {
+            self.wait_for_client(cx);
+        } else if self.is_full {
             self.is_full = false;
             self.permit.set(Charge::Unsent, 0);
             self.permit.await_server();
         }
-        self.charge_if_pending(polled)
+        polled
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -10,12 +10,12 @@ use detcd_env::{Clock, Signal};
 use detcd_net::http2::{Driver, PREFACE, Session, lock};
 use detcd_net::{Accepted, Opened, Socket, SubjectNames};
 use detcd_proto::{Error, to_status};
-use detcd_server::Calls;
 use detcd_server::admission::charges::{
     self, CALL_BYTES, CONNECTION_BYTES, HTTP1_CONNECTION_BYTES, TLS_BYTES,
 };
 use detcd_server::admission::{Charge, ClientId, Permit};
 use detcd_server::audit::Address;
+use detcd_server::{Calls, MemberState};
 use detcd_state::auth::CertificateName;
 use futures::task::AtomicWaker;
 use hyper::body::Incoming;
@@ -92,7 +92,8 @@ pub(crate) async fn serve(
 
     let is_http2 = first == PREFACE;
     let full_bytes = charges::unsent_bytes(listener.settings.limits.memory(), is_secure, is_http2);
-    let stream = ChargedSocket::new(stream, permit.clone(), full_bytes);
+    let stopping = Box::pin(until_stopping(listener.clone(), stopped.clone()));
+    let stream = ChargedSocket::new(stream, permit.clone(), full_bytes, stopping);
 
     let heard = Signal::new(clock.now());
     let client =
@@ -337,6 +338,15 @@ impl Ending<'_> {
         if was_asked() {
             pending().await
         }
+    }
+}
+
+/// Completes when the member begins to stop, or closes this port for another reason.
+async fn until_stopping(listener: Arc<HttpListener>, stopped: Arc<Signal<bool>>) {
+    tokio::select! {
+        biased;
+        _ = listener.lifecycle.await_state(|state| state == MemberState::Stopping) => {}
+        () = until_stopped(&stopped) => {}
     }
 }
 

@@ -459,6 +459,13 @@ impl Budget {
                     slot.flow.client.is_unauthenticated() && slot.held.of(Charge::Data) > 0;
                 if is_in_the_way { stalled_bytes(slot) } else { 0 }
             });
+
+            // The first call of each connection counts as unauthenticated. It may not end the calls
+            // of others, but a socket that nobody reads must not keep out all new clients.
+            let wanted = self.excess(self.bytes / 10, Level::Plentiful);
+            self.evict_largest(wanted, 0, |slot| {
+                if slot.held.of(Charge::Unsent) > 0 { stalled_bytes(slot) } else { 0 }
+            });
         }
 
         let proven = self.waiting.keys().filter(|place| !place.is_unauthenticated);

@@ -312,6 +312,10 @@ impl Socket for Cuttable {
     fn discard_output_on_close(&self) {
         self.socket.discard_output_on_close();
     }
+
+    fn lift_output_limit(&self) {
+        self.socket.lift_output_limit();
+    }
 }
 
 impl AsyncRead for Cuttable {
