@@ -27,12 +27,17 @@ pub(super) fn size(usual: usize, full: usize) -> usize {
     if std::env::var_os("DETCD_FLOOD").is_some() { full } else { usual }
 }
 
-/// Opens a TCP connection from the address of the greedy client.
-pub(super) async fn connect(url: &str) -> TcpStream {
+/// A TCP socket with the address of the greedy client.
+pub(super) fn socket() -> TcpSocket {
     let socket = TcpSocket::new_v4().expect("a descriptor is free");
     socket.bind(SocketAddr::new(ADDRESS, 0)).expect("all of 127/8 is loopback");
+    socket
+}
+
+/// Opens a TCP connection from the address of the greedy client.
+pub(super) async fn connect(url: &str) -> TcpStream {
     let address = url.rsplit('/').next().and_then(|address| address.parse().ok());
-    socket.connect(address.expect("an address")).await.expect("it listens")
+    socket().connect(address.expect("an address")).await.expect("it listens")
 }
 
 /// A gRPC channel from the address of the greedy client.

@@ -1,13 +1,14 @@
 //! Tests that clients which stop reading can't fill the kernel's socket buffers. Under cgroups v2,
 //! those count against the memory limit. `tests/compat/vm` tries such a limit itself.
 
+use super::greedy;
 use crate::binary;
 use crate::support::client::put;
 use crate::support::metrics::metric;
 use crate::support::timeouts::LONG_TIMEOUT;
 use harness::{Cluster, eventually_async};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::net::TcpStream;
 
 const LIMIT_BYTES: usize = 64 << 20;
 /// While they are idle, they fit into the limit. With full buffers they would not.
@@ -54,7 +55,7 @@ async fn begin_call(url: &str, path: &str, body: &str) -> TcpStream {
         format!("POST /v3/{path} HTTP/1.1\r\nhost: x\r\ncontent-length: {length}\r\n\r\n{body}");
 
     // With a small buffer on this side, less output fills that of the member.
-    let socket = TcpSocket::new_v4().expect("a descriptor is free");
+    let socket = greedy::socket();
     socket.set_recv_buffer_size(8 << 10).expect("any size is allowed");
     let address = url.trim_start_matches("http://").parse().expect("an address");
     let mut stream = socket.connect(address).await.expect("it listens");
