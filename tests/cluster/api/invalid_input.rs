@@ -5,7 +5,7 @@ use crate::binary;
 use crate::support::client::{bounded, channel, get_request, host, kv};
 use crate::support::client::{op, put, put_request, status, wait_writable};
 use detcd_proto::etcdserverpb as pb;
-use harness::{Cluster, Member};
+use harness::{Cluster, Member, eventually_async};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
@@ -76,7 +76,10 @@ async fn a_member_of_another_cluster_is_not_heard() {
     let mut foreign = Cluster::prepare(&binary(), 2, &[]).expect("another cluster is prepared");
     foreign.members[1].peer_url.clone_from(&ours.members[0].peer_url);
     foreign.spawn(0).expect("the other cluster starts");
-    tokio::time::sleep(Duration::from_secs(4)).await;
+    eventually_async(TIMEOUT, "the other member is refused", async || {
+        foreign.log(0).expect("its log").contains("cluster ID mismatch")
+    })
+    .await;
 
     put(&url, "key", "again").await.expect("a put beside the other cluster");
     assert_eq!(status(&url).await.expect("a status").raft_term, term, "a foreign vote request");

@@ -121,6 +121,14 @@ fn request_metrics(stream: &mut TcpStream, id: u8) {
 async fn pages_of_metrics_that_nobody_reads_come_to_share_their_text() {
     let (mut cluster, _) = prepare_script(r#"exec "$@""#);
     let url = start_script(&mut cluster).await;
+
+    // The count of these requests grows with each new text.
+    let checks = || {
+        http::get(&url, "/health");
+        metric_value(&http::get(&url, "/metrics").body, "etcd_server_health_success")
+    };
+    assert!(checks() < checks(), "without waiting pages, each text is new");
+
     let mut stream = TcpStream::connect(&url["http://".len()..]).expect("a listener");
     stream.set_read_timeout(Some(TIMEOUT)).expect("a socket");
 
@@ -131,11 +139,6 @@ async fn pages_of_metrics_that_nobody_reads_come_to_share_their_text() {
         request_metrics(&mut stream, id);
     }
 
-    // The count of these requests would move in a new text.
-    let checks = || {
-        http::get(&url, "/health");
-        metric_value(&http::get(&url, "/metrics").body, "etcd_server_health_success")
-    };
     eventually(WAIT, "a text is shared", || checks() == checks());
 
     serves_and_stops(&mut cluster, &url).await;

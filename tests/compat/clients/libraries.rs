@@ -20,7 +20,7 @@ const SUCCESS: &str = "ended with Some(0)\n";
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(90);
 const PYTHON_CLIENT: &str = "tests/compat/python/client.py";
 
-/// The clients in `python/` print the same on both servers.
+/// The clients in `python/` succeed, and print the same on both servers.
 pub(crate) fn python() -> Result<()> {
     let python = settings::tool("DETCD_PYTHON")?;
     on_both_servers(|cluster| run_parts(&python, &[PYTHON_CLIENT], cluster))?;
@@ -35,10 +35,6 @@ pub(crate) fn binary() -> Result<()> {
     let client = settings::tool("DETCD_CLIENT")?;
     on_both_servers(|cluster| {
         let mut outputs = run_parts(&client, &[], cluster)?;
-        for Printed { name, text } in &outputs {
-            assert!(text.ends_with(SUCCESS), "{name}: {text}");
-        }
-
         if let Some(text) = held_lock::run(&client, cluster)? {
             outputs.push(Printed { name: "held", text });
         }
@@ -47,7 +43,8 @@ pub(crate) fn binary() -> Result<()> {
     Ok(())
 }
 
-/// Runs each part that the program has. `arguments` come before the name of the part.
+/// Runs each part that the program has, and fails if one does. `arguments` come before the name of
+/// the part.
 fn run_parts(program: &Path, arguments: &[&str], cluster: &Cluster) -> Result<Vec<Printed>> {
     let endpoints = cluster.endpoints().join(",");
 
@@ -56,6 +53,7 @@ fn run_parts(program: &Path, arguments: &[&str], cluster: &Cluster) -> Result<Ve
         let mut command = Command::new(program);
         command.args(arguments).args([name, &endpoints]);
         if let Some(text) = run_part(&mut command)? {
+            ensure!(text.ends_with(SUCCESS), "{name}: {text}");
             outputs.push(Printed { name, text });
         }
     }
