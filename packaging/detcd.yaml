@@ -3,7 +3,7 @@ name: default
 data-dir: /var/lib/detcd/default.etcd
 
 # Only clients on this machine can reach this member. Before you open it to others, protect it
-# with certificates (reference/tls.md), and say who may do what (reference/users.md).
+# with certificates (tls.md), and say who may do what (users.md).
 listen-client-urls: http://localhost:2379
 advertise-client-urls: http://localhost:2379
 listen-peer-urls: http://localhost:2380
