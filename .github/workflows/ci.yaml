@@ -59,6 +59,7 @@ jobs:
           apt-get update && apt-get install -y
           buildah default-jdk-headless iproute2 maven musl-tools npm python3-venv strace systemd
           gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user
+          debootstrap e2fsprogs kmod nbdkit qemu-system-x86 xfsprogs
       - run: cargo xtask nightly
   # Makes the arm64 files of a release, and runs members from their image.
   release-arm64:

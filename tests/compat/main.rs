@@ -12,6 +12,7 @@
 //! | `http2` | foreign implementations of HTTP/2 |
 //! | `manual` | the commands and the pictures of the manual |
 //! | `operations` | migration, upgrade and monitoring |
+//! | `vm` | the package, cgroups v2 and power cuts, in virtual machines |
 //!
 //! `common` has what they share. The other folders hold the programs that they run.
 //!
@@ -29,7 +30,8 @@
 //! | `DETCD_SEED`, `DETCD_REQUESTS` | the random requests |
 //! | `DETCD_VERBOSE=true` | print each fuzzed request, and the outputs of clients |
 //!
-//! `differential`, `fleets`, `fuzzed`, `partitions` and `sick_member` have variables of their own.
+//! `differential`, `fleets`, `fuzzed`, `partitions`, `sick_member` and `vm` have variables of
+//! their own.
 
 mod clients;
 mod command_line;
@@ -41,6 +43,7 @@ mod fuzzed;
 mod http2;
 mod manual;
 mod operations;
+mod vm;
 
 use anyhow::Result;
 use command_line::cases;
@@ -98,6 +101,11 @@ fn single_trials() -> Vec<Trial> {
         trial_without_tools("proxies::grpc-proxy", || clients::proxies::check("grpc-proxy")),
         trial_without_tools("sick_member", sick_member::run),
         trial("upgrade::rolling", operations::upgrade::run),
+        trial_without_tools("vm::debian::install", vm::package::from_install_to_purge),
+        trial_without_tools("vm::debian::stalled_clients", vm::stalled_clients::run),
+        trial_without_tools("vm::debian::upgrade", vm::package::upgrade_and_back),
+        trial_without_tools("vm::power_cuts::with_syncs", vm::power_cuts::with_syncs),
+        trial_without_tools("vm::power_cuts::without_syncs", vm::power_cuts::without_syncs),
     ]
 }
 

@@ -2,13 +2,14 @@
 
 mod coverage;
 mod cross;
+mod last_release;
 mod manual;
-mod package;
 mod published;
 mod release;
 mod runner;
 mod stages;
 mod tools;
+mod vm;
 
 use release::Release;
 use runner::Stage;
@@ -60,7 +61,6 @@ fn run(arguments: &[&str]) -> Result<ExitCode> {
             (stage.run)(&sh)?;
         }
         [published::CHILD] => published::in_namespaces(&sh)?,
-        [package::CHILD] => package::in_namespaces(&sh)?,
         _ => return Err(format!("the commands are\n{USAGE}").into()),
     }
     Ok(ExitCode::SUCCESS)

@@ -3,13 +3,15 @@
 //! The workflow runs it on an amd64 and on an arm64 machine, and joins their files.
 
 use crate::Result;
-use crate::tools::{cargo_install, require, require_binaries};
+use crate::tools::{cargo_deb, require, require_binaries};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::{env, os};
 use xshell::{Cmd, Shell, cmd};
 
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
+/// The profile of cargo for a real release.
+pub(crate) const PROFILE: &str = "dist";
 pub(crate) const BINARIES: [&str; 3] = ["detcd", "detcdctl", "detcdutl"];
 pub(crate) const CHART: &str = "packaging/helm/detcd";
 /// The public CAs of this machine, which the image gets too. An archive in S3 needs them.
@@ -43,10 +45,44 @@ pub(crate) fn buildah<'a>(sh: &'a Shell, dir: &Path) -> Cmd<'a> {
     cmd!(sh, "buildah --root {dir}/images --runroot {dir}/run --storage-driver vfs")
 }
 
+/// The target of the static binaries.
+fn target() -> String {
+    format!("{}-unknown-linux-musl", env::consts::ARCH)
+}
+
+/// Builds the static binaries, which keep the names of functions for backtraces. Returns their
+/// directory.
+pub(crate) fn build(sh: &Shell, profile: &str) -> Result<PathBuf> {
+    let target = target();
+    require_binaries(&["musl-gcc"]);
+    require(cmd!(sh, "rustup target add {target}"));
+
+    let mut build = cmd!(sh, "cargo build --locked --profile {profile} --target {target}");
+    // Otherwise they name the commit at which they were last compiled.
+    if profile == PROFILE {
+        let head = cmd!(sh, "git rev-parse HEAD").read()?;
+        build = build.env("DETCD_COMMIT", &head[..8]);
+    }
+
+    let setting = |text| format!("--config=profile.{profile}.{text}");
+    let settings = ["debug=false", "strip='debuginfo'", "incremental=false"].map(setting);
+    build.args(settings).args(PACKAGES).arg("--target-dir=target").run()?;
+
+    let dir = if profile == "dev" { "debug" } else { profile };
+    Ok(sh.current_dir().join("target").join(target).join(dir))
+}
+
+/// Makes the Debian package of the binaries that `build` has made.
+pub(crate) fn package(sh: &Shell, profile: &str, file: &Path) -> Result {
+    cargo_deb(sh);
+    let pack = cmd!(sh, "cargo deb --package detcd --no-build --no-strip --profile {profile}");
+    Ok(pack.args(["--target", &target(), "--deb-version", VERSION, "--output"]).arg(file).run()?)
+}
+
 impl<'a> Release<'a> {
     pub(crate) fn parse(sh: &Shell, arguments: &[&'a str]) -> Result<Release<'a>> {
         let out = sh.current_dir().join("target/publish");
-        let mut release = Release { profile: "dist", image: "detcd", out };
+        let mut release = Release { profile: PROFILE, image: "detcd", out };
         for pair in arguments.chunks(2) {
             match *pair {
                 ["--profile", profile] => release.profile = profile,
@@ -58,32 +94,25 @@ impl<'a> Release<'a> {
     }
 
     pub(crate) fn make(&self, sh: &Shell) -> Result {
-        if self.profile == "dist" && !cmd!(sh, "git status --porcelain").read()?.is_empty() {
+        if self.profile == PROFILE && !cmd!(sh, "git status --porcelain").read()?.is_empty() {
             return Err("a version names one program: commit your changes first".into());
         }
 
-        require_binaries(&["musl-gcc", "buildah"]);
+        require_binaries(&["buildah"]);
         require(cmd!(sh, "helm version --short"));
-        cargo_install(sh, "cargo-deb@3.8.0");
-        let target = &format!("{}-unknown-linux-musl", env::consts::ARCH);
-        require(cmd!(sh, "rustup target add {target}"));
 
-        let profile = self.profile;
         let out = &self.out;
         let staging = sh.create_temp_dir()?;
-        let built = self.build(sh, target)?;
+        let built = build(sh, self.profile)?;
         sh.remove_path(out)?;
         sh.create_dir(out)?;
 
         self.archive(sh, &built, staging.path())?;
-        cmd!(sh, "cargo deb --package detcd --no-build --no-strip --profile {profile}")
-            .args(["--target", target, "--deb-version", VERSION, "--output"])
-            .arg(out.join(format!("detcd_{VERSION}_{}.deb", architecture())))
-            .run()?;
+        package(sh, self.profile, &out.join(format!("detcd_{VERSION}_{}.deb", architecture())))?;
         self.image(sh, &built, staging.path())?;
         self.chart(sh, staging.path())?;
         let sbom = format!("detcd-{VERSION}-linux-{}.cdx.json", architecture());
-        sh.write_file(out.join(sbom), bill_of_materials(sh, target)?)?;
+        sh.write_file(out.join(sbom), bill_of_materials(sh, &target())?)?;
         self.checksums(sh)
     }
 
@@ -98,25 +127,6 @@ impl<'a> Release<'a> {
         sh.write_file("SHA256SUMS", format!("{sums}\n"))?;
         println!("{}:\n{sums}", out.display());
         Ok(())
-    }
-
-    /// Builds the static binaries, which keep the names of functions for backtraces. Returns their
-    /// directory.
-    fn build(&self, sh: &Shell, target: &str) -> Result<PathBuf> {
-        let profile = self.profile;
-        let mut build = cmd!(sh, "cargo build --locked --profile {profile} --target {target}");
-        // Otherwise they name the commit at which they were last compiled.
-        if profile == "dist" {
-            let head = cmd!(sh, "git rev-parse HEAD").read()?;
-            build = build.env("DETCD_COMMIT", &head[..8]);
-        }
-
-        let setting = |text| format!("--config=profile.{profile}.{text}");
-        let settings = ["debug=false", "strip='debuginfo'", "incremental=false"].map(setting);
-        build.args(settings).args(PACKAGES).arg("--target-dir=target").run()?;
-
-        let dir = if profile == "dev" { "debug" } else { profile };
-        Ok(sh.current_dir().join("target").join(target).join(dir))
     }
 
     /// Builds the simulator, and returns its path. It can't be static, because madsim finds the C

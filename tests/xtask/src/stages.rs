@@ -5,7 +5,7 @@
 
 use crate::runner::Stage;
 use crate::tools::{self, require, require_binaries, work};
-use crate::{Result, cross, package, published};
+use crate::{Result, cross, last_release, published, vm};
 use std::path::PathBuf;
 use std::thread;
 use xshell::{Shell, cmd};
@@ -167,7 +167,9 @@ pub(crate) const NIGHTLY: &[Stage] = &[
         let only = ["file_systems::", "--ignored", "--test-threads=1", "--nocapture"];
         Ok(cmd!(sh, "cargo test --test cluster -- {only...}").run()?)
     }),
-    stage("package", 30, package::run),
+    // These two run the static binaries of a release in virtual machines.
+    stage("package", 90, vm::package),
+    stage("power-cuts", 120, vm::power_cuts),
     stage("release", 45, published::run),
     // The Helm chart with the image of a release, under a real kubelet.
     stage("chart", 75, chart),
@@ -211,16 +213,7 @@ fn with_node(sh: &Shell, filter: &str) -> Result {
 }
 
 fn upgrade(sh: &Shell) -> Result {
-    /// The last release, 0.3.0.
-    const OLD: &str = "ada31a9503e81333bc0b2e793c87b5a0c1b062e1";
-    // A shallow clone lacks it.
-    require(cmd!(sh, "git cat-file -e {OLD}"));
-    let dir = sh.create_dir(work("old"))?;
-    cmd!(sh, "git archive --output {dir}.tar {OLD}").run()?;
-    cmd!(sh, "tar -xf {dir}.tar -C {dir}").run()?;
-    let build = cmd!(sh, "cargo build --locked --bin detcd --manifest-path {dir}/Cargo.toml");
-    build.arg("--target-dir=target/old").run()?;
-    sh.set_var("DETCD_OLD", sh.current_dir().join("target/old/debug/detcd"));
+    sh.set_var("DETCD_OLD", last_release::build(sh)?.join("detcd"));
     compat(sh, "upgrade::")
 }
 

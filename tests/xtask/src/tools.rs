@@ -76,7 +76,7 @@ pub(crate) fn container_runtime(sh: &Shell) -> Result<PathBuf> {
 }
 
 /// Downloads packages into an empty directory, and unpacks them there.
-fn unpack_debian(sh: &Shell, packages: &[&str], dir: &Path) -> Result {
+pub(crate) fn unpack_debian(sh: &Shell, packages: &[&str], dir: &Path) -> Result {
     let _dir = sh.push_dir(dir);
     if cmd!(sh, "apt-get -qq download {packages...}").run().is_err() {
         require(cmd!(sh, "apt-get -qq update"));
@@ -151,6 +151,11 @@ pub(crate) fn cargo_install(sh: &Shell, tool: &str) {
         let quick = settings.map(|(name, value)| (format!("CARGO_PROFILE_RELEASE_{name}"), value));
         require(cmd!(sh, "cargo install --quiet --locked {tool}").envs(quick));
     }
+}
+
+/// Installs `cargo deb`, which makes Debian packages.
+pub(crate) fn cargo_deb(sh: &Shell) {
+    cargo_install(sh, "cargo-deb@3.8.0");
 }
 
 /// The installed Chromium. It needs too many libraries to be unpacked here.

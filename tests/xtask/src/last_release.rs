@@ -1,0 +1,45 @@
+//! Builds the last release from the history of the repository, for the tests of upgrades.
+
+use crate::Result;
+use crate::tools::{cargo_deb, require, work};
+use std::path::PathBuf;
+use xshell::{Shell, cmd};
+
+/// 0.4.0.
+const COMMIT: &str = "65edf73e8424b5650e62fa6ecfc4abc623d6ea24";
+
+/// Builds its programs without optimisation, and returns their directory.
+pub(crate) fn build(sh: &Shell) -> Result<PathBuf> {
+    // A shallow clone lacks it.
+    require(cmd!(sh, "git cat-file -e {COMMIT}"));
+    let source = sh.create_dir(source_dir())?;
+    cmd!(sh, "git archive --output {source}.tar {COMMIT}").run()?;
+    cmd!(sh, "tar -xf {source}.tar -C {source}").run()?;
+
+    let packages = ["--package=detcd", "--package=detcdctl"];
+    let build = cmd!(sh, "cargo build --locked {packages...} --manifest-path {source}/Cargo.toml");
+    build.env("CARGO_TARGET_DIR", target_dir(sh)).env("CARGO_PROFILE_DEV_DEBUG", "false").run()?;
+    Ok(target_dir(sh).join("debug"))
+}
+
+/// Makes its Debian package, with its own units and scripts. Returns the file.
+pub(crate) fn package(sh: &Shell) -> Result<PathBuf> {
+    cargo_deb(sh);
+    build(sh)?;
+
+    let file = work("old.deb");
+    let target = target_dir(sh);
+    let _source = sh.push_dir(source_dir());
+    cmd!(sh, "cargo deb --package detcd --no-build --profile dev --fast --output {file}")
+        .env("CARGO_TARGET_DIR", target)
+        .run()?;
+    Ok(file)
+}
+
+fn source_dir() -> PathBuf {
+    work("old")
+}
+
+fn target_dir(sh: &Shell) -> PathBuf {
+    sh.current_dir().join("target/old")
+}

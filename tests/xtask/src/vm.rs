@@ -1,0 +1,64 @@
+//! The stages that run virtual machines. Their tests are in `tests/compat/vm`.
+
+use crate::runner::skip;
+use crate::tools::{self, require, require_binaries, work};
+use crate::{Result, last_release, release};
+use std::env;
+use std::path::PathBuf;
+use xshell::{Shell, cmd};
+
+/// Tests the package of a release in Debian with systemd.
+pub(crate) fn package(sh: &Shell) -> Result {
+    fetch_kernel(sh)?;
+    sh.set_var("DETCD_DEBIAN", debian_root(sh)?);
+
+    let new = work("new.deb");
+    release::build(sh, release::PROFILE)?;
+    release::package(sh, release::PROFILE, &new)?;
+    sh.set_var("DETCD_PACKAGE", new);
+    sh.set_var("DETCD_OLD_PACKAGE", last_release::package(sh)?);
+    Ok(cmd!(sh, "cargo compat vm::debian::").run()?)
+}
+
+/// Cuts the power under the static server of a release.
+pub(crate) fn power_cuts(sh: &Shell) -> Result {
+    require_binaries(&["nbdkit", "mkfs.xfs"]);
+    fetch_kernel(sh)?;
+
+    sh.set_var("DETCD_PROGRAM", release::build(sh, release::PROFILE)?.join("detcd"));
+    Ok(cmd!(sh, "cargo compat vm::power_cuts::").run()?)
+}
+
+/// Checks that guests can run here, and names Debian's kernel and busybox to the tests.
+fn fetch_kernel(sh: &Shell) -> Result {
+    if env::consts::ARCH != "x86_64" {
+        skip("the guests are for x86-64");
+    }
+    require_binaries(&["qemu-system-x86_64", "setpriv", "depmod", "modprobe", "mkfs.ext4"]);
+
+    let dir = work("kernel");
+    if !dir.join("boot").exists() {
+        // This package has no files. It depends on the current kernel.
+        let listed = cmd!(sh, "apt-cache depends linux-image-cloud-amd64").read();
+        let listed = listed.unwrap_or_else(|_| skip("apt does not know Debian's kernel"));
+        let kernel = listed.lines().find_map(|line| line.trim().strip_prefix("Depends: "));
+
+        sh.create_dir(&dir)?;
+        tools::unpack_debian(sh, &[kernel.ok_or("no kernel")?, "busybox-static"], &dir)?;
+    }
+    sh.set_var("DETCD_KERNEL", dir);
+    Ok(())
+}
+
+/// Installs a small Debian system into a directory, and returns that. It takes root.
+fn debian_root(sh: &Shell) -> Result<PathBuf> {
+    require_binaries(&["debootstrap"]);
+
+    let dir = work("debian");
+    let packages = "--include=systemd-sysv,dbus,adduser";
+    require(cmd!(sh, "debootstrap --variant=minbase {packages} bookworm {dir}").ignore_stdout());
+    sh.remove_path(dir.join("var/cache/apt/archives"))?;
+    // An emulated apt would take minutes to read the list of all packages.
+    sh.remove_path(dir.join("var/lib/apt/lists"))?;
+    Ok(dir)
+}
