@@ -14,9 +14,9 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 /// An emulated processor is some twenty times slower than the real one.
-pub(super) const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 /// How a test waits for a change in a guest.
-pub(super) const WAIT: Wait = Wait::up_to(PATIENCE).pause_ms(250);
+const WAIT: Wait = Wait::up_to(TIMEOUT).pause_ms(250);
 
 /// Each connection to this port of a guest gets a shell of root.
 const SHELL_PORT: u16 = 23;
@@ -162,7 +162,7 @@ impl Guest {
     pub(super) fn run(&self, script: &str) -> Result<String> {
         let port = self.host_ports[self.host_ports.len() - 1];
         let mut shell = TcpStream::connect(("127.0.0.1", port))?;
-        shell.set_read_timeout(Some(PATIENCE))?;
+        shell.set_read_timeout(Some(TIMEOUT))?;
         let input = format!("(set -e\n{script}\n) </dev/null 2>&1; echo {EXIT_MARK}$?; exit\n");
         shell.write_all(input.as_bytes())?;
 

@@ -57,8 +57,8 @@ pub trait Platform: Send + Sync {
     fn set_write_timeout(&self, socket: BorrowedFd<'_>, timeout: Duration) -> io::Result<()>;
 
     /// Makes writes to a TCP socket wait while it has `bytes` that are not sent yet. The fallback
-    /// does nothing, which leaves the size of the socket buffer as the bound. So does a sandbox that
-    /// lacks the option.
+    /// does nothing, which leaves the size of the socket buffer as the bound. So does a sandbox
+    /// that lacks the option.
     fn limit_unsent(&self, socket: BorrowedFd<'_>, bytes: usize);
 
     /// How many bytes of memory this process may use, if the system tells.
