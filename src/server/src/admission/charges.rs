@@ -1,7 +1,8 @@
 //! What connections, calls and messages cost in memory, in bytes.
 //!
 //! `tests/cluster/starvation/charges.rs` measures them on a real process, and demands that each is
-//! between the real cost and twice that.
+//! between the real cost and twice that. The exception is `unsent_bytes`, which adds up the bounds
+//! of buffers, and can be several times what they hold.
 
 use crate::settings::MemoryLimit;
 use detcd_state::mvcc::ResponseSize;
