@@ -8,10 +8,14 @@ use libfuzzer_sys::fuzz_target;
 use std::path::Path;
 
 fuzz_target!(|bytes: &[u8]| {
-    let (disk, path) = (MemDisk::new(), Path::new("/backup.db"));
+    let disk = MemDisk::new();
+    let path = Path::new("/backup.db");
     disk.set_contents(path, bytes.to_vec());
+
     let disk: &dyn Disk = &disk;
     let Ok(backup) = block_on(BackupFile::open(disk, path, true)) else { return };
+
+    // Any result will do. These calls only must not panic.
     drop(block_on(backup.status()));
     drop(block_on(backup.hash_kv(0)));
     drop(block_on(backup.decode()).map(|decoded| decoded.lessor().err()));

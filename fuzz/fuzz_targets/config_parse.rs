@@ -7,9 +7,14 @@ use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
+
+    // Any result will do. These calls only must not panic.
     let _ = duration::parse(text);
     drop(Url::parse_list(text));
-    drop(sources::parse_args(&text.lines().map(str::to_string).collect::<Vec<_>>()));
+
+    let arguments: Vec<String> = text.lines().map(str::to_string).collect();
+    drop(sources::parse_args(&arguments));
+
     if let Ok(given) = yaml::parse(text) {
         drop(settings::Config::new(given));
     }

@@ -17,56 +17,96 @@ const DIR: &str = "/runs";
 const ID: u64 = 7;
 const RECORDS_MAX: usize = 400;
 
-/// One record for each three bytes.
-fn records(bytes: &[u8]) -> Vec<Record> {
-    let mut main = 1;
-    let mut sub = 0;
-    let mut record = |step: &[u8]| {
-        (main, sub) = if step[0] % 4 == 0 { (main, sub + 1) } else { (main + 1, 0) };
-        let tombstone = step[0] % 8 == 7;
-        let (live, value) = match tombstone {
-            true => (0, Bytes::new()),
-            false => (1, vec![step[2]; usize::from(step[2]) * usize::from(step[0])].into()),
-        };
-        Record {
-            main,
-            sub,
-            tombstone,
-            key: vec![step[1]; 1 + usize::from(step[1] % 9)].into(),
-            create_revision: live * main,
-            version: live,
-            lease: live * i64::from(step[0] % 3),
-            value,
-        }
-    };
-    bytes.chunks_exact(3).take(RECORDS_MAX).map(|step| record(step)).collect()
+/// The records that could be read from a data file.
+#[derive(Debug, Default, PartialEq)]
+struct Readable {
+    records: Vec<Record>,
+    /// Whether the scan reached the end of the file without an error.
+    is_complete: bool,
 }
 
-/// What a data file says, as far as it can be read.
-fn read(disk: &MemDisk) -> (Vec<Record>, bool) {
-    let opened = block_on(DataFile::open(disk, Path::new(DIR), ID));
-    let Ok(file) = opened else { return (Vec::new(), false) };
-    let (mut scan, mut found) = (file.scan(), Vec::new());
+/// One record for each three bytes, in the order of their revisions.
+fn records(bytes: &[u8]) -> Vec<Record> {
+    let mut records = Vec::new();
+    let mut main = 1;
+    let mut sub = 0;
+
+    let (steps, _rest) = bytes.as_chunks();
+    for &[kind, key, value] in steps.iter().take(RECORDS_MAX) {
+        // A quarter of the records belong to the same transaction as the one before.
+        if kind % 4 == 0 {
+            sub += 1;
+        } else {
+            main += 1;
+            sub = 0;
+        }
+
+        let mut record = Record {
+            main,
+            sub,
+            tombstone: kind % 8 == 7,
+            key: vec![key; 1 + usize::from(key % 9)].into(),
+            create_revision: 0,
+            version: 0,
+            lease: 0,
+            value: Bytes::new(),
+        };
+        if !record.tombstone {
+            record.create_revision = main;
+            record.version = 1;
+            record.lease = i64::from(kind % 3);
+            record.value = vec![value; usize::from(value) * usize::from(kind)].into();
+        }
+        records.push(record);
+    }
+    records
+}
+
+/// Reads the data file up to its end, or up to the first error.
+fn read(disk: &MemDisk) -> Readable {
+    let Ok(file) = block_on(DataFile::open(disk, Path::new(DIR), ID)) else {
+        return Readable::default();
+    };
+
+    let mut scan = file.scan();
+    let mut records = Vec::new();
     loop {
         match block_on(scan.next()) {
-            Ok(Some(stored)) => found.push(stored.record),
-            Ok(None) => return (found, true),
-            Err(_) => return (found, false),
+            Ok(Some(stored)) => records.push(stored.record),
+            Ok(None) => return Readable { records, is_complete: true },
+            Err(_) => return Readable { records, is_complete: false },
         }
     }
 }
 
+/// Flips one bit of a file, which the whole input chooses. Returns the offset of its byte.
+fn flip_bit(disk: &MemDisk, path: &Path, mode: u8, bytes: &[u8]) -> usize {
+    let hash = bytes
+        .iter()
+        .fold(usize::from(mode), |hash, byte| hash.wrapping_mul(31) ^ usize::from(*byte));
+
+    let mut contents = disk.contents(path).expect("it was written");
+    let offset = hash % contents.len();
+    contents[offset] ^= 1 << (mode / 4 % 8);
+    disk.set_contents(path, contents);
+    offset
+}
+
 fuzz_target!(|bytes: &[u8]| {
-    let Some((mode, bytes)) = bytes.split_first() else { return };
+    let Some((&mode, bytes)) = bytes.split_first() else { return };
     let dir = Path::new(DIR);
     let path = dir.join(data_file::file_name(ID));
     let disk = MemDisk::new();
     block_on(disk.create_dir_all(dir)).expect("a directory in memory");
+
+    // In an even mode, the input is the file itself.
     if mode % 2 == 0 {
         disk.set_contents(&path, bytes.to_vec());
         read(&disk);
         return;
     }
+
+    // Otherwise it describes the records of a valid file.
     let written = records(bytes);
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     let format = if mode % 4 == 1 { Format::Plain } else { Format::Compressed };
@@ -74,15 +114,13 @@ fuzz_target!(|bytes: &[u8]| {
     if made.expect("a disk in memory").is_none() {
         return;
     }
-    assert_eq!(read(&disk), (written.clone(), true), "a data file that nobody changed");
-    let mut contents = disk.contents(&path).expect("it was written");
-    let place = bytes
-        .iter()
-        .fold(usize::from(*mode), |sum, byte| sum.wrapping_mul(31) ^ usize::from(*byte));
-    let at = place % contents.len();
-    contents[at] ^= 1 << (mode / 4 % 8);
-    disk.set_contents(&path, contents);
-    let (found, whole) = read(&disk);
-    assert!(written.starts_with(&found), "what verifies is what was written");
-    assert!(!whole || found == written, "byte {at} changed, and nothing was noticed");
+    let intact = Readable { records: written, is_complete: true };
+    assert_eq!(read(&disk), intact, "a data file that nobody changed");
+
+    let offset = flip_bit(&disk, &path, mode, bytes);
+    let found = read(&disk);
+    assert!(intact.records.starts_with(&found.records), "what verifies is what was written");
+    if found.is_complete {
+        assert_eq!(found, intact, "byte {offset} changed, and nothing was noticed");
+    }
 });

@@ -5,9 +5,39 @@
 use detcd_net::http2::{Call, Calls, Driver, Frame, Head, SETTINGS, Session, Settings};
 use libfuzzer_sys::fuzz_target;
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::{Arc, Mutex};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, WriteHalf};
 use tonic::codegen::http::Response;
+
+// The kinds of frames (RFC 9113, section 6).
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const RST_STREAM: u8 = 3;
+const PING: u8 = 6;
+const GOAWAY: u8 = 7;
+const WINDOW_UPDATE: u8 = 8;
+const CONTINUATION: u8 = 9;
+
+/// The flag `END_STREAM`, and also `ACK`.
+const END: u8 = 1;
+const END_HEADERS: u8 = 4;
+const PADDED: u8 = 8;
+
+const FRAME_BYTES_MAX: usize = 16 << 10;
+/// The size of every window until the client changes it.
+const DEFAULT_WINDOW_BYTES: usize = 65_535;
+/// The id of the setting `SETTINGS_INITIAL_WINDOW_SIZE`.
+const INITIAL_WINDOW_SIZE: [u8; 2] = [0, 4];
+
+// In the input, the low bits of one byte are the kind of a frame, and the high bits are options.
+const KIND_MASK: u8 = 0x0f;
+/// Adds one byte to the payload.
+const ONE_MORE_BYTE: u8 = 0x20;
+/// Repeats the payload up to the full size of a frame.
+const FULL_SIZE: u8 = 0x40;
+/// Lets the calls run after this frame.
+const THEN_YIELD: u8 = 0x80;
 
 /// Responds to each request with its own headers and body.
 struct Echo;
@@ -16,26 +46,14 @@ impl Calls for Echo {
     fn heard(&mut self) {}
 
     fn start(&mut self, head: &mut Head, call: Call) {
-        if let Some((head, body)) = head.take_request(call.body()).map(|r| r.into_parts()) {
-            let mut response = Response::new(body);
-            *response.headers_mut() = head.headers;
-            tokio::spawn(async move { call.respond(response).await });
-        }
+        let Some(request) = head.take_request(call.body()) else { return };
+        let (head, body) = request.into_parts();
+
+        let mut response = Response::new(body);
+        *response.headers_mut() = head.headers;
+        tokio::spawn(async move { call.respond(response).await });
     }
 }
-
-const DATA: u8 = 0;
-const HEADERS: u8 = 1;
-const RST_STREAM: u8 = 3;
-const PING: u8 = 6;
-const GOAWAY: u8 = 7;
-const WINDOW_UPDATE: u8 = 8;
-const CONTINUATION: u8 = 9;
-/// The flag `END_STREAM`, and also `ACK`.
-const END: u8 = 1;
-const END_HEADERS: u8 = 4;
-const PADDED: u8 = 8;
-const FRAME_BYTES_MAX: usize = 16 << 10;
 
 /// What the client has sent on a stream, or with id 0 on the connection, and what came back.
 #[derive(Default)]
@@ -50,6 +68,14 @@ struct Stream {
     has_ended: bool,
 }
 
+impl Stream {
+    /// Asserts that `data` is the next part of what was sent.
+    fn echo(&mut self, data: &[u8]) {
+        assert!(self.sent[self.echoed..].starts_with(data), "this was never sent: {data:?}");
+        self.echoed += data.len();
+    }
+}
+
 /// Knows what a client may get for its frames.
 #[derive(Default)]
 struct Model {
@@ -58,11 +84,8 @@ struct Model {
     first_window: usize,
 }
 
-fn number(bytes: &[u8]) -> usize {
-    bytes.iter().take(4).fold(0, |number, byte| number << 8 | usize::from(*byte))
-}
-
 impl Model {
+    /// Records a frame that the client sends.
     fn note(&mut self, frame: Frame<'_>) {
         let stream = self.streams.entry(frame.stream).or_default();
         match (frame.kind, frame.payload) {
@@ -73,37 +96,51 @@ impl Model {
             (PING, data) if !frame.has(END) => stream.sent.extend(data),
             (WINDOW_UPDATE, bytes) => stream.updates += number(bytes),
             (SETTINGS, all) => {
-                for setting in all.chunks(6).filter(|setting| setting.starts_with(&[0, 4])) {
-                    self.first_window = self.first_window.max(number(&setting[2..]));
+                for setting in all.chunks(6) {
+                    if let Some(value) = setting.strip_prefix(&INITIAL_WINDOW_SIZE) {
+                        self.first_window = self.first_window.max(number(value));
+                    }
                 }
             }
             _ => {}
         }
     }
 
+    /// Asserts that the server may send these frames in response to those that were noted.
     fn check(mut self, mut responses: &[u8]) {
-        let (mut continued, mut data_bytes) = (None, 0);
-        let window = 65_535 + self.streams.entry(0).or_default().updates;
         assert_eq!(responses.get(3), Some(&SETTINGS), "the settings come first");
+        let connection_window = DEFAULT_WINDOW_BYTES + self.streams.entry(0).or_default().updates;
+        let first_window = self.first_window.max(DEFAULT_WINDOW_BYTES);
+
+        let mut data_bytes = 0;
+        let mut unfinished_headers = None;
         while let Some(frame) = Frame::take(&mut responses).expect("no frame is too long") {
             let Frame { kind, stream: id, payload, .. } = frame;
             let stream = self.streams.get_mut(&id).expect("the client has used this stream");
-            assert_eq!(continued, (kind == CONTINUATION).then_some(id), "{frame:?}");
+
+            // No other frame may come between those of one block of headers.
+            assert_eq!(unfinished_headers, (kind == CONTINUATION).then_some(id), "{frame:?}");
             let is_in_block = matches!(kind, HEADERS | CONTINUATION) && !frame.has(END_HEADERS);
-            continued = is_in_block.then_some(id);
+            unfinished_headers = is_in_block.then_some(id);
+
             match (kind, id, payload.len()) {
                 (HEADERS, 1.., _) => {
                     assert!(!stream.has_headers && !stream.has_ended, "{frame:?}");
+                    stream.has_headers = true;
+                    stream.has_ended = frame.has(END);
+
+                    // In HPACK, an update of the table's size may come before the status.
                     let block = payload.strip_prefix(&[0x20]).unwrap_or(payload);
                     assert!(block.starts_with(b"\0\x07:status\x03"), "{frame:?}");
-                    (stream.has_headers, stream.has_ended) = (true, frame.has(END));
                 }
                 (DATA, 1.., bytes) => {
                     assert!(stream.has_headers && !stream.has_ended, "{frame:?}");
                     stream.echo(payload);
-                    (stream.has_ended, data_bytes) = (frame.has(END), data_bytes + bytes);
-                    assert!(stream.echoed <= self.first_window.max(65_535) + stream.updates);
-                    assert!(data_bytes <= window, "beyond the window of the connection");
+                    stream.has_ended = frame.has(END);
+
+                    data_bytes += bytes;
+                    assert!(stream.echoed <= first_window + stream.updates, "beyond its window");
+                    assert!(data_bytes <= connection_window, "beyond the window of the connection");
                 }
                 (PING, 0, 8) if frame.has(END) => stream.echo(payload),
                 (RST_STREAM, 1.., 4) => stream.has_ended = true,
@@ -117,17 +154,47 @@ impl Model {
     }
 }
 
-impl Stream {
-    fn echo(&mut self, data: &[u8]) {
-        assert!(self.sent[self.echoed..].starts_with(data), "this was never sent: {data:?}");
-        self.echoed += data.len();
-    }
+/// Reads up to four bytes as a big-endian number.
+fn number(bytes: &[u8]) -> usize {
+    bytes.iter().take(4).fold(0, |number, byte| number << 8 | usize::from(*byte))
 }
 
-/// Each frame of the input has four bytes before its payload: length, kind, flags and stream.
-/// Short numbers let the fuzzer find valid frames. The high bits of the kind let the calls run
-/// (0x80), repeat the payload up to the full size of a frame (0x40), and add one byte (0x20).
-async fn send(mut input: &[u8]) {
+/// Sends the input as frames, and notes them in the model.
+///
+/// Each frame of the input has four bytes before its payload: length, kind, flags and stream. Such
+/// short numbers let the fuzzer find valid frames.
+async fn send_frames(
+    mut input: &[u8],
+    socket: &mut WriteHalf<DuplexStream>,
+    model: &mut Model,
+) -> io::Result<()> {
+    socket.write_all(&[0, 0, 0, SETTINGS, 0, 0, 0, 0, 0]).await?;
+
+    while let Some((&[length, options, flags, stream], rest)) = input.split_first_chunk() {
+        let (pattern, rest) = rest.split_at(rest.len().min(length.into()));
+        input = rest;
+
+        let mut payload_bytes =
+            if options & FULL_SIZE == 0 { pattern.len() } else { FRAME_BYTES_MAX };
+        if options & ONE_MORE_BYTE != 0 {
+            payload_bytes += 1;
+        }
+        let payload: Vec<u8> = pattern.iter().copied().cycle().take(payload_bytes).collect();
+        let kind = options & KIND_MASK;
+        model.note(Frame { kind, flags, stream: stream.into(), payload: &payload });
+
+        let [high, low] = (payload.len() as u16).to_be_bytes();
+        let header = [0, high, low, kind, flags, 0, 0, 0, stream];
+        socket.write_all(&[&header[..], &payload].concat()).await?;
+        if options & THEN_YIELD != 0 {
+            tokio::task::yield_now().await;
+        }
+    }
+    socket.shutdown().await
+}
+
+/// Runs one connection from its start to its end.
+async fn connect(input: &[u8]) {
     let settings = Settings {
         streams_max: 4,
         stream_window: 65_535,
@@ -137,30 +204,20 @@ async fn send(mut input: &[u8]) {
     let session = Arc::new(Mutex::new(Session::new(settings)));
     let (client, socket) = tokio::io::duplex(4096);
     let driver = tokio::spawn(Driver::new(socket, session.clone(), Echo).run());
+
+    // The server may close the connection at any frame, so errors of the client do not count.
     let (mut reading, mut writing) = tokio::io::split(client);
     let mut model = Model::default();
-    let write = async {
-        writing.write_all(&[0, 0, 0, SETTINGS, 0, 0, 0, 0, 0]).await?;
-        while let Some((&[length, kind, flags, stream], rest)) = input.split_first_chunk() {
-            let payload;
-            (payload, input) = rest.split_at(rest.len().min(length.into()));
-            let bytes = if kind & 0x40 == 0 { payload.len() } else { FRAME_BYTES_MAX };
-            let bytes = bytes + usize::from(kind & 0x20 != 0);
-            let payload: &Vec<u8> = &payload.iter().copied().cycle().take(bytes).collect();
-            model.note(Frame { kind: kind & 0x0f, flags, stream: stream.into(), payload });
-            let [high, low] = (payload.len() as u16).to_be_bytes();
-            let header = [0, high, low, kind & 0x0f, flags, 0, 0, 0, stream];
-            writing.write_all(&[&header[..], payload].concat()).await?;
-            if kind >= 0x80 {
-                tokio::task::yield_now().await;
-            }
-        }
-        writing.shutdown().await
-    };
     let mut responses = Vec::new();
-    let (_refused, _read) = futures::join!(write, reading.read_to_end(&mut responses));
+    let (_sent, _read) = futures::join!(
+        send_frames(input, &mut writing, &mut model),
+        reading.read_to_end(&mut responses)
+    );
+
     driver.await.expect("it does not panic").expect("the socket works");
     model.check(&responses);
+
+    // Each call holds the session, so it has no other owner once they have all ended.
     for _ in 0..100 {
         if Arc::strong_count(&session) == 1 {
             return;
@@ -172,5 +229,5 @@ async fn send(mut input: &[u8]) {
 
 fuzz_target!(|input: &[u8]| {
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
-    runtime.block_on(send(input));
+    runtime.block_on(connect(input));
 });

@@ -18,9 +18,11 @@ fn check(bytes: &[u8]) {
 
 fuzz_target!(|bytes: &[u8]| {
     check(bytes);
-    let Some(body) = bytes.len().checked_sub(CRC_BYTES) else { return };
+
+    // Once more with the right checksum.
+    let Some(body_bytes) = bytes.len().checked_sub(CRC_BYTES) else { return };
     let mut sealed = bytes.to_vec();
-    let crc = crc32c::crc32c(&sealed[..body]);
-    sealed[body..].copy_from_slice(&crc.to_le_bytes());
+    let crc = crc32c::crc32c(&sealed[..body_bytes]);
+    sealed[body_bytes..].copy_from_slice(&crc.to_le_bytes());
     check(&sealed);
 });

@@ -4,96 +4,132 @@
 
 use bytes::Bytes;
 use detcd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
+use detcd_proto::mvccpb::KeyValue;
 use detcd_state::mvcc::{Store, Transaction};
 use libfuzzer_sys::fuzz_target;
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 /// More steps say nothing more and cost memory: the reference model keeps every revision whole.
 const STEPS_MAX: usize = 200;
 
-type Snapshot = BTreeMap<Bytes, (Bytes, i64, i64)>;
+/// What a read returns for one key.
+#[derive(Clone, Debug, PartialEq)]
+struct Version {
+    value: Bytes,
+    create_revision: i64,
+    version: i64,
+}
 
-/// The reference model: all keys with value, create revision and version, at every revision.
+/// All keys at one revision.
+type Snapshot = BTreeMap<Bytes, Version>;
+
+/// The reference model: a snapshot for every revision.
 struct Model {
-    at: BTreeMap<i64, Snapshot>,
+    snapshots: BTreeMap<i64, Snapshot>,
     revision: i64,
+    /// The revision of the last compaction, or -1.
+    compacted: i64,
 }
 
 impl Model {
-    fn change(&mut self, change: impl FnOnce(&mut Snapshot, i64) -> bool) {
-        let mut snapshot = self.at[&self.revision].clone();
-        if change(&mut snapshot, self.revision + 1) {
-            self.revision += 1;
-            self.at.insert(self.revision, snapshot);
+    fn new() -> Model {
+        Model { snapshots: BTreeMap::from([(1, Snapshot::new())]), revision: 1, compacted: -1 }
+    }
+
+    fn put(&mut self, key: Bytes, value: Bytes) {
+        let mut snapshot = self.snapshots[&self.revision].clone();
+        let version = match snapshot.get(&key) {
+            Some(old) => Version { value, version: old.version + 1, ..*old },
+            None => Version { value, create_revision: self.revision + 1, version: 1 },
+        };
+        snapshot.insert(key, version);
+        self.commit(snapshot);
+    }
+
+    /// Returns the number of deleted keys. If there are none, the revision stays.
+    fn delete(&mut self, range: Range<Bytes>) -> usize {
+        let mut snapshot = self.snapshots[&self.revision].clone();
+        let count_before = snapshot.len();
+        snapshot.retain(|key, _| !range.contains(key));
+
+        let deleted_count = count_before - snapshot.len();
+        if deleted_count > 0 {
+            self.commit(snapshot);
         }
+        deleted_count
+    }
+
+    fn commit(&mut self, snapshot: Snapshot) {
+        self.revision += 1;
+        self.snapshots.insert(self.revision, snapshot);
     }
 }
 
+/// One of eight keys, so that the steps often meet.
 fn key(byte: u8) -> Bytes {
     vec![b'a' + byte % 8].into()
 }
 
+fn put(store: &mut Store, model: &mut Model, key: Bytes, value: Bytes) {
+    let request = PutRequest { key: key.clone(), value: value.clone(), ..Default::default() };
+    store.put(&request, &|_| false).expect("a put without a lease");
+    model.put(key, value);
+}
+
+fn delete(store: &mut Store, model: &mut Model, range: Range<Bytes>) {
+    let request = DeleteRangeRequest {
+        key: range.start.clone(),
+        range_end: range.end.clone(),
+        ..Default::default()
+    };
+    let deletion = Transaction::deletion(request);
+    let (changes, _) = store.write_whole(deletion, &|_| false).expect("never refused");
+
+    assert_eq!(changes.len(), model.delete(range), "deleted keys");
+}
+
+fn compact(store: &mut Store, model: &mut Model, revision: i64) {
+    let is_possible = revision > model.compacted && revision <= model.revision;
+    let is_done = store.compact(revision).is_ok();
+    assert_eq!(is_done, is_possible, "compact {revision} after {}", model.compacted);
+
+    if is_done {
+        model.compacted = revision;
+    }
+}
+
+fn read_all(store: &Store, model: &Model, revision: i64) {
+    let request = RangeRequest {
+        key: Bytes::from_static(b"\0"),
+        range_end: Bytes::from_static(b"\0"),
+        revision,
+        ..Default::default()
+    };
+    let response = store.range(&request);
+    assert_eq!(response.is_err(), revision < model.compacted, "a read at {revision}");
+    let Ok(response) = response else { return };
+
+    let mut found = Snapshot::new();
+    for KeyValue { key, value, create_revision, version, .. } in response.kvs {
+        found.insert(key, Version { value, create_revision, version });
+    }
+    assert_eq!(found, model.snapshots[&revision], "the keys at {revision}");
+}
+
 fuzz_target!(|bytes: &[u8]| {
     let mut store = Store::new();
-    let mut model = Model { at: BTreeMap::from([(1, Snapshot::new())]), revision: 1 };
-    let mut compacted = -1;
-    for step in bytes.chunks_exact(3).take(STEPS_MAX) {
-        let [kind, a, b] = [step[0], step[1], step[2]];
+    let mut model = Model::new();
+
+    // Each step has three bytes: its kind, and two arguments.
+    let (steps, _rest) = bytes.as_chunks();
+    for &[kind, a, b] in steps.iter().take(STEPS_MAX) {
+        let recent_revision = model.revision - i64::from(a % 16);
         match kind % 8 {
-            0..4 => {
-                let (key, value) = (key(a), Bytes::from(vec![b]));
-                let request =
-                    PutRequest { key: key.clone(), value: value.clone(), ..Default::default() };
-                store.put(&request, &|_| false).expect("a put without a lease");
-                model.change(|snapshot, revision| {
-                    let old = snapshot.get(&key).map(|(_, create, version)| (*create, *version));
-                    let (create, version) = old.unwrap_or((revision, 0));
-                    snapshot.insert(key, (value, create, version + 1));
-                    true
-                });
-            }
-            4 | 5 => {
-                let (key, range_end) = (key(a), key(b));
-                let request = DeleteRangeRequest {
-                    key: key.clone(),
-                    range_end: range_end.clone(),
-                    ..Default::default()
-                };
-                let deletion = Transaction::deletion(request);
-                let (changes, _) = store.write_whole(deletion, &|_| false).expect("never refused");
-                model.change(|snapshot, _| {
-                    let before = snapshot.len();
-                    snapshot.retain(|k, _| !(*k >= key && *k < range_end));
-                    let gone = before - snapshot.len();
-                    assert_eq!(changes.len(), gone, "deleted keys");
-                    gone > 0
-                });
-            }
-            6 => {
-                let revision = model.revision - i64::from(a % 16);
-                let possible = revision > compacted && revision <= model.revision;
-                let done = store.compact(revision).is_ok();
-                assert_eq!(done, possible, "compact {revision} after {compacted}");
-                compacted = if done { revision } else { compacted };
-            }
-            _ => {
-                let revision = (model.revision - i64::from(a % 16)).max(1);
-                let request = RangeRequest {
-                    key: Bytes::from_static(b"\0"),
-                    range_end: Bytes::from_static(b"\0"),
-                    revision,
-                    ..Default::default()
-                };
-                let found = store.range(&request);
-                assert_eq!(found.is_err(), revision < compacted, "a read at {revision}");
-                let Ok(found) = found else { continue };
-                let found: Snapshot = found
-                    .kvs
-                    .into_iter()
-                    .map(|kv| (kv.key, (kv.value, kv.create_revision, kv.version)))
-                    .collect();
-                assert_eq!(found, model.at[&revision], "the keys at {revision}");
-            }
+            0..4 => put(&mut store, &mut model, key(a), vec![b].into()),
+            4 | 5 => delete(&mut store, &mut model, key(a)..key(b)),
+            6 => compact(&mut store, &mut model, recent_revision),
+            _ => read_all(&store, &model, recent_revision.max(1)),
         }
         assert_eq!(store.revision(), model.revision, "the revision");
     }

@@ -15,10 +15,13 @@ fuzz_target!(|bytes: &[u8]| {
     block_on(disk.create_dir_all(dir)).expect("a directory in memory");
     let name = SegmentName { sequence: 0, first_index: 1 };
     disk.set_contents(&dir.join(name.file_name()), bytes.to_vec());
+
     let disk: Arc<dyn Disk> = Arc::new(disk);
     let Ok((_, first)) = block_on(Wal::open(disk.clone(), dir, 0, WalOptions::default())) else {
         return;
     };
+
+    // Opening may have cut off a torn end. What it has left must be a whole log.
     let (_, second) = block_on(Wal::open(disk, dir, 0, WalOptions::default()))
         .unwrap_or_else(|error| panic!("opened once and not again: {error}"));
     assert_eq!(first.entries, second.entries, "the entries of a repaired log");

@@ -1,143 +1,112 @@
-//! Writes, compactions, watchers, slow readers and bounded steps in any order: what each watcher is
-//! told is a gapless stretch of what happened within its range, and at the end all of it.
+//! Writes, compactions, watchers, slow readers and bounded steps in any order: each watcher gets
+//! the events of its range without a gap, and in the end all, unless a compaction cancels it.
 #![no_main]
 
 use bytes::Bytes;
 use detcd_proto::etcdserverpb::{
     DeleteRangeRequest, PutRequest, WatchCreateRequest, WatchResponse,
 };
+use detcd_proto::mvccpb::event::EventType;
 use detcd_state::mvcc::{Change, Store, Transaction};
 use detcd_state::watch::{Hub, HubOptions, StepBudget, StreamId};
 use libfuzzer_sys::fuzz_target;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 const STEPS_MAX: usize = 400;
 const WATCHERS_MAX: usize = 12;
+const KEY_COUNT: u8 = 8;
 
-/// An event as a watcher sees it: revision, key, and whether the key was deleted.
-type Event = (i64, Bytes, bool);
-
-/// A stream with one watcher, and what it has been told.
-struct Reader {
-    stream: StreamId,
-    key: u8,
-    end: u8,
-    start: i64,
-    told: Vec<Event>,
-    /// What it asked for is compacted up to here.
-    compacted: Option<i64>,
+/// An event, as a watcher sees it.
+#[derive(Debug, PartialEq)]
+struct Event {
+    revision: i64,
+    key: Bytes,
+    is_delete: bool,
 }
 
+/// A stream with one watcher, and the events that it has received.
+struct Reader {
+    stream: StreamId,
+    keys: Range<Bytes>,
+    start_revision: i64,
+    received: Vec<Event>,
+    /// Whether the watcher was cancelled, because the events that it needs are compacted.
+    is_cancelled: bool,
+}
+
+impl Reader {
+    /// Reads up to `count_max` responses, and returns how many there were.
+    fn read(&mut self, hub: &mut Hub, count_max: usize) -> usize {
+        for count in 0..count_max {
+            let Some(response) = hub.next(self.stream) else { return count };
+            self.receive(response);
+        }
+        count_max
+    }
+
+    fn receive(&mut self, response: WatchResponse) {
+        assert!(!self.is_cancelled, "a response after the end: {response:?}");
+        self.is_cancelled = response.canceled;
+
+        for event in response.events {
+            let is_delete = event.r#type() == EventType::Delete;
+            let kv = event.kv.expect("an event has a key");
+            self.received.push(Event { revision: kv.mod_revision, key: kv.key, is_delete });
+        }
+    }
+
+    /// Asserts that it has received its events of `history` from the first on, and without a gap.
+    /// Returns the number of those that it still lacks.
+    fn check(&self, history: &[Event]) -> usize {
+        let expected: Vec<&Event> = history.iter().filter(|event| self.wants(event)).collect();
+        let received: Vec<&Event> = self.received.iter().collect();
+        assert!(expected.starts_with(&received), "expected {expected:?}, received {received:?}");
+
+        expected.len() - received.len()
+    }
+
+    fn wants(&self, event: &Event) -> bool {
+        event.revision >= self.start_revision && self.keys.contains(&event.key)
+    }
+}
+
+/// A store with its hub and its watchers.
 struct World {
     store: Store,
     hub: Hub,
-    happened: Vec<Event>,
+    /// All events so far. No compaction shortens it.
+    history: Vec<Event>,
     readers: Vec<Reader>,
-}
-
-fn key(byte: u8) -> Bytes {
-    vec![b'a' + byte % 8].into()
 }
 
 impl World {
     fn new() -> World {
+        // The queues are tiny, so that watchers often fall behind.
         let options =
             HubOptions { queue_items: 4, queue_items_per_watcher: 1, ..HubOptions::default() };
         World {
             store: Store::new(),
             hub: Hub::new(options, 1),
-            happened: Vec::new(),
+            history: Vec::new(),
             readers: Vec::new(),
         }
     }
 
-    fn publish(&mut self, changes: Arc<Vec<Change>>) {
-        let Some(first) = changes.first() else { return };
-        let revision = first.kv.mod_revision;
-        let event = |change: &Change| (revision, change.kv.key.clone(), change.deleted);
-        self.happened.extend(changes.iter().map(event));
-        self.hub.publish(revision, &changes);
-    }
-
-    fn watch(&mut self, key: u8, end: u8, start: i64) {
-        let stream = self.hub.open_stream();
-        let request = WatchCreateRequest {
-            key: vec![b'a' + key].into(),
-            range_end: vec![b'a' + end].into(),
-            start_revision: start,
-            prev_kv: start % 2 == 0,
-            ..Default::default()
-        };
-        self.hub.create(stream, &request, Duration::ZERO);
-        let start = if start == 0 { self.store.revision() + 1 } else { start };
-        self.readers.push(Reader { stream, key, end, start, told: Vec::new(), compacted: None });
-    }
-
-    /// Reads up to `count` responses; says how many there were.
-    fn read(&mut self, reader: usize, count: usize) -> usize {
-        for done in 0..count {
-            let reader = &mut self.readers[reader];
-            let Some(response) = self.hub.next(reader.stream) else { return done };
-            reader.hear(response);
-        }
-        count
-    }
-
-    fn check(&self, reader: &Reader, whole: bool) {
-        let within = |event: &&Event| {
-            event.0 >= reader.start
-                && event.1[0] >= b'a' + reader.key
-                && event.1[0] < b'a' + reader.end
-        };
-        let owed: Vec<&Event> = self.happened.iter().filter(within).collect();
-        let told: Vec<&Event> = reader.told.iter().collect();
-        assert!(owed.starts_with(&told), "owed {owed:?}, told {told:?}");
-        let compacted = reader.compacted.is_some();
-        assert!(!whole || compacted || owed.len() == told.len(), "owed {owed:?}, told {told:?}");
-    }
-}
-
-impl Reader {
-    fn hear(&mut self, response: WatchResponse) {
-        assert!(self.compacted.is_none(), "told after the end: {response:?}");
-        if response.canceled {
-            self.compacted = Some(response.compact_revision);
-        }
-        for event in response.events {
-            let deleted = event.r#type() == detcd_proto::mvccpb::event::EventType::Delete;
-            let kv = event.kv.expect("an event has a key");
-            self.told.push((kv.mod_revision, kv.key, deleted));
-        }
-    }
-}
-
-fuzz_target!(|bytes: &[u8]| {
-    let mut world = World::new();
-    for step in bytes.chunks_exact(3).take(STEPS_MAX) {
-        let [kind, a, b] = [step[0] % 10, step[1], step[2]];
-        match kind {
-            0..4 => {
-                let request =
-                    PutRequest { key: key(a), value: vec![b].into(), ..Default::default() };
-                let put = world.store.put(&request, &|_| false).expect("a put without a lease");
-                world.publish(put.changes);
-            }
-            4 => {
-                let request =
-                    DeleteRangeRequest { key: key(a), range_end: key(b), ..Default::default() };
-                let deletion = Transaction::deletion(request);
-                let deleted = world.store.write_whole(deletion, &|_| false);
-                world.publish(deleted.expect("never refused").0);
-            }
-            5 if world.readers.len() < WATCHERS_MAX => {
-                let start = (world.store.revision() + 2 - i64::from(b % 32)).max(0);
-                world.watch(a % 8, a % 8 + 1 + b % 4, start);
+    /// Takes one step of the input: its kind, and two arguments.
+    fn step(&mut self, [kind, a, b]: [u8; 3]) {
+        match kind % 10 {
+            0..4 => self.put(key(a % KEY_COUNT), vec![b].into()),
+            4 => self.delete(key(a % KEY_COUNT), key(b % KEY_COUNT)),
+            5 if self.readers.len() < WATCHERS_MAX => {
+                let first = a % KEY_COUNT;
+                let start_revision = (self.store.revision() + 2 - i64::from(b % 32)).max(0);
+                self.watch(key(first)..key(first + 1 + b % 4), start_revision);
             }
             6 => {
-                let revision = world.store.revision() - i64::from(a % 16);
-                // Refused if it is compacted already.
-                let _ = world.store.compact(revision);
+                // The store refuses a revision that is compacted already, which does no harm.
+                let _ = self.store.compact(self.store.revision() - i64::from(a % 16));
             }
             7 => {
                 let budget = StepBudget {
@@ -145,24 +114,96 @@ fuzz_target!(|bytes: &[u8]| {
                     items: 1 + usize::from(b % 8),
                     ..StepBudget::default()
                 };
-                world.hub.catch_up(&world.store, budget);
+                self.hub.catch_up(&self.store, budget);
             }
-            _ if !world.readers.is_empty() => {
-                let reader = usize::from(a) % world.readers.len();
-                world.read(reader, 1 + usize::from(b % 4));
-                world.check(&world.readers[reader], false);
+            _ if !self.readers.is_empty() => {
+                let index = usize::from(a) % self.readers.len();
+                let reader = &mut self.readers[index];
+                reader.read(&mut self.hub, 1 + usize::from(b % 4));
+                reader.check(&self.history);
             }
             _ => {}
         }
     }
-    // Everybody reads to the end.
-    for _ in 0..STEPS_MAX * 4 {
-        let more = world.hub.catch_up(&world.store, StepBudget::default());
-        let read: usize = (0..world.readers.len()).map(|n| world.read(n, usize::MAX)).sum();
-        // Reading makes space for watchers that were parked.
-        if !more && read == 0 {
-            break;
+
+    /// Lets every reader read to the end, and asserts that none lacks an event.
+    fn finish(&mut self) {
+        for _ in 0..STEPS_MAX * 4 {
+            let has_more = self.hub.catch_up(&self.store, StepBudget::default());
+
+            // Reading makes room in the queues, so watchers that were parked can go on.
+            let mut response_count = 0;
+            for reader in &mut self.readers {
+                response_count += reader.read(&mut self.hub, usize::MAX);
+            }
+            if !has_more && response_count == 0 {
+                break;
+            }
+        }
+
+        for reader in &self.readers {
+            let missing_count = reader.check(&self.history);
+            assert!(
+                missing_count == 0 || reader.is_cancelled,
+                "{missing_count} events are missing"
+            );
         }
     }
-    world.readers.iter().for_each(|reader| world.check(reader, true));
+
+    fn put(&mut self, key: Bytes, value: Bytes) {
+        let request = PutRequest { key, value, ..Default::default() };
+        let put = self.store.put(&request, &|_| false).expect("a put without a lease");
+        self.publish(put.changes);
+    }
+
+    fn delete(&mut self, key: Bytes, range_end: Bytes) {
+        let request = DeleteRangeRequest { key, range_end, ..Default::default() };
+        let deletion = Transaction::deletion(request);
+        let (changes, _) = self.store.write_whole(deletion, &|_| false).expect("never refused");
+        self.publish(changes);
+    }
+
+    fn publish(&mut self, changes: Arc<Vec<Change>>) {
+        let Some(first) = changes.first() else { return };
+        let revision = first.kv.mod_revision;
+
+        for change in changes.iter() {
+            let key = change.kv.key.clone();
+            self.history.push(Event { revision, key, is_delete: change.deleted });
+        }
+        self.hub.publish(revision, &changes);
+    }
+
+    fn watch(&mut self, keys: Range<Bytes>, start_revision: i64) {
+        let stream = self.hub.open_stream();
+        let request = WatchCreateRequest {
+            key: keys.start.clone(),
+            range_end: keys.end.clone(),
+            start_revision,
+            prev_kv: start_revision % 2 == 0,
+            ..Default::default()
+        };
+        self.hub.create(stream, &request, Duration::ZERO);
+
+        // In a request, 0 means the next revision.
+        let start_revision =
+            if start_revision == 0 { self.store.revision() + 1 } else { start_revision };
+        let received = Vec::new();
+        self.readers.push(Reader { stream, keys, start_revision, received, is_cancelled: false });
+    }
+}
+
+/// The keys are the letters from `a` on.
+fn key(index: u8) -> Bytes {
+    vec![b'a' + index].into()
+}
+
+fuzz_target!(|bytes: &[u8]| {
+    let mut world = World::new();
+
+    let (steps, _rest) = bytes.as_chunks();
+    for &step in steps.iter().take(STEPS_MAX) {
+        world.step(step);
+    }
+    world.finish();
 });
