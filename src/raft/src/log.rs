@@ -1,5 +1,26 @@
 //! The Raft log in memory, and the indexes up to which it is written, durable, committed, handed to
 //! the driver for applying, and applied.
+//!
+//! For example, this follower has compacted its log up to index 3:
+//!
+//! ```text
+//! index     3  |  4     5     6     7     8     9     10
+//! term      1  |  1     1     2     2     2     2     2
+//!           ^     ^     ^     ^     ^     '-----'     ^
+//!           |     |     |     |     |     in flight   unwritten
+//!           |     |     |     |     persisted
+//!           |     |     |     commit
+//!           |     |     handed_out
+//!           |     applied
+//!           snapshot_index
+//! ```
+//!
+//! The next `Ready` hands out entry 6, which is both committed and persisted, and asks the driver
+//! to write entry 10. When the write in flight completes, `persisted` becomes 9.
+//!
+//! Suppose that a leader of term 3 first sends another entry for index 9. It replaces 9 and 10,
+//! which is allowed because they are not committed. The write in flight still carries the old entry
+//! 9, so it now raises `persisted` only to 8.
 
 use std::collections::VecDeque;
 use std::ops::RangeBounds;

@@ -4,6 +4,25 @@
 //! a reader at a revision sees the same state until that revision is compacted, whatever is written
 //! meanwhile, and a watcher can be told what it missed.
 //!
+//! For example, five writes to two keys. An empty store has revision 1.
+//!
+//! ```text
+//! revision      2          3          4          5          6
+//! write      put a=1    put b=7    put a=2    delete b   put a=3
+//!
+//! key a         1 ------------------- 2 ------------------- 3 ------>
+//! key b                    7 ------------------- x (a tombstone)
+//!                                     ^          ^
+//!               a read at 4 sees a=2, b=7        a compaction at 5
+//! ```
+//!
+//! A read looks down one column: at revision 4 it finds `a=2` and `b=7`, and at 6 only `a=3`. A
+//! watcher goes along the row of writes: from revision 5 on, it gets `delete b` and `put a=3`.
+//!
+//! A compaction at 5 gives up the columns before 5, so the read at 4 now fails. `a=1` and `b=7` are
+//! removed. `a=2` stays, although it is older, because a read at 5 sees it. The tombstone stays for
+//! that watcher, until the next compaction.
+//!
 //! Some terms are used throughout:
 //! - A *record* is one put or delete (a tombstone). Its revision is `(main, sub)`: the transaction,
 //!   and the change within it.
@@ -13,21 +32,10 @@
 //! - A value is *resident* if it is in memory, and *cold* if it is on disk only.
 //! - A *budget* is the number of keys that a call may visit before it must let other tasks run.
 //!
-//! The files:
-//! - `store` holds the central type, `Store`, and ties the other files together.
-//! - `log` holds the records in the order of their revisions, in 64 bytes each beside the value.
-//! - `numbers` packs three numbers of a record into the space of one.
-//! - `key_index` lists the revisions of each key, `index` the keys in order, with counts.
-//! - `key_table` finds keys during a restore, until `index` is built.
-//! - `queue` keeps the keys of some ranges in the order of creation, for locks and elections.
-//! - `txn`, `compare`, `range`, `compact`, `history`, `hash`, `recheck` and `restore` are the
-//!   operations of a store.
-//! - `txn` writes and `response` reads in bounded steps; `pins` keep the versions that are being
-//!   read.
-//! - `work` counts the records and keys that all this looks at, for the simulator.
-//! - `memory` says how much memory the keys take, and how much a request would.
-//! - `crc` combines checksums, so that `hash` needs no value from disk.
-//! - Values may be in memory or on disk (`record`); callers of `store` see no difference.
+//! Begin with `store`, whose `Store` ties the other files together. It keeps the picture above both
+//! ways: `log` has the records in the order of their revisions, and `index` has the keys in order,
+//! each with its revisions (`key_index`). `txn`, `range`, `history` and `compact` are the main
+//! operations. They work in bounded steps, and `pins` keep the versions that are being read.
 //!
 //! The semantics are those of etcd 3.5.30, to the revision and to the bit of HashKV.
 

@@ -5,6 +5,24 @@
 //! happens if its start revision is in the past, if its client reads slowly and the bounded queue
 //! of its stream was full, or if a snapshot replaced the store.
 //!
+//! For example, a stream has room for two revisions, and its client is slow to read
+//! (`testdata/slow_reader.txt`):
+//!
+//! ```text
+//! what happens          queue     the watcher is     the client gets
+//! publish 2             [2]       synced
+//! publish 3             [2 3]     synced
+//! publish 4             [2 3]     behind, from 4
+//! publish 5             [2 3]     behind, from 4
+//! the client reads      []        behind, from 4     the events of 2 and 3
+//! catch up              [4 5]     synced
+//! the client reads      []        synced             the events of 4 and 5
+//! ```
+//!
+//! Revisions 4 and 5 did not wait for the client, and took no room in the queue. The watcher only
+//! remembered where it had left off, and got them later from the store's history. If a compaction
+//! had removed revision 4 by then, the watcher would have been cancelled with that reason.
+//!
 //! Every watcher has these guarantees:
 //! - Ordered: the events of a watcher arrive in order of revision, and of change within a revision.
 //! - Unique: no event arrives twice.

@@ -3,6 +3,24 @@
 //! One [`Wal::append`] is one batch with one write and one sync, however many groups of entries it
 //! contains. Segments are preallocated, so that a sync writes only data and no file metadata.
 //!
+//! For example, this is a follower's segment after a power cut. `7/2` is the entry at index 7, of
+//! term 2:
+//!
+//! ```text
+//!            batch 1       batch 2              batch 3
+//! +--------+-------------+--------------------+-------------------+-------------
+//! | header | 5/1 6/1 7/1 | term 2, 7/2 8/2    | 9/2 00000000 12/2 | 0000000 ...
+//! +--------+-------------+--------------------+-------------------+-------------
+//!            synced        synced               torn
+//! ```
+//!
+//! A synced batch is never changed. A new leader has replaced entry 7, and batch 2 says so by
+//! having that index again. Only some sectors of batch 3 reached the disk. Its sync never returned,
+//! so the member has acknowledged none of it, and a start cuts it off. The log is then
+//! `5/1 6/1 7/2 8/2`.
+//!
+//! The same zeros in batch 1 would be corruption: batch 2 proves that it had been synced.
+//!
 //! Invariants:
 //! - A batch is written only after the sync of the batch before it returned. So only the last batch
 //!   can be torn. Any other batch that does not verify was corrupted.
