@@ -1,8 +1,9 @@
 //! The server side of HTTP/2 (RFC 9113), made for many short calls.
 //!
-//! A general library took about half of the CPU time of a read, so this is our own code. It has no
-//! server push, ignores priorities, and does not compress the headers that it sends. It knows
-//! nothing about gRPC or the server.
+//! This is our own code, because the crate h2 refuses some clients that etcd accepts, and takes
+//! more memory for each connection (`ARCHITECTURE.md`, decision 8). It has no server push, ignores
+//! priorities, and does not compress the headers that it sends. It knows nothing about gRPC or the
+//! server.
 //!
 //! ```text
 //! socket --> reader --> session <--> call   (one task for each call)
