@@ -3,7 +3,7 @@
 //! | module | subject |
 //! |---|---|
 //! | `publish` | the figures of the README and of `docs/reference/performance.md` |
-//! | `large`, `churn`, `size` | the runs of `docs/operations/sizing.md` |
+//! | `large`, `churn`, `size` | the large runs of `docs/reference/performance.md` |
 //! | `client` | connections, keys, requests, and when to send them |
 //! | `report` | latencies, tables and charts |
 //!

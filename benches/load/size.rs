@@ -1,5 +1,5 @@
 //! `load size`: the memory, the disk space and the time of a restart that keys take, for
-//! `docs/operations/sizing.md`.
+//! `docs/reference/performance.md`.
 
 use crate::DETCD;
 use crate::client::{LARGE_QUOTA, connect, key, kv, requests, shuffle};
