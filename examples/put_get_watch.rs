@@ -15,7 +15,8 @@ const FOLDER: (&str, &str) = ("config/", "config0");
 async fn main() -> Result<(), Box<dyn Error>> {
     let mut client = Client::connect(Config::default()).await?;
 
-    let (key, range_end) = (FOLDER.0.into(), FOLDER.1.into());
+    let key = FOLDER.0.into();
+    let range_end = FOLDER.1.into();
     let create = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
     let mut changes = client.watch(create).await?;
     // The first response says that the watch has begun.
@@ -26,7 +27,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let answer = client.call(put).await?;
     println!("put at revision {}", answer.header.map_or(0, |header| header.revision));
 
-    let (key, range_end) = (FOLDER.0.into(), FOLDER.1.into());
+    let key = FOLDER.0.into();
+    let range_end = FOLDER.1.into();
     let range = RangeRequest { key, range_end, ..RangeRequest::default() };
     for found in client.call(range).await?.kvs {
         println!("get {:?} = {:?}", found.key, found.value);

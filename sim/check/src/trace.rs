@@ -116,7 +116,8 @@ mod tests {
             }
             t
         };
-        let (a, b) = (run("x", false), run("x", true));
+        let a = run("x", false);
+        let b = run("x", true);
         assert_eq!(a.hash(), b.hash());
         assert_ne!(a.hash(), run("y", false).hash());
         assert_eq!((a.kept().count(), b.kept().count(), b.line_count()), (TAIL_LINES, 101, 101));

@@ -242,7 +242,8 @@ mod tests {
     async fn a_fast_clock_wakes_its_sleepers_early() {
         let clock = SimClock::new(Duration::from_secs(1_600_000_000));
         clock.set_rate(100 * TRUE_RATE);
-        let (start, local) = (Instant::now(), clock.now());
+        let start = Instant::now();
+        let local = clock.now();
         clock.sleep(Duration::from_secs(1)).await;
         assert!(clock.now() - local >= Duration::from_secs(1));
         assert!(start.elapsed() < Duration::from_millis(900), "{:?}", start.elapsed());
@@ -253,7 +254,8 @@ mod tests {
         let clock = SimClock::new(Duration::ZERO);
         clock.set_rate(1);
         let faster = clock.clone();
-        let (start, local) = (Instant::now(), clock.now());
+        let start = Instant::now();
+        let local = clock.now();
         let speed_up = async move {
             tokio::time::sleep(Duration::from_millis(5)).await;
             faster.set_rate(1_000 * TRUE_RATE);

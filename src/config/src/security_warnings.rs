@@ -128,7 +128,8 @@ mod tests {
         let args: Vec<String> = args.iter().map(|arg| arg.to_string()).collect();
         match load(&args, &[], |_| unreachable!("there is no file")) {
             Ok(Start::Run(config)) => {
-                let (clients, members) = (&config.tls.clients, &config.tls.members);
+                let clients = &config.tls.clients;
+                let members = &config.tls.members;
                 let ca = &members.trusted_ca_file;
                 let shares_ca = !ca.is_empty() && *ca == clients.trusted_ca_file;
                 security_warnings(&config, checks_users, Some(shares_ca))

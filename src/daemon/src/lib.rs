@@ -568,7 +568,8 @@ mod tests {
         let loaded = load(&["--audit-log=a".to_string()], &[], |_| Ok(String::new()));
         let Ok(Start::Run(config)) = loaded else { panic!("{loaded:?}") };
         let logs = Logs::new(&config, Arc::new(ManualClock::new()));
-        let (audit, output) = (logs.audit.clone().expect("a queue"), MemOutput::default());
+        let audit = logs.audit.clone().expect("a queue");
+        let output = MemOutput::default();
         let mut drain = Box::pin(audit.drain(output.clone()));
         let (send, source) = tokio::sync::mpsc::channel(1);
         let mut signals = Signals { source: Box::new(source), logs: &logs };

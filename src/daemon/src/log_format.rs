@@ -120,7 +120,8 @@ mod tests {
             let line = Line { message: "a \"b\"\nc".to_string(), fields: ",\"n\":3".to_string() };
             Format { is_json, clock: Arc::new(ManualClock::new()) }.text("warn", "d/e.rs:1", line)
         };
-        let (json, console) = (text(true), text(false));
+        let json = text(true);
+        let console = text(false);
         let object: Value = serde_json::from_str(&json).expect("one object");
         assert_eq!((&object["msg"], &object["n"]), (&"a \"b\"\nc".into(), &3.into()));
         assert!(console.ends_with("Z\twarn\td/e.rs:1\ta \"b\" c\t{\"n\":3}"), "{console}");

@@ -156,7 +156,8 @@ mod tests {
             let file = Arc::new(File::create_new(&path)?);
             let mut model = vec![0; writes.iter().map(|write| write.0).sum::<usize>() + spare];
             file.set_len(model.len() as u64)?;
-            let (mut appender, mut offset) = (Appender::new(file.clone()), 0);
+            let mut appender = Appender::new(file.clone());
+            let mut offset = 0;
             for (length, restarts) in writes {
                 if restarts {
                     appender = Appender::new(file.clone());

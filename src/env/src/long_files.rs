@@ -125,7 +125,8 @@ mod tests {
     fn a_removed_file_is_not_shortened_if_somebody_else_can_read_it() -> io::Result<()> {
         let remover = Remover::default();
         let dir = harness::scratch_dir("long-files")?;
-        let (path, link) = (dir.join("file"), dir.join("link"));
+        let path = dir.join("file");
+        let link = dir.join("link");
         File::create(&path)?.set_len(LENGTH)?;
         fs::hard_link(&path, &link)?;
         assert!(!remover.remove(&path)?);

@@ -165,7 +165,8 @@ mod tests {
 
     #[test]
     fn an_address_has_the_names_of_all_its_lines() {
-        let (v4, v6) = ("10.0.0.1".parse().unwrap(), "fd00::1".parse().unwrap());
+        let v4 = "10.0.0.1".parse().unwrap();
+        let v6 = "fd00::1".parse().unwrap();
         let file = "10.0.0.1 a b # c\n10.0.0.2 d\n10.0.0.1\te.\n";
         assert_eq!(in_hosts(file, v4), ["a", "b", "e"]);
         assert_eq!(reversed(v4), "1.0.0.10.in-addr.arpa");

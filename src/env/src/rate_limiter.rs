@@ -50,7 +50,8 @@ mod tests {
 
     #[test]
     fn one_line_a_second_is_written_and_the_others_are_counted() {
-        let (limiter, start) = (RateLimiter::default(), Mono::default());
+        let limiter = RateLimiter::default();
+        let start = Mono::default();
         let at = |ms| limiter.allows(start + Duration::from_millis(ms));
         assert_eq!(
             [at(0), at(1), at(999), at(1000), at(1001)],

@@ -346,7 +346,8 @@ mod tests {
     }
 
     fn scripted() -> (Resolver, Arc<Scripted>, ManualClock) {
-        let (names, clock) = (Arc::<Scripted>::default(), ManualClock::new());
+        let names = Arc::<Scripted>::default();
+        let clock = ManualClock::new();
         (Resolver::new(names.clone(), Arc::new(clock.clone())), names, clock)
     }
 
@@ -380,7 +381,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_name_that_has_moved_or_was_deleted_proves_nothing_but_one_that_fails_does() {
-        let ((resolver, names, clock), hosts) = (scripted(), ["b".to_string()]);
+        let (resolver, names, clock) = scripted();
+        let hosts = ["b".to_string()];
         let found = [Some(1), None, Some(2), Some(1), Some(0), None];
         for (found, belongs) in found.into_iter().zip([true, true, false, true, false, false]) {
             clock.advance(PAUSE);

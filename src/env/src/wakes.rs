@@ -134,7 +134,8 @@ mod thread_orders {
     #[test]
     fn no_wake_is_lost() {
         let order = || {
-            let (mut requests, mut threads) = (Vec::new(), Vec::new());
+            let mut requests = Vec::new();
+            let mut threads = Vec::new();
             for _ in 0..2 {
                 let (asks, asked): (Vec<_>, Vec<_>) = (0..3).map(|_| oneshot::channel()).unzip();
                 requests.extend(asked);
@@ -167,7 +168,8 @@ mod thread_orders {
         let order = || {
             let count = Arc::new(Count::default());
             let waker = Waker::from(count.clone());
-            let (mut cx, mut relay) = (Context::from_waker(&waker), pin!(relay()));
+            let mut cx = Context::from_waker(&waker);
+            let mut relay = pin!(relay());
             assert!(relay.as_mut().poll(&mut cx).is_pending());
             let channels = (0..100).map(|_| oneshot::channel());
             let (replies, mut calls): (Vec<_>, Vec<_>) =

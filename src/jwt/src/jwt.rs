@@ -364,7 +364,8 @@ mod tests {
             let public = format!("-----BEGIN PUBLIC{public}");
             for method in methods.split(' ') {
                 let jwt = |public: Option<&str>, private: Option<&str>| {
-                    let (public, private) = (public.map(str::as_bytes), private.map(str::as_bytes));
+                    let public = public.map(str::as_bytes);
+                    let private = private.map(str::as_bytes);
                     Jwt::new(method, public, private, secs(10)).expect(method)
                 };
                 let token = jwt(None, Some(private)).sign(&ann(), secs(100)).expect(method);

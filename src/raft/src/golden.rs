@@ -174,7 +174,9 @@ impl Group {
         while self.core(id).has_ready() {
             let ready = self.core(id).ready();
             if let Some(soft) = ready.soft_state {
-                let (role, term, leader) = (soft.role, soft.term, soft.leader);
+                let role = soft.role;
+                let term = soft.term;
+                let leader = soft.leader;
                 self.say(&format!("{id} is {role:?} in term {term}, leader {leader}"));
             }
             for message in ready.messages {
@@ -216,7 +218,8 @@ impl Group {
                 if entry.kind == EntryKind::ConfChange {
                     let text = String::from_utf8_lossy(&entry.data).into_owned();
                     let conf = self.core(id).apply_conf_change(&conf_change(&text));
-                    let (voters, learners) = (conf.voters, conf.learners);
+                    let voters = conf.voters;
+                    let learners = conf.learners;
                     self.say(&format!("{id} has voters {voters:?} learners {learners:?}"));
                 }
                 self.core(id).applied(entry.index);
@@ -313,7 +316,8 @@ impl Group {
                 continue;
             };
             let HardState { term, vote, commit } = core.hard_state();
-            let (first, last) = (core.first_index(), core.last_index());
+            let first = core.first_index();
+            let last = core.last_index();
             let terms: Vec<String> = (first..=last)
                 .map(|index| core.term_at(index).expect("in the log").to_string())
                 .collect();
@@ -325,7 +329,9 @@ impl Group {
                 terms.join(" ")
             ));
             for (peer, progress) in core.progress() {
-                let (matched, next, state) = (progress.matched, progress.next, progress.state);
+                let matched = progress.matched;
+                let next = progress.next;
+                let state = progress.state;
                 lines.push(format!("   {peer} matched {matched} next {next} {state:?}"));
             }
         }

@@ -569,7 +569,9 @@ mod tests {
         ) {
             let mut log = Log::new(0, 0, Vec::new(), 0, 0);
             let mut model = Model::default();
-            let (mut term, mut written, mut synced) = (1, 0, 0);
+            let mut term = 1;
+            let mut written = 0;
+            let mut synced = 0;
             for op in ops {
                 match op {
                     Op::Append { prev, count, term_step } => {

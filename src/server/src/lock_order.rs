@@ -82,7 +82,8 @@ mod tests {
 
     #[test]
     fn a_lock_is_refused_after_itself_or_a_later_one() {
-        let (state, hub) = (take(Lock::State), take(Lock::Hub));
+        let state = take(Lock::State);
+        let hub = take(Lock::Hub);
         catch_unwind(|| drop(take(Lock::State))).expect_err("the state is locked");
         catch_unwind(|| drop(take(Lock::Hashes))).expect_err("the hub comes later");
         drop(hub);

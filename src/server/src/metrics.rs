@@ -678,7 +678,8 @@ mod tests {
 
     #[test]
     fn two_servers_of_one_process_count_apart() {
-        let (one, other) = (Metrics::new(), Metrics::new());
+        let one = Metrics::new();
+        let other = Metrics::new();
         one.mvcc_put_total.inc();
         one.peer_round_trip_time_seconds.with_label_values(&["8e9e"]).observe(0.0003);
         let call = one.call_counters(PUT, Arc::new(detcd_env::ManualClock::new()));

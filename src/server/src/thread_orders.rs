@@ -48,7 +48,8 @@ struct World {
 impl World {
     /// Starts a client on a thread of its own.
     fn client(&self, work: impl FnOnce(Handle) + Send + 'static) {
-        let (handle, running) = (self.handle.clone(), self.running.clone());
+        let handle = self.handle.clone();
+        let running = self.running.clone();
         running.fetch_add(1, Ordering::SeqCst);
         thread::spawn(move || {
             work(handle);
@@ -83,7 +84,8 @@ async fn serve(begin: &impl Fn(&World)) {
         recorder: Arc::new(NoRecorder),
     };
     // New segments are filled with zeros, so small ones save most of the time.
-    let (segment_bytes, first_segment_bytes) = (1 << 16, 1 << 16);
+    let segment_bytes = 1 << 16;
+    let first_segment_bytes = 1 << 16;
     let sizes = ServerConfig { segment_bytes, first_segment_bytes, ..ServerConfig::default() };
     let mut config = ServerConfig { reserve_bytes: 0, reserve_bytes_min: 0, ..sizes };
     Arc::make_mut(&mut config.flags).max_txn_ops = 1000;
@@ -187,7 +189,8 @@ fn an_event_is_there_when_its_writer_has_the_response() {
                 watch_everything(&session, &Identity::Anonymous, 0);
                 next(&mut session).expect("created");
                 for _ in 0..3 {
-                    let (written, mut seen) = (put(&handle, key).expect("a leader"), 0);
+                    let written = put(&handle, key).expect("a leader");
+                    let mut seen = 0;
                     while seen < written {
                         let response = session.next().now_or_never().expect("no need to wait");
                         let response = response.expect("it goes on").expect("without failure");
@@ -244,7 +247,8 @@ fn a_long_read_shows_one_moment() {
 #[test]
 fn a_member_in_quarantine_responds_to_nobody() {
     in_many_orders(|world| {
-        let (handle, known) = (world.handle.clone(), Arc::new(AtomicBool::new(false)));
+        let handle = world.handle.clone();
+        let known = Arc::new(AtomicBool::new(false));
         let tell = known.clone();
         // As a task of the node does it.
         tokio::spawn(async move {
@@ -335,7 +339,8 @@ fn every_renewal_gets_a_response_and_none_saves_a_revoked_lease() {
     in_many_orders(|world| {
         let revoked = Arc::new(AtomicBool::new(false));
         let grant = api::LeaseGrantRequest { id: 7, ttl: 60 };
-        let (tell, anyone) = (revoked.clone(), Caller::anonymous());
+        let tell = revoked.clone();
+        let anyone = Caller::anonymous();
         world.client(move |handle| {
             block_on(handle.lease.grant(&anyone, grant)).expect("a leader");
             let revoke = api::LeaseRevokeRequest { id: 7 };

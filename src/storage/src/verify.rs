@@ -124,7 +124,8 @@ mod tests {
         let hard_state = Some(HardState { term: 1, vote: 0, commit: 0 });
         let batch = WalBatch { hard_state, ..WalBatch::default() };
         let options = WalOptions::equal(4096);
-        let (wal_dir, batches) = (data_dir.wal_dir(), [batch]);
+        let wal_dir = data_dir.wal_dir();
+        let batches = [batch];
         let wal = Wal::create_with(disk.clone(), &wal_dir, metadata, options, &batches).await;
         wal.expect("in memory");
         let record = Record {
@@ -137,7 +138,8 @@ mod tests {
             lease: 0,
             value: Bytes::from(vec![7; 100]),
         };
-        let (dir, file) = (data_dir.checkpoint_dir(), (9, Format::Plain));
+        let dir = data_dir.checkpoint_dir();
+        let file = (9, Format::Plain);
         let file = write_file(disk, &dir, file, [record].into_iter(), |_, _| {}).await;
         let files = vec![file.expect("in memory").expect("there is a record")];
         let manifest = Manifest { sequence: 3, revision: 2, files, ..Manifest::default() };

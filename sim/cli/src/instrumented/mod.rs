@@ -102,14 +102,16 @@ mod tests {
         let list: toml::Table = read("sim/mutants.toml").parse().unwrap();
         let mut taken: BTreeMap<&str, Vec<Range<usize>>> = BTreeMap::new();
         for mutant in list["mutant"].as_array().unwrap() {
-            let (row, edits) = (&mutant["row"], mutant["edits"].as_array().unwrap());
+            let row = &mutant["row"];
+            let edits = mutant["edits"].as_array().unwrap();
             assert!(edits.iter().any(|edit| edit["replace"].as_str().unwrap().contains("{on}")));
             for edit in edits {
                 let [file, find] = ["file", "find"].map(|name| edit[name].as_str().unwrap());
                 let source = read(file);
                 assert_eq!(source.matches(find).count(), 1, "{row} in {file}");
                 let start = source.find(find).unwrap();
-                let (end, others) = (start + find.len(), taken.entry(file).or_default());
+                let end = start + find.len();
+                let others = taken.entry(file).or_default();
                 assert!(others.iter().all(|o| o.end <= start || end <= o.start), "{row} overlaps");
                 others.push(start..end);
             }

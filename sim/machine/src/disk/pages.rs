@@ -103,7 +103,8 @@ mod tests {
     #[test]
     fn pages_behave_like_a_vector() {
         let mut rng = SimRng::new(1, "pages");
-        let (mut pages, mut twin) = (Pages::default(), Vec::new());
+        let mut pages = Pages::default();
+        let mut twin = Vec::new();
         for step in 0..2_000 {
             let offset = rng.below(20_000);
             match rng.below(4) {

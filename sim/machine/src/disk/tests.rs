@@ -41,7 +41,9 @@ fn contents(disk: &SimDisk, name: &str) -> Vec<u8> {
 
 #[test]
 fn a_power_cut_keeps_what_was_synced_and_any_sectors_of_the_rest() {
-    let (mut whole, mut none, mut torn) = (0, 0, 0);
+    let mut whole = 0;
+    let mut none = 0;
+    let mut torn = 0;
     for seed in 0..200 {
         let disk = disk(seed);
         let file = durable_file(&disk, "a", 4096);
@@ -84,7 +86,8 @@ fn a_kill_keeps_the_cache_and_ends_the_handles() {
 
 #[test]
 fn names_are_durable_once_the_directory_is_synced() {
-    let (mut old, mut new) = (0, 0);
+    let mut old = 0;
+    let mut new = 0;
     for seed in 0..100 {
         let disk = disk(seed);
         durable_file(&disk, "a.tmp", 10);

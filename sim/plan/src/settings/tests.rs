@@ -124,7 +124,9 @@ fn every_flag_varies_or_is_listed() {
 
 /// The values of the fields, and of those of the structures in it, by names like `limits.name`.
 fn fields(config: &ServerConfig) -> BTreeMap<String, String> {
-    let (mut fields, mut outer, mut name) = (BTreeMap::<_, String>::new(), None, String::new());
+    let mut fields = BTreeMap::<_, String>::new();
+    let mut outer = None;
+    let mut name = String::new();
     let text = format!("{config:#?}");
     for line in text.lines().skip(1) {
         let depth = (line.len() - line.trim_start().len()) / 4;

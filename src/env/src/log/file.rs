@@ -106,7 +106,8 @@ mod tests {
     #[test]
     fn a_file_that_was_renamed_is_made_again() {
         let dir = harness::scratch_dir("lines").expect("a directory");
-        let (path, old) = (dir.join("log"), dir.join("log.1"));
+        let path = dir.join("log");
+        let old = dir.join("log.1");
         let mut output = FileOutput::new(&path, 0o600);
         output.append("one\n").expect("it can be made");
         fs::rename(&path, &old).expect("it is there");

@@ -220,8 +220,10 @@ mod tests {
 
     /// A queue, its output, and a function that drains as far as the output allows.
     fn queue() -> (Arc<Lines>, MemOutput, impl FnMut()) {
-        let (lines, output) = (Lines::new("test", |n| format!("{n} lost")), MemOutput::default());
-        let (source, sink) = (lines.clone(), output.clone());
+        let lines = Lines::new("test", |n| format!("{n} lost"));
+        let output = MemOutput::default();
+        let source = lines.clone();
+        let sink = output.clone();
         let mut drain = Box::pin(async move { source.drain(sink).await });
         (lines, output, move || assert_eq!((&mut drain).now_or_never(), None))
     }

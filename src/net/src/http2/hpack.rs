@@ -256,7 +256,8 @@ mod tests {
         fn an_independent_decoder_finds_the_same_fields(
             blocks in vec((prop::option::weighted(0.1, 0..4200_usize), vec(field(), 1..6)), 1..30),
         ) {
-            let (mut ours, mut theirs) = (Decoder::default(), loona_hpack::Decoder::new());
+            let mut ours = Decoder::default();
+            let mut theirs = loona_hpack::Decoder::new();
             theirs.set_max_allowed_table_size(TABLE_BYTES_MAX);
             assert!(compare(&mut ours, &mut theirs, b"\x40\x01a\x01x\x40\x01b\x01y"));
             for (size, fields) in blocks {
@@ -289,7 +290,8 @@ mod tests {
     #[test]
     fn texts_of_any_length_are_read_as_they_were_written() {
         for length in [0, 1, 126, 127, 128, 254, 255, 256, 16_510, 16_511, 70_000] {
-            let (mut block, value) = (Vec::new(), vec![b'x'; length]);
+            let mut block = Vec::new();
+            let value = vec![b'x'; length];
             encode(&mut block, "name", &value);
             assert_eq!(values(&mut Decoder::default(), &block), Some(vec![value]));
         }

@@ -280,7 +280,8 @@ async fn a_mistake_about_a_stream_ends_only_that_stream() {
 
 #[tokio::test]
 async fn a_request_may_come_byte_by_byte_with_padding_and_trailers() {
-    let (mut raw, mut got) = (Raw::new().await, Vec::new());
+    let mut raw = Raw::new().await;
+    let mut got = Vec::new();
     let frames = [
         frame(HEADERS, PADDED | HAS_PRIORITY, 1, b"\x01\0\0\0\0\x10\x83\0"),
         frame(CONTINUATION, END_HEADERS, 1, b"\x86\x84"),
@@ -395,8 +396,10 @@ async fn a_request_that_is_cut_off_ends_with_an_error() {
         assert!(lock(&raw.session).open(id, None));
         Call::new(raw.session.clone(), id)
     };
-    let (dropped, kept) = (call(1), call(3));
-    let (first, second) = (tokio::spawn(dropped.body().collect()), kept.body());
+    let dropped = call(1);
+    let kept = call(3);
+    let first = tokio::spawn(dropped.body().collect());
+    let second = kept.body();
     raw.send(&[]).await;
     drop(dropped);
     assert_eq!(raw.send(&[]).await, [reset(1, Code::Internal)]);
@@ -408,7 +411,8 @@ async fn a_request_that_is_cut_off_ends_with_an_error() {
 
 #[tokio::test]
 async fn a_setting_holds_for_the_very_next_frame() {
-    let (closed, open) = (setting(INITIAL_WINDOW_SIZE, 0), frame(HEADERS, END_HEADERS, 1, POST));
+    let closed = setting(INITIAL_WINDOW_SIZE, 0);
+    let open = frame(HEADERS, END_HEADERS, 1, POST);
     let frames = [closed, open, update(1, NUMBER_MAX), frame(DATA, 0, 1, b"x")];
     assert_eq!(data_frames(&Raw::new().await.send(&frames).await), [(1, 1)]);
 }
@@ -416,7 +420,8 @@ async fn a_setting_holds_for_the_very_next_frame() {
 #[tokio::test]
 async fn a_client_that_reads_nothing_is_not_read_either() {
     let mut raw = Raw::new().await;
-    let (pings, mut sent) = (frame(PING, 0, 0, &[0; 8]).repeat(1000), 0);
+    let pings = frame(PING, 0, 0, &[0; 8]).repeat(1000);
+    let mut sent = 0;
     for _ in 0..1000 {
         tokio::task::yield_now().await;
         let rest = &pings[sent % pings.len()..];

@@ -175,7 +175,8 @@ mod tests {
             socket.bind(&local().into()).unwrap();
             (socket.local_addr().unwrap().as_socket().unwrap(), socket)
         };
-        let ((refusing, _unused), (silent, full)) = (bound(), bound());
+        let (refusing, _unused) = bound();
+        let (silent, full) = bound();
         // A listener whose backlog is full drops further attempts.
         full.listen(0).unwrap();
         let _first = TcpStream::connect(silent).await.unwrap();

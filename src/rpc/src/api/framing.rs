@@ -60,7 +60,8 @@ mod tests {
         ) {
             let message = |n: &usize| [&prefix(*n).expect("short")[..], &vec![0xff; *n]].concat();
             let body: Vec<u8> = lengths.iter().flat_map(message).collect();
-            let (mut unfinished, mut found) = (Unfinished::default(), Vec::new());
+            let mut unfinished = Unfinished::default();
+            let mut found = Vec::new();
             for mut frame in body.chunks(frame_bytes) {
                 while !frame.is_empty() {
                     found.extend(unfinished.take(&mut frame).filter(|_| unfinished.bytes() == 0));

@@ -313,7 +313,8 @@ mod tests {
 
     #[test]
     fn passwords_are_not_shown() {
-        let (name, password) = ("ann".to_string(), SECRET.to_string());
+        let name = "ann".to_string();
+        let password = SECRET.to_string();
         let hashed_password = SECRET.to_string();
         let signs_in = api::AuthenticateRequest { name: name.clone(), password: password.clone() };
         let added = api::AuthUserAddRequest {

@@ -198,7 +198,8 @@ mod tests {
         let request = Request::builder().header(HEADER, "gzip").body(body).expect("it is valid");
         let bounds = Bounds { bytes_max: BYTES_MAX, operations_max: 0 };
         let request = expanded(request, &Permit::default(), bounds).expect("it is known");
-        let (mut body, mut output) = (request.into_body(), Vec::new());
+        let mut body = request.into_body();
+        let mut output = Vec::new();
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
         while let Some(frame) = runtime.block_on(body.frame()) {
             match frame {
@@ -218,7 +219,8 @@ mod tests {
                 (any::<bool>(), prop::collection::vec(any::<u8>(), 0..3000), 0..30_usize), 1..4),
             frame_bytes in prop_oneof![1..9_usize, 9..50_000_usize],
         ) {
-            let (mut body, mut expected) = (Vec::new(), Vec::new());
+            let mut body = Vec::new();
+            let mut expected = Vec::new();
             for (is_compressed, part, times) in messages {
                 let data = part.repeat(times);
                 let sent = if is_compressed { gzip(&data) } else { data.clone() };

@@ -207,7 +207,8 @@ fn a_client_with_all_connections_gets_no_more_and_gives_one_to_a_newcomer() {
 #[test]
 fn a_user_is_refused_while_its_other_calls_have_all_its_bytes() {
     let connection = user(&admission("a:bytes=100000"), "a");
-    let (first, second) = (call(&connection), call(&connection));
+    let first = call(&connection);
+    let second = call(&connection);
     assert!(first.try_reserve(MIB) && first.try_reserve(2 * MIB));
     assert_eq!(second.reserve(MIB).now_or_never(), Some(Err(Error::OverLimit)));
     assert!(second.identify(Some(&"a".into()), || false).is_err());
@@ -218,7 +219,8 @@ fn a_user_is_refused_while_its_other_calls_have_all_its_bytes() {
 #[test]
 fn writes_take_turns_by_their_bytes_and_a_quiet_client_needs_none() {
     let admission = admission("");
-    let (large, small) = (call(&user(&admission, "a")), call(&user(&admission, "b")));
+    let large = call(&user(&admission, "a"));
+    let small = call(&user(&admission, "b"));
     let mut turns: Vec<(char, Turn)> = Vec::new();
     turns.extend((0..3).map(|_| ('L', large.queue(Work::Write, 8 * MIB))));
     turns.extend((0..4).map(|_| ('s', small.queue(Work::Write, 4 * MIB))));

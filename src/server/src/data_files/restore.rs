@@ -250,7 +250,8 @@ mod tests {
 
     impl Member {
         async fn new(id: u64) -> Member {
-            let (memory, dir) = (MemDisk::new(), PathBuf::from("/runs"));
+            let memory = MemDisk::new();
+            let dir = PathBuf::from("/runs");
             let disk: Arc<dyn Disk> = Arc::new(memory.clone());
             disk.create_dir_all(&dir).await.expect("in memory");
             let written = write_file(&disk, &dir, (id, Format::Plain), records(), |_, _| {}).await;
@@ -290,7 +291,8 @@ mod tests {
 
         /// The state hash after a start that may use the hint files of these data files.
         async fn start(&self, files: &[u64]) -> Result<u64, LoadError> {
-            let (disk, checkpoint_dir) = (Arc::new(self.disk.clone()), self.dir.clone());
+            let disk = Arc::new(self.disk.clone());
+            let checkpoint_dir = self.dir.clone();
             let hint_files =
                 HintFiles { disk, checkpoint_dir, files: files.iter().copied().collect() };
             let file = DataFile::open(&self.disk, &self.dir, self.file.meta().id).await?;
@@ -330,7 +332,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_data_file_that_holds_more_than_was_known_stays_within_the_budget() {
-        let (member, table) = (Member::new(1).await, Arc::new(DataFileTable::new(Vec::new())));
+        let member = Member::new(1).await;
+        let table = Arc::new(DataFileTable::new(Vec::new()));
         table.open(member.file.clone());
         let bytes = member.file.plain_bytes();
         for (budget, is_in_memory) in [(bytes, true), (bytes - 1, false)] {
@@ -363,7 +366,8 @@ mod tests {
     async fn a_data_file_with_a_hint_file_is_not_read() {
         let member = Member::new(1).await;
         let file = member.file.clone();
-        let (disk, checkpoint_dir) = (Arc::new(member.disk.clone()), member.dir.clone());
+        let disk = Arc::new(member.disk.clone());
+        let checkpoint_dir = member.dir.clone();
         let hint_files = HintFiles { disk, checkpoint_dir, files: [1].into() };
         let table = Arc::new(DataFileTable::new(vec![
             DataFile::open(&member.disk, &member.dir, 1).await.expect("it was written"),

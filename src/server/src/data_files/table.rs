@@ -432,7 +432,8 @@ mod tests {
         store: &Store,
         last: i64,
     ) -> (Result<Vec<Bytes>>, usize) {
-        let (mut needs, mut attempts) = (NeededBlocks::default(), 0);
+        let mut needs = NeededBlocks::default();
+        let mut attempts = 0;
         loop {
             let value = |main| store.value_of(Revision::new(main, 0)).expect("it is there");
             let values = table.attempt(&mut needs, || (2..=last).map(value).collect());
@@ -490,7 +491,8 @@ mod tests {
 
     /// Opens a data file with one record of a thousand bytes.
     async fn open_file(table: &DataFileTable, id: u64, main: i64) {
-        let (disk, dir): (Arc<dyn Disk>, _) = (Arc::new(MemDisk::new()), Path::new("/runs"));
+        let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
+        let dir = Path::new("/runs");
         disk.create_dir_all(dir).await.expect("in memory");
         let records = [record(main, vec![0; 1000])].into_iter();
         write_file(&disk, dir, (id, Format::Plain), records, |_, _| {}).await.expect("in memory");

@@ -136,7 +136,8 @@ mod tests {
 
     #[test]
     fn the_cluster_speaks_the_least_version_and_never_less_than_before_unless_told() {
-        let (old, new) = (version("3.5"), version("3.6"));
+        let old = version("3.5");
+        let new = version("3.6");
         assert_eq!(wanted(old, None, &[Some(new), Some(new)]), new);
         assert_eq!(wanted(old, None, &[Some(new), Some(old)]), old);
         assert_eq!(wanted(old, None, &[Some(new), None]), old);

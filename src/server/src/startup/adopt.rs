@@ -343,7 +343,8 @@ mod tests {
     fn a_log_elsewhere_moves_once_and_as_often_as_it_takes() {
         let mem = MemDisk::new();
         let disk: Arc<dyn Disk> = Arc::new(mem.clone());
-        let (dir, staging) = (Path::new("/log"), Path::new("/log/from-etcd"));
+        let dir = Path::new("/log");
+        let staging = Path::new("/log/from-etcd");
         let metadata = WalMetadata { cluster_id: 1, member_id: 2 };
         let made = Wal::create(disk.clone(), staging, metadata, WalOptions::default());
         block_on(made).map(drop).expect("in memory");

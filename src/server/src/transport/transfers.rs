@@ -299,7 +299,8 @@ mod tests {
 
     #[test]
     fn a_large_state_gets_more_time_after_its_last_chunk() {
-        let ((first, last), records) = (Default::default(), 10_000_000);
+        let (first, last) = Default::default();
+        let records = 10_000_000;
         let file =
             DataFileMeta { id: 1, first, last, records, bytes: 0, live_bytes: 0, fingerprint: 0 };
         let manifest = Manifest { files: vec![file], ..Manifest::default() };

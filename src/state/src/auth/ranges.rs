@@ -194,7 +194,8 @@ mod tests {
                 ranges.iter().for_each(|(key, end)| union.insert(&bytes(key), &bytes(end)));
                 union
             };
-            let (all, asked) = (union(&granted), union(&[(key.clone(), end.clone())]));
+            let all = union(&granted);
+            let asked = union(&[(key.clone(), end.clone())]);
             let covers = all.covers(key.as_bytes(), end.as_bytes());
             for first in b'a'..=b'e' {
                 for other in [vec![first], vec![first, b'a'], vec![first, b'd'], vec![first, 0]] {

@@ -559,7 +559,8 @@ mod tests {
     fn a_user_may_do_what_their_roles_permit_and_root_everything() {
         let auth = enabled();
         let now = auth.revision();
-        let (ann, root) = (Identity::user("ann", now), Identity::user(ROOT, now));
+        let ann = Identity::user("ann", now);
+        let root = Identity::user(ROOT, now);
         assert_eq!(auth.may_read(&ann, b"a", b""), Ok(()));
         assert_eq!(auth.may_read(&ann, b"a", b"c"), Ok(()));
         assert_eq!(auth.may_read(&ann, b"a", b"d"), Err(Error::PermissionDenied));
@@ -595,7 +596,8 @@ mod tests {
     fn a_token_stays_ended_when_the_same_hash_is_set_again() {
         let hash = || Bytes::from_static(b"hash");
         let token = |auth: &AuthStore| {
-            let (revision, password) = (auth.revision(), auth.fingerprint_of("ann"));
+            let revision = auth.revision();
+            let password = auth.fingerprint_of("ann");
             Identity::User(Caller { name: "ann".into(), revision, password })
         };
         for is_deleted in [false, true] {

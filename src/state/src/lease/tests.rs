@@ -261,7 +261,8 @@ proptest! {
     fn agrees_with_a_reference_model(steps in prop::collection::vec(step(), 1..80)) {
         let mut lessor = Lessor::new(1);
         let mut model: BTreeMap<i64, Model> = BTreeMap::new();
-        let (mut now, mut primary) = (0u64, false);
+        let mut now = 0u64;
+        let mut primary = false;
         for step in steps {
             let key = |k: u8| Bytes::from(vec![b'a' + k]);
             match step {

@@ -65,7 +65,8 @@ mod tests {
         #[test]
         fn it_is_the_checksum_of_both_pieces(first: Vec<u8>, next: Vec<u8>) {
             let both = crc32c::crc32c(&[&first[..], &next].concat());
-            let (first, crc) = (crc32c::crc32c(&first), crc32c::crc32c(&next));
+            let first = crc32c::crc32c(&first);
+            let crc = crc32c::crc32c(&next);
             prop_assert_eq!(append_crc(first, crc, next.len() as u32), both);
         }
 

@@ -61,7 +61,8 @@ mod tests {
 
     #[test]
     fn all_numbers_come_back_and_only_unusual_ones_are_listed() {
-        let (main, most) = (1 << 40, i64::from(u32::MAX));
+        let main = 1 << 40;
+        let most = i64::from(u32::MAX);
         let mut list = Vec::new();
         for (create_revision, version, lease, is_listed) in [
             (0, 0, 0, false),
@@ -73,7 +74,8 @@ mod tests {
             (main + 1, 1, 0, true),
             (i64::MIN, i64::MAX, 0, true),
         ] {
-            let (numbers, before) = (Numbers { create_revision, version, lease }, list.len());
+            let numbers = Numbers { create_revision, version, lease };
+            let before = list.len();
             let packed = Packed::new(main, numbers, &mut list);
             assert_eq!(packed.unpack(main, || &list), numbers);
             assert_eq!(list.len() > before, is_listed, "{numbers:?}");

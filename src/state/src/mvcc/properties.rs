@@ -64,7 +64,8 @@ impl ColdValues for TestDisk {
 impl TestDisk {
     fn keep(&self, value: Bytes) -> Location {
         let mut values = self.0.lock().unwrap();
-        let (len, crc) = (value.len() as u32, crc32c::crc32c(&value));
+        let len = value.len() as u32;
+        let crc = crc32c::crc32c(&value);
         values.push(value);
         Location { file: 1, offset: values.len() as u64 - 1, len, crc }
     }

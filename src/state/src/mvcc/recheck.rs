@@ -112,7 +112,8 @@ mod tests {
     }
 
     fn corruption(store: &Store) -> u64 {
-        let (mut next, mut corruption) = (Some(Revision::default()), 0_u64);
+        let mut next = Some(Revision::default());
+        let mut corruption = 0_u64;
         while let Some(from) = next {
             let step = store.recheck(from, 2);
             (next, corruption) = (step.next, corruption.wrapping_add(step.corruption));

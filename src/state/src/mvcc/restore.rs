@@ -521,7 +521,9 @@ mod tests {
         };
         (0..500).for_each(|_| put(b"old"));
         (0..2).for_each(|_| put(&vec![7; STEP_BYTES.get()]));
-        let (mut found, mut next, mut steps) = (Vec::new(), Some(Revision::default()), 0);
+        let mut found = Vec::new();
+        let mut next = Some(Revision::default());
+        let mut steps = 0;
         while let Some(from) = next {
             store.take_work();
             let records;

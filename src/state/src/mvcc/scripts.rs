@@ -38,7 +38,8 @@ fn lease_exists(id: i64) -> bool {
 
 fn show(kv: &KeyValue) -> String {
     let mut line = format!("{} = \"{}\"", text(&kv.key), text(&kv.value));
-    let (create, modified) = (kv.create_revision, kv.mod_revision);
+    let create = kv.create_revision;
+    let modified = kv.mod_revision;
     write!(line, " create {create} mod {modified} version {}", kv.version).unwrap();
     if kv.lease != 0 {
         write!(line, " lease {}", kv.lease).unwrap();
@@ -188,7 +189,8 @@ fn compare(word: &str) -> Compare {
         other => panic!("no compare target {other}"),
     };
     let result = "=><!".find(operator).expect("an operator") as i32;
-    let (key, range_end) = (bytes(key), bytes(end));
+    let key = bytes(key);
+    let range_end = bytes(end);
     Compare { result, target, key, range_end, target_union: Some(union) }
 }
 
@@ -288,7 +290,9 @@ fn execute(store: &mut Store, quiet: &mut bool, out: &mut String, command: &str)
         }
         "get" => {
             let found = store.range(&range(&words))?;
-            let (kvs, more, count) = (found.kvs, found.more, found.count);
+            let kvs = found.kvs;
+            let more = found.more;
+            let count = found.count;
             show_range(out, "", &RangeResponse { header: None, kvs, more, count });
         }
         "compact" => store.compact(first.expect("a revision"))?,
@@ -305,15 +309,18 @@ fn execute(store: &mut Store, quiet: &mut bool, out: &mut String, command: &str)
             writeln!(out, "hash {hash} compact revision {compacted} at {at}").unwrap();
         }
         "restore" => {
-            let (revision, compact_revision) = (store.revision(), store.compact_revision());
+            let revision = store.revision();
+            let compact_revision = store.compact_revision();
             let before = store.state_hash();
             let records: Vec<_> = store.records(Revision::default()).collect();
             *store = Store::restore(records.into_iter(), Restored { revision, compact_revision });
             assert_eq!(store.state_hash(), before);
         }
         "state" => {
-            let (revision, compacted) = (store.revision(), store.compact_revision());
-            let (keys, bytes) = (store.key_count(), store.live_bytes());
+            let revision = store.revision();
+            let compacted = store.compact_revision();
+            let keys = store.key_count();
+            let bytes = store.live_bytes();
             write!(out, "revision {revision} compact revision {compacted} keys {keys}").unwrap();
             writeln!(out, " records {} live bytes {bytes}", store.record_count()).unwrap();
         }

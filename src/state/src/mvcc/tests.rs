@@ -59,7 +59,8 @@ fn a_delete_and_a_compaction_leave_nothing() {
 /// The response to a range that is read one key at a time, and the number of steps.
 fn in_steps(store: &mut Store, request: &RangeRequest) -> (Vec<Bytes>, bool, usize) {
     let mut cursor = store.open_range(request).unwrap();
-    let (mut keys, mut steps) = (Vec::new(), 0);
+    let mut keys = Vec::new();
+    let mut steps = 0;
     while let Some(chunk) = store.next_chunk(&mut cursor, 1, usize::MAX).unwrap() {
         keys.extend(chunk.into_iter().map(|kv| kv.key));
         steps += 1;
@@ -274,7 +275,8 @@ fn a_range_outlives_a_compaction() {
 /// A range whose store was replaced continues in the new store, and leaves no key number there.
 #[test]
 fn a_range_outlives_its_store() {
-    let (mut before, mut behind) = (Store::new(), Store::new());
+    let mut before = Store::new();
+    let mut behind = Store::new();
     for n in 0..100 {
         let key = |n: i32| Bytes::from(format!("lock/{n:02}"));
         before.put(&PutRequest { key: key(n), ..PutRequest::default() }, &|_| false).unwrap();

@@ -49,7 +49,8 @@ struct Story {
 
 impl Story {
     fn new(options: HubOptions) -> Story {
-        let (store, streams) = (ModelStore::default(), BTreeMap::new());
+        let store = ModelStore::default();
+        let streams = BTreeMap::new();
         let woken = Arc::default();
         Story { hub: Hub::new(options, 1), store, streams, now: Duration::ZERO, woken }
     }

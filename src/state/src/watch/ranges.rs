@@ -328,7 +328,8 @@ mod tests {
         fn check(&self, at: NodeId) -> (usize, End) {
             let node = self.node(at);
             assert!(!node.slots.is_empty());
-            let (mut height, mut max) = (1, node.range.end.clone());
+            let mut height = 1;
+            let mut max = node.range.end.clone();
             for child in [node.left, node.right] {
                 if child != NIL {
                     assert!(self.node(child).priority <= node.priority);

@@ -388,13 +388,15 @@ mod tests {
 
     fn run(bytes: u64, live_bytes: u64) -> DataFileMeta {
         let nowhere = RecordRevision::default();
-        let (first, last) = (nowhere, nowhere);
+        let first = nowhere;
+        let last = nowhere;
         DataFileMeta { id: 0, first, last, records: 1, bytes, live_bytes, fingerprint: 0 }
     }
 
     #[test]
     fn dead_data_files_and_rows_of_small_ones_are_rewritten() {
-        let (small, large) = (run(1 << 20, 1 << 20), run(64 << 20, 64 << 20));
+        let small = run(1 << 20, 1 << 20);
+        let large = run(64 << 20, 64 << 20);
         assert_eq!(next_rewrite(&[]), None);
         assert_eq!(next_rewrite(&[large, small, small, small]), None);
         assert_eq!(next_rewrite(&[large, small, small, small, small]), Some(1..5));

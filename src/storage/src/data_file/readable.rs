@@ -188,7 +188,8 @@ mod tests {
         };
         let all: Vec<Record> = (0..120).map(record).collect();
         for format in [Format::Plain, Format::Compressed] {
-            let (disk, dir): (Arc<dyn Disk>, _) = (Arc::new(MemDisk::new()), Path::new("/d"));
+            let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
+            let dir = Path::new("/d");
             block_on(disk.create_dir_all(dir)).expect("memory has space");
             let written = write_file(&disk, dir, (7, format), all.iter().cloned(), |_, _| ());
             let meta = block_on(written).expect("memory has space").expect("it has records");
@@ -204,7 +205,8 @@ mod tests {
                 all.len() - records.len()
             };
             for at in (0..whole.len()).step_by(whole.len() / 150).chain([whole.len() - 9]) {
-                let (mut flipped, mut cut) = (whole.clone(), whole.clone());
+                let mut flipped = whole.clone();
+                let mut cut = whole.clone();
                 flipped[at] ^= 1;
                 cut[at..].fill(0);
                 assert!(lost(flipped) <= format.block_bytes() / 700 + 1, "a block at most: {at}");

@@ -499,7 +499,8 @@ mod tests {
         let mut byte = [0];
         block_on(file.read_at(rotten.offset, &mut byte)).expect("in memory");
         block_on(file.write_at(rotten.offset, &[byte[0] ^ 1])).expect("in memory");
-        let (mut read_ahead, mut unread) = (ReadAhead::default(), 0);
+        let mut read_ahead = ReadAhead::default();
+        let mut unread = 0;
         for (position, record) in positions.iter().zip(&written) {
             let alone = block_on(data_file.value(*position)).ok();
             assert_eq!(
@@ -555,7 +556,8 @@ mod tests {
             let written = write_file(&disk, dir(), file, part.into_iter(), |_, _| {});
             block_on(written).expect("in memory");
         }
-        let (first, second) = (open(&disk, 1), open(&disk, 2));
+        let first = open(&disk, 1);
+        let second = open(&disk, 2);
         let both = [&first, &second];
         let keep = |record: &Record| record.main % 3 != 0;
         let mut pace = Pace::new(Arc::new(ManualClock::new()));

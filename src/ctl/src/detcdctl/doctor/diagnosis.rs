@@ -597,7 +597,9 @@ mod tests {
     }
 
     fn page(state: &str, leader: &str, connected_voters: usize) -> Option<StatusPage> {
-        let (state, leader, reason) = (state.into(), leader.into(), "waits".into());
+        let state = state.into();
+        let leader = leader.into();
+        let reason = "waits".into();
         Some(StatusPage {
             state,
             leader,

@@ -42,7 +42,8 @@ fn a_call_writes_long_data_without_a_turn_of_the_driver() {
 
 #[test]
 fn an_open_stream_does_not_keep_data_that_it_has_written() {
-    let (mut session, data) = (session(1 << 30, 1 << 30), Bytes::from(vec![7; 33_000]));
+    let mut session = session(1 << 30, 1 << 30);
+    let data = Bytes::from(vec![7; 33_000]);
     session.send_data(1, data.clone());
     assert!(data.is_unique());
 }
@@ -111,7 +112,8 @@ fn windows_grow_while_they_slow_the_client_down_unless_they_were_narrowed() {
 
 #[test]
 fn a_narrow_stream_is_widened_once_when_its_call_asks_for_more_than_the_beginning() {
-    let (mut session, cx) = (session(0, 0), Context::from_waker(Waker::noop()));
+    let mut session = session(0, 0);
+    let cx = Context::from_waker(Waker::noop());
     session.narrow();
     assert!(session.poll_body(1, &cx).is_pending());
     receive(&mut session, 1, 100);

@@ -13,7 +13,8 @@ impl Log {
     fn new() -> Log {
         let initial_members = [("a".to_string(), vec!["http://a:1".to_string()])];
         let members = Members::bootstrap(&initial_members, "t");
-        let (store, lessor) = (Store::new(), Lessor::new(1));
+        let store = Store::new();
+        let lessor = Lessor::new(1);
         Log { machine: StateMachine::new(store, lessor, members, Alarms::default()) }
     }
 
@@ -75,7 +76,8 @@ fn a_state_is_whole_until_the_first_write_of_an_entry() {
     for key in ["a", "b", "c"] {
         log.put(key, 0).result.expect("a sound put");
     }
-    let (key, range_end) = (Bytes::from("a"), Bytes::from("z"));
+    let key = Bytes::from("a");
+    let range_end = Bytes::from("z");
     let delete = api::DeleteRangeRequest { key: key.clone(), range_end, prev_kv: false };
     let compare = api::Compare { key, range_end: delete.range_end.clone(), ..Default::default() };
     // No key has version 0.

@@ -113,11 +113,12 @@ impl Harness {
             1 => Bound::Excluded(key),
             _ => Bound::Unbounded,
         };
-        let (a, b) = (key(a).min(key(b)), key(b).max(key(a)));
-        if a == b {
+        let low = key(a).min(key(b));
+        let high = key(b).max(key(a));
+        if low == high {
             return;
         }
-        let pair = (bound(a, kind % 3), bound(b, kind / 3 % 3));
+        let pair = (bound(low, kind % 3), bound(high, kind / 3 % 3));
         let within: Vec<_> = self.model.range(pair.clone()).map(|(_, entry)| *entry).collect();
         let live = within.iter().filter(|entry| entry.1).count() as u64;
         assert_eq!(self.index.live_within(&self.keys, bounds(&pair)), live);
@@ -147,7 +148,8 @@ proptest! {
     })]
     #[test]
     fn the_index_is_a_sorted_map(steps in prop::collection::vec(step(), 1..300)) {
-        let (keys, index) = (Keys::default(), Index::default());
+        let keys = Keys::default();
+        let index = Index::default();
         let mut harness = Harness { keys, index, model: BTreeMap::new() };
         for step in &steps {
             match step {
@@ -169,7 +171,8 @@ proptest! {
 
 #[test]
 fn keys_that_ascend_are_told_apart_by_their_heads() {
-    let (mut keys, mut index) = (Keys::default(), Index::default());
+    let mut keys = Keys::default();
+    let mut index = Index::default();
     for number in 0..300 {
         let mark = Mark { main: 2, sub: 0, tombstone: false };
         let id = keys.add(format!("/registry/pods/{number:05}").as_bytes(), mark);
@@ -188,7 +191,8 @@ proptest! {
     fn a_finger_finds_and_adds_what_a_descent_would(
         stretches in prop::collection::vec((0_u32..900, 1_u32..150, any::<bool>()), 1..30),
     ) {
-        let (mut keys, mut index) = (Keys::default(), Index::default());
+        let mut keys = Keys::default();
+        let mut index = Index::default();
         let mut cursor = cursor::Cursor::default();
         for (from, count, live) in stretches {
             for number in from..from + count {

@@ -46,7 +46,9 @@ fn write(buckets: &[Items]) -> Vec<u8> {
 }
 
 fn file(bytes: Vec<u8>) -> (Arc<dyn File>, u64) {
-    let (disk, path, length) = (MemDisk::new(), Path::new("/db"), bytes.len() as u64);
+    let disk = MemDisk::new();
+    let path = Path::new("/db");
+    let length = bytes.len() as u64;
     disk.set_contents(path, bytes);
     (block_on(disk.open(path)).expect("in memory"), length)
 }
