@@ -77,6 +77,7 @@ fn single_trials() -> Vec<Trial> {
         trial("clients::etcdctl", clients::etcdctl::run),
         trial("clients::python", clients::libraries::python),
         trial("differential::requests", differential::requests_and_watches),
+        trial_without_tools("differential::twice", differential::twice),
         trial("differential::users", differential::users),
         trial("disk_faults", faults::disk::run),
         trial("every_setting", command_line::every_setting::run),

@@ -54,8 +54,7 @@ async fn a_downgrade_is_checked_begun_and_given_up() {
     assert_error(ask(one, validate, "3.5").await, Code::InvalidArgument, text);
     let text = "etcdserver: wrong downgrade target version format";
     assert_error(ask(one, enable, "three").await, Code::InvalidArgument, text);
-    let none = "etcdserver: no inflight downgrade job";
-    assert_error(ask(one, cancel, "").await, Code::FailedPrecondition, none);
+    assert_eq!(ask(one, cancel, "").await.expect("nothing to cancel is no error"), "3.7");
 
     assert_eq!(ask(one, enable, "3.6").await.expect("possible"), "3.7");
     let info = wait_for(other, "3.6.0").await.downgrade_info.expect("it is always there");

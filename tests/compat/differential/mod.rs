@@ -1,19 +1,25 @@
 //! Sends the same random requests to detcd and to a real etcd, and compares the responses.
 //!
 //! `DETCD_WATCH_ROUNDS` is the number of rounds of watches. `DETCD_LEASES=false` leaves leases out.
+//!
+//! Debian's etcd lacks some calls, and orders some errors differently. So `users` and `twice`
+//! compare with responses that were recorded. `REWRITE=1` records those of the server in
+//! `DETCD_PROGRAM`.
 
+mod calls;
 mod generate;
 mod requests;
 mod server;
+mod twice;
 mod users;
 mod watch_stream;
 mod watches;
 
 use crate::common::grpc::block_on;
 use crate::common::{no_faults, settings};
-use anyhow::Result;
+use anyhow::{Context, Result};
 use server::{Server, Servers};
-use std::path::Path;
+use std::fs;
 
 /// Compares the responses to requests, and then watches of the history that they have made.
 pub(crate) fn requests_and_watches() -> Result<()> {
@@ -33,6 +39,32 @@ pub(crate) fn requests_and_watches() -> Result<()> {
 pub(crate) fn users() -> Result<()> {
     block_on(async {
         let server = Server::start(&settings::server()).await?;
-        no_faults(users::compare(&server, Path::new("tests/compat/testdata/users.txt")).await?)
+        compare_with_file(&users::record(&server).await?, "tests/compat/testdata/users.txt")
     })
+}
+
+/// Compares the responses to repeated administrative calls with those recorded from etcd 3.7.5.
+pub(crate) fn twice() -> Result<()> {
+    let lines = block_on(twice::record(&settings::server()))?;
+    compare_with_file(&lines, "tests/compat/testdata/twice.txt")
+}
+
+/// Prints the lines that differ from those in the file, and fails if there are any.
+fn compare_with_file(found: &[String], file: &str) -> Result<()> {
+    if settings::should_rewrite() {
+        return fs::write(file, found.concat()).with_context(|| format!("writing {file}"));
+    }
+
+    let text = fs::read_to_string(file).with_context(|| format!("reading {file}"))?;
+    let expected: Vec<&str> = text.split_inclusive('\n').collect();
+
+    let mut differences = found.len().abs_diff(expected.len());
+    for (found, expected) in found.iter().zip(expected) {
+        if found != expected {
+            differences += 1;
+            print!("etcd:  {expected}detcd: {found}");
+        }
+    }
+    println!("{file}: {} lines, {differences} differences", found.len());
+    no_faults(differences)
 }

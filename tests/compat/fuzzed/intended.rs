@@ -84,8 +84,8 @@ const INTENDED: &[Difference] = &[
     },
     Difference {
         call: "Downgrade",
-        etcd: "Ok",
-        detcd: "FailedPrecondition etcdserver: no inflight downgrade job",
+        etcd: "FailedPrecondition etcdserver: no inflight downgrade job",
+        detcd: "Ok",
         reason: "etcd 3.5 refuses to cancel a downgrade that nobody began, later releases do not",
     },
 ];

@@ -75,8 +75,7 @@ pub(crate) fn check(
         }
         ConfChangeKind::AddVoter | ConfChangeKind::Remove | ConfChangeKind::Update => {}
     }
-    // No limit on learners here: `check_add_learner` has checked it.
-    members.validate(change, usize::MAX)
+    members.validate(change, options.max_learners)
 }
 
 /// The cluster before the change, as the leader sees it.
@@ -105,9 +104,6 @@ impl Cluster<'_> {
     fn check_add_learner(&self) -> Result<()> {
         if self.options.strict && self.healthy_voters() < quorum(self.voters.len()) {
             return Err(Error::UnhealthyCluster);
-        }
-        if self.members.learners().len() >= self.options.max_learners {
-            return Err(Error::TooManyLearners);
         }
         Ok(())
     }
@@ -233,6 +229,19 @@ mod tests {
         assert_eq!(asked(add, 9, &members, &[2, 3]), Err(Error::UnhealthyCluster));
         members.apply(&change(add, 8));
         assert_eq!(asked(add, 9, &members, &[]), Err(Error::TooManyLearners));
+    }
+
+    #[test]
+    fn a_learner_that_is_added_again_is_refused_for_its_url() {
+        let learner = |id| {
+            let member = Member { id, peer_urls: vec!["http://x:1".into()], ..Default::default() };
+            ConfChange { id: 0, kind: ConfChangeKind::AddLearner.into(), member: Some(member) }
+        };
+        let mut members = started(3);
+        members.apply(&learner(8));
+
+        let again = check(&learner(9), &members, LEADER, MembershipOptions::default(), |_| LONG);
+        assert_eq!(again, Err(Error::PeerUrlExists));
     }
 
     #[test]

@@ -145,6 +145,10 @@ impl ClusterService {
                 changed => return changed,
             }
 
+            if kind == ConfChangeKind::AddVoter && self.status.view().leader == 0 {
+                self.check_started_voters()?;
+            }
+
             // No leader has taken the change, so it is safe to try again.
             if self.context.clock.now() >= deadline {
                 let known = self.status.view().leader != 0;
@@ -152,6 +156,18 @@ impl ClusterService {
             }
             self.context.clock.sleep(RETRY_PAUSE).await;
         }
+    }
+
+    /// The leader's first check of a new voter, for a member that knows no leader.
+    ///
+    /// A single member that has added a second voter has no quorum until that one starts. A script
+    /// that repeats the addition must get etcd's error, and not wait for a leader that can't come.
+    fn check_started_voters(&self) -> Result<()> {
+        let is_strict = self.context.settings.flags.strict_reconfig_check;
+        if is_strict && !self.state.read().members.may_add_voter() {
+            return Err(Error::NotEnoughStartedMembers);
+        }
+        Ok(())
     }
 
     /// Makes a change on this member, which must be the leader. Returns the members after it.

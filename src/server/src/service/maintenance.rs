@@ -218,9 +218,13 @@ impl MaintenanceService {
             let is_under_way = state.members.downgrade_target().is_some();
             (current.ok_or(Error::NoClusterVersion)?, is_under_way)
         };
-        check_downgrade(current, target, is_under_way)?;
+        if let Some(target) = target {
+            check_downgrade(current, target, is_under_way)?;
+        }
 
-        if action != DowngradeAction::Validate {
+        // As in etcd 3.7, it is no error if there is nothing to cancel.
+        let cancels = action == DowngradeAction::Cancel && is_under_way;
+        if action == DowngradeAction::Enable || cancels {
             let downgrade = Downgrade {
                 enabled: target.is_some(),
                 target_version: target.map(|target| format!("{target}.0")).unwrap_or_default(),
@@ -300,15 +304,15 @@ impl fmt::Display for Version {
     }
 }
 
-/// Whether a downgrade to `target` can start, or can be cancelled if `target` is `None`.
-fn check_downgrade(current: Version, target: Option<Version>, is_under_way: bool) -> Result<()> {
-    match target {
-        None if !is_under_way => Err(Error::NoInflightDowngrade),
-        None => Ok(()),
-        Some(target) if current.one_lower() != Some(target) => Err(Error::InvalidDowngradeTarget),
-        Some(_) if is_under_way => Err(Error::DowngradeInProcess),
-        Some(_) => Ok(()),
+/// Whether a downgrade to `target` can start.
+fn check_downgrade(current: Version, target: Version, is_under_way: bool) -> Result<()> {
+    if current.one_lower() != Some(target) {
+        return Err(Error::InvalidDowngradeTarget);
     }
+    if is_under_way {
+        return Err(Error::DowngradeInProcess);
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -337,16 +341,11 @@ mod tests {
     #[test]
     fn a_downgrade_goes_one_minor_down_and_one_at_a_time() {
         let now = version("3.6");
-        assert_eq!(check_downgrade(now, Some(version("3.5")), false), Ok(()));
-        assert_eq!(
-            check_downgrade(now, Some(version("3.5")), true),
-            Err(Error::DowngradeInProcess)
-        );
+        assert_eq!(check_downgrade(now, version("3.5"), false), Ok(()));
+        assert_eq!(check_downgrade(now, version("3.5"), true), Err(Error::DowngradeInProcess));
         for far in ["3.4", "3.6", "3.7", "2.5"] {
-            let checked = check_downgrade(now, Some(version(far)), true);
+            let checked = check_downgrade(now, version(far), true);
             assert_eq!(checked, Err(Error::InvalidDowngradeTarget), "{far}");
         }
-        assert_eq!(check_downgrade(now, None, true), Ok(()));
-        assert_eq!(check_downgrade(now, None, false), Err(Error::NoInflightDowngrade));
     }
 }

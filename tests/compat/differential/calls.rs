@@ -1,25 +1,85 @@
-//! The calls that the comparison of users and permissions makes.
+//! The calls of the comparisons whose responses are recorded from etcd.
 
+use crate::common::raw::Raw;
+use anyhow::Result;
 use detcd_proto::authpb::permission::Type;
 use detcd_proto::authpb::{Permission, UserAddOptions};
 use detcd_proto::etcdserverpb as pb;
+use futures::{StreamExt, stream};
 use pb::alarm_request::AlarmAction;
+use pb::auth_client::AuthClient;
 use pb::request_op::Request as Op;
 use prost::Message;
-use prost::bytes::Bytes;
+use prost::bytes::{Buf, Bytes};
+use std::time::Duration;
+use tonic::client::Grpc;
+use tonic::transport::Channel;
+use tonic::{Request, Status};
 
 /// The password of all users that have one.
 pub(super) const PASSWORD: &str = "secret";
 /// The lease of the key `z`, for which only `root` has a permission.
 const LEASE: i64 = 7;
 const NO_LEASE: i64 = 0;
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The protobuf tag of the header, which is the first field of every response.
+const HEADER_TAG: u8 = 0x0a;
 
+#[derive(Clone)]
 pub(super) struct Call {
     /// The gRPC path of the method.
     pub(super) path: String,
     pub(super) request: Bytes,
     /// Whether the responses can be compared. Some contain sizes and hashes that differ.
     pub(super) is_comparable: bool,
+}
+
+impl Call {
+    /// Makes the call. Returns its response as text, without its header.
+    pub(super) async fn send(&self, channel: &Channel, token: Option<&str>) -> String {
+        let mut client = Grpc::new(channel.clone()).max_decoding_message_size(usize::MAX);
+        if let Err(error) = client.ready().await {
+            return error.to_string();
+        }
+
+        // A watch stream stays open, or its response would not come.
+        let is_watch = self.path.starts_with("/etcdserverpb.Watch");
+        let rest = if is_watch { stream::pending().boxed() } else { stream::empty().boxed() };
+        let mut request = Request::new(stream::iter([self.request.clone()]).chain(rest));
+        if let Some(token) = token {
+            request.metadata_mut().insert("token", token.parse().expect("tokens are ASCII"));
+        }
+
+        let path = self.path.parse().expect("a path");
+        let first_response = async {
+            let mut responses = client.streaming(request, path, Raw).await?.into_inner();
+            responses.message().await
+        };
+        match tokio::time::timeout(RESPONSE_TIMEOUT, first_response).await {
+            Ok(Ok(Some(response))) if self.is_comparable => {
+                format!("Ok {:?}", without_header(response))
+            }
+            Ok(Ok(_)) => "Ok".to_string(),
+            Ok(Err(status)) => format!("{:?} {}", status.code(), status.message()),
+            Err(_) => Status::deadline_exceeded("the test waits no longer").to_string(),
+        }
+    }
+}
+
+fn without_header(mut response: Bytes) -> Bytes {
+    if response.first() == Some(&HEADER_TAG) {
+        // The tag and the length have one byte each.
+        let header_length = usize::from(response[1]);
+        response.advance(2 + header_length);
+    }
+    response
+}
+
+/// Exchanges a password for a token.
+pub(super) async fn get_token(channel: &Channel, name: &str) -> Result<String> {
+    let request = pb::AuthenticateRequest { name: name.into(), password: PASSWORD.into() };
+    let response = AuthClient::new(channel.clone()).authenticate(request).await?;
+    Ok(response.into_inner().token)
 }
 
 /// Creates the users and some keys. `ann` has a few permissions, and `bob` has none.
@@ -137,13 +197,13 @@ fn administrative_calls() -> Vec<Call> {
 }
 
 /// A call of a method like `KV/Range`.
-fn call(method: &str, request: impl Message) -> Call {
+pub(super) fn call(method: &str, request: impl Message) -> Call {
     let path = format!("/etcdserverpb.{method}");
     Call { path, request: request.encode_to_vec().into(), is_comparable: true }
 }
 
 /// A call of which only the success or the error is compared.
-fn status_only(method: &str, request: impl Message) -> Call {
+pub(super) fn status_only(method: &str, request: impl Message) -> Call {
     Call { is_comparable: false, ..call(method, request) }
 }
 
@@ -151,7 +211,7 @@ fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
 
-fn permission(perm_type: Type, key: &str, range_end: &str) -> Option<Permission> {
+pub(super) fn permission(perm_type: Type, key: &str, range_end: &str) -> Option<Permission> {
     Some(Permission { perm_type: perm_type.into(), key: bytes(key), range_end: bytes(range_end) })
 }
 
@@ -163,7 +223,7 @@ pub(super) fn disable() -> Call {
     call("Auth/AuthDisable", pb::AuthDisableRequest {})
 }
 
-fn add_user(name: &str, password: Option<&str>) -> Call {
+pub(super) fn add_user(name: &str, password: Option<&str>) -> Call {
     let request = pb::AuthUserAddRequest {
         name: name.into(),
         password: password.unwrap_or_default().into(),
@@ -177,7 +237,7 @@ pub(super) fn delete_user(name: &str) -> Call {
     call("Auth/UserDelete", pb::AuthUserDeleteRequest { name: name.into() })
 }
 
-fn change_password(name: &str, password: &str) -> Call {
+pub(super) fn change_password(name: &str, password: &str) -> Call {
     let request = pb::AuthUserChangePasswordRequest {
         name: name.into(),
         password: password.into(),
@@ -195,16 +255,16 @@ pub(super) fn grant_role(user: &str, role: &str) -> Call {
     call("Auth/UserGrantRole", request)
 }
 
-fn revoke_role(name: &str, role: &str) -> Call {
+pub(super) fn revoke_role(name: &str, role: &str) -> Call {
     let request = pb::AuthUserRevokeRoleRequest { name: name.into(), role: role.into() };
     call("Auth/UserRevokeRole", request)
 }
 
-fn add_role(name: &str) -> Call {
+pub(super) fn add_role(name: &str) -> Call {
     call("Auth/RoleAdd", pb::AuthRoleAddRequest { name: name.into() })
 }
 
-fn grant(role: &str, perm: Option<Permission>) -> Call {
+pub(super) fn grant(role: &str, perm: Option<Permission>) -> Call {
     let request = pb::AuthRoleGrantPermissionRequest { name: role.into(), perm };
     call("Auth/RoleGrantPermission", request)
 }
@@ -218,11 +278,11 @@ pub(super) fn revoke(role: &str, key: &str, range_end: &str) -> Call {
     call("Auth/RoleRevokePermission", request)
 }
 
-fn get_user(name: &str) -> Call {
+pub(super) fn get_user(name: &str) -> Call {
     call("Auth/UserGet", pb::AuthUserGetRequest { name: name.into() })
 }
 
-fn get_role(role: &str) -> Call {
+pub(super) fn get_role(role: &str) -> Call {
     call("Auth/RoleGet", pb::AuthRoleGetRequest { role: role.into() })
 }
 
@@ -239,7 +299,7 @@ fn range(key: &str, range_end: &str) -> pb::RangeRequest {
     pb::RangeRequest { key: bytes(key), range_end: bytes(range_end), ..Default::default() }
 }
 
-fn put(key: &str, lease: i64) -> pb::PutRequest {
+pub(super) fn put(key: &str, lease: i64) -> pb::PutRequest {
     pb::PutRequest { key: bytes(key), value: bytes("v"), lease, ..Default::default() }
 }
 

@@ -1,0 +1,81 @@
+//! Compares users, roles and permissions: the same calls by the same callers, on detcd and on etcd.
+//!
+//! Each call is made by nobody, with a wrong token, and by users with few and with all permissions.
+//! The codes, the texts and the responses must be equal.
+
+use super::calls::{self, Call, get_token};
+use super::server::Server;
+use anyhow::Result;
+
+/// Makes all calls on a fresh server. Returns a line with the request and the response of each.
+pub(super) async fn record(server: &Server) -> Result<Vec<String>> {
+    let mut recorder = Recorder { server, lines: Vec::new() };
+    enable_authentication(&mut recorder).await;
+    call_as_everybody(&mut recorder).await?;
+    take_permissions_away(&mut recorder).await?;
+    Ok(recorder.lines)
+}
+
+/// Creates users and data on a fresh server. Only the third attempt to enable authentication
+/// succeeds: the user `root` must exist, and must have the role `root`.
+async fn enable_authentication(recorder: &mut Recorder<'_>) {
+    recorder.record("before", None, &[calls::enable()]).await;
+    recorder.record("before", None, &calls::setup()).await;
+    recorder.record("before", None, &[calls::enable()]).await;
+
+    recorder.record("before", None, &calls::mistakes()).await;
+    recorder.record("before", None, &[calls::grant_role("root", "root")]).await;
+    recorder.record("before", None, &[calls::enable()]).await;
+
+    // This user has no password.
+    let attempts = [calls::sign_in("certificate", "x"), calls::sign_in("certificate", "")];
+    recorder.record("then", None, &attempts).await;
+}
+
+/// Makes the same calls as nobody, with a wrong token, and as three users.
+async fn call_as_everybody(recorder: &mut Recorder<'_>) -> Result<()> {
+    let calls = calls::guarded();
+    recorder.record("nobody", None, &calls).await;
+    recorder.record("a wrong token", Some("wrong.1"), &calls).await;
+
+    for name in ["bob", "ann", "root"] {
+        let token = get_token(&recorder.server.channel, name).await?;
+        recorder.record(name, Some(&token), &calls).await;
+    }
+    Ok(())
+}
+
+/// What was taken away is gone, also for tokens from before.
+async fn take_permissions_away(recorder: &mut Recorder<'_>) -> Result<()> {
+    let ann = get_token(&recorder.server.channel, "ann").await?;
+    let root = get_token(&recorder.server.channel, "root").await?;
+    let read = [calls::get("a")];
+    recorder.record("ann", Some(&ann), &read).await;
+
+    recorder.record("root", Some(&root), &[calls::revoke("few", "a", "c")]).await;
+    recorder.record("ann after a permission went", Some(&ann), &read).await;
+
+    let deletions = [calls::delete_user("ann"), calls::delete_role("few")];
+    recorder.record("root", Some(&root), &deletions).await;
+    recorder.record("ann after her end", Some(&ann), &read).await;
+
+    recorder.record("root", Some(&root), &[calls::disable()]).await;
+    recorder.record("after", None, &read).await;
+    Ok(())
+}
+
+/// Makes calls, and keeps a line with the request and the response of each.
+struct Recorder<'a> {
+    server: &'a Server,
+    lines: Vec<String>,
+}
+
+impl Recorder<'_> {
+    async fn record(&mut self, caller: &str, token: Option<&str>, calls: &[Call]) {
+        for call in calls {
+            let response = call.send(&self.server.channel, token).await;
+            let method = call.path.trim_start_matches('/');
+            self.lines.push(format!("{caller}: {method} {:?} -> {response}\n", call.request));
+        }
+    }
+}
