@@ -117,8 +117,8 @@ async fn check_restore(plan: &Plan, original: &Original) -> Result<(), AnyError>
     let file = images::restore_backup(original.backup.clone(), Arc::new(disk.clone())).await?;
     disk.power_cut();
 
-    if file.status().await?.total_key < original.keys.len() as u64 {
-        return Err("the status of a backup counts too few keys".into());
+    if file.status().await?.total_key != original.keys.len() as u64 {
+        return Err("the status of a backup has another number of keys".into());
     }
 
     let revision = original.revision;

@@ -14,6 +14,7 @@ use detcd_state::mvcc::HashResult;
 use detcd_storage::{
     BackupError, BackupFile, BackupStatus, RestoreOptions, Wal, initial_cluster, restore,
 };
+use futures::TryStreamExt;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -302,7 +303,8 @@ pub(crate) fn is_backup_name(name: &str) -> bool {
 /// checksum is not checked.
 pub(crate) async fn revision_of(file: &Path) -> Result<i64, BackupError> {
     let backup = BackupFile::open(&RealDisk::blocking(), file, true).await?;
-    let last_record = backup.status().await?.revision;
+    let revisions = backup.records().map_ok(|record| record.revision.main);
+    let last_record = revisions.try_fold(0, async |_, revision| Ok(revision)).await?;
 
     // A compaction or a bump can be later than all records, and an empty store is at revision 1.
     Ok(last_record.max(backup.decode().await?.compact_revision).max(1))

@@ -8,6 +8,7 @@
 mod backup_compaction;
 mod backup_memory;
 mod backup_stale;
+mod backup_status;
 mod doctor;
 mod etcd_flags;
 mod hints;

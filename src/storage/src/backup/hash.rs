@@ -5,16 +5,13 @@
 //! stay in memory, only a digest and a position for each key.
 
 use crate::backup::error::BackupError;
+use crate::backup::key_digest::{KeyDigest, key_digest};
 use crate::backup::restore::BackupFile;
 use detcd_proto::Error;
 use detcd_state::apply::buckets::{self, put_record_head, put_record_tail, record_key};
 use detcd_state::mvcc::{HashResult, Record, RecordRef, Value};
 use futures::StreamExt;
-use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
-
-/// The first half of a key's SHA-256. It stands for the key, which may be long.
-type KeyDigest = [u8; 16];
 
 impl BackupFile {
     /// What a member restored from this file would answer to HashKV at `revision` (0: the last).
@@ -96,10 +93,6 @@ impl BackupFile {
         }
         Ok(live)
     }
-}
-
-fn key_digest(key: &[u8]) -> KeyDigest {
-    *Sha256::digest(key).first_chunk().expect("a SHA-256 has 32 bytes")
 }
 
 /// Extends the CRC `hash` by a record's key and value, as the bucket `key` stores them.

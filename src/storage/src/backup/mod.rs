@@ -7,6 +7,7 @@ pub mod bbolt;
 pub(crate) mod error;
 pub mod etcd_wal;
 mod hash;
+mod key_digest;
 pub(crate) mod restore;
 mod restore_marker;
 mod restored_id;

@@ -9,6 +9,7 @@ use crate::backup::bbolt::BboltError;
 use crate::backup::bbolt::reader::{Bucket, Database, Item};
 use crate::backup::error::{BackupDefect, BackupError, RestoreError};
 use crate::backup::etcd_wal::InitialMember;
+use crate::backup::key_digest::key_digest;
 use crate::backup::restore_marker;
 use crate::backup::restored_id::RestoredId;
 use crate::checkpoint::manifest::Manifest;
@@ -33,7 +34,7 @@ use detcd_state::mvcc::{Record, Restore, Restored, Revision, Store, Value};
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use sha2::{Digest, Sha256};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -231,6 +232,7 @@ impl BackupFile {
     pub async fn status(&self) -> Result<BackupStatus, BackupError> {
         let mut status =
             BackupStatus { total_size: self.database.size_bytes(), ..BackupStatus::default() };
+        let mut live_keys = BTreeSet::new();
         for (name, bucket) in &self.buckets {
             status.hash = crc32c::crc32c_append(status.hash, name);
 
@@ -239,13 +241,19 @@ impl BackupFile {
                 let (key, value) = item.map_err(|error| self.error(error))?;
                 status.hash = crc32c::crc32c_append(status.hash, &key);
                 status.hash = crc32c::crc32c_append(status.hash, &value);
-                status.total_key += 1;
                 if name == buckets::KEY {
                     let record = decode_record(&key, &value).map_err(|error| self.error(error))?;
                     status.revision = record.revision.main;
+                    if record.tombstone {
+                        live_keys.remove(&key_digest(&record.key));
+                    } else {
+                        live_keys.insert(key_digest(&record.key));
+                    }
                 }
             }
         }
+
+        status.total_key = live_keys.len() as u64;
         Ok(status)
     }
 
@@ -272,7 +280,7 @@ pub struct BackupStatus {
     pub hash: u32,
     /// The revision of the last record.
     pub revision: i64,
-    /// The number of items in all buckets.
+    /// The number of keys that exist at that revision, as etcd 3.7 counts them.
     pub total_key: u64,
     /// The size of the database in bytes.
     pub total_size: u64,

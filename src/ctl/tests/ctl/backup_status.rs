@@ -1,0 +1,34 @@
+//! Tests `snapshot status`, by which scripts check that a backup is not empty.
+
+use crate::{printed, start};
+use harness::scratch_dir;
+use std::fs;
+
+/// The counts are those that etcdutl 3.7.5 prints for the same files.
+#[test]
+fn only_the_keys_that_exist_are_counted() {
+    let cluster = start(1, &[]);
+    let endpoint = cluster.endpoints().remove(0);
+    let dir = scratch_dir("backup-status").expect("a directory");
+    let backup = dir.join("backup.db").display().to_string();
+
+    for (line, count) in [
+        ("member list", 0),
+        ("lease grant 600", 0),
+        ("role add reader", 0),
+        ("put a 1", 1),
+        ("put a 2", 1),
+        ("put b 1", 2),
+        ("del a", 1),
+        ("put a 3", 2),
+        ("compaction 5", 2),
+        ("del a c", 0),
+    ] {
+        printed(&endpoint, line, "");
+        printed(&endpoint, &format!("snapshot save {backup}"), "");
+
+        let status = printed(&endpoint, &format!("snapshot status {backup} -w json"), "");
+        assert!(status.contains(&format!("\"totalKey\":{count},")), "after {line}: {status}");
+    }
+    fs::remove_dir_all(&dir).expect("it was made here");
+}

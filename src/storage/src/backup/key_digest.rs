@@ -1,0 +1,11 @@
+//! A short stand-in for a key, which may be long. With it, a tool can follow all keys of a backup
+//! without holding them in memory.
+
+use sha2::{Digest, Sha256};
+
+/// The first half of a key's SHA-256.
+pub(super) type KeyDigest = [u8; 16];
+
+pub(super) fn key_digest(key: &[u8]) -> KeyDigest {
+    *Sha256::digest(key).first_chunk().expect("a SHA-256 has 32 bytes")
+}
