@@ -56,7 +56,7 @@ fn an_undo_does_not_guess_between_the_archive_and_a_wiped_cluster() -> Result<()
     bed.start_archiver(&[])?.stop()?;
 
     let preview = "undo key --to latest --archive TARGET --dry-run";
-    let warning = "history differs from the archive's";
+    let warning = "history differs from the backup's";
     assert!(!bed.run(preview)?.contains(warning));
 
     // The new cluster first lacks the archive's revision, and then has other keys at it.

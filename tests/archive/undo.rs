@@ -107,6 +107,48 @@ fn a_compacted_revision_is_read_from_the_archive() -> Result<()> {
     Ok(())
 }
 
+/// Most operators have no archive, but only the backup of last night.
+#[test]
+fn keys_return_from_a_backup_file() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    let older = bed.client.put("app/updated", "older")?;
+    bed.client.put("app/updated", "old")?;
+    bed.client.put("app/deleted", "old")?;
+    bed.run("snapshot save TARGET")?;
+    make_mistake(&mut bed)?;
+    let revision = bed.client.state()?.revision;
+    bed.run(&format!("compact {revision}"))?;
+
+    let undo = "undo app/ --prefix --yes --archive TARGET";
+    let printed = bed.run(undo)?;
+    check_contains(&printed, "to 4, as read from the backup file")?;
+    ensure!(!printed.contains("Warning"), "{printed}");
+    assert_eq!(bed.client.pairs()?, UNDONE);
+
+    // The file also has the revisions before its own, but no later ones and no times.
+    bed.run(&format!("{undo} --to {older}"))?;
+    assert_eq!(bed.client.pairs()?, ["app/updated=older", "other=new"]);
+    check_failure(&bed.ctl(&format!("{undo} --to 5")).run(), FAILED, "revisions 1 to 4")?;
+    check_contains(&bed.ctl(undo).arg("--to=1h ago").run().stderr, "has no times")?;
+    check_contains(&bed.ctl(undo).arg("--timeline=1").run().stderr, "has no timelines")?;
+    check_failure(&bed.ctl("archive list TARGET").run(), FAILED, "is a file, and no archive")
+}
+
+#[test]
+fn the_preview_warns_of_the_backup_file_of_another_cluster() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    bed.client.put("key", "theirs")?;
+    bed.run("snapshot save TARGET")?;
+    bed.replace_cluster(&["--initial-cluster-token=other"])?;
+
+    // The cluster has not reached the revision, has other keys at it, and has compacted it.
+    for line in ["get key", "put key ours", "put key ours", "compact 3"] {
+        bed.run(line)?;
+        check_contains(&bed.run("undo key --archive TARGET --dry-run")?, "another cluster")?;
+    }
+    Ok(())
+}
+
 #[test]
 fn a_key_that_changes_after_the_preview_is_left_alone() -> Result<()> {
     for key in ["app/created", "app/deleted", "app/updated"] {

@@ -41,7 +41,7 @@ pub enum Error {
         /// The client's error.
         error: detcd_client::Error,
     },
-    /// A snapshot is invalid, or lacks the requested revision.
+    /// A snapshot is invalid, or lacks the revision of a hash.
     #[error(transparent)]
     Snapshot(#[from] BackupError),
     /// The file with this name does not exist.
@@ -79,6 +79,16 @@ pub enum Error {
         revision: i64,
         /// What can be restored, for people.
         available: String,
+    },
+    /// A backup file was made before the revision, or after its compaction.
+    #[error("revision {revision} is not in the backup, which has the revisions {first} to {last}")]
+    RevisionOutsideBackup {
+        /// The requested revision.
+        revision: i64,
+        /// The oldest revision of the file.
+        first: i64,
+        /// The revision at which it was made.
+        last: i64,
     },
     /// The time is before the archive, after it, or in a gap.
     #[error("{time} is not in the archive, which can restore {available}")]

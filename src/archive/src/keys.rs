@@ -1,14 +1,14 @@
 //! Reads keys as they were at a revision, without a server, and compares two such sets.
 
 use crate::archive::Archive;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::key_set::KeySet;
 use crate::locate::Located;
 use crate::replay::{Replay, Visitor, value_of};
 use bytes::Bytes;
 use detcd_proto::mvccpb::KeyValue;
 use detcd_state::mvcc::Record;
-use detcd_storage::{BackupError, BackupFile};
+use detcd_storage::BackupFile;
 use futures::StreamExt;
 use std::collections::BTreeMap;
 
@@ -60,14 +60,10 @@ pub async fn read_snapshot(
     }
 
     let revision = revision.unwrap_or(last);
-    let error = if revision < first {
-        detcd_proto::Error::Compacted
-    } else if revision > last {
-        detcd_proto::Error::FutureRevision
-    } else {
-        return Ok((revision, collector.keys));
-    };
-    Err(BackupError::Revision { revision, error }.into())
+    if !(first..=last).contains(&revision) {
+        return Err(Error::RevisionOutsideBackup { revision, first, last });
+    }
+    Ok((revision, collector.keys))
 }
 
 /// The changes that turn `before` into `after`, by key. Revisions and versions are not compared.

@@ -58,5 +58,5 @@ pub use name::{BaseId, BaseName, Position, SegmentName, TimelineId};
 pub use restore::{FALLBACK_TTL_SECS, Restored};
 pub use store::Store;
 pub use timestamp::Timestamp;
-pub use undo::{LeaseState, SkipReason, Undo, UndoOptions, UndoOutcome};
+pub use undo::{LeaseState, SkipReason, Source, Undo, UndoOptions, UndoOutcome};
 pub use verify::{Scope, Verified};

@@ -490,7 +490,8 @@ fn _futures_are_send(
         let target = archive.locate(Point::Latest, None).await?;
         archive.restore(&target, &mut |_| Ok(())).await?;
         archive.verify(&target.timeline, Scope::All).await?;
-        Undo::plan(&mut client, Some(&archive), &options).await?.apply(&mut client, drop).await?;
+        let source = Source::Archive(archive);
+        Undo::plan(&mut client, &source, &options).await?.apply(&mut client, drop).await?;
         archiver.run().await
     })
 }

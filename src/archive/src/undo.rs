@@ -4,7 +4,7 @@ use crate::archive::Archive;
 use crate::cluster;
 use crate::error::{Error, Result};
 use crate::key_set::KeySet;
-use crate::keys::{Change, Keys, diff};
+use crate::keys::{Change, Keys, diff, read_snapshot};
 use crate::locate::Point;
 use bytes::Bytes;
 use detcd_client::{Client, WireError};
@@ -12,9 +12,10 @@ use detcd_proto::Error as ApiError;
 use detcd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::{
-    Compare, DeleteRangeRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest, RequestOp,
-    TxnRequest,
+    Compare, DeleteRangeRequest, LeaseTimeToLiveRequest, MemberListRequest, PutRequest,
+    RangeRequest, RequestOp, TxnRequest,
 };
+use detcd_storage::BackupFile;
 use std::collections::BTreeMap;
 
 /// These fit the default limits of a server. A transaction that it refuses is split.
@@ -23,12 +24,22 @@ const TXN_BYTES_MAX: usize = 1 << 20;
 /// How many keys are read at once.
 const PAGE_KEYS: i64 = 1024;
 
+/// Where an undo reads the earlier state.
+pub enum Source {
+    /// The cluster's own history.
+    Cluster,
+    /// An archive or, if that lacks the revision, the cluster's own history.
+    Archive(Archive),
+    /// A backup file. It has the revisions since the last compaction before it was made.
+    Backup(BackupFile),
+}
+
 /// What to undo.
 #[derive(Clone, Debug)]
 pub struct UndoOptions {
     /// The keys to put back, in the order of their selectors.
     pub keys: KeySet,
-    /// The state to return to. Anything but a revision needs an archive.
+    /// The state to return to. A time needs an archive, and `Latest` an archive or a backup.
     pub point: Point,
     /// Takes that state from this timeline of the archive, even if it is of another cluster.
     pub timeline: Option<i64>,
@@ -45,10 +56,10 @@ pub struct UndoOptions {
 pub struct Undo {
     /// The revision to which the keys return.
     pub revision: i64,
-    /// The timeline from which they were read; `None` for the cluster's own history.
+    /// The timeline from which they were read; `None` for a backup, or the cluster's own history.
     pub timeline: Option<i64>,
-    /// The cluster's own history contradicts that timeline. So the cluster was restored or emptied,
-    /// or the archive is that of another cluster with the same id.
+    /// The cluster contradicts that timeline or the backup. So the cluster was restored or emptied,
+    /// or the source is that of another cluster.
     pub is_of_other_history: bool,
     /// The revision of the cluster that the plan is based on.
     pub planned_at: i64,
@@ -105,15 +116,11 @@ impl Undo {
     /// Compares the cluster with its earlier state. It writes nothing.
     ///
     /// # Errors
-    /// Without an archive, [`Error::Compacted`] or [`Error::Empty`] if one is needed.
-    /// [`Error::OtherCluster`] if it is not this cluster's. Any error of reading either.
-    pub async fn plan(
-        client: &mut Client,
-        archive: Option<&Archive>,
-        options: &UndoOptions,
-    ) -> Result<Undo> {
+    /// [`Error::Compacted`] or [`Error::Empty`] if the point needs an archive, and the source is
+    /// none. [`Error::OtherCluster`] if the archive is not this cluster's. Any error of reading.
+    pub async fn plan(client: &mut Client, source: &Source, options: &UndoOptions) -> Result<Undo> {
         let Past { revision, timeline, is_of_other_history, keys: mut wanted } =
-            read_past(client, archive, options).await?;
+            read_past(client, source, options).await?;
         let (planned_at, mut current) = read_cluster(client, &options.keys, 0).await?;
 
         if options.only_deleted {
@@ -198,18 +205,57 @@ struct Past {
     keys: Keys,
 }
 
-/// Prefers the archive: if the cluster was wiped or restored, its revisions mean something else.
-async fn read_past(
+async fn read_past(client: &mut Client, source: &Source, options: &UndoOptions) -> Result<Past> {
+    let set = &options.keys;
+    match (source, options.point) {
+        (Source::Archive(archive), _) => read_archive(client, archive, options).await,
+        (Source::Cluster, Point::Revision(revision)) => read_history(client, set, revision).await,
+        (Source::Backup(backup), Point::Latest) => read_backup(client, backup, set, None).await,
+        (Source::Backup(backup), Point::Revision(revision)) => {
+            read_backup(client, backup, set, Some(revision)).await
+        }
+        (Source::Cluster, Point::Latest)
+        | (Source::Cluster | Source::Backup(_), Point::Time(_)) => Err(Error::Empty),
+    }
+}
+
+/// Reads a backup at `revision`, or at its own. The operator has named the file, so it is used even
+/// if the cluster contradicts it.
+async fn read_backup(
     client: &mut Client,
-    archive: Option<&Archive>,
+    backup: &BackupFile,
+    set: &KeySet,
+    revision: Option<i64>,
+) -> Result<Past> {
+    let (revision, keys) = read_snapshot(backup, revision, set).await?;
+
+    let is_of_other_history = match read_history(client, set, revision).await {
+        Ok(own) => own.keys != keys,
+        Err(Error::Cluster(error)) if error.is(ApiError::FutureRevision) => true,
+        Err(Error::Compacted(_)) => has_other_members(client, backup).await?,
+        Err(error) => return Err(error),
+    };
+    Ok(Past { revision, timeline: None, is_of_other_history, keys })
+}
+
+/// A backup has no cluster id. But it is probably of another cluster if it lists members, and this
+/// cluster has none of them.
+async fn has_other_members(client: &mut Client, backup: &BackupFile) -> Result<bool> {
+    let voters = backup.voters().await?;
+    let members = client.call(MemberListRequest::default()).await?.members;
+
+    let has_common_member =
+        voters.iter().any(|voter| members.iter().any(|member| member.id == voter.id));
+    Ok(!voters.is_empty() && !has_common_member)
+}
+
+/// Prefers the archive: if the cluster was wiped or restored, its revisions mean something else.
+async fn read_archive(
+    client: &mut Client,
+    archive: &Archive,
     options: &UndoOptions,
 ) -> Result<Past> {
     let set = &options.keys;
-    let Some(archive) = archive else {
-        let Point::Revision(revision) = options.point else { return Err(Error::Empty) };
-        return read_history(client, set, revision).await;
-    };
-
     let target = match archive.locate(options.point, options.timeline).await {
         Err(outside @ Error::RevisionOutside { revision, .. }) if options.timeline.is_none() => {
             return match read_history(client, set, revision).await {

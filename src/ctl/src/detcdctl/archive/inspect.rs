@@ -11,13 +11,10 @@ use crate::detcdctl::output::quoting::quote;
 use crate::detcdctl::output::{Format, Output, json};
 use bytes::Bytes;
 use clap::Args;
-use detcd_archive::{Change, Error, Keys, Point, read_snapshot};
-use detcd_env::RealDisk;
+use detcd_archive::{Change, Keys, Point, read_snapshot};
 use detcd_proto::etcdserverpb::{RangeResponse, ResponseHeader};
 use detcd_proto::mvccpb::event::EventType;
 use detcd_proto::mvccpb::{Event, KeyValue};
-use detcd_storage::BackupFile;
-use std::path::Path;
 
 const GET_HELP: &str = "\
 Examples:
@@ -63,8 +60,7 @@ impl Selection {
     /// Returns the revision of `point`, and the keys at it.
     async fn read(&self, point: Point) -> Result<(i64, Keys)> {
         let set = self.matching.key_set(&self.words)?;
-        let path = Path::new(&self.source);
-        if !path.is_file() {
+        if !target::is_backup_file(&self.source) {
             let archive = target::open(&self.source, &self.scratch)?;
             let target = archive.locate(point, self.timeline).await?;
             return Ok((target.revision, archive.read_keys(&target, &set).await?));
@@ -77,8 +73,7 @@ impl Selection {
                 return Err(Failure::misuse("a snapshot has no times: give a revision"));
             }
         };
-        let snapshot =
-            BackupFile::open(&RealDisk::blocking(), path, false).await.map_err(Error::from)?;
+        let snapshot = target::open_backup(&self.source).await?;
         Ok(read_snapshot(&snapshot, revision, &set).await?)
     }
 }

@@ -7,6 +7,7 @@ use crate::detcdctl::failure::{Failure, Result};
 use clap::Args;
 use detcd_archive::{Archive, Directory, Error, Store};
 use detcd_env::RealDisk;
+use detcd_storage::BackupFile;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -49,7 +50,26 @@ pub(super) fn open(target: &str, scratch: &Scratch) -> Result<Archive> {
     if is_url(target) {
         return Ok(with_store(S3::open(target)?, scratch));
     }
+    if is_backup_file(target) {
+        let text = format!(
+            "{target} is a file, and no archive: only `archive get`, `archive diff` and `undo` \
+             read a backup file"
+        );
+        return Err(Failure::of(text).explained());
+    }
     Ok(with_store(Directory::read_only(Arc::new(RealDisk::default()), Path::new(target)), scratch))
+}
+
+/// Whether a single backup is given in the place of an archive.
+pub(super) fn is_backup_file(target: &str) -> bool {
+    Path::new(target).is_file()
+}
+
+/// Opens a backup file, and verifies its checksum.
+pub(super) async fn open_backup(target: &str) -> Result<BackupFile> {
+    let disk = RealDisk::blocking();
+    let backup = BackupFile::open(&disk, Path::new(target), /* skip_hash */ false).await;
+    Ok(backup.map_err(Error::from)?)
 }
 
 /// Opens a target for the archiver. A directory is created and locked.

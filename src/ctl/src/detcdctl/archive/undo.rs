@@ -13,13 +13,13 @@ use crate::detcdctl::output::Format;
 use crate::detcdctl::output::quoting::quote;
 use bytes::Bytes;
 use clap::Args;
-use detcd_archive::{Error, LeaseState, Point, SkipReason, Undo, UndoOptions};
+use detcd_archive::{Error, LeaseState, Point, SkipReason, Source, Undo, UndoOptions};
 
 /// A preview lists at most this many keys of each kind. `--dry-run` lists all.
 const PREVIEW_KEYS_MAX: usize = 20;
 
-const OTHER_HISTORY: &str = "Warning: this cluster's history differs from the archive's. Unless \
-    the cluster was restored or emptied since, the archive belongs to another cluster.";
+const OTHER_HISTORY: &str = "Warning: this cluster's history differs from the backup's. Unless \
+    the cluster was restored or emptied since, the backup belongs to another cluster.";
 
 const AFTER_HELP: &str = "\
 It shows what it would do, and asks. It writes ordinary transactions, so watchers see the changes.
@@ -29,6 +29,7 @@ again. Keys with a lease, then or now, may be locks: they are listed and left al
 
 Examples:
   detcdctl undo /config/ --prefix --to 1234
+  detcdctl undo /config/ --prefix --archive last-night.db
   detcdctl undo /teams/red '/apps/*/red/**' --glob --to '10m ago' --archive s3://bucket/prod";
 
 /// Puts keys back to how they were at a time or a revision.
@@ -40,10 +41,11 @@ pub(crate) struct Flags {
     words: Vec<Bytes>,
     #[command(flatten)]
     matching: Matching,
-    /// A revision, a time such as 2026-03-01T14:30:00Z, or "10m ago".
-    #[arg(long, value_parser = moment::point)]
-    to: Point,
-    /// Read the keys from this archive; needed for a time, or a compacted revision.
+    /// A revision, a time such as 2026-03-01T14:30:00Z, or "10m ago". With a backup file, the
+    /// default is the revision at which it was made.
+    #[arg(long, value_parser = moment::point, required_unless_present = "archive")]
+    to: Option<Point>,
+    /// Read the keys from this archive or backup file; needed for a time, or a compacted revision.
     #[arg(long)]
     archive: Option<String>,
     /// Take the keys from this timeline of the archive, even if it is of another cluster.
@@ -71,6 +73,31 @@ pub(crate) struct Flags {
 }
 
 impl Flags {
+    /// The value of `--archive`, if that is a single backup.
+    fn backup_file(&self) -> Option<&str> {
+        self.archive.as_deref().filter(|archive| target::is_backup_file(archive))
+    }
+
+    /// The moment to return to. Fails unless the source can have it.
+    fn point(&self) -> Result<Point> {
+        let has_backup_file = self.backup_file().is_some();
+        let text = match self.to {
+            _ if has_backup_file && self.timeline.is_some() => {
+                "a backup file has no timelines: leave out --timeline"
+            }
+            Some(Point::Time(_)) if has_backup_file => {
+                "a backup file has no times: leave out --to, or give a revision"
+            }
+            Some(Point::Time(_) | Point::Latest) if self.archive.is_none() => {
+                "a cluster records no times: give --archive, or a revision from `history`"
+            }
+            Some(point) => return Ok(point),
+            None if has_backup_file => return Ok(Point::Latest),
+            None => "--archive names no backup file: check the path, or give --to for an archive",
+        };
+        Err(Failure::misuse(text))
+    }
+
     fn preview_limit(&self) -> usize {
         if self.dry_run { usize::MAX } else { PREVIEW_KEYS_MAX }
     }
@@ -80,7 +107,7 @@ pub(crate) async fn run(args: Flags, options: &Options) -> Result<()> {
     options.output.refuse(&[Format::Json, Format::Table, Format::Fields, Format::Protobuf])?;
     let undo_options = UndoOptions {
         keys: args.matching.key_set(&args.words)?,
-        point: args.to,
+        point: args.point()?,
         timeline: args.timeline,
         with_leases: args.with_leases,
         detach_leases: args.detach_leases,
@@ -131,19 +158,17 @@ fn confirm() -> Result<()> {
 }
 
 async fn plan(args: &Flags, undo_options: &UndoOptions, options: &Options) -> Result<Undo> {
-    let archive = match (&args.archive, args.to) {
-        (Some(archive), _) => Some(target::open(archive, &args.scratch)?),
-        (None, Point::Revision(_)) => None,
-        (None, Point::Time(_) | Point::Latest) => {
-            let text = "a cluster records no times: give --archive, or a revision from `history`";
-            return Err(Failure::misuse(text));
-        }
+    let source = if let Some(file) = args.backup_file() {
+        Source::Backup(target::open_backup(file).await?)
+    } else if let Some(archive) = &args.archive {
+        Source::Archive(target::open(archive, &args.scratch)?)
+    } else {
+        Source::Cluster
     };
 
-    match Undo::plan(&mut options.connect().await?, archive.as_ref(), undo_options).await {
-        Err(error @ Error::Compacted(_)) if archive.is_none() => {
-            Err(Failure::from(error).within("{}: give --archive to read it from an archive"))
-        }
+    match Undo::plan(&mut options.connect().await?, &source, undo_options).await {
+        Err(error @ Error::Compacted(_)) if args.archive.is_none() => Err(Failure::from(error)
+            .within("{}: give --archive to read it from an archive or a backup file")),
         result => Ok(result?),
     }
 }
@@ -162,6 +187,7 @@ async fn print_values(undo: &Undo, args: &Flags) -> Result<()> {
 fn print_preview(undo: &Undo, args: &Flags) {
     let source = match undo.timeline {
         Some(number) => format!("timeline {number} of the archive"),
+        None if args.backup_file().is_some() => "the backup file".to_string(),
         None if args.archive.is_some() => {
             "the cluster's history, because the archive lacks that revision".to_string()
         }
