@@ -11,6 +11,7 @@
 pub mod alarm;
 pub mod apply;
 pub mod auth;
+pub mod counter;
 pub mod lease;
 pub mod membership;
 mod mix;

@@ -11,6 +11,7 @@ use crate::wal::Wal;
 use crate::wal::segment::WalMetadata;
 use detcd_env::{Disk, File};
 use detcd_raft::{HardState, Loss};
+use detcd_state::counter::is_counter;
 use futures::future::join_all;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -107,6 +108,10 @@ impl Vote {
                 found,
                 supported: VERSION as u32,
             });
+        }
+
+        if ![sequence, term, last_term, last_index, segment, offset].into_iter().all(is_counter) {
+            return Ok(None);
         }
 
         let loss = match loss_kind {

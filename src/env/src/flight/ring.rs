@@ -85,8 +85,10 @@ pub(super) fn segment_path(dir: &Path, number: u64) -> PathBuf {
 /// The numbers of the existing segments, oldest first.
 pub(super) async fn segment_numbers(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<u64>> {
     let names = disk.list(dir).await?;
-    let mut numbers: Vec<u64> =
-        names.iter().filter_map(|name| name.strip_suffix(SUFFIX)?.parse().ok()).collect();
+
+    // A file with a higher number is not ours, and counting on from it could overflow.
+    let parsed = names.iter().filter_map(|name| name.strip_suffix(SUFFIX)?.parse::<u32>().ok());
+    let mut numbers: Vec<u64> = parsed.map(u64::from).collect();
     numbers.sort_unstable();
     Ok(numbers)
 }
@@ -148,5 +150,17 @@ mod tests {
         let newest = names(&disk).pop().expect("a segment");
         let bytes = disk.contents(&Path::new("/flight").join(newest));
         assert_eq!(bytes.as_deref(), Some(&b"d\n"[..]));
+    }
+
+    #[test]
+    fn a_file_with_the_highest_number_is_ignored() {
+        let disk = MemDisk::new();
+        let dir = Path::new("/flight");
+        block_on(disk.create_dir_all(dir)).expect("the disk works");
+        disk.set_contents(&segment_path(dir, u64::MAX), Vec::new());
+
+        let mut ring = Ring::new(Arc::new(disk.clone()), dir, 800);
+        block_on(ring.append(b"a\n", Vec::new)).expect("the disk works");
+        assert_eq!(names(&disk)[0], "00000001.jsonl");
     }
 }

@@ -52,7 +52,8 @@ pub(crate) async fn open(
 ) -> Option<Arc<DataFile>> {
     let meta = file.meta();
     let hints = DataFile::open(disk, &checkpoint_dir.join(HINT_DIR), meta.id).await.ok()?;
-    if hints.meta().records != meta.records || hints.meta().last != meta.last {
+    let DataFileMeta { first, last, records, .. } = *hints.meta();
+    if (first, last, records) != (meta.first, meta.last, meta.records) {
         return None;
     }
     Some(Arc::new(hints))
@@ -79,10 +80,11 @@ fn parse_summary(file: &DataFile, summary: &Bytes) -> Option<(Location, u64)> {
     let offset = reader.u64()?;
     let digest = reader.u64()?;
 
-    if fingerprint != file.meta().fingerprint {
+    let location = Location { file: file.meta().id, offset, len, crc };
+    if fingerprint != file.meta().fingerprint || !file.contains(to_position(location)) {
         return None;
     }
-    Some((Location { file: file.meta().id, offset, len, crc }, digest))
+    Some((location, digest))
 }
 
 /// Decodes a record of the hint file of `file`. The result has the location of the value in `file`,

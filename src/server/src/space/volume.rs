@@ -51,7 +51,7 @@ impl Volume {
     ) -> io::Result<bool> {
         let free_bytes = self.disk.free_bytes(&self.dir).await?;
         let missing_bytes = self.reserve.missing_bytes(reserve_bytes).await?;
-        if free_bytes < missing_bytes + spare_bytes {
+        if free_bytes < missing_bytes.saturating_add(spare_bytes) {
             return Ok(false);
         }
         if missing_bytes == 0 {

@@ -7,6 +7,7 @@
 use super::machine::StateMachine;
 use crate::alarm::Alarms;
 use crate::auth::stored::{StoredAuth, StoredItem};
+use crate::counter::{COUNTER_MAX, is_counter};
 use crate::lease::{Grant, Lessor};
 use crate::membership::Members;
 use crate::mvcc::record::{Record, RecordRef, Value, is_bump};
@@ -80,9 +81,9 @@ pub enum BucketError {
     /// The value of this key of the bucket `meta` is too short.
     #[error("meta: {0:?} is cut off")]
     TruncatedMeta(Bytes),
-    /// The compact revision is out of range.
-    #[error("no revision {0}")]
-    CompactRevision(u64),
+    /// The compact revision or the log index is out of range.
+    #[error("meta: {0} is too high for a revision or an index")]
+    Counter(u64),
     /// A value that should be a number is not eight bytes long.
     #[error("{0:x?} is no number")]
     NotANumber(Vec<u8>),
@@ -332,7 +333,7 @@ pub fn decode_record(key: &[u8], value: &Bytes) -> Result<Record, BucketError> {
     }
     let main = i64::from_be_bytes(key[..8].try_into().expect("eight bytes"));
     let sub = i64::from_be_bytes(key[9..17].try_into().expect("eight bytes"));
-    if main < 1 || u32::try_from(sub).is_err() {
+    if !(1..=COUNTER_MAX).contains(&main) || u32::try_from(sub).is_err() {
         return Err(BucketError::RecordRevision { main, sub });
     }
 
@@ -360,7 +361,8 @@ pub fn decode_record(key: &[u8], value: &Bytes) -> Result<Record, BucketError> {
     }
 
     let KeyValue { create_revision, mod_revision, version, lease, .. } = kv;
-    if mod_revision != main || version < 1 || !(1..=main).contains(&create_revision) {
+    let has_version = (1..=COUNTER_MAX).contains(&version);
+    if mod_revision != main || !has_version || !(1..=main).contains(&create_revision) {
         return Err(BucketError::RecordFields {
             main,
             sub,
@@ -409,11 +411,10 @@ impl Decoded {
             b"auth" => self.auth.auth.push(StoredItem { key, value }),
             b"authUsers" => self.auth.users.push(StoredItem { key, value }),
             b"authRoles" => self.auth.roles.push(StoredItem { key, value }),
-            b"meta" if key == "consistent_index" => self.consistent_index = decode_u64(&value)?,
+            b"meta" if key == "consistent_index" => self.consistent_index = decode_counter(&value)?,
             b"meta" if key == "scheduledCompactRev" || key == "finishedCompactRev" => {
-                let main = decode_u64(value.get(..8).ok_or(BucketError::TruncatedMeta(key))?)?;
-                let main = i64::try_from(main).map_err(|_| BucketError::CompactRevision(main))?;
-                self.compact_revision = self.compact_revision.max(main);
+                let main = decode_counter(value.get(..8).ok_or(BucketError::TruncatedMeta(key))?)?;
+                self.compact_revision = self.compact_revision.max(main.cast_signed());
             }
             // The members and the version of the old cluster are not restored.
             _ => {}
@@ -449,9 +450,10 @@ fn decode_lease(key: &[u8], value: Bytes) -> Result<Lease, BucketError> {
     Ok(lease)
 }
 
-fn decode_u64(value: &[u8]) -> Result<u64, BucketError> {
+fn decode_counter(value: &[u8]) -> Result<u64, BucketError> {
     let bytes = value.try_into().map_err(|_| BucketError::NotANumber(value.to_vec()))?;
-    Ok(u64::from_be_bytes(bytes))
+    let number = u64::from_be_bytes(bytes);
+    if is_counter(number) { Ok(number) } else { Err(BucketError::Counter(number)) }
 }
 
 #[cfg(test)]
@@ -462,9 +464,9 @@ mod tests {
     proptest! {
         #[test]
         fn a_record_comes_back_with_the_length_that_was_planned(
-            main in 1..i64::MAX, sub: u32, tombstone: bool,
+            main in 1..=COUNTER_MAX, sub: u32, tombstone: bool,
             key in prop::collection::vec(any::<u8>(), 1..9),
-            numbers in (1..i64::MAX, 1..i64::MAX, any::<i64>()),
+            numbers in (1..=COUNTER_MAX, 1..=COUNTER_MAX, any::<i64>()),
             value in prop::collection::vec(any::<u8>(), 0..300),
         ) {
             let or_zero = |number: i64| if tombstone { 0 } else { number };
@@ -518,9 +520,24 @@ mod tests {
         let (key, len) = stored_key(5, 0, false);
         let decode = |kv: KeyValue| decode_record(&key[..len], &Bytes::from(kv.encode_to_vec()));
         assert!(decode(kv(5, 1)).is_ok());
-        for wrong in [kv(6, 1), kv(5, 0), KeyValue { create_revision: 6, ..kv(5, 1) }] {
+        for wrong in
+            [kv(6, 1), kv(5, 0), kv(5, i64::MAX), KeyValue { create_revision: 6, ..kv(5, 1) }]
+        {
             let error = decode(wrong).expect_err("numbers that contradict each other");
             assert!(error.to_string().starts_with("revision 5.0"), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_counter_that_the_next_write_would_overflow_is_refused() {
+        let (key, len) = stored_key(i64::MAX, 0, true);
+        let record = decode_record(&key[..len], &Bytes::new());
+        assert_eq!(record, Err(BucketError::RecordRevision { main: i64::MAX, sub: 0 }));
+
+        let highest = i64::MAX.unsigned_abs();
+        for name in ["consistent_index", "scheduledCompactRev", "finishedCompactRev"] {
+            let taken = Decoded::new().take(b"meta", text(name), encode_u64(highest));
+            assert_eq!(taken, Err(BucketError::Counter(highest)), "{name}");
         }
     }
 }

@@ -32,7 +32,7 @@ pub struct StoredItem {
 /// An item of `StoredAuth` that can't be decoded.
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub(crate) enum StoredAuthError {
-    #[error("the auth revision is not eight bytes long")]
+    #[error("the auth revision is not eight bytes long, or is too high")]
     Revision,
     #[error("{0:?} is no name")]
     Name(Bytes),

@@ -5,6 +5,7 @@
 use super::identity::{ANY_REVISION, Fingerprint, Identity, User as Caller};
 use super::ranges::Ranges;
 use super::stored::{StoredAuth, StoredAuthError, StoredItem};
+use crate::counter::is_counter;
 use bytes::Bytes;
 use detcd_proto::authpb::permission::Type;
 use detcd_proto::authpb::{Permission, Role, User, UserAddOptions};
@@ -484,7 +485,11 @@ impl AuthStore {
                 ENABLED => auth.enabled = Some(item.value[..] == [1]),
                 REVISION => {
                     let value = item.value[..].try_into().map_err(|_| StoredAuthError::Revision)?;
-                    auth.revision = Some(u64::from_be_bytes(value));
+                    let revision = u64::from_be_bytes(value);
+                    if !is_counter(revision) {
+                        return Err(StoredAuthError::Revision);
+                    }
+                    auth.revision = Some(revision);
                 }
                 _ => {}
             }

@@ -132,7 +132,7 @@ pub enum RestoreError {
         advertised: Vec<String>,
     },
     /// The backup's revision plus `--bump-revision` is too large for a revision.
-    #[error("--bump-revision: the revision would exceed its range")]
+    #[error("the revision of the backup, with any --bump-revision, leaves too few for new writes")]
     RevisionOverflow,
 }
 

@@ -28,6 +28,7 @@ use detcd_raft::{ConfState, HardState};
 use detcd_state::apply::buckets::{Decoded, decode_record};
 use detcd_state::apply::operations::NEGATIVE_LEASE_IDS;
 use detcd_state::apply::{buckets, encode_sections};
+use detcd_state::counter::COUNTER_MAX;
 use detcd_state::lease::Lessor;
 use detcd_state::membership::{Members, member_id};
 use detcd_state::mvcc::{Record, Restore, Restored, Revision, Store, Value};
@@ -51,6 +52,9 @@ const FILE_BYTES: Threshold = Threshold::new("restore/file-bytes", 64 << 20, 102
 /// the others remain when `member` is moved aside. A restore leaves them alone.
 const NO_DATA: [&str; 8] =
     ["lost+found", "lock", "flight", "fixtures", "set-aside", "from-etcd", "import", "import.db"];
+/// The highest revision at which a cluster may begin. Its later files must stay below
+/// `COUNTER_MAX`.
+const FIRST_REVISION_MAX: i64 = COUNTER_MAX - (1 << 60);
 /// The term of a cluster that has had no election yet.
 pub const FIRST_TERM: u64 = 1;
 
@@ -387,6 +391,9 @@ pub fn restore_as<'a>(
             let raised = i64::try_from(bump).ok().and_then(|bump| revision.checked_add(bump));
             revision = raised.ok_or(RestoreError::RevisionOverflow)?;
             compact_revision = revision;
+        }
+        if revision > FIRST_REVISION_MAX {
+            return Err(RestoreError::RevisionOverflow);
         }
 
         // As in etcd, the new cluster begins as if one entry had added each member.

@@ -18,6 +18,7 @@ use crate::varint::Reader;
 use bytes::{BufMut, Bytes, BytesMut};
 use detcd_env::Disk;
 use detcd_raft::ConfState;
+use detcd_state::counter::{COUNTER_MAX, is_counter};
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -66,7 +67,7 @@ pub fn file_name(sequence: u64) -> String {
 /// The sequence number in the file name of a manifest.
 pub fn parse_name(name: &str) -> Option<u64> {
     let sequence = name.strip_suffix(".manifest").filter(|number| number.len() == 16)?;
-    u64::from_str_radix(sequence, 16).ok()
+    u64::from_str_radix(sequence, 16).ok().filter(|sequence| is_counter(*sequence))
 }
 
 fn put_ids(out: &mut BytesMut, ids: &BTreeSet<u64>) {
@@ -112,11 +113,21 @@ impl Manifest {
     }
 
     /// Whether the data files follow each other in the order of their revisions, and end within
-    /// the checkpoint. It is asserted where a manifest is written, and where it is read.
-    pub(crate) fn has_ordered_files(&self) -> bool {
+    /// the checkpoint. It is asserted where a manifest is written, and checked where it is read.
+    fn has_ordered_files(&self) -> bool {
         self.files.is_sorted_by(|earlier, later| earlier.last < later.first)
             && self.files.iter().all(|file| file.first <= file.last)
             && self.files.last().is_none_or(|file| file.last.main <= self.revision)
+    }
+
+    /// Whether a member can go on counting from all its numbers.
+    fn is_in_range(&self) -> bool {
+        let has_file_ids_left = self.next_file.checked_add(1 << 31).is_some();
+        [self.sequence, self.applied_index, self.applied_term].into_iter().all(is_counter)
+            && is_counter(self.revision)
+            && (-1..=COUNTER_MAX).contains(&self.compact_revision)
+            && has_file_ids_left
+            && self.files.iter().all(DataFileMeta::is_in_range)
     }
 
     /// The contents of the file. Other members receive the manifest in the same form.
@@ -186,6 +197,8 @@ impl Manifest {
         if matches!(installed, Some(0 | 1))
             && body_length == Some(body.len() as u64)
             && let Some(manifest) = Manifest::decode_body(body)
+            && manifest.is_in_range()
+            && manifest.has_ordered_files()
         {
             return Ok(Manifest { installed: installed == Some(1), ..manifest });
         }
@@ -323,6 +336,31 @@ mod tests {
         assert_eq!(loaded, manifest);
         assert_eq!(loaded.section("auth"), Some(&Bytes::new()));
         assert_eq!(loaded.section("alarms"), None);
+    }
+
+    #[test]
+    fn impossible_numbers_are_refused_although_the_checksum_matches() {
+        let edits: [fn(&mut Manifest); 12] = [
+            |manifest| manifest.sequence = u64::MAX,
+            |manifest| manifest.applied_index = u64::MAX,
+            |manifest| manifest.applied_term = u64::MAX,
+            |manifest| manifest.revision = i64::MAX,
+            |manifest| manifest.compact_revision = i64::MAX,
+            |manifest| manifest.compact_revision = i64::MIN,
+            |manifest| manifest.next_file = u64::MAX,
+            |manifest| manifest.files[0].first.main = i64::MIN,
+            |manifest| manifest.files[0].records = u64::MAX,
+            |manifest| manifest.files[0].bytes = u64::MAX,
+            |manifest| manifest.files[0].live_bytes = u64::MAX,
+            |manifest| manifest.files.reverse(),
+        ];
+        for edit in edits {
+            let mut manifest = example();
+            edit(&mut manifest);
+            let decoded = Manifest::decode(&manifest.encode(), Path::new("x.manifest"));
+            assert!(decoded.is_err_and(|error| error.is_damage()), "{manifest:?}");
+        }
+        assert_eq!(parse_name(&file_name(u64::MAX)), None);
     }
 
     #[test]

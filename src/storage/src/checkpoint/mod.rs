@@ -52,7 +52,6 @@ impl Checkpoint {
             }
             files.push(file);
         }
-        debug_assert!(manifest.has_ordered_files(), "{manifest:?}");
         Ok(Checkpoint { manifest, files })
     }
 }

@@ -33,6 +33,7 @@ use crate::varint::Reader;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use detcd_env::Threshold;
 use detcd_env::{Disk, File};
+use detcd_state::counter::is_counter;
 use futures::FutureExt;
 use std::io;
 use std::ops::Range;
@@ -50,6 +51,10 @@ const SCAN_BYTES: Threshold =
 pub(crate) const BLOCK_HEADER_BYTES: usize = 8;
 pub(crate) const TRAILER_BYTES: usize = 72;
 pub(crate) const TRAILER_MAGIC: u32 = 0x4e55_5244;
+/// LZ4 shrinks data at most this many times, so a longer original is not worth allocating.
+pub const LZ4_RATIO_MAX: u64 = 255;
+/// No data file has more bytes or records. It keeps their sums over all files from overflowing.
+const FILE_BYTES_MAX: u64 = 1 << 44;
 
 /// How the blocks of a data file are written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,6 +112,27 @@ pub struct DataFileMeta {
     pub live_bytes: u64,
     /// The checksum of the trailer, which identifies the contents.
     pub fingerprint: u32,
+}
+
+impl DataFileMeta {
+    /// Whether these numbers can describe a data file.
+    pub(crate) fn is_in_range(&self) -> bool {
+        self.first.is_in_range()
+            && self.last.is_in_range()
+            && [self.records, self.bytes, self.live_bytes]
+                .iter()
+                .all(|size| *size <= FILE_BYTES_MAX)
+    }
+
+    /// Whether a decoded record can belong to this file. The store relies on these bounds.
+    fn admits(&self, record: &RecordView) -> bool {
+        let revision = RecordRevision { main: record.main, sub: record.sub };
+        revision.is_in_range()
+            && (self.first..=self.last).contains(&revision)
+            && is_counter(record.create_revision)
+            && is_counter(record.version)
+            && (record.tombstone || record.version > 0)
+    }
 }
 
 /// The position of one block.
@@ -212,9 +238,18 @@ pub(crate) fn encode_index(index: &[BlockEntry], format: Format) -> BytesMut {
     out
 }
 
-fn decode_index(bytes: &[u8], format: Format) -> Option<Vec<BlockEntry>> {
+/// Decodes the index that `trailer` describes. `None` if it does not verify.
+///
+/// Readers allocate and slice by these numbers. So the blocks must fill the file between its header
+/// and its index, and claim no more than fits into them.
+fn decode_index(bytes: &[u8], format: Format, trailer: &Trailer) -> Option<Vec<BlockEntry>> {
+    if crc32c::crc32c(bytes) != trailer.index_crc {
+        return None;
+    }
+
     let mut reader = Reader::new(bytes);
     let mut index = Vec::with_capacity(bytes.len() / format.index_entry_bytes());
+    let mut end = HEADER_BYTES;
     let mut plain_offset = HEADER_BYTES;
     while !reader.is_at_end() {
         let offset = reader.u64()?;
@@ -224,10 +259,19 @@ fn decode_index(bytes: &[u8], format: Format) -> Option<Vec<BlockEntry>> {
         let records = reader.u32()?;
         let first = RecordRevision { main: reader.i64()?, sub: reader.i64()? };
         let block = BlockEntry { offset, plain_offset, crc, length, plain_length, records, first };
+
+        let fits =
+            u64::from(plain_length) <= LZ4_RATIO_MAX * u64::from(length) && records <= plain_length;
+        if offset != end || !fits || !first.is_in_range() {
+            return None;
+        }
+        end = block.end();
         plain_offset = block.plain_end();
         index.push(block);
     }
-    Some(index)
+
+    let record_count: u64 = index.iter().map(|block| u64::from(block.records)).sum();
+    if end == trailer.index_offset && record_count == trailer.records { Some(index) } else { None }
 }
 
 /// The trailer: the last bytes of a data file.
@@ -282,7 +326,9 @@ impl Trailer {
         let verifies = magic == TRAILER_MAGIC
             && padding == 0
             && reader.is_at_end()
-            && crc == crc32c::crc32c(checksummed);
+            && crc == crc32c::crc32c(checksummed)
+            && trailer.first.is_in_range()
+            && trailer.last.is_in_range();
         if verifies { Some((trailer, crc)) } else { None }
     }
 }
@@ -331,9 +377,7 @@ impl DataFile {
 
         let length = usize::try_from(trailer.index_length).expect("an index fits memory");
         let index = file.read(trailer.index_offset, length).await.read_context(&path, 0)?;
-        let verifies = crc32c::crc32c(&index) == trailer.index_crc;
-        let index = if verifies { decode_index(&index, format) } else { None };
-        let Some(index) = index else {
+        let Some(index) = decode_index(&index, format, &trailer) else {
             let what = "the index does not verify";
             return Err(StorageError::corrupt(&path, trailer.index_offset, what));
         };
@@ -442,6 +486,17 @@ impl DataFile {
         }
         let after = self.index.partition_point(|block| block.plain_offset <= position.offset);
         Some(after.checked_sub(1).unwrap_or_else(|| panic!("{position:?} is in no block")))
+    }
+
+    /// Whether a value that is not empty lies within the records of one block. Check this before
+    /// you use a position from another file, such as a hint file.
+    pub fn contains(&self, position: ValuePosition) -> bool {
+        let after = self.index.partition_point(|block| block.plain_offset <= position.offset);
+        self.index[..after].last().is_some_and(|block| {
+            let end = position.offset.saturating_add(position.length.into());
+            position.offset >= block.plain_offset + BLOCK_HEADER_BYTES as u64
+                && end <= block.plain_end()
+        })
     }
 
     /// The value at a position, from the records of its block.
@@ -718,6 +773,7 @@ impl Scan<'_> {
         let decoded = RecordView::decode(&self.block, self.record_offset, self.previous_main);
         if let Some(Decoded { record, value_offset, next_offset }) = decoded
             && self.records_left > 0
+            && self.file.meta.admits(&record)
         {
             let position =
                 self.file.position(self.offset + value_offset as u64, record.value.len());
@@ -744,6 +800,7 @@ impl Scan<'_> {
         let decoded = Record::decode(&self.block, self.record_offset, self.previous_main);
         if let Some(Decoded { record, value_offset, next_offset }) = decoded
             && self.records_left > 0
+            && self.file.meta.admits(&record.view())
         {
             let position =
                 self.file.position(self.offset + value_offset as u64, record.value.len());

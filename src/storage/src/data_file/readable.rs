@@ -34,8 +34,8 @@ impl Readable {
         meta: &DataFileMeta,
     ) -> Result<Readable, StorageError> {
         let path = dir.join(file_name(meta.id));
-        let mut bytes = vec![0; meta.bytes as usize];
-        ignore_lost_data(read_sectors(disk, &path, &mut bytes).await).context(&path, "reading")?;
+        let read = read_sectors(disk, &path, meta.bytes).await;
+        let bytes = ignore_lost_data(read).context(&path, "reading")?;
         Ok(Readable::decode(&bytes.into(), meta))
     }
 
@@ -67,7 +67,7 @@ impl Readable {
                 Some(next) => next.first.main,
                 None => meta.last.main,
             };
-            match block(file, meta.id, entry.offset as usize) {
+            match block(file, meta, entry.offset as usize) {
                 Some((records, _)) => found.records.extend(records),
                 None => found.gaps.push(entry.first.main..=last_revision),
             }
@@ -79,7 +79,7 @@ impl Readable {
     fn without_index(file: &Bytes, meta: &DataFileMeta) -> Readable {
         let mut found = Readable::default();
         let mut offset = HEADER_BYTES as usize;
-        while let Some((records, end)) = block(file, meta.id, offset) {
+        while let Some((records, end)) = block(file, meta, offset) {
             found.records.extend(records);
             offset = end;
         }
@@ -92,50 +92,37 @@ impl Readable {
     }
 }
 
-/// Reads the file into `bytes`, eight sectors (4 KiB) at a time, and skips unreadable parts.
-async fn read_sectors(disk: &dyn Disk, path: &Path, bytes: &mut [u8]) -> io::Result<()> {
+/// Reads up to `bytes_max` of a file, eight sectors (4 KiB) at a time. Unreadable parts are zeros.
+async fn read_sectors(disk: &dyn Disk, path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     let file = disk.open_to_read(path).await?;
-    let length = bytes.len().min(file.len().await? as usize);
-    for (number, sector) in bytes[..length].chunks_mut(8 * SECTOR_BYTES as usize).enumerate() {
+    let mut bytes = vec![0; file.len().await?.min(bytes_max) as usize];
+    for (number, sector) in bytes.chunks_mut(8 * SECTOR_BYTES as usize).enumerate() {
         ignore_lost_data(file.read_at(number as u64 * 8 * SECTOR_BYTES, sector).await)?;
     }
-    Ok(())
+    Ok(bytes)
 }
 
-fn ignore_lost_data(read: io::Result<()>) -> io::Result<()> {
-    read.or_else(|error| if is_lost(&error) { Ok(()) } else { Err(error) })
+fn ignore_lost_data<T: Default>(read: io::Result<T>) -> io::Result<T> {
+    read.or_else(|error| if is_lost(&error) { Ok(T::default()) } else { Err(error) })
 }
 
 /// The index of the file, if it verifies.
 fn index(file: &[u8], trailer: &Trailer) -> Option<Vec<BlockEntry>> {
     let bytes = file.get(trailer.index_offset as usize..)?.get(..trailer.index_length as usize)?;
-    if crc32c::crc32c(bytes) != trailer.index_crc {
-        return None;
-    }
 
     // The header, which names the format, may be corrupt. So try both formats.
     [Format::Plain, Format::Compressed]
         .into_iter()
-        .filter_map(|format| decode_index(bytes, format))
-        .find(|index| is_consistent(index, trailer))
-}
-
-/// Whether the blocks are contiguous, and have as many records as the trailer says.
-fn is_consistent(index: &[BlockEntry], trailer: &Trailer) -> bool {
-    let is_contiguous = index
-        .windows(2)
-        .all(|pair| pair[0].offset.saturating_add(pair[0].length() as u64) == pair[1].offset);
-    let record_count: u64 = index.iter().map(|block| u64::from(block.records)).sum();
-    is_contiguous && record_count == trailer.records
+        .find_map(|format| decode_index(bytes, format, trailer))
 }
 
 /// The records of the block at `offset` and its end, if it verifies.
-fn block(file: &Bytes, id: u64, offset: usize) -> Option<(Vec<Record>, usize)> {
+fn block(file: &Bytes, meta: &DataFileMeta, offset: usize) -> Option<(Vec<Record>, usize)> {
     let mut reader = Reader::new(file.get(offset..)?);
     let crc = reader.u32()?;
     let length = reader.u32()? as usize;
     let stored = reader.slice(length)?;
-    if crc != block_crc(id, offset as u64, stored) {
+    if crc != block_crc(meta.id, offset as u64, stored) {
         return None;
     }
 
@@ -149,6 +136,9 @@ fn block(file: &Bytes, id: u64, offset: usize) -> Option<(Vec<Record>, usize)> {
     while record_offset < plain.len() {
         let previous_main = records.last().map_or(0, |record| record.main);
         let decoded = Record::decode(&plain, record_offset, previous_main)?;
+        if !meta.admits(&decoded.record.view()) {
+            return None;
+        }
         records.push(decoded.record);
         record_offset = decoded.next_offset;
     }
@@ -193,8 +183,7 @@ mod tests {
             block_on(disk.create_dir_all(dir)).expect("memory has space");
             let written = write_file(&disk, dir, (7, format), all.iter().cloned(), |_, _| ());
             let meta = block_on(written).expect("memory has space").expect("it has records");
-            let mut whole = vec![0; meta.bytes as usize];
-            block_on(read_sectors(&*disk, &dir.join(file_name(7)), &mut whole))
+            let whole = block_on(read_sectors(&*disk, &dir.join(file_name(7)), meta.bytes))
                 .expect("it is there");
             let lost = |bytes: Vec<u8>| {
                 let Readable { records, gaps } = Readable::decode(&bytes.into(), &meta);
@@ -212,6 +201,10 @@ mod tests {
                 assert!(lost(flipped) <= format.block_bytes() / 700 + 1, "a block at most: {at}");
                 assert!(lost(cut) < all.len() || at < whole.len() / 3, "cut at {at}");
             }
+            let too_long = DataFileMeta { bytes: 1 << 44, ..meta };
+            let read = block_on(Readable::of(&*disk, dir, &too_long)).expect("it is there");
+            assert_eq!(read.records, all);
+
             let other = DataFileMeta { id: 8, ..meta };
             let gone =
                 block_on(Readable::of(&*disk, dir, &other)).expect("a missing file is damage");

@@ -2,6 +2,7 @@
 
 use crate::varint::{self, Reader};
 use bytes::{BufMut, Bytes, BytesMut};
+use detcd_state::counter::is_counter;
 
 /// A revision: the number of the transaction, and the number of the change within it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -10,6 +11,13 @@ pub struct RecordRevision {
     pub main: i64,
     /// The change within it, from 0.
     pub sub: i64,
+}
+
+impl RecordRevision {
+    /// Whether a store can hold this revision, and go on counting from it.
+    pub(crate) fn is_in_range(self) -> bool {
+        is_counter(self.main) && u32::try_from(self.sub).is_ok()
+    }
 }
 
 /// The change of one key at one revision.
@@ -74,6 +82,12 @@ impl Record {
     /// `main` and `sub` together.
     pub fn revision(&self) -> RecordRevision {
         RecordRevision { main: self.main, sub: self.sub }
+    }
+
+    pub(crate) fn view(&self) -> RecordView<'_> {
+        let Record { main, sub, tombstone, ref key, create_revision, version, lease, ref value } =
+            *self;
+        RecordView { main, sub, tombstone, key, create_revision, version, lease, value }
     }
 
     /// Appends the record to a block. Returns the offset of its value in the block.

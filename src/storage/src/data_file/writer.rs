@@ -598,6 +598,86 @@ mod tests {
         }
     }
 
+    /// Replaces the index and the trailer of data file 1, with checksums that match.
+    fn forge_index(mem: &MemDisk, file: &DataFile, edit: fn(&mut BlockEntry)) {
+        let mut index = file.index.clone();
+        edit(&mut index[0]);
+        let encoded = data_file::encode_index(&index, file.format);
+        let trailer = Trailer {
+            index_offset: file.index[file.index.len() - 1].end(),
+            index_length: encoded.len() as u64,
+            records: index.iter().map(|block| u64::from(block.records)).sum(),
+            first: file.meta.first,
+            last: file.meta.last,
+            index_crc: crc32c::crc32c(&encoded),
+        };
+
+        let mut bytes = mem.contents(&file.path).expect("it was written");
+        bytes.truncate(trailer.index_offset as usize);
+        mem.set_contents(&file.path, [&bytes[..], &encoded, &trailer.encode().0].concat());
+    }
+
+    #[test]
+    fn an_index_that_claims_more_than_the_file_holds_is_refused() {
+        let (mem, disk) = disk();
+        let written = records(1..40, 30).into_iter();
+        block_on(write_file(&disk, dir(), (1, Format::Compressed), written, |_, _| {}))
+            .expect("in memory");
+        let file = open(&disk, 1);
+        let opens = |edit| {
+            forge_index(&mem, &file, edit);
+            block_on(DataFile::open(&*disk, dir(), 1)).is_ok()
+        };
+
+        assert!(opens(|_| {}));
+        assert!(!opens(|block| block.offset = u64::MAX));
+        assert!(!opens(|block| block.length = u32::MAX));
+        assert!(!opens(|block| block.plain_length = u32::MAX));
+        assert!(!opens(|block| block.records = u32::MAX));
+        assert!(!opens(|block| block.first.main = i64::MIN));
+    }
+
+    #[test]
+    fn a_record_that_no_store_could_hold_is_corruption() {
+        let edits: [fn(&mut Record); 4] = [
+            |record| record.sub = i64::MAX,
+            |record| record.version = 0,
+            |record| record.version = i64::MAX,
+            |record| record.create_revision = i64::MIN,
+        ];
+        for edit in edits {
+            let (_, disk) = disk();
+            let mut written = records(1..4, 30);
+            edit(&mut written[1]);
+            let written = written.into_iter();
+            block_on(write_file(&disk, dir(), (1, Format::Plain), written, |_, _| {}))
+                .expect("in memory");
+
+            let file = open(&disk, 1);
+            assert!(block_on(verify_file(&file)).is_err_and(|error| error.is_damage()));
+            let mut scan = file.scan();
+            block_on(scan.next()).expect("the first record is intact");
+            assert!(block_on(scan.next()).is_err());
+        }
+    }
+
+    #[test]
+    fn only_positions_within_a_block_are_contained() {
+        let (_, disk) = disk();
+        let written = records(1..4, 30).into_iter();
+        block_on(write_file(&disk, dir(), (1, Format::Compressed), written, |_, _| {}))
+            .expect("in memory");
+        let file = open(&disk, 1);
+
+        for Stored { position, .. } in scanned(&file) {
+            assert!(file.contains(position));
+            assert!(!file.contains(ValuePosition { length: u32::MAX, ..position }));
+            for offset in [0, data_file::HEADER_BYTES, u64::MAX] {
+                assert!(!file.contains(ValuePosition { offset, ..position }), "{offset}");
+            }
+        }
+    }
+
     #[test]
     fn a_full_disk_gets_its_room_back() {
         let (mem, disk) = disk();

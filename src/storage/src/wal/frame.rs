@@ -21,6 +21,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use detcd_env::SECTOR_BYTES;
 use detcd_raft::{Entry, EntryKind, HardState};
+use detcd_state::counter::is_counter;
 use std::ops::Range;
 
 const BATCH_MAGIC: u32 = 0x4854_4342;
@@ -73,6 +74,19 @@ pub enum Record {
         /// The term of that entry.
         term: u64,
     },
+}
+
+impl Record {
+    /// Whether its terms and indexes are such as Raft writes.
+    fn is_in_range(&self) -> bool {
+        match self {
+            Record::HardState(state) => is_counter(state.term) && is_counter(state.commit),
+            Record::Entry(entry) => {
+                is_counter(entry.term) && is_counter(entry.index) && entry.index > 0
+            }
+            Record::Reset { index, term } => is_counter(*index) && is_counter(*term),
+        }
+    }
 }
 
 fn padded(length: usize) -> usize {
@@ -208,12 +222,13 @@ fn read_header(bytes: &[u8], position: BatchPosition) -> Option<BatchHeader> {
         return None;
     }
     let crc = crc32c::crc32c_append(position.salt(), &bytes[8..BATCH_HEADER_BYTES]);
-    if crc != u32_at(bytes, 4) {
+    let sequence = u64_at(bytes, 8);
+    if crc != u32_at(bytes, 4) || !is_counter(sequence) {
         return None;
     }
 
     Some(BatchHeader {
-        sequence: u64_at(bytes, 8),
+        sequence,
         body: u64_at(bytes, 16),
         chain_before: u32_at(bytes, 24),
         count: u32_at(bytes, 28),
@@ -329,8 +344,9 @@ fn read_body(segment: &[u8], start: usize, end: usize, header: &BatchHeader) -> 
         }
 
         match parse(&record[RECORD_HEADER_BYTES..RECORD_HEADER_BYTES + length]) {
-            Some(record) => records.push(record),
+            Some(record) if record.is_in_range() => records.push(record),
             // The record verifies, so it was written like this. A torn write can't produce it.
+            Some(_) => return Found::corrupt(at, "a term or an index is out of range"),
             None => return Found::corrupt(at, "a record of unknown kind"),
         }
         at += size;
@@ -487,5 +503,32 @@ mod tests {
         }
         assert_eq!(later_batch(&segment, position, 0, 8), Some(64));
         assert_eq!(later_batch(&segment, position, 0, 9), None);
+    }
+
+    #[test]
+    fn a_term_or_an_index_that_would_overflow_is_corruption() {
+        fn entry(term: u64, index: u64) -> Entry {
+            Entry { term, index, kind: EntryKind::Normal, data: Bytes::new() }
+        }
+        let writes: [fn(&mut BatchWriter); 7] = [
+            |writer| writer.entry(&entry(1, 0)),
+            |writer| writer.entry(&entry(1, u64::MAX)),
+            |writer| writer.entry(&entry(u64::MAX, 1)),
+            |writer| writer.reset(u64::MAX, 1),
+            |writer| writer.reset(1, u64::MAX),
+            |writer| writer.hard_state(&HardState { term: u64::MAX, vote: 0, commit: 1 }),
+            |writer| writer.hard_state(&HardState { term: 1, vote: 0, commit: u64::MAX }),
+        ];
+
+        let position = BatchPosition { cluster_id: 1, member_id: 2, segment: 3, offset: 0 };
+        for write in writes {
+            let mut segment = BytesMut::new();
+            let mut writer = BatchWriter::new(&mut segment, 0);
+            write(&mut writer);
+            writer.finish(position, 0);
+
+            let found = read_batch(&segment, position, Expected { sequence: 0, chain: 0 });
+            assert!(format!("{found:?}").contains("out of range"), "{found:?}");
+        }
     }
 }

@@ -10,6 +10,7 @@ use crate::wal::frame::{self, BatchPosition, u32_at};
 use detcd_env::Threshold;
 use detcd_env::{Disk, File};
 use detcd_raft::HardState;
+use detcd_state::counter::is_counter;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -46,10 +47,16 @@ impl SegmentName {
         if sequence.len() != 16 || first_index.len() != 16 {
             return None;
         }
-        Some(SegmentName {
+
+        let name = SegmentName {
             sequence: u64::from_str_radix(sequence, 16).ok()?,
             first_index: u64::from_str_radix(first_index, 16).ok()?,
-        })
+        };
+        if name.is_in_range() { Some(name) } else { None }
+    }
+
+    fn is_in_range(&self) -> bool {
+        is_counter(self.sequence) && is_counter(self.first_index) && self.first_index > 0
     }
 }
 
@@ -141,8 +148,13 @@ impl SegmentHeader {
             *number = u64::from_le_bytes(*slot);
         }
         let [sequence, first_index, cluster_id, member_id, term, vote, commit, batch] = numbers;
+        let name = SegmentName { sequence, first_index };
+        if !name.is_in_range() || ![term, commit, batch].into_iter().all(is_counter) {
+            return Err(StorageError::corrupt(path, 0, "a number of the header is out of range"));
+        }
+
         Ok(SegmentHeader {
-            name: SegmentName { sequence, first_index },
+            name,
             metadata: WalMetadata { cluster_id, member_id },
             hard_state: HardState { term, vote, commit },
             batch,
@@ -375,6 +387,31 @@ mod tests {
             let mut changed = bytes;
             changed[at] ^= 1 << (at % 8);
             assert!(SegmentHeader::decode(&changed, path).is_err(), "byte {at} changed");
+        }
+    }
+
+    #[test]
+    fn numbers_that_would_overflow_are_refused() {
+        let header = |sequence, first_index, term, commit, batch| SegmentHeader {
+            name: SegmentName { sequence, first_index },
+            metadata: WalMetadata { cluster_id: 1, member_id: 2 },
+            hard_state: HardState { term, vote: 0, commit },
+            batch,
+            chain: 0,
+            has_batch: true,
+        };
+        let decodes = |header: SegmentHeader| {
+            SegmentHeader::decode(&header.encode(), Path::new("x.wal")).is_ok()
+        };
+        let max = u64::MAX;
+
+        assert!(decodes(header(0, 1, 0, 0, 0)));
+        for named in [header(max, 1, 0, 0, 0), header(0, 0, 0, 0, 0), header(0, max, 0, 0, 0)] {
+            assert!(!decodes(named), "{named:?}");
+            assert_eq!(SegmentName::parse(&named.name.file_name()), None);
+        }
+        for other in [header(0, 1, max, 0, 0), header(0, 1, 0, max, 0), header(0, 1, 0, 0, max)] {
+            assert!(!decodes(other), "{other:?}");
         }
     }
 }

@@ -55,7 +55,11 @@ pub(crate) async fn triage(args: &Triage) -> Result<(), TriageError> {
 
 fn load(path: &Path) -> io::Result<Vec<Report>> {
     let file = io::BufReader::new(fs::File::open(path)?);
-    Ok(serde_json::from_reader(file)?)
+    let reports: Vec<Report> = serde_json::from_reader(file)?;
+    if reports.iter().any(|report| report.readable_count > report.readable.index) {
+        return Err(io::Error::other("it counts more entries than its log has indexes"));
+    }
+    Ok(reports)
 }
 
 /// Why there is no verdict. No path is skipped, because it might have the most data.

@@ -290,8 +290,8 @@ struct Elements<'a> {
     start: Option<Start>,
     /// Each page, with the index of its next unread item.
     stack: Vec<(Page, usize)>,
-    /// The number of pages read so far. It limits the reading, because a corrupt tree could contain
-    /// a cycle.
+    /// The number of pages read so far, with their overflow pages. It limits time and memory: a
+    /// corrupt tree could contain a cycle of pages that are each as long as the file.
     visited: u64,
     last: Option<Bytes>,
 }
@@ -332,11 +332,14 @@ impl Elements<'_> {
     /// Reads page `id` onto the stack. Fails if the tree is so deep or large that it must have a
     /// cycle.
     async fn descend(&mut self, id: u64) -> Result<(), BboltError> {
-        self.visited += 1;
-        if self.stack.len() >= DEPTH_MAX || self.visited > self.database.meta.pages {
+        let meta = self.database.meta;
+        if self.stack.len() >= DEPTH_MAX || self.visited >= meta.pages {
             return Err(BboltError::corrupt(id, "the tree leads round in circles"));
         }
-        self.stack.push((self.database.page(id).await?, 0));
+
+        let page = self.database.page(id).await?;
+        self.visited += page.bytes.len() as u64 / meta.page_bytes;
+        self.stack.push((page, 0));
         Ok(())
     }
 
