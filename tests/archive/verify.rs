@@ -1,8 +1,10 @@
 //! Verification, as a command and on the archiver's schedule.
 
-use crate::testbed::{TIMEOUT, Testbed, check_contains, flip_bit};
+use crate::testbed::{DAMAGED, TIMEOUT, Testbed, check_contains, check_failure, flip_bit};
 use anyhow::Result;
-use harness::{eventually, http};
+use harness::{Run, binary, eventually, http};
+use std::fs;
+use std::process::Command;
 
 /// Verification compares the restored keys with the cluster's hash once there has been a
 /// compaction. Until then, its output and its metrics say that no hash was compared.
@@ -23,6 +25,24 @@ fn a_trial_restore_is_compared_with_the_hash_of_a_compaction() -> Result<()> {
     archiver.wait_for_metric("hash_verified_timestamp_seconds", 1.0)?;
     let matched = format!("revision {revision} has the cluster's hash");
     check_contains(&bed.run("archive verify TARGET")?, &matched)
+}
+
+/// The file has a valid checksum, and says that it has 4 GiB of compressed data.
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: prlimit")]
+fn a_short_file_that_claims_a_large_size_is_damaged() -> Result<()> {
+    let mut bed = Testbed::start(1)?;
+    drop(bed.start_archiver(&[])?);
+
+    let part = &bed.files("part")?[0];
+    let name = part.file_name().expect("it is a file").as_encoded_bytes();
+    let mut forged = b"\xff\xff\xff\xff\x10adetcdar\x02".to_vec();
+    forged.extend(crc32c::crc32c(&[name, &forged].concat()).to_le_bytes());
+    fs::write(part, forged)?;
+
+    let mut verify = Command::new("prlimit");
+    verify.args(["--data=2147483648", binary("detcdctl"), "archive", "verify", &bed.target]);
+    check_failure(&verify.run(), DAMAGED, "is damaged")
 }
 
 #[test]

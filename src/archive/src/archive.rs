@@ -114,6 +114,7 @@ impl Archive {
         if let Ok(segment) = Segment::decode(self.read(Name::Segment(name)).await?)
             && segment.revisions.len() as i64 == count
             && !segment.marks.is_empty()
+            && segment.is_in_range()
         {
             return Ok(segment);
         }

@@ -10,10 +10,12 @@
 //! of a snapshot. That of a segment is the protobuf message [`Segment`].
 
 use crate::error::{Error, Result};
-use crate::name::{Position, SegmentName, TimelineId};
+use crate::name::{NUMBER_MAX, Position, SegmentName, TimelineId};
 use crate::timestamp::Timestamp;
 use bytes::Bytes;
 use detcd_proto::mvccpb::Event;
+use detcd_state::counter::is_counter;
+use detcd_storage::data_file::LZ4_RATIO_MAX;
 use prost::Message;
 
 const PLAIN: &[u8] = b"detcdar\x01";
@@ -46,11 +48,23 @@ pub(crate) fn unseal(name: &str, contents: &Bytes) -> Result<Bytes> {
     if let Some(payload) = checked.strip_suffix(PLAIN) {
         Ok(contents.slice(..payload.len()))
     } else if let Some(body) = checked.strip_suffix(COMPRESSED) {
-        let payload = lz4_flex::block::decompress_size_prepended(body);
-        payload.map(Bytes::from).map_err(|_| Error::Damaged(name.to_string()))
+        decompress(body).ok_or_else(|| Error::Damaged(name.to_string()))
     } else {
         Err(Error::NewerFormat(name.to_string()))
     }
+}
+
+/// The payload of a compressed body. `None` if it is not as long as the body claims.
+fn decompress(body: &[u8]) -> Option<Bytes> {
+    let (length, block) = body.split_first_chunk()?;
+    let length = u32::from_le_bytes(*length);
+
+    // The length is allocated before the block is read.
+    if u64::from(length) > LZ4_RATIO_MAX * block.len() as u64 {
+        return None;
+    }
+    let payload = lz4_flex::block::decompress(block, length as usize).ok()?;
+    if payload.len() == length as usize { Some(payload.into()) } else { None }
 }
 
 fn checksum(name: &str, bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
@@ -98,6 +112,16 @@ impl Segment {
             latest: times.max().expect("a segment has a mark"),
             size_bytes: self.encoded_len() as i64,
         }
+    }
+
+    /// Whether its times and revisions can be computed with. They have the bounds of those in
+    /// names.
+    pub(crate) fn is_in_range(&self) -> bool {
+        let is_moment =
+            |time_ms, revision| (0..=NUMBER_MAX).contains(&time_ms) && is_counter(revision);
+        self.marks.iter().all(|mark| is_moment(mark.time_ms, mark.revision))
+            && self.auth_marks.iter().all(|mark| is_moment(mark.time_ms, mark.revision))
+            && self.hashes.iter().all(|hash| is_counter(hash.revision))
     }
 
     /// Adds a mark. Of a run of marks with one revision, only the first and the last are kept.

@@ -13,7 +13,12 @@
 //! read or deleted.
 
 use crate::timestamp::Timestamp;
+use detcd_state::counter::is_counter;
 use std::fmt;
+
+/// The bound of the counts, sizes and times in a name, which keeps their sums from overflowing. It
+/// is 64 TiB, or over two thousand years in milliseconds.
+pub(crate) const NUMBER_MAX: i64 = 1 << 46;
 
 /// Identifies a timeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -127,9 +132,9 @@ impl Name {
             }),
             "base" => Name::Base(BaseName {
                 id: fields.base()?,
-                revision: fields.number()?,
-                compact_revision: fields.number()?,
-                auth_version: fields.number()?,
+                revision: fields.counter()?,
+                compact_revision: fields.counter()?,
+                auth_version: fields.counter()?,
                 part_count: fields.number()?,
                 size_bytes: fields.number()?,
             }),
@@ -154,7 +159,12 @@ struct Fields<'a>(std::str::Split<'a, [char; 2]>);
 
 impl Fields<'_> {
     fn number(&mut self) -> Option<i64> {
-        self.0.next()?.parse().ok()
+        self.counter().filter(|number| *number <= NUMBER_MAX)
+    }
+
+    /// A revision, which a restore may have raised far above any other number.
+    fn counter(&mut self) -> Option<i64> {
+        self.0.next()?.parse().ok().filter(|number: &i64| is_counter(*number))
     }
 
     fn timeline(&mut self) -> Option<TimelineId> {
@@ -169,7 +179,7 @@ impl Fields<'_> {
         Some(Position {
             writer: self.number()?,
             sequence: self.number()?,
-            revision: self.number()?,
+            revision: self.counter()?,
             uptime_ms: self.number()?,
         })
     }

@@ -444,6 +444,43 @@ fn files_are_compressed_and_those_of_version_0_4_stay_usable() {
 }
 
 #[test]
+fn a_file_that_holds_less_than_it_claims_is_damaged_but_the_best_compression_is_not() {
+    let fixture = Fixture::up_to(1);
+    let name = Name::Writer(1);
+    let zeros = vec![0; 4 << 20];
+    fixture.write(name, zeros.clone());
+    assert_eq!(block_on(fixture.archive.read(name)).unwrap(), zeros);
+
+    // The block is one literal byte.
+    for claimed in [u32::MAX, 2] {
+        let mut file = [&claimed.to_le_bytes()[..], b"\x10a", b"detcdar\x02"].concat();
+        file.extend(crc32c::crc32c(&[b"000001.writer", &file[..]].concat()).to_le_bytes());
+        fixture.disk.set_contents(&Path::new(DIR).join(name.to_string()), file);
+        assert!(matches!(block_on(fixture.archive.read(name)), Err(Error::Damaged(_))));
+    }
+}
+
+#[test]
+fn numbers_that_would_overflow_make_a_name_foreign_and_a_segment_damaged() {
+    let mut fixture = Fixture::up_to(2);
+    let base = fixture.timeline().bases[0];
+    for name in [
+        Name::Writer(i64::MAX),
+        Name::Base(BaseName { size_bytes: i64::MAX, ..base }),
+        Name::Base(BaseName { revision: i64::MAX, ..base }),
+        Name::Head(fixture.id, Position { uptime_ms: i64::MAX, ..fixture.end }),
+    ] {
+        assert_eq!(Name::parse(&name.to_string()), None);
+    }
+    let bumped = Name::Base(BaseName { revision: 1 << 62, ..base });
+    assert_eq!(Name::parse(&bumped.to_string()), Some(bumped));
+
+    fixture.next.marks[0].revision = i64::MIN;
+    fixture.extend_to(3);
+    assert!(matches!(fixture.snapshot(Point::Latest), Err(Error::Damaged(_))));
+}
+
+#[test]
 fn a_history_has_each_change_once_with_its_time_and_goes_on_after_damage() {
     let mut fixture = Fixture::up_to(6);
     fixture.add_base(fixture.snapshot(Point::Latest).unwrap());
