@@ -3,6 +3,7 @@
 //! A recording is what `detcd` writes to `<data-dir>/flight/`. Recordings of some members are
 //! enough, because each one also tells what its member saw of the others.
 
+mod bounds;
 mod error;
 mod lines;
 mod observations;

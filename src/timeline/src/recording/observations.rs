@@ -1,5 +1,6 @@
 //! All that is known about a cluster: the input of the diagnosis.
 
+use super::bounds::is_in_range;
 use super::error::ReadError;
 use super::lines::{Incarnation, Recording, WallMicros};
 use detcd_env::flight::line::{FORMAT, Line, ListedMember, What};
@@ -7,9 +8,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::path::Path;
-
-/// A line with a later time is corrupt. Leaving it out keeps sums of times from overflowing.
-const TIME_MAX: WallMicros = 1 << 53;
 
 /// The recordings of a cluster, and the members whose recordings could not be fetched.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -120,7 +118,7 @@ impl Observations {
         let mut lines = Vec::new();
         for text in text.lines() {
             match Line::from_text(text) {
-                Some(line) if line.wall_us.max(line.mono_us) < TIME_MAX => lines.push(line),
+                Some(line) if is_in_range(&line) => lines.push(line),
                 _ => self.unreached.extend(serde_json::from_str::<Unreached>(text)),
             }
         }
