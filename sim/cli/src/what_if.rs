@@ -239,7 +239,7 @@ fn run_seeds(plan: &Plan, count: u64) -> Result<Vec<Figures>> {
     // The margins may have made the plan too long.
     Plan::from_toml(&plan.to_toml())?;
 
-    let seeds: Vec<u64> = (plan.seed..plan.seed + count).collect();
+    let seeds: Vec<u64> = (0..count).map(|number| plan.seed.wrapping_add(number)).collect();
     let queue = WorkQueue::new(&seeds);
     let by_thread = threads::run(/* jobs */ 0, || {
         let mut results = Vec::new();

@@ -7,6 +7,7 @@
 #![allow(missing_docs)]
 
 pub mod availability;
+mod bounds;
 pub mod clients;
 mod dense;
 pub mod fault;

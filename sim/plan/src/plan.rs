@@ -5,6 +5,7 @@
 //! class does not change the plans of the others.
 
 use crate::availability::LastingCondition;
+use crate::bounds::{self, MEMBERS_MAX, OutOfRange};
 use crate::clients::{Weights, Workload};
 use crate::fault::describe::targets_trigger;
 use crate::fault::{Action, Fault, FaultKind};
@@ -67,9 +68,9 @@ pub enum InvalidPlan {
     /// The text is not TOML, or a field is missing, unknown or of the wrong type.
     #[error(transparent)]
     Toml(#[from] toml::de::Error),
-    /// The cluster is empty.
-    #[error("`members` must be at least 1")]
-    NoMembers,
+    /// A number is too high or too low.
+    #[error(transparent)]
+    OutOfRange(#[from] OutOfRange),
     /// The run would last so long that it counts as stuck.
     #[error("`duration_ms` must be at most {DURATION_MS_MAX}")]
     TooLong,
@@ -413,6 +414,7 @@ impl Plan {
         let mut plan: Plan = toml::from_str(text)?;
         plan.actions.sort_by_key(|action| action.at_ms);
 
+        plan.validate_numbers()?;
         plan.validate_options()?;
         if plan.fuzzes_store {
             plan.validate_for_store()?;
@@ -427,13 +429,17 @@ impl Plan {
         Ok(plan)
     }
 
+    /// Rejects numbers with which the run could not compute.
+    pub(crate) fn validate_numbers(&self) -> Result<(), OutOfRange> {
+        // The number of slots is computed from the plan, which is safe only after a first pass.
+        bounds::check(self, MEMBERS_MAX)?;
+        bounds::check(self, self.slots() as i64)
+    }
+
     /// Rejects options that the simulator or its checkers can't handle. `InvalidPlan` has the
     /// reasons.
     fn validate_options(&self) -> Result<(), InvalidPlan> {
         let options = &self.options;
-        if options.members == 0 {
-            return Err(InvalidPlan::NoMembers);
-        }
         if options.latency_us.0 >= options.latency_us.1 {
             return Err(InvalidPlan::EmptyLatencyRange);
         }
@@ -545,7 +551,7 @@ impl Plan {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::collections::BTreeMap;
+    use std::collections::{BTreeMap, BTreeSet};
 
     #[test]
     fn a_plan_survives_its_file() {
@@ -571,7 +577,7 @@ mod tests {
         assert!(
             with_kill("at_ms = 0\nfor_ms = 1").unwrap_err().to_string().contains("unknown field")
         );
-        assert!(refusal("\nmembers = 3", "\nmembers = 0").contains("at least 1"));
+        assert!(refusal("\nmembers = 3", "\nmembers = 0").contains("from 1 to 32"));
         assert!(refusal("duration_ms = 5000", "duration_ms = 700000").contains("at most"));
     }
 
@@ -703,5 +709,40 @@ mod tests {
             });
             assert!(percent >= 45, "{percent} % have {}", kind.plural());
         }
+    }
+
+    #[test]
+    fn no_field_of_any_plan_takes_the_highest_number() {
+        let mut tried = BTreeSet::new();
+        for seed in 0..300 {
+            let text = Plan::draw(seed, None).to_toml();
+            for line in text.lines() {
+                let Some((field, value)) = line.split_once(" = ") else { continue };
+                if field == "seed"
+                    || value.parse::<i64>().is_err()
+                    || !tried.insert(field.to_string())
+                {
+                    continue;
+                }
+
+                let edited =
+                    text.replace(&format!("\n{line}\n"), &format!("\n{field} = {}\n", i64::MAX));
+                let refusal = Plan::from_toml(&edited).unwrap_err();
+                assert!(refusal.to_string().contains(field), "{field}: {refusal}");
+            }
+        }
+        assert!(tried.len() > 80, "{tried:?}");
+    }
+
+    #[test]
+    fn a_fault_names_only_members_that_the_run_has() {
+        let text = Plan::draw(7, Some(Mode::Lite)).to_toml();
+        let with_cut = |member: usize| {
+            let cut = "[[actions]]\nat_ms = 0\nfault = 'cut-links'\nshape = 'directed'\nfor_ms = 1";
+            Plan::from_toml(&format!("{text}\n{cut}\nlinks = [[0, {member}]]"))
+        };
+
+        with_cut(2).unwrap();
+        assert_eq!(with_cut(3).unwrap_err().to_string(), "`links` must be from 0 to 2");
     }
 }

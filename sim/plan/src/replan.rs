@@ -97,6 +97,8 @@ pub fn replan(
         warnings.push(format!("only the first {} are replayed", length(DURATION_MS_MAX * 1_000)));
     }
 
+    plan.validate_numbers().context("these recordings can't be replayed")?;
+
     let recorded = longest_outage_us(timeline);
     let replayed = choose_seed(&mut plan, recorded, run)?;
     if replayed.abs_diff(recorded) > (2 * election_us).max(recorded / 10) {

@@ -1,0 +1,74 @@
+//! The bounds of all numbers in a plan file.
+//!
+//! People edit plans, and send them to each other. The simulator allocates by their counts,
+//! converts their times to nanoseconds, and indexes by their members, all without checks. So each
+//! number gets a bound here, by the name of its field. A new field has one without a change of this
+//! file.
+
+use serde::Serialize;
+use serde_json::Value;
+use std::ops::RangeInclusive;
+
+/// The most members of a run, with those that are added later.
+pub(crate) const MEMBERS_MAX: i64 = 32;
+const DAY_MS: i64 = 24 * 60 * 60 * 1_000;
+/// A clock that has lost its battery jumps by decades.
+const WALL_JUMP_MS_MAX: i64 = 100 * 365 * DAY_MS;
+
+/// A number is so high or so low that the run would overflow, or exhaust the memory.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("`{field}` must be from {} to {}", .range.start(), .range.end())]
+pub struct OutOfRange {
+    /// The name of the field in the file.
+    field: String,
+    range: RangeInclusive<i64>,
+}
+
+/// Fails at the first number of a plan that is out of range in a run with this many slots.
+pub(crate) fn check(plan: &impl Serialize, slots: i64) -> Result<(), OutOfRange> {
+    let value = serde_json::to_value(plan).expect("a plan consists of what JSON has");
+    check_value("", &value, slots)
+}
+
+/// Checks all numbers in `value`. The items of a list go by the name of that list.
+fn check_value(field: &str, value: &Value, slots: i64) -> Result<(), OutOfRange> {
+    match value {
+        Value::Object(fields) => {
+            fields.iter().try_for_each(|(field, value)| check_value(field, value, slots))
+        }
+        Value::Array(items) => items.iter().try_for_each(|item| check_value(field, item, slots)),
+        Value::Number(number) if field != "seed" => {
+            let range = range(field, slots);
+            if number.as_i64().is_some_and(|number| range.contains(&number)) {
+                return Ok(());
+            }
+            Err(OutOfRange { field: field.to_string(), range })
+        }
+        Value::Number(_) | Value::Null | Value::Bool(_) | Value::String(_) => Ok(()),
+    }
+}
+
+/// The values that a field may have in a run with this many slots for members.
+fn range(field: &str, slots: i64) -> RangeInclusive<i64> {
+    match field {
+        "members" => 1..=MEMBERS_MAX,
+        "old_members" => 0..=MEMBERS_MAX,
+        "slot" => 0..=MEMBERS_MAX - 1,
+        "member" | "links" | "cuts" | "between" => 0..=slots - 1,
+        "restored" => 0..=3,
+        // With 0, the run would divide by it, or never end.
+        "bytes_per_second" | "piece_bytes" => 1..=1 << 32,
+        "lease_checkpoint_ms" | "scrub_interval_ms" => 1..=30 * DAY_MS,
+        "by_ms" => -WALL_JUMP_MS_MAX..=WALL_JUMP_MS_MAX,
+        "per_mille" => 0..=100_000,
+        "sector_bytes" => 512..=1 << 16,
+        "value_bytes" | "written_bytes" => 0..=64 << 20,
+        "quotas" => -1..=1 << 40,
+        "times" | "requests" | "unheard_writes" => 0..=100_000,
+        "watchers" | "lock_waiters" | "backups" => 0..=1_000,
+        _ if field.ends_with("clients") => 0..=1_000,
+        _ if field.ends_with("_per_mille") => 0..=1_000,
+        _ if field.ends_with("ms") => 0..=30 * DAY_MS,
+        _ => 0..=1 << 32,
+    }
+}
