@@ -40,6 +40,9 @@ async fn members_know_each_other_by_certificates() {
     let elsewhere = rcgen::SanType::IpAddress(IpAddr::from([192, 0, 2, 1]));
     let refused = [
         Some(files.ca.sign(3, "client")),
+        // These two have an allowed name, but as a name of the other kind.
+        Some(files.ca.sign_for(6, "alice", &[rcgen::SanType::URI("server".try_into().unwrap())])),
+        Some(files.ca.sign(7, "spiffe://example.org/x")),
         Some(Ca::new("ca").sign(4, "server")),
         Some(files.ca.sign_for(5, "server", &[elsewhere])),
         None,

@@ -103,7 +103,7 @@ impl SystemCas {
 pub struct Checks {
     cas: CaSource,
     revoked: Option<Arc<Reloaded<Serials>>>,
-    /// Common names, or URIs such as SPIFFE ids.
+    /// Common names, and URIs such as SPIFFE ids. An entry with `://` is a URI.
     allowed_names: Vec<String>,
     allowed_hostnames: Vec<ServerName<'static>>,
 }
@@ -236,7 +236,13 @@ impl Checks {
         let names = &self.allowed_names;
         if !names.is_empty() {
             let SubjectNames { common_name, uris } = leaf.name();
-            if !names.contains(&common_name) && !uris.iter().any(|uri| names.contains(uri)) {
+
+            // A CA may control one kind of name, and let its clients choose the other. So an entry
+            // never matches both.
+            let is_allowed = names.iter().any(|name| {
+                if name.contains("://") { uris.contains(name) } else { *name == common_name }
+            });
+            if !is_allowed {
                 tracing::info!(common_name, ?uris, "a certificate has no allowed name");
                 return Err(CertificateError::NotValidForName);
             }
