@@ -543,6 +543,24 @@ fn the_search_among_cas_of_one_name_is_bounded() {
     verify_server(&chain_of_namesakes(101)).expect_err("the search ends first");
 }
 
+/// Each invented intermediate that names the root as its issuer costs a signature check. The real
+/// one is found after a few of them, but not after 48.
+#[test]
+fn only_a_few_invented_intermediates_are_verified() {
+    let root = ca();
+    let real = ca();
+    let forger = ca().called(UTF8, &root.name);
+    let after_invented = |count: usize| {
+        let invented = (0..count).map(|_| ca().called(UTF8, &real.name).signed_by(&forger));
+        let leaf = named(DNS, "x.a.org");
+        let sent = leaf.signed_by(&real) + &invented.collect::<String>() + &real.signed_by(&root);
+        Chain::new(self_signed(&root), sent, &leaf)
+    };
+
+    verify_server(&after_invented(4)).expect("it is accepted");
+    verify_server(&after_invented(48)).expect_err("the search ends first");
+}
+
 /// detcd refuses a few chains that etcd accepts. For each, the error says which certificate is at
 /// fault, and how to fix it.
 #[test]

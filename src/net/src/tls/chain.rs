@@ -18,6 +18,9 @@ use x509_parser::x509::X509Version;
 /// untrusted peer can cause with a crafted chain. Unlike in Go, a second copy of a certificate in
 /// the chain counts too, because recognising it takes a comparison of their contents.
 const ATTEMPTS_MAX: usize = 100;
+/// The most chains whose signatures are verified in one handshake, beyond one for each trusted CA
+/// that is named. A signature can take milliseconds, and anybody can invent intermediates.
+const CHAINS_MAX: usize = 8;
 
 /// The identifier of `anyPolicy`, 2.5.29.32.0.
 const ANY_POLICY: &[u8] = &[85, 29, 32, 0];
@@ -102,8 +105,15 @@ impl Roots {
         let named = self.0.iter().filter(|root| issuers.contains(&root.subject[..]));
         let roots: Vec<_> = named.filter_map(|root| Certificate::parse(&root.der).ok()).collect();
 
-        let mut search =
-            Search { roots: &roots, intermediates, usage, now, attempts: 0, first_error: None };
+        let mut search = Search {
+            roots: &roots,
+            intermediates,
+            usage,
+            now,
+            attempts: 0,
+            rejected_chains: 0,
+            first_error: None,
+        };
         if search.reaches_root(&[leaf]) {
             return Ok(());
         }
@@ -118,6 +128,7 @@ struct Search<'a> {
     usage: Usage,
     now: u64,
     attempts: usize,
+    rejected_chains: usize,
     /// Why the first rejected chain was invalid. It is reported if no chain is valid.
     first_error: Option<ChainError>,
 }
@@ -142,7 +153,8 @@ impl<'a> Search<'a> {
             }
 
             self.attempts += 1;
-            if self.attempts > ATTEMPTS_MAX {
+            if self.attempts > ATTEMPTS_MAX || self.rejected_chains >= CHAINS_MAX + self.roots.len()
+            {
                 return false;
             }
             if is_in_chain(issuer, chain) {
@@ -158,6 +170,7 @@ impl<'a> Search<'a> {
                         self.first_error.get_or_insert(error);
                     }
                 }
+                self.rejected_chains += 1;
             } else if self.reaches_root(&longer) {
                 return true;
             }

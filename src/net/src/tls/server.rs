@@ -4,6 +4,7 @@ use crate::listen::{Refusal, SubjectNames};
 use crate::tls::certificate::{Certificate, Hosts};
 use crate::tls::checks::{Checks, ClientChecks};
 use crate::tls::error::TlsError;
+use crate::tls::handshake_pool::HandshakePool;
 use crate::tls::identity::Identity;
 use crate::tls::provider;
 use crate::tls::reloader::Reloader;
@@ -30,6 +31,7 @@ pub struct Server {
     /// `None` if no certificate is asked for.
     checks: Option<Arc<Checks>>,
     reloader: Reloader,
+    pool: HandshakePool,
     /// Whether a certificate must be valid for the address that it is used from.
     checks_address: bool,
     /// Resolves the names in a certificate for the address check. It is separate from the dialer's
@@ -53,6 +55,7 @@ impl Server {
         Ok(Server {
             builder: builder.map_err(TlsError::Versions)?,
             reloader: Reloader::new(Some(identity.clone()), checks.clone()),
+            pool: HandshakePool::new(),
             identity,
             checks,
             checks_address: port.checks_address && port.asks_for_certificates(),
@@ -94,7 +97,10 @@ impl Server {
         prefers_http2: bool,
     ) -> Result<(Stream, Option<SubjectNames>), Refusal> {
         self.reloader.reload().await;
-        let accepted = self.acceptor(prefers_http2).accept(socket).into_fallible().await;
+
+        // The box keeps the state of TLS, a few kilobytes, from being copied for each step.
+        let handshake = Box::pin(self.acceptor(prefers_http2).accept(socket).into_fallible());
+        let accepted = self.pool.run(handshake).await;
         let mut stream = accepted.map_err(|(error, socket)| {
             let mut refusal = Refusal::from(reason(&error));
             // Keep the socket open, so that the client can read the TLS alert.
