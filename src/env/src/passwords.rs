@@ -5,9 +5,6 @@ use crate::spawn_blocking;
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-/// The maximum number of passwords that are hashed concurrently. Others wait.
-const AT_ONCE: usize = 2;
-
 /// The longest password, in bytes. bcrypt would ignore anything beyond it.
 pub const PASSWORD_BYTES_MAX: usize = 72;
 
@@ -18,9 +15,10 @@ pub struct Passwords {
 }
 
 impl Passwords {
-    /// `cost` is the binary logarithm of the rounds (`--bcrypt-cost`).
-    pub fn new(cost: u32) -> Passwords {
-        Passwords { cost, permits: Arc::new(Semaphore::new(AT_ONCE)) }
+    /// `cost` is the binary logarithm of the rounds (`--bcrypt-cost`). Up to `at_once` passwords
+    /// are hashed concurrently, and others wait.
+    pub fn new(cost: u32, at_once: usize) -> Passwords {
+        Passwords { cost, permits: Arc::new(Semaphore::new(at_once)) }
     }
 
     /// The hash of a password, in the usual text form that etcd reads too.
@@ -67,7 +65,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_password_fits_its_own_hash_alone() {
-        let passwords = Passwords::new(4);
+        let passwords = Passwords::new(4, 1);
         let hash = passwords.hash("secret".into(), [7; 16]).await;
         assert!(hash.starts_with("$2a$04$"), "{hash}");
         assert!(passwords.is_right("secret".into(), hash.as_bytes()).await);
@@ -83,7 +81,7 @@ mod tests {
         let clock = crate::clock::RealClock::new();
         let now = || crate::clock::Clock::now(&clock);
         let begin = now();
-        assert!(!Passwords::new(10).is_right(String::new(), b"").await);
+        assert!(!Passwords::new(10, 1).is_right(String::new(), b"").await);
         assert!(now() - begin > std::time::Duration::from_millis(10));
     }
 }

@@ -188,7 +188,7 @@ impl ServerConfig {
         Authenticator {
             tokens: Tokens::new(Duration::from_secs(self.flags.auth_token_ttl)),
             signer: self.signer.clone(),
-            passwords: Passwords::new(self.bcrypt_cost),
+            passwords: Passwords::new(self.bcrypt_cost, self.limits.logins_at_once()),
             changes: Default::default(),
         }
     }

@@ -232,6 +232,64 @@ fn writes_take_turns_by_their_bytes_and_a_quiet_client_needs_none() {
     assert_eq!(order, "LssLssL");
 }
 
+/// Runs for 100 s. A login arrives every `interval_ms`, takes 80 ms, and is given up after 2 s.
+/// Returns how many succeed.
+fn successful_logins(interval_ms: usize) -> usize {
+    struct Login {
+        turn: Turn,
+        arrived_ms: usize,
+        begun_ms: Option<usize>,
+    }
+
+    let admission = admission("");
+    let caller = call(&user(&admission, "a"));
+    let mut logins = Vec::new();
+    let mut successes = 0;
+    for now_ms in (0..100_000).step_by(4) {
+        if now_ms % interval_ms == 0 {
+            let turn = caller.queue(Work::Login, 1);
+            logins.push(Login { turn, arrived_ms: now_ms, begun_ms: None });
+        }
+
+        logins.retain_mut(|login| {
+            if login.begun_ms.is_none() && login.turn.begun().now_or_never().is_some() {
+                login.begun_ms = Some(now_ms);
+            }
+
+            // A hash that has begun can't be cancelled.
+            let is_given_up = now_ms - login.arrived_ms >= 2000;
+            let Some(begun_ms) = login.begun_ms else { return !is_given_up };
+            let is_done = now_ms - begun_ms >= 80;
+            successes += usize::from(is_done && !is_given_up);
+            !is_done
+        });
+    }
+    successes
+}
+
+#[test]
+fn overload_with_impatient_logins_lets_about_as_many_succeed() {
+    let at_capacity = successful_logins(40);
+    assert!(at_capacity > 2400, "{at_capacity}");
+
+    for interval_ms in [36, 28, 16, 8] {
+        let overloaded = successful_logins(interval_ms);
+        assert!(overloaded > at_capacity * 9 / 10, "every {interval_ms} ms: {overloaded}");
+    }
+}
+
+#[test]
+fn more_cores_check_more_passwords_at_once() {
+    for (cores, expected) in [(1, 1), (2, 2), (4, 3), (16, 15)] {
+        let limits = Limits { cores, ..Limits::default() };
+        let admission = Admission::new(&limits, Arc::new(ManualClock::new()));
+        let caller = call(&user(&admission, "a"));
+
+        let logins: Vec<Turn> = (0..20).map(|_| caller.queue(Work::Login, 1)).collect();
+        assert_eq!(logins.iter().filter(|login| login.has_begun()).count(), expected);
+    }
+}
+
 async fn grow(call: Permit, bytes: usize) -> Permit {
     let growth = async {
         if call.wait_for(bytes / 2).await.is_ok() {

@@ -2,6 +2,12 @@
 //!
 //! Each kind of work has a fixed capacity, which is enough to keep the member busy. Work waits only
 //! while other work of its kind uses that up.
+//!
+//! The work of one client begins in the order of its arrival, with one exception. Suppose that a
+//! member can check 25 passwords a second, 60 arrive, and each caller gives up after two seconds.
+//! The oldest login is then always about to be given up, so none would succeed. Therefore, while a
+//! client gives up logins that wait, its newest ones go first ("adaptive LIFO": Maurer, "Fail at
+//! Scale", 2015).
 
 use super::client::Flow;
 use crate::settings::Limits;
@@ -13,6 +19,9 @@ pub(crate) const WRITE_COST_MIN: usize = 1 << 10;
 /// The maximum bytes of writes in flight. More would only make a client with few writes wait longer
 /// behind one with many.
 const WRITE_BYTES_MAX: usize = 8 << 20;
+/// After a client has given up a login, this many of its turns go to its newest ones. Then the
+/// usual order returns, so that patient callers do not starve.
+const NEWEST_FIRST_TURNS: u32 = 16;
 
 /// Work that has a queue of its own.
 #[derive(Clone, Copy, Debug)]
@@ -25,7 +34,8 @@ pub enum Work {
     Login,
     /// Renewing a lease.
     Renewal,
-    /// Reading the next portion of input from a busy connection.
+    /// Reading the next portion of input from a busy connection, or beginning a request that
+    /// anybody may send and that takes some time: a page, or one with a signed token.
     Input,
     /// Sending the next few responses of a watch stream.
     Events,
@@ -44,7 +54,8 @@ struct Place {
 pub(super) struct Ticket {
     flow: Flow,
     cost: usize,
-    place: Place,
+    /// Counts the work in the order of its arrival.
+    number: u64,
     /// The work runs beyond the capacity, so its cost is counted in `Turns::extra`.
     is_extra: bool,
 }
@@ -55,20 +66,31 @@ struct Usage {
     tickets: usize,
     /// The virtual time at which the last work of this flow ends.
     finish: u64,
+    /// The place of each ticket that waits, by its number.
+    places: BTreeMap<u64, Place>,
+    /// How many of its next turns go to its newest work.
+    newest_first_turns: u32,
 }
 
 struct Waiter {
+    flow: Flow,
+    /// The number of its ticket.
+    number: u64,
     cost: usize,
     wake: oneshot::Sender<()>,
 }
 
 /// The queue for one kind of work.
 ///
-/// Invariant: if anybody waits, something runs.
+/// Invariants:
+/// - If anybody waits, something runs.
+/// - The keys of `waiting` are exactly the `places` of all flows.
 #[derive(Default)]
 pub(super) struct Turns {
     /// The total cost of the work that may run at once.
     capacity: usize,
+    /// Whether a client's work may begin in another order than it has arrived.
+    may_reorder: bool,
     /// The total cost of the running work, without `extra`.
     running: usize,
     /// The cost of work that runs beyond the capacity, at most a quarter of it. This is only for
@@ -86,12 +108,14 @@ impl Turns {
         // A part of the pending table is left for the requests of the member itself.
         let pending = limits.max_pending_bytes.min(limits.max_pending_requests * WRITE_COST_MIN);
         let writes = WRITE_BYTES_MAX.min(limits.memory().queue_bytes()).min(pending / 2);
-        let logins = limits.cores.min(2);
+        let logins = limits.logins_at_once();
         let renewals = 1 << 16;
         let tasks = 4 * limits.cores;
 
-        [writes, tasks, logins, renewals, tasks, tasks]
-            .map(|capacity| Turns { capacity, ..Turns::default() })
+        let mut all = [writes, tasks, logins, renewals, tasks, tasks]
+            .map(|capacity| Turns { capacity, ..Turns::default() });
+        all[Work::Login as usize].may_reorder = true;
+        all
     }
 
     /// Queues work. Returns its ticket for `leave` and, if it must wait, a receiver that completes
@@ -113,8 +137,8 @@ impl Turns {
         usage.finish = start + cost as u64;
         usage.tickets += 1;
         self.last_number += 1;
-        let ticket =
-            Ticket { flow, cost, place: Place { start, number: self.last_number }, is_extra };
+        let number = self.last_number;
+        let ticket = Ticket { flow, cost, number, is_extra };
 
         if is_extra {
             self.extra += cost;
@@ -126,20 +150,27 @@ impl Turns {
         }
 
         let (wake, pending_start) = oneshot::channel();
-        self.waiting.insert(ticket.place, Waiter { cost, wake });
+        let place = Place { start, number };
+        usage.places.insert(number, place);
+        self.waiting.insert(place, Waiter { flow: ticket.flow.clone(), number, cost, wake });
         self.advance();
         (ticket, Some(pending_start))
     }
 
     /// Ends work, whether it runs or still waits.
     pub(super) fn leave(&mut self, ticket: &Ticket) {
+        let usage = self.flows.get_mut(&ticket.flow).expect("it has a ticket");
         if ticket.is_extra {
             self.extra -= ticket.cost;
-        } else if self.waiting.remove(&ticket.place).is_none() {
+        } else if let Some(place) = usage.places.remove(&ticket.number) {
+            self.waiting.remove(&place);
+            if self.may_reorder {
+                usage.newest_first_turns = NEWEST_FIRST_TURNS;
+            }
+        } else {
             self.running -= ticket.cost;
         }
 
-        let usage = self.flows.get_mut(&ticket.flow).expect("it has a ticket");
         usage.tickets -= 1;
         if usage.tickets == 0 {
             self.flows.remove(&ticket.flow);
@@ -157,11 +188,32 @@ impl Turns {
         while let Some((_, next)) = self.waiting.first_key_value()
             && self.fits(next.cost)
         {
-            let (Place { start, .. }, next) = self.waiting.pop_first().expect("it was just seen");
+            let (Place { start, .. }, first) = self.waiting.pop_first().expect("it was just seen");
             self.virtual_time = start;
+
+            let next = self.choose_for_turn_of(first);
             self.running += next.cost;
             // If the caller is gone, its `Turn` is being dropped, which returns the capacity.
             let _gone = next.wake.send(());
         }
+    }
+
+    /// The work that gets the turn of `first`, which has just left the head of the queue. That is
+    /// `first` itself, or else the newest work of its client, whose place it then takes.
+    fn choose_for_turn_of(&mut self, first: Waiter) -> Waiter {
+        let usage = self.flows.get_mut(&first.flow).expect("it has a ticket");
+        usage.places.remove(&first.number);
+        if usage.newest_first_turns == 0 {
+            return first;
+        }
+        usage.newest_first_turns -= 1;
+
+        let Some(newest) = usage.places.last_entry() else { return first };
+        if *newest.key() < first.number {
+            return first;
+        }
+        let place = newest.remove();
+        usage.places.insert(first.number, place);
+        self.waiting.insert(place, first).expect("each place has a waiter")
     }
 }

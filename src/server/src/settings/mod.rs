@@ -119,6 +119,11 @@ impl Limits {
         }
     }
 
+    /// How many passwords are checked at once. With more than two cores, one is left to consensus.
+    pub(crate) fn logins_at_once(&self) -> usize {
+        if self.cores > 2 { self.cores - 1 } else { self.cores }
+    }
+
     /// How `memory_bytes` is divided.
     pub fn memory(&self) -> MemoryLimit {
         MemoryLimit(self.memory_bytes)
