@@ -278,6 +278,37 @@ async fn long_reads_that_are_sent_together_wait_for_each_other_and_all_succeed()
     target.withstands(flood).await;
 }
 
+/// Their requests together are larger than the budget, and their connections are new.
+#[tokio::test]
+async fn many_long_writes_that_are_sent_together_wait_for_each_other() {
+    let target = Target::start(&[]).await;
+    let connections: Vec<_> =
+        (0..40).map(|_| KvClient::new(greedy::channel(&target.url))).collect();
+    for connection in &connections {
+        bounded(connection.clone().range(get_request("k", true))).await.expect("it connects");
+    }
+
+    // These puts go through the log, and then find no lease. Storing them would take a debug build
+    // half a minute.
+    let request = pb::PutRequest { lease: 7, ..put_request("long", &"v".repeat(1_000_000)) };
+    let write = async |writer: usize| connections[writer % 40].clone().put(request.clone()).await;
+
+    // In a debug build, the writers are slower than the member. So they get a head start.
+    target.cluster.freeze(target.member).expect("a signal");
+    let thaw = async {
+        sleep(Duration::from_secs(1)).await;
+        target.cluster.signal(target.member, "-CONT").expect("a signal");
+    };
+    let (results, ()) = tokio::join!(join_all((0..200).map(write)), thaw);
+
+    let errors = results.into_iter().filter_map(Result::err);
+    let limited = Vec::from_iter(errors.filter(|error| error.code() != Code::NotFound));
+    assert!(limited.is_empty(), "{} have failed, the first with {:?}", limited.len(), limited[0]);
+
+    let metrics = http::get_async(&target.probes, "/metrics").await.body;
+    assert!(metrics.contains("detcd_limited_total{action=\"refused\"} 0\n"), "{metrics}");
+}
+
 #[tokio::test]
 async fn watch_streams_keep_nothing_of_long_events_or_of_cancelled_watchers() {
     let target = Target::start(&[]).await;

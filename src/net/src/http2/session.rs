@@ -55,6 +55,8 @@ pub struct Settings {
 pub struct Session {
     /// The current limits. `grow_windows` raises the windows.
     settings: Settings,
+    /// The stream window of the settings that were given, even if the session has begun smaller.
+    full_stream_window: u32,
     streams: BTreeMap<u32, Stream>,
     /// The highest id that was accepted.
     accepted: u32,
@@ -141,6 +143,7 @@ impl Session {
 
         let mut session = Session {
             settings,
+            full_stream_window: settings.stream_window,
             streams: BTreeMap::new(),
             accepted: 0,
             last_reset: 0,
@@ -174,6 +177,14 @@ impl Session {
         session
     }
 
+    /// Like `new`, but begins with the windows that HTTP/2 has by default. They grow if the client
+    /// needs that, so it can't send much before the server has had a chance to `narrow` them.
+    pub fn with_small_windows(settings: Settings) -> Session {
+        let stream_window = FIRST_WINDOW + 1;
+        let small = Settings { stream_window, connection_window: 2 * stream_window, ..settings };
+        Session { full_stream_window: settings.stream_window, ..Session::new(small) }
+    }
+
     /// Queues a SETTINGS frame with these identifiers and values.
     fn announce(&mut self, settings: &[(u16, u32)]) {
         let mut payload = Vec::new();
@@ -187,22 +198,29 @@ impl Session {
     /// Doubles the receive window of each stream if the client has sent at least half of it in one
     /// round trip, unless the client is throttled or the maximum is reached.
     pub(super) fn grow_windows(&mut self) {
-        let Settings { stream_window, connection_window, connection_window_max, .. } =
-            self.settings;
+        let stream_window = self.settings.stream_window;
         let round_trip_bytes = std::mem::take(&mut self.estimator.sample);
         let is_limiting = round_trip_bytes >= stream_window / 2;
-        // The connection's window must be at least twice the new window of a stream.
-        let new_connection_window = connection_window.max(stream_window.saturating_mul(4));
-        if !is_limiting || self.is_narrow || new_connection_window > connection_window_max {
-            return;
+        if is_limiting && !self.is_narrow && self.can_double_windows() {
+            self.announce(&[(frame::INITIAL_WINDOW_SIZE, 2 * stream_window)]);
+            self.double_windows();
         }
+    }
 
+    fn can_double_windows(&self) -> bool {
+        self.settings.stream_window <= self.settings.connection_window_max / 4
+    }
+
+    /// Accepts twice as much on each stream. The window of the connection grows to at least twice
+    /// that, and the client is told only of this one.
+    fn double_windows(&mut self) {
+        let Settings { stream_window, connection_window, .. } = self.settings;
         self.settings.stream_window = 2 * stream_window;
         for stream in self.streams.values_mut() {
             stream.window.open += stream_window;
         }
-        self.announce(&[(frame::INITIAL_WINDOW_SIZE, 2 * stream_window)]);
 
+        let new_connection_window = connection_window.max(4 * stream_window);
         self.settings.connection_window = new_connection_window;
         let more = new_connection_window - connection_window;
         if more > 0 {
@@ -224,6 +242,11 @@ impl Session {
         }
         self.is_narrow = true;
         self.announce(&[(frame::INITIAL_WINDOW_SIZE, NARROW_WINDOW)]);
+
+        // Windows grow no more from here on, and a call that asks for more must get a full one.
+        while self.settings.stream_window < self.full_stream_window && self.can_double_windows() {
+            self.double_windows();
+        }
 
         // Calls that already wait for data must poll again, to reopen their windows.
         for stream in self.streams.values_mut() {
@@ -387,9 +410,8 @@ impl Session {
             return Err(Violation(Code::FlowControl, "more data than the window allows"));
         }
 
-        let Settings { stream_window, connection_window_max, .. } = self.settings;
-        let windows_can_grow = stream_window <= connection_window_max / 4;
-        if windows_can_grow && self.estimator.count(payload_bytes, stream_window) {
+        let stream_window = self.settings.stream_window;
+        if self.can_double_windows() && self.estimator.count(payload_bytes, stream_window) {
             self.write(frame::PING, 0, 0, &MEASURING_PING);
         }
 

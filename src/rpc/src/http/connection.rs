@@ -253,7 +253,7 @@ impl AsyncRead for &OpenPage {
 /// Serves an HTTP/2 connection. Its I/O runs in a separate task, so that the timers here are not
 /// polled for each frame.
 async fn serve_http2(stream: ChargedSocket, client: Arc<Client>, ending: &Ending<'_>) {
-    let session = Arc::new(Mutex::new(Session::new(settings::http2(&client.listener))));
+    let session = Arc::new(Mutex::new(settings::http2_session(&client.listener)));
     if matches!(client.listener.role, Role::Clients(..)) {
         lock(&session).limit_output(client.listener.settings.limits.memory().output_bytes());
     }

@@ -2,7 +2,7 @@
 
 use crate::http::listener::{HttpListener, Role};
 use detcd_env::Clock;
-use detcd_net::http2::Settings;
+use detcd_net::http2::{Session, Settings};
 use futures::future::BoxFuture;
 use hyper::rt::{Sleep, Timer};
 use hyper::server::conn::http1;
@@ -49,22 +49,28 @@ pub(crate) fn http1(clock: &Arc<dyn Clock>) -> http1::Builder {
     builder
 }
 
-/// The HTTP/2 limits for the connections of this port.
-pub(crate) fn http2(listener: &HttpListener) -> Settings {
-    match listener.role {
-        Role::Clients(..) | Role::Probes => {
-            // A throttled client may still send a whole window, so that must fit in memory.
-            let queue_bytes = listener.settings.limits.memory().queue_bytes();
-            let window_max = u32::try_from(queue_bytes).unwrap_or(u32::MAX);
-            Settings {
-                streams_max: listener.options.max_concurrent_streams,
-                connection_window_max: window_max
-                    .clamp(CLIENTS.connection_window, CLIENTS.connection_window_max),
-                ..CLIENTS
-            }
-        }
-        Role::Peers(_) => MEMBERS,
+/// The HTTP/2 session for a new connection of this port.
+pub(crate) fn http2_session(listener: &HttpListener) -> Session {
+    if matches!(listener.role, Role::Peers(_)) {
+        return Session::new(MEMBERS);
     }
+
+    // A throttled client may still send a whole window, so that must fit in memory.
+    let queue_bytes = listener.settings.limits.memory().queue_bytes();
+    let window_max = u32::try_from(queue_bytes).unwrap_or(u32::MAX);
+    let settings = Settings {
+        streams_max: listener.options.max_concurrent_streams,
+        connection_window_max: window_max
+            .clamp(CLIENTS.connection_window, CLIENTS.connection_window_max),
+        ..CLIENTS
+    };
+
+    // So must the first windows of all connections together. Further ones begin as small as etcd's.
+    let full_windows_max = queue_bytes / CLIENTS.connection_window as usize;
+    if listener.has_more_connections_than(full_windows_max) {
+        return Session::with_small_windows(settings);
+    }
+    Session::new(settings)
 }
 
 /// How long an HTTP/2 connection may be silent before it gets a ping.

@@ -110,6 +110,23 @@ fn windows_grow_while_they_slow_the_client_down_unless_they_were_narrowed() {
     assert_eq!(windows_after(1, Session { is_narrow: true, ..growing() }), (64, 128));
 }
 
+/// Otherwise a distant client that was throttled once would send 64 KiB in each round trip.
+#[test]
+fn small_windows_grow_to_the_full_ones_when_they_are_narrowed() {
+    let limits = Settings {
+        stream_window: 2 << 20,
+        connection_window: 4 << 20,
+        connection_window_max: 4 << 20,
+        ..LIMITS
+    };
+    let mut session = Session::with_small_windows(limits);
+    assert!(session.open(1, None));
+    assert_eq!((session.streams[&1].window.open, session.window.open), (64 << 10, 128 << 10));
+
+    session.narrow();
+    assert_eq!((session.streams[&1].window.open, session.window.open), (2 << 20, 4 << 20));
+}
+
 #[test]
 fn a_narrow_stream_is_widened_once_when_its_call_asks_for_more_than_the_beginning() {
     let mut session = session(0, 0);
