@@ -22,6 +22,7 @@ use crate::clock::{Clock, Mono};
 use crate::disk::Disk;
 use crate::disk_monitor::{DiskMonitor, Unfinished};
 use crate::recorder::{Event, Recorder};
+use bytes::Bytes;
 use line::{
     DiskWait, FORMAT, Line, Membership, RoundTrips, Summary, Vitals, What, Writer, id_text,
     integrity_text, role_text,
@@ -119,6 +120,9 @@ struct RecorderState {
     /// The newest lines as clients may see them, each with its monotonic time in microseconds.
     recent: VecDeque<(u64, String)>,
     recent_bytes: usize,
+    /// All of `recent` as one text, which the responses to clients share. `None` until a client
+    /// asks, and again after each new line.
+    recent_text: Option<Bytes>,
     /// The last recorded list of members.
     membership: Option<Membership>,
     /// Lines that were dropped because the queue was full or the disk refused them.
@@ -130,6 +134,22 @@ struct RecorderState {
     stalled: bool,
     /// The recording ends after the queued lines.
     finishing: bool,
+}
+
+impl RecorderState {
+    /// The lines in memory from a monotonic time on. Only the first call after a new line copies
+    /// them, so that clients can't keep this state locked.
+    fn lines_since(&mut self, since_us: u64) -> Bytes {
+        let older = self.recent.iter().take_while(|(at_us, _)| *at_us < since_us);
+        let older_bytes: usize = older.map(|(_, line)| line.len()).sum();
+
+        let text = self.recent_text.get_or_insert_with(|| {
+            let mut text = String::with_capacity(self.recent_bytes);
+            text.extend(self.recent.iter().map(|(_, line)| line.as_str()));
+            text.into()
+        });
+        text.slice(older_bytes..)
+    }
 }
 
 /// The data for the next summary.
@@ -175,15 +195,13 @@ impl FlightRecorder {
     }
 
     /// See [`FlightReader::recent`].
-    fn recent(&self, period: Duration) -> String {
+    fn recent(&self, period: Duration) -> [Bytes; 3] {
         let present = self.line(What::Summary(self.sample()));
         let since_us = present.mono_us.saturating_sub(micros(period));
 
-        let mut text = self.header();
-        for (_, line) in self.state().recent.iter().skip_while(|(at_us, _)| *at_us < since_us) {
-            text.push_str(line);
-        }
-        text + &present.to_text()
+        let header = self.header();
+        let lines = self.state().lines_since(since_us);
+        [header.into(), lines, present.to_text().into()]
     }
 
     /// The first lines of a file.
@@ -239,6 +257,7 @@ impl FlightRecorder {
 
         let mut public = String::new();
         reader::push_public(&mut public, &text);
+        state.recent_text = None;
         state.recent_bytes += public.len();
         state.recent.push_back((line.mono_us, public));
         while state.recent_bytes > RECENT_BYTES

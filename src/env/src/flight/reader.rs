@@ -1,12 +1,14 @@
 //! Reads a member's own recording for clients, who need not log in for that.
 //!
-//! So the cost of each request is bounded, and the only free text that could quote data, the reason
-//! of a failure, is left out.
+//! So the cost of all requests together is bounded: the disk is read at a limited pace, and
+//! responses that nobody reads share their texts. The only free text that could quote data, the
+//! reason of a failure, is left out.
 
 use super::FlightRecorder;
 use super::line::{Line, What};
 use super::ring::{segment_numbers, segment_path};
 use crate::disk::Disk;
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::io;
 use std::path::PathBuf;
@@ -28,18 +30,20 @@ pub struct FlightReader {
     recorder: Arc<FlightRecorder>,
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    /// Held during each access to the disk.
-    access: Arc<Mutex<()>>,
+    /// The texts from the disk that responses may still hold. Locked during each access to it.
+    served: Arc<Mutex<Vec<Bytes>>>,
 }
 
 impl FlightReader {
     pub(super) fn new(recorder: Arc<FlightRecorder>, disk: Arc<dyn Disk>, dir: PathBuf) -> Self {
-        FlightReader { recorder, disk, dir, access: Arc::default() }
+        FlightReader { recorder, disk, dir, served: Arc::default() }
     }
 
     /// The lines of the last `period` that are still in memory, in the format of a file. The last
     /// one describes the present moment. This does not touch the disk.
-    pub fn recent(&self, period: Duration) -> String {
+    ///
+    /// The text comes in three parts. The second is the long one, which all callers share.
+    pub fn recent(&self, period: Duration) -> [Bytes; 3] {
         self.recorder.recent(period)
     }
 
@@ -47,7 +51,7 @@ impl FlightReader {
     ///
     /// # Errors
     /// That of the disk, or `TimedOut`.
-    pub async fn files(&self) -> io::Result<String> {
+    pub async fn files(&self) -> io::Result<Bytes> {
         let disk = self.disk.clone();
         let dir = self.dir.clone();
         self.exclusively(Box::pin(async move {
@@ -62,7 +66,7 @@ impl FlightReader {
     ///
     /// # Errors
     /// That of the disk, or `TimedOut`.
-    pub async fn piece(&self, number: u64, piece: u32) -> io::Result<String> {
+    pub async fn piece(&self, number: u64, piece: u32) -> io::Result<Bytes> {
         let disk = self.disk.clone();
         let path = segment_path(&self.dir, number);
         self.exclusively(Box::pin(async move {
@@ -94,22 +98,29 @@ impl FlightReader {
 
     /// Runs one access at a time. It has a task of its own, which keeps the lock even if the client
     /// leaves. So clients can't pile up calls on a disk that hangs.
-    async fn exclusively(
-        &self,
-        work: BoxFuture<'static, io::Result<String>>,
-    ) -> io::Result<String> {
+    async fn exclusively(&self, work: BoxFuture<'static, io::Result<String>>) -> io::Result<Bytes> {
         let clock = &self.recorder.clock;
         let result = clock.within(TIMEOUT, async {
-            let guard = self.access.clone().lock_owned().await;
+            let mut served = self.served.clone().lock_owned().await;
             clock.sleep(PAUSE).await;
-            let task = tokio::spawn(async move {
-                let _guard = guard;
-                work.await
-            });
+            let task = tokio::spawn(async move { Ok(share(&mut served, work.await?)) });
             task.await.map_err(|_| io::ErrorKind::Interrupted)?
         });
         result.await.ok_or(io::ErrorKind::TimedOut)?
     }
+}
+
+/// Returns `text`, or an equal one that another response holds already. So unread responses
+/// together take about as much memory as the recording has on the disk.
+fn share(served: &mut Vec<Bytes>, text: String) -> Bytes {
+    served.retain(|held| !held.is_unique());
+    if let Some(equal) = served.iter().find(|held| **held == text) {
+        return equal.clone();
+    }
+
+    let text = Bytes::from(text);
+    served.push(text.clone());
+    text
 }
 
 /// Appends what anybody may see of a line. After a power failure, a file may hold other data too.

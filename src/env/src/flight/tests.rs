@@ -209,13 +209,14 @@ async fn clients_get_each_line_once_but_not_the_text_of_a_failure() {
 
     let mut pieces = Vec::new();
     for piece in [0, 1, u32::MAX] {
-        pieces.push(reader.piece(1, piece).await.unwrap());
+        pieces.push(String::from_utf8(reader.piece(1, piece).await.unwrap().into()).unwrap());
     }
 
     assert_eq!(reader.files().await.unwrap(), "1\n");
     assert!(!pieces[1].is_empty() && pieces[2].is_empty());
     assert_eq!(pieces.concat().matches(r#""kind":"role""#).count(), 4000);
-    for text in [pieces.concat(), reader.recent(Duration::MAX)] {
+    let recent = String::from_utf8(reader.recent(Duration::MAX).concat()).unwrap();
+    for text in [pieces.concat(), recent] {
         assert!(text.contains("its log says why") && !text.contains("secret"));
     }
 }

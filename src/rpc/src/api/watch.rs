@@ -11,7 +11,7 @@ use detcd_server::WatchSession;
 use detcd_server::admission::charges::WATCHER_BYTES;
 use detcd_server::admission::{Charge, FREE_BYTES, Permit, Work};
 use detcd_server::audit::{Origin, Subject};
-use detcd_state::auth::Credentials;
+use detcd_state::auth::{Credentials, Identity};
 use detcd_state::watch::Batch;
 use futures::future::BoxFuture;
 use futures::{FutureExt, Stream};
@@ -39,20 +39,21 @@ pub(super) async fn watch(
     let credentials = credentials(&request);
     let origin = Origin::of(&request);
     let (headers, requests) = split(request);
-    let ((session, permit), accepted) = call
+    let ((session, caller), accepted) = call
         .open_bidi(headers, |caller| async move {
             let session = service.open().map_err(to_status)?;
-            Ok((session, caller.permit))
+            Ok((session, caller))
         })
         .await?;
 
     let failures = &call.api.interceptor.metrics.server_stream_failures_total;
     let responses = WatchStream {
         interceptor: call.api.interceptor.clone(),
+        opener: caller.who,
         credentials,
         origin,
         session,
-        permit,
+        permit: caller.permit,
         requests_taken: 0,
         responses_sent: 0,
         turn: None,
@@ -70,6 +71,8 @@ pub(super) async fn watch(
 /// does both, and the server stops reading requests from a client that does not read responses.
 struct WatchStream {
     interceptor: Arc<Interceptor>,
+    /// Who has opened the stream.
+    opener: Identity,
     /// Kept so that each new watcher is authorized by the permissions at its creation.
     credentials: Credentials,
     origin: Origin,
@@ -203,7 +206,7 @@ impl WatchStream {
             || (self.subject)(create),
             || self.origin.clone(),
         );
-        let who = self.interceptor.auth.identify(&self.credentials);
+        let who = self.interceptor.auth.identify_again(&self.opener, &self.credentials);
 
         let refusal = match self.admit_watcher(create) {
             Ok(()) => self.session.create(&who, create),

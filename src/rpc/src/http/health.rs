@@ -41,28 +41,6 @@ pub(crate) enum Check {
     NonLearner,
 }
 
-const LIVEZ: &[Check] = &[Check::SerializableRead];
-const READYZ: &[Check] =
-    &[Check::DataCorruption, Check::SerializableRead, Check::LinearizableRead, Check::NonLearner];
-
-/// The probe and the checks that a path names: all checks for `readyz`, and one for
-/// `readyz/non_learner`.
-pub(crate) fn checks_at(path: &str) -> Option<(&'static str, &'static [Check])> {
-    let (probe, single) = match path.split_once('/') {
-        Some((probe, single)) => (probe, Some(single)),
-        None => (path, None),
-    };
-    let (kind, checks) = match probe {
-        "livez" => ("livez", LIVEZ),
-        "readyz" => ("readyz", READYZ),
-        _ => return None,
-    };
-
-    let Some(single) = single else { return Some((kind, checks)) };
-    let at = checks.iter().position(|check| check.name() == single)?;
-    Some((kind, &checks[at..=at]))
-}
-
 impl Check {
     pub(crate) fn name(self) -> &'static str {
         match self {
@@ -164,20 +142,4 @@ pub(crate) fn record(metrics: &Metrics, kind: &str, name: &str, healthy: bool) {
     metrics.healthcheck.with_label_values(&[kind, name]).set(i64::from(healthy));
     let status = if healthy { "success" } else { "error" };
     metrics.healthchecks_total.with_label_values(&[kind, name, status]).inc();
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn paths_name_all_checks_of_a_probe_or_one() {
-        assert_eq!(checks_at("livez"), Some(("livez", LIVEZ)));
-        assert_eq!(checks_at("readyz"), Some(("readyz", READYZ)));
-        let single = checks_at("readyz/non_learner").expect("it is there");
-        assert_eq!(single, ("readyz", &[Check::NonLearner][..]));
-        for path in ["livez/non_learner", "livez/", "health", "", "readyz/x"] {
-            assert_eq!(checks_at(path), None, "{path:?}");
-        }
-    }
 }

@@ -8,6 +8,7 @@ use crate::http::gzip;
 use crate::http::handshake::TlsAcceptor;
 use crate::http::health::Pages;
 use crate::http::host_policy::HostPolicy;
+use crate::http::page_table::{self, Page};
 use crate::http::peer_call_body::PeerCallBody;
 use crate::http::permits;
 use crate::http::plain;
@@ -16,7 +17,7 @@ use crate::http::threads::Threads;
 use detcd_env::flight::FlightReader;
 use detcd_env::{Clock, DiskMonitor, Mono, Signal};
 use detcd_proto::HttpService;
-use detcd_server::admission::{Admission, Kind, Permit, Port};
+use detcd_server::admission::{Admission, Kind, Permit, Port, Work};
 use detcd_server::audit::{Audit, Origin};
 use detcd_server::metrics::Metrics;
 use detcd_server::{Calls, DataFileTable, Handle, Lifecycle, Settings, State};
@@ -220,6 +221,11 @@ impl HttpListener {
         (Permit::connect(&self.admission, port, from, limit), was_full)
     }
 
+    /// Whether this kind of port has more than `count` open connections.
+    pub(crate) fn has_more_connections_than(&self, count: usize) -> bool {
+        self.admission.is_full(self.role.port(), count + 1)
+    }
+
     /// Classifies a gRPC, JSON or plain request for admission control, by its path.
     pub(crate) fn kind(&self, path: &[u8]) -> Kind {
         // Parse the path as routing does, so that both agree on which call it is.
@@ -246,6 +252,12 @@ impl HttpListener {
         let is_call = is_grpc(request.headers()) && request.version() == Version::HTTP_2;
         let permit = permit(request.extensions());
 
+        // One read of a socket can bring a thousand requests for pages, which need no login. They
+        // take turns, so that consensus runs between them.
+        if !is_call && page_table::find(self.role.port(), request.uri().path()).is_some() {
+            permit.pace(Work::Input).await;
+        }
+
         // The boxes keep the future of a gRPC call small.
         let response = match &self.role {
             Role::Clients(services, _) if is_call => {
@@ -267,12 +279,13 @@ impl HttpListener {
             {
                 plain::misdirected(text)
             }
-            Role::Peers(_) => plain::serve_peer(&self.pages, &request),
             Role::Clients(services, gateway) => {
                 let calls = gateway.as_ref().map(|gateway| (&**services, gateway));
                 Box::pin(self.serve_page(calls, request, is_secure)).await
             }
-            Role::Probes => Box::pin(plain::respond(&self.pages, &request.map(drop))).await,
+            Role::Peers(_) | Role::Probes => {
+                Box::pin(plain::respond(&self.pages, self.role.port(), &request.map(drop))).await
+            }
         };
         counted(response, permit)
     }
@@ -308,9 +321,9 @@ impl HttpListener {
 
         // This has no CORS headers, so the scripts of foreign web pages can't read it.
         if let Some(flight) = &self.options.flight
-            && request.uri().path().starts_with("/flight")
+            && let Some(Page::Flight(part)) = page_table::find(Port::Clients, request.uri().path())
         {
-            return plain::serve_flight(flight, &request.map(drop)).await;
+            return plain::serve_flight(flight, part, &request.map(drop)).await;
         }
 
         // The gateway hands back a request that is not a JSON call.
@@ -321,7 +334,7 @@ impl HttpListener {
         };
         let mut response = match json_response {
             Ok(response) => response,
-            Err(request) => plain::respond(&self.pages, &request.map(drop)).await,
+            Err(request) => plain::respond(&self.pages, Port::Clients, &request.map(drop)).await,
         };
         policy.add_cors_headers(origin.as_ref(), response.headers_mut());
         response

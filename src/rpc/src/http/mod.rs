@@ -17,6 +17,7 @@ mod handshake;
 mod health;
 mod host_policy;
 mod listener;
+mod page_table;
 mod peer_call_body;
 mod permits;
 mod plain;
@@ -34,6 +35,7 @@ pub use gateway::paths::gateway_path;
 pub use grpc::{Services, respond};
 pub use host_policy::HostPolicy;
 pub use listener::{HttpListener, Options};
+pub use page_table::{page_paths, rpc_paths};
 pub use threads::Threads;
 
 use crate::http::connection::DRAIN;

@@ -2,15 +2,21 @@
 
 use crate::api::table::RPCS;
 use crate::http::health::{self, Check, Pages};
+use crate::http::page_table::{self, Flight, Page};
 use crate::http::process;
 use detcd_env::flight::FlightReader;
 use detcd_proto::ETCD_VERSION;
 use detcd_proto::etcdserverpb::AlarmType;
+use detcd_server::admission::Port;
 use detcd_server::{EmptyMember, MemberState, db_size, storage_version};
-use http_body_util::Full;
-use hyper::body::Bytes;
-use hyper::header::{ACCEPT, ALLOW, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS};
+use futures::stream;
+use http_body_util::{Full, StreamBody};
+use hyper::body::{Bytes, Frame};
+use hyper::header::{
+    ACCEPT, ALLOW, CONTENT_LENGTH, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS,
+};
 use hyper::{Method, Request, Response, StatusCode};
+use std::convert::Infallible;
 use std::fmt::Write;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -35,33 +41,35 @@ To watch the cluster in your browser, run this with the client URL of a member:
     detcdctl --endpoints URL timeline --live
 ";
 
-/// Responds to one request. Its body is ignored.
-pub(crate) async fn respond<B>(pages: &Pages, request: &Request<B>) -> Response<Body> {
-    if request.method() == Method::OPTIONS {
+/// Responds to a request that has arrived on `port`. Its body is ignored.
+pub(crate) async fn respond(pages: &Pages, port: Port, request: &Request<()>) -> Response<Body> {
+    if request.method() == Method::OPTIONS && port != Port::Members {
         return reply(StatusCode::OK, JSON, String::new());
     }
 
-    let path = request.uri().path();
+    let Some(page) = page_table::find(port, request.uri().path()) else { return not_found() };
     let query = Query(request.uri().query().unwrap_or(""));
-    let checks = match path.strip_prefix('/').unwrap_or(path) {
-        "" if is_from_browser(request) => {
-            return get(request, || reply(StatusCode::OK, TEXT, WELCOME));
+    match page {
+        Page::Welcome if is_from_browser(request) => {
+            get(request, || reply(StatusCode::OK, TEXT, WELCOME))
         }
-        "version" => return get(request, || reply(StatusCode::OK, JSON, version(pages))),
-        "metrics" => {
+        // The listener serves a recording itself, if there is one.
+        Page::Welcome | Page::Flight(_) => not_found(),
+        Page::Version => get(request, || reply(StatusCode::OK, JSON, version(pages))),
+        Page::Metrics => {
             let text = metrics(pages).await;
-            return get(request, || reply(StatusCode::OK, METRICS, text));
+            get(request, || reply(StatusCode::OK, METRICS, text))
         }
-        "status" => return get(request, || reply(StatusCode::OK, JSON, status(pages))),
-        "debug/vars" => return get(request, || reply(StatusCode::OK, JSON, variables(pages))),
-        "health" if request.method() == Method::GET => return health(pages, &query).await,
-        "health" => return not_allowed(),
-        path => health::checks_at(path),
-    };
-    match checks {
-        None => not_found(),
-        Some(_) if request.method() != Method::GET => not_allowed(),
-        Some((kind, checks)) => probe(pages, kind, checks, &query).await,
+        Page::Status => get(request, || reply(StatusCode::OK, JSON, status(pages))),
+        Page::Variables => get(request, || reply(StatusCode::OK, JSON, variables(pages))),
+        Page::Health | Page::Probe(..) if request.method() != Method::GET => not_allowed(),
+        Page::Health => health(pages, &query).await,
+        Page::Probe(kind, checks) => probe(pages, kind, checks, &query).await,
+        Page::Members => get(request, || reply(StatusCode::OK, JSON, members(pages))),
+        Page::DowngradeEnabled => get(request, || {
+            let is_enabled = pages.state.read().members.downgrade_target().is_some();
+            reply(StatusCode::OK, TEXT, is_enabled.to_string())
+        }),
     }
 }
 
@@ -70,20 +78,22 @@ fn is_from_browser<B>(request: &Request<B>) -> bool {
 }
 
 /// Responds to `/flight`, `/flight/files` and `/flight/files/NUMBER/PIECE`.
-pub(crate) async fn serve_flight(flight: &FlightReader, request: &Request<()>) -> Response<Body> {
+pub(crate) async fn serve_flight(
+    flight: &FlightReader,
+    part: Flight,
+    request: &Request<()>,
+) -> Response<Body> {
     if request.method() != Method::GET {
         return not_allowed();
     }
 
-    let segments: Vec<&str> = request.uri().path().splitn(5, '/').skip(1).collect();
-    let text = match segments[..] {
-        ["flight"] => return recent_flight(flight, request),
-        ["flight", "files"] => flight.files().await,
-        ["flight", "files", number, piece] => match (number.parse(), piece.parse()) {
-            (Ok(number), Ok(piece)) => flight.piece(number, piece).await,
-            _ => return not_found(),
-        },
-        _ => return not_found(),
+    let text = match part {
+        Flight::Recent => return recent_flight(flight, request),
+        Flight::Files => flight.files().await,
+        Flight::Piece => {
+            let Some((number, piece)) = piece_at(request.uri().path()) else { return not_found() };
+            flight.piece(number, piece).await
+        }
     };
     match text {
         Ok(text) => reply(StatusCode::OK, TEXT, text),
@@ -92,12 +102,29 @@ pub(crate) async fn serve_flight(flight: &FlightReader, request: &Request<()>) -
     }
 }
 
+/// The two numbers in `/flight/files/NUMBER/PIECE`.
+fn piece_at(path: &str) -> Option<(u64, u32)> {
+    let (number, piece) = path.strip_prefix("/flight/files/")?.split_once('/')?;
+    Some((number.parse().ok()?, piece.parse().ok()?))
+}
+
 /// Responds to `/flight?seconds=N` from memory.
 pub(crate) fn recent_flight<B>(flight: &FlightReader, request: &Request<B>) -> Response<Body> {
     let query = Query(request.uri().query().unwrap_or(""));
     let seconds = query.all("seconds").next().and_then(|seconds| seconds.parse().ok());
     let period = seconds.map_or(Duration::MAX, Duration::from_secs);
-    get(request, || reply(StatusCode::OK, TEXT, flight.recent(period)))
+
+    get(request, || {
+        // Joining the parts would copy the lines that all responses share.
+        let parts = flight.recent(period);
+        let length: usize = parts.iter().map(Bytes::len).sum();
+        let frames = parts.into_iter().filter(|part| !part.is_empty()).map(Frame::data);
+        let body = StreamBody::new(stream::iter(frames.map(Ok::<_, Infallible>)));
+
+        let mut response = reply(StatusCode::OK, TEXT, "").map(|_| Body::new(body));
+        response.headers_mut().insert(CONTENT_LENGTH, length.into());
+        response
+    })
 }
 
 /// Responds for the member `name` before its server runs. If it has no data and waits to join a
@@ -113,16 +140,15 @@ pub(crate) fn serve_starting<B>(
     status["reason"] = reason.as_str().into();
     let reason = format!("{}: this member {reason}", state.name());
 
-    let path = request.uri().path().trim_start_matches('/');
-    let probe = health::checks_at(path).map(|(kind, _)| kind);
-    get(request, || match path {
-        "status" => reply(StatusCode::OK, JSON, format!("{status}\n")),
-        "metrics" => {
+    let path = format!("/{}", request.uri().path().trim_start_matches('/'));
+    get(request, || match page_table::find(Port::Probes, &path) {
+        Some(Page::Status) => reply(StatusCode::OK, JSON, format!("{status}\n")),
+        Some(Page::Metrics) => {
             let text = format!("detcd_member_state{{state=\"{}\"}} 1\n", state.name());
             reply(StatusCode::OK, METRICS, text)
         }
-        "health" => unhealthy(&reason),
-        _ if probe == Some("livez") => reply(StatusCode::OK, TEXT, "ok\n".to_string()),
+        Some(Page::Health) => unhealthy(&reason),
+        Some(Page::Probe("livez", _)) => reply(StatusCode::OK, TEXT, "ok\n".to_string()),
         _ => reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, reason + "\n"),
     })
 }
@@ -132,19 +158,6 @@ pub(crate) fn serve_empty<B>(member: &EmptyMember, request: &Request<B>) -> Resp
     let page = serde_json::json!(member);
     match request.uri().path() {
         "/version" => get(request, || reply(StatusCode::OK, JSON, page.to_string())),
-        _ => not_found(),
-    }
-}
-
-/// Responds on the peer port.
-pub(crate) fn serve_peer<B>(pages: &Pages, request: &Request<B>) -> Response<Body> {
-    match request.uri().path() {
-        "/version" => get(request, || reply(StatusCode::OK, JSON, version(pages))),
-        "/members" => get(request, || reply(StatusCode::OK, JSON, members(pages))),
-        "/downgrade/enabled" => get(request, || {
-            let is_enabled = pages.state.read().members.downgrade_target().is_some();
-            reply(StatusCode::OK, TEXT, is_enabled.to_string())
-        }),
         _ => not_found(),
     }
 }

@@ -129,6 +129,9 @@ pub enum Port {
 }
 
 impl Port {
+    /// Every kind of port.
+    pub const ALL: [Port; 3] = [Port::Clients, Port::Members, Port::Probes];
+
     /// Its name in metrics and in the log.
     pub fn name(self) -> &'static str {
         match self {

@@ -246,7 +246,7 @@ impl AdmissionState {
     fn observe_totals(&self, metrics: &Metrics) {
         let ledger = &self.budget.ledger;
         metrics.client_budget_bytes.set(to_gauge(self.budget.bytes));
-        for port in [Port::Clients, Port::Members, Port::Probes] {
+        for port in Port::ALL {
             let open = to_gauge(ledger.connections[port as usize]);
             metrics.connections.with_label_values(&[port.name()]).set(open);
         }

@@ -218,6 +218,11 @@ impl Permit {
         self.0.is_none()
     }
 
+    /// Whether this is a call on a connection whose client had not proved who it is.
+    pub(crate) fn began_unauthenticated(&self) -> bool {
+        self.as_call().is_some_and(|call| call.first_client.is_unauthenticated())
+    }
+
     /// The kind of this call; the default for a connection.
     #[inline]
     pub fn kind(&self) -> Kind {

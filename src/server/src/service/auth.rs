@@ -2,7 +2,7 @@
 
 use super::permissions::{Caller, Permissions};
 use super::proposer::Proposer;
-use crate::admission::Work;
+use crate::admission::{Permit, Work};
 use crate::authenticator::Authenticator;
 use crate::consensus::{Consensus, RaftStatus};
 use crate::context::Context;
@@ -41,10 +41,18 @@ pub struct AuthService {
 }
 
 impl AuthService {
-    /// Catches up with the cluster if a client's token is newer than this member's state. A simple
-    /// token ends with the index of its log entry, and a signed token has the auth revision.
-    pub async fn await_token(&self, credentials: &Credentials) {
+    /// Does all waiting that must come before `identify`.
+    ///
+    /// It catches up with the cluster if a client's token is newer than this member's state. A
+    /// simple token ends with the index of its log entry, and a signed token has the auth revision.
+    pub async fn await_token(&self, credentials: &Credentials, permit: &Permit) {
         let Some(token) = &credentials.token else { return };
+
+        // Checking a signature can take milliseconds, and anybody can send forged ones.
+        if self.authenticator.signer.is_some() && permit.began_unauthenticated() {
+            permit.pace(Work::Input).await;
+        }
+
         let is_ahead = match &self.authenticator.signer {
             Some(signer) => {
                 let signed_at = signer.claimed_revision(token);
@@ -98,6 +106,17 @@ impl AuthService {
         user.map_or(Identity::BadToken, Identity::User)
     }
 
+    /// Identifies the caller of an open stream for its next request, because a token can end
+    /// meanwhile. `opener` is who has opened the stream.
+    pub fn identify_again(&self, opener: &Identity, credentials: &Credentials) -> Identity {
+        // A forged signature is not checked again for each of thousands of requests.
+        let is_refused = *opener == Identity::BadToken && self.authenticator.signer.is_some();
+        if is_refused && self.is_enabled() {
+            return Identity::BadToken;
+        }
+        self.identify(credentials)
+    }
+
     /// Exchanges a password for a token.
     ///
     /// # Errors
@@ -121,14 +140,11 @@ impl AuthService {
             // An unknown user goes through bcrypt too. Under load that takes longer than the pause,
             // so skipping it would reveal that the user does not exist.
             let compared = match &hash {
-                Ok(hash) => &hash[..],
-                Err(Error::AuthFailed | Error::NoPasswordUser) => &[],
+                Ok(hash) => hash.to_vec(),
+                Err(Error::AuthFailed | Error::NoPasswordUser) => Vec::new(),
                 Err(error) => return Err(error.clone()),
             };
-            let turn = caller.permit.turn(Work::Login).await;
-            let is_right = self.authenticator.passwords.is_right(password.clone(), compared).await;
-            drop(turn);
-            if !is_right {
+            if !self.is_right(&caller.permit, password.clone(), compared).await {
                 let user = &name[..name.floor_char_boundary(LOGGED_NAME_BYTES_MAX)];
                 if let Some(others) = self.refusals.allows(self.context.clock.now()) {
                     tracing::warn!(user, others, "a wrong password was given");
@@ -150,6 +166,22 @@ impl AuthService {
                 return Ok(token);
             }
         }
+    }
+
+    /// Waits in the fair queue of logins, and then compares a password with a hash.
+    async fn is_right(&self, permit: &Permit, password: String, hash: Vec<u8>) -> bool {
+        let turn = permit.turn(Work::Login).await;
+
+        // A hash that has begun can't be cancelled. So a task of its own keeps the turn, even if
+        // the caller leaves.
+        let authenticator = self.authenticator.clone();
+        let comparison = tokio::spawn(async move {
+            let _turn = turn;
+            authenticator.passwords.is_right(password, &hash).await
+        });
+
+        // The task is cancelled only when the server stops.
+        comparison.await.unwrap_or(false)
     }
 
     /// Creates a simple token. It goes through the log, so that every member accepts it.

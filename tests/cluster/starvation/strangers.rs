@@ -1,0 +1,201 @@
+//! Whatever a caller without a login can ask for costs little, however often it is asked.
+
+use super::greedy::{DATA, END_HEADERS, END_STREAM, HEADERS, SETTINGS};
+use super::greedy::{frame, head, http2, message, send, size, until};
+use super::target::Target;
+use crate::support::auth::{SECRET, enable_auth};
+use crate::support::client::{bounded, channel};
+use crate::support::timeouts::TIMEOUT;
+use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
+use detcd_proto::etcdserverpb::auth_client::AuthClient;
+use detcd_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use detcd_proto::etcdserverpb::{AlarmRequest, AlarmType, AuthenticateRequest};
+use detcd_rpc::http::{page_paths, rpc_paths};
+use detcd_server::admission::Port;
+use futures::future::join_all;
+use harness::{http, usage};
+use prost_reflect::DescriptorPool;
+use std::time::Duration;
+use tokio::io::AsyncWriteExt;
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+
+/// The most memory that one request may add. An open call takes about 20 KiB by itself.
+const REQUEST_KIB_MAX: f64 = 64.0;
+
+/// A request as a stranger sends it.
+struct Route {
+    path: String,
+    /// The content type and the body of a POST.
+    post: Option<(&'static str, Vec<u8>)>,
+}
+
+impl Route {
+    fn grpc(path: &str) -> Route {
+        Route { path: path.to_string(), post: Some(("application/grpc", message(false, &[]))) }
+    }
+
+    fn json(path: &str) -> Route {
+        Route { path: format!("/v3/{path}"), post: Some(("application/json", b"{}".to_vec())) }
+    }
+
+    /// The frames of the request on this stream. The heads are in HPACK.
+    fn frames(&self, stream: usize) -> Vec<u8> {
+        let path = [&[0x04, self.path.len() as u8], self.path.as_bytes()].concat();
+        let Some((content_type, body)) = &self.post else {
+            return frame(
+                HEADERS,
+                END_HEADERS | END_STREAM,
+                stream,
+                &[b"\x82\x86", &path[..]].concat(),
+            );
+        };
+
+        let content_type =
+            [&[0x0f, 0x10, content_type.len() as u8], content_type.as_bytes()].concat();
+        let head = [b"\x83\x86", &path[..], &content_type].concat();
+        [frame(HEADERS, END_HEADERS, stream, &head), frame(DATA, END_STREAM, stream, body)].concat()
+    }
+}
+
+/// All routes of a port, from the server's own tables.
+fn routes(port: Port) -> Vec<Route> {
+    // The numbers are those of the first piece of the first file of the recording.
+    let pages = page_paths(port).map(|path| Route { path: path.replace("*/*", "1/0"), post: None });
+    let mut routes = Vec::from_iter(pages);
+
+    match port {
+        Port::Clients => {
+            for (path, json_paths) in rpc_paths() {
+                routes.push(Route::grpc(path));
+                routes.extend(json_paths.iter().map(|path| Route::json(path)));
+            }
+        }
+        Port::Members => {
+            let pool = DescriptorPool::decode(detcd_proto::DESCRIPTORS).expect("descriptors");
+            let service = pool.get_service_by_name("detcd.raft.Peer").expect("it is there");
+            let paths = service.methods().map(|rpc| format!("/detcd.raft.Peer/{}", rpc.name()));
+            routes.extend(paths.map(|path| Route::grpc(&path)));
+        }
+        Port::Probes => {}
+    }
+    routes
+}
+
+/// Raises and disarms alarms, of which each is a line, until the recording in memory is full.
+async fn fill_recording(url: &str) {
+    let maintenance = MaintenanceClient::new(channel(url));
+    let alarm = async |action: AlarmAction, member_id| {
+        let alarm = AlarmType::Nospace.into();
+        let request = AlarmRequest { action: action.into(), member_id, alarm };
+        bounded(maintenance.clone().alarm(request)).await.expect("it is allowed");
+    };
+
+    while http::get_async(url, "/flight").await.body.len() < 250_000 {
+        for action in [AlarmAction::Activate, AlarmAction::Deactivate] {
+            join_all((1..100).map(|member| alarm(action, member))).await;
+        }
+    }
+    assert!(http::get_async(url, "/flight/files/1/0").await.body.len() > 200_000);
+}
+
+/// Sends a request `count` times on one connection, which accepts no byte of any response.
+async fn send_unread(url: &str, route: &Route, count: usize) -> TcpStream {
+    const NO_WINDOW: [u8; 6] = [0, 4, 0, 0, 0, 0];
+    let mut frames = frame(SETTINGS, 0, 0, &NO_WINDOW);
+    frames.extend((0..count).flat_map(|n| route.frames(2 * n + 1)));
+    let stream = send(http2(url, false).await, &frames).await;
+
+    // The member reads pieces of its recording at a limited pace, for up to two seconds.
+    if route.path.starts_with("/flight/") {
+        sleep(Duration::from_secs(2)).await;
+    }
+    stream
+}
+
+#[tokio::test]
+async fn each_route_of_each_port_costs_little_without_a_login() {
+    // With this limit, eviction would not hide what the requests cost.
+    let mut target = Target::start(&["--memory-limit-bytes=17179869184", "--bcrypt-cost=4"]).await;
+    fill_recording(&target.url).await;
+    target.token = Some(enable_auth(&target.url).await);
+    let pid = [target.cluster.pids()[target.member]];
+    let count = size(300, 3000);
+
+    for port in Port::ALL {
+        let url = match port {
+            Port::Clients => &target.url,
+            Port::Members => &target.cluster.members[target.member].peer_url,
+            Port::Probes => &target.probes,
+        };
+        for route in routes(port) {
+            usage::reset_peak_rss(&pid);
+            let before_mib = usage::rss_mib(&pid);
+            let _open = target.withstands(send_unread(url, &route, count)).await;
+
+            let request_kib = (usage::peak_rss_mib(&pid) - before_mib) * 1024.0 / count as f64;
+            assert!(request_kib < REQUEST_KIB_MAX, "{port:?} {}: {request_kib} KiB", route.path);
+        }
+    }
+}
+
+/// More logins arrive than two cores can check, and each is given up after two seconds. In the
+/// order of their arrival, none would succeed after the first seconds.
+#[tokio::test]
+async fn logins_succeed_although_too_many_arrive() {
+    let target = Target::start(&[]).await;
+    enable_auth(&target.url).await;
+
+    let auth = AuthClient::new(channel(&target.url));
+    let login = async |number: u64| {
+        sleep(Duration::from_millis(10 * number)).await;
+        let request = AuthenticateRequest { name: "root".into(), password: SECRET.into() };
+        let mut auth = auth.clone();
+        let ended = timeout(Duration::from_secs(2), auth.authenticate(request)).await;
+        ended.is_ok_and(|response| response.is_ok())
+    };
+    let successes = join_all((0..600).map(login)).await;
+
+    // The last ones would succeed in any order, because no others follow them.
+    let in_overload = successes[200..400].iter().filter(|is_success| **is_success).count();
+    assert!(in_overload >= 2, "{in_overload}");
+}
+
+/// Each signature takes milliseconds, and a few bytes repeat a token. The member must turn to its
+/// other work between them, such as the response to a ping.
+#[tokio::test]
+async fn forged_signatures_are_checked_a_few_at_a_time() {
+    const CALLS: usize = 250;
+
+    let dir = harness::scratch_dir("forged-signatures").expect("a directory");
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).expect("a key");
+    std::fs::write(dir.join("key"), key.serialize_pem()).expect("written");
+    let flag = format!("--auth-token=jwt,sign-method=ES384,priv-key={}", dir.join("key").display());
+    let target = Target::start(&[&flag]).await;
+    std::fs::remove_dir_all(dir).expect("removed");
+
+    // The token enters the table of HPACK, as its newest entry. The header and the signature are
+    // real, so only the last step of the verification fails.
+    let real = enable_auth(&target.url).await;
+    let parts: Vec<&str> = real.split('.').collect();
+    let forged = format!("{}.e30.{}", parts[0], parts[2]);
+    let token =
+        [b"\x40\x05token\x7f", &[(forged.len() - 127) as u8][..], forged.as_bytes()].concat();
+
+    let mut frames = Vec::new();
+    for n in 0..CALLS {
+        let again = b"\x83\x86\xc0\xbf\xbe".to_vec();
+        let fields = if n == 0 { [head("KV/Txn"), token.clone()].concat() } else { again };
+        frames.extend(frame(HEADERS, END_HEADERS, 2 * n + 1, &fields));
+        frames.extend(frame(DATA, END_STREAM, 2 * n + 1, &message(false, &[])));
+    }
+    let mut stream = http2(&target.url, false).await;
+    stream.write_all(&frames).await.expect("it reads");
+    let refusal = until(&mut stream, HEADERS).await.expect("a response");
+    assert!(String::from_utf8_lossy(&refusal).contains("invalid%20auth%20token"));
+
+    // This skips the responses that come before that to its ping.
+    let mut stream = send(stream, &[]).await;
+    let later = timeout(TIMEOUT, until(&mut stream, HEADERS)).await;
+    assert!(later.is_ok(), "all signatures were checked before the ping");
+}
