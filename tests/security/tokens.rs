@@ -8,7 +8,7 @@ use crate::unauthorized::{Generator, guarded_rpcs};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use detcd_proto::etcdserverpb::PutRequest;
 use harness::{Cluster, eventually_async};
-use prost_reflect::DynamicMessage;
+use prost_reflect::{DynamicMessage, MethodDescriptor};
 use ring::hmac;
 use serde_json::{Value, json};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -171,6 +171,92 @@ async fn a_lagging_member_refuses_a_token_that_has_just_ended() {
     };
     let (responses, ()) = tokio::join!(sent, thaw);
     assert_eq!(responses.iter().map(Result::is_ok).collect::<Vec<_>>(), [false; 3]);
+}
+
+/// The RPCs that a member serves by the permissions that it knows, as `users.md` lists them.
+/// `Range` is not among them, because `request_for` makes it linearizable.
+const BY_KNOWN_PERMISSIONS: [&str; 8] = [
+    "Watch",
+    "Observe",
+    "Status",
+    "LeaseKeepAlive",
+    "LeaseTimeToLive",
+    "Snapshot",
+    "Hash",
+    "HashKV",
+];
+
+/// A request that passes all checks before authorization. `member` is the id of a member.
+fn request_for(method: &MethodDescriptor, member: &Value) -> Value {
+    let key = base64("k");
+    let leader = json!({"name": key, "key": key, "rev": 1});
+    let urls = ["http://127.0.0.1:1"];
+    match method.name() {
+        "Range" | "RangeStream" | "Put" | "DeleteRange" | "Unlock" => json!({"key": key}),
+        "Txn" => json!({"success": [{"requestPut": {"key": key}}]}),
+        "LeaseGrant" => json!({"TTL": 60}),
+        "MemberAdd" => json!({"peerURLs": urls, "isLearner": true}),
+        "MemberRemove" | "MemberPromote" => json!({"ID": member}),
+        "MemberUpdate" => json!({"ID": member, "peerURLs": urls}),
+        "MemberList" => json!({"linearizable": true}),
+        "MoveLeader" => json!({"targetID": member}),
+        "Lock" | "Campaign" | "Leader" => json!({"name": key}),
+        "Proclaim" | "Resign" => json!({"leader": leader}),
+        _ => json!({}),
+    }
+}
+
+/// A member is cut off, and root's password changes. The old token is sent to that member with each
+/// RPC, and then the cut heals.
+#[tokio::test]
+async fn a_member_that_was_cut_off_refuses_an_ended_token_for_each_rpc() {
+    let cluster = Cluster::start_apart(&binary(), 3, &["--bcrypt-cost=4"], Duration::ZERO);
+    let cluster = cluster.expect("the members start");
+    let urls = cluster.endpoints();
+    let root = Client::new(&urls[0]).enable_auth().await;
+    let lagging = Client::new(&urls[2]).with_token(root.token.as_ref().expect("a token"));
+    lagging.ok("UserList", json!({})).await;
+    let member = &root.ok("Status", json!({})).await["header"]["memberId"];
+
+    // Member 2 dials the others too. It is suspended while they accept connections.
+    let cut = |members: &[usize], is_cut| {
+        members.iter().for_each(|index| cluster.set_peer_port_cut(*index, is_cut));
+    };
+    cluster.freeze(2).expect("a signal");
+    cut(&[0, 1, 2], true);
+    cut(&[0, 1], false);
+    eventually_async(WAIT, "the password is changed", async || {
+        let change = json!({"name": "root", "password": "another"});
+        let changed = root.call("UserChangePassword", change).await;
+        changed.is_ok() || changed.is_err_and(|error| error.contains("invalid auth token"))
+    })
+    .await;
+    cut(&[0, 1], true);
+    cluster.signal(2, "-CONT").expect("a signal");
+
+    // The member still accepts the token for its status, so it does not know of the change.
+    eventually_async(WAIT, "it has no leader", async || {
+        lagging.ok("Status", json!({})).await["leader"].is_null()
+    })
+    .await;
+
+    let methods = guarded_rpcs(&lagging).filter(|rpc| !BY_KNOWN_PERMISSIONS.contains(&rpc.name()));
+    let calls = methods.map(async |method| {
+        (method.name(), lagging.call(method.name(), request_for(method, member)).await)
+    });
+    let heal = async {
+        // The calls are refused whenever they arrive. They prove more if they are there first.
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        cut(&[0, 1, 2], false);
+    };
+    let (mut responses, ()) = tokio::join!(futures::future::join_all(calls), heal);
+
+    // On a slow machine, the election may take longer than a call waits.
+    let refusals = ["invalid auth token", "store is old", "no leader", "request timed out"];
+    responses.retain(|(_, response)| {
+        !response.as_ref().is_err_and(|error| refusals.iter().any(|text| error.contains(text)))
+    });
+    assert!(responses.is_empty(), "{responses:#?}");
 }
 
 /// A JWT for root at an auth revision, valid from `nbf` to `exp` in Unix seconds. Like those of

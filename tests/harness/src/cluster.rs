@@ -73,7 +73,7 @@ pub struct Cluster {
 /// A peer port that the other members reach through a forwarder.
 struct DelayedPort {
     /// Listens at the member's advertised peer URL until it is dropped.
-    _forwarder: Forwarder,
+    forwarder: Forwarder,
     /// Where the member itself listens.
     listen_url: String,
 }
@@ -95,9 +95,14 @@ impl Cluster {
         for member in &mut cluster.members {
             let forwarder = Forwarder::start(&member.peer_url, round_trip)?;
             let listen_url = std::mem::replace(&mut member.peer_url, forwarder.url.clone());
-            cluster.delayed_ports.push(DelayedPort { _forwarder: forwarder, listen_url });
+            cluster.delayed_ports.push(DelayedPort { forwarder, listen_url });
         }
         cluster.start_all()
+    }
+
+    /// Cuts or mends the way to the peer port of a member, in a cluster from `start_apart`.
+    pub fn set_peer_port_cut(&self, index: usize, is_cut: bool) {
+        self.delayed_ports[index].forwarder.set_cut(is_cut);
     }
 
     /// Spawns all members before it waits for any, because none is ready without a quorum.

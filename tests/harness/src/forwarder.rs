@@ -1,11 +1,12 @@
-//! A TCP forwarder that delays both directions, as distance does. It limits no bandwidth.
+//! A TCP forwarder that delays both directions, as distance does. It limits no bandwidth, and
+//! can be cut.
 
 #![expect(clippy::disallowed_methods, reason = "no simulation uses these threads")]
 
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -18,6 +19,14 @@ pub struct Forwarder {
     /// The URL to use in place of the target's.
     pub url: String,
     is_dropped: Arc<AtomicBool>,
+    link: Arc<Mutex<Link>>,
+}
+
+#[derive(Default)]
+struct Link {
+    is_cut: bool,
+    /// The sockets of the connections since the last cut.
+    sockets: Vec<TcpStream>,
 }
 
 impl Forwarder {
@@ -27,18 +36,40 @@ impl Forwarder {
         let url = format!("http://{}", listener.local_addr()?);
         let target = address(target).to_string();
         let is_dropped = Arc::new(AtomicBool::new(false));
+        let link = Arc::<Mutex<Link>>::default();
 
         let should_stop = is_dropped.clone();
+        let shared_link = link.clone();
         thread::spawn(move || {
             for client in listener.incoming() {
                 if should_stop.load(Ordering::SeqCst) {
                     break;
                 }
+
                 // While the target is down, this fails and closes the client's connection.
-                drop(client.and_then(|client| forward(client, &target, round_trip)));
+                let mut link = shared_link.lock().expect("no holder panics");
+                if !link.is_cut
+                    && let Ok(client) = client
+                    && let Ok(server) = TcpStream::connect(&target)
+                    && forward(&client, &server, round_trip).is_ok()
+                {
+                    link.sockets.extend([client, server]);
+                }
             }
         });
-        Ok(Forwarder { url, is_dropped })
+        Ok(Forwarder { url, is_dropped, link })
+    }
+
+    /// With `true`, closes all connections, and each new one until it is called with `false`.
+    pub fn set_cut(&self, is_cut: bool) {
+        let mut link = self.link.lock().expect("no holder panics");
+        link.is_cut = is_cut;
+        if is_cut {
+            for socket in link.sockets.drain(..) {
+                // It may be closed already.
+                drop(socket.shutdown(Shutdown::Both));
+            }
+        }
     }
 }
 
@@ -55,10 +86,9 @@ fn address(url: &str) -> &str {
 }
 
 /// Connects a client to the target, with half of the round trip in each direction.
-fn forward(client: TcpStream, target: &str, round_trip: Duration) -> io::Result<()> {
-    let server = TcpStream::connect(target)?;
+fn forward(client: &TcpStream, server: &TcpStream, round_trip: Duration) -> io::Result<()> {
     delay(client.try_clone()?, server.try_clone()?, round_trip / 2)?;
-    delay(server, client, round_trip / 2)
+    delay(server.try_clone()?, client.try_clone()?, round_trip / 2)
 }
 
 /// Copies one direction, with a thread that reads and one that writes.

@@ -49,6 +49,7 @@ pub(super) async fn hash_kv(
     call: UnaryCall<'_>,
     request: HashKvRequest,
 ) -> Result<HashKvResponse, Error> {
+    call.api.auth.permissions.check_admin_despite_outage(call.caller).await?;
     call.api.maintenance.hash_kv(request.revision).await
 }
 

@@ -33,7 +33,7 @@ pub(crate) enum Shape {
 pub(crate) enum Check {
     /// This member is not a learner.
     Voter,
-    /// The caller has the role `root`, or authentication is off.
+    /// The caller has the role `root` in the cluster's current state, or authentication is off.
     Root,
 }
 

@@ -209,7 +209,7 @@ rpcs! {
             request: pb::HashKvRequest,
             handler: maintenance::hash_kv,
             admission: NORMAL,
-            checks: [Voter, Root],
+            checks: [Voter],
             audit: subject::inspection,
             json: ["maintenance/hashkv"],
         }

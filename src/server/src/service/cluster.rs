@@ -118,9 +118,9 @@ impl ClusterService {
         member: Member,
     ) -> Result<Vec<Member>> {
         // A learner refuses the changes of clients, but may ask for its own promotion.
-        if caller.who != Identity::Server {
+        let is_client = caller.who != Identity::Server;
+        if is_client {
             self.proposer.check_takes_writes(caller)?;
-            self.permissions.check_admin(caller).await?;
         }
 
         let deadline = self.context.clock.now() + self.context.settings.request_timeout();
@@ -129,6 +129,11 @@ impl ClusterService {
         let change = ConfChange { id: 0, kind: kind.into(), member: Some(member) };
         loop {
             self.lifecycle.check_running()?;
+            // Only this member knows the caller's token, which may end between two attempts.
+            if is_client {
+                self.permissions.check_admin(caller).await?;
+            }
+
             let changed = if self.status.view().is_leader {
                 self.change_here(change.clone(), caller.who.clone()).await
             } else {

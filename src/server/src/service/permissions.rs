@@ -124,18 +124,26 @@ impl Permissions {
     /// Checks that the caller has the role `root`. Passes if authentication is off.
     ///
     /// A member that lags behind may not know that a token or a role is gone, so it catches up
-    /// first. Without a leader it decides by what it knows: a backup must be possible then.
+    /// first, and fails if it can't.
     pub async fn check_admin(&self, caller: &Caller) -> Result<()> {
-        let is_admin = |authorizer: &Authorizer| authorizer.check(&Needs::Admin);
+        let mut caller = Cow::Borrowed(caller);
+        if matches!(caller.who, Identity::User(_)) {
+            caller = Cow::Owned(Box::pin(self.catch_up(&caller)).await?);
+        }
+        self.check(&caller, |authorizer| authorizer.check(&Needs::Admin)).await
+    }
 
-        if matches!(caller.who, Identity::User(_)) && self.status.has_leader() {
-            match Box::pin(self.catch_up(caller)).await {
-                Ok(caller) => return self.check(&caller, is_admin).await,
-                Err(error) if self.status.has_leader() => return Err(error),
-                Err(_) => {}
+    /// Like `check_admin`, but without a leader this member decides by what it knows. It is for
+    /// calls that must work during an outage, such as a backup, and that change nothing which is
+    /// replicated.
+    pub async fn check_admin_despite_outage(&self, caller: &Caller) -> Result<()> {
+        if self.status.has_leader() {
+            let checked = self.check_admin(caller).await;
+            if checked.is_ok() || self.status.has_leader() {
+                return checked;
             }
         }
-        self.check(caller, is_admin).await
+        self.check(caller, |authorizer| authorizer.check(&Needs::Admin)).await
     }
 
     /// Checks that the caller is a user. Passes if authentication is off.
