@@ -4,6 +4,7 @@
 
 mod audit;
 mod client;
+mod faulty_peer;
 mod members;
 mod passwords;
 mod process_log;

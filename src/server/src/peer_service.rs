@@ -73,6 +73,14 @@ impl PeerService {
         Ok(header)
     }
 
+    /// Like `check`, and also refuses a member that was removed. It is for every call that returns
+    /// data or changes something. A stream of messages tells such a member so in its own way.
+    fn check_member(&self, header: Option<pb::PeerHeader>) -> Result<pb::PeerHeader, Status> {
+        let header = self.check(header)?;
+        check_not_removed(&self.state, header.from)?;
+        Ok(header)
+    }
+
     /// Refuses a sender with another cluster id, and records that for the metrics.
     fn check_cluster(&self, header: &pb::PeerHeader) -> Result<(), Status> {
         if header.cluster_id == self.context.settings.cluster_id {
@@ -107,9 +115,19 @@ impl PeerService {
         if !self.state.read().members.is_removed(id) {
             return Response::new(pb::PeerClosed::default());
         }
-        let reason = format!("member {id:x} has been removed from the cluster");
-        Response::new(pb::PeerClosed { reason, removed: true })
+        Response::new(pb::PeerClosed { reason: removal_text(id), removed: true })
     }
+}
+
+fn check_not_removed(state: &State, id: NodeId) -> Result<(), Status> {
+    if state.read().members.is_removed(id) {
+        return Err(Status::permission_denied(removal_text(id)));
+    }
+    Ok(())
+}
+
+fn removal_text(id: NodeId) -> String {
+    format!("member {id:x} has been removed from the cluster")
 }
 
 #[tonic::async_trait]
@@ -163,7 +181,7 @@ impl Peer for PeerService {
         request: Request<pb::LeaseRenewRequest>,
     ) -> Result<Response<pb::LeaseRenewResponse>, Status> {
         let request = request.into_inner();
-        self.check(request.header)?;
+        self.check_member(request.header)?;
         let ttls = self.lease_driver.renew_here(&request.ids).await;
         let ttls = ttls.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(Response::new(pb::LeaseRenewResponse { ttls }))
@@ -175,7 +193,7 @@ impl Peer for PeerService {
         request: Request<pb::PeerLeaseTimeToLiveRequest>,
     ) -> Result<Response<pb::PeerLeaseTimeToLiveResponse>, Status> {
         let request = request.into_inner();
-        self.check(request.header)?;
+        self.check_member(request.header)?;
         let found = self.lease_driver.time_to_live_here(request.id).await;
         let found = found.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(Response::new(match found {
@@ -240,7 +258,7 @@ impl Peer for PeerService {
         let has_certificate = request.extensions().get::<CertificateName>().is_some();
         let origin = Origin::of(&request);
         let pb::ChangeMembersRequest { header, change, caller, joiner } = request.into_inner();
-        let sender = Sender { id: self.check(header)?.from, has_certificate, joiner };
+        let sender = Sender { id: self.check_member(header)?.from, has_certificate, joiner };
         let change = change.filter(|change| core_change(change).is_some());
         let change =
             change.ok_or_else(|| Status::invalid_argument("the change names no member"))?;
@@ -272,13 +290,17 @@ impl Peer for PeerService {
         request: Request<pb::FetchSnapshotRequest>,
     ) -> Result<Response<Self::FetchSnapshotStream>, Status> {
         let request = request.into_inner();
-        let to = self.check(request.header.clone())?.from;
+        let to = self.check_member(request.header.clone())?.from;
         self.snapshots.await_checkpoint(request.index_min).await?;
         let outgoing = Outgoing::open(&self.snapshots, to, &request).await?;
         let pieces = futures::stream::unfold(outgoing, |mut outgoing| async {
             let piece = outgoing.next_chunk().await?;
             Some((piece, outgoing))
         });
+
+        // The receiver may be removed during the transfer.
+        let state = self.state.clone();
+        let pieces = pieces.map(move |piece| check_not_removed(&state, to).and(piece));
         Ok(Response::new(Box::pin(pieces)))
     }
 
@@ -288,7 +310,7 @@ impl Peer for PeerService {
         request: Request<pb::FetchValuesRequest>,
     ) -> Result<Response<pb::FetchValuesResponse>, Status> {
         let request = request.into_inner();
-        self.check(request.header)?;
+        self.check_member(request.header)?;
         if self.lifecycle.is_quarantined() {
             return Err(Status::unavailable("the state of this member is corrupt"));
         }
@@ -302,7 +324,7 @@ impl Peer for PeerService {
         request: Request<pb::StateHashRequest>,
     ) -> Result<Response<pb::StateHashResponse>, Status> {
         let request = request.into_inner();
-        self.check(request.header)?;
+        self.check_member(request.header)?;
         let version = STATE_HASH_VERSION;
         Ok(Response::new(match self.state.hashes().at(request.index) {
             Some(hash) => pb::StateHashResponse { index: request.index, hash, version },

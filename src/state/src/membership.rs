@@ -173,7 +173,8 @@ impl Members {
     /// Checks whether a change is valid. All members check it against the same state at the same
     /// log index, so they all make the change or all refuse it.
     pub fn validate(&self, change: &ConfChange, max_learners: usize) -> Result<()> {
-        let member = subject(change);
+        // Earlier versions let a change without a member into the log.
+        let member = change.member.as_ref().ok_or(Error::MemberNotFound)?;
         let known = self.members.get(&member.id);
         // The id 0 means "no member" in the consensus core.
         if member.id == 0 || self.removed.contains(&member.id) {

@@ -9,9 +9,6 @@ use detcd_proto::{Error, etcdserverpb as pb};
 use detcd_state::apply::operations::Needs;
 use detcd_state::apply::request::Op;
 
-/// The longest name of a user or a role. A backup could not hold a longer one.
-const NAME_BYTES_MAX: usize = 1024;
-
 pub(super) async fn enable(
     call: UnaryCall<'_>,
     request: pb::AuthEnableRequest,
@@ -54,7 +51,6 @@ pub(super) async fn add_user(
     request: pb::AuthUserAddRequest,
 ) -> Result<pb::AuthUserAddResponse, Error> {
     let pb::AuthUserAddRequest { name, password, options, hashed_password } = request;
-    check_name(&name)?;
 
     let hashed_password = if options.is_some_and(|options| options.no_password) {
         String::new()
@@ -140,7 +136,6 @@ pub(super) async fn add_role(
     call: UnaryCall<'_>,
     request: pb::AuthRoleAddRequest,
 ) -> Result<pb::AuthRoleAddResponse, Error> {
-    check_name(&request.name)?;
     let header = call.api.auth.change_auth(call.caller, Op::AuthRoleAdd(request)).await?;
     Ok(pb::AuthRoleAddResponse { header: Some(header) })
 }
@@ -203,8 +198,4 @@ fn decode_hash(encoded: &str) -> Result<String, Error> {
         Ok(hash) if hash.is_ascii() => Ok(hash),
         _ => Ok(String::new()),
     }
-}
-
-fn check_name(name: &str) -> Result<(), Error> {
-    if name.len() > NAME_BYTES_MAX { Err(Error::RequestTooLarge) } else { Ok(()) }
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use detcd_proto::raftpb as pb;
 use detcd_proto::raftpb::raft_message::Payload as Wire;
 use detcd_raft::{ConfState, Entry, EntryKind, Index, Loss, Message, NodeId, Payload, RejectHint};
-use detcd_state::apply::{request, validation};
+use detcd_state::apply::validation;
 use prost::Message as _;
 
 /// The approximate size of a message on the wire.
@@ -158,7 +158,7 @@ fn decode_payload(payload: Wire) -> Option<Payload> {
         Wire::HeartbeatResponse(wire) => Payload::HeartbeatResponse { read_seq: wire.read_seq },
         Wire::Propose(wire) => {
             // An entry that no member can apply would stop all of them.
-            if !wire.entries.iter().all(is_valid_request) {
+            if !wire.entries.iter().all(validation::is_applicable) {
                 return None;
             }
             Payload::Propose { entries: wire.entries }
@@ -176,13 +176,6 @@ fn decode_payload(payload: Wire) -> Option<Payload> {
             Payload::Snapshot { index: wire.index, term: wire.term, conf_state }
         }
     })
-}
-
-/// Whether every member can apply a forwarded request. Limits such as `--max-txn-ops` may differ
-/// between members, and only those of the member that the client has called count.
-fn is_valid_request(data: &Bytes) -> bool {
-    let Ok(pb::Request { op: Some(op), .. }) = request::try_decode(data) else { return false };
-    validation::validate(&op, usize::MAX).is_ok()
 }
 
 fn encode_response(index: Index, reject: Option<RejectHint>) -> pb::AppendResponse {
@@ -235,7 +228,7 @@ fn decode_entry(entry: pb::Entry) -> Option<Entry> {
 mod tests {
     use super::*;
     use detcd_proto::etcdserverpb::{Compare, PutRequest, RequestOp, TxnRequest};
-    use detcd_state::apply::request::Op;
+    use detcd_state::apply::request::{self, Op};
     use detcd_state::auth::Identity;
 
     fn is_accepted(op: Op) -> bool {

@@ -9,8 +9,10 @@
 //! One check is stricter than in etcd, on purpose: a compare with an unknown operator or target is
 //! refused. etcd treats an unknown operator as satisfied, and an unknown target as equal.
 
-use super::request::Op;
+use super::operations::FEATURE_VERSION;
+use super::request::{self, Op};
 use crate::auth::ranges::Ranges;
+use bytes::Bytes;
 use detcd_proto::authpb::permission::Type;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::compare::{CompareResult, CompareTarget};
@@ -20,6 +22,7 @@ use detcd_proto::etcdserverpb::{
     AlarmRequest, AlarmType, AuthRoleGrantPermissionRequest, Compare, DeleteRangeRequest,
     PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
+use detcd_proto::raftpb::{self, ClusterVersion, ConfChange, ConfChangeKind};
 use detcd_proto::{Error, Result};
 use std::collections::BTreeSet;
 
@@ -30,6 +33,8 @@ pub(crate) const TXN_DEPTH_MAX: usize = 32;
 /// Limit for the operations and compares in a transaction and all its nested transactions together,
 /// as a multiple of `--max-txn-ops`, which limits a single list.
 pub(crate) const TXN_TOTAL_FACTOR: usize = 4;
+/// The longest name of a user or a role. A backup could not hold a longer one.
+const NAME_BYTES_MAX: usize = 1024;
 
 /// Checks an operation before it becomes a log entry.
 ///
@@ -42,6 +47,10 @@ pub fn validate(op: &Op, max_txn_ops: usize) -> Result<()> {
         Op::Txn(request) => check_txn(request, max_txn_ops),
         Op::Alarm(request) => check_alarm(request),
         Op::AuthRoleGrantPermission(request) => check_grant_permission(request),
+        Op::AuthUserAdd(request) => check_name(&request.name),
+        Op::AuthRoleAdd(request) => check_name(&request.name),
+        Op::MemberUpdate(change) => check_member_update(change),
+        Op::ClusterVersion(version) => check_cluster_version(version),
 
         // Apply handles every value of these requests. They are listed one by one so that a new
         // operation does not compile until somebody decides how to validate it.
@@ -51,21 +60,25 @@ pub fn validate(op: &Op, max_txn_ops: usize) -> Result<()> {
         | Op::LeaseExpire(_)
         | Op::LeaseCheckpoint(_)
         | Op::MemberAttributes(_)
-        | Op::ClusterVersion(_)
         | Op::Downgrade(_)
-        | Op::MemberUpdate(_)
         | Op::AuthEnable(_)
         | Op::AuthDisable(_)
-        | Op::AuthUserAdd(_)
         | Op::AuthUserDelete(_)
         | Op::AuthUserChangePassword(_)
         | Op::AuthUserGrantRole(_)
         | Op::AuthUserRevokeRole(_)
-        | Op::AuthRoleAdd(_)
         | Op::AuthRoleDelete(_)
         | Op::AuthRoleRevokePermission(_)
         | Op::AuthToken(_) => Ok(()),
     }
+}
+
+/// Whether every member can apply a request that another member has forwarded, as the bytes of its
+/// log entry. Limits such as `--max-txn-ops` may differ between members, and only those of the
+/// member that the client has called count.
+pub fn is_applicable(data: &Bytes) -> bool {
+    let Ok(raftpb::Request { op: Some(op), .. }) = request::try_decode(data) else { return false };
+    validate(&op, usize::MAX).is_ok()
 }
 
 /// Checks a range request.
@@ -151,6 +164,24 @@ fn check_grant_permission(request: &AuthRoleGrantPermissionRequest) -> Result<()
         return Err(Error::UnknownEnum("permission type"));
     }
     Ok(())
+}
+
+/// Checks the name of a new user or role.
+fn check_name(name: &str) -> Result<()> {
+    if name.len() > NAME_BYTES_MAX { Err(Error::RequestTooLarge) } else { Ok(()) }
+}
+
+/// An ordinary entry may change only the URLs of a member. Raft would not know of another change.
+fn check_member_update(change: &ConfChange) -> Result<()> {
+    if change.kind != ConfChangeKind::Update as i32 {
+        return Err(Error::UnknownEnum("kind of update"));
+    }
+    if change.member.is_none() { Err(Error::MemberNotFound) } else { Ok(()) }
+}
+
+/// Refuses a feature version that this build does not know. No member would start again with it.
+fn check_cluster_version(version: &ClusterVersion) -> Result<()> {
+    if version.feature_version > FEATURE_VERSION { Err(Error::NotCapable) } else { Ok(()) }
 }
 
 /// Checks a transaction: first each operation, then whether two operations write the same key.
@@ -280,10 +311,7 @@ impl<'a> WriteSet<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::apply::request;
     use crate::auth::identity::Identity;
-    use bytes::Bytes;
-    use detcd_proto::raftpb;
     use prost::Message;
 
     fn key(text: &str) -> Bytes {

@@ -1,0 +1,193 @@
+//! No request that a member forwards can end the others, and a removed member gets no data.
+
+use crate::client::{Client, TIMEOUT, WAIT};
+use crate::members::start;
+use bytes::Bytes;
+use detcd_proto::raftpb::peer_client::PeerClient;
+use detcd_proto::raftpb::{self, PeerBatch, PeerHeader, RaftMessage, raft_message};
+use detcd_raft::{Entry, EntryKind};
+use detcd_state::alarm::Alarms;
+use detcd_state::apply::{StateMachine, validation};
+use detcd_state::lease::Lessor;
+use detcd_state::membership::Members;
+use detcd_state::mvcc::Store;
+use harness::{eventually_async, http};
+use proptest::prelude::*;
+use prost::Message;
+use prost_reflect::{DescriptorPool, DynamicMessage, FieldDescriptor, Kind, Value as Field};
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+use serde_json::{Value, json};
+use std::time::Duration;
+use tonic::Code;
+
+/// Draws the requests of the log from their descriptors, so that a new kind needs no line here.
+/// Fields are often missing, or have extreme values.
+struct Requests {
+    rng: StdRng,
+    /// One field of `Request` for each kind of operation.
+    operations: Vec<FieldDescriptor>,
+    /// The id of a member that exists.
+    member: u64,
+}
+
+impl Requests {
+    fn new(seed: u64, member: u64) -> Requests {
+        let pool = DescriptorPool::decode(detcd_proto::DESCRIPTORS).expect("descriptors");
+        let request = pool.get_message_by_name("detcd.raft.Request").expect("it is there");
+        let operations = request.oneofs().flat_map(|op| Vec::from_iter(op.fields())).collect();
+        Requests { rng: StdRng::seed_from_u64(seed), operations, member }
+    }
+
+    /// The bytes of a log entry. Most are by the server, whom no missing permission stops.
+    fn next(&mut self) -> Bytes {
+        let operation = self.operations.choose(&mut self.rng).expect("some").clone();
+        let mut request = DynamicMessage::new(operation.parent_message().clone());
+        request.set_field_by_name("by_server", Field::Bool(self.rng.random_bool(0.9)));
+        request.set_field(&operation, self.value(&operation.kind(), 0));
+        request.encode_to_vec().into()
+    }
+
+    fn value(&mut self, kind: &Kind, depth: usize) -> Field {
+        let long = "x".repeat(40_000);
+        let texts = ["", "\0", "a", "b", "root", "3.4.0", "http://127.0.0.1:1", &long];
+        let rng = &mut self.rng;
+        match kind {
+            Kind::Message(kind) => {
+                let mut message = DynamicMessage::new(kind.clone());
+                for field in kind.fields() {
+                    if depth < 5 && self.rng.random_bool(0.7) {
+                        message.set_field(&field, self.field(&field, depth + 1));
+                    }
+                }
+                Field::Message(message)
+            }
+            Kind::String => Field::String(texts.choose(rng).expect("some").to_string()),
+            Kind::Bytes => Field::Bytes(texts.choose(rng).expect("some").to_string().into()),
+            Kind::Int64 => {
+                Field::I64(*[i64::MIN, -1, 1, 2, 3, i64::MAX].choose(rng).expect("some"))
+            }
+            Kind::Uint64 => Field::U64(*[1, 2, self.member, u64::MAX].choose(rng).expect("some")),
+            Kind::Uint32 => Field::U32(*[1, 6, u32::MAX].choose(rng).expect("some")),
+            Kind::Bool => Field::Bool(rng.random()),
+            Kind::Enum(_) => Field::EnumNumber(rng.random_range(-1..6)),
+            other => panic!("no values of the type {other:?} are drawn yet"),
+        }
+    }
+
+    fn field(&mut self, field: &FieldDescriptor, depth: usize) -> Field {
+        if !field.is_list() {
+            return self.value(&field.kind(), depth);
+        }
+        let length = self.rng.random_range(1..3);
+        Field::List((0..length).map(|_| self.value(&field.kind(), depth)).collect())
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(40))]
+
+    #[test]
+    fn whatever_passes_the_check_of_forwarded_requests_can_be_applied(seed: u64) {
+        let members = Members::bootstrap(&[("m".into(), vec!["http://a:1".into()])], "token");
+        let voters = members.voters();
+        let mut requests = Requests::new(seed, voters[0]);
+        let mut state = StateMachine::new(Store::new(), Lessor::new(1), members, Alarms::default());
+
+        for _ in 0..300 {
+            let data = requests.next();
+            if validation::is_applicable(&data) {
+                let index = state.applied().index + 1;
+                let entry = Entry { index, term: 1, kind: EntryKind::Normal, data };
+                state.apply(&entry, Duration::from_secs(index));
+            }
+        }
+
+        prop_assert!(state.applied().index > 150, "the check refuses too much");
+        prop_assert_eq!(state.members.voters(), voters, "Raft would not know of that change");
+    }
+}
+
+/// Reads a number that JSON has as a text.
+fn number(value: &Value) -> u64 {
+    value.as_str().and_then(|text| text.parse().ok()).expect("a number")
+}
+
+/// The header with which the member `from` calls the one that has sent this status.
+fn header(status: &Value, from: u64) -> Option<PeerHeader> {
+    Some(PeerHeader {
+        cluster_id: number(&status["header"]["clusterId"]),
+        to: number(&status["header"]["memberId"]),
+        from,
+        peer_urls: vec!["http://127.0.0.1:2".into()],
+        ..Default::default()
+    })
+}
+
+/// The same requests reach the tasks around the state machine, a checkpoint and a restart.
+#[tokio::test]
+async fn a_leader_survives_whatever_a_member_forwards() {
+    let mut cluster = start(1, &["--snapshot-count=200"]);
+    let (client_url, peer_url) = cluster.addresses().remove(0);
+    let status = Client::new(&client_url).ok("Status", json!({})).await;
+    let term = number(&status["raftTerm"]);
+
+    let mut requests = Requests::new(93, number(&status["header"]["memberId"]));
+    let mut batches = vec![PeerBatch { header: header(&status, 7), ..Default::default() }];
+    let mut applicable = 0;
+    for _ in 0..1500 {
+        let entries = vec![requests.next()];
+        applicable += u64::from(validation::is_applicable(&entries[0]));
+        let payload = Some(raft_message::Payload::Propose(raftpb::Propose { entries }));
+        let messages = vec![RaftMessage { term, payload }.encode_to_vec().into()];
+        batches.push(PeerBatch { messages, ..Default::default() });
+    }
+    let mut peer = PeerClient::connect(peer_url).await.expect("it listens");
+    peer.messages(futures::stream::iter(batches)).await.expect("it takes them");
+
+    // The requests may turn authentication on, or raise an alarm. This page works regardless.
+    let has_applied_all = async || {
+        let page = http::get_async(&client_url, "/status").await.body;
+        let page: Value = serde_json::from_str(&page).expect("JSON");
+        page["applied"].as_u64() >= Some(number(&status["raftIndex"]) + applicable)
+    };
+    eventually_async(WAIT, "it has applied them", has_applied_all).await;
+
+    cluster.kill(0).expect("it ends");
+    cluster.spawn(0).expect("it starts");
+    cluster.wait_ready(0, TIMEOUT).expect("it serves");
+    eventually_async(WAIT, "it has applied them again", has_applied_all).await;
+}
+
+#[tokio::test]
+async fn a_removed_member_gets_no_data_and_changes_nothing() {
+    let cluster = start(1, &[]);
+    let (client_url, peer_url) = cluster.addresses().remove(0);
+    let client = Client::new(&client_url);
+    let status = client.ok("Status", json!({})).await;
+
+    let learner = json!({"peerURLs": ["http://127.0.0.1:2"], "isLearner": true});
+    let id = number(&client.ok("MemberAdd", learner).await["member"]["ID"]);
+    let header = || header(&status, id);
+    let mut peer = PeerClient::connect(peer_url).await.expect("it listens");
+    let values = raftpb::FetchValuesRequest { header: header(), ..Default::default() };
+    peer.fetch_values(values.clone()).await.expect("it is a member");
+
+    client.ok("MemberRemove", json!({"ID": id.to_string()})).await;
+    let snapshot = raftpb::FetchSnapshotRequest { header: header(), ..Default::default() };
+    let hash = raftpb::StateHashRequest { header: header(), index: 1 };
+    let renewal = raftpb::LeaseRenewRequest { header: header(), ids: vec![1] };
+    let ttl = raftpb::PeerLeaseTimeToLiveRequest { header: header(), id: 1 };
+    let change = raftpb::ChangeMembersRequest { header: header(), ..Default::default() };
+    let refusals = [
+        peer.fetch_values(values).await.err(),
+        peer.fetch_snapshot(snapshot).await.err(),
+        peer.state_hash(hash).await.err(),
+        peer.lease_renew(renewal).await.err(),
+        peer.lease_time_to_live(ttl).await.err(),
+        peer.change_members(change).await.err(),
+    ];
+    let codes = refusals.map(|refusal| refusal.map(|refusal| refusal.code()));
+    assert_eq!(codes, [Some(Code::PermissionDenied); 6]);
+}
