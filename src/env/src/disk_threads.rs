@@ -99,6 +99,11 @@ impl DiskThreads {
     }
 }
 
+/// The cores that this process may use, at least 1. The standard library reads the cgroup's limit.
+pub fn cores() -> usize {
+    thread::available_parallelism().map_or(1, usize::from)
+}
+
 /// Runs `work` on the blocking pool. It is for reading files that no [`Disk`](crate::Disk) holds,
 /// such as certificates. However many such reads hang, they never fill the pool.
 pub async fn read_in_pool<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {

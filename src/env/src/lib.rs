@@ -52,7 +52,7 @@ pub use appender::WholeBlocks;
 pub use clock::{Clock, ManualClock, Mono, RealClock};
 pub use disk::{Disk, DiskFuture, File, SECTOR_BYTES};
 pub use disk_monitor::{DiskMonitor, Unfinished};
-pub use disk_threads::read_in_pool;
+pub use disk_threads::{cores, read_in_pool};
 pub use held_directory::HeldDirectory;
 pub use mem_disk::MemDisk;
 pub use pace::{BURST, Pace};

@@ -202,7 +202,7 @@ impl Host for System {
         } else {
             None
         };
-        let limits = Limits { cores: Threads::cores(), ..server.limits };
+        let limits = Limits { cores: detcd_env::cores(), ..server.limits };
         Ok(directories::fit_to_volume(ServerConfig { signer, statefulset, limits, ..server }))
     }
 

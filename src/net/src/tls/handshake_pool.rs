@@ -27,8 +27,8 @@ impl Wake for Readiness {
 impl HandshakePool {
     /// A pool that leaves one core to consensus, if there is more than one.
     pub(crate) fn new() -> HandshakePool {
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        HandshakePool { threads: Arc::new(Semaphore::new((cores - 1).max(1))) }
+        let threads = (detcd_env::cores() - 1).max(1);
+        HandshakePool { threads: Arc::new(Semaphore::new(threads)) }
     }
 
     /// Runs a handshake to its end. It takes a thread only for each poll, and none while it waits

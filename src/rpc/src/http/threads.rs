@@ -38,15 +38,10 @@ impl Threads {
         Ok(Threads { connections, next: AtomicUsize::new(0) })
     }
 
-    /// The cores that this process may use. The standard library reads the cgroup's CPU limit.
-    pub fn cores() -> usize {
-        thread::available_parallelism().map_or(1, usize::from)
-    }
-
     /// The number of threads for this machine. With two cores, one thread does everything faster
     /// than two that wake each other.
     pub fn usual() -> usize {
-        let cores = Threads::cores();
+        let cores = detcd_env::cores();
         if cores > 2 { (cores - 1).min(USUAL_MAX) } else { 0 }
     }
 
