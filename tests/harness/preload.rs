@@ -153,7 +153,7 @@ pub unsafe extern "C" fn getaddrinfo(
     }
 }
 
-/// Never returns for a path that contains `HANG_PATH`.
+/// Never returns for a path that contains `HANG_PATH`, and prints `hangs: PATH` to stderr.
 ///
 /// # Safety
 /// `path` ends with a zero.
@@ -162,8 +162,11 @@ pub unsafe extern "C" fn open64(path: *const c_char, flags: c_int, mode: c_int) 
     // SAFETY: this is the type of the C library's function, and all texts end with a zero.
     unsafe {
         let part = getenv(c"HANG_PATH".as_ptr());
-        while !part.is_null() && !strstr(path, part).is_null() {
-            usleep(1_000_000);
+        if !part.is_null() && !strstr(path, part).is_null() {
+            eprintln!("hangs: {}", CStr::from_ptr(path).to_string_lossy());
+            loop {
+                usleep(1_000_000);
+            }
         }
         let open: extern "C" fn(*const c_char, c_int, ...) -> c_int =
             std::mem::transmute(next(c"open64"));

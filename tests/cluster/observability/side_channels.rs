@@ -80,7 +80,17 @@ async fn a_hanging_file_system_under_logs_recording_and_metrics_stops_nothing() 
 
     let launcher = |path: &str| faults::launcher(&library, &format!("HANG_PATH={path}")).join(" ");
     let flags = "--log-outputs=flight/log --enable-log-rotation --audit-log=flight/audit";
-    let logs = format!(r#"exec {} "$@" {flags}"#, launcher("flight/"));
+    let logs = async {
+        let (mut cluster, _) =
+            prepare_script(&format!(r#"exec {} "$@" {flags}"#, launcher("flight/")));
+        let url = start_script(&mut cluster).await;
+
+        // The library prints each path that hangs.
+        for file in ["flight/log\n", "flight/audit\n", ".jsonl\n"] {
+            cluster.wait_for_log(0, file, WAIT).await;
+        }
+        serves_and_stops(&mut cluster, &url).await;
+    };
 
     let metrics = async {
         let (mut cluster, _) =
@@ -88,13 +98,15 @@ async fn a_hanging_file_system_under_logs_recording_and_metrics_stops_nothing() 
         let url = start_script(&mut cluster).await;
         let mut asker = TcpStream::connect(&url["http://".len()..]).expect("a listener");
         asker.write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n").expect("it is read");
+        cluster.wait_for_log(0, "hangs: /proc/self/limits", WAIT).await;
+
         put(&url, "a", "b").await.expect("a put");
         assert_eq!(http::get(&url, "/livez").status, 200);
         drop(asker);
         serves_and_stops(&mut cluster, &url).await;
     };
 
-    tokio::join!(survives(&logs), metrics);
+    tokio::join!(logs, metrics);
     std::fs::remove_dir_all(scratch).expect("it is ours");
 }
 
