@@ -58,7 +58,7 @@ impl Proxy {
 }
 
 /// Through the proxy, a client can write, read, take a lock and watch. It can go on while any one
-/// member is down.
+/// member is down, and its watch misses nothing.
 pub(crate) fn check(kind: &str) -> Result<()> {
     let mut cluster = Cluster::start(&settings::server(), 3, &[])?;
     let proxy = Proxy::start(kind, &cluster)?;
@@ -66,7 +66,13 @@ pub(crate) fn check(kind: &str) -> Result<()> {
     ensure!(proxy.run("put key first")? == "OK\n");
     ensure!(proxy.run("get key")? == "key\nfirst\n");
     ensure!(proxy.run("lock name echo held")? == "held\n");
-    check_watch(&proxy)?;
+
+    let dir = scratch_dir("proxy")?;
+    let events = dir.join("events");
+    let watch = proxy.etcdctl("watch key --rev=1")?.stdout(File::create(&events)?).spawn()?;
+    let _watch = Running(watch);
+    let has_seen = |value: &str| fs::read_to_string(&events).is_ok_and(|text| text.contains(value));
+    eventually(TIMEOUT, "the watch shows the past event", || has_seen("first"));
 
     for index in 0..cluster.members.len() {
         let value = format!("without-m{index}");
@@ -74,24 +80,10 @@ pub(crate) fn check(kind: &str) -> Result<()> {
 
         proxy.run(&format!("put key {value}"))?;
         ensure!(proxy.run("get key")? == format!("key\n{value}\n"));
+        eventually(TIMEOUT, "the watch shows the new value", || has_seen(&value));
 
         cluster.spawn(index)?;
         cluster.wait_ready(index, TIMEOUT)?;
     }
-    Ok(())
-}
-
-/// A watch shows a past event, and then a new one.
-fn check_watch(proxy: &Proxy) -> Result<()> {
-    let dir = scratch_dir("proxy")?;
-    let events = dir.join("events");
-    let has_seen = |value: &str| fs::read_to_string(&events).is_ok_and(|text| text.contains(value));
-
-    let watch = proxy.etcdctl("watch key --rev=1")?.stdout(File::create(&events)?).spawn()?;
-    let _watch = Running(watch);
-    eventually(TIMEOUT, "the watch shows the past event", || has_seen("first"));
-
-    proxy.run("put key second")?;
-    eventually(TIMEOUT, "the watch shows the new event", || has_seen("second"));
     Ok(fs::remove_dir_all(dir)?)
 }
