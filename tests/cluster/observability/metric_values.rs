@@ -247,6 +247,7 @@ async fn the_same_workload_gives_the_metrics_of_etcd() {
     };
 
     if std::env::var_os("REWRITE").is_some() {
+        harness::assert_is_etcd(&binary());
         tokio::time::sleep(Duration::from_secs(10)).await;
         let text: String = lines().iter().map(|line| format!("{line}\n")).collect();
         std::fs::write(RECORDED, text).expect("it can be written");

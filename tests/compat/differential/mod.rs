@@ -52,6 +52,7 @@ pub(crate) fn twice() -> Result<()> {
 /// Prints the lines that differ from those in the file, and fails if there are any.
 fn compare_with_file(found: &[String], file: &str) -> Result<()> {
     if settings::should_rewrite() {
+        harness::assert_is_etcd(&settings::server());
         return fs::write(file, found.concat()).with_context(|| format!("writing {file}"));
     }
 

@@ -2,6 +2,7 @@
 
 use crate::binary;
 use std::io::{self, Write};
+use std::path::Path;
 use std::process::{self, Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 use std::{fmt, thread};
@@ -18,6 +19,13 @@ pub fn detcdctl(endpoints: &str) -> Command {
 /// A command for `detcdutl`.
 pub fn detcdutl() -> Command {
     Command::new(binary("detcdutl"))
+}
+
+/// Panics unless this server is a real etcd. A test calls it before it records expected responses,
+/// because ours would always agree with themselves.
+pub fn assert_is_etcd(server: &Path) {
+    let version = Command::new(server).arg("--version").run_ok();
+    assert!(!version.contains("detcd"), "only etcd may be recorded: name it in DETCD_PROGRAM");
 }
 
 /// How a program ended, and what it printed. Bytes that are not UTF-8 become U+FFFD.
