@@ -245,8 +245,8 @@ impl Checkpointer {
 
     /// The next data files to rewrite. A corrupt data file must be repaired first.
     pub(super) fn next_rewrite(&self) -> Option<Range<usize>> {
+        let range = next_rewrite(&self.handles.files.sizes())?;
         let metas = self.handles.files.metas();
-        let range = next_rewrite(&metas)?;
         let corruption = &self.handles.files.corruption;
         if metas[range.clone()].iter().any(|meta| corruption.is_corrupt(meta.id)) {
             return None;

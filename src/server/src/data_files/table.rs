@@ -8,6 +8,7 @@ use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_env::{Clock, Mono};
 use detcd_proto::{Error, Result};
 use detcd_state::mvcc::{ColdValues, Location, Revision, Swept};
+use detcd_storage::checkpoint::DataFileSizes;
 use detcd_storage::data_file::{DataFile, DataFileMeta};
 use detcd_storage::record::{RecordRevision, ValuePosition};
 use std::collections::{BTreeMap, BTreeSet};
@@ -151,6 +152,16 @@ impl DataFileTable {
         let inner = self.lock();
         let files = inner.current.iter().enumerate();
         files.map(|(i, file)| file.meta(inner.droppable(i..i + 1))).collect()
+    }
+
+    /// The sizes of the data files, in order.
+    pub(crate) fn sizes(&self) -> Vec<DataFileSizes> {
+        let inner = self.lock();
+        let sizes = inner.current.iter().enumerate().map(|(i, file)| {
+            let DataFileMeta { bytes, live_bytes, .. } = file.meta(inner.droppable(i..i + 1));
+            DataFileSizes { bytes, live_bytes, plain_bytes: file.plain_bytes }
+        });
+        sizes.collect()
     }
 
     /// The ids of the data files of the state.

@@ -11,7 +11,7 @@ pub mod manifest;
 
 use crate::checkpoint::manifest::{KEPT, Manifest};
 use crate::data_dir::DataDir;
-use crate::data_file::{self, DataFile, DataFileMeta};
+use crate::data_file::{self, DataFile};
 use crate::directory::TEMPORARY;
 use crate::discard::{Expendable, discard};
 use crate::error::{IoContext, StorageError};
@@ -347,16 +347,28 @@ async fn remove_all(disk: &dyn Disk, dir: &Path, names: &[String]) -> Result<(),
     disk.sync_dir(dir).await.context(dir, "syncing")
 }
 
-/// A data file smaller than this may be merged with its neighbours.
+/// A data file smaller than this may be merged with its neighbours. It counts without compression,
+/// because the work of a merge does: a gigabyte of zeros is a short file.
 const SMALL_BYTES: Threshold = Threshold::new("checkpoint/small-bytes", 4 << 20, 256);
 /// The minimum number of adjacent small data files that are merged into one.
 const SMALL_NEIGHBOURS: usize = 4;
 /// The most files that one rewrite merges. Its cost for each record grows with their number.
 const MERGED_FILES_MAX: Threshold = Threshold::new("checkpoint/merged-files-max", 32, 4);
 
+/// The sizes by which a data file is chosen for a rewrite.
+#[derive(Clone, Copy, Debug)]
+pub struct DataFileSizes {
+    /// The length of the file.
+    pub bytes: u64,
+    /// The part of `bytes` that a rewrite would keep.
+    pub live_bytes: u64,
+    /// The length that the file would have without compression.
+    pub plain_bytes: u64,
+}
+
 /// Chooses the adjacent data files to rewrite as one, if any: a file of which more than half is
 /// compacted records, otherwise a group of small files.
-pub fn next_rewrite(files: &[DataFileMeta]) -> Option<Range<usize>> {
+pub fn next_rewrite(files: &[DataFileSizes]) -> Option<Range<usize>> {
     let dead = files.iter().position(|file| file.live_bytes < file.bytes / 2);
     if let Some(position) = dead {
         return Some(position..position + 1);
@@ -365,13 +377,13 @@ pub fn next_rewrite(files: &[DataFileMeta]) -> Option<Range<usize>> {
     // Look for enough small files in a row. `start` is the first of the current row.
     let mut start = 0;
     for (position, file) in files.iter().enumerate() {
-        if file.bytes >= SMALL_BYTES.get() as u64 {
+        if file.plain_bytes >= SMALL_BYTES.get() as u64 {
             start = position + 1;
         } else if position + 1 - start >= SMALL_NEIGHBOURS {
             // Take the next ones too if the result stays small, or it would be rewritten again.
             let mut bytes = 0;
             let small = files[start..].iter().take(MERGED_FILES_MAX.get()).take_while(|file| {
-                bytes += file.bytes;
+                bytes += file.plain_bytes;
                 bytes < SMALL_BYTES.get() as u64
             });
             return Some(start..start + small.count().max(SMALL_NEIGHBOURS));
@@ -383,13 +395,16 @@ pub fn next_rewrite(files: &[DataFileMeta]) -> Option<Range<usize>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::data_file::record::RecordRevision;
 
-    fn run(bytes: u64, live_bytes: u64) -> DataFileMeta {
-        let nowhere = RecordRevision::default();
-        let first = nowhere;
-        let last = nowhere;
-        DataFileMeta { id: 0, first, last, records: 1, bytes, live_bytes, fingerprint: 0 }
+    fn run(bytes: u64, live_bytes: u64) -> DataFileSizes {
+        DataFileSizes { bytes, live_bytes, plain_bytes: bytes }
+    }
+
+    /// Otherwise all data would be rewritten at every fourth checkpoint.
+    #[test]
+    fn files_that_are_only_small_by_compression_are_not_merged() {
+        let zeros = DataFileSizes { plain_bytes: 8 << 20, ..run(40_000, 40_000) };
+        assert_eq!(next_rewrite(&[zeros; 9]), None);
     }
 
     #[test]
