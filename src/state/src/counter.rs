@@ -12,3 +12,9 @@ pub const COUNTER_MAX: i64 = 7 << 60;
 pub fn is_counter(number: impl TryInto<i64>) -> bool {
     number.try_into().is_ok_and(|number| (0..=COUNTER_MAX).contains(&number))
 }
+
+/// Whether a number can be the position of a change within its revision. Memory has 32 bits for
+/// that, and a compaction steps beyond the last one.
+pub fn is_sub_revision(number: i64) -> bool {
+    (0..i64::from(u32::MAX)).contains(&number)
+}

@@ -7,7 +7,8 @@
 use super::machine::StateMachine;
 use crate::alarm::Alarms;
 use crate::auth::stored::{StoredAuth, StoredItem};
-use crate::counter::{COUNTER_MAX, is_counter};
+use crate::auth::users::AuthStore;
+use crate::counter::{COUNTER_MAX, is_counter, is_sub_revision};
 use crate::lease::{Grant, Lessor};
 use crate::membership::Members;
 use crate::mvcc::record::{Record, RecordRef, Value, is_bump};
@@ -84,6 +85,9 @@ pub enum BucketError {
     /// The compact revision or the log index is out of range.
     #[error("meta: {0} is too high for a revision or an index")]
     Counter(u64),
+    /// The users and roles can't be decoded, for this reason.
+    #[error("users and roles: {0}")]
+    Auth(String),
     /// A value that should be a number is not eight bytes long.
     #[error("{0:x?} is no number")]
     NotANumber(Vec<u8>),
@@ -333,7 +337,7 @@ pub fn decode_record(key: &[u8], value: &Bytes) -> Result<Record, BucketError> {
     }
     let main = i64::from_be_bytes(key[..8].try_into().expect("eight bytes"));
     let sub = i64::from_be_bytes(key[9..17].try_into().expect("eight bytes"));
-    if !(1..=COUNTER_MAX).contains(&main) || u32::try_from(sub).is_err() {
+    if !(1..=COUNTER_MAX).contains(&main) || !is_sub_revision(sub) {
         return Err(BucketError::RecordRevision { main, sub });
     }
 
@@ -422,6 +426,15 @@ impl Decoded {
         Ok(())
     }
 
+    /// The auth revision.
+    ///
+    /// # Errors
+    /// When a member could not load these users and roles.
+    pub fn auth_revision(&self) -> Result<u64, BucketError> {
+        let auth = AuthStore::from_stored(&self.auth);
+        Ok(auth.map_err(|error| BucketError::Auth(error.to_string()))?.revision())
+    }
+
     /// The leases, without keys.
     ///
     /// # Errors
@@ -464,7 +477,7 @@ mod tests {
     proptest! {
         #[test]
         fn a_record_comes_back_with_the_length_that_was_planned(
-            main in 1..=COUNTER_MAX, sub: u32, tombstone: bool,
+            main in 1..=COUNTER_MAX, sub in 0..u32::MAX, tombstone: bool,
             key in prop::collection::vec(any::<u8>(), 1..9),
             numbers in (1..=COUNTER_MAX, 1..=COUNTER_MAX, any::<i64>()),
             value in prop::collection::vec(any::<u8>(), 0..300),
@@ -533,6 +546,15 @@ mod tests {
         let (key, len) = stored_key(i64::MAX, 0, true);
         let record = decode_record(&key[..len], &Bytes::new());
         assert_eq!(record, Err(BucketError::RecordRevision { main: i64::MAX, sub: 0 }));
+
+        let sub = i64::from(u32::MAX);
+        let (key, len) = stored_key(5, u32::MAX.into(), true);
+        let record = decode_record(&key[..len], &Bytes::new());
+        assert_eq!(record, Err(BucketError::RecordRevision { main: 5, sub }));
+
+        let mut decoded = Decoded::new();
+        decoded.take(b"auth", text("authRevision"), encode_u64(u64::MAX)).expect("it is kept");
+        assert!(matches!(decoded.auth_revision(), Err(BucketError::Auth(_))));
 
         let highest = i64::MAX.unsigned_abs();
         for name in ["consistent_index", "scheduledCompactRev", "finishedCompactRev"] {

@@ -340,6 +340,11 @@ pub async fn restore(
     restore_as(disk, backup, options, members, me).await
 }
 
+/// Refuses a revision or a key's version that leaves too few numbers for later writes.
+fn check_first_revision(revision: i64) -> Result<(), RestoreError> {
+    if revision > FIRST_REVISION_MAX { Err(RestoreError::RevisionOverflow) } else { Ok(()) }
+}
+
 /// Like `restore`, but with a known membership: the options that describe the cluster are ignored.
 /// The target directories must not contain files.
 ///
@@ -355,6 +360,8 @@ pub fn restore_as<'a>(
     Box::pin(async move {
         let decoded = backup.decode().await?;
         let mut lessor = decoded.lessor().map_err(|error| backup.error(error))?;
+        let auth_revision = decoded.auth_revision().map_err(|error| backup.error(error))?;
+        check_first_revision(auth_revision.cast_signed())?;
 
         // Always name the WAL's directory: an interrupted restore may have recorded another one.
         let default_wal_dir = options.data_dir.join("member/wal");
@@ -374,6 +381,7 @@ pub fn restore_as<'a>(
         let mut stream = backup.records();
         while let Some(record) = stream.next().await {
             let record = record?;
+            check_first_revision(record.version)?;
             follow_lease(&mut lease_by_key, &record);
             writer.push(record, &mut id).await?;
         }
@@ -392,9 +400,7 @@ pub fn restore_as<'a>(
             revision = raised.ok_or(RestoreError::RevisionOverflow)?;
             compact_revision = revision;
         }
-        if revision > FIRST_REVISION_MAX {
-            return Err(RestoreError::RevisionOverflow);
-        }
+        check_first_revision(revision)?;
 
         // As in etcd, the new cluster begins as if one entry had added each member.
         let cluster_id = id.finish(&members, Restored { revision, compact_revision }, &decoded);

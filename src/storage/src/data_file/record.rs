@@ -2,7 +2,7 @@
 
 use crate::varint::{self, Reader};
 use bytes::{BufMut, Bytes, BytesMut};
-use detcd_state::counter::is_counter;
+use detcd_state::counter::{is_counter, is_sub_revision};
 
 /// A revision: the number of the transaction, and the number of the change within it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -16,7 +16,7 @@ pub struct RecordRevision {
 impl RecordRevision {
     /// Whether a store can hold this revision, and go on counting from it.
     pub(crate) fn is_in_range(self) -> bool {
-        is_counter(self.main) && u32::try_from(self.sub).is_ok()
+        is_counter(self.main) && is_sub_revision(self.sub)
     }
 }
 
