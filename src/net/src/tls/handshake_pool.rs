@@ -5,13 +5,20 @@
 
 use detcd_env::spawn_blocking;
 use futures::FutureExt;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use tokio::sync::{Notify, Semaphore};
 
+/// The number of lanes. Addresses that share one wait for each other.
+const LANES: usize = 64;
+
 /// Runs the handshakes of one kind of port. So a flood on another port does not delay them.
 pub(crate) struct HandshakePool {
     threads: Arc<Semaphore>,
+    /// A handshake passes the lane of its address before it waits for a thread. So only a few of
+    /// one address are ahead of another's, however many it has begun.
+    lanes: Vec<Semaphore>,
 }
 
 /// Tells that the socket of a handshake is ready for its next step.
@@ -28,17 +35,29 @@ impl HandshakePool {
     /// A pool that leaves one core to consensus, if there is more than one.
     pub(crate) fn new() -> HandshakePool {
         let threads = (detcd_env::cores() - 1).max(1);
-        HandshakePool { threads: Arc::new(Semaphore::new(threads)) }
+        let lanes = (0..LANES).map(|_| Semaphore::new(threads)).collect();
+        HandshakePool { threads: Arc::new(Semaphore::new(threads)), lanes }
+    }
+
+    /// The lane of a client. Neighbouring addresses get different ones.
+    fn lane(&self, from: Option<IpAddr>) -> &Semaphore {
+        let number = match from {
+            Some(IpAddr::V4(address)) => address.to_bits() as usize,
+            Some(IpAddr::V6(address)) => address.to_bits() as usize,
+            None => 0,
+        };
+        &self.lanes[number % LANES]
     }
 
     /// Runs a handshake to its end. It takes a thread only for each poll, and none while it waits
     /// for its client.
-    pub(crate) async fn run<F>(&self, mut handshake: F) -> F::Output
+    pub(crate) async fn run<F>(&self, from: Option<IpAddr>, mut handshake: F) -> F::Output
     where
         F: Future<Output: Send> + Unpin + Send + 'static,
     {
         let readiness = Arc::new(Readiness::default());
         loop {
+            let in_lane = self.lane(from).acquire().await.expect("it is never closed");
             let thread = self.threads.clone().acquire_owned().await.expect("it is never closed");
             let waker = Waker::from(readiness.clone());
 
@@ -53,6 +72,7 @@ impl HandshakePool {
                 (Poll::Pending, unfinished) => handshake = unfinished,
             }
 
+            drop(in_lane);
             readiness.0.notified().await;
         }
     }
@@ -61,8 +81,29 @@ impl HandshakePool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures::StreamExt;
+    use futures::future::join;
+    use futures::stream::FuturesUnordered;
     use std::future::poll_fn;
+    use std::sync::atomic::{AtomicUsize, Ordering};
     use std::thread;
+
+    #[tokio::test]
+    async fn a_handshake_does_not_wait_for_all_those_of_another_address() {
+        let pool = HandshakePool::new();
+        let done = Arc::new(AtomicUsize::new(0));
+        let handshake = |host: u8| {
+            let done = done.clone();
+            let rank = poll_fn(move |_| Poll::Ready(done.fetch_add(1, Ordering::SeqCst)));
+            pool.run(Some([10, 0, 0, host].into()), rank)
+        };
+
+        // The flood is polled first, and so begins first.
+        let mut flood: FuturesUnordered<_> = (0..2000).map(|_| handshake(1)).collect();
+        flood.next().await;
+        let (_, rank) = join(flood.count(), handshake(2)).await;
+        assert!(rank < 1000, "{rank} came first");
+    }
 
     #[tokio::test]
     async fn every_poll_runs_on_another_thread_than_the_caller() {
@@ -73,7 +114,7 @@ mod tests {
             if threads.len() < 3 { Poll::Pending } else { Poll::Ready(threads.clone()) }
         });
 
-        let threads = HandshakePool::new().run(three_steps).await;
+        let threads = HandshakePool::new().run(None, three_steps).await;
         assert!(!threads.contains(&thread::current().id()), "{threads:?}");
     }
 }

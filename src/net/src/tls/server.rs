@@ -100,7 +100,7 @@ impl Server {
 
         // The box keeps the state of TLS, a few kilobytes, from being copied for each step.
         let handshake = Box::pin(self.acceptor(prefers_http2).accept(socket).into_fallible());
-        let accepted = self.pool.run(handshake).await;
+        let accepted = self.pool.run(from, handshake).await;
         let mut stream = accepted.map_err(|(error, socket)| {
             let mut refusal = Refusal::from(reason(&error));
             // Keep the socket open, so that the client can read the TLS alert.
