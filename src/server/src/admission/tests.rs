@@ -279,6 +279,24 @@ fn overload_with_impatient_logins_lets_about_as_many_succeed() {
 }
 
 #[test]
+fn a_patient_login_is_served_while_others_are_given_up() {
+    let admission = admission("");
+    let caller = call(&user(&admission, "a"));
+    let login = || caller.queue(Work::Login, 1);
+    let mut others = vec![login(), login()];
+    let mut patient = login();
+
+    for _ in 0..20 {
+        // Two arrive, of which one is given up. Then one that runs is done.
+        others.push(login());
+        drop(login());
+        let done = others.iter_mut().position(|other| other.begun().now_or_never().is_some());
+        others.remove(done.expect("some run"));
+    }
+    assert!(patient.begun().now_or_never().is_some());
+}
+
+#[test]
 fn more_cores_check_more_passwords_at_once() {
     for (cores, expected) in [(1, 1), (2, 2), (4, 3), (16, 15)] {
         let limits = Limits { cores, ..Limits::default() };

@@ -19,9 +19,9 @@ pub(crate) const WRITE_COST_MIN: usize = 1 << 10;
 /// The maximum bytes of writes in flight. More would only make a client with few writes wait longer
 /// behind one with many.
 const WRITE_BYTES_MAX: usize = 8 << 20;
-/// After a client has given up a login, this many of its turns go to its newest ones. Then the
-/// usual order returns, so that patient callers do not starve.
-const NEWEST_FIRST_TURNS: u32 = 16;
+/// After a client has given up a login, a series of this many turns follows. The last goes to its
+/// oldest login, so that patient callers do not starve, and the others to its newest ones.
+const SERIES_TURNS: u32 = 16;
 
 /// Work that has a queue of its own.
 #[derive(Clone, Copy, Debug)]
@@ -41,13 +41,13 @@ pub enum Work {
     Events,
 }
 
-/// The position of work in the queue.
+/// A position in the queue. It belongs to a client, whose work may change places.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Place {
     /// The virtual time at which the work starts.
     start: u64,
-    /// Orders work with the same start by its arrival.
-    number: u64,
+    /// Orders places with the same start by their creation.
+    sequence: u64,
 }
 
 /// Work that waits or runs.
@@ -68,8 +68,8 @@ struct Usage {
     finish: u64,
     /// The place of each ticket that waits, by its number.
     places: BTreeMap<u64, Place>,
-    /// How many of its next turns go to its newest work.
-    newest_first_turns: u32,
+    /// What is left of `SERIES_TURNS`; 0 outside of a series.
+    series_turns: u32,
 }
 
 struct Waiter {
@@ -150,7 +150,7 @@ impl Turns {
         }
 
         let (wake, pending_start) = oneshot::channel();
-        let place = Place { start, number };
+        let place = Place { start, sequence: number };
         usage.places.insert(number, place);
         self.waiting.insert(place, Waiter { flow: ticket.flow.clone(), number, cost, wake });
         self.advance();
@@ -164,8 +164,8 @@ impl Turns {
             self.extra -= ticket.cost;
         } else if let Some(place) = usage.places.remove(&ticket.number) {
             self.waiting.remove(&place);
-            if self.may_reorder {
-                usage.newest_first_turns = NEWEST_FIRST_TURNS;
+            if self.may_reorder && usage.series_turns == 0 {
+                usage.series_turns = SERIES_TURNS;
             }
         } else {
             self.running -= ticket.cost;
@@ -198,21 +198,19 @@ impl Turns {
         }
     }
 
-    /// The work that gets the turn of `first`, which has just left the head of the queue. That is
-    /// `first` itself, or else the newest work of its client, whose place it then takes.
+    /// The work that gets the turn of `first`, which has just left the head of the queue. It is the
+    /// oldest or the newest of the same client. If that is not `first`, `first` takes its place.
     fn choose_for_turn_of(&mut self, first: Waiter) -> Waiter {
         let usage = self.flows.get_mut(&first.flow).expect("it has a ticket");
-        usage.places.remove(&first.number);
-        if usage.newest_first_turns == 0 {
-            return first;
-        }
-        usage.newest_first_turns -= 1;
+        let wants_newest = usage.series_turns > 1;
+        usage.series_turns = usage.series_turns.saturating_sub(1);
 
-        let Some(newest) = usage.places.last_entry() else { return first };
-        if *newest.key() < first.number {
+        let chosen = if wants_newest { usage.places.pop_last() } else { usage.places.pop_first() };
+        let (number, place) = chosen.expect("`first` has a place");
+        if number == first.number {
             return first;
         }
-        let place = newest.remove();
+
         usage.places.insert(first.number, place);
         self.waiting.insert(place, first).expect("each place has a waiter")
     }
