@@ -22,6 +22,9 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use tonic::Code;
 
+/// The id of the faulty member. The ids of its requests begin with it.
+const SENDER: u64 = 7;
+
 /// Draws the requests of the log from their descriptors, so that a new kind needs no line here.
 /// Fields are often missing, or have extreme values.
 struct Requests {
@@ -44,6 +47,7 @@ impl Requests {
     fn next(&mut self) -> Bytes {
         let operation = self.operations.choose(&mut self.rng).expect("some").clone();
         let mut request = DynamicMessage::new(operation.parent_message().clone());
+        request.set_field_by_name("id", Field::U64(SENDER << 48));
         request.set_field_by_name("by_server", Field::Bool(self.rng.random_bool(0.9)));
         request.set_field(&operation, self.value(&operation.kind(), 0));
         request.encode_to_vec().into()
@@ -97,7 +101,7 @@ proptest! {
 
         for _ in 0..300 {
             let data = requests.next();
-            if validation::is_applicable(&data) {
+            if validation::check_forwarded(&data).is_some() {
                 let index = state.applied().index + 1;
                 let entry = Entry { index, term: 1, kind: EntryKind::Normal, data };
                 state.apply(&entry, Duration::from_secs(index));
@@ -134,11 +138,11 @@ async fn a_leader_survives_whatever_a_member_forwards() {
     let term = number(&status["raftTerm"]);
 
     let mut requests = Requests::new(93, number(&status["header"]["memberId"]));
-    let mut batches = vec![PeerBatch { header: header(&status, 7), ..Default::default() }];
+    let mut batches = vec![PeerBatch { header: header(&status, SENDER), ..Default::default() }];
     let mut applicable = 0;
     for _ in 0..1500 {
         let entries = vec![requests.next()];
-        applicable += u64::from(validation::is_applicable(&entries[0]));
+        applicable += u64::from(validation::check_forwarded(&entries[0]).is_some());
         let payload = Some(raft_message::Payload::Propose(raftpb::Propose { entries }));
         let messages = vec![RaftMessage { term, payload }.encode_to_vec().into()];
         batches.push(PeerBatch { messages, ..Default::default() });

@@ -11,5 +11,6 @@ mod status;
 
 pub(crate) use event::{Event, Installed, MemberChange, ReadWait, Swap};
 pub(crate) use pending::PendingTable;
+pub(crate) use pending::is_id_of;
 pub(crate) use requests::Consensus;
 pub use status::RaftStatus;

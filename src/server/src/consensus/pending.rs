@@ -11,6 +11,16 @@ use detcd_state::apply::Response;
 use std::collections::BTreeMap;
 use tokio::sync::oneshot;
 
+/// The bits of a request's id from here on name the member whose caller waits for it.
+const MEMBER_SHIFT: u32 = 48;
+
+/// Whether `member` may have given a request this id. With another member's id, the request would
+/// respond to a caller there.
+pub(crate) fn is_id_of(member: u64, request_id: u64) -> bool {
+    let low_bits_of_member = member & (u64::MAX >> MEMBER_SHIFT);
+    request_id >> MEMBER_SHIFT == low_bits_of_member
+}
+
 /// The lock around [`Pending`].
 pub struct PendingTable(Mutex<Pending>);
 
@@ -18,7 +28,7 @@ impl PendingTable {
     pub fn new(settings: &Settings, random: u64) -> PendingTable {
         // The high bits are the low 16 of the member's id, so members seldom share a range of ids.
         // The rest is random, so that it differs after each restart.
-        let first_id = (settings.member_id << 48) | (random >> 17) | 1;
+        let first_id = (settings.member_id << MEMBER_SHIFT) | (random >> 17) | 1;
         let Limits { max_pending_requests, max_pending_bytes, .. } = settings.limits;
         PendingTable(Mutex::new(Pending::new(first_id, max_pending_requests, max_pending_bytes)))
     }

@@ -1,5 +1,6 @@
 //! Converts messages of the consensus core to the peer protocol and back.
 
+use crate::consensus::is_id_of;
 use bytes::Bytes;
 use detcd_proto::raftpb as pb;
 use detcd_proto::raftpb::raft_message::Payload as Wire;
@@ -110,11 +111,11 @@ fn encode_payload(payload: Payload) -> Wire {
 /// Decodes a message; `None` if this member does not know its kind, or can't read its proposals.
 pub(crate) fn decode(from: NodeId, to: NodeId, message: Bytes) -> Option<Message> {
     let message = pb::RaftMessage::decode(message).ok()?;
-    let payload = decode_payload(message.payload?)?;
+    let payload = decode_payload(from, message.payload?)?;
     Some(Message { from, to, term: message.term, payload })
 }
 
-fn decode_payload(payload: Wire) -> Option<Payload> {
+fn decode_payload(from: NodeId, payload: Wire) -> Option<Payload> {
     Some(match payload {
         Wire::PreVote(wire) => {
             Payload::PreVote { last_index: wire.last_index, last_term: wire.last_term }
@@ -158,7 +159,9 @@ fn decode_payload(payload: Wire) -> Option<Payload> {
         Wire::HeartbeatResponse(wire) => Payload::HeartbeatResponse { read_seq: wire.read_seq },
         Wire::Propose(wire) => {
             // An entry that no member can apply would stop all of them.
-            if !wire.entries.iter().all(validation::is_applicable) {
+            let is_valid =
+                |data| validation::check_forwarded(data).is_some_and(|id| is_id_of(from, id));
+            if !wire.entries.iter().all(is_valid) {
                 return None;
             }
             Payload::Propose { entries: wire.entries }
@@ -231,10 +234,24 @@ mod tests {
     use detcd_state::apply::request::{self, Op};
     use detcd_state::auth::Identity;
 
+    /// The first id of a request from member 1.
+    const ID: u64 = 1 << 48;
+
     fn is_accepted(op: Op) -> bool {
-        let entries = vec![request::encode(1, &Identity::Anonymous, op)];
+        is_accepted_with_id(ID, op)
+    }
+
+    fn is_accepted_with_id(id: u64, op: Op) -> bool {
+        let entries = vec![request::encode(id, &Identity::Anonymous, op)];
         let message = Message { from: 1, to: 2, term: 1, payload: Payload::Propose { entries } };
         decode(1, 2, encode(message)).is_some()
+    }
+
+    #[test]
+    fn a_forwarded_request_must_not_have_the_id_of_another_member() {
+        let put = Op::Put(PutRequest { key: "k".into(), ..Default::default() });
+        assert!(is_accepted_with_id(ID + 5, put.clone()));
+        assert!(!is_accepted_with_id(2 * ID + 5, put));
     }
 
     #[test]

@@ -22,7 +22,7 @@ use detcd_proto::etcdserverpb::{
     AlarmRequest, AlarmType, AuthRoleGrantPermissionRequest, Compare, DeleteRangeRequest,
     PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
-use detcd_proto::raftpb::{self, ClusterVersion, ConfChange, ConfChangeKind};
+use detcd_proto::raftpb::{ClusterVersion, ConfChange, ConfChangeKind};
 use detcd_proto::{Error, Result};
 use std::collections::BTreeSet;
 
@@ -73,12 +73,13 @@ pub fn validate(op: &Op, max_txn_ops: usize) -> Result<()> {
     }
 }
 
-/// Whether every member can apply a request that another member has forwarded, as the bytes of its
-/// log entry. Limits such as `--max-txn-ops` may differ between members, and only those of the
-/// member that the client has called count.
-pub fn is_applicable(data: &Bytes) -> bool {
-    let Ok(raftpb::Request { op: Some(op), .. }) = request::try_decode(data) else { return false };
-    validate(&op, usize::MAX).is_ok()
+/// Checks a request that another member has forwarded, as the bytes of its log entry. Returns its
+/// id if every member can apply it. Limits such as `--max-txn-ops` may differ between members, and
+/// only those of the member that the client has called count.
+pub fn check_forwarded(data: &Bytes) -> Option<u64> {
+    let request = request::try_decode(data).ok()?;
+    validate(&request.op?, usize::MAX).ok()?;
+    Some(request.id)
 }
 
 /// Checks a range request.
@@ -312,6 +313,7 @@ impl<'a> WriteSet<'a> {
 mod tests {
     use super::*;
     use crate::auth::identity::Identity;
+    use detcd_proto::raftpb;
     use prost::Message;
 
     fn key(text: &str) -> Bytes {
