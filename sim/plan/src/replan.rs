@@ -55,7 +55,7 @@ pub fn replan(
     let outage = outage(diagnosis, timeline);
 
     // A change of members is recorded up to a second late, so the list at the start may be stale.
-    let voters = diagnosis.voters_at(observations, outage.start.midpoint(outage.end));
+    let voters = diagnosis.roster.voters_at(observations, outage.start.midpoint(outage.end));
     let names: Vec<_> = voters.iter().map(|voter| diagnosis.roster.names[*voter].clone()).collect();
     let has_list = !observations.members().is_empty();
     let members = if has_list { voters.len() } else { diagnosis.cluster_size(observations) };
@@ -334,7 +334,7 @@ mod tests {
     use detcd_env::recorder::{Event, RoleName};
     use detcd_timeline::diagnosis::diagnose;
     use detcd_timeline::fold;
-    use detcd_timeline::record::{Loss, Record, Sign, Stoppage, TimedEvent, What};
+    use detcd_timeline::record::{Loss, Obstacle, Record, Stoppage, TimedEvent, What};
     use detcd_timeline::recording::{Incarnation, TimedLine};
     use std::collections::BTreeMap;
 
@@ -446,7 +446,8 @@ mod tests {
         ];
         let diagnosis = Diagnosis { causes, start: START, ..Diagnosis::default() };
 
-        let stall = Stoppage { period: 100 * SECOND..160 * SECOND, sign: Sign::Blocked(vec![]) };
+        let stall =
+            Stoppage { period: 100 * SECOND..160 * SECOND, obstacle: Obstacle::NoQuorum(vec![]) };
         let record = Record { stoppages: vec![stall], end: 200 * SECOND * 1_000, ..record() };
         let outage = outage(&diagnosis, &fold(&record));
         let (chosen, _) = choose_causes(&diagnosis, &outage, &[0, 1, 2]);

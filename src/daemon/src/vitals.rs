@@ -3,7 +3,7 @@
 use detcd_env::flight::Observe;
 use detcd_env::flight::line::{ListedMember, Membership, Vitals, id_text};
 use detcd_env::{Clock, DiskMonitor, Unfinished};
-use detcd_server::Handle;
+use detcd_server::{Calls, Handle};
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -44,16 +44,19 @@ pub(crate) struct ServerObserver(pub(crate) Handle);
 
 impl Observe for ServerObserver {
     fn vitals(&self) -> Vitals {
-        let Handle { status, metrics, internals, .. } = &self.0;
+        let Handle { status, lifecycle, internals, .. } = &self.0;
         let view = status.view();
         let mut vitals = Vitals {
             term: view.term,
             leader: id_text(view.leader),
             disk_full: internals.space.is_disk_full(),
-            given_up: metrics.proposals_failed_total.get()
-                + metrics.read_indexes_failed_total.get(),
             ..Vitals::default()
         };
+
+        let rules = lifecycle.member_state().rules();
+        if rules.calls != Calls::Served {
+            vitals.not_serving = Some(rules.reason.to_string());
+        }
 
         for link in internals.peers.links() {
             vitals.silent_ms.insert(id_text(link.peer), link.silence.as_millis() as u64);

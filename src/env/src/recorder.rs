@@ -113,6 +113,10 @@ pub enum Event {
     SyncStalled { outstanding: Duration },
     /// `count` requests were proposed, on this member or through the leader.
     Proposed { count: usize },
+    /// A client's write has timed out, or its client has left after waiting for half a second.
+    WriteFailed,
+    /// This leader has found that the member `to` would be a better one, and transfers leadership.
+    HandsOver { to: u64, why: String },
     /// A peer has responded to a heartbeat, or to a request for its status.
     RoundTrip { peer: u64, took: Duration },
     /// The stream of messages to a peer broke, or it has been silent for too long.

@@ -215,7 +215,7 @@ impl OpenLane {
 
         let outstanding = whole_micros(outstanding);
         self.stalled = Some(at.saturating_sub(outstanding));
-        Some((Kind::Disk, format!("a sync has been outstanding for {}", length(outstanding))))
+        Some((Kind::Disk, format!("a write has waited {} for its sync", length(outstanding))))
     }
 
     fn end_stall(&mut self, at: Micros) {
@@ -245,11 +245,16 @@ impl Fold<'_> {
     fn handle_event(&mut self, event: &TimedEvent) {
         let at = micros(event.at);
         match (&event.what, event.member) {
-            (What::Fault { number, class, words, members }, _) => {
-                let class = (*class).to_string();
-                let words = words.clone();
-                self.mark(at, None, Kind::Fault, words.clone());
-                let band = Band { from: at, to: at, class, words, members: members.clone() };
+            (What::Fault { number, class, words, evidence, members }, _) => {
+                let band = Band {
+                    from: at,
+                    to: at,
+                    class: (*class).to_string(),
+                    words: words.clone(),
+                    evidence: evidence.clone(),
+                    members: members.clone(),
+                };
+                self.mark(at, None, Kind::Fault, band.text());
                 self.bands.insert(*number, band);
             }
             (What::FaultOver { number }, _) => {
@@ -356,6 +361,7 @@ impl Fold<'_> {
             }
             Event::MembersChanged { index, members, .. } => self.members_changed(*index, members),
             Event::Checkpointed { .. }
+            | Event::HandsOver { .. }
             | Event::Rewritten { .. }
             | Event::PeerLost { .. }
             | Event::PeerGone { .. }
@@ -372,6 +378,7 @@ impl Fold<'_> {
             | Event::FileRepaired { .. }
             | Event::DiskFull { .. } => self.remark(event),
             Event::Proposed { .. }
+            | Event::WriteFailed
             | Event::RoundTrip { .. }
             | Event::Transfer(_)
             | Event::LeaseGranted { .. }
@@ -431,6 +438,9 @@ impl Fold<'_> {
                 Kind::Snapshot,
                 format!("rewrites {} as one", counted(*files as u64, "data file")),
             )),
+            Event::HandsOver { to, why } => {
+                Some((Kind::Election, format!("hands over to {}: {why}", self.name(*to))))
+            }
             Event::PeerLost { peer } => {
                 Some((Kind::Links, format!("loses touch with {}", self.name(*peer))))
             }
@@ -480,6 +490,7 @@ impl Fold<'_> {
             | Event::Installed { .. }
             | Event::SyncStalled { .. }
             | Event::Proposed { .. }
+            | Event::WriteFailed
             | Event::RoundTrip { .. }
             | Event::OwnAlarm { .. }
             | Event::Stopped { .. } => None,
@@ -771,6 +782,7 @@ mod tests {
             number,
             class: "pause",
             words: "pause m1".into(),
+            evidence: None,
             members: vec![1],
         };
         let timeline = fold(&record(vec![

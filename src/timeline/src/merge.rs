@@ -2,8 +2,8 @@
 //! simulated run.
 
 use crate::diagnosis::{Cause, Diagnosis, Kind};
-use crate::periods::{SECOND, length_us};
-use crate::record::{Loss, Record, Sign, Stoppage, TimedEvent, What};
+use crate::periods::{Period, SECOND, length_us};
+use crate::record::{Loss, Obstacle, Record, Stoppage, TimedEvent, What};
 use crate::recording::{Incarnation, Observations, WallMicros};
 use crate::timeline::length;
 use crate::utc::utc;
@@ -15,15 +15,17 @@ use std::time::Duration;
 
 /// Syncs that take longer than this are shown as stalls.
 const SLOW_SYNC: Duration = Duration::from_millis(100);
+/// A member that serves no clients for less than this is only starting or stopping.
+const NOT_SERVING_MIN_US: u64 = 3 * SECOND;
 
 /// Makes a record of the recordings and the faults that were found in them.
 pub fn merge(observations: &Observations, diagnosis: &Diagnosis) -> Record {
     let Diagnosis { ref roster, ref causes, start, end, .. } = *diagnosis;
     let recordings = &observations.recordings;
 
-    let mut merge = Merge { diagnosis, events: Vec::new() };
-    for (number, cause) in causes.iter().enumerate() {
-        merge.fault(number, cause);
+    let mut merge = Merge { diagnosis, events: Vec::new(), fault_count: 0 };
+    for cause in causes {
+        merge.cause(cause);
     }
     let mut recorded = Vec::new();
     for (member, position) in roster.recordings.iter().enumerate() {
@@ -31,6 +33,7 @@ pub fn merge(observations: &Observations, diagnosis: &Diagnosis) -> Record {
         recorded.push(member);
         for incarnation in &recordings[position].incarnations {
             merge.process(member, incarnation);
+            merge.not_serving(member, incarnation);
         }
     }
     merge.seen_by_others();
@@ -43,17 +46,24 @@ pub fn merge(observations: &Observations, diagnosis: &Diagnosis) -> Record {
         ("recorded".to_string(), format!("{} to {}", utc_seconds(start), utc_seconds(end))),
         ("members".to_string(), diagnosis.cluster_size(observations).to_string()),
         ("heartbeat, election".to_string(), timing),
-        ("faults".to_string(), causes.len().to_string()),
+        ("faults".to_string(), merge.fault_count.to_string()),
     ];
-    let given_up: u64 = recordings.iter().map(|recording| recording.calls_given_up()).sum();
-    if given_up > 0 {
-        facts.push(("calls given up".to_string(), given_up.to_string()));
+    let mut counts = Vec::new();
+    for recording in recordings.iter().filter(|recording| recording.failed_writes() > 0) {
+        counts.push(format!("{} at {}", recording.failed_writes(), recording.writer.name));
+    }
+    if !counts.is_empty() {
+        facts.push(("failed writes".to_string(), counts.join(", ").replace(char::is_control, "?")));
     }
 
-    let mut stoppages = diagnosis.stoppages.clone();
+    let mut stoppages = diagnosis.lost_quorums.clone();
     stoppages.extend(alarms(observations));
-    for Stoppage { period, .. } in &mut stoppages {
-        *period = period.start.saturating_sub(start)..period.end.saturating_sub(start);
+    for stoppage in &mut stoppages {
+        stoppage.period = since(start, &stoppage.period);
+    }
+    let mut failed_writes = diagnosis.failed_writes.clone();
+    for failed in &mut failed_writes {
+        failed.period = since(start, &failed.period);
     }
 
     Record {
@@ -63,11 +73,17 @@ pub fn merge(observations: &Observations, diagnosis: &Diagnosis) -> Record {
         ids: roster.ids.clone(),
         events,
         stoppages,
+        failed_writes,
         slow_sync: u64::try_from(SLOW_SYNC.as_nanos()).expect("well below 500 years"),
         end: (end - start) * 1_000,
         wall_us: Some(start),
         ..Record::default()
     }
+}
+
+/// A period of the wall clock, as times since `start`.
+fn since(start: WallMicros, period: &Period) -> Period {
+    period.start.saturating_sub(start)..period.end.saturating_sub(start)
 }
 
 /// The times in which an alarm made the cluster refuse writes. Only its changes are recorded, so
@@ -98,8 +114,7 @@ fn alarms(observations: &Observations) -> Vec<Stoppage> {
 
     let mut stoppages = Vec::new();
     for ((name, _), period) in periods {
-        let sign = Sign::Blocked(vec![format!("the alarm {name} is raised")]);
-        stoppages.push(Stoppage { period, sign });
+        stoppages.push(Stoppage { period, obstacle: Obstacle::Alarm(name.clone()) });
     }
     stoppages
 }
@@ -113,6 +128,7 @@ fn utc_seconds(at: WallMicros) -> String {
 struct Merge<'a> {
     diagnosis: &'a Diagnosis,
     events: Vec<TimedEvent>,
+    fault_count: usize,
 }
 
 impl Merge<'_> {
@@ -139,6 +155,37 @@ impl Merge<'_> {
 
         for line in &incarnation.lines {
             self.line(line.at, member, &line.what);
+        }
+    }
+
+    /// Adds the times in which a process turned its clients away. They are shown like faults, but
+    /// are no causes: a new member does that too, while it gets its data.
+    fn not_serving(&mut self, member: usize, incarnation: &Incarnation) {
+        let mut samples = Vec::new();
+        for line in &incarnation.lines {
+            if let line::What::Summary(summary) = &line.what
+                && let Some(vitals) = &summary.vitals
+            {
+                samples.push((line.at, &vitals.not_serving));
+            }
+        }
+
+        for same in samples.chunk_by(|(_, one), (_, next)| one == next) {
+            let (from, Some(reason)) = same[0] else { continue };
+            let (mut to, _) = same[same.len() - 1];
+            if to - from < NOT_SERVING_MIN_US {
+                continue;
+            }
+
+            // Recordings end at slightly different times.
+            let is_newest = samples.last().is_some_and(|(at, _)| *at == to);
+            if is_newest && to + 2 * SECOND >= self.diagnosis.end {
+                to = self.diagnosis.end;
+            }
+
+            let name = &self.diagnosis.roster.names[member];
+            let words = format!("{name} serves no clients for {}", length(to - from));
+            self.fault(from..to, "not-serving", words, format!("it {reason}"), vec![member]);
         }
     }
 
@@ -170,13 +217,10 @@ impl Merge<'_> {
                 let Some(role) = role_of(role) else { return };
                 Event::RoleChanged { role, term: *term, leader: id_of(leader) }
             }
-            line::What::Summary(summary) => {
-                let index = summary.applied;
-                let revision = summary.revision;
-                let committed = Event::Committed { index: summary.commit, term: 0, checksum: 0 };
-                self.push(at, Some(member), What::Reported(committed));
-                Event::Applied { index, term: 0, revision, state_hash: 0 }
+            line::What::HandOver { to, why } => {
+                Event::HandsOver { to: id_of(to), why: why.clone() }
             }
+            line::What::Summary(summary) => return self.progress(at, member, summary),
             line::What::SlowSync { took_us } => {
                 Event::Persisted { last_index: 0, entries: 0, took: micros(*took_us) }
             }
@@ -220,6 +264,15 @@ impl Merge<'_> {
         self.push(at, Some(member), What::Reported(event));
     }
 
+    /// Adds the commit index and the applied index of a summary.
+    fn progress(&mut self, at: WallMicros, member: usize, summary: &line::Summary) {
+        let line::Summary { commit, applied, revision, .. } = *summary;
+        let committed = Event::Committed { index: commit, term: 0, checksum: 0 };
+        let applied = Event::Applied { index: applied, term: 0, revision, state_hash: 0 };
+        self.push(at, Some(member), What::Reported(committed));
+        self.push(at, Some(member), What::Reported(applied));
+    }
+
     /// Infers the roles of members without a recording. Whenever a recording names a new leader,
     /// each of them that is not down is either that leader or taken to follow it.
     fn seen_by_others(&mut self) {
@@ -248,8 +301,8 @@ impl Merge<'_> {
         }
     }
 
-    /// Adds the start and the end of a fault, and its effect on the member's lane.
-    fn fault(&mut self, number: usize, cause: &Cause) {
+    /// Adds a fault that the diagnosis has found, and its effect on the member's lane.
+    fn cause(&mut self, cause: &Cause) {
         let member = Some(cause.members[0]);
         if cause.kind == Kind::Paused {
             self.push(cause.from, member, What::Paused);
@@ -264,13 +317,25 @@ impl Merge<'_> {
             }
         }
 
-        let words = format!("{}: {}", self.diagnosis.describe(cause), cause.evidence);
-        let members = cause.members.clone();
-        self.push(
-            cause.from,
-            None,
-            What::Fault { number, class: cause.kind.name(), words, members },
-        );
-        self.push(cause.to, None, What::FaultOver { number });
+        let words = self.diagnosis.describe(cause);
+        let Cause { kind, members, from, to, evidence, .. } = cause.clone();
+        self.fault(from..to, kind.name(), words, evidence, members);
+    }
+
+    /// Adds the start and the end of a fault.
+    fn fault(
+        &mut self,
+        period: Period,
+        class: &'static str,
+        words: String,
+        evidence: String,
+        members: Vec<usize>,
+    ) {
+        let number = self.fault_count;
+        self.fault_count += 1;
+
+        let evidence = Some(evidence);
+        self.push(period.start, None, What::Fault { number, class, words, evidence, members });
+        self.push(period.end, None, What::FaultOver { number });
     }
 }

@@ -5,92 +5,176 @@
 //!
 //! - the times without a leader, or with a paused one;
 //! - in a simulation, the writes of its clients;
-//! - in a real cluster, the [`Stoppage`]s that the diagnosis finds in its recordings.
+//! - in a real cluster, the stoppages and the failed writes that the diagnosis has found.
+//!
+//! A member that is down or serves no clients is no outage by itself: its clients use the others.
 
 use crate::periods::{Period, Periods, SECOND, length_us, overlap};
-use crate::record::{CallOutcome, Record, Sign, Stoppage};
+use crate::record::{CallOutcome, Obstacle, Record};
 use crate::timeline::{HANDOVER_MAX, Micros, Outage, Timeline};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 /// A write that takes this long has failed its client, even if it succeeds in the end.
 const HANGING_WRITE: Micros = SECOND;
-/// Calls still time out just after an outage of the cluster. That is no outage of its own.
+/// Writes still time out just after an outage of the cluster. That is no outage of its own.
 const AFTERMATH: Micros = 2 * SECOND;
 /// The most faults that the text of one outage lists.
 const FAULTS_MAX: usize = 3;
 
 /// The outages of a record, sorted by their start. `timeline` is all else that was made of it.
 pub(crate) fn outages(record: &Record, timeline: &Timeline) -> Vec<Outage> {
-    let leaderless = Periods::of(leaderless(timeline));
-    let failed_writes = failed_writes(record, timeline);
-    let mut stoppages = record.stoppages.clone();
-    stoppages.extend(paused_leaders(timeline));
+    let signs = Signs {
+        record,
+        timeline,
+        leaderless: leaderless(timeline),
+        paused_leaders: paused_leaders(timeline),
+        unserved: unserved(record, timeline),
+    };
 
-    let (timeouts, blocks): (Vec<Stoppage>, Vec<Stoppage>) =
-        stoppages.into_iter().partition(|stoppage| matches!(stoppage.sign, Sign::CallsTimeOut(_)));
-    let timed_out = periods(&timeouts);
-    let whole = periods(&blocks).union(&leaderless).union(&failed_writes);
+    // First come the times in which the whole cluster stood still.
+    let mut periods: Vec<Period> = signs.leaderless.iter().chain(signs.unserved.iter()).collect();
+    periods.extend(signs.paused_leaders.iter().map(|(period, _)| period.clone()));
+    periods.extend(record.stoppages.iter().map(|stoppage| stoppage.period.clone()));
+    let standstills = Periods::of(periods);
+    let mut outages: Vec<Outage> =
+        standstills.iter().map(|period| signs.of_cluster(period)).collect();
 
-    let mut outages = Vec::new();
-    for period in whole.iter() {
-        let verb = if timed_out.overlaps(&period) || has_failed_write(record, &period) {
-            "failed"
-        } else if failed_writes.overlaps(&period) {
-            "hung"
-        } else {
-            "could not commit"
-        };
-        let lacks_leader = leaderless.overlaps(&period);
-        outages.push(outage(period, verb, lacks_leader, &blocks, timeline));
-    }
-    for period in timed_out.without(&whole).iter() {
+    // At other times, writes may have failed although the cluster could commit.
+    let failing = Periods::of(record.failed_writes.iter().map(|failed| failed.period.clone()));
+    for period in failing.without(&standstills).iter() {
         if length_us(&period) >= AFTERMATH {
-            outages
-                .push(outage(period, "failed", /* lacks_leader */ false, &timeouts, timeline));
+            outages.push(signs.of_members(period));
         }
     }
+
     outages.sort_by_key(|outage| outage.from);
     outages
 }
 
-fn periods(stoppages: &[Stoppage]) -> Periods {
-    Periods::of(stoppages.iter().map(|stoppage| stoppage.period.clone()))
+/// All that shows the outages of a record. It puts each of them into words.
+struct Signs<'a> {
+    record: &'a Record,
+    timeline: &'a Timeline,
+    leaderless: Periods,
+    /// Each pause of a leader, with its name.
+    paused_leaders: Vec<(Period, &'a str)>,
+    /// When the writes of simulated clients hung or failed, and none succeeded.
+    unserved: Periods,
 }
 
-fn leaderless(timeline: &Timeline) -> Vec<Period> {
+impl Signs<'_> {
+    /// Describes a time in which the cluster stood still, as far as it could be seen.
+    fn of_cluster(&self, period: Period) -> Outage {
+        let mut minority: BTreeSet<usize> = BTreeSet::new();
+        let mut reasons = Vec::new();
+        let mut is_slow = false;
+        for stoppage in self.record.stoppages.iter().filter(|one| overlap(&one.period, &period)) {
+            match &stoppage.obstacle {
+                Obstacle::NoQuorum(faults) => reasons.extend(faults.clone()),
+                Obstacle::SlowQuorum(faults) => {
+                    reasons.extend(faults.clone());
+                    is_slow = true;
+                }
+                Obstacle::NoMajorityInSight(members) => minority.extend(members),
+                Obstacle::Alarm(name) => reasons.push(format!("the alarm {name} is raised")),
+            }
+        }
+
+        let verb = match (self.has_failed_write(&period), is_slow) {
+            (true, true) => "hung or failed",
+            (true, false) => "failed",
+            (false, _) if is_slow || self.unserved.overlaps(&period) => "hung",
+            (false, _) => "could not commit",
+        };
+
+        let is_partial = !minority.is_empty();
+        let (what, why) = if is_partial {
+            let names = self.names(minority);
+            let why = format!(", because {names} reached no majority; the others may have had one");
+            (format!("writes to {names} {verb}"), why)
+        } else {
+            (format!("writes {verb}"), self.why(&period, reasons))
+        };
+        Outage { from: period.start, to: period.end, what, why, is_partial }
+    }
+
+    /// Describes a time in which members saw writes fail, although the cluster could commit.
+    fn of_members(&self, period: Period) -> Outage {
+        let failed = self.record.failed_writes.iter().filter(|one| overlap(&one.period, &period));
+        let names = self.names(failed.map(|failed| failed.member).collect());
+        let what = format!("some writes to {names} timed out");
+        let why = concurrent_faults(&period, self.timeline);
+        Outage { from: period.start, to: period.end, what, why, is_partial: false }
+    }
+
+    /// Explains a standstill by the `reasons` of its stoppages, or else by its leader.
+    fn why(&self, period: &Period, mut reasons: Vec<String>) -> String {
+        if reasons.is_empty() {
+            let pauses = self.paused_leaders.iter().filter(|(pause, _)| overlap(pause, period));
+            reasons.extend(pauses.map(|(_, name)| format!("the leader {name} is paused")));
+        }
+
+        // Say each reason once.
+        let mut known = BTreeSet::new();
+        reasons.retain(|reason| known.insert(reason.clone()));
+
+        if !reasons.is_empty() {
+            format!(", because {}", reasons.join(", and "))
+        } else if self.leaderless.overlaps(period) {
+            format!(", because there was no leader{}", concurrent_faults(period, self.timeline))
+        } else {
+            concurrent_faults(period, self.timeline)
+        }
+    }
+
+    /// Whether a write that was under way in this period is known to have ended with an error.
+    fn has_failed_write(&self, period: &Period) -> bool {
+        let Record { calls, failed_writes, .. } = self.record;
+        let has_failed_call = calls.iter().any(|call| {
+            let is_error = matches!(call.outcome, CallOutcome::Failed | CallOutcome::Unknown);
+            let is_within =
+                call.called / 1_000 < period.end && call.returned / 1_000 >= period.start;
+            call.is_write && is_error && is_within
+        });
+        has_failed_call || failed_writes.iter().any(|failed| overlap(&failed.period, period))
+    }
+
+    fn names(&self, members: BTreeSet<usize>) -> String {
+        let names: Vec<&str> = members.iter().map(|member| &*self.record.names[*member]).collect();
+        names.join(", ")
+    }
+}
+
+fn leaderless(timeline: &Timeline) -> Periods {
     // Recordings that begin and end within an outage show no election at all.
     if let [only] = &timeline.leaderships[..]
         && only.member.is_none()
     {
-        return Vec::from_iter(Some(only.from..only.to));
+        return Periods::one(&(only.from..only.to));
     }
-    timeline.leaderless(HANDOVER_MAX).into_iter().map(|(from, to)| from..to).collect()
+    Periods::of(timeline.leaderless(HANDOVER_MAX).into_iter().map(|(from, to)| from..to))
 }
 
 /// A paused leader keeps its role until the others replace it.
-fn paused_leaders(timeline: &Timeline) -> Vec<Stoppage> {
-    let mut stoppages = Vec::new();
+fn paused_leaders(timeline: &Timeline) -> Vec<(Period, &str)> {
+    let mut pauses = Vec::new();
     for leadership in &timeline.leaderships {
         let Some(member) = leadership.member else { continue };
         let lane = &timeline.members[member];
         for &(from, to) in &lane.pauses {
             let period = from.max(leadership.from)..to.min(leadership.to);
             if length_us(&period) >= HANDOVER_MAX {
-                let sign = Sign::Blocked(vec![format!("the leader {} is paused", lane.name)]);
-                stoppages.push(Stoppage { period, sign });
+                pauses.push((period, lane.name.as_str()));
             }
         }
     }
-    stoppages
+    pauses
 }
 
 /// The times after the first election in which writes hung or failed, and none succeeded.
-fn failed_writes(record: &Record, timeline: &Timeline) -> Periods {
-    let first_leadership = timeline.leaderships.iter().find(|period| period.member.is_some());
-    let first_election = first_leadership.map_or(0, |leadership| leadership.from);
-
-    let mut successes = vec![first_election, Micros::MAX];
+fn unserved(record: &Record, timeline: &Timeline) -> Periods {
+    let mut successes = Vec::new();
     let mut failures = Vec::new();
     for call in record.calls.iter().filter(|call| call.is_write) {
         let period = call.called / 1_000..call.returned / 1_000;
@@ -104,76 +188,26 @@ fn failed_writes(record: &Record, timeline: &Timeline) -> Periods {
             CallOutcome::Refused => false,
         };
         if has_failed {
+            // A call that fails at once must not be an empty period, which would be dropped.
             failures.push(period.start..period.end.max(period.start + 1));
         }
     }
-    successes.sort_unstable();
     let failures = Periods::of(failures);
 
-    // Between two successes, an outage lasts from the first failing write to the last.
+    // The successes divide the time from the first election to the last failure into gaps.
+    let first_leadership = timeline.leaderships.iter().find(|period| period.member.is_some());
+    let mut borders = successes;
+    borders.push(first_leadership.map_or(0, |leadership| leadership.from));
+    borders.extend(failures.span().map(|span| span.end));
+    borders.sort_unstable();
+
+    // Within a gap, an outage lasts from the first failing write to the last.
     let mut periods = Vec::new();
-    for pair in successes.windows(2) {
-        let failing = Periods::one(&(pair[0]..pair[1])).intersection(&failures);
-        periods.extend(failing.bridged(Micros::MAX).iter());
+    for gap in borders.windows(2) {
+        periods.extend(Periods::one(&(gap[0]..gap[1])).intersection(&failures).span());
     }
     periods.retain(|period| length_us(period) >= HANGING_WRITE);
     Periods::of(periods)
-}
-
-/// Whether a write that was under way in this period has ended with an error.
-fn has_failed_write(record: &Record, period: &Period) -> bool {
-    record.calls.iter().any(|call| {
-        let is_error = matches!(call.outcome, CallOutcome::Failed | CallOutcome::Unknown);
-        let is_within = call.called / 1_000 < period.end && call.returned / 1_000 >= period.start;
-        call.is_write && is_error && is_within
-    })
-}
-
-/// Puts the signs of one outage into words.
-fn outage(
-    period: Period,
-    verb: &str,
-    lacks_leader: bool,
-    stoppages: &[Stoppage],
-    timeline: &Timeline,
-) -> Outage {
-    let mut reasons: Vec<&str> = Vec::new();
-    let mut places: BTreeSet<usize> = BTreeSet::new();
-    let mut is_partial = false;
-    for stoppage in stoppages.iter().filter(|stoppage| overlap(&stoppage.period, &period)) {
-        match &stoppage.sign {
-            Sign::Blocked(clauses) => reasons.extend(clauses.iter().map(String::as_str)),
-            Sign::NoMajorityInSight(members) => {
-                places.extend(members);
-                is_partial = true;
-            }
-            Sign::CallsTimeOut(member) => places.extend([member]),
-        }
-    }
-
-    // Say each reason once. A paused leader may also be among the members that a quorum lacks.
-    let mut known: BTreeSet<&str> =
-        reasons.iter().filter_map(|reason| reason.strip_prefix("the leader ")).collect();
-    reasons.retain(|reason| known.insert(*reason));
-
-    let names: Vec<&str> = places.iter().map(|member| &*timeline.members[*member].name).collect();
-    let names = names.join(", ");
-    let what = if names.is_empty() {
-        format!("writes {verb}")
-    } else {
-        format!("writes to {names} {verb}")
-    };
-
-    let why = if is_partial {
-        format!(", because {names} reached no majority; the others may have had one")
-    } else if !reasons.is_empty() {
-        format!(", because {}", reasons.join(", and "))
-    } else if lacks_leader {
-        format!(", because there was no leader{}", concurrent_faults(&period, timeline))
-    } else {
-        concurrent_faults(&period, timeline)
-    };
-    Outage { from: period.start, to: period.end, what, why, is_partial }
 }
 
 /// Lists the faults that overlap a period the most. That does not prove them to be its cause.
@@ -182,11 +216,7 @@ fn concurrent_faults(period: &Period, timeline: &Timeline) -> String {
     faults.retain(|fault| overlap(&(fault.from..fault.to), period));
     faults.sort_by_key(|fault| Reverse(fault.to.min(period.end) - fault.from.max(period.start)));
 
-    let mut titles = Vec::new();
-    for fault in faults.iter().take(FAULTS_MAX) {
-        // The evidence for a real fault follows its title after a colon.
-        titles.push(fault.words.split_once(": ").map_or(&*fault.words, |(title, _)| title));
-    }
+    let titles: Vec<&str> = faults.iter().take(FAULTS_MAX).map(|fault| &*fault.words).collect();
     if titles.is_empty() { String::new() } else { format!("; meanwhile: {}", titles.join("; ")) }
 }
 

@@ -92,6 +92,7 @@ function tooltipAt(px, py) {
     const y = lanes.faults + fault.row * FAULT;
     if (py >= y && py < y + FAULT && near(fault.from, fault.to)) {
       lines.push(`${fault.words}\nfrom ${moment(fault.from)} for ${length(fault.to - fault.from)}`);
+      if (fault.evidence) lines.push(fault.evidence);
     }
   }
 

@@ -70,6 +70,11 @@ impl Periods {
         Periods::one(period).without(self).0.is_empty()
     }
 
+    /// From the start of the first period to the end of the last.
+    pub(crate) fn span(&self) -> Option<Period> {
+        Some(self.0.first()?.start..self.0.last()?.end)
+    }
+
     pub(crate) fn total_us(&self) -> u64 {
         self.iter().map(|period| length_us(&period)).sum()
     }

@@ -39,8 +39,15 @@ pub enum What {
     Paused,
     /// It runs again.
     Resumed,
-    /// A fault begins. `members` are its targets; an empty list means all members.
-    Fault { number: usize, class: &'static str, words: String, members: Vec<usize> },
+    /// A fault begins. `members` are its targets; an empty list means all members. In a real
+    /// cluster, `evidence` says how it has shown.
+    Fault {
+        number: usize,
+        class: &'static str,
+        words: String,
+        evidence: Option<String>,
+        members: Vec<usize>,
+    },
     /// The fault with this `number` ends.
     FaultOver { number: usize },
     /// All faults end here.
@@ -121,24 +128,37 @@ pub struct Watch {
     pub words: String,
 }
 
-/// One sign of an outage. The signs of one outage overlap.
+/// A time in which a real cluster could not commit writes, or not in time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stoppage {
     /// In microseconds: wall times in a diagnosis, and times since the start in a record.
     pub period: Range<u64>,
-    /// What was seen.
-    pub sign: Sign,
+    /// What was in the way.
+    pub obstacle: Obstacle,
 }
 
-/// How a [`Stoppage`] shows. Members are positions in the list of names.
+/// The reason for a [`Stoppage`]. Each text is a clause, such as `m1 is down`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Sign {
-    /// No write could commit, for these reasons. Each is a clause, such as `m1 is down`.
-    Blocked(Vec<String>),
-    /// These members reached no majority. Nothing is known of the others, which may have been one.
+pub enum Obstacle {
+    /// These faults left no quorum.
+    NoQuorum(Vec<String>),
+    /// These faults left no quorum without a disk whose syncs take seconds. Some writes succeed.
+    SlowQuorum(Vec<String>),
+    /// These members, as positions in the list of names, reached no majority. Nothing is known of
+    /// the others, which may have been one.
     NoMajorityInSight(Vec<usize>),
-    /// Most of the calls to this member timed out.
-    CallsTimeOut(usize),
+    /// The alarm with this name was raised.
+    Alarm(String),
+}
+
+/// A time in which a member of a real cluster has seen writes of its clients fail again and again.
+/// Others may have succeeded in between.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FailedWrites {
+    /// As in a [`Stoppage`].
+    pub period: Range<u64>,
+    /// A position in the list of names.
+    pub member: usize,
 }
 
 /// A guarantee that was broken. Only the simulator checks guarantees.
@@ -170,8 +190,10 @@ pub struct Record {
     pub events: Vec<TimedEvent>,
     /// The calls of all clients.
     pub calls: Vec<Call>,
-    /// For a real cluster, whose calls are not recorded: the signs that writes have stopped.
+    /// For a real cluster, whose calls are not recorded: when it could not commit.
     pub stoppages: Vec<Stoppage>,
+    /// For a real cluster: when writes failed.
+    pub failed_writes: Vec<FailedWrites>,
     /// The streams of all watchers.
     pub watches: Vec<Watch>,
     /// The first violation.

@@ -11,6 +11,9 @@ const REPEATS_MAX: usize = 3;
 const NAME_COLUMNS: usize = 6;
 /// The width at which a `name: text` line of the heading wraps.
 const FACT_COLUMNS: usize = 100;
+/// What the outages of a real cluster leave out.
+const UNCOUNTED: &str = "(a write that no member took is not counted, as at one that is down or \
+                         serves no clients)";
 
 /// Formats a timeline as text: its facts, its events in order, the periods without a leader, the
 /// outages, the outcomes of calls, and any broken guarantee.
@@ -134,7 +137,8 @@ fn causes(out: &mut String, timeline: &Timeline) {
     for fault in &timeline.faults {
         let state = if fault.to >= timeline.end { "STILL OPEN" } else { "over" };
         let since = moment(timeline, fault.from);
-        line(out, format_args!("fault from {since}, {state}: {}", fault.words));
+        let text = fault.text().replace(char::is_control, " ");
+        line(out, format_args!("fault from {since}, {state}: {text}"));
     }
 }
 
@@ -163,7 +167,7 @@ fn leaders(out: &mut String, timeline: &Timeline) {
 /// Adds the times in which writes failed or could not commit, each with its reason.
 fn outages(out: &mut String, timeline: &Timeline) {
     if timeline.outages.is_empty() {
-        return line(out, format_args!("no outage was seen"));
+        line(out, format_args!("no outage was seen"));
     }
 
     for Outage { from, to, what, why, .. } in &timeline.outages {
@@ -172,6 +176,11 @@ fn outages(out: &mut String, timeline: &Timeline) {
         let until = if *to >= timeline.end { "the end".into() } else { moment(timeline, *to) };
         let text = format!("outage of {lasted}: {what} from {since} to {until}{why}");
         line(out, format_args!("{}", text.replace(char::is_control, " ")));
+    }
+
+    let is_real = timeline.wall_us.is_some();
+    if is_real && !timeline.faults.is_empty() {
+        line(out, format_args!("{UNCOUNTED}"));
     }
 }
 
@@ -282,7 +291,8 @@ mod tests {
     fn a_simulated_story_begins_at_the_first_fault() {
         let mut record = record();
         let words = "pause m0".to_string();
-        let what = What::Fault { number: 0, class: "pause", words, members: vec![0] };
+        let what =
+            What::Fault { number: 0, class: "pause", words, evidence: None, members: vec![0] };
         record.events.insert(3, TimedEvent { at: 4 * SECOND, member: None, what });
 
         let simulated = story(&fold(&record));
@@ -312,7 +322,7 @@ mod tests {
         let text = story(&fold(&record));
 
         assert!(text.contains("a sync took 2.00 s"), "{text}");
-        assert!(!text.contains("outstanding") && !text.contains("membership"), "{text}");
+        assert!(!text.contains("has waited") && !text.contains("membership"), "{text}");
     }
 
     #[test]

@@ -95,7 +95,7 @@ pub struct Outage {
     pub from: Micros,
     /// Its end.
     pub to: Micros,
-    /// What was seen, such as `writes failed` or `writes to m3 failed`.
+    /// What was seen, such as `writes failed` or `some writes to m3 timed out`.
     pub(crate) what: String,
     /// The rest of that sentence, such as `, because there was no leader`. It may be empty.
     pub(crate) why: String,
@@ -110,7 +110,18 @@ pub(crate) struct Band {
     pub(crate) to: Micros,
     pub(crate) class: String,
     pub(crate) words: String,
+    pub(crate) evidence: Option<String>,
     pub(crate) members: Vec<usize>,
+}
+
+impl Band {
+    /// Its words, followed by its evidence.
+    pub(crate) fn text(&self) -> String {
+        match &self.evidence {
+            Some(evidence) => format!("{}: {evidence}", self.words),
+            None => self.words.clone(),
+        }
+    }
 }
 
 /// One call of a client.

@@ -6,6 +6,7 @@ use crate::support::client::{leader, put, status, wait_writable};
 use crate::support::disks::start_on_faulty_disks;
 use crate::support::members::{move_leader, wait_logged};
 use crate::support::timeouts::TIMEOUT;
+use crate::support::tools::output_of;
 use futures::future::join_all;
 use std::time::Duration;
 
@@ -56,6 +57,10 @@ async fn a_leader_whose_disk_alone_hangs_gives_up_its_office() {
 
     disks[0].heal();
     assert!(write_at_all(&urls).await);
+
+    let story = output_of("detcdctl", &["--endpoints", &urls[0], "timeline"]);
+    let handover = story.lines().find(|line| line.contains("hands over to m"));
+    assert!(handover.is_some_and(|line| line.contains("log of this member is stalled")), "{story}");
 }
 
 #[tokio::test]

@@ -41,6 +41,7 @@ pub fn record(
         events,
         calls,
         stoppages: Vec::new(),
+        failed_writes: Vec::new(),
         watches: event_log.history.streams.iter().map(watch).collect(),
         broken: violation.map(|violation| Broken {
             guarantee: format!("{:?}", violation.guarantee),

@@ -146,7 +146,7 @@ impl SharedEventLog {
     /// Passes an event of `member` on to the timeline, the trace and the checkers.
     fn record(&self, member: usize, event: &Event) {
         let at = self.now();
-        if !matches!(event, Event::Proposed { .. } | Event::RoundTrip { .. }) {
+        if !matches!(event, Event::Proposed { .. } | Event::WriteFailed | Event::RoundTrip { .. }) {
             self.keep(Some(member), || What::Reported(event.clone()));
         }
 
@@ -206,6 +206,8 @@ impl SharedEventLog {
             }
             // These events are only for the timeline of a real cluster.
             Event::Proposed { .. }
+            | Event::WriteFailed
+            | Event::HandsOver { .. }
             | Event::RoundTrip { .. }
             | Event::PeerLost { .. }
             | Event::PeerBack { .. }

@@ -72,7 +72,11 @@ pub(super) fn moment(event: &Event) -> Option<Moment> {
         Event::Alarm { .. } | Event::OwnAlarm { .. } => Moment::AlarmChanged,
         Event::DiskFull { .. } => Moment::DiskFull,
         Event::Stopped { .. } => Moment::Stopped,
-        Event::RoleChanged { .. } | Event::Proposed { .. } | Event::RoundTrip { .. } => {
+        Event::RoleChanged { .. }
+        | Event::HandsOver { .. }
+        | Event::Proposed { .. }
+        | Event::WriteFailed
+        | Event::RoundTrip { .. } => {
             return None;
         }
     })

@@ -163,7 +163,13 @@ fn announce(cluster: &Cluster, number: usize, fault: &Fault) {
     // The target is resolved here only for the timeline. The fault resolves it again.
     let members = describe::aimed_at(fault, |target| cluster.resolve(target));
     let words = describe::describe(fault, &members);
-    cluster.event_log().keep(None, || What::Fault { number, class, words, members });
+    cluster.event_log().keep(None, || What::Fault {
+        number,
+        class,
+        words,
+        evidence: None,
+        members,
+    });
 
     let at = cluster.event_log().now();
     let mut event_log = cluster.event_log().lock();

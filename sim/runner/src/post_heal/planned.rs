@@ -32,7 +32,13 @@ pub(crate) async fn labelled<T>(
     let words = format!("check {name}: {action}");
     let began = event_log.now();
     event_log.line(format_args!("{words}"));
-    event_log.keep(None, || What::Fault { number: BAND, class: "check", words, members: vec![] });
+    event_log.keep(None, || What::Fault {
+        number: BAND,
+        class: "check",
+        words,
+        evidence: None,
+        members: vec![],
+    });
 
     let result = work.await;
 

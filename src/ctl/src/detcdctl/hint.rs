@@ -14,7 +14,8 @@ use clap::Command;
 use detcd_client::{Client, Config, Connector, DialError, StatusPage};
 use detcd_proto::etcdserverpb::StatusRequest;
 use futures::future::{join, join_all};
-use std::time::Duration;
+use std::time::{Duration, Instant};
+use tokio::time::timeout;
 
 /// The timeout for probing the endpoints after an error. A shorter command timeout replaces it.
 const EXAMINATION_MAX: Duration = Duration::from_secs(1);
@@ -25,8 +26,11 @@ const SEE_DOCTOR: &str = "See `detcdctl doctor`.";
 const DOCTOR: &str = "`detcdctl doctor` examines the cluster. Then run the command again.";
 const SERVES_WITH_FAULTS: &str =
     "It responds, but its cluster has a fault. A write that timed out may still be applied.";
-const SERVES: &str = "It responds now. Try again, with a longer --command-timeout, or see \
-                      `detcdctl doctor`. A write that timed out may have been applied.";
+const SERVES: &str = "It responds now. Try again, with a longer --command-timeout. A write that \
+                      timed out may have been applied.";
+const SLUGGISH: &str = "It accepts connections, but does not respond in time. It may be paused or \
+                        overloaded, or its link may be too slow for the load. Name all members \
+                        with --endpoints.";
 
 /// Prints etcdctl's error line, and the hint below it. `config` is `None` if the command has failed
 /// before it read its options.
@@ -93,7 +97,7 @@ async fn with_faults(hints: impl Future<Output = Vec<(&str, String)>>, config: &
         diagnosis.open().map(|cause| cause.title(&diagnosis.roster)).collect();
     for (_, hint) in &mut hints {
         if let Some(outage) = &outage
-            && (diagnosis.lacks_quorum() || hint == SERVES)
+            && (diagnosis.quorum_obstacle().is_some() || hint == SERVES)
         {
             hint.clone_from(outage);
         } else if hint == SERVES && !faults.is_empty() {
@@ -105,7 +109,7 @@ async fn with_faults(hints: impl Future<Output = Vec<(&str, String)>>, config: &
     if !faults.is_empty() {
         text += &format!(" Faults: {}.", faults.join("; "));
     }
-    if (outage.is_some() || !faults.is_empty()) && !text.contains(SEE_DOCTOR) {
+    if !text.contains("detcdctl doctor") {
         text += &format!(" {SEE_DOCTOR}");
     }
     text
@@ -131,16 +135,22 @@ pub(crate) async fn examine(address: &str, config: &Config) -> String {
         return ConnectFailure::UnknownHost.remedy().to_string();
     };
     let limit = config.command_timeout.min(EXAMINATION_MAX);
-    let found = tokio::time::timeout(limit, identify(&connector, config)).await;
-    found.unwrap_or_else(|_| ConnectFailure::Silence.remedy().to_string())
+    let started_at = Instant::now();
+    match timeout(limit, connector.socket()).await {
+        Ok(Ok(_)) => {}
+        Ok(Err(error)) => {
+            return ConnectFailure::of_dial_error(&DialError::from(&error)).remedy().to_string();
+        }
+        Err(_) => return ConnectFailure::Silence.remedy().to_string(),
+    }
+
+    let time_left = limit.saturating_sub(started_at.elapsed());
+    let found = timeout(time_left, identify(&connector, config)).await;
+    found.unwrap_or_else(|_| SLUGGISH.to_string())
 }
 
 /// Finds out from its HTTP pages what listens at an endpoint, and returns the matching hint.
 async fn identify(connector: &Connector, config: &Config) -> String {
-    if let Err(error) = connector.socket().await {
-        return ConnectFailure::of_dial_error(&DialError::from(&error)).remedy().to_string();
-    }
-
     // detcd has a status page. For etcd, only the metrics show whether there is a leader.
     let metrics = Metrics::read(connector).await.ok();
     let has_leader = metrics.and_then(|metrics| metrics.value("etcd_server_has_leader"));
@@ -180,9 +190,9 @@ async fn identify_wrong_port(connector: &Connector, config: &Config) -> &'static
 /// The hint that follows from a status page; `None` if the member serves, and has a quorum.
 fn status_page_hint(page: &StatusPage) -> Option<String> {
     let StatusPage { connected_voters, voters, reason, .. } = page;
-    let contact = format!("{connected_voters} of {voters} voting members in contact. {SEE_DOCTOR}");
+    let contact = format!("{connected_voters} of {voters} voting members in contact.");
     if page.refusal().is_some() {
-        Some(format!("It {reason}. Name other members with --endpoints, or see `detcdctl doctor`."))
+        Some(format!("It {reason}. Name other members with --endpoints."))
     } else if u64::from_str_radix(&page.leader, 16) == Ok(0) {
         Some(format!("No leader, and {contact}"))
     } else if *connected_voters <= voters / 2 {

@@ -6,6 +6,7 @@ use harness::certificates::Certificates;
 use harness::{Cluster, Output, Run, eventually, faults, free_ports, http, retry, scratch_dir};
 use std::fs;
 use std::io::{BufRead, BufReader};
+use std::net::TcpListener;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
@@ -50,6 +51,7 @@ fn every_tool_names_two_stalled_disks_and_no_liveness_probe_fails() {
     assert!(!hints.contains("repair the network"), "{hints}");
     let doctor = says(&urls[2], "doctor", &[disks[0], disks[1], "BROKEN   No quorum: 1 of 3"]);
     assert_eq!(doctor.status.code(), Some(1));
+    says(&urls[2], "timeline", &["failed writes: "]);
     says(&urls[2], "top", &disks);
     says(&urls[2], "timeline", &["STILL OPEN: the disk of m0", "the clock of m2 differs"]);
 
@@ -107,6 +109,14 @@ fn a_partition_is_fetched_and_saved_without_a_quorum_a_login_or_any_data() {
 
     let saved = fs::read_to_string(file).unwrap();
     assert!(!saved.contains("private") && !saved.contains("root"), "{saved}");
+
+    let hint = says(&url, "put a b --dial-timeout=1s", &["Hint: "]).stderr;
+    assert_eq!(hint.matches("detcdctl doctor").count(), 1, "{hint}");
+
+    // After ten seconds, the reads by which members catch up have timed out. They are no writes.
+    let story = says(&url, "timeline", &["STILL OPEN: m0 serves no clients for 1"]).stdout;
+    assert!(!http::get(&url, "/metrics").body.contains("read_indexes_failed_total 0"));
+    assert!(!story.contains("failed writes"), "{story}");
 }
 
 #[test]
@@ -145,6 +155,14 @@ fn a_peer_certificate_from_another_ca_is_named_with_its_error() {
     let texts = ["Connections are rejected between m2 and each of m0, m1", "certificate"];
     let found = says(&cluster.endpoints()[0], &line, &texts).stdout;
     assert!(found.contains("UnknownIssuer") || found.contains("unknown certificate"), "{found}");
+}
+
+#[test]
+fn the_hint_tells_a_member_that_accepts_connections_from_one_that_is_out_of_reach() {
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = silent.local_addr().unwrap().to_string();
+    let line = "put a b --dial-timeout=1s --command-timeout=1s";
+    says(&address, line, &["It accepts connections, but does not respond in time."]);
 }
 
 #[test]

@@ -45,6 +45,11 @@ pub enum What {
         term: u64,
         leader: String,
     },
+    /// This leader transfers leadership, because it is less fit than the member `to`.
+    HandOver {
+        to: String,
+        why: String,
+    },
     /// A new term or vote is durable.
     Vote {
         term: u64,
@@ -191,9 +196,10 @@ pub struct Vitals {
     /// Whether its disk is too full for the log.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub disk_full: bool,
-    /// How many writes and linearizable reads have timed out since its start. A write also counts
-    /// if its client stopped waiting.
-    pub given_up: u64,
+    /// If it serves no clients, the reason, such as `waits to catch up with a leader`. Missing up
+    /// to detcd 0.5.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub not_serving: Option<String>,
 }
 
 /// The oldest operation that the disk has not finished.
@@ -210,6 +216,10 @@ pub struct DiskWait {
 pub struct Summary {
     /// Requests that this member has proposed, itself or through the leader.
     pub proposals: u64,
+    /// Writes of its clients that have timed out, at the member or at the client. Missing up to
+    /// detcd 0.5.
+    #[serde(default)]
+    pub failed_writes: u64,
     /// The commit index at the end of this second.
     pub commit: u64,
     /// The applied index at the end of this second.

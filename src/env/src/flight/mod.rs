@@ -421,6 +421,7 @@ impl Recorder for FlightRecorder {
         // Frequent events only count towards the next summary. Rare ones get a line of their own.
         match event {
             Event::Proposed { count } => counts.summary.proposals += *count as u64,
+            Event::WriteFailed => counts.summary.failed_writes += 1,
             Event::RoundTrip { peer, took } => {
                 let took_us = micros(*took);
                 let totals = counts.round_trips.entry(*peer).or_default();
@@ -478,6 +479,7 @@ fn to_line(event: &Event) -> Option<What> {
         Event::RoleChanged { role, term, leader } => {
             What::Role { role: role_text(*role).to_string(), term: *term, leader: id_text(*leader) }
         }
+        Event::HandsOver { to, why } => What::HandOver { to: id_text(*to), why: why.clone() },
         Event::PeerLost { peer } => What::PeerLost { peer: id_text(*peer) },
         Event::PeerGone { peer } => What::PeerGone { peer: id_text(*peer) },
         Event::PeerBack { peer } => What::PeerBack { peer: id_text(*peer) },
@@ -496,6 +498,7 @@ fn to_line(event: &Event) -> Option<What> {
         Event::FileRepaired { file } => What::Repaired { file: id_text(*file) },
         Event::Stopped { reason } => What::Stop { reason: reason.clone() },
         Event::Proposed { .. }
+        | Event::WriteFailed
         | Event::RoundTrip { .. }
         | Event::Committed { .. }
         | Event::Applied { .. }

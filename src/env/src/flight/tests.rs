@@ -82,10 +82,11 @@ async fn roles_are_written_at_once_and_counts_once_a_second() {
                 recorder.record(&Event::RoundTrip { peer: 10, took });
             }
             recorder.record(&Event::Proposed { count: 5 });
+            recorder.record(&Event::WriteFailed);
             setup.tick().await;
             let summary = setup.written(|what| matches!(what, What::Summary(_))).await;
             let What::Summary(summary) = summary else { unreachable!() };
-            assert_eq!((summary.proposals, summary.syncs), (5, 3));
+            assert_eq!((summary.proposals, summary.failed_writes, summary.syncs), (5, 1, 3));
             assert_eq!((summary.sync_mean_us, summary.sync_max_us), (85_333, 250_000));
             assert_eq!(summary.round_trips["a"].count, 3);
             let slow = setup.written(|what| matches!(what, What::SlowSync { .. })).await;

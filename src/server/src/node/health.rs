@@ -203,6 +203,8 @@ impl HealthMonitor {
         }
 
         tracing::warn!(to = self.handles.state.named(target), "transferring leadership: {reason}");
+        let event = recorder::Event::HandsOver { to: target, why: reason.to_string() };
+        self.handles.context.recorder.record(&event);
 
         core.transfer_leader(target).expect("this member leads, and the target is a voter");
         self.last_transfer = Some(Transfer { target, began_at: now, has_caught_up: false });

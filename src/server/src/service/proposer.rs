@@ -8,10 +8,9 @@ use crate::admission::Turn;
 use crate::consensus::{Consensus, Event, PendingTable, RaftStatus};
 use crate::context::Context;
 use crate::lifecycle::Lifecycle;
-use crate::metrics::Metrics;
 use crate::space::Space;
-use detcd_env::Mono;
 use detcd_env::steps::preemption_point;
+use detcd_env::{Mono, recorder};
 use detcd_proto::raftpb::ClusterVersion;
 use detcd_proto::{Error, Result, etcdserverpb as api, raftpb};
 use detcd_state::apply::request::Op;
@@ -19,6 +18,7 @@ use detcd_state::apply::{Response, StateMachine, operations, request, validation
 use detcd_state::auth::Identity;
 use prost::Message;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// Puts requests into the log.
@@ -35,17 +35,27 @@ pub struct Proposer {
     pub(crate) feature_versions: FeatureVersions,
 }
 
+/// A client that leaves sooner than this is impatient. That says nothing about the cluster.
+const FAILED_WRITE_MIN: Duration = Duration::from_millis(500);
+
 /// Counts a proposal as failed when it is dropped before the proposal is settled. So, as in etcd,
 /// a proposal also counts as failed if its caller disconnects.
 struct FailureCounter<'a> {
-    metrics: &'a Metrics,
+    context: &'a Context,
+    started_at: Mono,
+    is_of_client: bool,
     is_settled: bool,
 }
 
 impl Drop for FailureCounter<'_> {
     fn drop(&mut self) {
-        if !self.is_settled {
-            self.metrics.proposals_failed_total.inc();
+        if self.is_settled {
+            return;
+        }
+
+        self.context.metrics.proposals_failed_total.inc();
+        if self.is_of_client && self.context.clock.now() - self.started_at >= FAILED_WRITE_MIN {
+            self.context.recorder.record(&recorder::Event::WriteFailed);
         }
     }
 }
@@ -105,7 +115,7 @@ impl Proposer {
     async fn submit(&self, who: &Identity, op: Op, turn: Option<Turn>) -> Result<Response> {
         let kind = operations::of(&op).name;
         let started_at = self.context.clock.now();
-        let response = self.send_and_await_apply(who, op, turn).await;
+        let response = self.send_and_await_apply(who, op, turn, started_at).await;
 
         // As in etcd, a request that apply refuses is a success here.
         use Error::{NoLeader, RequestTooLarge, Stopped, Timeout, TooManyRequests};
@@ -123,6 +133,7 @@ impl Proposer {
         who: &Identity,
         op: Op,
         turn: Option<Turn>,
+        started_at: Mono,
     ) -> Result<Response> {
         self.lifecycle.check_running()?;
         let feature_version = operations::of(&op).feature_version;
@@ -143,12 +154,12 @@ impl Proposer {
 
         // If a client's proposal is lost, it is proposed again. The member's own are not: what it
         // decided as the leader of one term may be wrong in the next.
-        let again = *who != Identity::Server;
-        self.consensus
-            .send(Event::Propose { id, data: request::encode(id, who, op), again })
-            .await?;
+        let is_of_client = *who != Identity::Server;
+        let data = request::encode(id, who, op);
+        self.consensus.send(Event::Propose { id, data, again: is_of_client }).await?;
 
-        let mut counter = FailureCounter { metrics: &self.context.metrics, is_settled: false };
+        let context = &self.context;
+        let mut counter = FailureCounter { context, started_at, is_of_client, is_settled: false };
         let response = response.await.map_err(|_| Error::Stopped)?;
         counter.is_settled = !matches!(response, Err(Error::Timeout | Error::NoLeader));
         response

@@ -18,7 +18,7 @@ pub enum Kind {
         /// Whether connections to it failed at once. A firewall can cause that too.
         is_refused: bool,
     },
-    /// A disk operation took a second or more.
+    /// A disk operation took a second or more, and much longer than the syncs around it.
     DiskStalled,
     /// Syncs took 100 ms or more.
     DiskSlow {
@@ -42,7 +42,7 @@ pub enum Kind {
         /// Their mean duration.
         round_trip_us: u64,
     },
-    /// Calls timed out while the member applied nothing, and no other fault explains that.
+    /// Writes timed out, and no other fault explains that.
     NoProgress,
     /// The wall clock jumped.
     ClockJump {
@@ -168,7 +168,7 @@ impl Cause {
             Kind::SlowLinks { .. } => {
                 format!("messages are slow {links} (the network or an overloaded member)")
             }
-            Kind::NoProgress => format!("calls to {name} time out (the cause is unknown)"),
+            Kind::NoProgress => format!("writes to {name} time out (the cause is unknown)"),
             Kind::ClockJump { by_ms } => format!("the clock of {name} jumps by {by_ms} ms"),
         }
     }

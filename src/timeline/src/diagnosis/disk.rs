@@ -12,55 +12,90 @@ const SLOW_GAP_US: u64 = 3 * SECOND;
 /// Slow syncs are reported if they take this long together.
 const SLOW_TOTAL_US: u64 = SECOND / 2;
 
+/// It takes this many slow syncs to tell a slow disk from a stall.
+const SLOW_SYNCS_MIN: usize = 3;
+/// On a slow disk, only a wait of this many usual syncs is a stall. A write needs four to begin a
+/// new segment of the log.
+const STALL_SYNCS: u64 = 5;
+/// A write waits for the sync that has begun, and then for its own. So from here on, it can exceed
+/// the default timeout of seven seconds.
+const STUCK_US: u64 = 7 * SECOND / 2;
+
 /// A disk operation that took long.
 struct Wait<'a> {
     operation: &'a str,
     period: Period,
     is_finished: bool,
+    /// Whether it is known to be a single operation. The time of a finished sync may include
+    /// several, or a short pause of the process. But detcd 0.4 has recorded nothing better.
+    can_prove_stall: bool,
 }
 
 impl Wait<'_> {
-    /// A finished sync proves no stall: its time may include several operations, or a short pause
-    /// of the process. But detcd 0.4 has recorded nothing better.
-    fn is_stall(&self, incarnation: &Incarnation) -> bool {
-        (!self.is_finished || incarnation.is_from_v0_4()) && length_us(&self.period) >= SECOND
+    fn unfinished(operation: &str, period: Period) -> Wait<'_> {
+        Wait { operation, period, is_finished: false, can_prove_stall: true }
     }
 }
 
 pub(super) fn causes(evidence: &Evidence, member: usize) -> Vec<Cause> {
     let mut causes = Vec::new();
     for incarnation in evidence.members[member].incarnations() {
-        let full = full_periods(incarnation);
-        for period in full.iter() {
+        for period in full_periods(incarnation).iter() {
             let why = "it reports that it has no space for its log".to_string();
             let period = evidence.held_open(member, period, 0);
             causes.push(Cause::of_member(Kind::DiskFull, member, period, why));
         }
 
-        // The time of a sync includes any wait for space.
         let mut waits = waits(incarnation, &evidence.members[member].paused);
-        waits.retain(|wait| !wait.is_finished || !full.overlaps(&wait.period));
+        let stalls = stalls(&waits);
+        causes
+            .extend(stalls.iter().filter_map(|stall| stall_cause(evidence, member, stall, &waits)));
 
-        let stalls = stalls(evidence, member, incarnation, &waits);
-        let stalled = Periods::of(stalls.iter().map(|stall| stall.from..stall.to));
-        waits.retain(|wait| wait.is_finished && !stalled.overlaps(&wait.period));
-        causes.extend(stalls);
+        waits.retain(|wait| !stalls.overlaps(&wait.period));
         causes.extend(slow_syncs(evidence, member, &waits));
     }
     causes
 }
 
+/// The times in which a member's disk was too slow for it to count towards a quorum.
+pub(super) fn stuck_log(evidence: &Evidence, member: usize) -> Periods {
+    let mut stuck = Vec::new();
+    for incarnation in evidence.members[member].incarnations() {
+        let waits = waits(incarnation, &evidence.members[member].paused);
+        let long = waits.iter().filter(|wait| length_us(&wait.period) >= STUCK_US);
+        let waiting = with_adjacent(&periods(long), &waits);
+        let waiting = waiting.iter().map(|period| evidence.held_open(member, period, SECOND));
+
+        // If the log is synced meanwhile, the wait is for another file or disk.
+        let mut synced = Vec::new();
+        for line in &incarnation.lines {
+            if let What::Summary(summary) = &line.what
+                && summary.syncs > 0
+                && summary.sync_max_us < STUCK_US
+            {
+                synced.push(before(line.at, SECOND));
+            }
+        }
+        stuck.extend(Periods::of(waiting).without(&Periods::of(synced)).iter());
+    }
+    stuck.retain(|period| length_us(period) >= STUCK_US);
+    Periods::of(stuck)
+}
+
 /// The long operations of a process, sorted by their end. Only the time after a pause counts.
 fn waits<'a>(incarnation: &'a Incarnation, paused: &Periods) -> Vec<Wait<'a>> {
+    let full = full_periods(incarnation);
     let mut waits = Vec::new();
     for (position, line) in incarnation.lines.iter().enumerate() {
         let wait = match &line.what {
-            What::SlowSync { took_us } => {
-                Wait { operation: "sync", period: before(line.at, *took_us), is_finished: true }
-            }
+            What::SlowSync { took_us } => Wait {
+                operation: "sync",
+                period: before(line.at, *took_us),
+                is_finished: true,
+                can_prove_stall: incarnation.is_from_v0_4(),
+            },
             What::Summary(summary) if let Some(wait) = &summary.disk_wait => {
-                let period = before(line.at, wait.for_us);
-                Wait { operation: &wait.operation, period, is_finished: false }
+                Wait::unfinished(&wait.operation, before(line.at, wait.for_us))
             }
             // detcd 0.4 reports a stall only once.
             What::SyncOutstanding { for_us } if incarnation.is_from_v0_4() => {
@@ -68,11 +103,15 @@ fn waits<'a>(incarnation: &'a Incarnation, paused: &Periods) -> Vec<Wait<'a>> {
                 if later.iter().any(|line| matches!(line.what, What::SlowSync { .. })) {
                     continue;
                 }
-                let period = line.at.saturating_sub(*for_us)..incarnation.to();
-                Wait { operation: "sync", period, is_finished: false }
+                Wait::unfinished("sync", line.at.saturating_sub(*for_us)..incarnation.to())
             }
             _ => continue,
         };
+
+        // The time of a sync includes any wait for space.
+        if wait.is_finished && full.overlaps(&wait.period) {
+            continue;
+        }
 
         if let Some(period) = Periods::one(&wait.period).without(paused).iter().last()
             && period.end == wait.period.end
@@ -90,40 +129,59 @@ fn during<'a>(waits: &'a [Wait<'a>], period: &Period) -> &'a [Wait<'a>] {
     &later[..later.partition_point(|wait| wait.period.end <= period.end)]
 }
 
-fn stalls(
-    evidence: &Evidence,
-    member: usize,
-    incarnation: &Incarnation,
-    waits: &[Wait],
-) -> Vec<Cause> {
-    // A shorter wait counts only if it is the rest of a stall.
-    let long = Periods::of(
-        waits.iter().filter(|wait| wait.is_stall(incarnation)).map(|wait| wait.period.clone()),
-    );
-    let parts = waits
-        .iter()
-        .map(|wait| wait.period.clone())
-        .filter(|part| long.overlaps(&(part.start.saturating_sub(SECOND / 10)..part.end)));
-
-    let mut causes = Vec::new();
-    for period in Periods::of(parts).bridged(SECOND).iter() {
-        let longest = during(waits, &period).iter().max_by_key(|wait| length_us(&wait.period));
-        let Some(longest) = longest else { continue };
-        let operation = longest.operation.escape_default();
-        let verb = if longest.is_finished { "took" } else { "is unfinished after" };
-        let why = format!("one {operation} {verb} {}", length(length_us(&longest.period)));
-        let period = evidence.held_open(member, period, SECOND);
-        causes.push(Cause::of_member(Kind::DiskStalled, member, period, why));
-    }
-    causes
+fn periods<'a>(waits: impl IntoIterator<Item = &'a Wait<'a>>) -> Periods {
+    Periods::of(waits.into_iter().map(|wait| wait.period.clone()))
 }
 
-fn slow_syncs(evidence: &Evidence, member: usize, syncs: &[Wait]) -> Vec<Cause> {
-    let periods = Periods::of(syncs.iter().map(|sync| sync.period.clone())).bridged(SLOW_GAP_US);
+/// Extends `long` by the waits that touch it. Those are the start or the rest of the same trouble.
+fn with_adjacent(long: &Periods, waits: &[Wait]) -> Periods {
+    let adjacent = waits.iter().filter(|Wait { period, .. }| {
+        long.overlaps(&(period.start.saturating_sub(SECOND / 10)..period.end + SECOND / 10))
+    });
+    periods(adjacent).bridged(SECOND)
+}
+
+/// The durations of the finished syncs among `waits`, in ascending order.
+fn sync_times_us(waits: &[Wait]) -> Vec<u64> {
+    let syncs = waits.iter().filter(|wait| wait.is_finished);
+    let mut times: Vec<u64> = syncs.map(|sync| length_us(&sync.period)).collect();
+    times.sort_unstable();
+    times
+}
+
+/// The times in which the disk did not respond. If each sync takes two seconds, it is only slow.
+fn stalls(waits: &[Wait]) -> Periods {
+    let mut long = Vec::new();
+    for episode in periods(waits).bridged(SLOW_GAP_US).iter() {
+        let waits = during(waits, &episode);
+        let syncs = sync_times_us(waits);
+        let usual_us = if syncs.len() >= SLOW_SYNCS_MIN { syncs[syncs.len() / 2] } else { 0 };
+        let stall_us = SECOND.max(STALL_SYNCS * usual_us);
+        long.extend(
+            waits.iter().filter(|wait| wait.can_prove_stall && length_us(&wait.period) >= stall_us),
+        );
+    }
+    with_adjacent(&periods(long), waits)
+}
+
+fn stall_cause(evidence: &Evidence, member: usize, stall: Period, waits: &[Wait]) -> Option<Cause> {
+    let longest = during(waits, &stall).iter().max_by_key(|wait| length_us(&wait.period))?;
+    let operation = longest.operation.escape_default();
+    let verb = if longest.is_finished { "took" } else { "is unfinished after" };
+    let why = format!("one {operation} {verb} {}", length(length_us(&longest.period)));
+    let period = evidence.held_open(member, stall, SECOND);
+    Some(Cause::of_member(Kind::DiskStalled, member, period, why))
+}
+
+/// The faults that the `waits` outside of stalls show.
+fn slow_syncs(evidence: &Evidence, member: usize, waits: &[Wait]) -> Vec<Cause> {
+    // A sync that has not returned yet keeps the fault open. Short waits may be for any file.
+    let slow = waits.iter().filter(|wait| wait.is_finished || length_us(&wait.period) >= SECOND);
+
     let mut causes = Vec::new();
-    for period in periods.iter() {
-        let syncs = during(syncs, &period);
-        let total_us: u64 = syncs.iter().map(|sync| length_us(&sync.period)).sum();
+    for period in periods(slow).bridged(SLOW_GAP_US).iter() {
+        let syncs = sync_times_us(during(waits, &period));
+        let total_us: u64 = syncs.iter().sum();
         if total_us < SLOW_TOTAL_US {
             continue;
         }
@@ -132,7 +190,8 @@ fn slow_syncs(evidence: &Evidence, member: usize, syncs: &[Wait]) -> Vec<Cause> 
         let sync_us = total_us / count;
         let why = format!("{} took {} on average", counted(count, "sync"), length(sync_us));
         let period = evidence.held_open(member, period, SLOW_GAP_US);
-        let kind = if count > 2 { Kind::DiskSlow { sync_us } } else { Kind::LongSync };
+        let is_steady = syncs.len() >= SLOW_SYNCS_MIN;
+        let kind = if is_steady { Kind::DiskSlow { sync_us } } else { Kind::LongSync };
         causes.push(Cause::of_member(kind, member, period, why));
     }
     causes

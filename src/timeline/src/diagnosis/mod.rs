@@ -3,7 +3,7 @@
 //! `doctor`, `top`, the hints, the timeline and the replay all take their causes from [`diagnose`].
 //! `evidence` turns the lines of the recordings into periods, and `process`, `disk`, `network` and
 //! `progress` hold the rules. `cargo sim diagnosis` scores them against known faults.
-//! `quorum` and `progress` also tell when writes have stopped.
+//! `quorum` tells when the faults have left no quorum, and `progress` when writes have failed.
 
 mod cause;
 mod disk;
@@ -20,12 +20,11 @@ mod tests;
 pub use cause::{Cause, Kind};
 pub use roster::Roster;
 
-use crate::record::{Sign, Stoppage};
+use crate::record::{FailedWrites, Obstacle, Stoppage};
 use crate::recording::{Observations, WallMicros};
 use crate::timeline::length;
 use evidence::{Evidence, LINE_GAP_US};
-use quorum::Quorum;
-use std::collections::BTreeSet;
+use quorum::Quorums;
 
 /// The faults of a cluster in a window of time, whether or not they have caused an outage.
 #[derive(Clone, Debug, Default)]
@@ -38,8 +37,12 @@ pub struct Diagnosis {
     pub start: WallMicros,
     /// The time of their last line.
     pub end: WallMicros,
-    /// The signs that writes have failed, or could not commit.
-    pub stoppages: Vec<Stoppage>,
+    /// The times in which the faults left no quorum, in order and without overlaps.
+    pub lost_quorums: Vec<Stoppage>,
+    /// The times in which members saw writes fail.
+    pub failed_writes: Vec<FailedWrites>,
+    /// The members at which that seems to go on.
+    pub failing_members: Vec<usize>,
     /// The most voters that any leader could write to at the end, including itself.
     pub working_voters: usize,
 }
@@ -48,41 +51,42 @@ pub struct Diagnosis {
 pub fn diagnose(observations: &Observations) -> Diagnosis {
     let roster = Roster::of(observations);
     let evidence = Evidence::of(observations, &roster);
-
-    let mut causes = Vec::new();
-    for member in 0..roster.names.len() {
-        causes.extend(process::causes(&evidence, member));
-        causes.extend(disk::causes(&evidence, member));
-    }
-    causes.extend(network::causes(&evidence, &causes));
-    for cause in &mut causes {
-        rejection::explain_absence(&evidence, cause);
-    }
-
-    let explained = causes.clone();
-    for member in 0..roster.names.len() {
-        causes.extend(progress::causes(&evidence, member, &explained));
-    }
-
     let start = observations.start();
+    let end = observations.end();
+
+    let causes = causes(&evidence, start);
+    let quorums = Quorums::of(observations, &evidence, &causes);
+    Diagnosis {
+        start,
+        end,
+        lost_quorums: quorums.lost(),
+        working_voters: quorums.working_voters_at(end),
+        failed_writes: progress::failed_writes(&evidence),
+        failing_members: progress::failing_members(&evidence, &causes),
+        causes,
+        roster,
+    }
+}
+
+/// Applies the rules, each to what the earlier ones leave unexplained. No fault begins before
+/// `start`.
+fn causes(evidence: &Evidence, start: WallMicros) -> Vec<Cause> {
+    let mut causes = Vec::new();
+    for member in 0..evidence.members.len() {
+        causes.extend(process::causes(evidence, member));
+        causes.extend(disk::causes(evidence, member));
+    }
+    causes.extend(network::causes(evidence, &causes));
+    for cause in &mut causes {
+        rejection::explain_absence(evidence, cause);
+    }
+    causes.extend(progress::causes(evidence, &causes));
+
     for cause in &mut causes {
         cause.from = cause.from.max(start).min(cause.to);
     }
     causes.sort_by_key(|cause| (cause.from, cause.members[0], cause.kind));
-
-    let end = evidence.end;
-    let blockers = quorum::blockers(&evidence, &causes);
-    let working_voters = Quorum::before(end, &roster.voters, &blockers).working_voters();
-
-    let mut stoppages = Vec::new();
-    for member in 0..roster.names.len() {
-        stoppages.extend(progress::timeouts(&evidence, member, &causes));
-    }
-
-    let mut diagnosis = Diagnosis { roster, causes, start, end, stoppages, working_voters };
-    let lost_quorums = diagnosis.lost_quorums(observations, &blockers);
-    diagnosis.stoppages.extend(lost_quorums);
-    diagnosis
+    causes
 }
 
 impl Diagnosis {
@@ -96,20 +100,6 @@ impl Diagnosis {
         // Recordings of detcd 0.4 do not list the members, and may not mention all.
         let configured = observations.recordings.iter().map(|one| one.writer.members);
         configured.fold(self.roster.names.len(), usize::max)
-    }
-
-    /// The voters at a time, as ascending positions in `Roster::names`.
-    pub fn voters_at(&self, observations: &Observations, at: WallMicros) -> Vec<usize> {
-        let listed = observations.members_at(at);
-        if listed.is_empty() {
-            return self.roster.voters.clone();
-        }
-
-        let entries = listed.iter().filter(|entry| !entry.is_learner);
-        let mut voters: Vec<_> =
-            entries.filter_map(|entry| self.roster.position(&entry.id)).collect();
-        voters.sort_unstable();
-        voters
     }
 
     /// Whether a fault lasts until the recordings end.
@@ -134,65 +124,42 @@ impl Diagnosis {
         format!("{title} for {at_least}{}{so_far}", length(cause.to - cause.from))
     }
 
-    /// Whether the open faults leave no quorum among the members that can be observed.
-    pub fn lacks_quorum(&self) -> bool {
-        self.open_signs().any(|sign| !matches!(sign, Sign::CallsTimeOut(_)))
-    }
-
-    /// Whether a majority of the voters is out of sight, and so may serve.
-    pub fn is_partial(&self) -> bool {
-        self.open_signs().any(|sign| matches!(sign, Sign::NoMajorityInSight(_)))
+    /// What keeps the members in sight from being a quorum when the recordings end, if anything.
+    pub fn quorum_obstacle(&self) -> Option<&Obstacle> {
+        let last = self.lost_quorums.last()?;
+        if last.period.end >= self.end { Some(&last.obstacle) } else { None }
     }
 
     /// One sentence about the outage that lasts until the recordings end; `None` without one.
     pub fn headline(&self) -> Option<String> {
-        let mut timing_out = BTreeSet::new();
-        for sign in self.open_signs() {
-            match sign {
-                Sign::Blocked(_) => {
-                    return Some(format!(
-                        "No quorum: {} of {} voting members can take part in a write.",
-                        self.working_voters,
-                        self.roster.voters.len()
-                    ));
-                }
-                Sign::NoMajorityInSight(members) => {
-                    let names = self.roster.list(members.iter().copied());
-                    let verb = if members.len() == 1 { "reaches" } else { "reach" };
-                    return Some(format!("{names} {verb} no majority; the others may have one."));
-                }
-                Sign::CallsTimeOut(member) => timing_out.extend([*member]),
-            }
+        // A lost quorum explains why writes fail, so it says more than they do.
+        if let Some(obstacle) = self.quorum_obstacle() {
+            return Some(self.explain(obstacle));
         }
 
-        if timing_out.is_empty() {
+        if self.failing_members.is_empty() {
             return None;
         }
-        Some(format!("Writes to {} fail: most calls time out.", self.roster.list(timing_out)))
+        let names = self.roster.list(self.failing_members.iter().copied());
+        Some(format!("Writes to {names} have failed in the last seconds."))
     }
 
-    fn open_signs(&self) -> impl Iterator<Item = &Sign> {
-        let open = self.stoppages.iter().filter(|stoppage| stoppage.period.end >= self.end);
-        open.map(|stoppage| &stoppage.sign)
-    }
-
-    /// The times in which `blockers` left no quorum. Nothing changes between two of their borders.
-    fn lost_quorums(&self, observations: &Observations, blockers: &[Cause]) -> Vec<Stoppage> {
-        let borders: BTreeSet<_> = blockers.iter().flat_map(|one| [one.from, one.to]).collect();
-        let mut stoppages = Vec::new();
-        for pair in Vec::from_iter(borders).windows(2) {
-            let period = pair[0]..pair[1];
-            let voters = if period.end >= self.end {
-                self.roster.voters.clone()
-            } else {
-                self.voters_at(observations, period.start.midpoint(period.end))
-            };
-
-            let quorum = Quorum::before(period.end, &voters, blockers);
-            if let Some(sign) = quorum.sign(|fault| fault.title(&self.roster)) {
-                stoppages.push(Stoppage { period, sign });
+    fn explain(&self, obstacle: &Obstacle) -> String {
+        match obstacle {
+            Obstacle::NoQuorum(_) => format!(
+                "No quorum: {} of {} voting members can take part in a write.",
+                self.working_voters,
+                self.roster.voters.len()
+            ),
+            Obstacle::SlowQuorum(_) => {
+                "Writes hang: every quorum needs a disk whose syncs take seconds.".to_string()
             }
+            Obstacle::NoMajorityInSight(members) => {
+                let names = self.roster.list(members.iter().copied());
+                let verb = if members.len() == 1 { "reaches" } else { "reach" };
+                format!("{names} {verb} no majority; the others may have one.")
+            }
+            Obstacle::Alarm(name) => format!("The alarm {name} is raised."),
         }
-        stoppages
     }
 }

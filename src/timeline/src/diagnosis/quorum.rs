@@ -1,67 +1,86 @@
 //! Finds out when the faults left too few members for a write.
 
 use super::cause::{Cause, Kind, neighbours};
+use super::disk;
 use super::evidence::Evidence;
-use crate::periods::{SECOND, length_us};
-use crate::record::Sign;
-use crate::recording::WallMicros;
-use detcd_env::flight::line::What;
+use super::roster::Roster;
+use crate::periods::Periods;
+use crate::record::{Obstacle, Stoppage};
+use crate::recording::{Observations, WallMicros};
 
-/// A shorter stall only delays writes, so its member still counts for the quorum.
-const DISABLING_STALL_US: u64 = 3 * SECOND;
+/// Tells for any time whether there was a quorum.
+pub(super) struct Quorums<'a> {
+    observations: &'a Observations,
+    roster: &'a Roster,
+    /// The faults that keep a member or a link out of writes, each for the time in which it does.
+    blockers: Vec<Cause>,
+}
 
-/// The faults that keep a member or a link out of all writes, each for the time in which it does.
-pub(super) fn blockers(evidence: &Evidence, causes: &[Cause]) -> Vec<Cause> {
-    let mut blockers = Vec::new();
-    for cause in causes {
-        if cause.kind == Kind::DiskStalled {
-            blockers.extend(stalls_of_the_log(evidence, cause));
-        } else if cause.kind.is_absence() || cause.kind.is_cut() || cause.kind == Kind::DiskFull {
-            blockers.push(cause.clone());
+impl<'a> Quorums<'a> {
+    pub(super) fn of(
+        observations: &'a Observations,
+        evidence: &'a Evidence,
+        causes: &[Cause],
+    ) -> Quorums<'a> {
+        let members = 0..evidence.members.len();
+        let stuck: Vec<Periods> = members.map(|member| disk::stuck_log(evidence, member)).collect();
+
+        let mut blockers = Vec::new();
+        for cause in causes {
+            if matches!(cause.kind, Kind::DiskStalled | Kind::DiskSlow { .. }) {
+                let fault = Periods::one(&(cause.from..cause.to));
+                for part in fault.intersection(&stuck[cause.members[0]]).iter() {
+                    blockers.push(Cause { from: part.start, to: part.end, ..cause.clone() });
+                }
+            } else if cause.kind.is_absence() || cause.kind.is_cut() || cause.kind == Kind::DiskFull
+            {
+                blockers.push(cause.clone());
+            }
         }
+        Quorums { observations, roster: evidence.roster, blockers }
     }
-    blockers
-}
 
-/// The parts of a stall in which the log was not synced. The rest is of another file or disk.
-fn stalls_of_the_log(evidence: &Evidence, stall: &Cause) -> Vec<Cause> {
-    let recording = evidence.members[stall.members[0]].recording;
-    let mut parts = Vec::new();
-    let mut since = stall.from;
-    for line in recording.iter().flat_map(|recording| recording.lines()) {
-        let has_synced = matches!(&line.what, What::Summary(summary) if summary.syncs > 0);
-        if has_synced && stall.from < line.at && line.at <= stall.to {
-            // The sync has ended at some time in the second that this summary covers.
-            parts.push(since..since.max(line.at.saturating_sub(SECOND)));
-            since = line.at;
+    /// The times without a quorum, in order.
+    pub(super) fn lost(&self) -> Vec<Stoppage> {
+        let mut borders: Vec<_> = self.blockers.iter().flat_map(|one| [one.from, one.to]).collect();
+        borders.sort_unstable();
+        borders.dedup();
+
+        // No fault begins or ends between two borders.
+        let mut stoppages = Vec::new();
+        for pair in borders.windows(2) {
+            if let Some(obstacle) = self.just_before(pair[1]).obstacle(self.roster) {
+                stoppages.push(Stoppage { period: pair[0]..pair[1], obstacle });
+            }
         }
-    }
-    parts.push(since..stall.to);
-
-    parts.retain(|part| length_us(part) >= DISABLING_STALL_US);
-    parts.iter().map(|part| Cause { from: part.start, to: part.end, ..stall.clone() }).collect()
-}
-
-/// The voters and their faults at one time.
-pub(super) struct Quorum<'a> {
-    voters: &'a [usize],
-    /// Those of the `blockers` that affect a voter.
-    faults: Vec<&'a Cause>,
-}
-
-impl<'a> Quorum<'a> {
-    /// The state just before `at`.
-    pub(super) fn before(at: WallMicros, voters: &'a [usize], blockers: &'a [Cause]) -> Quorum<'a> {
-        let mut faults: Vec<&Cause> = blockers.iter().collect();
-        faults.retain(|fault| fault.from < at && at <= fault.to);
-        faults.retain(|fault| fault.members.iter().any(|member| voters.contains(member)));
-        Quorum { voters, faults }
+        stoppages
     }
 
     /// The most voters that any leader could write to, including itself.
-    pub(super) fn working_voters(&self) -> usize {
+    pub(super) fn working_voters_at(&self, at: WallMicros) -> usize {
+        self.just_before(at).working_voters()
+    }
+
+    fn just_before(&self, at: WallMicros) -> Moment<'_> {
+        let voters = self.roster.voters_at(self.observations, at);
+        let mut faults: Vec<&Cause> = self.blockers.iter().collect();
+        faults.retain(|fault| fault.from < at && at <= fault.to);
+        faults.retain(|fault| fault.members.iter().any(|member| voters.contains(member)));
+        Moment { voters, faults }
+    }
+}
+
+/// The voters at one time, and the blockers that affect them.
+#[derive(Clone)]
+struct Moment<'a> {
+    voters: Vec<usize>,
+    faults: Vec<&'a Cause>,
+}
+
+impl Moment<'_> {
+    fn working_voters(&self) -> usize {
         let cuts: Vec<_> = self.faults.iter().flat_map(|fault| fault.links.clone()).collect();
-        let mut able = self.voters.to_vec();
+        let mut able = self.voters.clone();
         able.retain(|voter| self.faults.iter().all(|fault| fault.members != [*voter]));
 
         let reached = able.iter().map(|leader| {
@@ -71,23 +90,36 @@ impl<'a> Quorum<'a> {
         reached.max().unwrap_or(0)
     }
 
-    /// How the faults stop the writes; `None` if they leave a quorum. `title` names a fault.
-    pub(super) fn sign(&self, title: impl Fn(&Cause) -> String) -> Option<Sign> {
-        let half = self.voters.len() / 2;
-        if self.faults.is_empty() || self.working_voters() > half {
+    fn is_majority(&self, count: usize) -> bool {
+        count > self.voters.len() / 2
+    }
+
+    /// How the faults stop the writes; `None` if they leave a quorum.
+    fn obstacle(&self, roster: &Roster) -> Option<Obstacle> {
+        if self.faults.is_empty() || self.is_majority(self.working_voters()) {
             return None;
         }
 
         // Seen from a member that is cut off, all others are unreachable, and yet they serve.
-        let mut in_sight = self.voters.to_vec();
+        let mut in_sight = self.voters.clone();
         for fault in &self.faults {
             if matches!(fault.kind, Kind::Unreachable { .. }) {
                 in_sight.retain(|voter| fault.members != [*voter]);
             }
         }
-        if !in_sight.is_empty() && self.voters.len() - in_sight.len() > half {
-            return Some(Sign::NoMajorityInSight(in_sight));
+        if !in_sight.is_empty() && self.is_majority(self.voters.len() - in_sight.len()) {
+            return Some(Obstacle::NoMajorityInSight(in_sight));
         }
-        Some(Sign::Blocked(self.faults.iter().map(|fault| title(fault)).collect()))
+
+        // A slow disk takes part in each write, only late.
+        let mut with_patience = self.clone();
+        with_patience.faults.retain(|fault| !fault.kind.is_slowness());
+
+        let titles = self.faults.iter().map(|fault| fault.title(roster)).collect();
+        if self.is_majority(with_patience.working_voters()) {
+            Some(Obstacle::SlowQuorum(titles))
+        } else {
+            Some(Obstacle::NoQuorum(titles))
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! The members that a set of recordings knows of.
 
-use crate::recording::Observations;
+use crate::recording::{Observations, WallMicros};
 use detcd_env::flight::line::{What, id_of};
 use std::collections::BTreeMap;
 
@@ -43,6 +43,19 @@ impl Roster {
             }
         }
         roster
+    }
+
+    /// The voters at a time, in ascending order. At the end of the recordings, they are `voters`.
+    pub fn voters_at(&self, observations: &Observations, at: WallMicros) -> Vec<usize> {
+        let listed = observations.members_at(at);
+        if listed.is_empty() || at >= observations.end() {
+            return self.voters.clone();
+        }
+
+        let entries = listed.iter().filter(|entry| !entry.is_learner);
+        let mut voters: Vec<_> = entries.filter_map(|entry| self.position(&entry.id)).collect();
+        voters.sort_unstable();
+        voters
     }
 
     /// The member with this hexadecimal id.

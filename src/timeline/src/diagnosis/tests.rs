@@ -19,6 +19,8 @@ fn id(member: usize) -> String {
 /// The recording of one process in a cluster of three, which m0 leads.
 struct Process {
     lines: Vec<(u64, What)>,
+    /// Further lines, whose times are microseconds.
+    exact_lines: Vec<(u64, What)>,
 }
 
 impl Process {
@@ -41,7 +43,7 @@ impl Process {
 
         let mut lines = vec![(start, What::Segment(writer)), (start, What::Members(list))];
         lines.extend(time.map(|at| (at, What::Summary(summary.clone()))));
-        Process { lines }
+        Process { lines, exact_lines: Vec::new() }
     }
 
     /// Changes the summaries of a time. `change` gets the seconds since its start.
@@ -74,12 +76,14 @@ impl Process {
         })
     }
 
-    /// From the start of this time on, it gives up one call each second until its end.
-    fn gives_up(self, time: RangeInclusive<u64>) -> Process {
-        let count = time.end() - time.start() + 1;
-        self.during(*time.start()..=u64::MAX, |summary, seconds| {
-            summary.vitals.as_mut().unwrap().given_up = count.min(seconds + 1);
-        })
+    /// One write fails in each second of this time.
+    fn fails_writes(self, time: RangeInclusive<u64>) -> Process {
+        self.during(time, |summary, _| summary.failed_writes = 1)
+    }
+
+    /// It applies an entry in each second.
+    fn applies(self) -> Process {
+        self.during(0..=u64::MAX, |summary, seconds| summary.applied = seconds + 1)
     }
 
     fn has_round_trips(self, peer: usize, time: RangeInclusive<u64>, max_us: u64) -> Process {
@@ -102,8 +106,11 @@ impl Process {
 
 fn observe(processes: impl IntoIterator<Item = Process>) -> Observations {
     let mut text = String::new();
-    for (at, what) in processes.into_iter().flat_map(|process| process.lines) {
-        text += &Line { wall_us: EPOCH + at * SECOND, mono_us: at * SECOND, what }.to_text();
+    for Process { lines, exact_lines } in processes {
+        let lines = lines.into_iter().map(|(at, what)| (at * SECOND, what));
+        for (mono_us, what) in lines.chain(exact_lines) {
+            text += &Line { wall_us: EPOCH + mono_us, mono_us, what }.to_text();
+        }
     }
     parse(&text)
 }
@@ -141,7 +148,7 @@ fn a_partition_is_still_open_in_copies_that_were_made_during_it() {
 
     let expected = "the network is partitioned into {m0}, {m1} and {m2} for 20.00 s so far";
     assert_eq!(causes(&observations), [expected]);
-    assert!(diagnose(&observations).lacks_quorum());
+    assert!(diagnose(&observations).quorum_obstacle().is_some());
 }
 
 #[test]
@@ -166,7 +173,7 @@ fn a_silent_member_is_down_only_if_its_client_port_is_closed_too() {
     // m2 is heard, so it is only out of reach for the tool.
     observations.unreached.push(Unreached { member: id(2), is_refused: true });
     assert_eq!(causes(&observations), ["m1 is down for 10.00 s so far"]);
-    assert!(!diagnose(&observations).lacks_quorum());
+    assert_eq!(diagnose(&observations).quorum_obstacle(), None);
 }
 
 #[test]
@@ -200,10 +207,10 @@ fn a_pause_is_blamed_on_neither_the_disk_nor_the_network() {
 fn one_stalled_disk_is_reported_and_two_stop_the_writes() {
     let mut observations = observe([Process::new(0, 0..=20).stalls(10..=20)]);
     assert_eq!(causes(&observations), ["the disk of m0 is stalled for 10.00 s so far"]);
-    assert!(!diagnose(&observations).lacks_quorum());
+    assert_eq!(diagnose(&observations).quorum_obstacle(), None);
 
     observations.append(observe([Process::new(1, 0..=20).stalls(10..=20)]));
-    assert!(diagnose(&observations).lacks_quorum());
+    assert!(diagnose(&observations).quorum_obstacle().is_some());
 }
 
 #[test]
@@ -244,7 +251,7 @@ fn stalls_beside_a_working_log_do_not_cost_the_quorum() {
     let diagnosis = diagnose(&observe(processes));
 
     assert_eq!(diagnosis.open().count(), 3);
-    assert!(!diagnosis.lacks_quorum());
+    assert_eq!(diagnosis.quorum_obstacle(), None);
 }
 
 #[test]
@@ -263,8 +270,8 @@ fn a_removed_member_counts_only_until_its_removal() {
     let diagnosis = diagnose(&observations);
 
     assert_eq!(diagnosis.cluster_size(&observations), 2);
-    assert_eq!(diagnosis.voters_at(&observations, EPOCH + 5 * SECOND), [0, 1, 2]);
-    assert_eq!(diagnosis.voters_at(&observations, EPOCH + 15 * SECOND), [0, 2]);
+    assert_eq!(diagnosis.roster.voters_at(&observations, EPOCH + 5 * SECOND), [0, 1, 2]);
+    assert_eq!(diagnosis.roster.voters_at(&observations, EPOCH + 15 * SECOND), [0, 2]);
 }
 
 /// The causes in a cluster of three, in which m1 and m2 have noticed nothing.
@@ -274,45 +281,44 @@ fn causes_with(m0: Process) -> Vec<String> {
 
 #[test]
 fn calls_that_time_out_without_a_known_fault_are_reported_while_they_do() {
-    let open = causes_with(Process::new(0, 0..=40).gives_up(21..=35));
-    assert_eq!(open, ["calls to m0 time out (the cause is unknown) for 20.00 s so far"]);
+    let open = causes_with(Process::new(0, 0..=40).fails_writes(21..=35));
+    assert_eq!(open, ["writes to m0 time out (the cause is unknown) for 20.00 s so far"]);
 
-    let over = causes_with(Process::new(0, 0..=40).gives_up(11..=15));
-    assert_eq!(over, ["calls to m0 time out (the cause is unknown) for 5.00 s"]);
+    let over = causes_with(Process::new(0, 0..=40).fails_writes(11..=15));
+    assert_eq!(over, ["writes to m0 time out (the cause is unknown) for 5.00 s"]);
 }
 
 #[test]
 fn calls_that_time_out_are_no_fault_by_themselves() {
-    let once = Process::new(0, 0..=40).gives_up(39..=39);
+    let once = Process::new(0, 0..=40).fails_writes(39..=39);
     assert!(causes_with(once).is_empty());
 
-    let applying = Process::new(0, 0..=40)
-        .gives_up(21..=40)
-        .during(0..=40, |summary, seconds| summary.applied = seconds + 1);
-    assert!(causes_with(applying).is_empty());
-
-    let stalled = Process::new(0, 0..=40).gives_up(25..=40).stalls(20..=40);
+    let stalled = Process::new(0, 0..=40).fails_writes(25..=40).stalls(20..=40);
     assert_eq!(causes_with(stalled), ["the disk of m0 is stalled for 20.00 s so far"]);
 }
 
-/// The last line of the story, with the seconds of each time of day in its place.
-fn last_outage(observations: &Observations) -> String {
-    let text = story(&fold(&merge(observations, &diagnose(observations))));
-    let last = text.lines().last().unwrap();
-    last.replace("2023-11-14T22:", "").replace(".000000Z", "")
+fn story_of(observations: &Observations) -> String {
+    story(&fold(&merge(observations, &diagnose(observations))))
+}
+
+/// The lines of the story about outages, with only the minutes and seconds of each time of day.
+fn outages(observations: &Observations) -> String {
+    let text = story_of(observations);
+    let lines: Vec<&str> = text.lines().filter(|line| line.contains("outage")).collect();
+    lines.join("\n").replace("2023-11-14T22:", "").replace(".000000Z", "")
 }
 
 #[test]
 fn two_stalled_followers_are_an_outage_although_the_leader_stays() {
     let observations = observe([
-        Process::new(0, 0..=90).gives_up(15..=70),
+        Process::new(0, 0..=90).fails_writes(15..=70),
         Process::new(1, 0..=90).stalls(10..=70),
         Process::new(2, 0..=90).stalls(10..=70),
     ]);
 
     let expected = "outage of 60.00 s: writes failed from 13:30 to 14:30, because the disk of m1 \
                     is stalled, and the disk of m2 is stalled";
-    assert_eq!(last_outage(&observations), expected);
+    assert_eq!(outages(&observations), expected);
     assert_eq!(diagnose(&observations).headline(), None);
 }
 
@@ -322,38 +328,56 @@ fn a_member_that_is_cut_off_does_not_speak_for_the_others() {
 
     let headline = diagnose(&observations).headline().unwrap();
     assert_eq!(headline, "m2 reaches no majority; the others may have one.");
-    let outage = last_outage(&observations);
+    let outage = outages(&observations);
     assert!(outage.contains("writes to m2 could not commit from 13:30 to the end"), "{outage}");
     assert!(outage.ends_with("the others may have had one"), "{outage}");
 
-    let text = story(&fold(&merge(&observations, &diagnose(&observations))));
+    let text = story_of(&observations);
     assert!(!text.contains("nobody leads") && !text.contains("no leader for"), "{text}");
 }
 
-/// The headline for a leader that proposes and applies so many writes a second.
-fn headline_under_load(leader: Process, writes: u64) -> Option<String> {
-    let leader = leader.during(0..=40, |summary, seconds| {
-        summary.proposals = writes;
-        summary.applied = 1 + seconds * writes;
-    });
-    diagnose(&observe([leader])).headline()
+#[test]
+fn failed_writes_are_an_outage_even_if_most_succeed() {
+    let m0 = Process::new(0, 0..=60).applies().fails_writes(11..=12).fails_writes(20..=30);
+    let m1 = Process::new(1, 0..=60).applies().fails_writes(15..=16);
+    let observations = observe(
+        [m0, m1].map(|process| process.during(0..=60, |summary, _| summary.proposals = 100)),
+    );
+
+    let outage = outages(&observations);
+    let expected = "outage of 20.00 s: some writes to m0, m1 timed out from 13:30 to 13:50;";
+    assert!(outage.starts_with(expected), "{outage}");
+    assert!(story_of(&observations).contains("failed writes: 13 at m0, 2 at m1\n"));
 }
 
 #[test]
-fn calls_that_time_out_are_an_outage_while_they_are_the_most() {
-    let overloaded = headline_under_load(Process::new(0, 0..=40).gives_up(21..=38), 1);
-    assert_eq!(overloaded.unwrap(), "Writes to m0 fail: most calls time out.");
+fn failed_writes_are_over_once_the_member_applies_entries_unless_something_is_slow() {
+    let m0 = || Process::new(0, 0..=40).fails_writes(21..=35);
+    let headline = |m0: Process| diagnose(&observe([m0])).headline();
 
-    assert_eq!(headline_under_load(Process::new(0, 0..=40).gives_up(21..=40), 100), None);
-    assert_eq!(headline_under_load(Process::new(0, 0..=40).gives_up(11..=25), 1), None);
+    assert_eq!(headline(m0()).unwrap(), "Writes to m0 have failed in the last seconds.");
+    assert_eq!(headline(m0().applies()), None);
+    assert!(outages(&observe([m0()])).starts_with("outage of 15.00 s"));
+    assert!(headline(m0().applies().has_round_trips(1, 10..=40, SECOND / 2)).is_some());
 }
 
 #[test]
-fn an_outage_ends_with_its_fault() {
-    let observations = observe([isolated(2, 0..=40, 10)
-        .gives_up(15..=36)
-        .during(37..=40, |summary, _| summary.vitals.as_mut().unwrap().silent_ms.clear())]);
-    assert_eq!(diagnose(&observations).headline(), None);
+fn the_story_says_when_a_member_turned_its_clients_away() {
+    let turns_away = |time| {
+        let process = Process::new(0, 0..=40).during(time, |summary, _| {
+            summary.vitals.as_mut().unwrap().not_serving = Some("has a full disk".into());
+        });
+        story_of(&observe([process]))
+    };
+
+    let text = turns_away(10..=35);
+    assert!(
+        text.contains("over: m0 serves no clients for 25.00 s: it has a full disk\n"),
+        "{text}"
+    );
+    assert!(text.contains("is not counted"), "{text}");
+    assert!(turns_away(10..=40).contains("STILL OPEN: m0 serves no clients"));
+    assert!(turns_away(0..=1).ends_with("\n\nno outage was seen\n"));
 }
 
 #[test]
@@ -361,9 +385,9 @@ fn a_raised_alarm_is_an_outage() {
     let alarm = |raised| What::Alarm { member: id(0), alarm: "NOSPACE".into(), raised };
     let process = Process::new(0, 0..=40).says(10, alarm(true)).says(30, alarm(false));
 
-    let outage = last_outage(&observe([process]));
+    let outage = outages(&observe([process]));
     assert!(outage.ends_with("13:30 to 13:50, because the alarm NOSPACE is raised"), "{outage}");
-    assert_eq!(last_outage(&observe([Process::new(0, 0..=40)])), "no outage was seen");
+    assert_eq!(outages(&observe([Process::new(0, 0..=40)])), "no outage was seen");
 }
 
 #[test]
@@ -427,29 +451,61 @@ fn a_split_is_printed_as_its_sides() {
     assert!(title(&links[1..]).contains(" between "));
 }
 
-/// A member whose syncs take `sync_secs` each, from the 10th second to the 40th.
-fn steadily_slow(member: usize, sync_secs: u64) -> Process {
-    Process::new(member, 0..=40).during(11..=40, |summary, seconds| {
-        let waited = seconds % sync_secs;
-        let for_us = waited * SECOND + SECOND * 9 / 10;
-        summary.disk_wait = Some(DiskWait { operation: "sync".into(), for_us });
-        summary.syncs = u64::from(waited == 0);
-    })
+/// The recording of a member up to `end`, whose syncs take `sync_us` each from the 10th second on.
+fn steadily_slow(member: usize, sync_us: u64, end: u64) -> Process {
+    let mut process = Process::new(member, 0..=end).during(11..=end, |summary, seconds| {
+        let for_us = (seconds + 1) * SECOND % sync_us;
+        if for_us > 0 {
+            summary.disk_wait = Some(DiskWait { operation: "sync".into(), for_us });
+        }
+        if for_us < SECOND {
+            summary.syncs = 1;
+            summary.sync_max_us = sync_us;
+        }
+    });
+
+    let sync_ends_us = (10 * SECOND..=end * SECOND).step_by(sync_us as usize).skip(1);
+    process.exact_lines.extend(sync_ends_us.map(|at| (at, What::SlowSync { took_us: sync_us })));
+    process
+}
+
+#[test]
+fn a_steadily_slow_disk_is_one_fault_with_all_its_syncs() {
+    for (sync_ms, count) in [(1_500, 21), (3_000, 10), (5_000, 6)] {
+        let diagnosis = diagnose(&observe([steadily_slow(0, sync_ms * 1_000, 42)]));
+        let [cause] = &diagnosis.causes[..] else { panic!("{:?}", diagnosis.causes) };
+
+        assert_eq!(diagnosis.describe(cause), "the disk of m0 is slow for 32.00 s so far");
+        assert!(cause.evidence.starts_with(&format!("{count} syncs took")), "{cause:?}");
+    }
+}
+
+#[test]
+fn a_slow_disk_can_stall_too() {
+    let mut process = steadily_slow(0, SECOND / 2, 30);
+    process.lines.extend(Process::new(0, 31..=40).stalls(31..=40).lines.split_off(2));
+
+    let causes = causes(&observe([process]));
+    assert_eq!(causes[1..], ["the disk of m0 is stalled for 9.00 s so far"]);
 }
 
 #[test]
 fn syncs_that_end_every_three_seconds_are_no_outage() {
-    let observations = observe((0..3).map(|member| steadily_slow(member, 3)));
-    assert_eq!(last_outage(&observations), "no outage was seen");
+    let observations = observe((0..3).map(|member| steadily_slow(member, 3 * SECOND, 40)));
+    assert_eq!(outages(&observations), "no outage was seen");
 }
 
 #[test]
-fn an_outage_goes_on_between_two_syncs_of_stalled_disks() {
-    let leader = Process::new(0, 0..=40).gives_up(15..=39);
-    let leader = leader.during(0..=40, |summary, seconds| summary.applied = 1 + seconds / 4);
-    let observations = observe([leader, steadily_slow(1, 4), steadily_slow(2, 4)]);
+fn syncs_of_five_seconds_are_one_outage_from_the_first_of_them_on() {
+    let until = |end| observe([1, 2].map(|member| steadily_slow(member, 5 * SECOND, end)));
+    for end in 14..=40 {
+        assert!(diagnose(&until(end)).headline().is_some(), "{end}");
+    }
 
-    assert!(diagnose(&observations).headline().is_some());
+    assert!(diagnose(&until(40)).headline().unwrap().starts_with("Writes hang: "));
+    let expected = "outage of 30.00 s: writes hung from 13:30 to the end, because the disk of m1 \
+                    is slow, and the disk of m2 is slow";
+    assert_eq!(outages(&until(40)), expected);
 }
 
 #[test]

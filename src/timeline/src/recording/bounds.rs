@@ -12,7 +12,7 @@ const TIME_US_MAX: u64 = 1 << 53;
 const DURATION_US_MAX: u64 = 1 << 50;
 /// The bound of a member's timeouts: an hour.
 const TIMEOUT_MS_MAX: u64 = 3_600_000;
-/// The bound of what is counted in one summary, or since the start of a process.
+/// The bound of what is counted in one summary.
 const COUNT_MAX: u64 = 1 << 40;
 /// A replay allocates by the size of the cluster.
 const MEMBERS_MAX: usize = 1_000;
@@ -37,6 +37,7 @@ pub(super) fn is_in_range(line: &Line) -> bool {
         What::Members(_)
         | What::Start { .. }
         | What::Role { .. }
+        | What::HandOver { .. }
         | What::Vote { .. }
         | What::PeerLost { .. }
         | What::PeerGone { .. }
@@ -52,7 +53,7 @@ pub(super) fn is_in_range(line: &Line) -> bool {
 }
 
 fn is_summary_in_range(summary: &Summary) -> bool {
-    let mut counts = vec![summary.proposals, summary.syncs];
+    let mut counts = vec![summary.proposals, summary.failed_writes, summary.syncs];
     let mut durations_us = vec![summary.sync_mean_us, summary.sync_max_us];
     durations_us.extend(summary.disk_wait.as_ref().map(|wait| wait.for_us));
     for trips in summary.round_trips.values() {
@@ -60,7 +61,6 @@ fn is_summary_in_range(summary: &Summary) -> bool {
         durations_us.extend([trips.mean_us, trips.max_us]);
     }
     if let Some(vitals) = &summary.vitals {
-        counts.push(vitals.given_up);
         durations_us.extend(vitals.silent_ms.values().map(|ms| ms.saturating_mul(1_000)));
     }
 
@@ -100,7 +100,7 @@ mod tests {
                 "round_trips": {"b": {"count": 9, "mean_us": 9, "max_us": 9}},
                 "disk_wait": {"operation": "sync", "for_us": 2_000_000},
                 "vitals": {"term": 2, "leader": "a", "silent_ms": {"b": 5_000},
-                    "given_up": lines.len()}}));
+                    "not_serving": "waits"}, "failed_writes": 1}));
         }
 
         for (second, line) in lines.iter_mut().enumerate() {

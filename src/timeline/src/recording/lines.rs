@@ -63,13 +63,9 @@ impl Recording {
         })
     }
 
-    /// How many calls the member has given up during this recording.
-    pub fn calls_given_up(&self) -> u64 {
-        let totals: Vec<u64> = self
-            .summaries()
-            .filter_map(|summary| Some(summary.vitals.as_ref()?.given_up))
-            .collect();
-        totals.windows(2).map(|pair| pair[1].saturating_sub(pair[0])).sum()
+    /// How many writes of its clients have failed during this recording.
+    pub fn failed_writes(&self) -> u64 {
+        self.summaries().map(|summary| summary.failed_writes).sum()
     }
 
     /// Whether `member` has written it. One that is loading its data knows only its name.

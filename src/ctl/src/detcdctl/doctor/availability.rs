@@ -26,10 +26,11 @@ const START_THEM: &str = "Start the members that have stopped, on their own data
 
 /// Reports on the leader, on members that serve no clients, and on those that can't be reached.
 pub(crate) fn diagnose(probes: &[Probe], faults: Option<&Diagnosis>, report: &mut Report) {
+    let lacks_quorum = faults.is_some_and(|faults| faults.quorum_obstacle().is_some());
     let has_reported_silent_members = match faults {
         Some(faults) => {
             report_faults(probes, faults, report);
-            faults.lacks_quorum()
+            lacks_quorum
         }
         None => report_missing_leader(probes, report),
     };
@@ -37,7 +38,7 @@ pub(crate) fn diagnose(probes: &[Probe], faults: Option<&Diagnosis>, report: &mu
         report_state(probe, report);
     }
     // A login needs a quorum, so advice on the address or the password would mislead.
-    if !faults.is_some_and(Diagnosis::lacks_quorum) {
+    if !lacks_quorum {
         report_unexamined(probes, report);
     }
     if !has_reported_silent_members {
@@ -52,10 +53,13 @@ fn report_faults(probes: &[Probe], faults: &Diagnosis, report: &mut Report) {
     if let Some(headline) = faults.headline() {
         report.add(Broken, NO_LEADER, headline, remedy::for_outage(faults));
     }
-    if !leaderless.is_empty() && !faults.lacks_quorum() {
+    if !leaderless.is_empty() && faults.quorum_obstacle().is_none() {
+        // One member without a leader is like one that is down: the others serve.
+        let has_leader = probes.iter().any(|probe| probe.has_leader() == Some(true));
+        let severity = if has_leader && faults.headline().is_none() { Warning } else { Broken };
         let remedy =
             if faults.open().next().is_some() { "Repair the faults below." } else { ELECTION };
-        report.add(Broken, NO_LEADER, format!("No leader at {}.", names(&leaderless)), remedy);
+        report.add(severity, NO_LEADER, format!("No leader at {}.", names(&leaderless)), remedy);
     }
 
     // A full disk is reported with the state of its member.
@@ -215,7 +219,8 @@ fn report_state(probe: &Probe, report: &mut Report) {
         let what = format!("{} serves no clients: its disk is full.", probe.name());
         let remedy = "Free space on the file system of its data directory, and of its --wal-dir if \
                       it has one. Delete none of its own files. It then returns by itself.";
-        report.add(Broken, SPACE, what, remedy);
+        // A member has this state only while the others can do without it.
+        report.add(Warning, SPACE, what, remedy);
         return;
     }
 

@@ -2,6 +2,7 @@
 
 use crate::detcdctl::doctor::finding::{Finding, Severity};
 use detcd_timeline::diagnosis::{Cause, Diagnosis, Kind};
+use detcd_timeline::record::Obstacle;
 
 /// A finding for each fault that is still open.
 pub(crate) fn open_faults(diagnosis: &Diagnosis) -> Vec<Finding> {
@@ -9,8 +10,8 @@ pub(crate) fn open_faults(diagnosis: &Diagnosis) -> Vec<Finding> {
 }
 
 pub(crate) fn finding(diagnosis: &Diagnosis, cause: &Cause) -> Finding {
-    let do_calls_fail = diagnosis.headline().is_some() || cause.kind == Kind::NoProgress;
-    let severity = if do_calls_fail { Severity::Broken } else { Severity::Warning };
+    let severity =
+        if diagnosis.headline().is_some() { Severity::Broken } else { Severity::Warning };
     let mut what = format!("{}: {}.", diagnosis.describe(cause), cause.evidence);
     // The sentence about an absent member begins with its name.
     if !cause.kind.is_absence() {
@@ -21,14 +22,17 @@ pub(crate) fn finding(diagnosis: &Diagnosis, cause: &Cause) -> Finding {
 
 /// What to do about the outage that `Diagnosis::headline` names.
 pub(crate) fn for_outage(diagnosis: &Diagnosis) -> &'static str {
-    if diagnosis.is_partial() {
-        "Run `detcdctl doctor` on another member's machine before you change anything."
-    } else if diagnosis.lacks_quorum() {
-        "Writes fail until enough of the faults below are repaired."
-    } else if diagnosis.open().next().is_some() {
-        "Repair the faults below, or reduce the load. `detcdctl top` shows who causes it."
-    } else {
-        "No fault is known. Check the load with `detcdctl top`, and the timeouts of the clients."
+    match diagnosis.quorum_obstacle() {
+        Some(Obstacle::NoMajorityInSight(_)) => {
+            "Run `detcdctl doctor` on another member's machine before you change anything."
+        }
+        Some(Obstacle::NoQuorum(_) | Obstacle::SlowQuorum(_) | Obstacle::Alarm(_)) => {
+            "Writes hang or fail until enough of the faults below are repaired."
+        }
+        None if diagnosis.open().next().is_some() => {
+            "Repair the faults below, or reduce the load. `detcdctl top` shows who causes it."
+        }
+        None => "No fault is open. If one has just ended, run this command again in ten seconds.",
     }
 }
 
@@ -64,7 +68,8 @@ fn remedy(kind: Kind) -> &'static str {
         Kind::SlowLinks { .. } => "Check the network between them, and their CPU load.",
         Kind::NoProgress => {
             "Read the members' logs. If they say that the connection for entries is silent, the \
-             network drops large packets: check its MTU."
+             network drops large packets: check its MTU. Otherwise see the load with \
+             `detcdctl top`."
         }
         Kind::ClockJump { .. } => "Check the time service of its machine.",
     }

@@ -184,7 +184,7 @@ fn headline(fetched: &Fetched, diagnosis: &Diagnosis, history: &MetricHistory) -
 fn member_table(fetched: &Fetched, diagnosis: &Diagnosis) -> Vec<Vec<Cell>> {
     let roster = &diagnosis.roster;
     let mut head = Vec::from(
-        ["member", "role", "disk", "calls given up"].map(|title| Level::Plain.cell(title)),
+        ["member", "role", "disk", "failed writes"].map(|title| Level::Plain.cell(title)),
     );
     head.extend(roster.names.iter().map(|name| Level::Plain.cell(format!("hears {name}"))));
     let columns = head.len();
@@ -225,7 +225,7 @@ fn member_cells(recording: &Recording, member: usize, diagnosis: &Diagnosis) -> 
         Some(wait) => Level::Bad.cell(format!("waits {}", time(wait.for_us as f64 / 1e6))),
         None => Level::Good.cell("ok"),
     };
-    let mut cells = vec![role, disk, Level::Plain.cell(recording.calls_given_up().to_string())];
+    let mut cells = vec![role, disk, Level::Plain.cell(recording.failed_writes().to_string())];
 
     for peer in 0..roster.names.len() {
         let link = vitals.silent_ms.iter().find(|(id, _)| roster.position(id) == Some(peer));
