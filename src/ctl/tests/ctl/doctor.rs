@@ -245,7 +245,7 @@ fn it_names_frequent_elections_and_too_many_open_files() {
     let all = cluster.endpoints().join(",");
     let ids = run(&all, &words("member list"), "").stdout;
     let ids: Vec<&str> = ids.lines().filter_map(|line| line.split(',').next()).collect();
-    finds(&all, "changes of leader in 1 hours", || {
+    finds(&all, " s since its start.", || {
         for id in &ids {
             // The leader itself is refused.
             run(&all, &["move-leader".to_string(), (*id).to_string()], "");

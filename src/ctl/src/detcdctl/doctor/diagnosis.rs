@@ -10,6 +10,7 @@ use crate::detcdctl::probe::{Probe, Responses};
 use detcd_client::MemberProblem;
 use detcd_proto::etcdserverpb::AlarmType;
 use detcd_timeline::diagnosis::Diagnosis;
+use detcd_timeline::length;
 use std::collections::{BTreeMap, BTreeSet};
 
 const NO_LEADER: &str = "docs/runbooks/no-leader.md";
@@ -55,7 +56,7 @@ pub(crate) fn diagnose(
     check_quota(probes, &mut report);
     check_unequal_memory(probes, &mut report);
 
-    // On a bad link, dials fail at the right URL too, and longer timeouts are not the remedy.
+    // On a bad link, dials fail at the right URL too.
     let has_bad_link = faults.is_some_and(|faults| {
         faults.open().any(|cause| !cause.links.is_empty() && !cause.kind.is_cut())
     });
@@ -68,7 +69,9 @@ pub(crate) fn diagnose(
             check_syncs(probe.name(), metrics, &mut report);
             if !has_bad_link {
                 check_misaddressed_members(probe.name(), metrics, &mut report);
-                check_round_trips(probe.name(), metrics, faults.is_some(), &mut report);
+            }
+            if faults.is_none() {
+                check_round_trips(probe.name(), metrics, &mut report);
             }
             check_speed(probe.name(), metrics, faults.is_some(), now, &mut report);
             check_resources(probe.name(), metrics, &mut report);
@@ -313,25 +316,26 @@ fn check_speed(name: &str, metrics: &Metrics, is_diagnosed: bool, now: f64, repo
     let changes = metrics.value_or_zero("etcd_server_leader_changes_seen_total");
     let hours = ((now - started_at) / 3600.0).max(1.0);
     if changes / hours > CHANGES_AN_HOUR_MAX {
-        let what = format!("{name}: it has seen {changes} changes of leader in {hours:.0} hours.");
+        let uptime = length(((now - started_at) * 1e6) as u64);
+        let what = format!(
+            "{name}: it has found a leader {changes} times in the {uptime} since its start."
+        );
         let remedy = "Find the elections in its log, and check the disks, the network and the CPU \
                       load at those times.";
         report.add(Warning, NO_LEADER, what, remedy);
     }
 }
 
-/// Reports slow round trips, in the same way as `check_speed` reports slow syncs.
-fn check_round_trips(name: &str, metrics: &Metrics, is_diagnosed: bool, report: &mut Report) {
+/// Reports slow round trips in a cluster without recordings. The histogram covers the whole life of
+/// a process, so it can't tell whether they are slow now.
+fn check_round_trips(name: &str, metrics: &Metrics, report: &mut Report) {
     let trip = p99_seconds(metrics, "etcd_network_peer_round_trip_time_seconds");
     if trip > ROUND_TRIP_SECONDS_MAX {
         let ms = trip * 1000.0;
-        let what = if is_diagnosed {
-            format!("{name}: since its start, the slowest 1% of its round trips took {ms:.0} ms.")
-        } else {
-            format!("{name}: the network is slow. 1% of its round trips take {ms:.0} ms.")
-        };
+        let what =
+            format!("{name}: since its start, 1% of its round trips took {ms:.0} ms or more.");
         let remedy =
-            "Raise --heartbeat-interval and --election-timeout, or move the members closer.";
+            "If they are still that slow, raise --heartbeat-interval and --election-timeout.";
         report.add(Warning, NO_LEADER, what, remedy);
     }
 }
@@ -685,6 +689,30 @@ mod tests {
         });
         let findings = diagnose(&probes, Some(&faults), Some(true), 0.0);
         assert!(findings.len() == 1 && findings[0].what.contains("unreliable"), "{findings:?}");
+    }
+
+    #[test]
+    fn one_unusable_member_beside_a_quorum_is_a_warning_whatever_it_suffers_from() {
+        let changes: [Change; 3] = [
+            &|probes| block(&mut probes[2], ConnectFailure::Refused),
+            &|probes| turn_clients_away(&mut probes[2], "disk-full", "1"),
+            &|probes| status(&mut probes[2]).leader = 0,
+        ];
+        for change in changes {
+            let mut probes = [member(1, ""), member(2, ""), member(3, "")];
+            change(&mut probes);
+            let findings = diagnose(&probes, Some(&Diagnosis::default()), Some(true), 0.0);
+            assert_eq!(findings[0].severity, Warning, "{findings:?}");
+        }
+    }
+
+    #[test]
+    fn old_round_trips_are_no_reason_to_raise_timeouts_if_the_recordings_show_none() {
+        let trips = "etcd_network_peer_round_trip_time_seconds_bucket{le=\"0.8\"} 1000";
+        let probes = [member(1, trips), member(2, ""), member(3, "")];
+
+        assert!(diagnose(&probes, None, Some(true), 0.0)[0].what.contains("round trips"));
+        assert!(diagnose(&probes, Some(&Diagnosis::default()), Some(true), 0.0).is_empty());
     }
 
     #[test]

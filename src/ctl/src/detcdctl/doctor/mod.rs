@@ -33,7 +33,8 @@ const PAST_FAULTS_MAX: usize = 3;
 /// Says what is wrong with the cluster, and what to do.
 #[derive(Args)]
 #[command(
-    after_help = "Exits with 1 if something needs help now, and with 2 if it can't see the cluster."
+    after_help = "Exits with 1 if writes fail or data is in danger, and with 2 if it can't see the \
+                  cluster. One unusable member beside a working quorum is only a warning."
 )]
 pub(crate) struct Doctor {
     #[arg(hide = true)]
