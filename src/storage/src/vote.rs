@@ -347,3 +347,41 @@ async fn create(
     disk.sync_dir(dir).await?;
     Ok(file)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use detcd_state::counter::COUNTER_MAX;
+
+    fn is_read(sequence: u64, vote: Vote) -> bool {
+        let bytes = vote.encode(sequence).try_into().expect("a whole file");
+        Vote::decode(&bytes, Path::new("vote.0")).expect("a known version").is_some()
+    }
+
+    #[test]
+    fn a_counter_beyond_the_bound_is_corrupt_although_the_checksum_matches() {
+        let highest = COUNTER_MAX.unsigned_abs();
+        // Ids are hashes, so they have no bound.
+        let valid = Vote {
+            metadata: WalMetadata { cluster_id: u64::MAX, member_id: u64::MAX },
+            term: highest,
+            vote: u64::MAX,
+            loss: Loss::Entries { term: highest, index: highest },
+            is_alone: false,
+            end: (highest, highest),
+        };
+        assert!(is_read(highest, valid));
+
+        let beyond = highest + 1;
+        assert!(!is_read(beyond, valid));
+        for vote in [
+            Vote { term: beyond, ..valid },
+            Vote { loss: Loss::Entries { term: beyond, index: 1 }, ..valid },
+            Vote { loss: Loss::Entries { term: 1, index: beyond }, ..valid },
+            Vote { end: (beyond, 0), ..valid },
+            Vote { end: (0, beyond), ..valid },
+        ] {
+            assert!(!is_read(0, vote), "{vote:?}");
+        }
+    }
+}

@@ -5,7 +5,7 @@ use crate::support::client::{bounded, get_request, kv, put};
 use crate::support::space::SmallDisk;
 use crate::support::timeouts::TIMEOUT;
 use detcd_proto::etcdserverpb::CompactionRequest;
-use harness::{Cluster, Output, Run, detcdctl, detcdutl, skip};
+use harness::{Cluster, Output, Run, detcdctl, detcdutl, eventually_async, skip};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -194,4 +194,19 @@ async fn a_member_names_files_of_another_user_and_suggests_chown() {
     assert!(log.contains("m0/member: Permission denied") && log.contains("chown -R"), "{log}");
 
     set_mode(0o700).expect("it is ours");
+}
+
+/// The member adds the size of a segment to that of the reserve, which must not overflow.
+#[tokio::test]
+async fn a_reserve_of_the_highest_size_is_a_full_disk_and_no_crash() {
+    let flag = format!("--disk-reserve-bytes={}", u64::MAX);
+    let cluster = Cluster::start(&binary(), 1, &[&flag]).expect("it starts");
+    let url = &cluster.members[0].client_url;
+
+    eventually_async(TIMEOUT, "writes are refused", async || {
+        let written = put(url, "key", "value").await;
+        written.is_err_and(|error| error.to_string().contains("space exceeded"))
+    })
+    .await;
+    bounded(kv(url).range(get_request("key", false))).await.expect("it still serves reads");
 }

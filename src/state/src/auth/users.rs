@@ -534,6 +534,7 @@ fn is_valid_range(key: &[u8], range_end: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::counter::COUNTER_MAX;
 
     fn permission(kind: Type, key: &str, range_end: &str) -> Permission {
         Permission {
@@ -673,5 +674,19 @@ mod tests {
             AuthStore::from_stored(&broken)
                 .is_err_and(|error| error.to_string().starts_with("user x"))
         );
+    }
+
+    #[test]
+    fn a_stored_revision_beyond_the_bound_is_refused() {
+        let load = |revision: u64| {
+            let item = StoredItem::new(REVISION, revision.to_be_bytes().to_vec());
+            let stored = StoredAuth { auth: vec![item], ..StoredAuth::default() };
+            AuthStore::from_stored(&stored).map(|auth| auth.revision())
+        };
+
+        let highest = COUNTER_MAX.unsigned_abs();
+        assert_eq!(load(highest), Ok(highest));
+        assert_eq!(load(highest + 1), Err(StoredAuthError::Revision));
+        assert_eq!(load(ANY_REVISION), Err(StoredAuthError::Revision));
     }
 }

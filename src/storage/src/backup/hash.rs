@@ -130,6 +130,7 @@ fn encode(record: &Record) -> Vec<u8> {
 pub(crate) mod tests {
     use super::*;
     use crate::backup::bbolt::{Payload, Writer};
+    use crate::backup::restore::RestoreOptions;
     use detcd_env::MemDisk;
     use detcd_state::mvcc::Revision;
     use futures::executor::block_on;
@@ -151,6 +152,21 @@ pub(crate) mod tests {
         let path = Path::new("/backup.db");
         disk.set_contents(path, writer.take(1).to_vec());
         block_on(BackupFile::open(&disk, path, true)).expect("it was just written")
+    }
+
+    /// For a cluster of one member, in `/data`.
+    pub(crate) fn restore_options() -> RestoreOptions {
+        let urls = vec!["http://m:2380".to_string()];
+        RestoreOptions {
+            name: "m".into(),
+            initial_cluster: vec![("m".into(), urls.clone())],
+            initial_cluster_token: "token".into(),
+            initial_advertise_peer_urls: urls,
+            data_dir: "/data".into(),
+            wal_dir: None,
+            skip_hash_check: true,
+            bump_revision: None,
+        }
     }
 
     fn push_buckets(writer: &mut Writer, changes: &[Change], compacted: Option<i64>) {

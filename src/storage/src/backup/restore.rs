@@ -592,3 +592,30 @@ pub fn initial_cluster(members: &[InitialMember]) -> String {
     all.sort_unstable();
     all.join(",")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backup::hash::tests::{backup_of, restore_options};
+    use detcd_env::MemDisk;
+    use futures::executor::block_on;
+
+    #[test]
+    fn a_restore_leaves_revisions_for_new_writes() {
+        let restore_at = |revision, bump_revision| {
+            let backup = backup_of(&[], Some(revision));
+            let options = RestoreOptions { bump_revision, ..restore_options() };
+            block_on(restore(Arc::new(MemDisk::new()), &backup, &options))
+        };
+
+        let highest = restore_at(FIRST_REVISION_MAX - 1, Some(1)).expect("it is within the bound");
+        assert_eq!(highest.revision, FIRST_REVISION_MAX);
+
+        for (revision, bump) in
+            [(FIRST_REVISION_MAX + 1, None), (FIRST_REVISION_MAX, Some(1)), (1, Some(u64::MAX))]
+        {
+            let restored = restore_at(revision, bump);
+            assert!(matches!(restored, Err(RestoreError::RevisionOverflow)), "{restored:?}");
+        }
+    }
+}

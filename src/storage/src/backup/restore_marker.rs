@@ -71,8 +71,8 @@ pub(crate) async fn end(data_dir: &DataDir) -> Result<(), StorageError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backup::hash::tests::backup_of;
-    use crate::backup::restore::{RestoreOptions, restore};
+    use crate::backup::hash::tests::{backup_of, restore_options};
+    use crate::backup::restore::restore;
     use detcd_env::MemDisk;
     use futures::executor::block_on;
     use std::sync::Arc;
@@ -89,19 +89,8 @@ mod tests {
     }
 
     fn restore_on(disk: &MemDisk) -> Result<(), crate::backup::error::RestoreError> {
-        let urls = vec!["http://m:2380".to_string()];
-        let options = RestoreOptions {
-            name: "m".into(),
-            initial_cluster: vec![("m".into(), urls.clone())],
-            initial_cluster_token: "token".into(),
-            initial_advertise_peer_urls: urls,
-            data_dir: "/data".into(),
-            wal_dir: None,
-            skip_hash_check: true,
-            bump_revision: None,
-        };
         let backup = backup_of(&[(1, Some(1))], None);
-        block_on(restore(Arc::new(disk.clone()), &backup, &options)).map(drop)
+        block_on(restore(Arc::new(disk.clone()), &backup, &restore_options())).map(drop)
     }
 
     fn exists(disk: &MemDisk, path: &str) -> bool {

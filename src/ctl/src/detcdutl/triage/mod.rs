@@ -72,3 +72,25 @@ pub(crate) enum TriageError {
     #[error("cannot write {0}: {1}")]
     Save(PathBuf, #[source] io::Error),
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The advice subtracts the count from the index, to tell how many entries are missing.
+    #[test]
+    fn a_saved_report_with_more_entries_than_indexes_is_refused() {
+        let dir = harness::scratch_dir("triage").expect("a directory");
+        let path = dir.join("m1.json");
+        let save_and_load = |readable_count| {
+            let report = Report { readable: (2, 10).into(), readable_count, ..Report::default() };
+            fs::write(&path, serde_json::to_vec(&[report]).expect("JSON")).expect("written");
+            load(&path)
+        };
+
+        save_and_load(10).expect("a log without holes");
+        let error = save_and_load(11).expect_err("one too many");
+        assert!(error.to_string().contains("more entries"), "{error}");
+        fs::remove_dir_all(&dir).expect("it is ours");
+    }
+}

@@ -2,7 +2,7 @@
 
 use super::reader::Database;
 use super::writer::{Payload, Plan, Writer};
-use super::{BboltError, PAGE_BYTES};
+use super::{BRANCH, BboltError, LEAF, PAGE_BYTES, PAGE_HEADER_BYTES, u64_at};
 use detcd_env::{Disk, File, MemDisk};
 use futures::executor::{block_on, block_on_stream};
 use proptest::collection::btree_map;
@@ -145,6 +145,35 @@ fn a_page_that_leads_to_itself_is_found() {
         }
     }
     let error = read(bytes).expect_err("a circle");
+    assert!(error.to_string().contains("circles"), "{error}");
+}
+
+/// A branch names one empty leaf three times, and that leaf's overflow pages fill the file. Each
+/// visit reads the whole file, so they must count, or a few bytes of a branch would cost gigabytes.
+#[test]
+fn overflow_pages_count_towards_the_size_of_a_tree() {
+    let mut bytes = write(&[Items::from([(b"a".to_vec(), vec![7; 20 * PAGE_BYTES])])]);
+    let pages = (bytes.len() / PAGE_BYTES) as u64;
+    let root = u64_at(&bytes, PAGE_HEADER_BYTES + 16);
+    let leaf: u64 = 2;
+    assert_eq!(root, pages - 1, "the root is written last");
+
+    let mut put_page = |id: u64, flags: u16, children: &[u64], overflow: u64| {
+        let mut page = id.to_le_bytes().to_vec();
+        page.extend(flags.to_le_bytes());
+        page.extend((children.len() as u16).to_le_bytes());
+        page.extend((overflow as u32).to_le_bytes());
+        for child in children {
+            // The position and the length of an empty key.
+            page.extend([0; 8]);
+            page.extend(child.to_le_bytes());
+        }
+        bytes[id as usize * PAGE_BYTES..][..page.len()].copy_from_slice(&page);
+    };
+    put_page(leaf, LEAF, &[], root - leaf - 1);
+    put_page(root, BRANCH, &[leaf; 3], 0);
+
+    let error = read(bytes).expect_err("it has more pages than the file");
     assert!(error.to_string().contains("circles"), "{error}");
 }
 
