@@ -6,8 +6,10 @@ use crate::client::{Client, WAIT, base64};
 use crate::members::start;
 use crate::unauthorized::{Generator, guarded_rpcs};
 use harness::{Cluster, eventually_async, scratch_dir};
+use prost_reflect::DynamicMessage;
 use serde_json::{Value, json};
-use std::path::PathBuf;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 
 /// A member with an audit log and with users.
 struct AuditedMember {
@@ -134,14 +136,110 @@ async fn changes_of_users_and_members_are_recorded() {
     assert!(lines[0]["name"] == "ann" && lines[1]["urls"] == "http://127.0.0.1:1", "{lines:?}");
 }
 
+/// Calls each RPC with an empty request, and returns those that `rule` records. The caller is
+/// anonymous, so that nothing changes.
+async fn rpcs_recorded_by(rule: &str) -> BTreeSet<String> {
+    let mut member = AuditedMember::start(rule).await;
+    member.new_lines().await;
+
+    let anonymous = Client::new(&member.cluster.endpoints()[0]);
+    for method in &anonymous.methods {
+        // An open stream is recorded already, and may never respond.
+        drop(anonymous.send(method, &DynamicMessage::new(method.input())).await);
+    }
+
+    let lines = member.new_lines().await;
+    lines.iter().map(|line| line["call"].as_str().expect("a call").to_string()).collect()
+}
+
+/// The table of rules in `users.md`.
+#[tokio::test]
+async fn each_rule_records_its_rpcs_and_no_others() {
+    let users = "AuthDisable AuthEnable Authenticate RoleAdd RoleDelete RoleGrantPermission \
+                 RoleRevokePermission UserAdd UserChangePassword UserDelete UserGrantRole \
+                 UserRevokeRole";
+    let cluster = "Compact Defragment Downgrade MemberAdd MemberPromote MemberRemove MemberUpdate \
+                   MoveLeader Snapshot";
+    let leases = "Campaign LeaseGrant LeaseRevoke Lock";
+    for (rule, expected) in [("users", users), ("cluster", cluster), ("leases", leases)] {
+        let recorded = rpcs_recorded_by(rule).await;
+        let names: BTreeSet<&str> = recorded.iter().filter_map(|it| it.split('/').nth(1)).collect();
+        assert_eq!(names, expected.split(' ').collect(), "{rule}");
+    }
+
+    let recorded = rpcs_recorded_by("all").await;
+    let methods = Client::new("http://unused").methods;
+    let paths =
+        methods.iter().map(|it| format!("{}/{}", it.parent_service().full_name(), it.name()));
+    let missing: Vec<String> = paths.filter(|path| !recorded.contains(path)).collect();
+    assert_eq!(missing, ["grpc.health.v1.Health/Watch"]);
+}
+
+#[tokio::test]
+async fn only_the_keep_alives_that_fail_are_recorded() {
+    let mut member = AuditedMember::start("all").await;
+    let ann = member.root.sign_in("ann").await;
+    ann.ok("LeaseGrant", json!({"ID": 7, "TTL": 3600})).await;
+    member.new_lines().await;
+
+    let (repeat, mut responses) = ann.open_repeatable("LeaseKeepAlive", json!({"ID": 7})).await;
+    responses.next().await.expect("the lease has no keys");
+    assert_eq!(member.new_lines().await.len(), 1, "only the opening of the stream");
+
+    member.root.ok("Put", json!({"key": base64("/secret"), "lease": 7})).await;
+    member.new_lines().await;
+    repeat.send(()).expect("the stream is open");
+    responses.next().await.expect_err("the key is not hers");
+    let lines = member.new_lines().await;
+    assert!(lines.len() == 1 && lines[0]["outcome"] == "PermissionDenied", "{lines:?}");
+}
+
+/// Waits until the log has a line with `text`, and returns the RPC of each line.
+async fn rpcs_up_to(log: &Path, text: &str) -> Vec<String> {
+    let read = || std::fs::read_to_string(log).unwrap_or_default();
+    eventually_async(WAIT, text, async || read().contains(text) && read().ends_with('\n')).await;
+
+    let rpc_of = |line: &str| {
+        let line: Value = serde_json::from_str(line).expect("a line of JSON");
+        let call = line["call"].as_str().expect("a call");
+        call.split('/').nth(1).expect("a path").to_string()
+    };
+    read().lines().map(rpc_of).collect()
+}
+
+/// The default rules record a login, a change of alarms, a missing permission and an invalid token,
+/// but not a permitted put. They go into a new file once the old one is renamed.
+#[tokio::test]
+async fn the_default_rules_hold_and_a_renamed_file_is_replaced() {
+    let dir = scratch_dir("audit").expect("a directory");
+    let log = dir.join("log");
+    let cluster = start(1, &[&format!("--audit-log={}", log.display())]);
+    let root = Client::new(&cluster.endpoints()[0]).enable_auth().await;
+    rpcs_up_to(&log, "Authenticate").await;
+    std::fs::rename(&log, dir.join("log.1")).expect("it is there");
+
+    let ann = root.sign_in("ann").await;
+    ann.put("/own/a", "").await;
+    root.ok("Alarm", json!({})).await;
+    root.ok("Alarm", json!({"action": "DEACTIVATE", "alarm": "NOSPACE"})).await;
+
+    let key = json!({"key": base64("/secret")});
+    ann.call("Range", key.clone()).await.expect_err("it is not hers");
+    ann.with_token("made-up.1").call("DeleteRange", key).await.expect_err("it is no token");
+
+    let rpcs = rpcs_up_to(&log, "DeleteRange").await;
+    assert_eq!(rpcs, ["Authenticate", "Alarm", "Range", "DeleteRange"]);
+    std::fs::remove_dir_all(dir).expect("it is ours");
+}
+
 /// A Lock or Campaign writes its key at once, and may then wait for ever. So the audit log shows it
-/// while it still waits.
+/// while it still waits, and again when it ends.
 #[tokio::test]
 async fn a_call_that_waits_in_a_queue_is_recorded_before_it_ends() {
-    let member = AuditedMember::start("writes:/own/").await;
+    let mut member = AuditedMember::start("writes:/own/").await;
     for rpc in ["Lock", "Campaign"] {
         let request = json!({"name": base64(&format!("/own/{rpc}"))});
-        member.root.ok(rpc, request.clone()).await;
+        let held = member.root.ok(rpc, request.clone()).await;
         let ann = member.root.sign_in("ann").await;
         let waiting = tokio::spawn(async move { ann.call(rpc, request).await });
 
@@ -157,6 +255,15 @@ async fn a_call_that_waits_in_a_queue_is_recorded_before_it_ends() {
         })
         .await;
         assert!(!waiting.is_finished());
+        member.new_lines().await;
+
+        let key = if rpc == "Lock" { &held["key"] } else { &held["leader"]["key"] };
+        member.root.ok("DeleteRange", json!({"key": key})).await;
+        waiting.await.expect("no panic").expect("it is her turn");
+
+        let mut lines = member.new_lines().await;
+        lines.retain(|line| line["user"] == "ann");
+        assert!(lines.len() == 1 && lines[0]["queue"].is_null(), "{lines:?}");
     }
 }
 

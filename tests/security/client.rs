@@ -6,11 +6,13 @@ mod raw;
 use base64::Engine;
 use bytes::Bytes;
 use futures::StreamExt;
+use futures::stream::BoxStream;
 use harness::Wait;
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor};
 use serde_json::{Value, json};
 use std::time::Duration;
+use tokio::sync::oneshot;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
 
@@ -94,9 +96,29 @@ impl Client {
 
     /// Begins a call. Of two RPCs with this name, such as `Watch`, etcd's is taken.
     pub(crate) async fn open(&self, name: &str, request: Value) -> Result<Responses, CallError> {
-        let method = self.methods.iter().find(|method| method.name() == name).expect(name);
-        let message = DynamicMessage::deserialize(method.input(), request).expect("a request");
+        let (method, message) = self.parse(name, request);
         self.send(method, &message).await
+    }
+
+    /// Opens a stream with a request. A message to the sender repeats it on the same stream.
+    pub(crate) async fn open_repeatable(
+        &self,
+        name: &str,
+        request: Value,
+    ) -> (oneshot::Sender<()>, Responses) {
+        let (method, message) = self.parse(name, request);
+        let bytes = Bytes::from(message.encode_to_vec());
+        let (repeat, is_due) = oneshot::channel();
+
+        let first = futures::stream::iter([bytes.clone()]);
+        let second = futures::stream::once(is_due).map(move |_| bytes.clone());
+        let requests = first.chain(second).chain(futures::stream::pending());
+        (repeat, self.send_all(method, requests.boxed()).await.expect("it opens"))
+    }
+
+    fn parse(&self, name: &str, request: Value) -> (&MethodDescriptor, DynamicMessage) {
+        let method = self.methods.iter().find(|method| method.name() == name).expect(name);
+        (method, DynamicMessage::deserialize(method.input(), request).expect("a request"))
     }
 
     /// Like `open`, with a message that is already built.
@@ -108,7 +130,15 @@ impl Client {
         let first = futures::stream::iter([Bytes::from(message.encode_to_vec())]);
         // etcd ends a stream whose client has closed its side.
         let rest = futures::stream::pending().take(usize::from(method.is_client_streaming()));
-        let mut request = Request::new(first.chain(rest));
+        self.send_all(method, first.chain(rest).boxed()).await
+    }
+
+    async fn send_all(
+        &self,
+        method: &MethodDescriptor,
+        requests: BoxStream<'static, Bytes>,
+    ) -> Result<Responses, CallError> {
+        let mut request = Request::new(requests);
         if let Some(token) = &self.token {
             request.metadata_mut().insert("token", token.parse().expect("ASCII"));
         }

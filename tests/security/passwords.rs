@@ -69,12 +69,30 @@ async fn a_wrong_password_takes_a_second_and_no_file_holds_the_right_one() {
         refusal
     });
     let refusals = join_all(guesses).await;
-    assert_eq!(refusals[0], refusals[1], "nobody learns who has a password");
+    assert_eq!(refusals[0], refusals[1], "nobody learns whether a user exists");
+    assert_ne!(refusals[0], refusals[2], "as in etcd, a user without a password is told apart");
 
     let dir = &cluster.members[0].dir;
     assert!(any_file_contains(dir, "$2a$04$") && !any_file_contains(dir, PASSWORD));
     assert!(!cluster.log(0).expect("a log").contains(PASSWORD));
     assert!(!cluster.log(0).expect("a log").contains(&long_name), "a name is cut");
+}
+
+/// bcrypt ignores what follows the first 72 bytes, so a longer password would be weaker than it
+/// looks.
+#[tokio::test]
+async fn each_of_72_bytes_of_a_password_counts_and_more_are_refused() {
+    let cluster = start(1, &[]);
+    let anonymous = Client::new(&cluster.endpoints()[0]);
+    let root = anonymous.enable_auth().await;
+    let bob = |end: &str| json!({"name": "bob", "password": "x".repeat(71) + end});
+
+    root.call("UserAdd", bob("ab")).await.expect_err("it is too long");
+    root.ok("UserAdd", bob("a")).await;
+    root.call("UserChangePassword", bob("ab")).await.expect_err("it is too long");
+
+    anonymous.ok("Authenticate", bob("a")).await;
+    anonymous.call("Authenticate", bob("b")).await.expect_err("the last byte differs");
 }
 
 /// Whether a file below this path has the text in its first megabyte.

@@ -174,7 +174,7 @@ async fn a_lagging_member_refuses_a_token_that_has_just_ended() {
 }
 
 /// The RPCs that a member serves by the permissions that it knows, as `users.md` lists them.
-/// `Range` is not among them, because `request_for` makes it linearizable.
+/// `Range` and `MemberList` are not among them, because `request_for` makes them linearizable.
 const BY_KNOWN_PERMISSIONS: [&str; 8] = [
     "Watch",
     "Observe",
@@ -240,6 +240,13 @@ async fn a_member_that_was_cut_off_refuses_an_ended_token_for_each_rpc() {
     })
     .await;
 
+    // These calls need no leader, so they work during an outage.
+    lagging.ok("Range", json!({"key": base64("k"), "serializable": true})).await;
+    lagging.ok("Watch", json!({"createRequest": {"key": base64("k")}})).await;
+    for rpc in ["MemberList", "Snapshot", "Hash", "HashKV"] {
+        lagging.ok(rpc, json!({})).await;
+    }
+
     let methods = guarded_rpcs(&lagging).filter(|rpc| !BY_KNOWN_PERMISSIONS.contains(&rpc.name()));
     let calls = methods.map(async |method| {
         (method.name(), lagging.call(method.name(), request_for(method, member)).await)
@@ -291,6 +298,76 @@ async fn a_jwt_of_another_issuer_counts_only_in_its_time_and_at_its_revision() {
     assert_ended(url, &sign_jwt(revision, future, future), "a later begin").await;
     assert_ended(url, &sign_jwt(revision - 1, past, future), "a change").await;
     assert_ended(url, &sign_jwt(revision + 1, past, future), "a revision to come").await;
+}
+
+/// A change of another user outdates a JWT for calls on keys, but not a simple token.
+#[tokio::test]
+async fn after_a_change_of_users_only_a_jwt_is_too_old_for_keys() {
+    for (kind, is_too_old) in [(TokenKind::Simple, false), (TokenKind::Jwt, true)] {
+        let cluster = start_with(kind, 1, &[]);
+        let root = Client::new(&cluster.endpoints()[0]).enable_auth().await;
+        root.ok("UserDelete", json!({"name": "ann"})).await;
+
+        let key = json!({"key": base64("k")});
+        let on_key = ["Range", "RangeStream", "Put", "DeleteRange"].map(|rpc| (rpc, key.clone()));
+        let others = [
+            ("Txn", json!({"compare": [key]})),
+            ("Watch", json!({"createRequest": key})),
+            ("Lock", json!({"name": base64("a")})),
+            ("Campaign", json!({"name": base64("b")})),
+            ("Observe", json!({"name": base64("b")})),
+        ];
+        for (rpc, request) in on_key.into_iter().chain(others) {
+            match root.call(rpc, request).await {
+                Ok(_) => assert!(!is_too_old, "{rpc}"),
+                Err(error) => assert!(is_too_old && error.contains("store is old"), "{error:?}"),
+            }
+        }
+        root.sign_in("root").await.put("k", "").await;
+    }
+}
+
+#[tokio::test]
+async fn turning_authentication_off_outdates_a_jwt() {
+    let cluster = start_with(TokenKind::Jwt, 1, &[]);
+    let anonymous = Client::new(&cluster.endpoints()[0]);
+    let root = anonymous.enable_auth().await;
+    root.ok("AuthDisable", json!({})).await;
+    anonymous.ok("AuthEnable", json!({})).await;
+
+    let refusal = root.call("Range", json!({"key": base64("k")})).await.expect_err("it is old");
+    assert!(refusal.contains("store is old"), "{refusal:?}");
+}
+
+/// A user is added and logs in while a follower is suspended. When it resumes, it accepts the
+/// token, although it may not have applied any of that yet.
+#[tokio::test]
+async fn a_lagging_member_accepts_a_token_that_has_just_been_issued() {
+    for kind in [TokenKind::Simple, TokenKind::Jwt] {
+        let cluster = start_with(kind, 3, &[]);
+        let urls = cluster.endpoints();
+        let first = Client::new(&urls[0]).enable_auth().await;
+        let status = first.ok("Status", json!({})).await;
+        let follower = usize::from(status["leader"] == status["header"]["memberId"]);
+        let root = Client::new(&urls[1 - follower]).sign_in("root").await;
+        let lagging = Client::new(&urls[follower]).sign_in("root").await;
+
+        cluster.freeze(follower).expect("a signal");
+        // The login must not be the first thing that the member reads when it goes on.
+        for _ in 0..20 {
+            root.put("filler", &"x".repeat(50_000)).await;
+        }
+        root.add_user("bob", "own").await;
+        let bob = lagging.with_token(&root.sign_in("bob").await.token.expect("a token"));
+
+        let thaw = async {
+            // The call succeeds whenever it arrives. It proves more if it is there first.
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            cluster.signal(follower, "-CONT").expect("a signal");
+        };
+        let read = json!({"key": base64("/own/a"), "serializable": true});
+        tokio::join!(bob.ok("Range", read), thaw);
+    }
 }
 
 /// An expired token is not revived on a member that applies its login late. Nor does a token
@@ -373,6 +450,66 @@ async fn put_large_values(root: &Client) {
     }
 }
 
+/// One open call of each kind that may last long.
+struct OpenCalls {
+    /// Downloads that the client does not read.
+    unread: Vec<(&'static str, Responses)>,
+    /// Calls in a queue, each with the key that it waits for.
+    waiting: [(tokio::task::JoinHandle<Result<Value, CallError>>, Value); 2],
+    /// Streams that report when those keys change.
+    watching: Vec<(&'static str, Responses)>,
+}
+
+impl OpenCalls {
+    /// Opens the calls as `user`. It needs the keys of `put_large_values`.
+    async fn open(url: &str, root: &Client, user: &Client) -> OpenCalls {
+        let mut unread = Vec::new();
+        let all = json!({"key": base64("/big/"), "rangeEnd": base64("/big0")});
+        for (rpc, request) in [("Snapshot", json!({})), ("RangeStream", all)] {
+            let mut own_connection = Client::new(url);
+            own_connection.token.clone_from(&user.token);
+            unread.push((rpc, own_connection.open(rpc, request).await.expect("it opens")));
+        }
+
+        let waiting = [
+            wait_behind_root(root, user, "Lock").await,
+            wait_behind_root(root, user, "Campaign").await,
+        ];
+        let watch = json!({"createRequest": {"key": waiting[0].1}});
+        let observe = json!({"name": base64("/own/Campaign")});
+        let mut watching = Vec::new();
+        for (rpc, request) in [("Watch", watch), ("Observe", observe)] {
+            let mut responses = user.open(rpc, request).await.expect("it opens");
+            responses.next().await.expect("a first response");
+            watching.push((rpc, responses));
+        }
+        OpenCalls { unread, waiting, watching }
+    }
+
+    /// Checks what has become of the calls after `change`.
+    async fn check(self, root: &Client, change: &str, expected: LongCalls) {
+        let root = root.sign_in("root").await;
+        let ends = expected == LongCalls::End;
+
+        for (call, held) in self.waiting {
+            // A call that ends must do so without anything else to wake it.
+            if !ends {
+                root.ok("DeleteRange", json!({"key": held})).await;
+            }
+            let outcome = call.await.expect("no panic");
+            assert_eq!(outcome.is_err(), ends, "a queue after {change}: {outcome:?}");
+        }
+        for (rpc, mut responses) in self.watching {
+            let next = responses.next().await;
+            assert_eq!(next.is_err(), ends, "{rpc} after {change}: {next:?}");
+        }
+        for (rpc, responses) in self.unread {
+            let error = final_error(responses).await;
+            assert_eq!(error.is_some(), ends, "{rpc} after {change}: {error:?}");
+        }
+    }
+}
+
 /// Opens each kind of long call as `bob`, who has the role `root`. Then makes a change, and checks
 /// what becomes of the calls.
 async fn check_long_calls_after(
@@ -386,48 +523,65 @@ async fn check_long_calls_after(
     let root = Client::new(url).enable_auth().await;
     root.add_user("bob", "root").await;
     let root = root.sign_in("root").await;
-    let bob = root.sign_in("bob").await;
     put_large_values(&root).await;
-
-    let mut unread = Vec::new();
-    let all = json!({"key": base64("/big/"), "rangeEnd": base64("/big0")});
-    for (rpc, request) in [("Snapshot", json!({})), ("RangeStream", all)] {
-        let own_connection = Client::new(url).with_token(bob.token.as_ref().expect("a token"));
-        unread.push((rpc, own_connection.open(rpc, request).await.expect("it opens")));
-    }
-
-    let waiting = [
-        wait_behind_root(&root, &bob, "Lock").await,
-        wait_behind_root(&root, &bob, "Campaign").await,
-    ];
-    let watch = json!({"createRequest": {"key": waiting[0].1}});
-    let observe = json!({"name": base64("/own/Campaign")});
-    let mut open = Vec::new();
-    for (rpc, request) in [("Watch", watch), ("Observe", observe)] {
-        let mut responses = bob.open(rpc, request).await.expect("it opens");
-        responses.next().await.expect("a first response");
-        open.push((rpc, responses));
-    }
+    let calls = OpenCalls::open(url, &root, &root.sign_in("bob").await).await;
 
     root.ok(change_rpc, change).await;
-    let root = root.sign_in("root").await;
+    calls.check(&root, change_rpc, expected).await;
+}
 
-    let ends = expected == LongCalls::End;
-    for (call, held) in waiting {
-        // A call that ends must do so without anything else to wake it.
-        if !ends {
-            root.ok("DeleteRange", json!({"key": held})).await;
-        }
-        let outcome = call.await.expect("no panic");
-        assert_eq!(outcome.is_err(), ends, "a queue after {change_rpc}: {outcome:?}");
+#[tokio::test]
+async fn long_calls_go_on_when_their_token_expires() {
+    let cluster = start(1, &["--auth-token-ttl=5"]);
+    let url = &cluster.endpoints()[0];
+    let anonymous = Client::new(url);
+    put_large_values(&anonymous).await;
+    let root = anonymous.enable_auth().await;
+    let calls = OpenCalls::open(url, &root, &root).await;
+
+    // Asking whether it has expired would renew it.
+    tokio::time::sleep(Duration::from_millis(5100)).await;
+    let refusal = root.call("UserList", json!({})).await.expect_err("it has expired");
+    assert!(refusal.contains("invalid auth token"), "{refusal:?}");
+
+    calls.check(&root, "the expiry", LongCalls::GoOn).await;
+}
+
+#[tokio::test]
+async fn auth_enable_ends_the_long_calls_of_anonymous_clients() {
+    let cluster = start(1, &[]);
+    let url = &cluster.endpoints()[0];
+    let anonymous = Client::new(url);
+    put_large_values(&anonymous).await;
+    let calls = OpenCalls::open(url, &anonymous, &anonymous).await;
+
+    let root = anonymous.enable_auth().await;
+    calls.check(&root, "AuthEnable", LongCalls::End).await;
+}
+
+/// A stream must not keep a token alive: after that has ended, the same request is refused.
+#[tokio::test]
+async fn each_new_watcher_and_keep_alive_on_an_open_stream_is_checked() {
+    let cluster = start(1, &[]);
+    let anonymous = Client::new(&cluster.endpoints()[0]);
+    let root = anonymous.enable_auth().await;
+    root.ok("LeaseGrant", json!({"ID": 7, "TTL": 3600})).await;
+
+    let mut streams = Vec::new();
+    let watch = json!({"createRequest": {"key": base64("k")}});
+    for (rpc, request) in [("Watch", watch), ("LeaseKeepAlive", json!({"ID": 7}))] {
+        let (repeat, mut responses) = root.open_repeatable(rpc, request).await;
+        responses.next().await.expect("root may");
+        streams.push((rpc, repeat, responses));
     }
-    for (rpc, mut responses) in open {
-        let next = responses.next().await;
-        assert_eq!(next.is_err(), ends, "{rpc} after {change_rpc}: {next:?}");
-    }
-    for (rpc, responses) in unread {
-        let error = final_error(responses).await;
-        assert_eq!(error.is_some(), ends, "{rpc} after {change_rpc}: {error:?}");
+
+    root.ok("AuthDisable", json!({})).await;
+    anonymous.ok("AuthEnable", json!({})).await;
+
+    for (rpc, repeat, mut responses) in streams {
+        repeat.send(()).expect("the stream is open");
+        let refusal = responses.next().await.expect_err(rpc);
+        assert!(refusal.contains("invalid auth token"), "{rpc}: {refusal:?}");
     }
 }
 

@@ -1,7 +1,10 @@
 //! A caller without the right learns nothing of the data, and changes nothing.
 
-use crate::client::{Client, base64};
+use crate::client::{Client, PASSWORD, base64};
 use crate::members::start;
+use detcd_rpc::http::page_paths;
+use detcd_server::admission::Port;
+use harness::http;
 use prost_reflect::{DynamicMessage, Kind, MessageDescriptor, MethodDescriptor, Value as Field};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -202,4 +205,58 @@ async fn an_unauthorized_put_neither_reveals_the_quota_nor_raises_its_alarm() {
 
     root.ok("Put", small).await;
     assert!(root.ok("Alarm", json!({})).await["alarms"].is_null());
+}
+
+/// `each_rpc_refuses_alike_whatever_the_data_is` leaves out what a user may do with leases.
+#[tokio::test]
+async fn a_lease_with_keys_of_others_can_be_neither_used_nor_listed() {
+    let cluster = start(1, &[]);
+    let root = Client::new(&cluster.endpoints()[0]).enable_auth().await;
+    let ann = root.sign_in("ann").await;
+    let calls = [
+        ("Put", json!({"key": base64("/own/a"), "lease": LEASE})),
+        ("LeaseKeepAlive", json!({"ID": LEASE})),
+        ("LeaseTimeToLive", json!({"ID": LEASE, "keys": true})),
+        ("LeaseLeases", json!({})),
+        ("LeaseRevoke", json!({"ID": LEASE})),
+    ];
+
+    ann.ok("LeaseGrant", json!({"ID": LEASE, "TTL": 3600})).await;
+    root.ok("Put", json!({"key": base64("/secret"), "lease": LEASE})).await;
+    for (rpc, request) in calls.clone() {
+        let refusal = ann.call(rpc, request).await.expect_err(rpc);
+        assert!(refusal.contains("permission denied"), "{rpc}: {refusal:?}");
+    }
+    assert_eq!(ann.ok("LeaseTimeToLive", json!({"ID": LEASE})).await["grantedTTL"], "3600");
+
+    root.ok("DeleteRange", json!({"key": base64("/secret")})).await;
+    for (rpc, request) in calls {
+        ann.ok(rpc, request).await;
+    }
+}
+
+/// Pages such as `/metrics` need no login. Each call counts as slow here, in case a page tells of
+/// slow calls.
+#[tokio::test]
+async fn no_page_shows_a_key_a_value_or_a_credential() {
+    let cluster = start(1, &["--metrics=extensive", "--warning-unary-request-duration=1ns"]);
+    let url = &cluster.endpoints()[0];
+    let root = Client::new(url).enable_auth().await;
+
+    let key = json!({"key": base64("private-key")});
+    let _watch = root.open("Watch", json!({"createRequest": key})).await.expect("it opens");
+    root.put("private-key", "private-value").await;
+    root.ok("Range", key.clone()).await;
+    root.sign_in("ann").await.call("Range", key).await.expect_err("it is not hers");
+
+    let token = root.token.as_ref().expect("a token");
+    let mut all = String::new();
+    for path in page_paths(Port::Clients) {
+        let page = http::get_async(url, &path.replace("*/*", "1/0")).await.body;
+        for secret in ["private-", &base64("private-k"), &base64("private-v"), PASSWORD, token] {
+            assert!(!page.contains(secret), "{path} shows {secret}");
+        }
+        all += &page;
+    }
+    assert!(all.contains("etcd_mvcc_put_total 1"), "the pages were served");
 }

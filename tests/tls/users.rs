@@ -152,6 +152,57 @@ async fn a_certificate_without_a_common_name_may_check_the_health_and_no_more() 
     assert_eq!(refusal.expect_err("it is not root").message(), "etcdserver: user name is empty");
 }
 
+/// The certificate of `root` works without root's password. But with the token of another user, the
+/// client has only that user's permissions.
+#[tokio::test]
+async fn a_certificate_replaces_a_password_but_a_token_takes_precedence() {
+    let files = Files::new();
+    let cluster = start(1, &files.flags("", 1), |member| use_https(&mut member.client_url));
+    let channel = connect(&files, &cluster.members[0].client_url, "root").await;
+    let mut auth = AuthClient::new(channel);
+    for name in ["root", "ann"] {
+        let password = name.to_string();
+        let user = api::AuthUserAddRequest { name: name.into(), password, ..Default::default() };
+        auth.user_add(user).await.expect("a new user");
+    }
+    let grant = api::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
+    auth.user_grant_role(grant).await.expect("the user exists");
+    auth.auth_enable(api::AuthEnableRequest {}).await.expect("root exists");
+
+    auth.user_list(api::AuthUserListRequest {}).await.expect("the certificate is root's");
+
+    let login = api::AuthenticateRequest { name: "ann".into(), password: "ann".into() };
+    let token = auth.authenticate(login).await.expect("her password").into_inner().token;
+    let mut request = tonic::Request::new(api::AuthUserListRequest {});
+    request.metadata_mut().insert("token", token.parse().expect("ASCII"));
+    let refusal = auth.user_list(request).await.expect_err("ann is not root");
+    assert_eq!(refusal.message(), "etcdserver: permission denied");
+}
+
+/// Full disks can cause an outage, and nobody can log in during one.
+#[tokio::test]
+async fn without_a_leader_only_a_certificate_with_the_role_root_may_defragment() {
+    let files = Files::new();
+    let mut cluster = start(2, &files.flags("", 1), |member| use_https(&mut member.client_url));
+    let url = &cluster.endpoints()[0];
+    let root = connect(&files, url, "root").await;
+    enable_auth(&root).await;
+
+    cluster.kill(1).expect("it runs");
+    let mut root = MaintenanceClient::new(root);
+    retry_async(TIMEOUT, async || {
+        let status = root.status(api::StatusRequest {}).await?.into_inner();
+        ensure!(status.leader == 0, "it still has a leader");
+        Ok(())
+    })
+    .await
+    .unwrap();
+
+    root.defragment(api::DefragmentRequest {}).await.expect("root may");
+    let mut nobody = MaintenanceClient::new(connect(&files, url, "nobody").await);
+    nobody.defragment(api::DefragmentRequest {}).await.expect_err("it is no user");
+}
+
 /// Calls the JSON gateway, with a token unless that is empty. Returns the whole HTTP response.
 async fn post_json(client: &Client, address: &str, path: &str, token: &str, body: &str) -> String {
     let mut request =
@@ -189,6 +240,7 @@ async fn a_client_certificate_does_not_authenticate_a_json_call() {
     let range = r#"{"key":"YQ=="}"#;
     let refused = post_json(&root, &address, "kv/range", "", range).await;
     assert!(refused.starts_with("HTTP/1.1 400"), "{refused}");
+    assert!(refused.contains("\r\n\r\nCommonName of client sending a request"), "{refused}");
 
     let signed_in = post_json(&root, &address, "auth/authenticate", "", user).await;
     let token = signed_in.split(r#""token":""#).nth(1).and_then(|rest| rest.split('"').next());

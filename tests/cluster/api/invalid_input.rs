@@ -61,6 +61,7 @@ async fn garbage_on_either_port_changes_nothing() {
 
     let read = bounded(kv(client_url).range(get_request("key", false))).await.expect("a read");
     assert_eq!(read.kvs[0].value.as_ref(), b"value");
+    assert_eq!(read.header.expect("a header").revision, 2, "there was only one write");
     let log = cluster.log(0).expect("the log");
     assert!(!log.contains("panicked"), "{log}");
 }
@@ -139,6 +140,10 @@ async fn bad_requests_get_the_texts_of_etcd() {
         let status = response.expect_err(text);
         assert_eq!((status.code(), status.message()), (code, text));
     }
+
+    let read = bounded(client.range(get_request("key", false))).await.expect("a read");
+    let revision = read.header.expect("a header").revision;
+    assert_eq!(revision, read.kvs[0].mod_revision, "a refused request has written something");
 
     let unimplemented = tonic::client::Grpc::new(channel(&url));
     let status = call_nonsense(unimplemented).await;

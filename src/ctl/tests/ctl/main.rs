@@ -159,6 +159,30 @@ fn a_closed_pipe_ends_the_tools_quietly() {
     }
 }
 
+/// The first example of the page on users. There is no terminal, so it adds passwords to the names.
+#[test]
+fn the_example_with_users_works_as_it_is_written() {
+    let page = include_str!("../../../../docs/reference/users.md");
+    let example = page.split("```").nth(1).expect("an example");
+    let cluster = start(1, &["--bcrypt-cost=4"]);
+    let endpoint = cluster.endpoints().remove(0);
+    printed(&endpoint, "put /config/db/url here", "");
+
+    let mut output = String::new();
+    for line in example.trim().lines() {
+        let command = line.trim_start_matches("etcdctl ").split('#').next().expect("a command");
+        let mut command = command.trim().to_string();
+        for login in ["user add root", "user add alice", "--user root", "--user alice"] {
+            command = command.replace(login, &format!("{login}:secret"));
+        }
+        output += &printed(&endpoint, &command, "");
+    }
+
+    let end = "Authentication Enabled\n/config/db/url\nhere\nAuthentication Disabled\n";
+    assert!(output.ends_with(end), "{output}");
+    printed(&endpoint, "put anybody may", "");
+}
+
 /// The commands of the guide, as they are written there.
 #[test]
 fn the_guide_works_as_it_is_written() {

@@ -122,8 +122,9 @@ mod tests {
 
     const MINE: Bytes = Bytes::from_static(b"mine");
     const OTHER: Bytes = Bytes::from_static(b"other");
+    const INBOX: Bytes = Bytes::from_static(b"inbox");
 
-    /// `ann` may read and write `mine`, and read nothing else. Lease 1 holds both keys.
+    /// `ann` may read and write `mine`, and only write `inbox`. Lease 1 holds `mine` and `other`.
     fn world() -> (AuthStore, Lessor) {
         let mut auth = AuthStore::default();
         for name in [ROOT, "ann"] {
@@ -133,6 +134,8 @@ mod tests {
         auth.add_role("own").expect("a new role");
         let all = Permission { perm_type: Type::Readwrite.into(), key: MINE, ..Default::default() };
         auth.grant_permission("own", Some(&all)).expect("a range");
+        let write = Permission { perm_type: Type::Write.into(), key: INBOX, ..Default::default() };
+        auth.grant_permission("own", Some(&write)).expect("a range");
         auth.grant_role("ann", "own").expect("both exist");
         auth.enable().expect("root is there");
         let mut lessor = Lessor::new(1);
@@ -186,5 +189,20 @@ mod tests {
         assert!(refused(&Needs::Txn(&nest(read(OTHER)))));
         let compare = vec![Compare { key: OTHER, ..Default::default() }];
         assert!(refused(&Needs::Txn(&TxnRequest { compare, ..Default::default() })));
+    }
+
+    #[test]
+    fn the_previous_value_needs_the_right_to_read() {
+        for prev_kv in [false, true] {
+            let put = PutRequest { key: INBOX, prev_kv, ..Default::default() };
+            let delete = DeleteRangeRequest { key: INBOX, prev_kv, ..Default::default() };
+            assert_eq!(refused(&Needs::Put(&put)), prev_kv);
+            assert_eq!(refused(&Needs::Delete(&delete)), prev_kv);
+
+            for request in [Request::RequestPut(put), Request::RequestDeleteRange(delete)] {
+                let txn = TxnRequest { success: vec![op(request)], ..Default::default() };
+                assert_eq!(refused(&Needs::Txn(&txn)), prev_kv);
+            }
+        }
     }
 }
