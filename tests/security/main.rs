@@ -1,4 +1,4 @@
-//! Attacks on real members, each on a promise of `SECURITY.md`.
+//! Attacks on real members, each on a promise of `SECURITY.md` or `docs/reference/users.md`.
 //!
 //! `DETCD_PROGRAM` tests another server for comparison.
 
@@ -25,20 +25,32 @@ fn sources(path: &Path) -> String {
     }
 }
 
-/// Each row of the table in `SECURITY.md` names the tests that back it. This fails if one of them
-/// is renamed or deleted.
+/// The rows of the table after `heading`, without its header.
+fn rows<'a>(page: &'a str, heading: &str) -> Vec<&'a str> {
+    let section = page.lines().skip_while(|line| *line != heading);
+    section.filter(|line| line.starts_with("| ")).skip(1).collect()
+}
+
+/// Each row of these tables names, in its last column, the tests that back it. This fails if one of
+/// them is renamed or deleted.
 #[test]
 fn each_promise_names_tests_that_exist() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let code = sources(&root.join("src")) + &sources(&root.join("tests"));
-    let page = std::fs::read_to_string(root.join("SECURITY.md")).expect("it is there");
-    let promises: Vec<&str> = page.lines().filter(|line| line.starts_with("| ")).skip(1).collect();
-    assert!(!promises.is_empty());
 
-    for promise in promises {
-        let tests = promise.split('|').nth(3).expect("three columns");
-        for test in tests.split("<br>").map(|test| test.trim().trim_matches('`')) {
-            assert!(code.contains(&format!("fn {test}(")), "no test {test:?} for {promise}");
+    for (path, heading) in [
+        ("SECURITY.md", "## What detcd protects against"),
+        ("docs/reference/users.md", "## How this is tested"),
+    ] {
+        let page = std::fs::read_to_string(root.join(path)).expect("it is there");
+        let promises = rows(&page, heading);
+        assert!(!promises.is_empty(), "{path} has no table after {heading:?}");
+
+        for promise in promises {
+            let tests = promise.rsplit('|').nth(1).expect("a column");
+            for test in tests.split("<br>").map(|test| test.trim().trim_matches('`')) {
+                assert!(code.contains(&format!("fn {test}(")), "no test {test:?} for {promise}");
+            }
         }
     }
 }
