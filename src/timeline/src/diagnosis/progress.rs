@@ -5,7 +5,7 @@
 
 use super::cause::{Cause, Kind};
 use super::evidence::Evidence;
-use crate::periods::{Period, SECOND, overlap};
+use crate::periods::{Period, Periods, SECOND, overlap};
 use crate::record::FailedWrites;
 use crate::recording::{Incarnation, WallMicros};
 use crate::timeline::counted;
@@ -13,8 +13,11 @@ use detcd_env::flight::line::What;
 
 /// By default, a write times out within this time after its start.
 const WRITE_US: u64 = 10 * SECOND;
+/// While a member applies no entry, failed writes this far apart still belong together. Its
+/// clients may write seldom.
+const STANDSTILL_US: u64 = 30 * SECOND;
 
-/// Failed writes of one process that are at most `WRITE_US` apart.
+/// Failed writes of one process that follow each other closely.
 struct Burst {
     /// From the first second in which one has failed to the last.
     period: Period,
@@ -35,8 +38,7 @@ pub(super) fn causes(evidence: &Evidence, known: &[Cause]) -> Vec<Cause> {
     let mut causes = Vec::new();
     for member in 0..evidence.members.len() {
         for burst in bursts(evidence, member) {
-            let since_called = burst.period.start.saturating_sub(WRITE_US)..burst.period.end;
-            if known.iter().any(|fault| overlap(&(fault.from..fault.to), &since_called)) {
+            if burst.is_explained_by(known) {
                 continue;
             }
 
@@ -73,13 +75,31 @@ pub(super) fn failing_members(evidence: &Evidence, causes: &[Cause]) -> Vec<usiz
 }
 
 impl Burst {
+    /// Whether these faults last about as long as the burst. A short one does not explain writes
+    /// that fail long before or after it.
+    fn is_explained_by(&self, faults: &[Cause]) -> bool {
+        let since_called = self.period.start.saturating_sub(WRITE_US)..self.period.end;
+        let concurrent = faults.iter().filter(|one| overlap(&(one.from..one.to), &since_called));
+        let widened = concurrent.map(|one| one.from.saturating_sub(WRITE_US)..one.to + WRITE_US);
+        Periods::of(widened).covers(&self.period)
+    }
+
     /// Its period, which lasts until the end if more writes may be about to time out.
     fn held_open(&self, evidence: &Evidence, member: usize, causes: &[Cause]) -> Period {
         // An applied entry shows that the cluster works again. But not with a slow disk or link,
         // where each write commits, only after its client has left.
         let is_slow = causes.iter().any(|one| one.kind.is_slowness() && one.to >= evidence.end);
-        let works_again = self.has_applied_since && !is_slow;
-        let calm_us = if works_again { 2 * SECOND } else { WRITE_US };
+
+        // After a known fault has ended, an idle member need not apply anything.
+        let known =
+            Vec::from_iter(causes.iter().filter(|one| one.kind != Kind::NoProgress).cloned());
+        let calm_us = if self.has_applied_since && !is_slow {
+            2 * SECOND
+        } else if self.has_applied_since || self.is_explained_by(&known) {
+            WRITE_US
+        } else {
+            STANDSTILL_US
+        };
         evidence.held_open(member, self.period.clone(), calm_us)
     }
 }
@@ -92,7 +112,7 @@ fn bursts(evidence: &Evidence, member: usize) -> Vec<Burst> {
 
         // The failures of a single second are no burst: one client may have left with all its
         // calls.
-        for seconds in failing.chunk_by(|one, next| next.at <= one.at + WRITE_US) {
+        for seconds in failing.chunk_by(|one, next| belong_together(one, next)) {
             let [first, .., last] = seconds else { continue };
             let previous = samples.iter().rfind(|sample| sample.at < last.at).unwrap_or(last);
             let newest = &samples[samples.len() - 1];
@@ -104,6 +124,12 @@ fn bursts(evidence: &Evidence, member: usize) -> Vec<Burst> {
         }
     }
     bursts
+}
+
+/// Whether two seconds with failed writes are of one burst.
+fn belong_together(one: &Sample, next: &Sample) -> bool {
+    let gap_us_max = if next.applied == one.applied { STANDSTILL_US } else { WRITE_US };
+    next.at <= one.at + gap_us_max
 }
 
 fn samples(incarnation: &Incarnation) -> Vec<Sample> {

@@ -81,7 +81,7 @@ impl Moment<'_> {
     fn working_voters(&self) -> usize {
         let cuts: Vec<_> = self.faults.iter().flat_map(|fault| fault.links.clone()).collect();
         let mut able = self.voters.clone();
-        able.retain(|voter| self.faults.iter().all(|fault| fault.members != [*voter]));
+        able.retain(|voter| self.faults.iter().all(|fault| !is_fault_of(fault, *voter)));
 
         let reached = able.iter().map(|leader| {
             let cut_off = neighbours(&cuts, *leader);
@@ -104,10 +104,11 @@ impl Moment<'_> {
         let mut in_sight = self.voters.clone();
         for fault in &self.faults {
             if matches!(fault.kind, Kind::Unreachable { .. }) {
-                in_sight.retain(|voter| fault.members != [*voter]);
+                in_sight.retain(|voter| !is_fault_of(fault, *voter));
             }
         }
-        if !in_sight.is_empty() && self.is_majority(self.voters.len() - in_sight.len()) {
+        let out_of_sight = self.voters.len() - in_sight.len();
+        if !in_sight.is_empty() && self.is_majority(out_of_sight) {
             return Some(Obstacle::NoMajorityInSight(in_sight));
         }
 
@@ -122,4 +123,9 @@ impl Moment<'_> {
             Some(Obstacle::NoQuorum(titles))
         }
     }
+}
+
+/// Whether a fault is in this member itself. That of a link has two members or more.
+fn is_fault_of(fault: &Cause, member: usize) -> bool {
+    fault.members == [member]
 }

@@ -284,7 +284,7 @@ fn calls_that_time_out_without_a_known_fault_are_reported_while_they_do() {
     let open = causes_with(Process::new(0, 0..=40).fails_writes(21..=35));
     assert_eq!(open, ["writes to m0 time out (the cause is unknown) for 20.00 s so far"]);
 
-    let over = causes_with(Process::new(0, 0..=40).fails_writes(11..=15));
+    let over = causes_with(Process::new(0, 0..=40).applies().fails_writes(11..=15));
     assert_eq!(over, ["writes to m0 time out (the cause is unknown) for 5.00 s"]);
 }
 
@@ -359,6 +359,28 @@ fn failed_writes_are_over_once_the_member_applies_entries_unless_something_is_sl
     assert_eq!(headline(m0().applies()), None);
     assert!(outages(&observe([m0()])).starts_with("outage of 15.00 s"));
     assert!(headline(m0().applies().has_round_trips(1, 10..=40, SECOND / 2)).is_some());
+}
+
+#[test]
+fn rare_writes_that_all_fail_are_an_outage() {
+    let fails_rarely = |m0: Process| {
+        let m0 = m0.fails_writes(10..=10).fails_writes(22..=22).fails_writes(34..=34);
+        diagnose(&observe([m0])).headline()
+    };
+
+    assert!(fails_rarely(Process::new(0, 0..=45)).is_some());
+    assert_eq!(fails_rarely(Process::new(0, 0..=45).applies()), None);
+}
+
+#[test]
+fn a_short_fault_does_not_explain_writes_that_fail_for_long() {
+    let has_unknown_cause = |stall| {
+        let m0 = Process::new(0, 0..=60).fails_writes(20..=60).stalls(stall);
+        causes(&observe([m0])).iter().any(|cause| cause.contains("the cause is unknown"))
+    };
+
+    assert!(has_unknown_cause(25..=28));
+    assert!(!has_unknown_cause(15..=55));
 }
 
 #[test]
