@@ -66,7 +66,7 @@ async fn idle_connections_leave_room_for_the_disk_and_the_operator() {
 #[tokio::test]
 async fn a_member_with_too_many_open_files_waits_and_goes_on() {
     // Less than the lowest limit for connections, together with the files that a member needs.
-    let (dir, cluster) = start(40);
+    let (dir, cluster) = start(37);
     let url = cluster.endpoints().remove(0);
     assert!(wait_writable(&url, TIMEOUT).await, "it takes writes");
     let host = url.strip_prefix("http://").expect("a plain address").to_string();
