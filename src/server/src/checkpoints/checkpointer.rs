@@ -92,6 +92,13 @@ pub(crate) struct CheckpointHandles {
 }
 
 /// Takes checkpoints, and owns the directory of data files.
+///
+/// Invariants:
+///
+/// - A new checkpoint is never behind the newest, in its index or its revision.
+/// - A new data file has only the revisions between those of the last checkpoint and its own.
+/// - A rewrite adds no record, and stays within the revisions of the files that it replaces.
+/// - A value leaves memory only once a data file has it.
 pub(crate) struct Checkpointer {
     pub(super) handles: Arc<CheckpointHandles>,
     pub(super) dir: PathBuf,
@@ -277,6 +284,12 @@ impl Checkpointer {
         let index = image.applied.index;
         let newest = self.index;
         assert!(index >= newest, "a checkpoint at {index} would follow one at {newest}");
+        debug_assert!(
+            image.revision >= self.revision,
+            "a checkpoint of revision {} would follow one of {}",
+            image.revision,
+            self.revision
+        );
 
         if image.revision > self.revision {
             match self.write_file(&image).await? {
@@ -398,9 +411,14 @@ impl Checkpointer {
         }
 
         let started_at = self.handles.context.clock.now();
-        if writer.finish().await?.is_none() {
-            return Ok(Written::Nothing);
-        }
+        let Some(meta) = writer.finish().await? else { return Ok(Written::Nothing) };
+        assert!(
+            self.revision < meta.first.main && meta.last.main <= image.revision,
+            "{meta:?} is not between the revisions {} and {}",
+            self.revision,
+            image.revision
+        );
+
         let took = (self.handles.context.clock.now() - started_at).as_secs_f64();
         self.handles.context.metrics.snap_db_fsync_duration_seconds.observe(took);
 
@@ -486,6 +504,8 @@ impl Checkpointer {
             let position = metas.partition_point(|meta| to_revision(meta.last) < from);
             let Some(meta) = metas.get(position) else { break };
 
+            debug_assert!(meta.last.main <= self.revision, "{meta:?} is in no checkpoint");
+
             // Replace its values in memory by their locations, until the budget is met.
             self.evicted = to_revision(meta.last);
             let mut last = from;
@@ -551,7 +571,8 @@ impl Checkpointer {
         };
 
         // There is no new file if all records were dead.
-        if written.is_some() {
+        if let Some(new) = written {
+            debug_assert!(is_part_of(&new, &metas), "{new:?} has more than {metas:?}");
             self.handles.files.open(DataFile::open(&*self.disk(), &self.dir, id).await?);
             self.point_values_to(id).await?;
         }
@@ -638,6 +659,13 @@ impl Filter {
         }
         store.knows(Revision::new(record.main, record.sub))
     }
+}
+
+/// Whether a data file may have been made by leaving out records of the `old` ones.
+fn is_part_of(new: &DataFileMeta, old: &[DataFileMeta]) -> bool {
+    old.first().is_some_and(|oldest| oldest.first <= new.first)
+        && old.last().is_some_and(|newest| new.last <= newest.last)
+        && new.records <= old.iter().map(|meta| meta.records).sum()
 }
 
 fn tombstone(revision: Revision, key: bytes::Bytes) -> stored::Record {

@@ -35,6 +35,12 @@ pub(crate) enum ApplyJob {
 }
 
 /// The task that changes the replicated state. No other can.
+///
+/// Invariants:
+///
+/// - Entries are applied once each, in the order of their indexes and terms.
+/// - The watchers are told of an entry's revisions without a gap, up to that of the store.
+/// - No job ends within an entry, and a snapshot never takes the state back.
 pub(crate) struct Applier {
     pub(crate) context: Arc<Context>,
     pub(crate) writer: Writer<Everything>,
@@ -190,6 +196,7 @@ impl Applier {
         let members = new.members.iter().cloned().collect();
         let conf_state = new.image().conf_state;
         let compacted = new.store.compact_revision();
+        debug_assert!(!new.is_lost(), "the snapshot at {applied:?} has no state");
 
         let old_state = {
             let mut state = self.writer.write();
@@ -322,6 +329,9 @@ impl Applier {
     /// `None`: skipping the entry would make it diverge from the others.
     fn begin(&self, entry: &Entry, state: &StateMachine, now: Duration) -> Option<Applying> {
         let Entry { index, term, .. } = *entry;
+        let applied = state.applied();
+        debug_assert!(term >= applied.term, "entry {index} of term {term} follows {applied:?}");
+
         let checksum = crc32c::crc32c(&entry.data);
         self.context.recorder.record(&recorder::Event::Committed { index, term, checksum });
         if entry.kind == EntryKind::Normal {
@@ -386,6 +396,15 @@ impl Applier {
         state: &mut StateMachine,
         budget: &mut usize,
     ) -> Option<(u64, Result<Response>)> {
+        if let Some(last) = outcome.revisions.last() {
+            assert_eq!(last.revision, state.store.revision(), "watchers would miss a revision");
+        }
+        debug_assert!(
+            outcome.revisions.is_sorted_by(|earlier, later| earlier.revision + 1 == later.revision),
+            "entry {} skips a revision",
+            state.applied().index
+        );
+
         if !outcome.revisions.is_empty() {
             self.watchers.publish(&outcome.revisions);
         }

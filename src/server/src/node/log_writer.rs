@@ -13,7 +13,7 @@ use crate::transport::streams::Peers;
 use detcd_env::Threshold;
 use detcd_env::recorder::Recorder;
 use detcd_env::{Disk, RateLimiter, recorder};
-use detcd_raft::{Entry, HardState, Index, Loss, Term, Write};
+use detcd_raft::{Entry, HardState, Index, Loss, Message, Payload, Term, Write};
 use detcd_storage::{DamagedVote, Extent, StorageError, Vote, VoteFiles, Wal, WalBatch};
 use futures::future::{BoxFuture, join};
 use std::collections::VecDeque;
@@ -52,6 +52,12 @@ pub(crate) enum LogJob {
 }
 
 /// The task that owns the log.
+///
+/// Invariants:
+///
+/// - Writes become durable in the order in which the core has made them.
+/// - The durable term never goes back, and a vote never changes within its term.
+/// - A message leaves only when the term, the vote or the entries that it promises are durable.
 pub(crate) struct LogWriter {
     pub(crate) context: Arc<Context>,
     pub(crate) wal: Wal,
@@ -186,8 +192,7 @@ impl LogWriter {
         for write in &mut batch {
             messages.append(&mut write.messages);
             if let Some(state) = write.hard_state {
-                self.vote.term = state.term;
-                self.vote.vote = state.vote;
+                self.advance_vote(state);
             }
             self.vote.loss = write.loss.unwrap_or(self.vote.loss);
             records.push(WalBatch {
@@ -219,13 +224,42 @@ impl LogWriter {
         self.context.metrics.wal_write_bytes_total.set(written);
         record_persisted(&*self.context.recorder, &records, took);
 
+        if let Some(last_index) = records.iter().rev().find_map(last_index_after) {
+            assert_eq!(self.wal.last_index(), last_index, "the log ends at another entry");
+        }
+
         // Votes and acknowledgements promise that data is on the disk, so they are sent only now.
         for message in messages {
+            debug_assert!(self.is_durable(&message), "{message:?} with {:?}", self.vote);
             self.peers.send(message);
         }
         // If the consensus task has ended, the server is stopping.
         let _stopping = self.inbox.send(Event::Persisted { seq }).await;
         Ok(())
+    }
+
+    /// Notes the term and the vote that the next write stores in the vote files.
+    fn advance_vote(&mut self, state: HardState) {
+        // The first values come from the disk.
+        let Vote { term, vote, .. } = self.vote;
+        debug_assert!(
+            state.term > term || (state.term == term && [0, state.vote].contains(&vote)),
+            "{state:?} follows the vote for {vote:x} in term {term}"
+        );
+
+        self.vote.term = state.term;
+        self.vote.vote = state.vote;
+    }
+
+    /// Whether the disk has what a message promises. In a later term, it promises nothing any more.
+    fn is_durable(&self, message: &Message) -> bool {
+        let is_kept = match message.payload {
+            Payload::Vote { .. } => self.vote.vote == message.from,
+            Payload::VoteResponse { granted: true } => self.vote.vote == message.to,
+            Payload::AppendResponse { index, reject: None } => index <= self.wal.last_index(),
+            _ => return true,
+        };
+        message.term < self.vote.term || (message.term == self.vote.term && is_kept)
     }
 
     /// Makes the records durable. While the disk is full or too many files are open, it waits.

@@ -96,6 +96,13 @@ struct LeaderTransfer {
 }
 
 /// The consensus task.
+///
+/// Invariants, between two rounds of its loop:
+///
+/// - The applier has only entries that are committed, and durable on this member.
+/// - The term never goes back, and a term has at most one leader.
+/// - Only a leader keeps the deadlines of leases.
+/// - The log is released only up to a checkpoint, and a checkpoint has only applied entries.
 pub(crate) struct Node {
     pub(super) core: RaftCore,
     pub(super) handles: NodeHandles,
@@ -216,11 +223,7 @@ impl Node {
             Event::Tick => self.tick(),
             Event::Persisted { seq } => self.persisted(seq),
             Event::Applied { index, conf_changes } => self.applied(index, conf_changes),
-            Event::Checkpointed { index, releasable } => {
-                self.checkpoint_index = index;
-                self.releasable = releasable;
-                self.release_log();
-            }
+            Event::Checkpointed { index, releasable } => self.checkpointed(index, releasable),
             Event::RewriteLog => self.rewrite_log(),
             Event::PrepareInstall { index, reply } => {
                 let _gone = reply.send(self.core.prepare_install(index));
@@ -490,6 +493,18 @@ impl Node {
         }
     }
 
+    /// Handles the report of a new checkpoint at `index`. The checkpoints that are kept need no
+    /// entry up to `releasable`.
+    fn checkpointed(&mut self, index: Index, releasable: Index) {
+        let applied = self.handles.status.view().applied;
+        debug_assert!(index <= applied, "a checkpoint at {index}, with {applied} applied");
+        debug_assert!(releasable <= index, "the log up to {releasable} is in no checkpoint");
+
+        self.checkpoint_index = index;
+        self.releasable = releasable;
+        self.release_log();
+    }
+
     /// Deletes log entries that the checkpoints include, from the disk and from memory. In memory
     /// it keeps those that slow followers are likely to need.
     fn release_log(&mut self) {
@@ -723,6 +738,12 @@ impl Node {
             self.dispatch(ready);
         }
 
+        debug_assert!(
+            self.core.is_leader() || !self.handles.state.read().lessor.is_primary(),
+            "a member that does not lead term {} keeps the deadlines of leases",
+            self.core.term()
+        );
+
         let readers = self.reads.count();
         let limit = self.handles.context.settings.limits.max_waiting_reads;
         assert!(readers <= limit, "{readers} reads wait, and the limit is {limit}");
@@ -761,7 +782,9 @@ impl Node {
             let _failed = self.outputs.log.send(LogJob::Write(write));
         }
 
-        if !ready.committed.is_empty() {
+        if let Some(last) = ready.committed.last() {
+            let durable = self.core.commit_index().min(self.core.persisted_index());
+            assert!(last.index <= durable, "entry {} is applied beyond {durable}", last.index);
             let _failed = self.outputs.apply.send(ApplyJob::Entries(ready.committed));
         }
         if let Some(offer) = ready.snapshot {
@@ -784,6 +807,13 @@ impl Node {
         let before = self.handles.status.view();
         let is_leader = role == RoleKind::Leader;
         assert!(!is_leader || leader == self.core.id(), "the leader of {term} follows {leader:x}");
+        assert!(term >= before.term, "the term goes back from {} to {term}", before.term);
+        debug_assert!(
+            term > before.term || before.leader == 0 || [0, before.leader].contains(&leader),
+            "term {term} has the leaders {:x} and {leader:x}",
+            before.leader
+        );
+
         self.handles.status.update(|view| {
             if before.leader != 0 && leader == 0 {
                 view.leaderless_since = now;

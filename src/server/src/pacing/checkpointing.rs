@@ -239,7 +239,12 @@ impl Checkpointing {
     /// Records that the checkpoint at `index` is durable. `bytes` is the value of `applied_bytes`
     /// when it was taken.
     pub fn taken(&self, index: Index, bytes: u64) {
-        self.progress().newest_bytes = bytes;
+        let mut progress = self.progress();
+        let possible = progress.newest_bytes..=progress.applied_bytes;
+        assert!(possible.contains(&bytes), "a checkpoint after {bytes} bytes, not {possible:?}");
+        progress.newest_bytes = bytes;
+        drop(progress);
+
         self.newest.set(index);
     }
 

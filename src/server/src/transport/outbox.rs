@@ -1,5 +1,6 @@
 //! The queues of messages for one peer, one for each lane, and the streams that read them.
 
+use super::dialer::MESSAGE_BYTES_MAX;
 use super::{batch, wire};
 use bytes::Bytes;
 use detcd_env::Threshold;
@@ -36,13 +37,21 @@ pub(super) struct Outbox {
 #[derive(Clone, Default)]
 struct SharedQueue(Arc<Mutex<Queue>>);
 
-/// The messages of one lane. At most one stream reads them at a time.
+/// The messages of one lane.
+///
+/// Invariants:
+///
+/// - At most one stream reads them at a time, so they leave in order.
+/// - No message overtakes the fragments of an earlier one.
+/// - No message is longer than the peer accepts. It would break every stream that carries it.
 #[derive(Default)]
 struct Queue {
     messages: VecDeque<Message>,
     /// The number of streams that were closed. The transport may keep a stream alive for a while
     /// after its call was dropped, and such a stream must not take messages from its successor.
     generation: u64,
+    /// An `OpenStream` exists.
+    is_open: bool,
     /// An empty batch is due, as a sign of life.
     is_ping_due: bool,
     /// This member's newest report, until it is sent.
@@ -123,6 +132,8 @@ impl Outbox {
     pub(super) fn open(&self, lane: Lane) -> (OpenStream, Batches) {
         let queue = if lane == Lane::Bulk { &self.bulk } else { &self.control };
         let mut locked = queue.lock();
+        assert!(!locked.is_open, "the lane {lane:?} has a stream already");
+        locked.is_open = true;
         locked.is_ping_due = true;
 
         let (reader, _alive) = mpsc::channel(1);
@@ -167,6 +178,7 @@ impl Drop for OpenStream {
     fn drop(&mut self) {
         let mut queue = self.queue.lock();
         queue.generation += 1;
+        queue.is_open = false;
         wake_transport(queue);
     }
 }
@@ -175,6 +187,8 @@ impl Batches {
     /// Takes the contents of the next batch from the queue; nothing for a ping. A long message goes
     /// to `unsent`, and follows the others. Returns `None` once the stream is closed.
     fn poll_contents(&mut self, cx: &Context<'_>) -> Poll<Option<PeerBatch>> {
+        assert!(self.unsent.is_empty(), "{} bytes would be overtaken", self.unsent.len());
+
         let mut queue = self.queue.lock();
         if queue.generation != self.generation {
             return Poll::Ready(None);
@@ -192,6 +206,7 @@ impl Batches {
         {
             bytes += wire::size_bytes(&message);
             let encoded = wire::encode(message);
+            debug_assert!(encoded.len() <= MESSAGE_BYTES_MAX, "a message of {}", encoded.len());
             if queue.allows_fragments && encoded.len() > BATCH_BYTES.get() {
                 self.unsent = encoded;
                 break;

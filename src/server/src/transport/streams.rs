@@ -179,6 +179,9 @@ impl Peers {
 
     /// Queues a message, and never waits. A message to an unknown or removed member is dropped.
     pub(crate) fn send(&self, message: Message) {
+        let me = self.handles.context.settings.member_id;
+        assert_eq!(message.from, me, "a message is sent in the name of another member");
+
         if let Some(peer) = self.get(message.to) {
             peer.send(message);
         }
