@@ -167,6 +167,8 @@ pub const ALL: &[(&str, &str)] = &[
     ("limit of waiting reads", "it held as many reads as it may"),
     ("limit of unapplied entries", "it lagged as far behind its commits as it may"),
     ("limit of a watch queue", "a stream held as many revisions as it may"),
+    ("put waited for a checkpoint", "its member was as far ahead of its checkpoint as it may be"),
+    ("follower waited for a checkpoint", "it was twice as far ahead, and took no entries"),
     ("large keyspace", "a member got tens of thousands of keys to write and to delete"),
 ];
 
@@ -246,6 +248,8 @@ pub const REQUIRED: &[&str] = &[
     "limit of pending writes",
     "limit of waiting reads",
     "limit of unapplied entries",
+    "put waited for a checkpoint",
+    "follower waited for a checkpoint",
     "large keyspace",
     "limit of a watch queue",
 ];

@@ -31,6 +31,10 @@ impl Plan {
         options.checkpoint_entries = rng.log_between(15, 150);
         options.checkpoints.keep_entries = rng.log_between(1, 60) - 1;
         options.thresholds = low_thresholds(seed, &mut rng);
+        if options.thresholds.may_throttle {
+            // Writes wait only once a checkpoint is due because of their bytes.
+            options.checkpoints.log_bytes = rng.log_between(256, 4 << 10);
+        }
         // Encoding the members' messages costs much time, and the ordinary plans cover it.
         options.wire = None;
         subject.fit_options(&mut rng, options);
@@ -91,7 +95,10 @@ impl Plan {
 
 /// Draws thresholds of which most are at their minimum, or near it.
 fn low_thresholds(seed: u64, rng: &mut SimRng) -> Thresholds {
-    Thresholds { seed, lowered_per_mille: 700, spread: *rng.pick(&[1, 4, 16]) }
+    let spread = *rng.pick(&[1, 4, 16]);
+    // A throttled cluster gets less done, so most plans leave it its speed.
+    let may_throttle = SimRng::new(seed, "throttles").chance(300);
+    Thresholds { seed, lowered_per_mille: 700, spread, may_throttle }
 }
 
 #[cfg(test)]

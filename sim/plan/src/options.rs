@@ -244,6 +244,10 @@ pub struct Thresholds {
     pub lowered_per_mille: u64,
     /// A lowered threshold is at most `spread` times its minimum.
     pub(crate) spread: u64,
+    /// Whether those may be lowered too at which calls wait or are refused. That makes a healthy
+    /// cluster slow, so it suits only plans that are not judged for their timing.
+    #[serde(default)]
+    pub may_throttle: bool,
 }
 
 /// The last version without negative lease ids, which are the newest operation.
@@ -539,6 +543,7 @@ impl Options {
                 seed,
                 lowered_per_mille: *SimRng::new(seed, "options/thresholds").pick(&[0, 100, 500]),
                 spread: 32,
+                may_throttle: false,
             },
             ..Options::shipped(members)
         }

@@ -297,11 +297,25 @@ pub fn fit(options: &Options, is_old: bool, mut config: ServerConfig) -> ServerC
     config
 }
 
+/// The thresholds at which calls wait or are refused.
+const THROTTLES: [&str; 9] = [
+    "checkpointing/room-bytes",
+    "keep-alive-queue/waiting-max",
+    "raft-node/forwarded-max",
+    "turns/renewals-max",
+    "turns/write-bytes-max",
+    "wiring/append-bytes",
+    "wiring/inflight-bytes",
+    "wiring/inflight-messages",
+    "wiring/uncommitted-bytes",
+];
+
 /// The value of one of the server's internal thresholds in a run: the production value, or, with a
 /// chance of `lowered_per_mille`, a random one near its minimum.
 pub fn threshold(thresholds: Thresholds, threshold: &Threshold) -> usize {
     let mut rng = SimRng::new(thresholds.seed, threshold.name);
-    if !rng.chance(thresholds.lowered_per_mille) {
+    let is_kept = THROTTLES.contains(&threshold.name) && !thresholds.may_throttle;
+    if is_kept || !rng.chance(thresholds.lowered_per_mille) {
         return threshold.shipped;
     }
 

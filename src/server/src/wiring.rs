@@ -40,6 +40,18 @@ const WATCH_RESPONSE_BYTES: Threshold = Threshold::new("watch/response-bytes", 1
 const FRAGMENT_OVERHEAD_BYTES: Threshold = Threshold::new("watch/fragment-overhead", 512 << 10, 1);
 /// The most events that wait for the consensus task.
 const INBOX_EVENTS: Threshold = Threshold::new("wiring/inbox-events", 4096, 8);
+/// The most bytes of events in all watch streams. Only the memory limit lowers it in the daemon.
+const WATCH_QUEUES_BYTES: Threshold = Threshold::new("watch/all-queues-bytes", usize::MAX, 256);
+/// The most bytes of entries in one message to a follower.
+const APPEND_BYTES: Threshold = Threshold::new("wiring/append-bytes", 1 << 20, 64);
+/// The most such messages that a follower has not acknowledged.
+const INFLIGHT_MESSAGES: Threshold = Threshold::new("wiring/inflight-messages", 512, 1);
+/// The most bytes in them, unless the memory limit is low.
+const INFLIGHT_BYTES: Threshold = Threshold::new("wiring/inflight-bytes", 64 << 20, 512);
+/// A leader refuses proposals while this many bytes are not committed.
+const UNCOMMITTED_BYTES: Threshold = Threshold::new("wiring/uncommitted-bytes", 512 << 20, 2048);
+/// The most bytes of entries in one job of the applier, unless the memory limit is low.
+const READY_BYTES: Threshold = Threshold::new("wiring/ready-bytes", 16 << 20, 64);
 
 /// The parts of a member whose tasks have been spawned.
 pub(crate) struct Running {
@@ -137,7 +149,7 @@ impl ServerConfig {
     fn hub_options(&self, seed: u64) -> HubOptions {
         HubOptions {
             queue_items: self.limits.watch_queue_items,
-            all_queues_bytes: self.limits.memory().queue_bytes(),
+            all_queues_bytes: self.limits.memory().queue_bytes().min(WATCH_QUEUES_BYTES.get()),
             response_bytes: WATCH_RESPONSE_BYTES.get(),
             fragment_bytes: self.limits.max_request_bytes + FRAGMENT_OVERHEAD_BYTES.get(),
             progress_interval: self.progress_notify_interval,
@@ -199,15 +211,15 @@ impl ServerConfig {
             id,
             election_ticks: election_ticks(self.election_ms, self.heartbeat_ms),
             heartbeat_ticks: TICKS_PER_HEARTBEAT,
-            max_append_bytes: 1 << 20,
-            max_inflight_messages: 512,
-            max_inflight_bytes: self.limits.memory().queue_bytes().min(64 << 20),
+            max_append_bytes: APPEND_BYTES.get(),
+            max_inflight_messages: INFLIGHT_MESSAGES.get(),
+            max_inflight_bytes: self.limits.memory().queue_bytes().min(INFLIGHT_BYTES.get()),
             pre_vote: self.flags.pre_vote,
             initial_tick_advance: self.flags.initial_election_tick_advance,
             check_quorum: true,
             seed: seed ^ id,
-            max_uncommitted_bytes: 512 << 20,
-            max_ready_bytes: self.limits.memory().queue_bytes().min(16 << 20),
+            max_uncommitted_bytes: UNCOMMITTED_BYTES.get(),
+            max_ready_bytes: self.limits.memory().queue_bytes().min(READY_BYTES.get()),
         }
     }
 }

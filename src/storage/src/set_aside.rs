@@ -14,6 +14,7 @@ use crate::directory::{make_durable, remove_unneeded};
 use crate::error::{IoContext, StorageError, is_gone, is_lost};
 use crate::wal::segment;
 use bytes::Bytes;
+use detcd_env::Threshold;
 use detcd_env::{Disk, File, SECTOR_BYTES};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -26,7 +27,7 @@ const REASON: &str = "reason";
 /// An empty file that marks a copy as incomplete. No repair has relied on such a copy.
 const UNFINISHED: &str = "unfinished";
 /// Bytes that are copied in one step.
-const COPY_BYTES: u64 = 1 << 20;
+const COPY_BYTES: Threshold = Threshold::new("set-aside/copy-bytes", 1 << 20, 512);
 
 /// Saves the files of one member.
 #[derive(Clone)]
@@ -220,7 +221,7 @@ impl SavedCopy {
     /// Why a repair has made this copy; `None` if an operator has made it.
     pub async fn reason(&self, disk: &dyn Disk) -> Option<String> {
         let file = disk.open_to_read(&self.path.join(REASON)).await.ok()?;
-        let mut text = vec![0; file.len().await.ok()?.min(COPY_BYTES) as usize];
+        let mut text = vec![0; file.len().await.ok()?.min(COPY_BYTES.shipped as u64) as usize];
         file.read_at(0, &mut text).await.ok()?;
         Some(String::from_utf8_lossy(&text).trim().to_string())
     }
@@ -229,8 +230,10 @@ impl SavedCopy {
 async fn copy_contents(source: &dyn File, target: &dyn File) -> io::Result<()> {
     let length = source.len().await?;
     target.set_len(length).await?;
-    for offset in (0..length).step_by(COPY_BYTES as usize) {
-        let bytes = read_damaged(source, offset, COPY_BYTES.min(length - offset)).await?;
+
+    let step_bytes = COPY_BYTES.get();
+    for offset in (0..length).step_by(step_bytes) {
+        let bytes = read_damaged(source, offset, (length - offset).min(step_bytes as u64)).await?;
         // Skip zeros, so that the unused end of a segment takes no space in the copy.
         if !crate::wal::frame::is_zero(&bytes) {
             target.write(offset, bytes).await?;

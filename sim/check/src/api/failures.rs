@@ -161,8 +161,12 @@ impl Judge<'_> {
             }
         }
 
-        // Half of the pending requests may be writes of clients.
-        let capacity = self.options.pending_max * WRITE_BYTES_MIN / 2;
+        // Half of the pending requests may be writes of clients. Lowered thresholds may leave room
+        // for only one write.
+        let mut capacity = self.options.pending_max * WRITE_BYTES_MIN / 2;
+        if self.options.thresholds.may_throttle {
+            capacity = WRITE_BYTES_MIN;
+        }
         lost_bytes > 0 && lost_bytes + largest_bytes > capacity
     }
 

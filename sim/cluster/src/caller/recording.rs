@@ -2,6 +2,7 @@
 
 use super::{Caller, Login};
 use crate::members::cluster::Cluster;
+use crate::probes::backlog::Backlog;
 use detcd_env::Clock;
 use sim_check::history::calls::{Request, Response};
 use sim_check::history::{Call, Context, GAVE_UP, Window};
@@ -76,10 +77,16 @@ impl Caller {
         let number = self.event_log().lock().history.calls.len();
         self.event_log().lock().history.calls.push(Call { context, request, outcome: None });
 
+        let backlog = Backlog::of(&self.cluster, member);
         let gave_up = Err(Status::unknown(GAVE_UP));
         let mut call = OpenCall { cluster: self.cluster.clone(), number, outcome: gave_up };
         if let Ok(outcome) = timer::timeout(self.timeout, sent).await {
             call.outcome = outcome;
+        }
+        if let Some(backlog) = backlog
+            && matches!(call.outcome, Ok(Response::Put(_)))
+        {
+            backlog.check_put(&self.cluster);
         }
 
         // A quarantined member must not have served the call. And a response that may come from a

@@ -1,5 +1,6 @@
 //! Samples the queues and tasks of the members during the run and after it.
 
+use super::backlog::Backlog;
 use crate::members::cluster::Cluster;
 use detcd_server::Load;
 use sim_check::causes::Timing;
@@ -29,7 +30,13 @@ const DELAYED: Duration = Duration::from_secs(12);
 pub async fn watch(cluster: Cluster) {
     let limits = limits(cluster.plan());
     loop {
+        let members = 0..cluster.members();
+        let backlogs: Vec<_> = members.filter_map(|member| Backlog::of(&cluster, member)).collect();
         tokio::time::sleep(POLL_INTERVAL).await;
+        for backlog in backlogs {
+            backlog.check_log(&cluster);
+        }
+
         for member in 0..cluster.members() {
             let Some(sample) = sample(&cluster, member) else { continue };
             record_reached_limits(&cluster, &sample);

@@ -1,5 +1,6 @@
 //! Checks of what no client sees: queues, disks and values.
 
+pub(crate) mod backlog;
 pub mod bounds;
 pub mod durable_images;
 pub mod logs;

@@ -206,4 +206,7 @@ fn no_two_thresholds_have_one_name() {
         }
     }
     assert!(files.len() > 20, "only {files:?} were found");
+    for name in THROTTLES {
+        assert!(files.contains_key(name), "there is no threshold {name}");
+    }
 }

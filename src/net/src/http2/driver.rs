@@ -8,6 +8,7 @@ use super::head::Head;
 use super::reader::Reader;
 use super::session::{Session, lock, wait};
 use bytes::{Buf, BytesMut};
+use detcd_env::Threshold;
 use detcd_env::yield_now;
 use std::future::poll_fn;
 use std::io;
@@ -18,15 +19,15 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// The maximum number of bytes that a connection reads before it yields to other tasks.
-const TURN_BYTES: usize = 32 << 10;
+const TURN_BYTES: Threshold = Threshold::new("driver/turn-bytes", 32 << 10, 256);
 
 /// A connection counts as busy if one round of I/O reads this many bytes, or starts `BUSY_CALLS`
 /// calls. The server may then delay its next read.
 ///
 /// A connection that is not busy yet reads no more than this. Nothing delays that read, so if
 /// hundreds of connections begin a flood at once, all other tasks wait for the sum of these reads.
-const BUSY_BYTES: usize = 8 << 10;
-const BUSY_CALLS: usize = 32;
+const BUSY_BYTES: Threshold = Threshold::new("driver/busy-bytes", 8 << 10, 128);
+const BUSY_CALLS: Threshold = Threshold::new("driver/busy-calls", 32, 1);
 
 /// The server's side of a connection: it runs the calls, and may throttle the client.
 pub trait Calls {
@@ -92,7 +93,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: Calls> Driver<S, C> {
 
         // Read, unless too much output is waiting or the server throttles this connection.
         let may_read = self.calls.poll_turn(self.is_busy, cx).is_ready();
-        let limit = if self.is_busy { TURN_BYTES } else { BUSY_BYTES };
+        let limit = if self.is_busy { TURN_BYTES.get() } else { BUSY_BYTES.get() };
         if may_read {
             self.is_busy = false;
         }
@@ -126,10 +127,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: Calls> Driver<S, C> {
         pending
     }
 
-    /// Reads up to `limit` bytes, which is at most `TURN_BYTES`, and processes the complete frames.
-    /// Completes when the client has closed the connection.
+    /// Reads up to `limit` bytes, which is at most the shipped `TURN_BYTES`, and processes the
+    /// complete frames. Completes when the client has closed the connection.
     fn poll_read(&mut self, limit: usize, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut memory = [MaybeUninit::uninit(); TURN_BYTES];
+        let mut memory = [MaybeUninit::uninit(); TURN_BYTES.shipped];
         let mut buffer = ReadBuf::uninit(&mut memory[..limit]);
         let ended = loop {
             let space = buffer.remaining();
@@ -157,7 +158,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: Calls> Driver<S, C> {
         }
 
         let call_count = self.take_frames(&mut rest);
-        self.is_busy = call_count >= BUSY_CALLS || buffer.filled().len() >= BUSY_BYTES;
+        self.is_busy = call_count >= BUSY_CALLS.get() || buffer.filled().len() >= BUSY_BYTES.get();
         self.partial = rest.to_vec();
         ended
     }

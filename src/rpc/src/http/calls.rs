@@ -3,6 +3,7 @@
 use crate::http::deadline;
 use crate::http::listener::{HttpListener, Role, counted, is_grpc, is_grpc_type};
 use crate::http::unary::{self, Rest};
+use detcd_env::Threshold;
 use detcd_env::{Clock, Mono, Signal, wakes};
 use detcd_net::http2::{Call, Calls, Code, Head, Session};
 use detcd_server::admission::charges::{CALL_BYTES, FAST_CALL_BYTES};
@@ -21,7 +22,7 @@ use tonic::body::Body;
 
 /// The buffer sizes that are charged to a connection's memory are rounded down to a multiple of
 /// this. So the charge, whose update takes a lock, rarely changes.
-const BUFFER_STEP_BYTES: usize = 16 << 10;
+const BUFFER_STEP_BYTES: Threshold = Threshold::new("calls/buffer-step-bytes", 16 << 10, 16);
 /// The error of a call that admission control ends to free memory. If the call was a write, it may
 /// still be applied.
 const EVICTED: &str = "detcd: the call was ended because the member is short of memory";
@@ -135,8 +136,8 @@ impl ClientCalls {
     fn count_buffers(&mut self, session: &mut Session) {
         let permit = &self.client.permit;
         let (unread, output) = session.buffered();
-        let unread_bytes = unread - unread % BUFFER_STEP_BYTES;
-        let output_bytes = output - output % BUFFER_STEP_BYTES;
+        let unread_bytes = unread - unread % BUFFER_STEP_BYTES.get();
+        let output_bytes = output - output % BUFFER_STEP_BYTES.get();
 
         if unread_bytes != self.unread_bytes || output_bytes != self.output_bytes {
             // The buffer of the output grows by doubling.

@@ -8,6 +8,7 @@
 use crate::api::framing::{self, PREFIX_BYTES};
 use crate::http::request_body::{self, Bounds};
 use bytes::{Buf, Bytes, BytesMut};
+use detcd_env::Threshold;
 use detcd_env::yield_now;
 use detcd_server::admission::Permit;
 use flate2::write::GzDecoder;
@@ -23,7 +24,7 @@ pub(crate) const HEADER: &str = "grpc-encoding";
 const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
 /// The number of compressed bytes that are decoded between two yields to other tasks. flate2 limits
 /// their output to 32 KiB.
-const STEP_BYTES: usize = 1 << 10;
+const STEP_BYTES: Threshold = Threshold::new("gzip/step-bytes", 1 << 10, 16);
 
 /// The same request without compression. `bounds` apply to both forms of a message.
 ///
@@ -142,7 +143,7 @@ impl Expanding {
 
     /// Decompresses up to `STEP_BYTES` of input. Returns the output, which may be empty.
     fn step(&mut self) -> io::Result<Bytes> {
-        let taken = self.decoder.write(&self.input[..self.input.len().min(STEP_BYTES)])?;
+        let taken = self.decoder.write(&self.input[..self.input.len().min(STEP_BYTES.get())])?;
         self.input.advance(taken);
         let is_last = taken == 0 || self.input.is_empty();
         if is_last {

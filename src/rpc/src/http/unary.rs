@@ -29,7 +29,7 @@ use tonic::body::Body;
 const REQUEST_BYTES_MAX: Threshold = Threshold::new("unary/request-bytes-max", 16 << 10, 16);
 /// The maximum number of operations in a transaction on the fast path. More would take more memory
 /// than such a call is charged for.
-const OPERATIONS_MAX: usize = 128;
+const OPERATIONS_MAX: Threshold = Threshold::new("unary/operations-max", 128, 1);
 /// `:status: 200` and `content-type: application/grpc`, in HPACK.
 const HEADERS: &[u8] = b"\x88\x0f\x10\x10application/grpc";
 /// `grpc-status: 0`, in HPACK.
@@ -113,7 +113,7 @@ fn is_one_short_message(data: &[u8], is_txn: bool) -> bool {
     let Some((prefix, message)) = data.split_first_chunk() else { return false };
     message.len() <= REQUEST_BYTES_MAX.get()
         && framing::prefix(message.len()) == Some(*prefix)
-        && (!is_txn || operations(message) <= OPERATIONS_MAX)
+        && (!is_txn || operations(message) <= OPERATIONS_MAX.get())
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@
 
 use super::client::Flow;
 use crate::settings::Limits;
+use detcd_env::Threshold;
 use std::collections::BTreeMap;
 use tokio::sync::oneshot;
 
@@ -18,7 +19,9 @@ use tokio::sync::oneshot;
 pub(crate) const WRITE_COST_MIN: usize = 1 << 10;
 /// The maximum bytes of writes in flight. More would only make a client with few writes wait longer
 /// behind one with many.
-const WRITE_BYTES_MAX: usize = 8 << 20;
+const WRITE_BYTES_MAX: Threshold = Threshold::new("turns/write-bytes-max", 8 << 20, 2 << 10);
+/// The most renewals of leases that have their turn at once.
+const RENEWALS_MAX: Threshold = Threshold::new("turns/renewals-max", 1 << 16, 1);
 /// After a client has given up a login, a series of this many turns follows. The last goes to its
 /// oldest login, so that patient callers do not starve, and the others to its newest ones.
 const SERIES_TURNS: u32 = 16;
@@ -107,9 +110,9 @@ impl Turns {
     pub(super) fn all(limits: &Limits) -> [Turns; 6] {
         // A part of the pending table is left for the requests of the member itself.
         let pending = limits.max_pending_bytes.min(limits.max_pending_requests * WRITE_COST_MIN);
-        let writes = WRITE_BYTES_MAX.min(limits.memory().queue_bytes()).min(pending / 2);
+        let writes = WRITE_BYTES_MAX.get().min(limits.memory().queue_bytes()).min(pending / 2);
         let logins = limits.logins_at_once();
-        let renewals = 1 << 16;
+        let renewals = RENEWALS_MAX.get();
         let tasks = 4 * limits.cores;
 
         let mut all = [writes, tasks, logins, renewals, tasks, tasks]

@@ -45,7 +45,7 @@ const BATCH_BYTES: Threshold = Threshold::new("raft-node/batch-bytes", 1 << 20, 
 const ENTRY_MEMORY_BYTES: u64 = 256;
 /// The most proposals from followers that the leader queues, for example while a checkpoint is
 /// overdue. It drops further ones.
-const FORWARDED_MAX: usize = 1 << 16;
+const FORWARDED_MAX: Threshold = Threshold::new("raft-node/forwarded-max", 1 << 16, 2);
 
 /// The queues that receive the core's decisions. They have no bound of their own, but the core's
 /// limit on uncommitted data and the table of pending requests limit what they can hold.
@@ -300,7 +300,7 @@ impl Node {
             Payload::Append { .. } | Payload::Propose { .. }
                 if !self.handles.space.admits_entries(self.log_memory_bytes()) => {}
             Payload::Append { .. } if self.awaits_checkpoint() => {}
-            Payload::Propose { .. } if self.forwarded.len() >= FORWARDED_MAX => {}
+            Payload::Propose { .. } if self.forwarded.len() >= FORWARDED_MAX.get() => {}
             Payload::Propose { .. } => self.forwarded.push(message),
             _ => self.core.step(message),
         }

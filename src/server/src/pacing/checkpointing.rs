@@ -21,8 +21,10 @@ const SHORT_WRITE_BYTES: Threshold = Threshold::new("checkpointing/short-write-b
 ///
 /// A bulk load leaves a checkpoint little of the thread. With more room, each checkpoint would be
 /// larger than the one before, until the memory limit stopped all writes for many seconds.
-const BULK_ROOM_BYTES: Threshold =
-    Threshold::new("checkpointing/bulk-room-bytes", 128 << 20, 64 << 10);
+const BULK_ROOM_BYTES: Threshold = Threshold::new("checkpointing/bulk-room-bytes", 128 << 20, 64);
+/// How far any writes may get ahead of a checkpoint that is due. Only the memory limit lowers it in
+/// the daemon.
+const ROOM_BYTES: Threshold = Threshold::new("checkpointing/room-bytes", usize::MAX, 256);
 
 /// When checkpoints are taken, how much of the log and the values stays in memory after them, and
 /// how fast the scrub reads.
@@ -171,7 +173,7 @@ impl Checkpointing {
     }
 
     /// Bytes of the applied entries that no checkpoint includes yet.
-    pub(crate) fn unwritten_bytes(&self) -> u64 {
+    pub fn unwritten_bytes(&self) -> u64 {
         let progress = self.progress();
         progress.applied_bytes - progress.newest_bytes
     }
@@ -211,8 +213,10 @@ impl Checkpointing {
     }
 
     /// The unwritten bytes above which all writes of this member's clients wait.
-    fn unwritten_bytes_max(&self, memory: MemoryLimit) -> u64 {
-        (memory.queue_bytes() as u64).max(self.options.log_bytes)
+    pub fn unwritten_bytes_max(&self, memory: MemoryLimit) -> u64 {
+        let due_bytes = self.options.log_bytes;
+        let room_bytes = (memory.queue_bytes() as u64).saturating_sub(due_bytes);
+        due_bytes + room_bytes.min(ROOM_BYTES.get() as u64)
     }
 
     /// Sets this member's position among `members`. Their checkpoints are staggered by it, so that

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use tokio::sync::{Notify, oneshot};
 
 /// The most keep-alives that may wait on one member. Further ones are refused.
-const WAITING_MAX: usize = 200_000;
+const WAITING_MAX: Threshold = Threshold::new("keep-alive-queue/waiting-max", 200_000, 2);
 
 /// The maximum number of keep-alives renewed under one lock of the state.
 const BATCH_MAX: Threshold = Threshold::new("keep-alive-queue/batch-max", 2_000, 1);
@@ -68,7 +68,7 @@ impl KeepAlives {
     fn push(&self, keep_alive: KeepAlive, turn: Turn) {
         match &mut *self.waiting() {
             None => {}
-            Some(waiting) if waiting.len() >= WAITING_MAX => {
+            Some(waiting) if waiting.len() >= WAITING_MAX.get() => {
                 let _gone = keep_alive.reply.send(Err(Error::TooManyRequests));
             }
             Some(waiting) => waiting.push((keep_alive, turn)),

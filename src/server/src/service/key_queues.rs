@@ -12,6 +12,7 @@ use super::permissions::{Caller, Permissions};
 use super::queue_key::{Abandoned, Claim, QueueKey};
 use super::watch::{WatchService, WatchSession};
 use bytes::{BufMut, Bytes, BytesMut};
+use detcd_env::Threshold;
 use detcd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use detcd_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use detcd_proto::etcdserverpb::request_op::Request;
@@ -31,7 +32,7 @@ use tokio::sync::oneshot;
 const SESSION_TTL_SECS: i64 = 60;
 
 /// How many of the latest abandoned claims `KeyQueues::run` remembers.
-const GIVEN_UP_MAX: usize = 256;
+const GIVEN_UP_MAX: Threshold = Threshold::new("key-queues/given-up-max", 256, 1);
 
 /// Gives up a claim when it is dropped, unless `keep` was called. If a caller disconnects, the
 /// future in which it waits is dropped, and this with it.
@@ -96,7 +97,7 @@ impl KeyQueues {
                     tracing::debug!(%error, "an abandoned lock key stays until its lease ends");
                 }
                 given_up.push_back(claim);
-                if given_up.len() > GIVEN_UP_MAX {
+                if given_up.len() > GIVEN_UP_MAX.get() {
                     given_up.pop_front();
                 }
             }

@@ -1,18 +1,16 @@
 //! The recent state hashes, so that members can compare their states at an index that all of them
 //! have applied.
 
+use detcd_env::Threshold;
 use detcd_raft::Index;
 use std::collections::VecDeque;
 
 /// The number of most recent entries whose hashes are all kept.
-const RECENT: usize = 1_024;
+const RECENT: Threshold = Threshold::new("hash-history/recent", 1_024, 64);
 /// The hashes of older entries are kept only at multiples of this index.
-const STRIDE: Index = 256;
+const STRIDE: Threshold = Threshold::new("hash-history/stride", 256, 8);
 /// How many hashes at multiples of `STRIDE` are kept. They reach back 65,536 entries.
-const SPARSE: usize = 256;
-/// After more entries than this since the last comparison, the next one is at a multiple of
-/// `STRIDE`. A busy member would forget its other hashes before it is asked for them.
-const BUSY: Index = RECENT as Index / 2;
+const SPARSE: Threshold = Threshold::new("hash-history/sparse", 256, 64);
 
 /// The state hashes after recent entries.
 #[derive(Debug, Default)]
@@ -25,12 +23,12 @@ impl HashHistory {
     /// Records the hash after an entry. The indexes must ascend.
     pub fn note(&mut self, index: Index, hash: u64) {
         self.recent.push_back((index, hash));
-        if self.recent.len() > RECENT {
+        if self.recent.len() > RECENT.get() {
             self.recent.pop_front();
         }
-        if index.is_multiple_of(STRIDE) {
+        if index.is_multiple_of(STRIDE.get() as Index) {
             self.sparse.push_back((index, hash));
-            if self.sparse.len() > SPARSE {
+            if self.sparse.len() > SPARSE.get() {
                 self.sparse.pop_front();
             }
         }
@@ -55,9 +53,11 @@ impl HashHistory {
     /// behind will know its hash at this index for some seconds.
     pub(crate) fn agreed_index(&self, compared: Index) -> Option<Index> {
         let (newest, _) = *self.recent.back()?;
-        let multiple = newest - newest % STRIDE;
-        let is_busy = newest.saturating_sub(compared) > BUSY && self.at(multiple).is_some();
-        Some(if is_busy { multiple } else { newest })
+        let multiple = newest - newest % STRIDE.get() as Index;
+
+        // A busy member would forget its recent hashes before it is asked for them.
+        let is_busy = newest.saturating_sub(compared) > RECENT.get() as Index / 2;
+        Some(if is_busy && self.at(multiple).is_some() { multiple } else { newest })
     }
 }
 

@@ -11,6 +11,7 @@
 
 use crate::mvcc::owned::owned;
 use bytes::Bytes;
+use detcd_env::Threshold;
 use std::collections::VecDeque;
 
 /// The index of a key in `Keys`. After the key's last record is removed, another key may get it.
@@ -34,7 +35,7 @@ enum Older {
 }
 
 /// Keys up to this length are copied into responses and events. Longer ones are shared.
-pub(super) const SHORT_KEY_BYTES: usize = 256;
+pub(super) const SHORT_KEY_BYTES: Threshold = Threshold::new("key-index/short-key-bytes", 256, 2);
 
 /// The bytes of a key. A short key has no reference count, which saves memory. A long key is shared
 /// with its readers, so that no step has to copy much.
@@ -138,7 +139,7 @@ impl KeyEntry {
 }
 
 /// The number of keys in each allocation of `Keys`.
-const PIECE_KEYS: usize = 1024;
+const PIECE_KEYS: Threshold = Threshold::new("key-index/piece-keys", 1024, 2);
 
 /// All keys that have a record, by id. The table grows in fixed-size chunks (`pieces`), so that no
 /// write has to wait while a large table is reallocated.
@@ -165,9 +166,10 @@ impl Keys {
         self.len += 1;
         self.name_bytes += key.len();
 
-        let key = match key.len() {
-            ..=SHORT_KEY_BYTES => Key::Short(key.into()),
-            _ => Key::Long(Box::new(owned(key))),
+        let key = if key.len() <= SHORT_KEY_BYTES.get() {
+            Key::Short(key.into())
+        } else {
+            Key::Long(Box::new(owned(key)))
         };
         let entry = KeyEntry { key, newest, older: None };
         if let Some(id) = self.free.pop() {
@@ -175,10 +177,10 @@ impl Keys {
             return id;
         }
 
-        if self.pieces.last().is_none_or(|piece| piece.len() == PIECE_KEYS) {
-            self.pieces.push(Vec::with_capacity(PIECE_KEYS));
+        if self.pieces.last().is_none_or(|piece| piece.len() == PIECE_KEYS.get()) {
+            self.pieces.push(Vec::with_capacity(PIECE_KEYS.get()));
         }
-        let before = (self.pieces.len() - 1) * PIECE_KEYS;
+        let before = (self.pieces.len() - 1) * PIECE_KEYS.get();
         let last = self.pieces.last_mut().expect("a piece with space was made sure of");
         let id = KeyId::try_from(before + last.len()).expect("memory ends before 2^32 keys");
         last.push(entry);
@@ -193,11 +195,11 @@ impl Keys {
     }
 
     pub(super) fn entry(&self, id: KeyId) -> &KeyEntry {
-        &self.pieces[id as usize / PIECE_KEYS][id as usize % PIECE_KEYS]
+        &self.pieces[id as usize / PIECE_KEYS.get()][id as usize % PIECE_KEYS.get()]
     }
 
     pub(super) fn entry_mut(&mut self, id: KeyId) -> &mut KeyEntry {
-        &mut self.pieces[id as usize / PIECE_KEYS][id as usize % PIECE_KEYS]
+        &mut self.pieces[id as usize / PIECE_KEYS.get()][id as usize % PIECE_KEYS.get()]
     }
 
     pub(super) fn key(&self, id: KeyId) -> &[u8] {
@@ -223,7 +225,9 @@ mod tests {
     #[test]
     fn only_short_keys_are_copied_for_their_readers() {
         let mut keys = Keys::default();
-        for (length, is_shared) in [(SHORT_KEY_BYTES, false), (SHORT_KEY_BYTES + 1, true)] {
+        for (length, is_shared) in
+            [(SHORT_KEY_BYTES.get(), false), (SHORT_KEY_BYTES.get() + 1, true)]
+        {
             let key = vec![7; length];
             let id = keys.add(&key, Mark { main: 2, sub: 0, tombstone: false });
             assert_eq!((keys.key(id), &*keys.bytes(id)), (&*key, &*key));

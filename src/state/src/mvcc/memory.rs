@@ -65,7 +65,8 @@ impl Store {
         let keys = usize::try_from(keys).expect("keys fit into memory");
 
         // A change has a copy of a short key, and shares a long one.
-        let name_bytes = (self.keys.name_bytes() / self.keys.len().max(1)).min(SHORT_KEY_BYTES);
+        let name_bytes =
+            (self.keys.name_bytes() / self.keys.len().max(1)).min(SHORT_KEY_BYTES.get());
         keys * (VERSION_BYTES + size_of::<Change>() + name_bytes)
     }
 

@@ -22,7 +22,7 @@ const QUEUES_MAX: Threshold =
     Threshold::new("queue/queues-max", if cfg!(test) { 3 } else { 64 }, 3);
 
 /// The maximum total number of keys in all queues. Each takes about 20 bytes.
-const KEYS_MAX: usize = 1 << 20;
+const KEYS_MAX: Threshold = Threshold::new("queue/keys-max", 1 << 20, 4);
 
 /// The live keys of a range, ordered by creation revision.
 #[derive(Debug)]
@@ -57,12 +57,12 @@ impl Queues {
     /// Adds a queue that is correct at this moment. If there are too many, the oldest queues are
     /// dropped.
     pub(super) fn keep(&mut self, queue: Queue) {
-        if queue.keys.len() > KEYS_MAX || self.find(&queue.range).is_some() {
+        if queue.keys.len() > KEYS_MAX.get() || self.find(&queue.range).is_some() {
             return;
         }
         self.keys += queue.keys.len();
         self.queues.push(queue);
-        while self.queues.len() > QUEUES_MAX.get() || self.keys > KEYS_MAX {
+        while self.queues.len() > QUEUES_MAX.get() || self.keys > KEYS_MAX.get() {
             self.keys -= self.queues.remove(0).keys.len();
         }
     }

@@ -1,5 +1,6 @@
 //! The total size and hash of records, and how much of it a compaction at each revision discards.
 
+use detcd_env::Threshold;
 use std::collections::VecDeque;
 
 /// The total size and the combined hash of some records. Records can be added and subtracted in any
@@ -32,7 +33,8 @@ pub(super) struct GarbageTotal {
 }
 
 /// The number of totals in each allocation. (Small in tests, so that there are several.)
-const PIECE_TOTALS: usize = if cfg!(test) { 3 } else { 1024 };
+const PIECE_TOTALS: Threshold =
+    Threshold::new("sums/piece-totals", if cfg!(test) { 3 } else { 1024 }, 3);
 
 /// Running totals of garbage: one for each revision since the last compaction that replaced or
 /// deleted a version. They let a compaction update the size and the state hash without visiting any
@@ -55,7 +57,7 @@ impl GarbageTotals {
 
     /// The memory of the totals.
     pub(super) fn bytes(&self) -> usize {
-        self.pieces.len() * PIECE_TOTALS * size_of::<GarbageTotal>()
+        self.pieces.len() * PIECE_TOTALS.get() * size_of::<GarbageTotal>()
     }
 
     /// The total of `main`, which must be the newest revision. If there is none yet, it is created
@@ -65,7 +67,7 @@ impl GarbageTotals {
         if last.is_none_or(|last| last.main != main) {
             let sum = last.map_or(self.before, |last| last.sum);
             let total = GarbageTotal { main, sum, spared: Sum::default() };
-            match self.pieces.back_mut().filter(|piece| piece.len() < PIECE_TOTALS) {
+            match self.pieces.back_mut().filter(|piece| piece.len() < PIECE_TOTALS.get()) {
                 Some(piece) => piece.push(total),
                 None => self.pieces.push_back(vec![total]),
             }

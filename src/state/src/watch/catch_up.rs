@@ -14,6 +14,8 @@ const STEP_WATCHERS_MAX: Threshold = Threshold::new("catch-up/step-watchers-max"
 /// Up to this many watchers are compared with each change one by one. Beyond that, the index finds
 /// the watchers of each change.
 const COMPARE_MAX: Threshold = Threshold::new("catch-up/compare-max", 8, 1);
+/// The default of `StepBudget::items`.
+const STEP_ITEMS: Threshold = Threshold::new("catch-up/step-items", 20_000, 1);
 
 /// Limits for one call of `Hub::catch_up`.
 #[derive(Clone, Copy, Debug)]
@@ -30,7 +32,7 @@ pub struct StepBudget {
 
 impl Default for StepBudget {
     fn default() -> StepBudget {
-        StepBudget { changes: 1000, items: 20_000, prev_bytes: usize::MAX }
+        StepBudget { changes: 1000, items: STEP_ITEMS.get(), prev_bytes: usize::MAX }
     }
 }
 

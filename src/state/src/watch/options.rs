@@ -1,6 +1,12 @@
 //! `HubOptions`: how much a hub queues and sends at once.
 
+use detcd_env::Threshold;
 use std::time::Duration;
+
+/// The default of `HubOptions::queue_bytes`.
+const QUEUE_BYTES: Threshold = Threshold::new("watch/queue-bytes", 8 << 20, 256);
+/// The default of `HubOptions::queue_replies`.
+const QUEUE_REPLIES: Threshold = Threshold::new("watch/queue-replies", 128, 1);
 
 /// The limits of a hub.
 #[derive(Clone, Debug)]
@@ -31,9 +37,9 @@ impl Default for HubOptions {
         HubOptions {
             queue_items: 1024,
             queue_items_per_watcher: 4,
-            queue_bytes: 8 << 20,
+            queue_bytes: QUEUE_BYTES.get(),
             all_queues_bytes: usize::MAX,
-            queue_replies: 128,
+            queue_replies: QUEUE_REPLIES.get(),
             response_bytes: 1 << 20,
             fragment_bytes: 2 << 20,
             progress_interval: Duration::from_secs(600),

@@ -48,6 +48,8 @@ pub(crate) const HEADER_BYTES: u64 = 64;
 /// several reads.)
 const SCAN_BYTES: Threshold =
     Threshold::new("data-file/scan-bytes", if cfg!(test) { 20 << 10 } else { 256 << 10 }, 20480);
+/// See [`Format::block_bytes`].
+const COMPRESSED_BLOCK_BYTES: Threshold = Threshold::new("data-file/block-bytes", 16 << 10, 128);
 pub(crate) const BLOCK_HEADER_BYTES: usize = 8;
 pub(crate) const TRAILER_BYTES: usize = 72;
 pub(crate) const TRAILER_MAGIC: u32 = 0x4e55_5244;
@@ -79,10 +81,10 @@ impl Format {
     /// blocks make reads of single values slower. Shorter blocks make the index longer, and
     /// compress less: objects of Kubernetes take half of their size with 4 KiB, and a quarter with
     /// 16 KiB.
-    pub const fn block_bytes(self) -> usize {
+    pub fn block_bytes(self) -> usize {
         match self {
             Format::Plain => 4 << 10,
-            Format::Compressed => 16 << 10,
+            Format::Compressed => COMPRESSED_BLOCK_BYTES.get(),
         }
     }
 

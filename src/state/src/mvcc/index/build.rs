@@ -7,7 +7,7 @@ use crate::mvcc::leaf::{Leaf, head, shared_prefix};
 use detcd_env::Threshold;
 
 /// The keys or children of a new node. Some space is left, or the next writes would each split one.
-const NODE_ENTRIES: usize = 56;
+const NODE_ENTRIES: Threshold = Threshold::new("build/node-entries", 56, 2);
 /// How often keys are sorted by their heads, before those that still tie are compared in full.
 const HEAD_ROUNDS: Threshold = Threshold::new("build/head-rounds", 4, 1);
 
@@ -38,10 +38,12 @@ impl Index {
 
         let mut index = Index { leaves: Vec::new(), ..Index::default() };
         let mut level: Vec<Subtree> =
-            entries.chunks(NODE_ENTRIES).map(|chunk| index.build_leaf(keys, chunk)).collect();
+            entries.chunks(NODE_ENTRIES.get()).map(|chunk| index.build_leaf(keys, chunk)).collect();
         while level.len() > 1 {
-            level =
-                level.chunks(NODE_ENTRIES).map(|chunk| index.build_branch(keys, chunk)).collect();
+            level = level
+                .chunks(NODE_ENTRIES.get())
+                .map(|chunk| index.build_branch(keys, chunk))
+                .collect();
             index.height += 1;
         }
         index.root = level[0].node;

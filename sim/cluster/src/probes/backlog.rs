@@ -1,0 +1,85 @@
+//! Checks that writes wait for a checkpoint that is late.
+//!
+//! A value stays in memory until a checkpoint has written it. So a member that is too far ahead of
+//! its checkpoint must take no puts of its clients. At twice that backlog, a follower must take no
+//! entries from its leader either.
+
+use crate::members::cluster::Cluster;
+use sim_check::guarantee::Guarantee;
+use sim_check::invariants::raft::has;
+use sim_machine::time::Nanos;
+
+/// A member that was too far ahead of its checkpoint at one moment.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Backlog {
+    member: usize,
+    at: Nanos,
+    /// The last entry of its newest checkpoint.
+    checkpoint_index: u64,
+    /// The last entry of its log.
+    last_index: u64,
+    unwritten_bytes: u64,
+    unwritten_bytes_max: u64,
+}
+
+impl Backlog {
+    /// The backlog of a member now; `None` if it is within its limit, or the member is down.
+    pub(crate) fn of(cluster: &Cluster, member: usize) -> Option<Backlog> {
+        let server = cluster.server(member)?;
+        let checkpoints = &server.internals.checkpoints;
+        let unwritten_bytes = checkpoints.unwritten_bytes();
+        let unwritten_bytes_max = checkpoints.unwritten_bytes_max(server.settings.limits.memory());
+        if unwritten_bytes <= unwritten_bytes_max {
+            return None;
+        }
+
+        Some(Backlog {
+            member,
+            at: cluster.event_log().now(),
+            checkpoint_index: checkpoints.newest(),
+            last_index: server.status.view().last_index,
+            unwritten_bytes,
+            unwritten_bytes_max,
+        })
+    }
+
+    /// Checks a put that began at this backlog, and has just succeeded.
+    pub(crate) fn check_put(&self, cluster: &Cluster) {
+        cluster.event_log().reach("put waited for a checkpoint");
+        if self.without_checkpoint(cluster).is_some() {
+            let text = format!("a put did not wait for a checkpoint: {self:?}");
+            cluster.event_log().fail(Guarantee::BoundedQueues, text);
+        }
+    }
+
+    /// Checks that the log of a follower has not grown since this backlog, if that was overdue.
+    pub(crate) fn check_log(&self, cluster: &Cluster) {
+        let view = cluster.event_log().lock().members[self.member].clone();
+        let has_followed = !view.leads && view.role_since < self.at;
+        if !has_followed || self.unwritten_bytes <= 2 * self.unwritten_bytes_max {
+            return;
+        }
+
+        cluster.event_log().reach("follower waited for a checkpoint");
+        if self.without_checkpoint(cluster).is_some_and(|now| now.last_index > self.last_index) {
+            let text = format!("a follower takes entries without a checkpoint: {self:?}");
+            cluster.event_log().fail(Guarantee::BoundedQueues, text);
+        }
+    }
+
+    /// The backlog now, if the same process has taken no checkpoint since this one, although it
+    /// could. With a full disk or a corrupt state it can't, and so does not wait for one.
+    fn without_checkpoint(&self, cluster: &Cluster) -> Option<Backlog> {
+        let now = Backlog::of(cluster, self.member)?;
+
+        let event_log = cluster.event_log().lock_ledger();
+        let is_same_state = event_log.members[self.member].loaded_at < self.at;
+        let mut conditions = event_log.ledger.conditions.during(self.at..now.at);
+        let was_able = conditions.all(|it| !has(it.full | it.damaged, self.member));
+
+        if is_same_state && was_able && now.checkpoint_index == self.checkpoint_index {
+            return Some(now);
+        }
+        None
+    }
+}
