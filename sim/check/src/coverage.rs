@@ -36,6 +36,7 @@ pub const ALL: &[(&str, &str)] = &[
     ("loss without a trace taken back", "damage to the log looked like a torn write"),
     ("write of a user", "a user other than root has written a key"),
     ("permission denied", "a user asked for what they were not permitted to do"),
+    ("revoked from a user who was signed in", "that user went on, mostly at a lagging member"),
     ("page read", "a probe or a scraper was told that all is well"),
     ("flight recording read", "the recording of a member could be read at the end"),
     ("fuzzed request taken", "a client sent boundary values, and got a response"),
@@ -176,6 +177,7 @@ pub const ALL: &[(&str, &str)] = &[
 pub const REQUIRED: &[&str] = &[
     "write of a user",
     "permission denied",
+    "revoked from a user who was signed in",
     "page read",
     "flight recording read",
     "stopped by a signal",

@@ -135,6 +135,22 @@ pub fn set_up_users() -> Vec<Request> {
     requests
 }
 
+/// A change that takes something from a user, and the requests that give it back.
+pub struct Revocation {
+    pub user: &'static str,
+    /// After these, the user has the first of `PASSWORDS`, and all that `revoke` takes.
+    pub grants: Vec<Request>,
+    pub revoke: Request,
+}
+
+fn change_password(name: &str, password: &str) -> Request {
+    Request::UserChangePassword(AuthUserChangePasswordRequest {
+        name: name.into(),
+        password: password.into(),
+        hashed_password: String::new(),
+    })
+}
+
 impl Generator {
     pub fn new(seed: u64, client: u64, workload: &Workload) -> Generator {
         let rng = SimRng::new(seed, &format!("api/client/{client}"));
@@ -215,7 +231,7 @@ impl Generator {
     }
 
     /// A request of any kind, with random values in its fields. It may be invalid.
-    fn any_request(&mut self) -> Request {
+    pub fn any_request(&mut self) -> Request {
         let KindWeights {
             put,
             range,
@@ -467,11 +483,7 @@ impl Generator {
                 Request::UserAdd(request)
             }
             2 if !is_root => Request::UserDelete(AuthUserDeleteRequest { name }),
-            3 => Request::UserChangePassword(AuthUserChangePasswordRequest {
-                name: non_root.into(),
-                password,
-                hashed_password: String::new(),
-            }),
+            3 => change_password(non_root, &password),
             4..=6 => grant_role(non_root, &role),
             7 if !is_root => Request::UserRevokeRole(AuthUserRevokeRoleRequest { name, role }),
             8 | 9 => Request::RoleAdd(AuthRoleAddRequest { name: role }),
@@ -490,6 +502,38 @@ impl Generator {
             20 => Request::RoleList(AuthRoleListRequest {}),
             _ => Request::AuthStatus(AuthStatusRequest {}),
         }
+    }
+
+    /// Draws a change that ends a user's password, or some of what that user may do.
+    pub fn revocation(&mut self) -> Revocation {
+        let position = self.rng.index(USERS.len());
+        let user = USERS[position];
+        // Only with the role `root` may a user make the administrative calls.
+        let role = if self.rng.chance(300) { ROOT } else { ROLES[position] };
+
+        let mut grants = vec![
+            Request::UserAdd(add_user(user, PASSWORDS[0])),
+            change_password(user, PASSWORDS[0]),
+        ];
+        if role != ROOT {
+            grants.push(Request::RoleAdd(AuthRoleAddRequest { name: role.into() }));
+            grants.push(grant(role, Readwrite, "a/", "d"));
+        }
+        grants.push(grant_role(user, role));
+
+        let name = user.to_string();
+        let revoke = match self.rng.below(7) {
+            0..=2 => change_password(user, PASSWORDS[1]),
+            3 => Request::UserDelete(AuthUserDeleteRequest { name }),
+            4 if role != ROOT => Request::RoleDelete(AuthRoleDeleteRequest { role: role.into() }),
+            5 if role != ROOT => Request::RoleRevokePermission(AuthRoleRevokePermissionRequest {
+                role: role.into(),
+                key: "a/".into(),
+                range_end: "d".into(),
+            }),
+            _ => Request::UserRevokeRole(AuthUserRevokeRoleRequest { name, role: role.into() }),
+        };
+        Revocation { user, grants, revoke }
     }
 
     /// The next request of a watch stream. The first one creates a watcher.

@@ -54,6 +54,9 @@ pub struct Workload {
     /// Whether the ordinary clients turn authentication on, and sign in.
     #[serde(default)]
     pub users: bool,
+    /// Whether a further client keeps taking passwords and permissions from these users.
+    #[serde(default)]
+    pub revokes: bool,
     /// The mix of requests.
     pub weights: Weights,
 }
@@ -118,6 +121,7 @@ impl Workload {
             archiver: SimRng::new(seed, "workload/archiver").chance(80),
             fuzz_clients: draw_fuzz_clients(seed, mode),
             users: rng.chance(180),
+            revokes: false,
             rushing_clients: *rng.pick(&[0, 0, 0, 3]),
             weights,
         }

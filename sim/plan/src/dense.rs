@@ -45,6 +45,7 @@ impl Plan {
         // A client must not spend the run waiting for one lost call.
         workload.timeout_ms = rng.log_between(ELECTION_MS / 2, 3 * ELECTION_MS);
         subject.fit_workload(workload);
+        workload.revokes = workload.users;
 
         let Plan { mode, duration_ms, .. } = plan;
         let frame = Frame { seed, mode, size, duration_ms, is_dense: true, options: &plan.options };

@@ -105,6 +105,9 @@ impl Subject {
             Subject::Leases => options.lease_checkpoint_ms = rng.log_between(100, 1_500),
             Subject::Users => {
                 options.flags.insert("auth-token-ttl".into(), "2".into());
+                // A member that misses a change of users mostly gets it in a snapshot.
+                options.checkpoint_entries = rng.between(8, 40);
+                options.checkpoints.keep_entries = rng.below(5);
             }
             Subject::Members => options.checkpoints.keep_entries = rng.below(10),
             Subject::Storage | Subject::Repair => {
@@ -149,7 +152,7 @@ impl Subject {
                 "kill",
             ],
             Subject::Limits => &["burst", "fsync-stall", "terminate"],
-            Subject::Users => &["kill", "lag", "fsync-stall"],
+            Subject::Users => &["kill", "lag", "fsync-stall", "isolate", "pause"],
             Subject::Members => &[
                 "add-member",
                 "remove-member",

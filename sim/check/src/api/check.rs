@@ -412,7 +412,9 @@ impl Judge<'_> {
         let states = self.model.local_states(&call.context);
         let is_plausible = match (&call.request, response) {
             (Request::Authenticate(asked), Response::Authenticate(issued)) => {
-                states.iter().any(|state| state.auth.tokens.get(&issued.token) == Some(&asked.name))
+                let is_right = self.model.has_issued(&issued.token, asked);
+                ensure(is_right, Guarantee::Authorized, "its entry has another user or password")?;
+                states.iter().any(|state| state.auth.tokens.contains_key(&issued.token))
             }
             (_, Response::HashKV(hash)) => {
                 let revisions = (hash.compact_revision, hash.hash_revision);

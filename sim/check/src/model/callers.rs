@@ -1,9 +1,10 @@
 //! Identifies the caller of a recorded call by its token, and decides whether it may be denied.
 
-use super::{Model, State, Who};
+use super::{Model, State, Who, authenticate};
 use crate::history::Context;
 use crate::history::calls::Request;
 use detcd_proto::Error;
+use detcd_proto::etcdserverpb::AuthenticateRequest;
 
 /// Who a caller is, according to the tokens that are valid in a state.
 pub(crate) fn identify<'a>(state: &'a State, context: &Context) -> Who<'a> {
@@ -12,12 +13,24 @@ pub(crate) fn identify<'a>(state: &'a State, context: &Context) -> Who<'a> {
 }
 
 impl Model {
+    /// The state after the log entry that issued a token. A token ends with the index of that.
+    fn state_at_login(&self, token: &str) -> Option<&State> {
+        let (_, index) = token.rsplit_once('.')?;
+        self.states.get(index.parse::<usize>().ok()?)
+    }
+
     /// The user for whom a token was issued, even if it is no longer valid.
     pub(crate) fn user_of(&self, token: &str) -> Option<&str> {
-        // A token ends with the index of the log entry that issued it.
-        let (_, index) = token.rsplit_once('.')?;
-        let index: usize = index.parse().ok()?;
-        self.states.get(index)?.auth.tokens.get(token).map(String::as_str)
+        self.state_at_login(token)?.auth.tokens.get(token).map(String::as_str)
+    }
+
+    /// Whether the log has issued a token to the user of a login, while that user had its password.
+    ///
+    /// A change of the password ends only the tokens that are before it in the log. So it is not
+    /// enough that the password was right at some time of the call.
+    pub(crate) fn has_issued(&self, token: &str, login: &AuthenticateRequest) -> bool {
+        self.user_of(token) == Some(&login.name)
+            && self.state_at_login(token).is_some_and(|it| authenticate(&it.auth, login).is_ok())
     }
 
     /// Whether the caller may send a request in this state.

@@ -1,5 +1,6 @@
 //! Everybody who sends requests: clients of all kinds, and operators.
 
+mod administrator;
 pub(crate) mod backups;
 pub mod burst;
 pub mod client;
@@ -44,6 +45,9 @@ pub fn start(cluster: &Cluster) {
         cluster.spawn_client(fuzz_client::run);
     }
 
+    if workload.revokes {
+        cluster.spawn_client(administrator::run);
+    }
     if workload.lock_waiters > 0 {
         cluster.spawn_client(lock_client::crowd);
     }

@@ -1,0 +1,81 @@
+//! A client that keeps taking passwords and permissions from users, while they use them.
+//!
+//! A member that lags learns of such a change late, and one that gets a snapshot never applies it.
+//! So the user goes on with the old token and the old password, mostly at such a member.
+
+use super::watcher;
+use crate::caller::{Caller, Login};
+use sim_check::generator::{PASSWORDS, Revocation};
+use sim_check::history::calls::Request;
+use sim_plan::fault::Target;
+
+/// How long a user goes on after a revocation. A lagging member catches up meanwhile.
+const GOES_ON_MS: u64 = 600;
+
+/// Grants and revokes as root until the phase ends, once authentication is on.
+pub(super) async fn run(mut root: Caller) {
+    while root.pause(1..=100).await {
+        if root.event_log().lock().root_token.is_some() {
+            grant_and_revoke(&mut root).await;
+        }
+    }
+}
+
+/// Gives a user something, lets that user sign in and watch, and takes it away again.
+async fn grant_and_revoke(root: &mut Caller) {
+    let Revocation { user: name, grants, revoke } = root.generator.revocation();
+    for request in grants {
+        // Most of these are refused, because the user or the role still exists.
+        ask_leader(root, request).await;
+    }
+
+    let mut user = root.fork();
+    let leader = root.cluster.resolve(Target::Leader);
+    let Some(token) = user.sign_in(leader, name, PASSWORDS[0]).await else { return };
+    user.login = Login::Own(Some(token));
+
+    let cluster = root.cluster.clone();
+    let member = lagging_member(&mut user);
+    cluster.add_task(tokio::spawn(watcher::draw_stream(user.fork(), member)));
+    root.pause(0..=50).await;
+
+    cluster.add_task(tokio::spawn(sign_in_meanwhile(user.fork(), name)));
+    if ask_leader(root, revoke).await {
+        root.event_log().reach("revoked from a user who was signed in");
+    }
+    cluster.add_task(tokio::spawn(go_on(user)));
+}
+
+/// Returns whether the request has succeeded.
+async fn ask_leader(root: &mut Caller, request: Request) -> bool {
+    let leader = root.cluster.resolve(Target::Leader);
+    root.ask(leader, request).await.is_ok()
+}
+
+/// Usually the member with the shortest log.
+fn lagging_member(user: &mut Caller) -> usize {
+    if user.rng.chance(700) {
+        user.cluster.resolve(Target::ShortestLog)
+    } else {
+        user.some_member()
+    }
+}
+
+/// Signs in while the password may be changing.
+async fn sign_in_meanwhile(mut user: Caller, name: &'static str) {
+    let member = user.some_member();
+    drop(user.sign_in(member, name, PASSWORDS[0]).await);
+}
+
+/// Sends requests of all kinds to one member, without waiting for their responses.
+async fn go_on(mut user: Caller) {
+    let member = lagging_member(&mut user);
+    user.end_after(GOES_ON_MS);
+    loop {
+        let request = user.generator.any_request();
+        user.fork().send(member, request);
+        if !user.pause(1..=GOES_ON_MS / 4).await {
+            return;
+        }
+    }
+}
