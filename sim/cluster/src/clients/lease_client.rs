@@ -74,6 +74,9 @@ async fn hold(caller: &mut Caller) {
 
     if caller.rng.chance(300) {
         drop(caller.ask_any(requests::revoke(id)).await);
+
+        // A follower may have acknowledged the revocation before the leader has applied it.
+        caller.renew(member, id).await;
     }
 }
 
