@@ -13,6 +13,8 @@ pub enum Guarantee {
     CommittedIsDurable,
     /// Members change one at a time, and a removed member never comes back.
     MembershipSafety,
+    /// The pods of a StatefulSet found no second cluster while a volume has the data of the first.
+    OneCluster,
     // The guarantees of a watch, by the names that etcd gives them.
     Unique,
     Resumable,

@@ -85,6 +85,8 @@ pub struct Totals {
     pub clusters: BTreeMap<usize, u64>,
     /// Runs in which a majority lost data.
     pub beyond_raft_runs: u64,
+    /// Runs whose members were the pods of a StatefulSet.
+    pub statefulset_runs: u64,
     /// The checks that ran after the healing, by name.
     pub post_heal_checks: BTreeMap<&'static str, u64>,
     /// Runs that acknowledged nothing after their first fault.
@@ -116,6 +118,7 @@ impl Totals {
         self.silent_runs += other.silent_runs;
         self.full_runs += other.full_runs;
         self.beyond_raft_runs += other.beyond_raft_runs;
+        self.statefulset_runs += other.statefulset_runs;
 
         add_counts(&mut self.drawn, &other.drawn);
         add_counts(&mut self.faults_by_kind, &other.faults_by_kind);

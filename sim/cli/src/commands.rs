@@ -121,8 +121,8 @@ enum Command {
 #[derive(Args)]
 struct PlanArgs {
     /// safety, liveness, availability or lite; idle (no faults);
-    /// beyond-raft (a majority loses data); dense (busy clients, many faults); store (the store
-    /// fuzzer); or any (drawn from the seed)
+    /// beyond-raft (a majority loses data); dense (busy clients, many faults); statefulset (pods
+    /// join by themselves); store (the store fuzzer); or any (drawn from the seed)
     #[arg(long, default_value = "any")]
     mode: Modes,
     /// Draw the large plans of the deep search

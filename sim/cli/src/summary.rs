@@ -82,6 +82,9 @@ fn clusters(totals: &Totals) -> Vec<String> {
         let plural = if *members == 1 { "" } else { "s" };
         rows.push(row(*count, &format!("began with {members} member{plural}")));
     }
+    if totals.statefulset_runs > 0 {
+        rows.push(row(totals.statefulset_runs, "StatefulSets, whose pods joined by themselves"));
+    }
     if totals.beyond_raft_runs > 0 {
         rows.push(row(totals.beyond_raft_runs, "clusters in which a majority lost data"));
     }

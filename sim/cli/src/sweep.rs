@@ -22,6 +22,8 @@ pub(crate) const VERSION: &str = env!("DETCD_VERSION");
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// The share of seeds in which a majority loses data, which Raft does not survive.
 const BEYOND_RAFT_PER_MILLE: u64 = 50;
+/// The share of the remaining seeds whose members are the pods of a StatefulSet.
+const STATEFULSET_PER_MILLE: u64 = 40;
 
 /// The share of the remaining seeds that get a dense plan. They take half of the time of a sweep.
 const DENSE_PER_MILLE: u64 = 580;
@@ -58,6 +60,8 @@ pub(crate) enum Modes {
     Store,
     /// Two or all of three disks are damaged, rolled back or wiped.
     BeyondRaft,
+    /// Pods that found, join and leave a cluster by themselves, as those of the Helm chart do.
+    StatefulSet,
     /// A nearly idle cluster without faults, to measure what that costs.
     Idle,
 }
@@ -73,6 +77,9 @@ impl Plans {
         if modes == Modes::Any && SimRng::new(seed, "beyond-raft").chance(BEYOND_RAFT_PER_MILLE) {
             modes = Modes::BeyondRaft;
         }
+        if modes == Modes::Any && SimRng::new(seed, "has pods").chance(STATEFULSET_PER_MILLE) {
+            modes = Modes::StatefulSet;
+        }
         if modes == Modes::Any && SimRng::new(seed, "is dense").chance(DENSE_PER_MILLE) {
             modes = Modes::Dense;
         }
@@ -83,6 +90,7 @@ impl Plans {
             Modes::Any => Plan::draw_sized(seed, None, self.size),
             Modes::Only(mode) => Plan::draw_sized(seed, Some(mode), self.size),
             Modes::BeyondRaft => Plan::beyond_raft(seed),
+            Modes::StatefulSet => Plan::statefulset(seed),
             Modes::Idle => Plan::idle(seed),
         }
     }
@@ -108,6 +116,7 @@ impl Modes {
             Modes::Dense => "dense",
             Modes::Store => "store",
             Modes::BeyondRaft => "beyond-raft",
+            Modes::StatefulSet => "statefulset",
             Modes::Idle => "idle",
         }
     }
@@ -118,7 +127,8 @@ impl FromStr for Modes {
 
     fn from_str(name: &str) -> Result<Modes> {
         let mut all = Mode::ALL.map(Modes::Only).to_vec();
-        all.extend([Modes::Dense, Modes::Store, Modes::BeyondRaft, Modes::Idle, Modes::Any]);
+        all.extend([Modes::Dense, Modes::Store, Modes::BeyondRaft, Modes::StatefulSet]);
+        all.extend([Modes::Idle, Modes::Any]);
         if let Some(modes) = all.iter().find(|modes| modes.name() == name) {
             return Ok(*modes);
         }

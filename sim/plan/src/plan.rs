@@ -10,7 +10,7 @@ use crate::clients::{Weights, Workload};
 use crate::fault::describe::targets_trigger;
 use crate::fault::{Action, Fault, FaultKind};
 use crate::nemesis::Frame;
-use crate::options::{HostNames, Mode, Options, Size, USUAL_CLOCK_RATES};
+use crate::options::{HostNames, Mode, Options, Size, USUAL_CLOCK_RATES, Wire};
 use crate::post_heal_check::{PostHealCheck, suits_many_keys};
 use crate::second_phase::Phase;
 use crate::{nemesis, settings};
@@ -57,6 +57,10 @@ pub struct Plan {
     /// the thresholds from this plan.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub beyond_raft: bool,
+    /// The members are the pods of a StatefulSet (`runner/statefulset`). The run draws its own
+    /// faults and clients.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub statefulset: bool,
     /// The run fuzzes one member without a network (`runner/store`). It draws its own faults.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub fuzzes_store: bool,
@@ -228,6 +232,7 @@ impl Plan {
             shows: Vec::new(),
             disaster: None,
             beyond_raft: false,
+            statefulset: false,
             fuzzes_store: false,
         };
         if size == Size::Small {
@@ -327,10 +332,34 @@ impl Plan {
         }
     }
 
+    /// The plan of a run in which the pods of a StatefulSet change the membership by themselves.
+    pub fn statefulset(seed: u64) -> Plan {
+        let mut rng = SimRng::new(seed, "statefulset");
+        let mut plan = Plan::without_faults(seed, Mode::Safety, Size::Small);
+        plan.statefulset = true;
+        // A pod tries to join once a second, and a leader looks at the replicas every three.
+        plan.duration_ms = 20_000;
+
+        let drawn = plan.options;
+        plan.options = Options {
+            election_ms: 500,
+            wal_segment_bytes: drawn.wal_segment_bytes,
+            checkpoint_entries: rng.log_between(5, 200),
+            checkpoints: drawn.checkpoints,
+            disks: drawn.disks,
+            host_names: HostNames::draw(seed, Mode::Safety, 500, plan.duration_ms),
+            // A pod says over HTTP that it has no data.
+            wire: Some(Wire::default()),
+            flags: [("statefulset".into(), "true".into())].into(),
+            ..Options::shipped(*rng.pick(&[1, 3, 3, 3, 5]))
+        };
+        plan
+    }
+
     /// Whether the faults of the run are the plan's actions. Otherwise it can't be shrunk, and has
     /// no timeline.
     pub fn lists_faults(&self) -> bool {
-        !self.beyond_raft && !self.fuzzes_store
+        !self.beyond_raft && !self.statefulset && !self.fuzzes_store
     }
 
     /// The plan of a nearly idle cluster: three members, five simulated minutes, one operation a

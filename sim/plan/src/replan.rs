@@ -286,6 +286,7 @@ pub(crate) fn plain_plan(options: Options) -> Plan {
         shows: Vec::new(),
         disaster: None,
         beyond_raft: false,
+        statefulset: false,
         fuzzes_store: false,
     }
 }

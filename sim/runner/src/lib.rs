@@ -15,6 +15,7 @@ mod heal;
 mod outage;
 mod phases;
 mod post_heal;
+mod statefulset;
 mod store;
 
 pub use outage::examine;

@@ -8,7 +8,7 @@
 
 use crate::faults::{disaster, log_damage, tasks};
 use crate::post_heal::{large_keyspace, lease_failover, planned, rollback, space, wrong_urls};
-use crate::{archive, beyond_raft, faults, heal, store};
+use crate::{archive, beyond_raft, faults, heal, statefulset, store};
 use sim_check::guarantee::Guarantee;
 use sim_check::history::Call;
 use sim_check::history::calls::Request;
@@ -43,6 +43,8 @@ pub fn run(plan: &Plan, keep_trace: bool) -> Outcome {
     let runtime = runtime::runtime(plan, SIMULATED_MAX);
     let mut outcome = if plan.fuzzes_store {
         runtime.block_on(store::simulate(plan.clone(), keep_trace))
+    } else if plan.statefulset {
+        runtime.block_on(statefulset::simulate(plan.clone(), keep_trace))
     } else if plan.beyond_raft {
         runtime.block_on(beyond_raft::simulate(plan.clone(), keep_trace))
     } else {

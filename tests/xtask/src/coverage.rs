@@ -16,15 +16,12 @@ const CRATES: [(&str, f64); 4] =
     [("src/raft", 95.0), ("src/state", 95.0), ("src/storage", 90.0), ("src/server", 90.0)];
 
 /// The files that `docs/internals/simulation.md` declares as not simulated.
-const NOT_SIMULATED: [&str; 6] = [
+const NOT_SIMULATED: [&str; 4] = [
     // The import of etcd's data directories.
     "src/storage/src/backup/etcd_wal.rs",
     "src/server/src/startup/adopt.rs",
     "src/server/src/startup/etcd_leftovers.rs",
     "src/server/src/startup/import_advice.rs",
-    // Scaling a StatefulSet, which needs the API server of Kubernetes.
-    "src/server/src/startup/statefulset.rs",
-    "src/storage/src/move_aside.rs",
 ];
 
 /// For each file, whether each of its lines with code has run.

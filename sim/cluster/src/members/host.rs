@@ -13,7 +13,9 @@ use detcd_env::recorder::NoRecorder;
 use detcd_env::{Clock, Env, MemDisk, ProcessSignal, ProcessSignals, SeededSecrets};
 use detcd_net::{Connect, Listen, Route};
 use detcd_proto::{Channel, HttpService};
-use detcd_server::{Dialer, Server, ServerConfig, peer_http_service, serve_peers};
+use detcd_server::{
+    Dialer, Kubernetes, Server, ServerConfig, StatefulSet, peer_http_service, serve_peers,
+};
 use futures::future::BoxFuture;
 use madsim::runtime::NodeHandle;
 use madsim::task::NodeId;
@@ -46,6 +48,8 @@ pub struct Machine {
     /// Returns the service of the peer port. If members do not talk over TCP, it also serves it
     /// through madsim's tonic.
     pub(crate) serve_peers: Box<dyn Fn(&Server) -> HttpService + Send + Sync>,
+    /// The API server, if the process runs in a pod.
+    pub kubernetes: Option<Arc<dyn Kubernetes>>,
     /// Sends signals to the process.
     pub kill: mpsc::Sender<ProcessSignal>,
     signals: Mutex<Option<mpsc::Receiver<ProcessSignal>>>,
@@ -72,6 +76,7 @@ impl Machine {
             outputs: Default::default(),
             on_start: Box::new(|_| {}),
             serve_peers: Box::new(move |server| serve_plain_peer_port(server, member)),
+            kubernetes: None,
             kill,
             signals: Mutex::new(Some(signals)),
             config_file: String::new(),
@@ -166,7 +171,11 @@ impl Host for Machine {
     }
 
     /// Adjusts the server's configuration to the plan.
-    fn fit(&self, _: &Config, server: ServerConfig) -> Result<ServerConfig, HostError> {
+    fn fit(&self, _: &Config, mut server: ServerConfig) -> Result<ServerConfig, HostError> {
+        if let Some(api) = self.kubernetes.clone() {
+            let set = StatefulSet::new(&server.name, &server.advertise_peer_urls, api)?;
+            server.statefulset = Some(set);
+        }
         Ok(settings::fit(&self.options, self.is_old, server))
     }
 

@@ -31,6 +31,16 @@ pub fn peer_urls(options: &Options, member: usize) -> Vec<String> {
     }
 }
 
+/// The name of a pod of the StatefulSet `m`.
+pub fn pod_name(pod: usize) -> String {
+    format!("m-{pod}")
+}
+
+/// The peer URL of that pod.
+pub fn pod_url(pod: usize) -> String {
+    format!("http://{}.pods:{}", pod_name(pod), peer_address(pod).port())
+}
+
 /// The ports on which a member listens for its peers.
 pub fn peer_ports(options: &Options, own_port: u16) -> Vec<u16> {
     let mut ports = Vec::new();
@@ -82,12 +92,12 @@ struct NameServer {
 }
 
 impl Names for NameServer {
-    /// Resolves a name such as `m2` after a delay, to an unreachable address followed by the
-    /// member's real one. Fails during the plan's DNS outage.
+    /// Resolves a name such as `m2` or `m-2.pods` after a delay, to an unreachable address followed
+    /// by the member's real one. Fails during the plan's DNS outage.
     fn addresses(&self, host: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
         let HostNames { lookup_ms, outage_ms: (from, until), .. } = self.faults;
         let is_outage = (from..until).contains(&(self.event_log.now() / MILLISECOND));
-        let member = host.strip_prefix('m').and_then(|number| number.parse().ok());
+        let member = host.trim_start_matches(['m', '-']).trim_end_matches(".pods").parse().ok();
 
         Box::pin(async move {
             tokio::time::sleep(Duration::from_millis(lookup_ms)).await;

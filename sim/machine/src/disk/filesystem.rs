@@ -267,6 +267,8 @@ impl Default for Names {
 pub(crate) enum NameChange {
     Create(PathBuf, FileRef),
     Rename(PathBuf, PathBuf, FileRef),
+    /// Moves a directory with all that is in it.
+    RenameDir(PathBuf, PathBuf),
     Remove(PathBuf, FileRef),
     MakeDir(PathBuf),
 }
@@ -277,7 +279,7 @@ impl NameChange {
             NameChange::Create(_, named)
             | NameChange::Rename(_, _, named)
             | NameChange::Remove(_, named) => named.is(file),
-            NameChange::MakeDir(_) => false,
+            NameChange::MakeDir(_) | NameChange::RenameDir(..) => false,
         }
     }
 
@@ -286,7 +288,7 @@ impl NameChange {
         match self {
             NameChange::Create(path, _) | NameChange::Remove(path, _) => path.parent() == Some(dir),
             NameChange::MakeDir(path) => path.parent() == Some(dir),
-            NameChange::Rename(from, to, _) => {
+            NameChange::Rename(from, to, _) | NameChange::RenameDir(from, to) => {
                 from.parent() == Some(dir) || to.parent() == Some(dir)
             }
         }
@@ -311,6 +313,12 @@ impl Names {
                     self.files.insert(to.clone(), file.clone());
                 }
             }
+            NameChange::RenameDir(from, to) => {
+                let files = std::mem::take(&mut self.files).into_iter();
+                self.files = files.map(|(path, file)| (moved(path, from, to), file)).collect();
+                let dirs = std::mem::take(&mut self.dirs).into_iter();
+                self.dirs = dirs.map(|path| moved(path, from, to)).collect();
+            }
             NameChange::Remove(path, file) => {
                 if self.refers_to(path, file) {
                     self.files.remove(path);
@@ -327,6 +335,14 @@ impl Names {
         let dirs = self.dirs.clone();
         self.dirs.retain(|dir| is_reachable(dir, &dirs));
         self.files.retain(|path, _| is_reachable(path, &dirs));
+    }
+}
+
+/// Where `path` is after the directory `from` was renamed to `to`.
+fn moved(path: PathBuf, from: &Path, to: &Path) -> PathBuf {
+    match path.strip_prefix(from) {
+        Ok(rest) => to.components().chain(rest.components()).collect(),
+        Err(_) => path,
     }
 }
 
@@ -350,6 +366,15 @@ impl Tree {
         self.cached.change(&change);
         self.last_change += 1;
         self.pending.push((self.last_change, change));
+    }
+
+    /// Renames a directory. The changes within it become durable first, because they have its old
+    /// path. A real disk may still lose them.
+    pub(crate) fn rename_dir(&mut self, from: &Path, to: &Path) {
+        for dir in self.cached.dirs.clone().iter().filter(|dir| dir.starts_with(from)) {
+            self.persist(dir, self.last_change);
+        }
+        self.change(NameChange::RenameDir(from.to_path_buf(), to.to_path_buf()));
     }
 
     /// Makes `path` refer to `file`, or removes it, in the cache and the durable image at once.

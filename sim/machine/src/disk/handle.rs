@@ -162,6 +162,11 @@ impl Disk for SimDisk {
             let mut state = self.state();
             state.count_operation(Operation::Rename, to)?;
             state.reserve_name()?;
+            if state.tree.cached.dirs.contains(from) {
+                state.tree.rename_dir(from, to);
+                return Ok(());
+            }
+
             let file = state.tree.cached.files.get(from).cloned().ok_or_else(|| not_found(from))?;
             state.tree.change(NameChange::Rename(from.to_path_buf(), to.to_path_buf(), file));
             Ok(())

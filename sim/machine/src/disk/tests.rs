@@ -384,3 +384,19 @@ fn only_a_caller_that_blocks_is_reported() {
     futures::executor::block_on(disk.create(&path("b"))).expect("it is healthy");
     assert_eq!(reports.try_iter().count(), 1);
 }
+
+#[test]
+fn a_power_cut_leaves_a_renamed_directory_whole_in_one_place() {
+    let mut places = std::collections::BTreeSet::new();
+    for seed in 0..20 {
+        let disk = disk(seed);
+        durable_file(&disk, "a", 10);
+        done(disk.rename(Path::new("/d"), Path::new("/e"))).expect("it is healthy");
+        assert!(done(disk.open(&path("a"))).is_err(), "a reader sees the new name");
+
+        disk.power_cut();
+        let found = ["/d/a", "/e/a"].map(|name| disk.durable_bytes(Path::new(name)).is_some());
+        places.insert(found);
+    }
+    assert_eq!(places, [[true, false], [false, true]].into());
+}

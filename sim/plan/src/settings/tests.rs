@@ -91,7 +91,8 @@ fn drawn() -> Vec<(Options, Flags)> {
         let starts = starts(&plan).into_iter();
         starts.map(move |start| (plan.options.clone(), flags(&plan.options, &start)))
     };
-    (0..PLANS).map(|seed| Plan::draw(seed, None)).flat_map(of_plan).collect()
+    let plans = (0..PLANS).map(|seed| Plan::draw(seed, None));
+    plans.chain([Plan::statefulset(0)]).flat_map(of_plan).collect()
 }
 
 fn parse(source: SettingsSource, flags: &Flags) -> Config {

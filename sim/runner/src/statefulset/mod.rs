@@ -1,0 +1,224 @@
+//! The pods of a StatefulSet, as the Helm chart runs them. Nobody tells them who the members are:
+//! they found the cluster, join it, replace themselves and leave it by themselves.
+//!
+//! Pods start in any order, crash, lose their volumes, and are scaled up and down, while links, DNS
+//! and the API server fail. There must never be a second cluster, and no acknowledged write may be
+//! lost. The faults follow from the seed, and are not in the plan.
+
+mod kubernetes;
+mod observer;
+mod writers;
+
+use kubernetes::{PODS_MAX, StatefulSet};
+use madsim::runtime::Handle;
+use observer::Observer;
+use sim_check::guarantee::Guarantee;
+use sim_check::outcome::Outcome;
+use sim_cluster::event_log::SharedEventLog;
+use sim_cluster::network::sockets;
+use sim_cluster::owned::Owned;
+use sim_machine::random::SimRng;
+use sim_machine::time::{MILLISECOND, Nanos, SECOND};
+use sim_machine::timer::sleep;
+use sim_plan::Plan;
+use std::time::Duration;
+use writers::Writers;
+
+/// How often Kubernetes compares the pods with those that it wants.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The time in which all pods must be voters once the faults are over. A pod gives up a request to
+/// join after 30 s, and may need one to remove its former member and one to add itself.
+const SETTLING_MAX: Nanos = 75 * SECOND;
+/// How long pods without data get to found a second cluster, at the end of a run.
+const TEMPTATION: Nanos = 5 * SECOND;
+
+/// Draws the faults, and does what an operator may do.
+struct Operator {
+    event_log: SharedEventLog,
+    rng: SimRng,
+    set: StatefulSet,
+    observer: Observer,
+    /// The pod that has lost its volume last, until the cluster is complete again.
+    replaced: Option<usize>,
+}
+
+/// Carries out a plan with `statefulset`.
+pub(crate) async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
+    let event_log = SharedEventLog::new(Default::default(), 0, keep_trace);
+    sockets::begin(plan.seed, plan.options.wire);
+
+    let observer = Observer::new(event_log.clone());
+    let set = StatefulSet::new(&plan, event_log.clone(), observer.clone());
+    let logs = set.logs();
+    let operator = Operator {
+        event_log: event_log.clone(),
+        rng: SimRng::new(plan.seed, "statefulset/operator"),
+        set,
+        observer,
+        replaced: None,
+    };
+
+    let runtime = Handle::current();
+    let node = runtime.create_node().name("operator").ip([10, 0, 1, 1].into()).build();
+    node.spawn(operator.play(plan.clone())).await.expect("the operator does not panic");
+    runtime.kill(node.id());
+    // madsim frees a killed task only when it is next due to run, so let some time pass.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+
+    let mut outcome = event_log.outcome(plan);
+    outcome.totals.statefulset_runs = 1;
+    if keep_trace {
+        for (pod, log) in logs.iter().enumerate() {
+            outcome.trace.extend(log.text().lines().map(|line| format!("log of m{pod}: {line}\n")));
+        }
+    }
+    outcome
+}
+
+impl Operator {
+    /// Injects faults while clients write, lets the cluster settle, and checks what it has kept.
+    async fn play(mut self, plan: Plan) {
+        let writers = Writers::new(self.event_log.clone());
+        let writing = [0, 1].map(|client| {
+            let rng = SimRng::new(plan.seed, &format!("statefulset/client/{client}"));
+            Owned(tokio::spawn(writers.clone().run(rng)))
+        });
+
+        for pod in 0..PODS_MAX {
+            let delay = self.draw_time();
+            self.set.keep_down(pod, delay);
+        }
+        self.set.scale(plan.options.members);
+
+        let end = plan.duration_ms * MILLISECOND;
+        while self.event_log.now() < end && !self.event_log.is_broken() {
+            let pause = self.draw_time();
+            self.pass_time(pause).await;
+            self.inject();
+        }
+
+        self.settle().await;
+        drop(writing);
+        for pod in 0..self.set.replicas() {
+            tokio::select! {
+                biased;
+                () = writers.check_all(pod) => {}
+                () = self.pass_time(SETTLING_MAX) => {}
+            }
+        }
+
+        if self.rng.chance(300) {
+            self.lose_all_volumes_but_one().await;
+        }
+        self.event_log.judge(Guarantee::OneCluster);
+        self.set.kill_all();
+    }
+
+    /// Draws the length of a fault, or of the pause before the next.
+    fn draw_time(&mut self) -> Nanos {
+        self.rng.log_between(50, 4_000) * MILLISECOND
+    }
+
+    /// Lets Kubernetes work for a time, or until a guarantee is violated.
+    async fn pass_time(&mut self, time: Nanos) {
+        let until = self.event_log.now() + time;
+        while self.event_log.now() < until && !self.event_log.is_broken() {
+            self.set.reconcile();
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Whether the voters are exactly the wanted pods, each with the id that is on its volume.
+    fn is_complete(&self) -> bool {
+        self.observer.has_voters(self.set.replicas())
+    }
+
+    /// Injects one fault, or scales the set.
+    fn inject(&mut self) {
+        if self.is_complete() {
+            self.replaced = None;
+        }
+        self.event_log.lock().totals.faults += 1;
+
+        // Only pod 0 may found a cluster, so it is hit more often.
+        let pod = if self.rng.chance(300) { 0 } else { self.rng.index(self.set.replicas()) };
+        let time = self.draw_time();
+        match self.rng.weighted(&[3, 3, 1, 1, 1, 5, 2, 3]) {
+            0 => self.set.cut_power(pod, time),
+            1 => self.cut_links(pod, time),
+            2 => self.set.stall_syncs(pod, time),
+            3 => self.set.terminate(pod),
+            4 => self.set.stop_api_server(time),
+            5 => self.lose_volume(pod, time),
+            6 => {
+                self.lose_volume(pod, time);
+                self.cut_all_power();
+            }
+            _ => self.scale(),
+        }
+    }
+
+    /// Cuts most links of a pod, each in one direction.
+    fn cut_links(&mut self, pod: usize, time: Nanos) {
+        for other in (0..PODS_MAX).filter(|other| *other != pod) {
+            for (from, to) in [(pod, other), (other, pod)] {
+                if self.rng.chance(800) {
+                    self.set.cut_link(from, to, time);
+                }
+            }
+        }
+    }
+
+    /// Stops all pods. They come back in any order.
+    fn cut_all_power(&mut self) {
+        for pod in 0..PODS_MAX {
+            let time = self.draw_time();
+            self.set.cut_power(pod, time);
+        }
+    }
+
+    /// Replaces the volume of a pod, as the manual allows: for one member of at least three at a
+    /// time. If a pod is being replaced already, it is that one which loses its volume again.
+    fn lose_volume(&mut self, pod: usize, time: Nanos) {
+        if self.is_complete() && self.set.replicas() >= 3 {
+            self.replaced = Some(pod);
+        }
+        if let Some(pod) = self.replaced {
+            self.set.replace_volume(pod, time);
+        }
+    }
+
+    /// Changes the replicas to 3, 4 or 5. The chart scales down only while the rest is a quorum.
+    fn scale(&mut self) {
+        let replicas = self.rng.between(3, PODS_MAX as u64) as usize;
+        if replicas > self.set.replicas() || self.is_complete() {
+            self.set.scale(replicas);
+        }
+    }
+
+    /// Waits until the faults have ended by themselves, and the cluster is complete.
+    async fn settle(&mut self) {
+        self.pass_time(self.set.faults_end().saturating_sub(self.event_log.now())).await;
+        self.event_log.line(format_args!("the faults are over"));
+
+        let until = self.event_log.now() + SETTLING_MAX;
+        while !self.is_complete() && !self.event_log.is_broken() {
+            if self.event_log.now() > until {
+                let text = format!("the voters are not the {} pods", self.set.replicas());
+                return self.event_log.fail(Guarantee::Liveness, text);
+            }
+            self.pass_time(100 * MILLISECOND).await;
+        }
+    }
+
+    /// Leaves the only data on a pod that is slow to start. The others must wait for an operator,
+    /// although they are a majority.
+    async fn lose_all_volumes_but_one(&mut self) {
+        let survivor = self.rng.index(self.set.replicas());
+        self.cut_all_power();
+        for pod in (0..PODS_MAX).filter(|pod| *pod != survivor) {
+            self.set.replace_volume(pod, 0);
+        }
+        self.pass_time(TEMPTATION).await;
+    }
+}

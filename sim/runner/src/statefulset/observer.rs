@@ -1,0 +1,133 @@
+//! Checks what the pods report: that they are of one cluster with one history, and that none takes
+//! the id of a member whose votes and entries are lost.
+
+use detcd_env::recorder::{Event, Recorder, RoleName};
+use detcd_server::Handle;
+use sim_check::guarantee::Guarantee;
+use sim_cluster::event_log::SharedEventLog;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+#[derive(Default)]
+struct Reports {
+    cluster_id: Option<u64>,
+    /// The member id on the volume of each pod that has one.
+    ids: BTreeMap<usize, u64>,
+    /// The ids that were on lost volumes.
+    lost_ids: BTreeSet<u64>,
+    /// For each member of the newest configuration, whether it is a voter.
+    members: BTreeMap<u64, bool>,
+    /// The log index of that configuration.
+    members_index: u64,
+    /// The pod that has led each term.
+    leaders: BTreeMap<u64, usize>,
+    /// The term and the state hash of each applied entry.
+    states: BTreeMap<u64, (u64, u64)>,
+}
+
+/// Collects the reports of all pods. Clones refer to the same reports.
+#[derive(Clone)]
+pub(super) struct Observer {
+    event_log: SharedEventLog,
+    reports: Arc<Mutex<Reports>>,
+}
+
+impl Observer {
+    pub(super) fn new(event_log: SharedEventLog) -> Observer {
+        Observer { event_log, reports: Arc::default() }
+    }
+
+    fn reports(&self) -> MutexGuard<'_, Reports> {
+        self.reports.lock().expect("no holder of this lock panics and goes on")
+    }
+
+    /// The recorder for the processes of one pod.
+    pub(super) fn recorder(&self, pod: usize) -> Arc<dyn Recorder> {
+        Arc::new(PodRecorder { observer: self.clone(), pod })
+    }
+
+    /// Checks the ids with which the server of a pod has started.
+    pub(super) fn started(&self, pod: usize, server: &Handle) {
+        let cluster_id = server.settings.cluster_id;
+        let id = server.settings.member_id;
+        self.event_log.line(format_args!("m{pod} is member {id:x} of cluster {cluster_id:x}"));
+
+        let mut reports = self.reports();
+        let first_id = *reports.cluster_id.get_or_insert(cluster_id);
+        if cluster_id != first_id {
+            let text = format!("m{pod} runs cluster {cluster_id:x} beside {first_id:x}");
+            self.event_log.fail(Guarantee::OneCluster, text);
+        }
+        if reports.lost_ids.contains(&id) {
+            let text = format!("m{pod} has lost its volume, and is member {id:x} again");
+            self.event_log.fail(Guarantee::MembershipSafety, text);
+        }
+
+        if reports.ids.insert(pod, id).is_some_and(|former| former != id) {
+            self.event_log.reach("removed pod joined again");
+        }
+    }
+
+    pub(super) fn lost_volume(&self, pod: usize) {
+        let mut reports = self.reports();
+        if let Some(id) = reports.ids.remove(&pod) {
+            reports.lost_ids.insert(id);
+        }
+    }
+
+    /// Whether the members are exactly the first `replicas` pods, and all are voters.
+    pub(super) fn has_voters(&self, replicas: usize) -> bool {
+        let Reports { members, ids, .. } = &*self.reports();
+        members.len() == replicas
+            && (0..replicas).all(|pod| ids.get(&pod).and_then(|id| members.get(id)) == Some(&true))
+    }
+
+    /// Records the configuration after entry `index`, unless a later one is known.
+    fn members_changed(&self, index: u64, members: &[(u64, bool, String)], removed: &[u64]) {
+        let mut reports = self.reports();
+        if index <= reports.members_index {
+            return;
+        }
+        reports.members_index = index;
+        reports.members = members.iter().map(|(id, is_voter, _)| (*id, *is_voter)).collect();
+
+        self.event_log.line(format_args!("the members after {index} are {members:x?}"));
+        if removed.iter().any(|id| reports.lost_ids.contains(id)) {
+            self.event_log.reach("pod replaced its former member");
+        }
+    }
+}
+
+struct PodRecorder {
+    observer: Observer,
+    pod: usize,
+}
+
+impl Recorder for PodRecorder {
+    fn record(&self, event: &Event) {
+        let pod = self.pod;
+        let event_log = &self.observer.event_log;
+        match *event {
+            Event::MembersChanged { index, ref members, ref removed } => {
+                self.observer.members_changed(index, members, removed);
+            }
+            Event::RoleChanged { role: RoleName::Leader, term, .. } => {
+                event_log.line(format_args!("m{pod} leads term {term}"));
+                let first = *self.observer.reports().leaders.entry(term).or_insert(pod);
+                if first != pod {
+                    let text = format!("m{first} and m{pod} both lead term {term}");
+                    event_log.fail(Guarantee::ElectionSafety, text);
+                }
+            }
+            Event::Applied { index, term, state_hash, .. } => {
+                let state = (term, state_hash);
+                let first = *self.observer.reports().states.entry(index).or_insert(state);
+                if first != state {
+                    let text = format!("after {index} m{pod} has {state:x?}, others {first:x?}");
+                    event_log.fail(Guarantee::StateMachineSafety, text);
+                }
+            }
+            _ => {}
+        }
+    }
+}
