@@ -4,8 +4,8 @@ use crate::incident::{self, INCIDENTS, Incident};
 use crate::instrumented::mutants;
 use crate::sweep::{Modes, Plans, Report, Sweep, VERSION, describe, verdict};
 use crate::what_if::{self, Change};
-use crate::{histories, known_outages, recorded, run, score, summary, test_seeds};
-use anyhow::{Context, Result, anyhow, bail};
+use crate::{histories, known_outages, recorded, run, score, summary, test_seeds, threads};
+use anyhow::{Context, Result, bail};
 use clap::{Args, Parser};
 use sim_machine::random::SimRng;
 use sim_plan::Plan;
@@ -13,10 +13,13 @@ use sim_plan::options::Size;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
 /// The number of runs of the store fuzzer in `cargo test`.
-const TEST_STORE_SEEDS: u64 = 500;
+const TEST_STORE_SEEDS: u64 = 1_000;
+/// The number of runs of the Raft fuzzer in `cargo test`.
+const TEST_RAFT_SEEDS: u64 = 20_000;
 /// The number of outages on which `cargo test` scores the diagnosis.
 const TEST_OUTAGES: u64 = 40;
 /// The number of seeds of other commands, if neither a number nor a time is given.
@@ -56,7 +59,7 @@ enum Command {
         #[command(flatten)]
         sweep: SweepArgs,
     },
-    /// What `cargo test` runs: the trace hashes, the incidents, the store fuzzer, and 2,000 seeds
+    /// What `cargo test` runs: the trace hashes, the incidents, both fuzzers, and 2,000 seeds
     Test(SweepArgs),
     /// List the incidents that can be replayed
     Incidents,
@@ -272,7 +275,7 @@ fn execute(command: Command) -> Result<()> {
         Command::Histories { seeds, first, plans, dir } => {
             println!("{} histories", histories::write(plans.plans(), first, seeds, &dir)?);
         }
-        Command::RaftFuzz(seeds) => fuzz_raft(&seeds)?,
+        Command::RaftFuzz(seeds) => fuzz_raft(&seeds, /* jobs */ 0)?,
         Command::Mutants(args) => mutants::run(&args)?,
         Command::TryPlans { cpu_ms, files } => mutants::try_plans(cpu_ms, &files)?,
     }
@@ -348,19 +351,34 @@ fn fresh_seed() -> u64 {
 }
 
 /// Runs the Raft fuzzer on consecutive seeds, until one fails or the seeds or the time run out.
-fn fuzz_raft(seeds: &Seeds) -> Result<()> {
+fn fuzz_raft(seeds: &Seeds, jobs: usize) -> Result<()> {
     let count = seeds.count().unwrap_or(u64::MAX);
     let time = seeds.minutes.unwrap_or(Duration::MAX);
     let began = Instant::now();
+    let begun_seeds = AtomicU64::new(0);
+    let has_failed = AtomicBool::new(false);
 
-    let mut passed = 0;
-    while passed < count && began.elapsed() < time {
-        let seed = seeds.first + passed;
-        sim_fuzzers::raft::run(seed, RAFT_STEPS)
-            .map_err(|error| anyhow!("seed {seed}: {error}"))?;
-        passed += 1;
-    }
-    println!("{passed} seeds passed");
+    let results = threads::run(jobs, || {
+        let mut passed = 0;
+        while !has_failed.load(Ordering::SeqCst) && began.elapsed() < time {
+            let number = begun_seeds.fetch_add(1, Ordering::SeqCst);
+            if number >= count {
+                break;
+            }
+
+            let seed = seeds.first + number;
+            if let Err(error) = sim_fuzzers::raft::run(seed, RAFT_STEPS) {
+                has_failed.store(true, Ordering::SeqCst);
+                bail!(
+                    "seed {seed}: {error}\n  again: cargo sim raft-fuzz --first {seed} --seeds 1"
+                );
+            }
+            passed += 1;
+        }
+        Ok(passed)
+    });
+
+    println!("{} seeds passed", results.into_iter().sum::<Result<u64>>()?);
     Ok(())
 }
 
@@ -379,6 +397,9 @@ fn test(args: &SweepArgs) -> Result<()> {
     what_if::check_five_members()?;
     known_outages::check()?;
     score::run(0..TEST_OUTAGES, jobs)?;
+
+    println!("fuzzing Raft with {TEST_RAFT_SEEDS} seeds");
+    fuzz_raft(&Seeds { count: Some(TEST_RAFT_SEEDS), first: 0, minutes: None }, jobs)?;
 
     check_determinism(&Plans::STORE.draw(1))?;
     println!("fuzzing the store with {TEST_STORE_SEEDS} seeds");

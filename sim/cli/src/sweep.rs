@@ -24,9 +24,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 const BEYOND_RAFT_PER_MILLE: u64 = 50;
 /// The share of the remaining seeds whose members are the pods of a StatefulSet.
 const STATEFULSET_PER_MILLE: u64 = 40;
-
-/// The share of the remaining seeds that get a dense plan. They take half of the time of a sweep.
-const DENSE_PER_MILLE: u64 = 580;
+/// The share of the seeds after that which get a dense plan.
+const DENSE_PER_MILLE: u64 = 680;
 
 /// Which seeds to run, and how.
 #[derive(Clone, Debug)]
@@ -71,7 +70,7 @@ impl Plans {
     pub(crate) const STORE: Plans = Plans { modes: Modes::Store, size: Size::Small };
 
     /// The plan of a seed. If no mode is chosen, a few seeds get a run in which a majority loses
-    /// data. About half of the others get a dense plan.
+    /// data, and a few a StatefulSet. Two thirds of the others get a dense plan.
     pub(crate) fn draw(self, seed: u64) -> Plan {
         let mut modes = self.modes;
         if modes == Modes::Any && SimRng::new(seed, "beyond-raft").chance(BEYOND_RAFT_PER_MILLE) {

@@ -59,7 +59,7 @@ impl Mode {
     pub fn draw(seed: u64, size: Size) -> Mode {
         // The weights are in the order of `Mode::ALL`.
         let weights = match size {
-            Size::Small => [630, 90, 170, 110],
+            Size::Small => [445, 65, 415, 75],
             Size::Large => [500, 150, 150, 200],
         };
         Mode::ALL[SimRng::new(seed, "mode").weighted(&weights)]

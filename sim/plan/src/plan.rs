@@ -708,9 +708,10 @@ mod tests {
         assert_eq!(drawn.len(), crate::post_heal_check::SHARES.len(), "{drawn:?}");
     }
 
-    /// The percentage of the first 2,000 small plans for which `holds` is true.
+    /// The percentage of the first 2,000 small plans with actions for which `holds` is true.
     fn percent_of_small_plans(holds: impl Fn(&Plan) -> bool) -> usize {
-        let plans = (0..2_000).map(|seed| Plan::draw_sized(seed, None, Size::Small));
+        let plans = (0..).map(|seed| Plan::draw_sized(seed, None, Size::Small));
+        let plans = plans.filter(|plan| plan.condition.is_none()).take(2_000);
         plans.filter(holds).count() / 20
     }
 
@@ -729,13 +730,7 @@ mod tests {
     fn partitions_crashes_slow_syncs_and_clock_skew_are_common_in_small_plans() {
         use FaultKind::{Clock, Crash, Partition, SlowDisk};
         for kind in [Partition, Crash, SlowDisk, Clock] {
-            let percent = percent_of_small_plans(|plan| {
-                // Under a lasting condition, clocks are skewed by the options alone.
-                let is_skewed = plan.options.clock_rates.iter().any(|rate| *rate != 1000);
-                (kind == Clock && plan.condition.is_some() && is_skewed)
-                    || plan.has_fault(|fault| fault.kind() == kind)
-                    || plan.first_actions().iter().any(|action| action.fault.kind() == kind)
-            });
+            let percent = percent_of_small_plans(|plan| plan.has_fault(|it| it.kind() == kind));
             assert!(percent >= 45, "{percent} % have {}", kind.plural());
         }
     }

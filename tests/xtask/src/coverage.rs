@@ -37,7 +37,6 @@ pub(crate) fn run(sh: &Shell) -> Result {
     sh.write_file(&wrapper, "#!/bin/sh\nexec \"$@\" -C instrument-coverage\n")?;
     cmd!(sh, "chmod +x {wrapper}").run()?;
     cmd!(sh, "cargo sim test").env("RUSTC_WORKSPACE_WRAPPER", wrapper).run()?;
-    cmd!(sh, "{SIMULATOR} raft-fuzz --seeds 300").run()?;
 
     let profile = work("profile");
     cmd!(sh, "{llvm}/llvm-profdata merge {counts} --output {profile}").run()?;

@@ -241,7 +241,7 @@ fn run_all_clean(args: &Args) -> Result<Vec<CleanRun>> {
     let mut plans: Vec<Incident> =
         (0..args.seeds).map(|seed| Incident::of_seed(Plans::default().draw(seed))).collect();
     // The same proportion as in `cargo test`.
-    for seed in 0..args.seeds / 4 {
+    for seed in 0..args.seeds / 2 {
         let mut incident = Incident::of_seed(Plans::STORE.draw(seed));
         incident.name = format!("store-{seed}");
         plans.push(incident);

@@ -9,6 +9,8 @@ use sim_machine::random::SimRng;
 pub(crate) struct FaultProfile {
     /// The number of initial voters.
     pub(crate) founders: u64,
+    /// Whether the group begins with a learner too, which has the id after the voters.
+    pub(crate) has_learner: bool,
     pub(crate) pre_vote: bool,
     pub(crate) check_quorum: bool,
     pub(crate) drop_per_mille: u64,
@@ -43,6 +45,7 @@ impl FaultProfile {
     pub(crate) fn draw(rng: &mut SimRng) -> FaultProfile {
         FaultProfile {
             founders: *rng.pick(&[1, 2, 3, 3, 3, 4, 5]),
+            has_learner: false,
             pre_vote: rng.chance(700),
             check_quorum: rng.chance(700),
             drop_per_mille: *rng.pick(&[0, 0, 20, 200]),

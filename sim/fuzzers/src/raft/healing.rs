@@ -18,7 +18,7 @@ impl Group {
         let mut ids: Vec<NodeId> = self.members.keys().copied().collect();
         // A member that has lost data needs all other voters to recover, so none may stay down.
         if self.profile.loses_a_minority && !self.profile.conf_changes && !self.losses.are_on() {
-            let minority = (ids.len() - 1) / 2;
+            let minority = (self.profile.founders - 1) / 2;
             for _ in 0..minority {
                 let lost = ids.remove(self.rng.index(ids.len()));
                 self.crash(lost);

@@ -3,8 +3,8 @@
 //!
 //! `run(seed, steps)` makes one run from a seed. It has `steps` steps with
 //! faults. Then the faults end, and the group must elect a leader and apply a proposal within a
-//! limited time. A [`Violation`] names the broken guarantee. For a longer search, run
-//! `RAFT_FUZZ_SEEDS=100000 cargo test -p sim-fuzzers raft`.
+//! limited time. A [`Violation`] names the broken guarantee. `cargo sim raft-fuzz` runs many seeds,
+//! and so does `cargo sim test`.
 
 mod checker;
 mod disk;
@@ -43,6 +43,8 @@ const SALT: u64 = 0x5851_f42d_4c95_7f2d;
 
 const ELECTION_TICKS: u32 = 10;
 const HEARTBEAT_TICKS: u32 = 2;
+/// The share of groups that begin with a learner. Random changes seldom add one that lasts.
+const LEARNER_PER_MILLE: u64 = 300;
 
 /// Counters of one run. They show whether the search reaches the intended situations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -118,6 +120,7 @@ impl Group {
         let mut profile = FaultProfile::draw(&mut rng);
         let scenario_rng = SimRng::from_state(label_hash(seed, "traps") ^ SALT);
         let scenarios = Scenarios::draw(scenario_rng, &mut profile);
+        profile.has_learner = SimRng::new(seed, "learner").chance(LEARNER_PER_MILLE);
 
         let mut network = Network::default();
         network.drop_per_mille = profile.drop_per_mille;
@@ -125,9 +128,12 @@ impl Group {
         network.reorder = profile.reorder;
         network.cut_loses_per_mille = profile.cut_loses_per_mille;
 
-        let founders: Vec<NodeId> = (1..=profile.founders).collect();
-        let conf =
-            ConfState { voters: founders.iter().copied().collect(), learners: Default::default() };
+        let mut conf =
+            ConfState { voters: (1..=profile.founders).collect(), learners: Default::default() };
+        if profile.has_learner {
+            conf.learners.insert(profile.founders + 1);
+        }
+
         let loss_rng = SimRng::from_state(label_hash(seed, "losses") ^ SALT);
         let losses = Losses::draw(loss_rng, profile.founders);
         let mut group = Group {
@@ -149,11 +155,11 @@ impl Group {
         };
 
         // Changes of membership need two spare members, which start with empty disks.
-        let pool = if group.profile.conf_changes { group.profile.founders + 2 } else { 0 };
-        for id in 1..=group.profile.founders.max(pool) {
+        let spares = if group.profile.conf_changes { 2 } else { 0 };
+        for id in 1..=group.profile.founders + u64::from(group.profile.has_learner) + spares {
             let config = group.draw_config(id);
             let mut member = Member::new(config);
-            if founders.contains(&id) {
+            if conf.contains(id) {
                 member.bootstrap(Manifest { index: BOOTSTRAP_INDEX, term: 1, conf: conf.clone() });
             }
             group.members.insert(id, member);
@@ -513,22 +519,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn thousands_of_histories_break_no_guarantee() {
-        let seeds = std::env::var("RAFT_FUZZ_SEEDS").ok().and_then(|text| text.parse().ok());
-        let from =
-            std::env::var("RAFT_FUZZ_FROM").ok().and_then(|text| text.parse().ok()).unwrap_or(0);
-        let mut failures = Vec::new();
+    fn a_few_histories_reach_every_kind_of_event() {
         let mut totals = Stats::default();
-        for seed in from..from + seeds.unwrap_or(2000) {
-            match run(seed, 400) {
-                Ok(stats) => totals.add(&stats),
-                Err(error) => failures.push(format!("seed {seed}: {error}")),
-            }
+        for seed in 0..200 {
+            totals.add(&run(seed, 400).unwrap_or_else(|error| panic!("seed {seed}: {error}")));
         }
-        println!("{totals:?}");
-        failures.truncate(20);
-        assert!(failures.is_empty(), "{}", failures.join("\n"));
         assert!(totals.reaches_everything(), "some kind of event never happened: {totals:?}");
+    }
+
+    /// Runs a seed that was found before groups began with learners.
+    fn violation_of_old_seed(seed: u64) -> Option<Violation> {
+        assert!(!Group::new(seed).profile.has_learner, "the seed has another history now");
+        run(seed, 500).err()
     }
 
     /// A false alarm. A leader refused a new member, because it was promoting a learner. That
@@ -536,14 +538,14 @@ mod tests {
     /// two voters, and took the second for the new member.
     #[test]
     fn a_promoted_learner_is_not_taken_for_a_new_member() {
-        assert_eq!(run(118_484_984, 500).err(), None);
+        assert_eq!(violation_of_old_seed(118_484_984), None);
     }
 
     /// A candidate lost its disk before anybody had adopted its term, and later voted for another
     /// member in that term. Nobody could have told it the term, and its campaign could not win.
     #[test]
     fn a_campaign_that_nobody_remembers_binds_nobody() {
-        assert_eq!(run(11_719_496_528_472_047_615, 500).err(), None);
+        assert_eq!(violation_of_old_seed(11_719_496_528_472_047_615), None);
     }
 
     #[test]
