@@ -9,7 +9,7 @@ use detcd_timeline::record::What;
 use sim_check::causes::Timing;
 use sim_check::guarantee::{Guarantee, Violation};
 use sim_check::history::calls::Request;
-use sim_check::history::refusals::is_error;
+use sim_check::history::refusals::error_of;
 use sim_check::history::requests;
 use sim_cluster::caller::Caller;
 use sim_cluster::clients::operator;
@@ -170,7 +170,7 @@ async fn probe(mut caller: Caller, member: usize) {
             let text = format!("m{member} is healed, and does not serve: {}", status.message());
             return cluster.event_log().fail(Guarantee::Liveness, text);
         }
-        if is_error(status.message(), Error::NoSpace) {
+        if error_of(&status) == Some(Error::NoSpace) {
             operator::free_space(&mut caller, member).await;
         }
         timer::sleep(Duration::from_millis(100)).await;

@@ -18,7 +18,7 @@ use sim_check::{api, availability};
 use sim_cluster::clients::membership;
 use sim_cluster::event_log::{SharedEventLog, record};
 use sim_cluster::members::cluster;
-use sim_cluster::members::cluster::{Cluster, Stop};
+use sim_cluster::members::cluster::{Cluster, Stop, StopKind};
 use sim_cluster::owned::Owned;
 use sim_cluster::probes::{bounds, durable_images, logs, values};
 use sim_cluster::{clients, event_log, runtime};
@@ -253,8 +253,7 @@ async fn supervise(cluster: Cluster, mut stops: mpsc::UnboundedReceiver<Stop>) {
             continue;
         }
 
-        let names_damage = stop.reason.contains("this copy can't be trusted");
-        if names_damage && log_damage::may_have_lost_identity(&cluster, member) {
+        if stop.kind == StopKind::Damage && log_damage::may_have_lost_identity(&cluster, member) {
             // It has promised nothing to anybody, so its operator may start it anew.
             event_log.line(format_args!("m{member} gets an empty log"));
             cluster.hold_down(member, /* power_cut */ true);
@@ -263,7 +262,7 @@ async fn supervise(cluster: Cluster, mut stops: mpsc::UnboundedReceiver<Stop>) {
             continue;
         }
 
-        let is_requested = stop.reason == "Requested" && cluster.state(member).is_terminated;
+        let is_requested = stop.kind == StopKind::Requested && cluster.state(member).is_terminated;
         let is_expected = is_requested || membership::may_join_later(&cluster, &stop);
         if !cluster.is_excused(&stop) && !is_expected {
             cluster::needless(event_log, &stop);

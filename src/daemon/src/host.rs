@@ -8,7 +8,7 @@ use detcd_env::{Clock, Env, ProcessSignals};
 use detcd_net::Listen;
 use detcd_proto::HttpService;
 use detcd_rpc::http::Threads;
-use detcd_server::{Dialer, Server, ServerConfig};
+use detcd_server::{Dialer, Server, ServerConfig, StartError};
 use futures::future::BoxFuture;
 use std::io;
 use std::sync::Arc;
@@ -61,6 +61,9 @@ pub trait Host: Send + Sync {
 
     /// Binds all sockets. No method that is called later may wait for a disk.
     fn open_ports<'a>(&'a self, config: &'a Config) -> BoxFuture<'a, Result<Ports, HostError>>;
+
+    /// Called if the server does not start. The daemon reports the error, and exits.
+    fn refused(&self, _error: &StartError) {}
 
     /// Called once the server has started. Returns the service for its peer port.
     fn started(&self, server: &Server) -> HttpService;

@@ -224,7 +224,10 @@ async fn serve(
             let ports = OpenPorts::open(&server, ports, options, config, host);
             run_until_signal(server, ports, config, signals, scaling, host).await
         }
-        Some(Err(error)) => Err(DaemonError::from(error)),
+        Some(Err(error)) => {
+            host.refused(&error);
+            Err(DaemonError::from(error))
+        }
         None => Ok(()),
     };
 

@@ -85,11 +85,12 @@ pub(crate) fn is_judged_by_model(call: &Call, limits: &Limits) -> bool {
     let Some(text) = call.error() else { return false };
     let mut invalid = validation::refusals(&call.request, limits).into_iter();
 
-    // The gRPC transport rejects an oversized request with an error text of its own.
-    let is_too_large = encoded_bytes(&call.request) > limits.request_bytes;
+    // The gRPC transport refuses an oversized request with a text of its own.
+    let is_too_large = encoded_bytes(&call.request) > limits.request_bytes
+        && matches!(call.outcome, Some(Err((Code::ResourceExhausted, _))));
     refusal(text).is_some()
-        || (call.request.is_of_queue() && locks::is_refusal(text))
         || is_too_large
+        || (call.request.is_of_queue() && locks::is_refusal(text))
         || invalid.any(|error| is_error(text, error))
 }
 

@@ -1,6 +1,7 @@
 //! The errors that the model judges.
 
-use detcd_proto::{Error, to_status};
+use detcd_proto::{Error, from_message, to_status};
+use tonic::Status;
 
 /// The error text of a call that has never reached a server.
 pub const NOT_SENT: &str = "connection refused";
@@ -52,9 +53,15 @@ const REFUSALS: &[Error] = {
     ]
 };
 
+/// The error that a member has sent as this status; `None` if it is not one of the server's table,
+/// like that of a broken connection.
+pub fn error_of(status: &Status) -> Option<Error> {
+    from_message(status.message())
+}
+
 /// The refusal with this text, if it is one.
 pub fn refusal(text: &str) -> Option<Error> {
-    REFUSALS.iter().find(|error| is_error(text, (*error).clone())).cloned()
+    from_message(text).filter(|error| REFUSALS.contains(error))
 }
 
 /// Whether `text` is the gRPC status message of `error`.

@@ -6,9 +6,10 @@
 
 use crate::caller::Caller;
 use crate::event_log::SharedEventLog;
-use crate::members::cluster::{Changes, Cluster, Stop};
+use crate::members::cluster::{Changes, Cluster, Stop, StopKind};
 use crate::network::addresses::{peer_url, second_peer_url};
 use crate::owned::Owned;
+use detcd_proto::Error;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
@@ -17,6 +18,7 @@ use detcd_proto::etcdserverpb::{
 use sim_check::causes::Cause;
 use sim_check::causes::ledger::ALL;
 use sim_check::history::calls::Request;
+use sim_check::history::refusals::error_of;
 use sim_check::history::requests;
 use sim_machine::random::SimRng;
 use sim_plan::fault::{Action, Fault, Target};
@@ -65,27 +67,18 @@ pub async fn start_added(cluster: Cluster) {
 
 /// Whether a member stopped because it was removed.
 pub fn is_gone(cluster: &Cluster, stop: &Stop) -> bool {
-    let says_removed = stop.reason == "Removed" || stop.reason.contains("permanently removed");
-    says_removed && cluster.event_log().lock().is_removed(stop.member)
+    stop.kind == StopKind::Removed && cluster.event_log().lock().is_removed(stop.member)
 }
 
 /// Whether an added member stopped because no other member could tell it the list of members. Then
 /// it is started again.
 pub fn may_join_later(cluster: &Cluster, stop: &Stop) -> bool {
-    const REASONS: [&str; 3] =
-        ["cannot fetch cluster info", "error validating peerURLs", "couldn't find local name"];
-    let lacks_member_list = REASONS.iter().any(|reason| stop.reason.starts_with(reason));
-
     // If a process with a wrong cluster token responds too, the new member can't tell which cluster
     // to join.
-    let has_wrong_token = cluster
-        .plan()
-        .actions
-        .iter()
-        .any(|action| matches!(action.fault, Fault::WrongToken { .. }));
-    let is_misled = has_wrong_token && stop.reason.contains("are of several clusters");
+    let has_wrong_token = cluster.plan().has_fault(|it| matches!(it, Fault::WrongToken { .. }));
+    let is_misled = has_wrong_token && stop.kind == StopKind::SeveralClusters;
 
-    stop.at_start && (lacks_member_list || is_misled) && cluster.is_added_member(stop.member)
+    (stop.kind == StopKind::NoMemberList || is_misled) && cluster.is_added_member(stop.member)
 }
 
 /// Carries out one membership change, after all earlier ones have ended.
@@ -264,10 +257,9 @@ impl Operator {
                 self.doubtful.insert(slot);
             }
             self.event_log.line(format_args!("adding m{slot}: {}", ShortResult(&added)));
-            match added {
-                Ok(()) => return true,
-                // An earlier request was successful, and only its response was lost.
-                Err(status) if status.message().contains("already exist") => return true,
+            match added.map_err(|status| error_of(&status)) {
+                // With these errors an earlier request was successful, and its response was lost.
+                Ok(()) | Err(Some(Error::MemberExists | Error::PeerUrlExists)) => return true,
                 Err(_) => self.pause().await,
             }
         }
@@ -289,7 +281,7 @@ impl Operator {
             let request = MemberUpdateRequest { id, peer_ur_ls: urls.clone() };
             let updated = self.ask(Request::MemberUpdate(request)).await.result;
             self.event_log.line(format_args!("updating m{slot}: {}", ShortResult(&updated)));
-            match updated {
+            match updated.map_err(|status| error_of(&status)) {
                 Ok(()) => {
                     if moves {
                         self.cluster.move_member(slot);
@@ -297,7 +289,7 @@ impl Operator {
                     self.event_log.reach("member updated");
                     return true;
                 }
-                Err(status) if status.message().contains("member not found") => return true,
+                Err(Some(Error::MemberNotFound)) => return true,
                 Err(_) => self.pause().await,
             }
         }
@@ -321,9 +313,8 @@ impl Operator {
 
             let removed = self.ask(Request::MemberRemove(MemberRemoveRequest { id })).await.result;
             self.event_log.line(format_args!("removing m{slot}: {}", ShortResult(&removed)));
-            match removed {
-                Ok(()) => return true,
-                Err(status) if status.message().contains("member not found") => return true,
+            match removed.map_err(|status| error_of(&status)) {
+                Ok(()) | Err(Some(Error::MemberNotFound)) => return true,
                 Err(_) => self.pause().await,
             }
         }
@@ -338,15 +329,8 @@ impl Operator {
             let request = Request::MemberPromote(MemberPromoteRequest { id });
             let promoted = self.caller.ask_any(request).await.map(drop);
             self.event_log.line(format_args!("promoting m{slot}: {}", ShortResult(&promoted)));
-            match promoted {
-                Ok(()) => return true,
-                Err(status) if status.message().contains("can only promote a learner member") => {
-                    // Two errors begin with this text: the learner is not in sync yet, or the
-                    // member is a voter already.
-                    if !status.message().contains("in sync") {
-                        return true;
-                    }
-                }
+            match promoted.map_err(|status| error_of(&status)) {
+                Ok(()) | Err(Some(Error::MemberNotLearner)) => return true,
                 Err(_) => {}
             }
         }

@@ -1,22 +1,13 @@
 //! Records the outcomes of calls, and the coverage points that they reach.
 
 use super::SharedEventLog;
+use detcd_proto::{Error, from_message};
 use sim_check::guarantee::Guarantee;
 use sim_check::history::calls::{Request, Response};
 use sim_check::history::{Call, Context};
 use sim_check::invariants::raft::has;
 use sim_plan::fault::trigger::Moment;
 use tonic::Status;
-
-/// Pairs of a substring of an error text, and the coverage point that such an error reaches.
-const REFUSED: [(&str, &str); 6] = [
-    ("space exceeded", "refused without space"),
-    ("does not serve clients", "refused by a member that does not serve"),
-    ("etcdserver: no leader", "refused without a leader"),
-    ("too many requests", "refused as too many"),
-    ("has been compacted", "refused as compacted"),
-    ("permission denied", "permission denied"),
-];
 
 impl SharedEventLog {
     /// Records the outcome of call `number` in the history. Fails the run if a joining member has
@@ -56,7 +47,15 @@ impl SharedEventLog {
 /// any client has seen.
 fn coverage_point(call: &Call, newest: i64) -> Option<&'static str> {
     if let Some(text) = call.error() {
-        return REFUSED.iter().find(|(words, _)| text.contains(words)).map(|(_, point)| *point);
+        return match from_message(text)? {
+            Error::NoSpace => Some("refused without space"),
+            Error::NotServing => Some("refused by a member that does not serve"),
+            Error::NoLeader => Some("refused without a leader"),
+            Error::TooManyRequests => Some("refused as too many"),
+            Error::Compacted => Some("refused as compacted"),
+            Error::PermissionDenied => Some("permission denied"),
+            _ => None,
+        };
     }
 
     match (&call.request, call.response()?) {

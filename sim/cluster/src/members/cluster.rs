@@ -45,7 +45,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-pub use super::process::Stop;
+pub use super::process::{Stop, StopKind};
 
 /// The wall-clock time at which every run begins.
 pub const EPOCH: Duration = Duration::from_secs(1_700_000_000);
@@ -627,10 +627,11 @@ impl Cluster {
             // The process is stopping, but its exit may take seconds. Report the stop now, so that
             // it is restarted at once.
             let boot = self.boots(member);
+            let kind = StopKind::from(&reason);
             let reason = format!("{reason:?}");
             self.set_down_ms(member, 0);
             let stops = &self.inner.members[member].slot.stops;
-            let _over = stops.send(Stop { member, boot, reason, at_start: false });
+            let _over = stops.send(Stop { member, boot, kind, reason, at_start: false });
         }
 
         // Release all holds at once.

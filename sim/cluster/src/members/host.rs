@@ -14,7 +14,8 @@ use detcd_env::{Clock, Env, MemDisk, ProcessSignal, ProcessSignals, SeededSecret
 use detcd_net::{Connect, Listen, Route};
 use detcd_proto::{Channel, HttpService};
 use detcd_server::{
-    Dialer, Kubernetes, Server, ServerConfig, StatefulSet, peer_http_service, serve_peers,
+    Dialer, Kubernetes, Server, ServerConfig, StartError, StatefulSet, peer_http_service,
+    serve_peers,
 };
 use futures::future::BoxFuture;
 use madsim::runtime::NodeHandle;
@@ -45,6 +46,8 @@ pub struct Machine {
     pub outputs: [MemOutput; 2],
     /// Called once the server has started.
     pub on_start: Box<dyn Fn(&Server) + Send + Sync>,
+    /// Called if the server does not start.
+    pub(crate) on_refusal: Box<dyn Fn(&StartError) + Send + Sync>,
     /// Returns the service of the peer port. If members do not talk over TCP, it also serves it
     /// through madsim's tonic.
     pub(crate) serve_peers: Box<dyn Fn(&Server) -> HttpService + Send + Sync>,
@@ -75,6 +78,7 @@ impl Machine {
             is_old: false,
             outputs: Default::default(),
             on_start: Box::new(|_| {}),
+            on_refusal: Box::new(|_| {}),
             serve_peers: Box::new(move |server| serve_plain_peer_port(server, member)),
             kubernetes: None,
             kill,
@@ -177,6 +181,10 @@ impl Host for Machine {
             server.statefulset = Some(set);
         }
         Ok(settings::fit(&self.options, self.is_old, server))
+    }
+
+    fn refused(&self, error: &StartError) {
+        (self.on_refusal)(error);
     }
 
     /// Runs `on_start`, and returns the service of the peer port.

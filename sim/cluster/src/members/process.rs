@@ -10,7 +10,7 @@ use crate::network::host_names::{peer_ports, peer_urls};
 use crate::network::resets::{Breaks, ResettablePeer};
 use detcd_env::log::MemOutput;
 use detcd_env::{Env, ProcessSignal, SeededSecrets};
-use detcd_server::{Handle as ServerHandle, StopReason};
+use detcd_server::{Handle as ServerHandle, StartError, StopReason};
 use detcd_state::apply::operations::FEATURE_VERSION;
 use detcd_timeline::record::What;
 use sim_check::causes::Cause;
@@ -80,6 +80,8 @@ pub struct SlotState {
     pub is_terminated: bool,
     /// Its last process has ended by itself.
     pub(super) has_exited: bool,
+    /// Why the server of the present process has not started, if it has not.
+    refusal: Option<StopKind>,
     /// The member listens for peers on `SECOND_PEER_PORT` instead of its original port.
     pub(super) has_moved: bool,
     /// When the simulator last corrupted one of the member's files.
@@ -97,9 +99,52 @@ pub struct Stop {
     pub member: usize,
     /// Which start of the member this was, counted from 1.
     pub boot: u64,
+    pub kind: StopKind,
+    /// The same for people.
     pub reason: String,
     /// The process ended before its server had started.
     pub(crate) at_start: bool,
+}
+
+/// Why a process has ended, as far as its supervisor tells that apart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StopKind {
+    /// It got a signal.
+    Requested,
+    /// Its member was removed from the cluster.
+    Removed,
+    /// It is new, and got no list of the members, or one that lacks the last change.
+    NoMemberList,
+    /// It is new, and members of several clusters have responded.
+    SeveralClusters,
+    /// It does not start on its damaged files.
+    Damage,
+    /// Only a fault of its disk can explain this.
+    Failure,
+}
+
+impl From<&StopReason> for StopKind {
+    fn from(reason: &StopReason) -> StopKind {
+        match reason {
+            StopReason::Requested => StopKind::Requested,
+            StopReason::Removed => StopKind::Removed,
+            StopReason::Disk(_) | StopReason::Failed(_) => StopKind::Failure,
+        }
+    }
+}
+
+impl From<&StartError> for StopKind {
+    fn from(error: &StartError) -> StopKind {
+        match error {
+            StartError::Removed(_) => StopKind::Removed,
+            StartError::NoMemberList(_) | StartError::OtherMemberList { .. } => {
+                StopKind::NoMemberList
+            }
+            StartError::SeveralClusters(_) => StopKind::SeveralClusters,
+            StartError::Storage(error) if error.is_damage() => StopKind::Damage,
+            _ => StopKind::Failure,
+        }
+    }
 }
 
 impl Slot {
@@ -119,8 +164,9 @@ impl Slot {
             event_log.reach("crash at a disk operation");
             event_log.add_cause(Cause::Crash, 1 << member);
             let reason = "the power failed at a disk operation".to_string();
+            let kind = StopKind::Failure;
             // If there is no receiver, the run is over.
-            let _over = stops.send(Stop { member, boot, reason, at_start: false });
+            let _over = stops.send(Stop { member, boot, kind, reason, at_start: false });
         });
     }
 
@@ -194,6 +240,9 @@ impl Slot {
         machine.outputs = self.outputs.clone();
 
         let slot = self.clone();
+        machine.on_refusal = Box::new(move |error| slot.state().refusal = Some(error.into()));
+
+        let slot = self.clone();
         machine.serve_peers = Box::new(move |server| {
             slot.state().came_up = true;
             slot.state().server = Some(server.handle());
@@ -216,6 +265,7 @@ impl Slot {
             }
             state.boots += 1;
             state.has_exited = false;
+            state.refusal = None;
             state.counters = self.disk.counters();
             state.boots
         };
@@ -250,15 +300,16 @@ impl Slot {
             self.event_log.fail(Guarantee::OrderlyExit, text);
         }
 
-        let reason = match &stopped {
-            Some(Some(reason)) => format!("{reason:?}"),
-            _ if is_orderly => format!("{:?}", StopReason::Requested),
+        let (kind, reason) = match &stopped {
+            Some(Some(reason)) => (reason.into(), format!("{reason:?}")),
+            _ if is_orderly => (StopKind::Requested, format!("{:?}", StopReason::Requested)),
             _ => {
                 self.event_log.line(format_args!("m{member} does not start: {text}"));
                 self.event_log.keep(Some(member), || What::Refused(text.clone()));
-                text
+                (self.state().refusal.unwrap_or(StopKind::Failure), text)
             }
         };
-        let _over = self.stops.send(Stop { member, boot, reason, at_start: stopped.is_none() });
+        let _over =
+            self.stops.send(Stop { member, boot, kind, reason, at_start: stopped.is_none() });
     }
 }

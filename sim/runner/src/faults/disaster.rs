@@ -8,10 +8,12 @@
 //! join it.
 
 use super::partial_restore;
+use detcd_proto::Error;
 use detcd_proto::etcdserverpb as pb;
 use detcd_proto::etcdserverpb::cluster_client::ClusterClient;
 use detcd_proto::etcdserverpb::kv_client::KvClient;
 use sim_check::guarantee::{Guarantee, Violation};
+use sim_check::history::refusals::error_of;
 use sim_check::invariants::raft::Fact;
 use sim_cluster::members::cluster::{Cluster, id_of};
 use sim_cluster::members::waiting::wait_for_leader;
@@ -175,13 +177,11 @@ impl Recovery {
         // The leader has to notice first that the others are gone.
         tokio::time::sleep(self.election_timeouts(3)).await;
         let removed = self.remove(up[0]).await;
-        if removed.is_ok() {
-            let text = format!("m{} was removed while m{down:?} were down", up[0]);
+        if removed.as_ref().err().and_then(error_of) != Some(Error::UnhealthyCluster) {
+            let text = format!("m{down:?} are down, and removing m{} gives {removed:?}", up[0]);
             return Err(self.violation(Guarantee::MembershipSafety, text));
         }
-        if removed.is_err_and(|status| status.message().contains("unhealthy cluster")) {
-            self.cluster.event_log().reach("removal refused for the quorum");
-        }
+        self.cluster.event_log().reach("removal refused for the quorum");
 
         for member in down {
             self.cluster.release(*member);
@@ -208,22 +208,23 @@ impl Recovery {
         for _ in 0..10 {
             tokio::time::sleep(self.election_timeouts(1)).await;
             added = self.add(asked, /* is_learner */ false).await;
-            let Err(status) = &added else { break };
+
             // An earlier attempt may have timed out and still taken effect.
-            if status.message().contains("already exist") {
+            let error = added.as_ref().err().and_then(error_of);
+            if matches!(error, Some(Error::MemberExists | Error::PeerUrlExists)) {
+                added = Ok(());
+            }
+            if added.is_ok() {
                 break;
             }
         }
 
         self.cluster.release(down);
         wait_for_leader(&self.cluster, &all).await;
-        match added {
-            Err(status) if status.message().contains("unhealthy cluster") => {
-                let text = format!("four of five work, and adding one is refused: {status:?}");
-                Err(self.violation(Guarantee::MembershipSafety, text))
-            }
-            Ok(()) | Err(_) => Ok(()),
-        }
+        added.map_err(|status| {
+            let text = format!("four of five work, and adding one fails: {status:?}");
+            self.violation(Guarantee::MembershipSafety, text)
+        })
     }
 
     /// Cuts the survivor off from the others until these are lost, and lets them do a few writes
@@ -327,7 +328,7 @@ impl Recovery {
         };
         let response = match with_timeout(async { client.range(request).await }).await {
             Ok(response) => response.into_inner(),
-            Err(refusal) if refusal.message().contains("compacted") => return Ok(None),
+            Err(refusal) if error_of(&refusal) == Some(Error::Compacted) => return Ok(None),
             Err(refusal) => return Err(refusal),
         };
 

@@ -53,7 +53,7 @@ pub(crate) async fn check_bootstrap(
             return Err(already_bootstrapped(config, metadata.member_id));
         }
         if info.removed.contains(&metadata.member_id) {
-            return Err(removed(metadata.member_id));
+            return Err(StartError::Removed(metadata.member_id));
         }
     }
     Ok(())
@@ -69,20 +69,15 @@ pub(crate) async fn join(config: &ServerConfig, env: &Env) -> Result<Joined, Sta
     let responses: Vec<_> = neighbors.members.into_iter().map(|(_, info)| info).collect();
     let clusters: BTreeSet<u64> = responses.iter().map(|info| info.cluster_id).collect();
     if clusters.len() > 1 {
-        let ids: Vec<String> = clusters.iter().map(|id| format!("{id:x}")).collect();
-        let ids = ids.join(", ");
-        return refuse(format!("the members of initial-cluster are of several clusters: {ids}"));
+        let ids = clusters.iter().map(|id| format!("{id:x}")).collect();
+        return Err(StartError::SeveralClusters(ids));
     }
 
     // The member that has applied the most entries is asked, because this member may have been
     // added recently. One that is joining itself knows no members yet.
     let responses = responses.into_iter().filter(|info| !info.members.is_empty());
     let Some(info) = responses.max_by_key(|info| info.applied) else {
-        let causes: String = neighbors.failures.iter().flat_map(|cause| ["; ", cause]).collect();
-        return refuse(format!(
-            "cannot fetch cluster info from peer urls: could not retrieve cluster information \
-             from the given URLs{causes}"
-        ));
+        return Err(StartError::NoMemberList(neighbors.failures));
     };
     check_feature_version(config, &info)?;
 
@@ -128,7 +123,7 @@ pub(crate) async fn ask_about_members(
         responses.filter(|info| info.cluster_id == me.cluster_id && !info.members.is_empty());
     let Some(info) = ours.max_by_key(|info| info.applied) else { return Ok(None) };
     if info.removed.contains(&me.member_id) {
-        return Err(removed(me.member_id));
+        return Err(StartError::Removed(me.member_id));
     }
     Ok(Some(Members::of(info.members)))
 }
@@ -188,7 +183,7 @@ fn refuse_peer_urls<T>(config: &ServerConfig, reason: &str) -> Result<T, StartEr
     let entries = config.initial_cluster.iter();
     let entries: Vec<String> =
         entries.map(|(name, urls)| format!("{name}={}", urls.join(";"))).collect();
-    refuse(format!("error validating peerURLs {{{}}}: {reason}", entries.join(" ")))
+    Err(StartError::OtherMemberList { initial_cluster: entries.join(" "), reason: reason.into() })
 }
 
 /// The peer URLs of this member in the initial cluster.
@@ -220,15 +215,6 @@ fn already_bootstrapped(config: &ServerConfig, id: u64) -> StartError {
         "member {id:x} has already been bootstrapped: {} has lost the data it had under this id; \
          remove the member and add it again, which gives it another one",
         config.name
-    ))
-}
-
-/// The error for a member that was removed.
-pub(crate) fn removed(id: u64) -> StartError {
-    StartError::Config(format!(
-        "the member has been permanently removed from the cluster: {id:x} can't come back; \
-         move its data aside (detcdutl move-aside), and add it again, which gives it another id. \
-         If you have done that, start it with --initial-cluster-state existing"
     ))
 }
 

@@ -1,6 +1,6 @@
 //! Recovers a server from its data directory: loads the newest checkpoint and the log after it.
 
-use super::join::{check_bootstrap, initial_member_id, join, removed};
+use super::join::{check_bootstrap, initial_member_id, join};
 use super::lost_state::{self, LostState};
 use super::neighbors::{check_forced, check_restored};
 use super::server_config::ServerConfig;
@@ -111,7 +111,7 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
 
     // A removed member may still start, because others may need its vote (see `leave`).
     if config.force_new_cluster && last_members(&state, &log).is_removed(member_id) {
-        return Err(removed(member_id));
+        return Err(StartError::Removed(member_id));
     }
     let is_corrupt = state.is_lost() || is_corrupt(&state, manifest.as_ref(), &data_dir)?;
     check_neighbors(config, env, manifest.as_ref(), &state, &log).await?;

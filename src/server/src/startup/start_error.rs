@@ -14,6 +14,31 @@ pub enum StartError {
     /// The settings contradict the data, or the other members.
     #[error("{0}")]
     Config(String),
+    /// The member is new, and no other member has sent the list of members. The texts say why.
+    #[error(
+        "cannot fetch cluster info from peer urls: could not retrieve cluster information from the \
+         given URLs{}",
+        .0.iter().flat_map(|cause| ["; ", cause]).collect::<String>()
+    )]
+    NoMemberList(Vec<String>),
+    /// The member is new, and its `--initial-cluster` differs from the list that it has got.
+    #[error("error validating peerURLs {{{initial_cluster}}}: {reason}")]
+    OtherMemberList {
+        /// The names and the peer URLs in the flag.
+        initial_cluster: String,
+        /// What differs.
+        reason: String,
+    },
+    /// The member is new, and the members that have responded are of the clusters with these ids.
+    #[error("the members of initial-cluster are of several clusters: {}", .0.join(", "))]
+    SeveralClusters(Vec<String>),
+    /// The member with this id was removed from its cluster.
+    #[error(
+        "the member has been permanently removed from the cluster: {0:x} can't come back; move its \
+         data aside (detcdutl move-aside), and add it again, which gives it another id. If you \
+         have done that, start it with --initial-cluster-state existing"
+    )]
+    Removed(u64),
     /// The member has no data, and this flag asks for etcd's discovery.
     #[error("--{0} is not supported: remove it, and list the members in --initial-cluster")]
     Discovery(&'static str),
@@ -55,7 +80,12 @@ impl StartError {
             StartError::Storage(error) => {
                 matches!(error, Locked { .. } | Newer { .. } | NoSpace { .. })
             }
-            StartError::Config(_) | StartError::Discovery(_) => false,
+            StartError::Config(_)
+            | StartError::NoMemberList(_)
+            | StartError::OtherMemberList { .. }
+            | StartError::SeveralClusters(_)
+            | StartError::Removed(_)
+            | StartError::Discovery(_) => false,
         }
     }
 }
