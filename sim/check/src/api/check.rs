@@ -223,11 +223,6 @@ fn refreshes_token(call: &Call, token: &str, member: usize) -> bool {
     {
         return true;
     }
-
-    // A membership request is forwarded with its token, so it may reach any member.
-    if call.request.is_of_members() {
-        return call.context.token.as_deref() == Some(token);
-    }
     uses_token(&call.context, token, member)
 }
 
@@ -522,15 +517,13 @@ impl Judge<'_> {
         }
 
         let previous = index as usize - 1;
-        let state = &self.model.states[previous];
-        let is_kv_request = as_op(&call.request).is_some();
-        let is_empty_txn = is_kv_request && !self.model.accesses_keys(state, &call.request);
-        if !state.auth.is_enabled || is_empty_txn {
+        if !self.model.states[previous].auth.is_enabled {
             return true;
         }
 
         // The token of a KV request must be valid when the entry is applied. For other requests,
         // any earlier moment of the call is enough.
+        let is_kv_request = as_op(&call.request).is_some();
         let first = if is_kv_request { previous } else { call.context.window.first as usize };
         self.model.states[first..=previous]
             .iter()
@@ -559,9 +552,7 @@ impl Judge<'_> {
         let request = &call.request;
         match (error, request) {
             (Error::RequestTooLarge, _) => {
-                // Only the sizes of KV requests are known here.
-                let entry_bytes = encoded_bytes(request) + ENTRY_OVERHEAD_BYTES;
-                as_op(request).is_none() || entry_bytes > self.history.limits.request_bytes
+                encoded_bytes(request) + ENTRY_OVERHEAD_BYTES > self.history.limits.request_bytes
             }
             (Error::NoSpace, _) => needs_space(request) && self.may_lack_space(call),
             (Error::Compacted, Request::RangeStream(range)) => {
@@ -574,18 +565,17 @@ impl Judge<'_> {
         }
     }
 
-    /// Whether a call may fail with "no space": during it a NOSPACE alarm was active or a disk was
-    /// full, or the request may have exceeded the quota.
+    /// Whether a call may fail with "no space": during it a disk was full, or the request may have
+    /// exceeded the quota.
     fn may_lack_space(&self, call: &Call) -> bool {
         let states = self.model.local_states(&call.context);
         let more_bytes = quota_bytes_max(&call.request);
 
-        let has_alarm = states.iter().any(|state| state.has_alarm(AlarmType::Nospace));
         let is_disk_full =
             self.conditions.during(call.context.time()).any(|condition| condition.full != 0);
         let is_at_quota =
             states.last().is_some_and(|state| self.may_exceed_quota(state, more_bytes));
-        has_alarm || is_disk_full || is_at_quota
+        is_disk_full || is_at_quota
     }
 
     /// Whether a compaction reached the revision of a read before the call returned. A
@@ -602,8 +592,7 @@ impl Judge<'_> {
         let Call { context, request, .. } = call;
         self.readable_states(call).iter().any(|state| {
             let Some(expected) = self.model.read(state, request) else { return false };
-            expects_error(&expected, error)
-                && (is_local(request) || self.model.permits(state, context, request))
+            expects_error(&expected, error) && self.model.permits(state, context, request)
         })
     }
 

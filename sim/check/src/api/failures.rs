@@ -17,8 +17,6 @@ use std::ops::Range;
 
 /// Up to this many concurrent calls do not slow each other down noticeably.
 const CONCURRENT_CALLS: usize = 8;
-/// The most backups that a member sends concurrently.
-const BACKUPS_MAX: usize = 4;
 /// The fewest puts for which the median latency is checked.
 const TIMED_PUTS_MIN: usize = 10;
 /// The size with which a small write counts in the queue of its member.
@@ -115,11 +113,7 @@ impl Judge<'_> {
 
         self.conditions.during(call.context.time()).any(|condition| match condition.leadership {
             Leadership::Steady => condition.has_old_build && is_error(text, Error::NotCapable),
-            Leadership::Handover => {
-                is_error(text, Error::LeaderChanged)
-                    || is_error(text, Error::NotLeader)
-                    || (is_error(text, Error::NoLeader) && call.context.requires_leader)
-            }
+            Leadership::Handover => false,
             Leadership::Failover | Leadership::Outage => true,
         })
     }
@@ -170,20 +164,15 @@ impl Judge<'_> {
         lost_bytes > 0 && lost_bytes + largest_bytes > capacity
     }
 
-    /// Whether enough requests were in flight during a call to come near a member's limits.
+    /// Whether enough requests were in flight during a call to reach a member's limits.
     fn is_overloaded(&self, call: &Call) -> bool {
-        let in_flight = self.in_flight_with(call);
-        if call.request == Request::Stream("Snapshot") {
-            return in_flight.filter(|other| other.request == call.request).count() > BACKUPS_MAX;
-        }
-
         let mut lowest_limit = self.options.pending_max;
         for name in ["max_waiting_reads", "max_apply_lag"] {
             if let Some(limit) = self.options.limits.get(name) {
                 lowest_limit = lowest_limit.min(*limit as usize);
             }
         }
-        in_flight.count() + CONCURRENT_CALLS >= lowest_limit
+        self.in_flight_with(call).count() >= lowest_limit
     }
 
     /// Estimates how many calls this one had to queue behind: those in flight when it reached its
@@ -202,7 +191,7 @@ impl Judge<'_> {
         let work = match call.request {
             // It waits until the disk has freed the space, perhaps behind another reclaim.
             Request::Defragment(_) => SECOND + 2 * self.options.disks.freeing_ms * MILLISECOND,
-            Request::Compact(compact) if compact.physical => SECOND,
+            Request::Compact(compact) if compact.physical => SECOND / 2,
             // The server delays the response to a wrong password. Its clock may run 10% slow.
             Request::Authenticate(_) if call.response().is_none() => SECOND * 10 / 9,
             _ => 0,
@@ -243,10 +232,8 @@ impl Judge<'_> {
 
 /// Whether the faults that `condition` describes allow a call to fail, or to get no response.
 fn may_be_lost(call: &Call, condition: &Condition) -> bool {
-    // etcd's client never balances Defragment: it targets one member, which may stop meanwhile.
-    let is_balanced = call.context.is_balanced && !matches!(call.request, Request::Defragment(_));
     // A load balancer avoids members that are not ready, so fewer members may fail its calls.
-    let is_sent_by_balancer = is_balanced && call.error() != Some(NOT_SENT);
+    let is_sent_by_balancer = call.context.is_balanced && call.error() != Some(NOT_SENT);
     let members_that_may_fail =
         if is_sent_by_balancer { condition.unreliable } else { condition.disturbed };
 

@@ -17,7 +17,7 @@ use sim_machine::time::{MILLISECOND, Nanos, SECOND};
 /// No member's clock runs more than this many times faster than real time, even under a fault.
 const CLOCK_RATE_MAX: u64 = 2;
 /// The time in which a leader notices that a lease has run out, and commits its end.
-const EXPIRY_LAG_MAX: Nanos = 1_500 * MILLISECOND;
+const EXPIRY_LAG_MAX: Nanos = 750 * MILLISECOND;
 
 /// One lease, from its grant to its end. Its id may be granted again afterwards.
 #[derive(Debug)]
@@ -91,7 +91,7 @@ fn check_not_early(
     }
 
     for call in calls {
-        let Context { called, clocks, window, .. } = &call.context;
+        let Context { clocks, window, .. } = &call.context;
         if !restarts_ttl(call, lease) || !(lease.granted..next_grant).contains(&window.last) {
             continue;
         }
@@ -100,10 +100,12 @@ fn check_not_early(
         let mut lived = end.clocks[leader] - clocks[leader];
 
         // A lease checkpoint passes the remaining TTL on to the next leader. Part of the TTL has
-        // then passed on an earlier leader's clock, so assume the fastest possible clock.
+        // then passed on an earlier leader's clock, so take the fastest clock.
         let term = history.entries.get(&window.first).map_or(0, |entry| entry.term);
         if lease.is_long(history) && term < end.term {
-            lived = lived.max((end.at - called) * CLOCK_RATE_MAX);
+            let times =
+                end.clocks.iter().zip(clocks).map(|(end, start)| end.saturating_sub(*start));
+            lived = times.fold(lived, Nanos::max);
         }
 
         if lived < lease.ttl {
@@ -234,7 +236,7 @@ fn check_remaining_ttl(
         }
 
         // A new leader extends all leases by an election timeout.
-        let extension_secs = conditions.timing.election.div_ceil(SECOND) as i64;
+        let extension_secs = (conditions.timing.election / SECOND) as i64;
         if told.ttl > told.granted_ttl + extension_secs {
             return Err(call.breaks(Guarantee::LeaseUpper, "the lease has less time left"));
         }

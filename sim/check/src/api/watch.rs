@@ -386,10 +386,6 @@ impl<'a> Judge<'a> {
 
         let revision = revision_of(expected);
         let is_compacted = received.prev_kv.is_none() && revision <= self.compacted();
-        // A nested transaction can change a key twice in one revision. For the second change, any
-        // previous value is accepted.
-        let is_second_change =
-            expected.prev_kv.as_ref().is_some_and(|kv| kv.mod_revision == revision);
-        received.prev_kv == expected.prev_kv || is_compacted || is_second_change
+        received.prev_kv == expected.prev_kv || is_compacted
     }
 }

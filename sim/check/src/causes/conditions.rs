@@ -12,8 +12,7 @@ pub enum Leadership {
     /// The leader and a quorum are undisturbed, so it stays the leader.
     #[default]
     Steady,
-    /// The leader is transferring its leadership. Calls may wait, and reads may fail with "leader
-    /// changed".
+    /// The leader is transferring its leadership. Calls may wait, but not fail.
     Handover,
     /// The leader is gone, and the other voters are healthy. Calls may be refused, but accepted
     /// ones must complete under the next leader.

@@ -125,10 +125,6 @@ impl Ledger {
 
     /// Records the voters after a membership change.
     pub fn set_voters(&mut self, voters: MemberSet) {
-        // A member that becomes a voter may still catch up.
-        for member in each(voters & !self.voters) {
-            self.restart_grace_period(Cause::Behind, 1 << member);
-        }
         self.voters = voters;
         self.update();
     }
@@ -337,7 +333,7 @@ impl Ledger {
         match first.cause {
             Cause::Stopping => timing.takeover,
             // Allow extra time for the leader to detect the stall.
-            Cause::StalledSyncs => Some(timing.takeover? + 3 * timing.election + timing.response),
+            Cause::StalledSyncs => Some(timing.takeover? + 2 * timing.election + timing.response),
             _ => None,
         }
     }
@@ -352,7 +348,7 @@ impl Ledger {
 
         // Two candidates may split the vote. Then Raft needs a random timeout, or a few.
         if self.candidacies > 1 {
-            limit += 5 * self.conditions.timing.election;
+            limit += 3 * self.conditions.timing.election;
         }
 
         let since = *self.failover_since.get_or_insert(self.now);
@@ -435,12 +431,6 @@ impl Ledger {
             _ => matches!(self.excuse(item), Excuse::Calls | Excuse::Everything),
         });
 
-        // Calls to non-voters may always fail, and so may those to a leader that is being replaced.
-        let mut not_serving = !self.voters;
-        if leadership == Leadership::Failover && self.failover_since.is_some() {
-            not_serving |= 1 << self.leader;
-        }
-
         self.has_successor &= leadership == Leadership::Failover
             && self.leads
             && self.candidacies == 0
@@ -450,8 +440,9 @@ impl Ledger {
         let condition = Condition {
             has_successor: self.has_successor,
             leadership,
-            disturbed: self.members(|item| self.excuse(item) >= Excuse::Calls) | not_serving,
-            unreliable: unreliable | not_serving,
+            // Calls to non-voters may always fail.
+            disturbed: self.members(|item| self.excuse(item) >= Excuse::Calls) | !self.voters,
+            unreliable: unreliable | !self.voters,
             damaged: self.excused_by(Cause::Damage),
             full: self.excused_by(Cause::FullDisk),
             is_degraded: !self.are_healthy(self.voters),

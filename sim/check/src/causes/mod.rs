@@ -47,7 +47,7 @@ pub enum Cause {
     Damage,
     /// The member's clock runs fast or slow.
     BadClock,
-    /// The member has missed entries because of another cause, or has just become a voter.
+    /// The member has missed entries because of another cause.
     Behind,
     /// An operator moves the leadership.
     Transfer,
@@ -96,7 +96,7 @@ impl Cause {
             Cause::SlowLinks => (Excuse::Calls, recovery),
             Cause::StalledSyncs => (Excuse::Everything, recovery),
             Cause::BadDisk => (Excuse::Everything, recovery),
-            Cause::StalledReads => (Excuse::Calls, timing.response),
+            Cause::StalledReads => (Excuse::Calls, 0),
             // A member checks its free space, and retries a checkpoint, once a second.
             Cause::FullDisk => (Excuse::Everything, recovery + 2 * SECOND),
             Cause::Damage => (Excuse::Everything, recovery),

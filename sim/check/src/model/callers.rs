@@ -69,11 +69,7 @@ impl Model {
             Error::AuthOldRevision => has_token && has_auth_changed,
             // The member may have accepted the request while authentication was still off.
             Error::UserEmpty => local.iter().any(|state| !state.auth.is_enabled),
-            Error::InvalidAuthToken => {
-                let at_return = local.last().map(|state| identify(state, context));
-                let is_invalidated = matches!(at_return, Some(Who::InvalidToken));
-                has_token && (!context.knows_token || is_invalidated)
-            }
+            Error::InvalidAuthToken => has_token && !context.knows_token,
             Error::PermissionDenied | Error::UserNotFound => {
                 has_auth_changed
                     && states.iter().any(|state| !self.permits(state, context, request))

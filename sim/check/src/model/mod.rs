@@ -311,7 +311,7 @@ impl Model {
     }
 
     /// Whether a request reads or writes any key, directly or through a lease.
-    pub(crate) fn accesses_keys(&self, state: &State, request: &Request) -> bool {
+    fn accesses_keys(&self, state: &State, request: &Request) -> bool {
         !self.accesses(state, request).is_empty()
     }
 

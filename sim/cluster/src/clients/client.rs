@@ -102,6 +102,8 @@ impl Client {
         let caller = &mut self.caller;
         let is_read = matches!(request, Request::Range(_));
         let outcome = match self.member {
+            // etcd's client never balances Defragment, which is for one member.
+            None if matches!(request, Request::Defragment(_)) => caller.ask_any(request).await,
             None => caller.ask_balanced(request).await,
             // Some reads go to a random member, which may be stale without knowing it.
             Some(_) if is_read && caller.rng.chance(300) => caller.ask_any(request).await,

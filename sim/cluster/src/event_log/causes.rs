@@ -87,9 +87,9 @@ impl SharedEventLog {
             Event::RoleChanged { role: RoleName::PreCandidate, .. } => {
                 (Guarantee::StableLeadership, !condition.is_calm(member))
             }
-            // A leader may always yield to a higher term: that term's candidacy was checked above.
-            Event::RoleChanged { role: RoleName::Follower, term, .. } if view.leads => {
-                let is_deposed = *term > view.term || event_log.last_elected() != Some(member);
+            // A leader may always yield to its successor, whose candidacy was checked above.
+            Event::RoleChanged { role: RoleName::Follower, .. } if view.leads => {
+                let is_deposed = event_log.last_elected() != Some(member);
                 (Guarantee::StableLeadership, is_deposed || !is_steady)
             }
             Event::FellBack
