@@ -253,6 +253,13 @@ async fn supervise(cluster: Cluster, mut stops: mpsc::UnboundedReceiver<Stop>) {
             continue;
         }
 
+        if stop.kind == StopKind::Damage && log_damage::has_lost_its_votes(&cluster, member) {
+            // Its operator would have to replace it.
+            event_log.lock().members[member].out = true;
+            cluster.hold_down(member, /* power_cut */ false);
+            continue;
+        }
+
         if stop.kind == StopKind::Damage && log_damage::may_have_lost_identity(&cluster, member) {
             // It has promised nothing to anybody, so its operator may start it anew.
             event_log.line(format_args!("m{member} gets an empty log"));

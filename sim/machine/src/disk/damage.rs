@@ -13,6 +13,11 @@ impl SimDisk {
         files.any(|(path, file)| path.parent() == Some(dir) && file.get().is_damaged)
     }
 
+    /// Whether a file exists, and was damaged.
+    pub fn is_damaged(&self, path: &Path) -> bool {
+        self.state().tree.cached.files.get(path).is_some_and(|file| file.get().is_damaged)
+    }
+
     /// Applies `change` to a file and marks it as damaged. Returns false, and does nothing, if the
     /// file does not exist or has no byte at `offset`.
     fn damage(&self, path: &Path, offset: u64, change: impl FnOnce(&mut Inode)) -> bool {

@@ -61,6 +61,16 @@ pub(crate) fn may_have_lost_identity(cluster: &Cluster, member: usize) -> bool {
     cluster.is_log_corrupt(member) && !has_run && vote_files(cluster.disk(member)).len() < 2
 }
 
+/// Whether a member that has run has no intact vote file left. It can't know what it has promised,
+/// so it must refuse to start if its log is damaged too.
+pub(crate) fn has_lost_its_votes(cluster: &Cluster, member: usize) -> bool {
+    let disk = cluster.disk(member);
+    let files = vote_files(disk);
+    cluster.state(member).came_up
+        && !files.is_empty()
+        && files.iter().all(|file| disk.is_damaged(&file.path))
+}
+
 /// Removes the segments of the log, and the vote files.
 pub(crate) fn remove_log(disk: &SimDisk) {
     for file in segments(disk).into_iter().chain(vote_files(disk)) {
