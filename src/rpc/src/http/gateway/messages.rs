@@ -14,7 +14,7 @@ use hyper::body::Body as HttpBody;
 use prost::Message;
 use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions};
 use std::sync::Arc;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
@@ -67,14 +67,19 @@ impl Codec {
             return work();
         }
 
-        let permit = self.translator.0.clone().acquire_owned().await;
-        let permit = permit.expect("nobody closes it");
-        detcd_env::spawn_blocking(move || {
-            // Held until the work is done, even if the caller has disconnected meanwhile.
-            let _permit = permit;
-            work()
-        })
-        .await
+        // A separate task waits for the permit. A stream may stop polling this future, and would
+        // then keep the permit from all other calls.
+        let permits = self.translator.0.clone();
+        let (mut done, result) = oneshot::channel();
+        tokio::spawn(async move {
+            let _permit = tokio::select! {
+                biased;
+                () = done.closed() => return,
+                permit = permits.acquire() => permit.expect("nobody closes it"),
+            };
+            let _caller_is_gone = done.send(detcd_env::spawn_blocking(work).await);
+        });
+        result.await.unwrap_or_else(|_| Err(to_status(Error::Stopped)))
     }
 }
 
@@ -336,6 +341,25 @@ mod tests {
             }
         }
         (found, false)
+    }
+
+    #[tokio::test]
+    async fn a_conversion_that_is_no_longer_polled_holds_up_no_other() {
+        let pool = prost_reflect::DescriptorPool::decode(detcd_proto::DESCRIPTORS).unwrap();
+        let message = pool.get_message_by_name("etcdserverpb.PutRequest").unwrap();
+        let codec = Codec { message, translator: Translator::default() };
+        let long = Bytes::from(" ".repeat(INLINE_BYTES_MAX.get() + 1));
+
+        let earlier = codec.translator.0.acquire().await.unwrap();
+        let mut neglected = Box::pin(codec.to_frame(long.clone()));
+        assert!(futures::FutureExt::now_or_never(&mut neglected).is_none());
+        drop(earlier);
+
+        tokio::select! {
+            biased;
+            converted = codec.to_frame(long) => assert!(converted.is_ok()),
+            () = tokio::time::sleep(std::time::Duration::from_secs(20)) => panic!("it hangs"),
+        }
     }
 
     #[test]
