@@ -50,6 +50,13 @@ fn vote_files(disk: &SimDisk) -> Vec<WrittenFile> {
     dirs.iter().flat_map(|dir| written_files(disk, dir, is_vote_file)).collect()
 }
 
+/// The paths of the vote files, including those that damage has left with only zeros.
+fn vote_paths(disk: &SimDisk) -> Vec<PathBuf> {
+    let dirs = [wal_dir(disk), Path::new(DATA_DIR).join("member")];
+    let paths = dirs.iter().flat_map(|dir| disk.durable_names(dir));
+    paths.filter(|path| is_vote_file(&path.to_string_lossy())).collect()
+}
+
 fn is_vote_file(path: &str) -> bool {
     path.ends_with("/vote.0") || path.ends_with("/vote.1")
 }
@@ -65,16 +72,17 @@ pub(crate) fn may_have_lost_identity(cluster: &Cluster, member: usize) -> bool {
 /// so it must refuse to start if its log is damaged too.
 pub(crate) fn has_lost_its_votes(cluster: &Cluster, member: usize) -> bool {
     let disk = cluster.disk(member);
-    let files = vote_files(disk);
+    let paths = vote_paths(disk);
     cluster.state(member).came_up
-        && !files.is_empty()
-        && files.iter().all(|file| disk.is_damaged(&file.path))
+        && !paths.is_empty()
+        && paths.iter().all(|path| disk.is_damaged(path))
 }
 
 /// Removes the segments of the log, and the vote files.
 pub(crate) fn remove_log(disk: &SimDisk) {
-    for file in segments(disk).into_iter().chain(vote_files(disk)) {
-        disk.vanish(&file.path);
+    let segment_paths = segments(disk).into_iter().map(|file| file.path);
+    for path in segment_paths.chain(vote_paths(disk)) {
+        disk.vanish(&path);
     }
 }
 
