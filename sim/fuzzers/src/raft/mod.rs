@@ -74,7 +74,8 @@ pub struct Stats {
 /// # Errors
 /// The first guarantee that is broken. A panic counts as one.
 pub fn run(seed: u64, steps: usize) -> Result<Stats, Violation> {
-    let outcome = catch_unwind(AssertUnwindSafe(|| Group::new(seed).run(steps)));
+    let has_learner = SimRng::new(seed, "learner").chance(LEARNER_PER_MILLE);
+    let outcome = catch_unwind(AssertUnwindSafe(|| Group::new(seed, has_learner).run(steps)));
     outcome.unwrap_or_else(|panic| {
         let text = panic
             .downcast_ref::<String>()
@@ -115,12 +116,12 @@ struct Group {
 
 impl Group {
     /// Draws the faults and the members of a run from `seed`. No member is started yet.
-    fn new(seed: u64) -> Group {
+    fn new(seed: u64, has_learner: bool) -> Group {
         let mut rng = SimRng::from_state(seed ^ SALT);
         let mut profile = FaultProfile::draw(&mut rng);
         let scenario_rng = SimRng::from_state(label_hash(seed, "traps") ^ SALT);
         let scenarios = Scenarios::draw(scenario_rng, &mut profile);
-        profile.has_learner = SimRng::new(seed, "learner").chance(LEARNER_PER_MILLE);
+        profile.has_learner = has_learner;
 
         let mut network = Network::default();
         network.drop_per_mille = profile.drop_per_mille;
@@ -529,8 +530,7 @@ mod tests {
 
     /// Runs a seed that was found before groups began with learners.
     fn violation_of_old_seed(seed: u64) -> Option<Violation> {
-        assert!(!Group::new(seed).profile.has_learner, "the seed has another history now");
-        run(seed, 500).err()
+        Group::new(seed, /* has_learner */ false).run(500).err()
     }
 
     /// A false alarm. A leader refused a new member, because it was promoting a learner. That
