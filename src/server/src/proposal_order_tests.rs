@@ -6,7 +6,9 @@ use crate::{Caller, Handle, Server, ServerConfig};
 use detcd_env::recorder::NoRecorder;
 use detcd_env::{Clock, Env, ManualClock, MemDisk, SeededSecrets};
 use detcd_proto::Error;
-use detcd_proto::etcdserverpb::{AuthRoleAddRequest, AuthUserAddRequest, AuthUserGrantRoleRequest};
+use detcd_proto::etcdserverpb::{
+    AuthRoleAddRequest, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserGrantRoleRequest,
+};
 use detcd_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest,
 };
@@ -126,6 +128,13 @@ async fn a_token_is_refused_if_authentication_was_turned_off_since_its_caller_wa
     let checked = run(&clock, handle.auth.permissions.check_admin(&old)).await;
     assert_eq!(checked, Err(Error::InvalidAuthToken));
     change(&root_with_token(), add_role("b")).await.expect("a new token is valid");
+
+    // The same holds for a new password, even in a transaction that names no key.
+    let old = root_with_token();
+    let password = AuthUserChangePasswordRequest { name: "root".into(), ..Default::default() };
+    change(&old, Op::AuthUserChangePassword(password)).await.expect("the token is valid");
+    let read = run(&clock, handle.kv.txn(&old, Default::default())).await;
+    assert_eq!(read, Err(Error::AuthOldRevision));
 }
 
 #[tokio::test]

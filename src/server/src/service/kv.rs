@@ -447,7 +447,12 @@ impl KvService {
         caller: &Caller,
         request: &api::TxnRequest,
     ) -> Result<PendingResponse> {
-        state.authorizer(&caller.who).check(&Needs::Txn(request))?;
+        let authorizer = state.authorizer(&caller.who);
+        // A token may have ended since the call began. That counts even if no key is named.
+        if caller.who.has_token() {
+            authorizer.check(&Needs::User)?;
+        }
+        authorizer.check(&Needs::Txn(request))?;
         state.check_readable()?;
         self.proposer.check_compares(state, request)?;
         Ok(PendingResponse::to_txn(&state.store, request.clone()))
