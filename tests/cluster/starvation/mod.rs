@@ -7,8 +7,8 @@
 //! - [`keys`]: writes many keys, for `charges` and `memory`.
 //! - [`memory`]: responses and keys at the memory limit.
 //! - [`sockets`]: the buffers of the kernel, with clients that do not read.
-//! - [`strangers`]: every route of every port, for a caller without a login.
 //! - [`target`]: the member that gets the floods.
+//! - [`unauthenticated`]: every route of every port, for a caller without a login.
 
 mod charges;
 mod floods;
@@ -16,5 +16,5 @@ mod greedy;
 mod keys;
 mod memory;
 mod sockets;
-mod strangers;
 mod target;
+mod unauthenticated;

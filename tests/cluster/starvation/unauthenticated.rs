@@ -23,7 +23,7 @@ use tokio::time::{sleep, timeout};
 /// The most memory that one request may add. An open call takes about 20 KiB by itself.
 const REQUEST_KIB_MAX: f64 = 64.0;
 
-/// A request as a stranger sends it.
+/// A request without credentials.
 struct Route {
     path: String,
     /// The content type and the body of a POST.
