@@ -1,4 +1,4 @@
-# A tag such as v0.5.0 pushes the images, and makes a draft of a release with all files.
+# A tag such as v0.6.0 pushes the images, and makes a draft of a release with all files.
 name: release
 on:
   push:

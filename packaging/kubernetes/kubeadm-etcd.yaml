@@ -13,7 +13,7 @@ metadata:
 spec:
   containers:
     - name: etcd
-      image: REGISTRY/detcd:0.5.0
+      image: REGISTRY/detcd:0.6.0
       command:
         - etcd
         - --advertise-client-urls=https://IP:2379
