@@ -29,6 +29,15 @@ impl Mono {
     pub const fn since_start(self) -> Duration {
         self.0
     }
+
+    /// The first moment from `self` on that is a whole number of periods after the origin.
+    fn next_multiple_of(self, period: Duration) -> Mono {
+        let past_nanos = self.0.as_nanos() % period.as_nanos();
+        if past_nanos == 0 {
+            return self;
+        }
+        self + (period - Duration::from_nanos_u128(past_nanos))
+    }
 }
 
 impl Add<Duration> for Mono {
@@ -65,6 +74,12 @@ pub trait Clock: Send + Sync {
     /// node. Only a simulated clock uses this, to let time pass for the work.
     fn worked(&self, _records: u64) {}
 
+    /// When a task that runs every `period`, and is due at `at`, should wake. The real clock delays
+    /// it by less than a period, to a moment that other timers share. `period` must not be zero.
+    fn align(&self, at: Mono, _period: Duration) -> Mono {
+        at
+    }
+
     /// Completes once `pause` has passed on this clock.
     fn sleep(&self, pause: Duration) -> BoxFuture<'static, ()> {
         self.sleep_until(self.now() + pause)
@@ -82,7 +97,15 @@ impl dyn Clock + '_ {
     }
 }
 
+/// A real timer of at least this length may end late by up to [`TIMER_SLACK`].
+const LONG_TIMER: Duration = Duration::from_millis(250);
+/// Long timers end at a multiple of this. It is Raft's default tick, at which a member wakes anyway.
+const TIMER_SLACK: Duration = Duration::from_millis(25);
+
 /// The clock of the machine, with the timers of the runtime.
+///
+/// Most of an idle member's CPU time goes into waking up. So its periodic tasks share their
+/// wake-ups: long timers are rounded up to common moments, as with the timer slack of Linux.
 pub struct RealClock {
     origin: tokio::time::Instant,
 }
@@ -111,9 +134,21 @@ impl Clock for RealClock {
     }
 
     fn sleep_until(&self, at: Mono) -> BoxFuture<'static, ()> {
-        let left = at - self.now();
-        Box::pin(async move { tokio::time::sleep(left).await })
+        let end = with_slack(self.now(), at);
+        let Some(deadline) = self.origin.checked_add(end.since_start()) else {
+            return Box::pin(std::future::pending());
+        };
+        Box::pin(async move { tokio::time::sleep_until(deadline).await })
     }
+
+    fn align(&self, at: Mono, period: Duration) -> Mono {
+        at.next_multiple_of(period)
+    }
+}
+
+/// When a real timer ends that is set at `now` for the moment `at`.
+fn with_slack(now: Mono, at: Mono) -> Mono {
+    if at - now < LONG_TIMER { at } else { at.next_multiple_of(TIMER_SLACK) }
 }
 
 /// A clock that a unit test advances by hand. Clones share the time.
@@ -219,6 +254,19 @@ impl Drop for ManualSleep {
 mod tests {
     use super::*;
     use futures::FutureExt;
+
+    #[test]
+    fn long_timers_end_together_and_short_ones_on_time() {
+        let at = |millis| Mono::new(Duration::from_millis(millis));
+
+        assert_eq!(with_slack(at(3), at(1003)), at(1025));
+        assert_eq!(with_slack(at(517), at(1017)), at(1025));
+        assert_eq!(with_slack(at(25), at(1025)), at(1025));
+        assert_eq!(with_slack(at(1003), at(1013)), at(1013));
+
+        let never = Mono::new(Duration::MAX);
+        assert_eq!(with_slack(at(3), never), never);
+    }
 
     #[test]
     fn a_sleeper_wakes_when_its_moment_comes_and_not_before() {

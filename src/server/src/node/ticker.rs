@@ -22,7 +22,7 @@ impl Ticker {
     /// after a pause of this process, a burst of ticks would make the other members look dead.
     pub(crate) async fn run(self, period: Duration) {
         let clock = &self.context.clock;
-        let mut next = clock.now() + period;
+        let mut next = clock.align(clock.now() + period, period);
         loop {
             clock.sleep_until(next).await;
             if clock.now() - next > period * TICKS_PER_HEARTBEAT && self.status.view().is_leader {
@@ -32,7 +32,7 @@ impl Ticker {
             if self.inbox.send(Event::Tick).await.is_err() {
                 return;
             }
-            next = (next + period).max(clock.now());
+            next = clock.align((next + period).max(clock.now()), period);
         }
     }
 }
