@@ -99,11 +99,17 @@ pub(crate) async fn install(
         return Ok(());
     }
 
+    // An offer can wait long, for example while the disk is full. Only the current leader keeps the
+    // log after the state that it sends, so that of an earlier one would need a second transfer.
+    let SnapshotOffer { from, index, .. } = offer;
+    let source = Source { from, index, index_min: 0, is_of_leader: true };
+    if source.is_replaced(owner) {
+        return Ok(());
+    }
+
     let handles = owner.handles.clone();
     handles.context.recorder.record(&recorder::Event::Transfer(Step::Accepted));
     handles.context.recorder.record(&recorder::Event::Transfer(Step::Begun));
-    let SnapshotOffer { from, index, .. } = offer;
-    let source = Source { from, index, index_min: 0, is_of_leader: true };
     let done = install_from(owner, source).await;
     handles.context.recorder.record(&recorder::Event::Transfer(Step::Ended));
     done
