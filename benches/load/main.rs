@@ -26,12 +26,12 @@ use tokio::signal::unix::{SignalKind, signal};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The detcd to measure. Cargo builds it with the profile of the benchmark.
-const DETCD: &str = env!("CARGO_BIN_EXE_detcd");
+/// The server to measure is the one on the `PATH`, so the figures are those of an installed build.
+const DETCD: &str = "detcd";
 
 /// Starts clusters of detcd and etcd, and measures them.
 #[derive(Parser)]
-#[command(name = "load", bin_name = "cargo bench --profile dist --bench load --")]
+#[command(name = "load", bin_name = "cargo run --release -p load --")]
 struct Options {
     #[command(subcommand)]
     benchmark: Benchmark,
@@ -64,12 +64,7 @@ impl Benchmark {
 }
 
 fn main() -> Result<()> {
-    // Cargo adds `--bench` to what it was given. Plain `cargo bench` prints the help, and succeeds.
-    let mut arguments: Vec<String> = std::env::args().filter(|word| word != "--bench").collect();
-    if arguments.len() == 1 {
-        arguments.push("--help".to_string());
-    }
-    let options = Options::parse_from(arguments);
+    let options = Options::parse();
 
     // The first value takes some 50 ms to make, which must not count as time of the server.
     client::value(0);

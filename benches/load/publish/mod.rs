@@ -37,7 +37,8 @@ pub(crate) async fn run(options: &PublishOptions) -> Result<()> {
     println!("\n{}", tables::all(&results));
 
     if options.parts.is_empty() {
-        pages::write(Path::new(env!("CARGO_MANIFEST_DIR")), &results)?;
+        let repository = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+        pages::write(&repository, &results)?;
         println!("written: README.md, docs/reference/performance.md and their charts");
     }
     Ok(())

@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
 pub(super) const KEYS: u64 = 50_000;
-const KEYS_PER_TXN: u64 = 5;
+pub(super) const KEYS_PER_TXN: u64 = 5;
 pub(super) const VALUE_BYTES: usize = 256;
 pub(super) const CONNECTIONS: usize = 100;
 const CLIENTS: u64 = 1000;

@@ -1,5 +1,6 @@
 //! The CPU time of an idle cluster, and the pause of writes when its leader is lost.
 
+use super::calls::{KEYS, KEYS_PER_TXN, VALUE_BYTES};
 use crate::client::{connect_all, find_leader, kv, requests};
 use crate::publish::options::PublishOptions;
 use crate::publish::results::{Metric, Recorder};
@@ -28,16 +29,19 @@ enum Loss {
     Frozen,
 }
 
-/// Leaves the cluster alone for a while, and then loses the leader once in each way.
+/// Fills the cluster, leaves it alone for a while, and then loses the leader once in each way.
 pub(crate) async fn measure(
     cluster: &mut Cluster,
     options: &PublishOptions,
     recorder: &mut Recorder<'_>,
 ) -> Result<()> {
+    requests::fill(cluster, KEYS, VALUE_BYTES, KEYS_PER_TXN).await?;
     tokio::time::sleep(AFTER_START).await;
+
     let idle = options.scaled(IDLE_DURATION);
     let cpu_ms = millis(exact_cpu_time(&cluster.pids(), idle).await?);
-    recorder.add("No clients", [(Metric::IdleCpu, cpu_ms / idle.as_secs_f64())].into());
+    recorder
+        .add("50,000 keys, no clients", [(Metric::IdleCpu, cpu_ms / idle.as_secs_f64())].into());
 
     let leader = find_leader(cluster).await?;
     let pause = lose_leader(cluster, leader, Loss::Killed).await?;
