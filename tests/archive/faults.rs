@@ -158,7 +158,7 @@ fn the_systemd_unit_does_not_restart_after_a_conflict() -> Result<()> {
 }
 
 /// If the cluster id changes, the archiver and undo refuse to go on. `--allow-new-cluster` begins a
-/// second timeline, and both can be restored.
+/// second generation, and both can be restored.
 #[test]
 fn another_cluster_at_the_same_address_is_archived_only_on_request() -> Result<()> {
     let mut bed = Testbed::start(1)?;
@@ -173,14 +173,17 @@ fn another_cluster_at_the_same_address_is_archived_only_on_request() -> Result<(
 
     let archiver = bed.start_archiver(&["--allow-new-cluster"])?;
     let new = bed.put_archived(&archiver, "new")?;
-    bed.check_refused("--at 2", FAILED, "--timeline")?;
+    bed.check_refused("--at 2", FAILED, "--generation")?;
+    assert_eq!(read_snapshot(&bed.restore("--generation 1")?)?, old.keys);
+    assert_eq!(read_snapshot(&bed.restore("--generation 2")?)?, new.keys);
+
+    // Scripts may still use the flag's older name.
     assert_eq!(read_snapshot(&bed.restore("--timeline 1")?)?, old.keys);
-    assert_eq!(read_snapshot(&bed.restore("--timeline 2")?)?, new.keys);
     Ok(())
 }
 
 /// A wiped cluster keeps its id, but the archiver notices and exits. Even if the empty cluster is
-/// then archived, a restore asks for the timeline instead of returning the empty state.
+/// then archived, a restore asks for the generation instead of returning the empty state.
 #[test]
 fn an_emptied_cluster_with_the_same_id_is_not_taken_for_the_latest_state() -> Result<()> {
     let mut bed = Testbed::start(1)?;
@@ -192,8 +195,8 @@ fn an_emptied_cluster_with_the_same_id_is_not_taken_for_the_latest_state() -> Re
     let archiver = bed.spawn_archiver(&["--allow-new-cluster"])?;
     archiver.wait_for_metric("timeline", 2.0)?;
 
-    bed.check_refused("", FAILED, "--timeline")?;
-    assert_eq!(read_snapshot(&bed.restore("--timeline 1")?)?, old.keys);
+    bed.check_refused("", FAILED, "--generation")?;
+    assert_eq!(read_snapshot(&bed.restore("--generation 1")?)?, old.keys);
     Ok(())
 }
 

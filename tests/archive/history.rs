@@ -55,7 +55,7 @@ fn a_prefix_and_its_bursts_are_read_from_the_cluster_or_the_archive() -> Result<
 }
 
 #[test]
-fn history_reads_all_timelines_and_warns_of_the_gap_between_them() -> Result<()> {
+fn history_reads_all_generations_and_warns_of_the_gap_between_them() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     bed.client.put("key", "value")?;
     bed.start_archiver(&[])?.stop()?;
@@ -66,8 +66,8 @@ fn history_reads_all_timelines_and_warns_of_the_gap_between_them() -> Result<()>
 
     let output = bed.ctl("history key --keys-only --archive TARGET").run();
     assert_eq!(output.stdout.lines().count(), 2, "{output}");
-    check_contains(&output.stdout, "timeline 1  created")?;
-    check_contains(&output.stdout, "timeline 2  deleted")?;
+    check_contains(&output.stdout, "generation 1  created")?;
+    check_contains(&output.stdout, "generation 2  deleted")?;
     check_contains(&output.stderr, "revisions 3 to 4 may be missing")
 }
 

@@ -49,7 +49,7 @@ fn a_revision_that_is_too_large_makes_a_new_base_and_all_before_it_can_be_restor
 
     let _archiver = start_limited_archiver(&bed)?;
     retry(TIMEOUT, || bed.check_restore(&deleted))?;
-    check_contains(&bed.run("archive list TARGET")?, "Timeline 2")?;
+    check_contains(&bed.run("archive list TARGET")?, "Generation 2")?;
     bed.check_restore(&archived)?;
     bed.check_restore(&before)?;
 

@@ -1,7 +1,7 @@
 //! Tests continuous backup, restore and undo with real processes: `cargo test --test archive`.
 //!
 //! The *target* is the directory or bucket of an archive. It holds *bases*, which are snapshots,
-//! and *segments* with the revisions after them. A *timeline* is one unbroken history of these.
+//! and *segments* with the revisions after them. A *generation* is one unbroken history of these.
 //!
 //! The ignored tests need foreign tools, which `cargo xtask nightly archive` fetches: SeaweedFS's
 //! `weed` on the `PATH`, and etcd.

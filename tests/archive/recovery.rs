@@ -12,10 +12,10 @@ use std::path::Path;
 use std::process::Command;
 
 /// After a restore with `--bump-revision`, the cluster has no events to compare with the archive. A
-/// restarted archiver can't prove that the history is the same, so it begins a new timeline, and
+/// restarted archiver can't prove that the history is the same, so it begins a new generation, and
 /// only one.
 #[test]
-fn a_history_that_cannot_be_compared_begins_one_new_timeline() -> Result<()> {
+fn a_history_that_cannot_be_compared_begins_one_new_generation() -> Result<()> {
     if std::env::var_os("DETCD_PROGRAM").is_some() {
         skip("only detcd starts on what detcdutl restores");
         return Ok(());
@@ -48,7 +48,7 @@ fn a_history_that_cannot_be_compared_begins_one_new_timeline() -> Result<()> {
 }
 
 /// After a wipe, revision 2 means one thing in the archive and another in the cluster. Undo asks
-/// for `--timeline` then, but not for a revision that only the cluster has.
+/// for `--generation` then, but not for a revision that only the cluster has.
 #[test]
 fn an_undo_does_not_guess_between_the_archive_and_a_wiped_cluster() -> Result<()> {
     let mut bed = Testbed::start(1)?;
@@ -67,8 +67,8 @@ fn an_undo_does_not_guess_between_the_archive_and_a_wiped_cluster() -> Result<()
     check_contains(&bed.run(preview)?, warning)?;
 
     let ambiguous = bed.ctl("undo key --to 2 --archive TARGET -y").run();
-    check_failure(&ambiguous, FAILED, "give --timeline 1")?;
-    bed.run("undo key --to 2 --archive TARGET --timeline 1 -y")?;
+    check_failure(&ambiguous, FAILED, "give --generation 1")?;
+    bed.run("undo key --to 2 --archive TARGET --generation 1 -y")?;
     assert_eq!(bed.client.pairs()?, ["key=archived"]);
 
     check_contains(&bed.run("undo key --to 3 --archive TARGET -y")?, "the archive lacks")?;
@@ -86,7 +86,7 @@ fn an_undo_does_not_guess_between_the_archive_and_a_wiped_cluster() -> Result<()
         bed.run(line)?;
     }
     let refused = bed.ctl("undo key --to latest --archive TARGET -y --user=app:secret").run();
-    check_failure(&refused, FAILED, "--to 2 --timeline 1")
+    check_failure(&refused, FAILED, "--to 2 --generation 1")
 }
 
 /// An archiver that starts on a full disk with a shorter `--retention` deletes old bases, and then
@@ -181,10 +181,10 @@ fn a_second_change_of_users_waits_for_its_base_and_causes_warnings() -> Result<(
     Ok(())
 }
 
-/// A compaction forces a new timeline, which begins right after the last archived revision.
-/// `archive list` shows no gap then, and `latest` means the new timeline.
+/// A compaction forces a new generation, which begins right after the last archived revision.
+/// `archive list` shows no gap then, and `latest` means the new generation.
 #[test]
-fn a_new_timeline_without_missing_revisions_is_no_gap() -> Result<()> {
+fn a_new_generation_without_missing_revisions_is_no_gap() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     bed.client.put("key", "first")?;
     bed.start_archiver(&[])?.stop()?;
@@ -193,8 +193,8 @@ fn a_new_timeline_without_missing_revisions_is_no_gap() -> Result<()> {
     bed.start_archiver(&[])?.stop()?;
 
     let listed = bed.run("archive list TARGET")?;
-    ensure!(listed.contains("Timeline 2") && !listed.contains("Gap"), "{listed}");
-    check_contains(&bed.ctl("archive get TARGET key").run().stderr, "`latest` is in timeline 2")?;
+    ensure!(listed.contains("Generation 2") && !listed.contains("Gap"), "{listed}");
+    check_contains(&bed.ctl("archive get TARGET key").run().stderr, "`latest` is in generation 2")?;
     bed.check_refused("--at 2201-01-01T00:00:00Z", FAILED, "give `latest`")
 }
 
@@ -209,7 +209,7 @@ fn errors_explain_a_missing_archive_an_unsupported_format_and_a_malformed_url() 
 }
 
 /// One of the archiver's endpoints belongs to another cluster. While its own cluster is down, the
-/// archiver only logs that. Afterwards it continues the same timeline.
+/// archiver only logs that. Afterwards it continues the same generation.
 #[test]
 fn one_foreign_endpoint_does_not_end_the_backup() -> Result<()> {
     let mut bed = Testbed::start(1)?;

@@ -130,7 +130,7 @@ fn keys_return_from_a_backup_file() -> Result<()> {
     assert_eq!(bed.client.pairs()?, ["app/updated=older", "other=new"]);
     check_failure(&bed.ctl(&format!("{undo} --to 5")).run(), FAILED, "revisions 1 to 4")?;
     check_contains(&bed.ctl(undo).arg("--to=1h ago").run().stderr, "has no times")?;
-    check_contains(&bed.ctl(undo).arg("--timeline=1").run().stderr, "has no timelines")?;
+    check_contains(&bed.ctl(undo).arg("--generation=1").run().stderr, "has no generations")?;
     check_failure(&bed.ctl("archive list TARGET").run(), FAILED, "is a file, and no archive")
 }
 

@@ -73,7 +73,7 @@ archive:
   allowNewCluster: false
   # A time, a revision or "latest", from which a single empty member begins.
   restore: ""
-  # The timeline of that moment, if the archive has several.
+  # The generation of that moment, if the archive has several.
   restoreTimeline: ""
 
 # These need the Prometheus Operator.

@@ -44,19 +44,19 @@ pub enum Event<'a> {
     Following {
         /// The member's endpoint.
         endpoint: &'a str,
-        /// The number of the timeline.
-        timeline: i64,
+        /// The number of the generation.
+        generation: i64,
         /// The revision after which it continues.
         revision: i64,
     },
-    /// The timeline can't be continued, for this reason. A new one begins.
-    TimelineEnded(&'a Error),
+    /// The generation can't be continued, for this reason. A new one begins.
+    GenerationEnded(&'a Error),
     /// A base is complete.
     BaseWritten(&'a BaseName),
     /// A base is damaged, so another one is used. Its users may differ.
     BaseSkipped(&'a Error),
-    /// `latest` was taken from the timeline with this number, and there are older ones.
-    NewestTimelineChosen(i64),
+    /// `latest` was taken from the generation with this number, and there are older ones.
+    NewestGenerationChosen(i64),
     /// Files are missing or damaged, so some revisions may not be restorable.
     DefectFound(&'a Error),
     /// Retention has deleted this many files.
@@ -73,19 +73,19 @@ impl Archive {
     pub async fn catalog(&self) -> Result<Catalog> {
         let mut names = self.list().await?;
         let first = Catalog::new(&names);
-        if first.timelines.iter().all(|timeline| timeline.defects().is_empty()) {
+        if first.generations.iter().all(|generation| generation.defects().is_empty()) {
             return Ok(first);
         }
 
         // A listing is not atomic: it may show a new head, but not the segment that was written
-        // just before it. A second one fills such holes. It must not extend the timelines, or it
+        // just before it. A second one fills such holes. It must not extend the generations, or it
         // could bring new ones.
         for name in self.list().await? {
-            let Some(timeline) = name.timeline().and_then(|id| first.timeline(id)) else {
+            let Some(generation) = name.generation().and_then(|id| first.generation(id)) else {
                 continue;
             };
             match name {
-                Name::Segment(segment) if segment.from < timeline.end => names.push(name),
+                Name::Segment(segment) if segment.from < generation.end => names.push(name),
                 Name::Part(..) => names.push(name),
                 Name::Segment(_) | Name::Writer(_) | Name::Base(_) | Name::Head(..) => {}
             }
@@ -133,7 +133,10 @@ impl Archive {
             };
 
             let catalog = self.catalog().await?;
-            match catalog.timeline(name.timeline).and_then(|timeline| timeline.covering(&name)) {
+            match catalog
+                .generation(name.generation)
+                .and_then(|generation| generation.covering(&name))
+            {
                 Some(merged) if merged != name => name = merged,
                 _ => return Err(missing),
             }

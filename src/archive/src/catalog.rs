@@ -1,17 +1,17 @@
 //! What an archive holds, judged by the names of its files alone.
 
 use crate::error::{Error, Result};
-use crate::name::{BaseName, Name, Position, SegmentName, TimelineId};
+use crate::name::{BaseName, GenerationId, Name, Position, SegmentName};
 use crate::timestamp::Timestamp;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};
 
-/// The timelines of an archive at one moment.
+/// The generations of an archive at one moment.
 #[derive(Clone, Debug)]
 pub struct Catalog {
     /// Oldest first. The last one is the one that an archiver continues.
-    pub timelines: Vec<Timeline>,
+    pub generations: Vec<Generation>,
     /// The highest writer number in use, or 0.
     pub(crate) last_writer: i64,
 }
@@ -19,34 +19,34 @@ pub struct Catalog {
 impl Catalog {
     pub(crate) fn new(names: &[Name]) -> Catalog {
         let mut last_writer = 0;
-        let mut files: BTreeMap<TimelineId, BTreeSet<Name>> = BTreeMap::new();
+        let mut files: BTreeMap<GenerationId, BTreeSet<Name>> = BTreeMap::new();
         for name in names {
             if let Name::Writer(writer) = name {
                 last_writer = last_writer.max(*writer);
-            } else if let Some(id) = name.timeline() {
+            } else if let Some(id) = name.generation() {
                 files.entry(id).or_default().insert(*name);
             }
         }
 
-        let mut timelines: Vec<Timeline> =
-            files.into_iter().map(|(id, files)| Timeline::new(id, files)).collect();
-        timelines.sort_by_key(|timeline| (timeline.end.writer, timeline.id));
-        if let Some(newest) = timelines.last() {
+        let mut generations: Vec<Generation> =
+            files.into_iter().map(|(id, files)| Generation::new(id, files)).collect();
+        generations.sort_by_key(|generation| (generation.end.writer, generation.id));
+        if let Some(newest) = generations.last() {
             last_writer = last_writer.max(newest.end.writer);
         }
-        Catalog { timelines, last_writer }
+        Catalog { generations, last_writer }
     }
 
-    pub(crate) fn timeline(&self, id: TimelineId) -> Option<&Timeline> {
-        self.timelines.iter().find(|timeline| timeline.id == id)
+    pub(crate) fn generation(&self, id: GenerationId) -> Option<&Generation> {
+        self.generations.iter().find(|generation| generation.id == id)
     }
 }
 
 /// An unbroken history of one cluster, unless files were lost.
 #[derive(Clone, Debug)]
-pub struct Timeline {
+pub struct Generation {
     /// Its identity.
-    pub id: TimelineId,
+    pub id: GenerationId,
     /// Oldest first.
     pub bases: Vec<BaseName>,
     /// Oldest first, without overlaps. Each begins where the last ends, unless files were lost.
@@ -57,8 +57,8 @@ pub struct Timeline {
     pub(crate) files: BTreeSet<Name>,
 }
 
-impl Timeline {
-    fn new(id: TimelineId, files: BTreeSet<Name>) -> Timeline {
+impl Generation {
+    fn new(id: GenerationId, files: BTreeSet<Name>) -> Generation {
         let mut bases = Vec::new();
         let mut segments = Vec::new();
         let mut end = Position::default();
@@ -84,7 +84,7 @@ impl Timeline {
                 Name::Writer(_) | Name::Part(..) => {}
             }
         }
-        Timeline { id, bases, segments: chain(segments, end), end, files }
+        Generation { id, bases, segments: chain(segments, end), end, files }
     }
 
     /// The last revision that is known to have been archived.
@@ -114,12 +114,12 @@ impl Timeline {
 
     /// The revisions in the gap after `earlier` that can be restored all the same, because the
     /// oldest base has the history since its last compaction. Their times are not known.
-    pub fn restorable_gap(&self, earlier: &Timeline) -> Range<i64> {
+    pub fn restorable_gap(&self, earlier: &Generation) -> Range<i64> {
         let Some(base) = self.bases.first() else { return 0..0 };
         base.compact_revision.max(earlier.last_revision() + 1)..base.revision
     }
 
-    /// The first and last time of a range from [`Timeline::restorable`], to about a second.
+    /// The first and last time of a range from [`Generation::restorable`], to about a second.
     pub fn times(&self, range: &RangeInclusive<i64>) -> RangeInclusive<Timestamp> {
         let base = self.bases.iter().find(|base| base.revision == *range.start());
         let first = base.map(|base| base.id.time).unwrap_or_default();
@@ -189,7 +189,7 @@ impl Timeline {
     fn hole_after(&self, after: i64) -> Error {
         let next = self.segments.iter().find(|segment| segment.from.revision > after);
         let until = next.map_or(self.last_revision(), |segment| segment.from.revision);
-        Error::MissingSegments { timeline: self.id.number, after, until }
+        Error::MissingSegments { generation: self.id.number, after, until }
     }
 }
 

@@ -54,23 +54,23 @@ pub enum Error {
     #[error("the file {0} was written by a later version: upgrade this program")]
     NewerFormat(String),
     /// The chain of segments is broken.
-    #[error("timeline {timeline} lacks files between the revisions {after} and {until}")]
+    #[error("generation {generation} lacks files between the revisions {after} and {until}")]
     MissingSegments {
-        /// The number of the timeline.
-        timeline: i64,
+        /// The number of the generation.
+        generation: i64,
         /// The last revision before the missing files.
         after: i64,
         /// The last revision in them.
         until: i64,
     },
-    /// The store has no timeline.
+    /// The store has no generation.
     #[error("there is no archive here: check the path, or start `backup --continuous`")]
     Empty,
-    /// No timeline has this number.
-    #[error("the archive has no timeline {0}")]
-    NoTimeline(i64),
-    /// The timeline with this number has no base that is early enough.
-    #[error("timeline {0} has no complete base snapshot from which to reach this revision")]
+    /// No generation has this number.
+    #[error("the archive has no generation {0}")]
+    NoGeneration(i64),
+    /// The generation with this number has no base that is early enough.
+    #[error("generation {0} has no complete base snapshot from which to reach this revision")]
     NoBase(i64),
     /// The revision is before the archive, after it, or in a gap.
     #[error("revision {revision} is not in the archive, which can restore {available}")]
@@ -112,19 +112,19 @@ pub enum Error {
     /// A time has occurred more than once, at these revisions.
     #[error("the archiver's clock was set back, so this time fits the revisions {0:?}: choose one")]
     AmbiguousTime(Vec<i64>),
-    /// The timelines with these numbers all fit, and may differ.
-    #[error("the timelines {0:?} may hold different histories: choose one with --timeline")]
-    AmbiguousTimeline(Vec<i64>),
+    /// The generations with these numbers all fit, and may differ.
+    #[error("the generations {0:?} may hold different histories: choose one with --generation")]
+    AmbiguousGeneration(Vec<i64>),
     /// The cluster and the archive both have a revision, with different keys.
     #[error(
-        "revision {revision} differs between the cluster and the archive: give --timeline \
-         {timeline} for the archive's, or leave out --archive for the cluster's"
+        "revision {revision} differs between the cluster and the archive: give --generation \
+         {generation} for the archive's, or leave out --archive for the cluster's"
     )]
     AmbiguousRevision {
         /// The requested revision.
         revision: i64,
-        /// The number of the timeline that has it.
-        timeline: i64,
+        /// The number of the generation that has it.
+        generation: i64,
     },
     /// A trial restore differs from what the cluster had.
     #[error(
@@ -173,7 +173,7 @@ pub enum Error {
     /// The named stream delivers nothing, although it should.
     #[error("the {0} makes no progress")]
     Stalled(&'static str),
-    /// A new base can't be shown to belong to the current timeline.
+    /// A new base can't be shown to belong to the current generation.
     #[error("the snapshot is dropped, because the archived revisions do not lead up to it")]
     UnrelatedSnapshot,
 }

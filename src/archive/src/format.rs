@@ -10,7 +10,7 @@
 //! of a snapshot. That of a segment is the protobuf message [`Segment`].
 
 use crate::error::{Error, Result};
-use crate::name::{NUMBER_MAX, Position, SegmentName, TimelineId};
+use crate::name::{GenerationId, NUMBER_MAX, Position, SegmentName};
 use crate::timestamp::Timestamp;
 use bytes::Bytes;
 use detcd_proto::mvccpb::Event;
@@ -88,7 +88,7 @@ pub(crate) struct Segment {
     pub(crate) pending_leases: Vec<LeaseUse>,
     #[prost(message, repeated, tag = "5")]
     pub(crate) hashes: Vec<CompactionHash>,
-    /// The CRC-32C of the timeline's last revision so far, unless its events were never seen.
+    /// The CRC-32C of the generation's last revision so far, unless its events were never seen.
     #[prost(fixed32, optional, tag = "6")]
     pub(crate) last_digest: Option<u32>,
     /// The first one repeats the last of the previous segment.
@@ -100,12 +100,17 @@ pub(crate) struct Segment {
 }
 
 impl Segment {
-    pub(crate) fn name(&self, timeline: TimelineId, from: Position, to: Position) -> SegmentName {
+    pub(crate) fn name(
+        &self,
+        generation: GenerationId,
+        from: Position,
+        to: Position,
+    ) -> SegmentName {
         assert_eq!(self.revisions.len() as i64, to.revision - from.revision, "{from} to {to}");
 
         let times = self.marks.iter().map(Mark::time);
         SegmentName {
-            timeline,
+            generation,
             from,
             to,
             earliest: times.clone().min().expect("a segment has a mark"),

@@ -1,7 +1,7 @@
 //! Lists the changes of keys, and tells when they were made.
 
 use crate::archive::Archive;
-use crate::catalog::Timeline;
+use crate::catalog::Generation;
 use crate::error::{Error, Result};
 use crate::format::{Mark, Segment};
 use crate::key_set::KeySet;
@@ -19,8 +19,8 @@ use std::ops::RangeInclusive;
 /// The place of a change in a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Moment {
-    /// The number of the timeline; `None` for the cluster's own history.
-    pub timeline: Option<i64>,
+    /// The number of the generation; `None` for the cluster's own history.
+    pub generation: Option<i64>,
     /// The revision of the change.
     pub revision: i64,
 }
@@ -49,14 +49,14 @@ pub struct History {
     pub gaps: Vec<RangeInclusive<i64>>,
     /// The missing and damaged files that were passed over.
     pub defects: Vec<Error>,
-    /// By the number of the timeline, in the order of revisions.
+    /// By the number of the generation, in the order of revisions.
     marks: BTreeMap<i64, Vec<Mark>>,
 }
 
 impl History {
     /// When a change was made.
     pub fn span(&self, moment: Moment) -> Span {
-        let Some(marks) = moment.timeline.and_then(|number| self.marks.get(&number)) else {
+        let Some(marks) = moment.generation.and_then(|number| self.marks.get(&number)) else {
             return Span::default();
         };
         let index = marks.partition_point(|mark| mark.revision < moment.revision);
@@ -66,36 +66,37 @@ impl History {
         }
     }
 
-    /// The last time that the newest timeline has recorded.
+    /// The last time that the newest generation has recorded.
     pub fn end(&self) -> Option<Timestamp> {
         self.marks.values().last()?.last().map(Mark::time)
     }
 
-    /// Whether more than one timeline was read.
-    pub fn has_several_timelines(&self) -> bool {
+    /// Whether more than one generation was read.
+    pub fn has_several_generations(&self) -> bool {
         self.marks.len() > 1
     }
 }
 
 impl Archive {
     /// Passes each change of `keys` to `visit`, oldest first, as a watch event with its previous
-    /// value. It reads all timelines, or the one with the number `timeline`.
+    /// value. It reads all generations, or the one with the number `generation`.
     ///
     /// The last version of each key is held in memory. With `keys_only`, values are empty.
     ///
     /// # Errors
-    /// When there is no such timeline, or I/O fails. Damage is in [`History::defects`] instead, so
-    /// that the loss of an old file does not hide the recent changes.
+    /// When there is no such generation, or I/O fails. Damage is in [`History::defects`] instead,
+    /// so that the loss of an old file does not hide the recent changes.
     pub async fn history(
         &self,
         keys: &KeySet,
-        timeline: Option<i64>,
+        generation: Option<i64>,
         keys_only: bool,
         visit: &mut (dyn FnMut(Moment, Event) + Send),
     ) -> Result<History> {
-        let mut timelines = self.catalog().await?.timelines;
-        timelines.retain(|found| timeline.is_none_or(|number| number == found.id.number));
-        let newest = timelines.last().ok_or(timeline.map_or(Error::Empty, Error::NoTimeline))?;
+        let mut generations = self.catalog().await?.generations;
+        generations.retain(|found| generation.is_none_or(|number| number == found.id.number));
+        let newest =
+            generations.last().ok_or(generation.map_or(Error::Empty, Error::NoGeneration))?;
 
         let mut scanner = Scanner {
             set: keys,
@@ -103,12 +104,12 @@ impl Archive {
             visit,
             history: History::default(),
             keys: Keys::new(),
-            timeline: None,
+            generation: None,
             listed: 0,
             reached: 0,
         };
-        for timeline in &timelines {
-            scanner.scan_timeline(self, timeline).await?;
+        for generation in &generations {
+            scanner.scan_generation(self, generation).await?;
         }
 
         let mut history = scanner.history;
@@ -129,8 +130,8 @@ struct Scanner<'a> {
     history: History,
     /// The last version of each selected key.
     keys: Keys,
-    /// The number of the timeline whose base was read last.
-    timeline: Option<i64>,
+    /// The number of the generation whose base was read last.
+    generation: Option<i64>,
     /// The changes up to this revision were passed on before that base, which repeats some of them.
     listed: i64,
     /// The highest revision that was read.
@@ -139,14 +140,14 @@ struct Scanner<'a> {
 
 impl Scanner<'_> {
     /// Reads on from the oldest base. A later one is needed only to get past damage.
-    async fn scan_timeline(&mut self, archive: &Archive, timeline: &Timeline) -> Result<()> {
-        self.history.defects.extend(timeline.defects());
+    async fn scan_generation(&mut self, archive: &Archive, generation: &Generation) -> Result<()> {
+        self.history.defects.extend(generation.defects());
 
-        for base in timeline.bases.iter().filter(|base| timeline.missing_part(base).is_none()) {
-            if self.timeline == Some(timeline.id.number) && base.revision <= self.reached {
+        for base in generation.bases.iter().filter(|base| generation.missing_part(base).is_none()) {
+            if self.generation == Some(generation.id.number) && base.revision <= self.reached {
                 continue;
             }
-            match self.scan_from(archive, timeline, *base).await {
+            match self.scan_from(archive, generation, *base).await {
                 Err(error) if error.is_damage() => self.history.defects.push(error),
                 result => result?,
             }
@@ -157,12 +158,12 @@ impl Scanner<'_> {
     async fn scan_from(
         &mut self,
         archive: &Archive,
-        timeline: &Timeline,
+        generation: &Generation,
         base: BaseName,
     ) -> Result<()> {
-        let revision = timeline.reach_of(&base);
+        let revision = generation.reach_of(&base);
         let target =
-            Located { timeline: timeline.clone(), revision, point: Point::Revision(revision) };
+            Located { generation: generation.clone(), revision, point: Point::Revision(revision) };
         let replay = Replay::from_base(archive, &target, base).await?;
 
         // If the revisions went back, the cluster was restored, and this is another history.
@@ -172,15 +173,15 @@ impl Scanner<'_> {
         }
 
         self.reached = base.revision;
-        self.timeline = Some(timeline.id.number);
+        self.generation = Some(generation.id.number);
         self.keys.clear();
         self.add_marks(&[Mark { time_ms: base.id.time.0, revision: base.revision }]);
         replay.run("revisions read", self).await
     }
 
     fn add_marks(&mut self, marks: &[Mark]) {
-        let timeline = self.timeline.expect("a base was read");
-        self.history.marks.entry(timeline).or_default().extend(marks);
+        let generation = self.generation.expect("a base was read");
+        self.history.marks.entry(generation).or_default().extend(marks);
     }
 }
 
@@ -205,7 +206,7 @@ impl Visitor for Scanner<'_> {
         if revision > self.listed {
             let kind = if record.tombstone { EventType::Delete } else { EventType::Put };
             let event = Event { r#type: kind.into(), kv: Some(kv), prev_kv };
-            (self.visit)(Moment { timeline: self.timeline, revision }, event);
+            (self.visit)(Moment { generation: self.generation, revision }, event);
         }
         Ok(())
     }

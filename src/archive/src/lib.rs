@@ -4,8 +4,9 @@
 //!
 //! - A *base* is a snapshot of the cluster, cut into parts.
 //! - A *segment* has consecutive revisions, and the times at which they were current.
-//! - A [`Timeline`] is an unbroken history: a chain of segments, with one or more bases. A new one
-//!   begins if the cluster has compacted revisions that the archive lacks, or has been restored.
+//! - A [`Generation`] is an unbroken history: a chain of segments, with one or more bases. A new
+//!   one begins if the cluster has compacted revisions that the archive lacks, or has been
+//!   restored.
 //!
 //! The names of the files describe them, so one listing gives the [`Catalog`]. `name.rs` and
 //! `format.rs` define the format.
@@ -13,7 +14,7 @@
 //! | to | use |
 //! |---|---|
 //! | write an archive, merge its segments, and expire old files | [`Archiver`] |
-//! | see what can be restored | [`Archive::catalog`], [`Timeline::restorable`] |
+//! | see what can be restored | [`Archive::catalog`], [`Generation::restorable`] |
 //! | find the revision of a time | [`Archive::locate`] |
 //! | write a snapshot of any revision | [`Archive::restore`] |
 //! | read and compare keys | [`Archive::read_keys`], [`read_snapshot`], [`diff`] |
@@ -47,14 +48,14 @@ mod verify;
 
 pub use archive::{Archive, Event};
 pub use archiver::{Archiver, Settings, Status};
-pub use catalog::{Catalog, Timeline};
+pub use catalog::{Catalog, Generation};
 pub use directory::Directory;
 pub use error::{Error, Result};
 pub use history::{History, Moment, Span};
 pub use key_set::{KeySet, Selector};
 pub use keys::{Change, Keys, diff, read_snapshot};
 pub use locate::{Located, Point};
-pub use name::{BaseId, BaseName, Position, SegmentName, TimelineId};
+pub use name::{BaseId, BaseName, GenerationId, Position, SegmentName};
 pub use restore::{FALLBACK_TTL_SECS, Restored};
 pub use store::Store;
 pub use timestamp::Timestamp;

@@ -1,10 +1,10 @@
-//! Finds the timeline and the revision that an operator means.
+//! Finds the generation and the revision that an operator means.
 
 use crate::archive::{Archive, Event};
-use crate::catalog::Timeline;
+use crate::catalog::Generation;
 use crate::error::{Error, Result};
 use crate::format::Mark;
-use crate::name::TimelineId;
+use crate::name::GenerationId;
 use crate::timestamp::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -15,7 +15,7 @@ pub(crate) const MARK_AGE_MS_MAX: i64 = 3000;
 /// A moment in the history of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Point {
-    /// The end of the newest timeline.
+    /// The end of the newest generation.
     Latest,
     /// Just after this revision.
     Revision(i64),
@@ -27,8 +27,8 @@ pub enum Point {
 /// A revision in an archive.
 #[derive(Clone, Debug)]
 pub struct Located {
-    /// The timeline that has it.
-    pub timeline: Timeline,
+    /// The generation that has it.
+    pub generation: Generation,
     /// The revision.
     pub revision: i64,
     /// What was asked for. It chooses among bases with different users.
@@ -36,51 +36,52 @@ pub struct Located {
 }
 
 impl Archive {
-    /// Finds `point` in the timeline with the number `timeline`, or in any.
+    /// Finds `point` in the generation with the number `generation`, or in any.
     ///
     /// # Errors
     /// When the point is not in the archive, or has more than one meaning. A nearby point is never
     /// taken instead.
-    pub async fn locate(&self, point: Point, timeline: Option<i64>) -> Result<Located> {
-        let mut timelines = self.catalog().await?.timelines;
-        let gaps = restorable_gaps(&timelines);
-        if let Some(number) = timeline {
-            timelines.retain(|timeline| timeline.id.number == number);
+    pub async fn locate(&self, point: Point, generation: Option<i64>) -> Result<Located> {
+        let mut generations = self.catalog().await?.generations;
+        let gaps = restorable_gaps(&generations);
+        if let Some(number) = generation {
+            generations.retain(|generation| generation.id.number == number);
         }
-        let newest = timelines.last().ok_or(timeline.map_or(Error::Empty, Error::NoTimeline))?;
+        let newest =
+            generations.last().ok_or(generation.map_or(Error::Empty, Error::NoGeneration))?;
 
         match point {
-            Point::Latest => self.locate_latest(&timelines, newest),
-            Point::Revision(revision) => locate_revision(timelines, &gaps, revision),
-            Point::Time(time) => self.locate_time(timelines, time).await,
+            Point::Latest => self.locate_latest(&generations, newest),
+            Point::Revision(revision) => locate_revision(generations, &gaps, revision),
+            Point::Time(time) => self.locate_time(generations, time).await,
         }
     }
 
-    fn locate_latest(&self, timelines: &[Timeline], newest: &Timeline) -> Result<Located> {
+    fn locate_latest(&self, generations: &[Generation], newest: &Generation) -> Result<Located> {
         // If revisions went back, the cluster may have lost the very data that is wanted.
         let revision = newest.last_revision();
-        let further = timelines.iter().filter(|timeline| timeline.last_revision() > revision);
+        let further = generations.iter().filter(|generation| generation.last_revision() > revision);
         check_unambiguous(further.chain([newest]))?;
 
-        if timelines.len() > 1 {
-            self.report(Event::NewestTimelineChosen(newest.id.number));
+        if generations.len() > 1 {
+            self.report(Event::NewestGenerationChosen(newest.id.number));
         }
-        Ok(Located { timeline: newest.clone(), revision, point: Point::Latest })
+        Ok(Located { generation: newest.clone(), revision, point: Point::Latest })
     }
 
-    async fn locate_time(&self, timelines: Vec<Timeline>, time: Timestamp) -> Result<Located> {
-        let mut failure = Error::TimeOutside { time, available: describe(&timelines) };
+    async fn locate_time(&self, generations: Vec<Generation>, time: Timestamp) -> Result<Located> {
+        let mut failure = Error::TimeOutside { time, available: describe(&generations) };
 
         // The clock may have been set back, so all places with this time are collected.
         let mut found = BTreeSet::new();
-        for (index, timeline) in timelines.iter().enumerate() {
-            for (before, after) in self.marks_around(timeline, time).await? {
+        for (index, generation) in generations.iter().enumerate() {
+            for (before, after) in self.marks_around(generation, time).await? {
                 if before.revision != after.revision && time.0 - before.time_ms > MARK_AGE_MS_MAX {
                     failure = Error::TimeUnknown {
                         before: (before.time(), before.revision),
                         after: (after.time(), after.revision),
                     };
-                } else if let Some(revision) = restorable_revision(timeline, before, time) {
+                } else if let Some(revision) = restorable_revision(generation, before, time) {
                     found.insert((index, revision));
                 }
             }
@@ -92,17 +93,17 @@ impl Archive {
             ));
         }
         let (index, revision) = found.pop_first().ok_or(failure)?;
-        Ok(Located { timeline: timelines[index].clone(), revision, point: Point::Time(time) })
+        Ok(Located { generation: generations[index].clone(), revision, point: Point::Time(time) })
     }
 
     /// Each pair of consecutive marks that encloses `time`.
     async fn marks_around(
         &self,
-        timeline: &Timeline,
+        generation: &Generation,
         time: Timestamp,
     ) -> Result<Vec<(Mark, Mark)>> {
         let mut pairs = Vec::new();
-        for name in &timeline.segments {
+        for name in &generation.segments {
             if !(name.earliest..=name.latest).contains(&time) {
                 continue;
             }
@@ -120,8 +121,8 @@ impl Archive {
 }
 
 /// The revision of the last mark before `time`, or of the oldest base if that was taken in between.
-fn restorable_revision(timeline: &Timeline, mark: Mark, time: Timestamp) -> Option<i64> {
-    let oldest = timeline.bases.first()?;
+fn restorable_revision(generation: &Generation, mark: Mark, time: Timestamp) -> Option<i64> {
+    let oldest = generation.bases.first()?;
     if oldest.revision <= mark.revision {
         Some(mark.revision)
     } else if (mark.time()..=time).contains(&oldest.id.time) {
@@ -131,48 +132,48 @@ fn restorable_revision(timeline: &Timeline, mark: Mark, time: Timestamp) -> Opti
     }
 }
 
-/// [`Timeline::restorable_gap`] for each timeline. One without a base is part of a gap.
-fn restorable_gaps(timelines: &[Timeline]) -> BTreeMap<TimelineId, Range<i64>> {
-    let usable: Vec<&Timeline> =
-        timelines.iter().filter(|timeline| !timeline.bases.is_empty()).collect();
+/// [`Generation::restorable_gap`] for each generation. One without a base is part of a gap.
+fn restorable_gaps(generations: &[Generation]) -> BTreeMap<GenerationId, Range<i64>> {
+    let usable: Vec<&Generation> =
+        generations.iter().filter(|generation| !generation.bases.is_empty()).collect();
     usable.windows(2).map(|pair| (pair[1].id, pair[1].restorable_gap(pair[0]))).collect()
 }
 
 fn locate_revision(
-    mut timelines: Vec<Timeline>,
-    gaps: &BTreeMap<TimelineId, Range<i64>>,
+    mut generations: Vec<Generation>,
+    gaps: &BTreeMap<GenerationId, Range<i64>>,
     revision: i64,
 ) -> Result<Located> {
-    let outside = Error::RevisionOutside { revision, available: describe(&timelines) };
+    let outside = Error::RevisionOutside { revision, available: describe(&generations) };
 
-    // A timeline counts even if it has lost files: another history must not silently stand in.
-    timelines.retain(|timeline| {
-        let has_base = timeline.bases.iter().any(|base| base.revision <= revision);
-        let is_in_gap = gaps.get(&timeline.id).is_some_and(|gap| gap.contains(&revision));
-        is_in_gap || (has_base && revision <= timeline.last_revision())
+    // A generation counts even if it has lost files: another history must not silently stand in.
+    generations.retain(|generation| {
+        let has_base = generation.bases.iter().any(|base| base.revision <= revision);
+        let is_in_gap = gaps.get(&generation.id).is_some_and(|gap| gap.contains(&revision));
+        is_in_gap || (has_base && revision <= generation.last_revision())
     });
-    check_unambiguous(timelines.iter())?;
+    check_unambiguous(generations.iter())?;
 
-    let timeline = timelines.pop().ok_or(outside)?;
-    Ok(Located { timeline, revision, point: Point::Revision(revision) })
+    let generation = generations.pop().ok_or(outside)?;
+    Ok(Located { generation, revision, point: Point::Revision(revision) })
 }
 
-/// Fails if the operator has to choose. During a takeover, both archivers may begin a timeline with
-/// the same number. `--timeline` can't tell those apart, so they count as one.
-fn check_unambiguous<'a>(candidates: impl Iterator<Item = &'a Timeline>) -> Result<()> {
-    let numbers: BTreeSet<i64> = candidates.map(|timeline| timeline.id.number).collect();
+/// Fails if the operator has to choose. During a takeover, both archivers may begin a generation
+/// with the same number. `--generation` can't tell those apart, so they count as one.
+fn check_unambiguous<'a>(candidates: impl Iterator<Item = &'a Generation>) -> Result<()> {
+    let numbers: BTreeSet<i64> = candidates.map(|generation| generation.id.number).collect();
     if numbers.len() > 1 {
-        return Err(Error::AmbiguousTimeline(numbers.into_iter().collect()));
+        return Err(Error::AmbiguousGeneration(numbers.into_iter().collect()));
     }
     Ok(())
 }
 
 /// Lists what can be restored, for an error message.
-fn describe(timelines: &[Timeline]) -> String {
+fn describe(generations: &[Generation]) -> String {
     let mut ranges = Vec::new();
-    for timeline in timelines {
-        for range in timeline.restorable() {
-            let (from, to) = timeline.times(&range).into_inner();
+    for generation in generations {
+        for range in generation.restorable() {
+            let (from, to) = generation.times(&range).into_inner();
             ranges.push(format!("revisions {} to {} ({from} to {to})", range.start(), range.end()));
         }
     }

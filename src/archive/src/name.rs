@@ -2,10 +2,10 @@
 //!
 //! ```text
 //! WRITER.writer                                   an archiver has started
-//! TIMELINE_FROM_TO_EARLIEST-LATEST-BYTES.segment  the revisions between two positions
-//! TIMELINE_POSITION.head                          the timeline has reached this position
-//! TIMELINE_BASE_INDEX.part                        a piece of a snapshot
-//! TIMELINE_BASE_DETAILS.base                      all parts of that snapshot are written
+//! GENERATION_FROM_TO_EARLIEST-LATEST-BYTES.segment  the revisions between two positions
+//! GENERATION_POSITION.head                          the generation has reached this position
+//! GENERATION_BASE_INDEX.part                        a piece of a snapshot
+//! GENERATION_BASE_DETAILS.base                      all parts of that snapshot are written
 //! ```
 //!
 //! Each group is the fields of its type, joined by `-`. Only segments and parts have a payload. The
@@ -20,18 +20,18 @@ use std::fmt;
 /// is 64 TiB, or over two thousand years in milliseconds.
 pub(crate) const NUMBER_MAX: i64 = 1 << 46;
 
-/// Identifies a timeline.
+/// Identifies a generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct TimelineId {
-    /// Counts the timelines of the archive, from 1.
+pub struct GenerationId {
+    /// Counts the generations of the archive, from 1.
     pub number: i64,
-    /// The writer that began it, so that two archivers never begin the same timeline.
+    /// The writer that began it, so that two archivers never begin the same generation.
     pub writer: i64,
     /// The id of the cluster.
     pub cluster_id: u64,
 }
 
-/// The boundary between two segments. Positions ascend along a timeline.
+/// The boundary between two segments. Positions ascend along a generation.
 ///
 /// The writer is compared first. So if a write of a replaced archiver arrives late, the segments of
 /// its successor take precedence.
@@ -39,7 +39,7 @@ pub struct TimelineId {
 pub struct Position {
     /// Counts the starts of an archiver on this archive, from 1.
     pub writer: i64,
-    /// How many segments were written to the timeline up to here, before any merging.
+    /// How many segments were written to the generation up to here, before any merging.
     pub sequence: i64,
     /// The last revision up to here.
     pub revision: i64,
@@ -51,8 +51,8 @@ pub struct Position {
 /// Describes a segment, which has the revisions after `from` up to and including `to`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SegmentName {
-    /// Its timeline.
-    pub timeline: TimelineId,
+    /// Its generation.
+    pub generation: GenerationId,
     /// The end of the previous segment.
     pub from: Position,
     /// Its own end.
@@ -72,11 +72,11 @@ impl SegmentName {
     }
 }
 
-/// Identifies a base, and its parts. Later bases of a timeline compare higher.
+/// Identifies a base, and its parts. Later bases of a generation compare higher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BaseId {
-    /// Its timeline.
-    pub timeline: TimelineId,
+    /// Its generation.
+    pub generation: GenerationId,
     /// See [`Position::writer`].
     pub writer: i64,
     /// When its upload began; see [`Position::uptime_ms`].
@@ -109,7 +109,7 @@ pub(crate) enum Name {
     Base(BaseName),
     Part(BaseId, i64),
     Segment(SegmentName),
-    Head(TimelineId, Position),
+    Head(GenerationId, Position),
 }
 
 impl Name {
@@ -120,10 +120,10 @@ impl Name {
 
         let name = match kind {
             "writer" => Name::Writer(fields.number()?),
-            "head" => Name::Head(fields.timeline()?, fields.position()?),
+            "head" => Name::Head(fields.generation()?, fields.position()?),
             "part" => Name::Part(fields.base()?, fields.number()?),
             "segment" => Name::Segment(SegmentName {
-                timeline: fields.timeline()?,
+                generation: fields.generation()?,
                 from: fields.position()?,
                 to: fields.position()?,
                 earliest: Timestamp(fields.number()?),
@@ -143,12 +143,12 @@ impl Name {
         if name.to_string() == text { Some(name) } else { None }
     }
 
-    pub(crate) fn timeline(&self) -> Option<TimelineId> {
+    pub(crate) fn generation(&self) -> Option<GenerationId> {
         match self {
             Name::Writer(_) => None,
-            Name::Base(BaseName { id, .. }) | Name::Part(id, _) => Some(id.timeline),
-            Name::Segment(SegmentName { timeline, .. }) | Name::Head(timeline, _) => {
-                Some(*timeline)
+            Name::Base(BaseName { id, .. }) | Name::Part(id, _) => Some(id.generation),
+            Name::Segment(SegmentName { generation, .. }) | Name::Head(generation, _) => {
+                Some(*generation)
             }
         }
     }
@@ -167,8 +167,8 @@ impl Fields<'_> {
         self.0.next()?.parse().ok().filter(|number: &i64| is_counter(*number))
     }
 
-    fn timeline(&mut self) -> Option<TimelineId> {
-        Some(TimelineId {
+    fn generation(&mut self) -> Option<GenerationId> {
+        Some(GenerationId {
             number: self.number()?,
             writer: self.number()?,
             cluster_id: u64::from_str_radix(self.0.next()?, 16).ok()?,
@@ -186,7 +186,7 @@ impl Fields<'_> {
 
     fn base(&mut self) -> Option<BaseId> {
         Some(BaseId {
-            timeline: self.timeline()?,
+            generation: self.generation()?,
             writer: self.number()?,
             uptime_ms: self.number()?,
             time: Timestamp(self.number()?),
@@ -198,10 +198,14 @@ impl fmt::Display for Name {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Name::Writer(writer) => write!(f, "{writer:06}.writer"),
-            Name::Head(timeline, position) => write!(f, "{timeline}_{position}.head"),
+            Name::Head(generation, position) => write!(f, "{generation}_{position}.head"),
             Name::Part(base, index) => write!(f, "{base}_{index:06}.part"),
-            Name::Segment(SegmentName { timeline, from, to, earliest, latest, size_bytes }) => {
-                write!(f, "{timeline}_{from}_{to}_{}-{}-{size_bytes}.segment", earliest.0, latest.0)
+            Name::Segment(SegmentName { generation, from, to, earliest, latest, size_bytes }) => {
+                write!(
+                    f,
+                    "{generation}_{from}_{to}_{}-{}-{size_bytes}.segment",
+                    earliest.0, latest.0
+                )
             }
             Name::Base(base) => {
                 write!(f, "{}_{}-{}", base.id, base.revision, base.compact_revision)?;
@@ -211,7 +215,7 @@ impl fmt::Display for Name {
     }
 }
 
-impl fmt::Display for TimelineId {
+impl fmt::Display for GenerationId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:04}-{}-{:x}", self.number, self.writer, self.cluster_id)
     }
@@ -225,6 +229,6 @@ impl fmt::Display for Position {
 
 impl fmt::Display for BaseId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}_{:04}-{}-{}", self.timeline, self.writer, self.uptime_ms, self.time.0)
+        write!(f, "{}_{:04}-{}-{}", self.generation, self.writer, self.uptime_ms, self.time.0)
     }
 }

@@ -49,7 +49,7 @@ impl<'a> Replay<'a> {
                 result => return result,
             }
         }
-        Err(Error::NoBase(target.timeline.id.number))
+        Err(Error::NoBase(target.generation.id.number))
     }
 
     /// Downloads `base` into a scratch file, because a snapshot can't be read front to back.
@@ -58,7 +58,7 @@ impl<'a> Replay<'a> {
         target: &'a Located,
         base: BaseName,
     ) -> Result<Replay<'a>> {
-        let segments = target.timeline.segments_between(base.revision, target.revision)?;
+        let segments = target.generation.segments_between(base.revision, target.revision)?;
 
         let file = archive.scratch_file().await?;
         let reads = (0..base.part_count).map(|index| archive.read(Name::Part(base.id, index)));
@@ -108,8 +108,8 @@ impl<'a> Replay<'a> {
         }
 
         if reached < last {
-            let timeline = self.target.timeline.id.number;
-            return Err(Error::MissingSegments { timeline, after: reached, until: last });
+            let generation = self.target.generation.id.number;
+            return Err(Error::MissingSegments { generation, after: reached, until: last });
         }
         Ok(())
     }
@@ -120,9 +120,9 @@ impl<'a> Replay<'a> {
 /// A change of users makes no revision, so several bases may have the same one. Those that were
 /// taken after the wanted moment may lack a user who was deleted since.
 fn candidate_bases(target: &Located) -> Vec<BaseName> {
-    let mut bases = target.timeline.bases.clone();
+    let mut bases = target.generation.bases.clone();
     if bases.first().is_some_and(|oldest| oldest.revision > target.revision) {
-        // The revision is in the gap before the timeline, so only a base's own history has it.
+        // The revision is in the gap before the generation, so only a base's own history has it.
         bases.retain(|base| base.compact_revision <= target.revision);
         bases.reverse();
         return bases;

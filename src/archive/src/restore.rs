@@ -114,7 +114,7 @@ async fn has_stale_users(replay: &Replay<'_>) -> Result<bool> {
         Point::Latest | Point::Revision(_) => i64::MAX,
     };
 
-    let segments = &target.timeline.segments;
+    let segments = &target.generation.segments;
     let name = segments
         .iter()
         .rfind(|name| name.from.revision <= target.revision && name.earliest.0 <= time_ms);
@@ -158,7 +158,7 @@ impl Index {
     /// Reads on past the restored revision, if the archiver learned of some TTLs only later.
     async fn find_pending_ttls(&mut self, replay: &Replay<'_>) -> Result<()> {
         let Some(last_read) = replay.segments.last() else { return Ok(()) };
-        for name in &replay.target.timeline.segments {
+        for name in &replay.target.generation.segments {
             if self.has_pending_ttls && name.to > last_read.to {
                 match replay.archive.read_covering(*name).await {
                     Ok((_, segment)) => self.segment(&segment),

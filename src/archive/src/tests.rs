@@ -22,7 +22,7 @@ const LEASE: i64 = -7;
 struct Fixture {
     disk: MemDisk,
     archive: Archive,
-    id: TimelineId,
+    id: GenerationId,
     end: Position,
     next: Segment,
     /// By revision.
@@ -42,7 +42,7 @@ impl Fixture {
         let mut fixture = Fixture {
             disk,
             archive,
-            id: TimelineId { number: 1, writer: 1, cluster_id: u64::MAX },
+            id: GenerationId { number: 1, writer: 1, cluster_id: u64::MAX },
             end: Position { writer: 1, sequence: 0, revision: 1, uptime_ms: 1000 },
             next: Segment {
                 marks: vec![Mark { time_ms: 1000, revision: 1 }],
@@ -56,7 +56,7 @@ impl Fixture {
         fixture
     }
 
-    fn begin_timeline(&mut self, number: i64, revision: i64) {
+    fn begin_generation(&mut self, number: i64, revision: i64) {
         self.id.number = number;
         self.end = Position { sequence: 0, revision, ..self.end };
         self.add_base(empty_snapshot());
@@ -101,7 +101,7 @@ impl Fixture {
 
     fn add_base(&self, snapshot: Vec<u8>) -> BaseName {
         let Position { writer, revision, uptime_ms, .. } = self.end;
-        let id = BaseId { timeline: self.id, writer, uptime_ms, time: Timestamp(uptime_ms) };
+        let id = BaseId { generation: self.id, writer, uptime_ms, time: Timestamp(uptime_ms) };
         let size_bytes = snapshot.len() as i64;
         let base = BaseName {
             id,
@@ -131,12 +131,12 @@ impl Fixture {
         block_on(self.archive.catalog()).unwrap()
     }
 
-    fn timeline(&self) -> Timeline {
-        self.catalog().timelines.pop().unwrap()
+    fn generation(&self) -> Generation {
+        self.catalog().generations.pop().unwrap()
     }
 
-    fn locate(&self, point: Point, timeline: Option<i64>) -> Result<TimelineId> {
-        Ok(block_on(self.archive.locate(point, timeline))?.timeline.id)
+    fn locate(&self, point: Point, generation: Option<i64>) -> Result<GenerationId> {
+        Ok(block_on(self.archive.locate(point, generation))?.generation.id)
     }
 
     fn summary(&self, point: Point) -> Restored {
@@ -173,8 +173,8 @@ impl Fixture {
     fn clean_up(&self, cutoff_ms: i64) -> Result<()> {
         let settings = Settings { merge_counts: [2, 4, 8], ..Settings::default() };
         let mut cleanup = Cleanup::new(&self.archive, 1);
-        block_on(cleanup.sweep(&self.timeline()))?;
-        block_on(cleanup.merge(&self.timeline(), &settings))?;
+        block_on(cleanup.sweep(&self.generation()))?;
+        block_on(cleanup.merge(&self.generation(), &settings))?;
         block_on(cleanup.expire(&self.catalog(), cutoff_ms))
     }
 }
@@ -202,7 +202,8 @@ fn every_revision_is_restored_before_and_after_merging() {
     let listed_before = block_on(fixture.archive.locate(Point::Latest, None)).unwrap();
 
     fixture.clean_up(0).unwrap();
-    let ends: Vec<i64> = fixture.timeline().segments.iter().map(|name| name.to.sequence).collect();
+    let ends: Vec<i64> =
+        fixture.generation().segments.iter().map(|name| name.to.sequence).collect();
     assert_eq!(ends, [8, 16, 18, 19]);
     fixture.assert_restores_from(1);
     let keys = block_on(fixture.archive.read_keys(&listed_before, &all_keys())).unwrap();
@@ -211,12 +212,12 @@ fn every_revision_is_restored_before_and_after_merging() {
 
 #[test]
 fn the_loss_of_any_file_with_data_is_noticed() {
-    for name in Fixture::up_to(5).timeline().files {
+    for name in Fixture::up_to(5).generation().files {
         let fixture = Fixture::up_to(5);
         let is_needed = !matches!(name, Name::Head(..));
 
         fixture.damage(name);
-        let verified = block_on(fixture.archive.verify(&fixture.timeline(), Scope::All));
+        let verified = block_on(fixture.archive.verify(&fixture.generation(), Scope::All));
         assert_eq!(verified.is_err(), is_needed, "{name}");
 
         block_on(fixture.archive.delete(name)).unwrap();
@@ -238,9 +239,9 @@ fn a_cleanup_can_be_interrupted_at_any_step() {
         fixture.disk.heal();
 
         fixture.assert_restores_from(10);
-        assert!(fixture.timeline().defects().is_empty());
+        assert!(fixture.generation().defects().is_empty());
         if result.is_ok() {
-            assert_eq!(fixture.timeline().restorable(), [10..=13]);
+            assert_eq!(fixture.generation().restorable(), [10..=13]);
             assert!(block_on(fixture.disk.exists(&foreign)).unwrap());
             break;
         }
@@ -260,44 +261,44 @@ fn a_base_that_is_too_young_or_damaged_replaces_nothing() {
 }
 
 #[test]
-fn an_older_timeline_expires_once_a_later_base_is_past_the_cutoff() {
+fn an_older_generation_expires_once_a_later_base_is_past_the_cutoff() {
     let mut fixture = Fixture::up_to(4);
     fixture.id.cluster_id = 7;
-    fixture.begin_timeline(2, 1);
+    fixture.begin_generation(2, 1);
 
     fixture.clean_up(3999).unwrap();
-    assert_eq!(fixture.catalog().timelines.len(), 2);
+    assert_eq!(fixture.catalog().generations.len(), 2);
 
     fixture.clean_up(4000).unwrap();
-    assert_eq!(fixture.catalog().timelines.len(), 1);
-    assert_eq!(fixture.timeline().id.number, 2);
+    assert_eq!(fixture.catalog().generations.len(), 1);
+    assert_eq!(fixture.generation().id.number, 2);
 }
 
 #[test]
-fn latest_is_ambiguous_only_while_an_older_timeline_reaches_further() {
+fn latest_is_ambiguous_only_while_an_older_generation_reaches_further() {
     let mut fixture = Fixture::up_to(4);
-    fixture.begin_timeline(2, 3);
-    assert!(matches!(fixture.locate(Point::Latest, None), Err(Error::AmbiguousTimeline(_))));
+    fixture.begin_generation(2, 3);
+    assert!(matches!(fixture.locate(Point::Latest, None), Err(Error::AmbiguousGeneration(_))));
 
     fixture.extend_to(4);
     assert_eq!(fixture.locate(Point::Latest, None).unwrap().number, 2);
 }
 
 #[test]
-fn a_revision_in_several_timelines_needs_a_choice() {
+fn a_revision_in_several_generations_needs_a_choice() {
     let mut fixture = Fixture::up_to(4);
-    fixture.begin_timeline(2, 4);
+    fixture.begin_generation(2, 4);
 
-    assert!(matches!(fixture.locate(Point::Revision(4), None), Err(Error::AmbiguousTimeline(_))));
+    assert!(matches!(fixture.locate(Point::Revision(4), None), Err(Error::AmbiguousGeneration(_))));
     assert_eq!(fixture.locate(Point::Revision(4), Some(1)).unwrap().number, 1);
     assert_eq!(fixture.locate(Point::Revision(3), None).unwrap().number, 1);
 }
 
 #[test]
-fn two_timelines_with_one_number_are_both_reachable() {
+fn two_generations_with_one_number_are_both_reachable() {
     let mut fixture = Fixture::up_to(4);
     fixture.id.writer = 2;
-    fixture.begin_timeline(1, 4);
+    fixture.begin_generation(1, 4);
 
     assert_eq!(fixture.locate(Point::Revision(3), Some(1)).unwrap().writer, 1);
     assert_eq!(fixture.locate(Point::Revision(4), Some(1)).unwrap().writer, 2);
@@ -306,7 +307,7 @@ fn two_timelines_with_one_number_are_both_reachable() {
 #[test]
 fn a_revision_takes_its_first_base_and_latest_the_last() {
     let mut fixture = Fixture::up_to(1);
-    let first = fixture.timeline().bases[0];
+    let first = fixture.generation().bases[0];
     fixture.end.uptime_ms += 1000;
     let last = fixture.add_base(empty_snapshot());
 
@@ -339,7 +340,7 @@ fn the_hash_of_a_revision_without_keys_proves_no_corruption() {
     fixture.next.hashes.push(CompactionHash { revision: 1, compact_revision: 1, hash: 7 });
     fixture.extend_to(2);
 
-    let verified = block_on(fixture.archive.verify(&fixture.timeline(), Scope::All));
+    let verified = block_on(fixture.archive.verify(&fixture.generation(), Scope::All));
     assert_eq!(verified.unwrap().hash_revision, None);
 }
 
@@ -350,11 +351,11 @@ fn a_replaced_archiver_deletes_nothing_and_its_late_segments_do_not_count() {
     block_on(fixture.archive.claim(2)).unwrap_err();
     assert!(matches!(fixture.clean_up(0), Err(Error::Superseded)));
 
-    let from = fixture.timeline().segments[1].to;
+    let from = fixture.generation().segments[1].to;
     let to = Position { writer: 2, sequence: from.sequence + 1, ..from };
     let name = fixture.next.name(fixture.id, from, to);
     fixture.write(Name::Segment(name), fixture.next.encode_to_vec());
-    assert_eq!(fixture.timeline().restorable(), [1..=3]);
+    assert_eq!(fixture.generation().restorable(), [1..=3]);
 }
 
 #[test]
@@ -396,18 +397,18 @@ fn ttls(fixture: &Fixture, revision: i64) -> Vec<i64> {
 #[test]
 fn a_verification_compares_the_recorded_hash_or_says_that_it_has_none() {
     let mut fixture = Fixture::up_to(4);
-    let verified = block_on(fixture.archive.verify(&fixture.timeline(), Scope::All));
+    let verified = block_on(fixture.archive.verify(&fixture.generation(), Scope::All));
     assert_eq!(verified.unwrap().hash_revision, None);
 
     let hash = block_on(fixture.restore(Point::Latest).unwrap().hash_kv(4)).unwrap().hash;
     fixture.next.hashes.push(CompactionHash { revision: 4, compact_revision: 4, hash });
     fixture.extend_to(5);
-    let verified = block_on(fixture.archive.verify(&fixture.timeline(), Scope::All));
+    let verified = block_on(fixture.archive.verify(&fixture.generation(), Scope::All));
     assert_eq!(verified.unwrap().hash_revision, Some(4));
 
     fixture.next.hashes.push(CompactionHash { revision: 5, compact_revision: 4, hash });
     fixture.extend_to(6);
-    let verified = block_on(fixture.archive.verify(&fixture.timeline(), Scope::All));
+    let verified = block_on(fixture.archive.verify(&fixture.generation(), Scope::All));
     assert!(matches!(verified, Err(Error::HashMismatch { .. })));
 }
 
@@ -463,7 +464,7 @@ fn a_file_that_holds_less_than_it_claims_is_damaged_but_the_best_compression_is_
 #[test]
 fn numbers_that_would_overflow_make_a_name_foreign_and_a_segment_damaged() {
     let mut fixture = Fixture::up_to(2);
-    let base = fixture.timeline().bases[0];
+    let base = fixture.generation().bases[0];
     for name in [
         Name::Writer(i64::MAX),
         Name::Base(BaseName { size_bytes: i64::MAX, ..base }),
@@ -486,7 +487,7 @@ fn a_history_has_each_change_once_with_its_time_and_goes_on_after_damage() {
     fixture.add_base(fixture.snapshot(Point::Latest).unwrap());
     fixture.extend_to(8);
     fixture.add_revision(60_000);
-    fixture.damage(Name::Segment(fixture.timeline().segments[3]));
+    fixture.damage(Name::Segment(fixture.generation().segments[3]));
 
     let mut revisions = Vec::new();
     let mut visit = |moment: Moment, _| revisions.push(moment.revision);
@@ -495,7 +496,7 @@ fn a_history_has_each_change_once_with_its_time_and_goes_on_after_damage() {
     assert_eq!(history.gaps, [5..=6]);
     assert!(matches!(history.defects[..], [Error::Damaged(_)]));
 
-    let span_of = |revision| history.span(Moment { timeline: Some(1), revision });
+    let span_of = |revision| history.span(Moment { generation: Some(1), revision });
     assert_eq!(span_of(8).time(), Some(Timestamp(7000)));
     assert_eq!(span_of(9).time(), None);
     assert_eq!(span_of(9).before, Some(Timestamp(60_000)));
@@ -526,7 +527,7 @@ fn _futures_are_send(
     Box::pin(async move {
         let target = archive.locate(Point::Latest, None).await?;
         archive.restore(&target, &mut |_| Ok(())).await?;
-        archive.verify(&target.timeline, Scope::All).await?;
+        archive.verify(&target.generation, Scope::All).await?;
         let source = Source::Archive(archive);
         Undo::plan(&mut client, &source, &options).await?.apply(&mut client, drop).await?;
         archiver.run().await

@@ -41,8 +41,8 @@ pub struct UndoOptions {
     pub keys: KeySet,
     /// The state to return to. A time needs an archive, and `Latest` an archive or a backup.
     pub point: Point,
-    /// Takes that state from this timeline of the archive, even if it is of another cluster.
-    pub timeline: Option<i64>,
+    /// Takes that state from this generation of the archive, even if it is of another cluster.
+    pub generation: Option<i64>,
     /// Writes the keys whose lease still exists with that lease, instead of leaving them out.
     pub with_leases: bool,
     /// Writes the keys whose lease is gone without a lease, instead of leaving them out.
@@ -56,10 +56,10 @@ pub struct UndoOptions {
 pub struct Undo {
     /// The revision to which the keys return.
     pub revision: i64,
-    /// The timeline from which they were read; `None` for a backup, or the cluster's own history.
-    pub timeline: Option<i64>,
-    /// The cluster contradicts that timeline or the backup. So the cluster was restored or emptied,
-    /// or the source is that of another cluster.
+    /// The generation from which they were read; `None` for a backup, or the cluster's own history.
+    pub generation: Option<i64>,
+    /// The cluster contradicts that generation or the backup. So the cluster was restored or
+    /// emptied, or the source is that of another cluster.
     pub is_of_other_history: bool,
     /// The revision of the cluster that the plan is based on.
     pub planned_at: i64,
@@ -119,7 +119,7 @@ impl Undo {
     /// [`Error::Compacted`] or [`Error::Empty`] if the point needs an archive, and the source is
     /// none. [`Error::OtherCluster`] if the archive is not this cluster's. Any error of reading.
     pub async fn plan(client: &mut Client, source: &Source, options: &UndoOptions) -> Result<Undo> {
-        let Past { revision, timeline, is_of_other_history, keys: mut wanted } =
+        let Past { revision, generation, is_of_other_history, keys: mut wanted } =
             read_past(client, source, options).await?;
         let (planned_at, mut current) = read_cluster(client, &options.keys, 0).await?;
 
@@ -131,7 +131,7 @@ impl Undo {
 
         let mut undo = Undo {
             revision,
-            timeline,
+            generation,
             is_of_other_history,
             planned_at,
             changes: Vec::new(),
@@ -200,7 +200,7 @@ impl Undo {
 /// The state to return to, and where it was found.
 struct Past {
     revision: i64,
-    timeline: Option<i64>,
+    generation: Option<i64>,
     is_of_other_history: bool,
     keys: Keys,
 }
@@ -235,7 +235,7 @@ async fn read_backup(
         Err(Error::Compacted(_)) => has_other_members(client, backup).await?,
         Err(error) => return Err(error),
     };
-    Ok(Past { revision, timeline: None, is_of_other_history, keys })
+    Ok(Past { revision, generation: None, is_of_other_history, keys })
 }
 
 /// A backup has no cluster id. But it is probably of another cluster if it lists members, and this
@@ -256,8 +256,8 @@ async fn read_archive(
     options: &UndoOptions,
 ) -> Result<Past> {
     let set = &options.keys;
-    let target = match archive.locate(options.point, options.timeline).await {
-        Err(outside @ Error::RevisionOutside { revision, .. }) if options.timeline.is_none() => {
+    let target = match archive.locate(options.point, options.generation).await {
+        Err(outside @ Error::RevisionOutside { revision, .. }) if options.generation.is_none() => {
             return match read_history(client, set, revision).await {
                 Err(Error::Compacted(_)) => Err(outside),
                 result => result,
@@ -266,9 +266,9 @@ async fn read_archive(
         result => result?,
     };
 
-    // An operator who names the timeline has decided that it is the right one.
-    let is_chosen = options.timeline.is_some();
-    let id = target.timeline.id;
+    // An operator who names the generation has decided that it is the right one.
+    let is_chosen = options.generation.is_some();
+    let id = target.generation.id;
     if !is_chosen {
         let request = RangeRequest { count_only: true, ..set.0[0].range() };
         let header = client.call(request).await?.header.unwrap_or_default();
@@ -277,7 +277,7 @@ async fn read_archive(
 
     let revision = target.revision;
     let keys = archive.read_keys(&target, set).await?;
-    let mut past = Past { revision, timeline: Some(id.number), is_of_other_history: false, keys };
+    let mut past = Past { revision, generation: Some(id.number), is_of_other_history: false, keys };
     if is_chosen {
         return Ok(past);
     }
@@ -286,7 +286,7 @@ async fn read_archive(
         Ok(own) if own.keys == past.keys => false,
         // The operator may have taken the number from the cluster or from the archive.
         Ok(_) if matches!(options.point, Point::Revision(_)) => {
-            return Err(Error::AmbiguousRevision { revision, timeline: id.number });
+            return Err(Error::AmbiguousRevision { revision, generation: id.number });
         }
         Ok(_) => true,
         Err(Error::Cluster(error)) if error.is(ApiError::FutureRevision) => true,
@@ -298,7 +298,7 @@ async fn read_archive(
 
 async fn read_history(client: &mut Client, set: &KeySet, revision: i64) -> Result<Past> {
     let (revision, keys) = read_cluster(client, set, revision).await?;
-    Ok(Past { revision, timeline: None, is_of_other_history: false, keys })
+    Ok(Past { revision, generation: None, is_of_other_history: false, keys })
 }
 
 /// Reads all keys of a set at `revision` (0: the current one). Returns that revision too.

@@ -1,7 +1,7 @@
 //! Verifies an archive by its checksums and by trial restores.
 
 use crate::archive::Archive;
-use crate::catalog::Timeline;
+use crate::catalog::Generation;
 use crate::error::{Error, Result};
 use crate::format::CompactionHash;
 use crate::locate::{Located, Point};
@@ -13,7 +13,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use std::path::Path;
 
-/// Which files of a timeline to verify.
+/// Which files of a generation to verify.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
     /// The newest base, and the segments since.
@@ -25,7 +25,7 @@ pub enum Scope {
 /// The result of a successful verification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Verified {
-    /// The last revision of the timeline, which was restored.
+    /// The last revision of the generation, which was restored.
     pub revision: i64,
     /// The revision at which a restore had the cluster's own hash. `None` if no usable hash was
     /// recorded, so that nothing was compared with the cluster.
@@ -48,18 +48,18 @@ impl Archive {
     /// The first defect ([`Error::is_damage`]), [`Error::NoBase`], or a failure of I/O.
     pub fn verify<'a>(
         &'a self,
-        timeline: &'a Timeline,
+        generation: &'a Generation,
         scope: Scope,
     ) -> BoxFuture<'a, Result<Verified>> {
         Box::pin(async move {
             let (newest, older) =
-                timeline.bases.split_last().ok_or(Error::NoBase(timeline.id.number))?;
+                generation.bases.split_last().ok_or(Error::NoBase(generation.id.number))?;
             let bases = match scope {
-                Scope::Latest => &timeline.bases[older.len()..],
-                Scope::All => &timeline.bases[..],
+                Scope::Latest => &generation.bases[older.len()..],
+                Scope::All => &generation.bases[..],
             };
-            let revision = timeline.last_revision();
-            timeline.segments_between(bases[0].revision, revision)?;
+            let revision = generation.last_revision();
+            generation.segments_between(bases[0].revision, revision)?;
 
             for base in bases {
                 self.read(Name::Base(*base)).await?;
@@ -67,8 +67,8 @@ impl Archive {
                     self.check_base(base).await?;
                 }
             }
-            let mut hashes = self.check_segments(timeline, &bases[0]).await?;
-            self.trial_restore(timeline, *newest, revision, revision).await?;
+            let mut hashes = self.check_segments(generation, &bases[0]).await?;
+            self.trial_restore(generation, *newest, revision, revision).await?;
 
             // The base must still have all the history that the hash covers.
             while let Some(CompactionHash { revision: hashed, compact_revision, hash }) =
@@ -79,14 +79,14 @@ impl Archive {
                     && hashed <= revision
                 {
                     let restored =
-                        self.trial_restore(timeline, *base, hashed, compact_revision).await?.hash;
+                        self.trial_restore(generation, *base, hashed, compact_revision).await?.hash;
                     if restored == hash {
                         return Ok(Verified { revision, hash_revision: Some(hashed) });
                     }
 
                     // If a compaction leaves no key, the hash that etcd caches differs from the one
                     // that is computed from the same data. It proves nothing.
-                    if self.trial_restore(timeline, *base, hashed, hashed).await?.key_count > 0 {
+                    if self.trial_restore(generation, *base, hashed, hashed).await?.key_count > 0 {
                         return Err(Error::HashMismatch {
                             revision: hashed,
                             restored,
@@ -102,16 +102,16 @@ impl Archive {
     /// Reads the segments since `base`, and returns the hashes in them.
     async fn check_segments(
         &self,
-        timeline: &Timeline,
+        generation: &Generation,
         base: &BaseName,
     ) -> Result<Vec<CompactionHash>> {
         let mut hashes = Vec::new();
-        for (done, name) in (1..).zip(&timeline.segments) {
+        for (done, name) in (1..).zip(&generation.segments) {
             if name.to.revision > base.revision || name.to.uptime_ms >= base.id.uptime_ms {
                 let (_, segment) = self.read_covering(*name).await?;
                 hashes.extend(segment.hashes);
             }
-            self.progress("segments checked", done, timeline.segments.len() as i64);
+            self.progress("segments checked", done, generation.segments.len() as i64);
         }
         Ok(hashes)
     }
@@ -119,13 +119,13 @@ impl Archive {
     /// Writes a snapshot, and reads it back as `snapshot restore` would.
     async fn trial_restore(
         &self,
-        timeline: &Timeline,
+        generation: &Generation,
         base: BaseName,
         revision: i64,
         compact_revision: i64,
     ) -> Result<Trial> {
         let target =
-            Located { timeline: timeline.clone(), revision, point: Point::Revision(revision) };
+            Located { generation: generation.clone(), revision, point: Point::Revision(revision) };
         self.check_room(base.size_bytes as u64).await?;
         let replay = Replay::from_base(self, &target, base).await?;
 

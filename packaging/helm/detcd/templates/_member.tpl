@@ -64,7 +64,7 @@ spec:
         - {{ $snapshot }}
         - {{ printf "--at=%s" (include "detcd.text" .Values.archive.restore) | quote }}
         {{- with .Values.archive.restoreTimeline }}
-        - --timeline={{ . }}
+        - --generation={{ . }}
         {{- end }}
       volumeMounts: {{- include "detcd.archiveMounts" . | nindent 8 }}
     {{- end }}

@@ -38,8 +38,8 @@ const CATCH_UP_MAX: Nanos = 30 * SECOND;
 /// An archiver's report that a revision can be restored.
 #[derive(Clone, Copy, Debug)]
 struct Promise {
-    /// The number of the timeline. Others may have the revision too.
-    timeline: i64,
+    /// The number of the generation. Others may have the revision too.
+    generation: i64,
     revision: i64,
     /// Until this time, retention must keep the revision.
     expires_at: Nanos,
@@ -143,16 +143,18 @@ impl Backup {
 
         let status = process.archiver.status();
         status.base?;
-        let timeline = status.timeline?.number;
+        let generation = status.generation?.number;
         let revision = status.archived_revision;
 
         // A repeated report is no new promise: the archiver may have been replaced unawares.
         let mut promises = self.promises.lock().expect("no holder panics");
-        if promises.last().is_none_or(|last| last.timeline != timeline || last.revision != revision)
+        if promises
+            .last()
+            .is_none_or(|last| last.generation != generation || last.revision != revision)
         {
             let kept = self.settings.retention - STEP;
             let expires_at = self.cluster.event_log().now() + kept.as_nanos() as Nanos;
-            promises.push(Promise { timeline, revision, expires_at });
+            promises.push(Promise { generation, revision, expires_at });
         }
         Some(revision)
     }
@@ -208,15 +210,15 @@ impl Backup {
     }
 }
 
-/// Puts an event into the trace, and checks that a new timeline has a cause.
+/// Puts an event into the trace, and checks that a new generation has a cause.
 fn observe(cluster: &Cluster, event: &Event<'_>) {
     let event_log = cluster.event_log();
     match event {
         Event::Progress { .. } => return,
         Event::Expired(_) => event_log.reach("archive expired files"),
-        Event::TimelineEnded(Error::Compacted(_)) => event_log.reach("archive has a gap"),
-        Event::TimelineEnded(error) if !error.is_damage() => {
-            event_log.fail(ArchiveIsComplete, format!("a timeline ends needlessly: {error}"));
+        Event::GenerationEnded(Error::Compacted(_)) => event_log.reach("archive has a gap"),
+        Event::GenerationEnded(error) if !error.is_damage() => {
+            event_log.fail(ArchiveIsComplete, format!("a generation ends needlessly: {error}"));
         }
         Event::Failed(error) => return event_log.line(format_args!("archiver fails: {error}")),
         _ => {}

@@ -47,8 +47,10 @@ pub(super) async fn check_at_rest(backup: &Backup) {
     let event_log = backup.cluster.event_log();
     let archive = backup.archive(backup.store.reliable());
     let catalog = archive.catalog().await.expect("the connection is reliable");
-    let Some(timeline) = catalog.timelines.iter().rfind(|it| !it.bases.is_empty()) else { return };
-    match archive.verify(timeline, Scope::Latest).await {
+    let Some(generation) = catalog.generations.iter().rfind(|it| !it.bases.is_empty()) else {
+        return;
+    };
+    match archive.verify(generation, Scope::Latest).await {
         Ok(it) if it.hash_revision.is_some() => event_log.reach("archive verified by a hash"),
         Ok(_) => {}
         Err(error) if error.is_damage() && backup.is_damaged() => {}
@@ -67,7 +69,7 @@ fn valid_promises(backup: &Backup) -> Vec<Promise> {
 async fn check_promise(backup: &Backup, promise: Promise) {
     let event_log = backup.cluster.event_log();
     let point = Point::Revision(promise.revision);
-    let Err(error) = restore(backup, point, Some(promise.timeline)).await else {
+    let Err(error) = restore(backup, point, Some(promise.generation)).await else {
         return event_log.judge(ArchiveIsComplete);
     };
 
@@ -79,10 +81,10 @@ async fn check_promise(backup: &Backup, promise: Promise) {
 }
 
 /// Writes a snapshot of `point`, makes a member from it, and adds its state to the history.
-async fn restore(backup: &Backup, point: Point, timeline: Option<i64>) -> Result<(), Error> {
+async fn restore(backup: &Backup, point: Point, generation: Option<i64>) -> Result<(), Error> {
     let event_log = backup.cluster.event_log();
     let archive = backup.archive(backup.store.reliable());
-    let located = archive.locate(point, timeline).await?;
+    let located = archive.locate(point, generation).await?;
 
     let mut snapshot = Vec::new();
     let restored = archive

@@ -1,10 +1,10 @@
-//! Takes a base snapshot for a timeline whose revisions are already being recorded.
+//! Takes a base snapshot for a generation whose revisions are already being recorded.
 
 use super::context::{Claim, Context};
-use crate::catalog::Timeline;
+use crate::catalog::Generation;
 use crate::cluster;
 use crate::error::{Error, Result};
-use crate::name::{BaseId, BaseName, Name, TimelineId};
+use crate::name::{BaseId, BaseName, GenerationId, Name};
 use crate::timestamp::Timestamp;
 use detcd_client::Client;
 use detcd_env::File;
@@ -22,32 +22,32 @@ const WRITE_ATTEMPTS: usize = 5;
 /// limit of a container.
 const SYNC_BYTES: u64 = 16 << 20;
 
-/// Downloads a snapshot from `endpoint`, checks it, and adds it to `timeline`.
+/// Downloads a snapshot from `endpoint`, checks it, and adds it to `generation`.
 pub(super) async fn take(
     context: &Context,
     claim: Claim,
-    timeline: &Timeline,
+    generation: &Generation,
     endpoint: &str,
 ) -> Result<BaseName> {
     // Users are checked first. If they change during the download, another base follows.
     let mut client = context.connect(endpoint).await?;
     let auth_version = cluster::auth_version(&mut client).await?;
     let header = cluster::current(&mut client).await?;
-    cluster::check_id(timeline.id.cluster_id, header.cluster_id)?;
+    cluster::check_id(generation.id.cluster_id, header.cluster_id)?;
 
     let file = context.archive.scratch_file().await?;
     let (time, size_bytes) = download(context, &client, &*file).await?;
     let downloaded = file.clone();
     let (revision, compact_revision) =
         detcd_env::spawn_blocking(|| block_on(inspect(downloaded))).await?;
-    if revision < timeline.end.revision {
+    if revision < generation.end.revision {
         return Err(Error::UnrelatedSnapshot);
     }
-    await_recorder(context, timeline.id, revision).await?;
+    await_recorder(context, generation.id, revision).await?;
 
     let uptime_ms = claim.uptime_ms(context.clock.now());
     let base = BaseName {
-        id: BaseId { timeline: timeline.id, writer: claim.writer, uptime_ms, time },
+        id: BaseId { generation: generation.id, writer: claim.writer, uptime_ms, time },
         revision,
         compact_revision,
         auth_version,
@@ -118,16 +118,16 @@ async fn inspect(file: Arc<dyn File>) -> Result<(i64, i64)> {
     Ok((revision, compact_revision))
 }
 
-/// Waits until the timeline has gone on past this moment. It then spans the whole download, so the
-/// snapshot is not of a cluster that was restored in the meantime.
-async fn await_recorder(context: &Context, timeline: TimelineId, revision: i64) -> Result<()> {
+/// Waits until the generation has gone on past this moment. It then spans the whole download, so
+/// the snapshot is not of a cluster that was restored in the meantime.
+async fn await_recorder(context: &Context, generation: GenerationId, revision: i64) -> Result<()> {
     let downloaded_at = context.clock.now();
 
     let mut progress_at = downloaded_at;
     let mut archived = 0;
     while context.clock.now() - progress_at < context.settings.stall_timeout {
         let status = context.status();
-        if status.timeline != Some(timeline) {
+        if status.generation != Some(generation) {
             break;
         }
         if status.archived_revision >= revision && status.complete_at > Some(downloaded_at) {

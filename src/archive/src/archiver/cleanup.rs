@@ -5,7 +5,7 @@
 
 use super::settings::Settings;
 use crate::archive::{Archive, Event};
-use crate::catalog::{Catalog, Timeline};
+use crate::catalog::{Catalog, Generation};
 use crate::error::{Error, Result};
 use crate::format::Segment;
 use crate::name::{BaseName, Name, SegmentName};
@@ -30,22 +30,27 @@ impl<'a> Cleanup<'a> {
 
     /// One error for each place at which files of `catalog` are known to be missing or damaged.
     pub(super) fn defects(&self, catalog: &Catalog) -> Vec<Error> {
-        let is_listed =
-            |name: &Name| catalog.timelines.iter().any(|timeline| timeline.files.contains(name));
+        let is_listed = |name: &Name| {
+            catalog.generations.iter().any(|generation| generation.files.contains(name))
+        };
         let lost =
             self.expected_bases.iter().copied().map(Name::Base).filter(|name| !is_listed(name));
         let damaged = self.damaged.iter().copied().filter(is_listed);
 
         let mut defects: Vec<Error> =
-            catalog.timelines.iter().flat_map(Timeline::defects).collect();
+            catalog.generations.iter().flat_map(Generation::defects).collect();
         defects.extend(lost.map(|name| Error::Missing(name.to_string())));
         defects.extend(damaged.map(|name| Error::Damaged(name.to_string())));
         defects
     }
 
     /// Replaces runs of small segments by larger ones.
-    pub(crate) async fn merge(&mut self, timeline: &Timeline, settings: &Settings) -> Result<()> {
-        for run in merge_runs(timeline, settings) {
+    pub(crate) async fn merge(
+        &mut self,
+        generation: &Generation,
+        settings: &Settings,
+    ) -> Result<()> {
+        for run in merge_runs(generation, settings) {
             if run.iter().any(|name| self.damaged.contains(&Name::Segment(*name))) {
                 continue;
             }
@@ -54,7 +59,7 @@ impl<'a> Cleanup<'a> {
             for name in run {
                 merged.append(self.read_segment(*name).await?);
             }
-            let name = merged.name(timeline.id, run[0].from, run[run.len() - 1].to);
+            let name = merged.name(generation.id, run[0].from, run[run.len() - 1].to);
             self.archive.write(Name::Segment(name), merged.encode_to_vec()).await?;
             drop(merged);
 
@@ -65,15 +70,15 @@ impl<'a> Cleanup<'a> {
     }
 
     /// Deletes old heads, and what interrupted merges and uploads have left.
-    pub(crate) async fn sweep(&mut self, timeline: &Timeline) -> Result<()> {
+    pub(crate) async fn sweep(&mut self, generation: &Generation) -> Result<()> {
         let mut unneeded = Vec::new();
         let mut heads = Vec::new();
         let mut replaced: BTreeMap<SegmentName, Vec<Name>> = BTreeMap::new();
-        for name in &timeline.files {
+        for name in &generation.files {
             match name {
                 Name::Head(..) => heads.push(*name),
                 Name::Segment(segment) => {
-                    if let Some(covering) = timeline.covering(segment)
+                    if let Some(covering) = generation.covering(segment)
                         && covering != *segment
                     {
                         replaced.entry(covering).or_default().push(*name);
@@ -81,7 +86,7 @@ impl<'a> Cleanup<'a> {
                 }
                 Name::Part(id, _) => {
                     // Only a later base shows that this upload will never be completed.
-                    let next = timeline.bases.iter().find(|base| base.id >= *id);
+                    let next = generation.bases.iter().find(|base| base.id >= *id);
                     if next.is_some_and(|base| base.id != *id) {
                         unneeded.push(*name);
                     }
@@ -104,9 +109,9 @@ impl<'a> Cleanup<'a> {
     /// Deletes what no restore to the uptime `cutoff_ms` or later needs.
     ///
     /// Such a restore begins at the newest base before the cutoff, or at a later one. So all that
-    /// precedes this base goes, including older timelines.
+    /// precedes this base goes, including older generations.
     pub(crate) async fn expire(&mut self, catalog: &Catalog, cutoff_ms: i64) -> Result<()> {
-        let mut bases = catalog.timelines.iter().flat_map(|timeline| &timeline.bases);
+        let mut bases = catalog.generations.iter().flat_map(|generation| &generation.bases);
         let base = bases.rfind(|base| {
             base.id.uptime_ms <= cutoff_ms && !self.damaged.contains(&Name::Base(**base))
         });
@@ -114,12 +119,14 @@ impl<'a> Cleanup<'a> {
         self.expected_bases.retain(|expected| expected.id.uptime_ms >= base.id.uptime_ms);
 
         let mut expired = Vec::new();
-        for timeline in &catalog.timelines {
-            if timeline.id == base.id.timeline {
-                expired.extend(timeline.files.iter().filter(|name| precedes(name, base, timeline)));
+        for generation in &catalog.generations {
+            if generation.id == base.id.generation {
+                expired.extend(
+                    generation.files.iter().filter(|name| precedes(name, base, generation)),
+                );
                 break;
             }
-            expired.extend(&timeline.files);
+            expired.extend(&generation.files);
         }
         if expired.is_empty() {
             return Ok(());
@@ -162,11 +169,11 @@ impl<'a> Cleanup<'a> {
 }
 
 /// Whether a file is only needed to restore a state before `base`.
-fn precedes(name: &Name, base: &BaseName, timeline: &Timeline) -> bool {
+fn precedes(name: &Name, base: &BaseName, generation: &Generation) -> bool {
     match name {
         Name::Base(BaseName { id, .. }) | Name::Part(id, _) => *id < base.id,
         // The next archiver resumes from the last segment.
-        Name::Segment(segment) if segment.to == timeline.end => false,
+        Name::Segment(segment) if segment.to == generation.end => false,
         // On an idle cluster, later segments have the base's revision too, and hold the times. The
         // wall clock may have been set back, so both clocks must call the segment older.
         Name::Segment(segment) if segment.to.revision == base.revision => {
@@ -182,14 +189,14 @@ fn precedes(name: &Name, base: &BaseName, timeline: &Timeline) -> bool {
 /// A run always fills an aligned block of sequence numbers whose size is a power of two. So two
 /// segments never overlap in part, even if an interrupted merge takes effect late. For
 /// example, 8 to 12 and 8 to 16 are such blocks, but 4 to 12 is not.
-fn merge_runs<'a>(timeline: &'a Timeline, settings: &Settings) -> Vec<&'a [SegmentName]> {
+fn merge_runs<'a>(generation: &'a Generation, settings: &Settings) -> Vec<&'a [SegmentName]> {
     let mut runs = Vec::new();
-    let mut rest = &timeline.segments[..];
+    let mut rest = &generation.segments[..];
     while let Some(first) = rest.first() {
         // Waiting for a whole block of a level keeps data from being rewritten at each doubling.
         let start = first.from.sequence;
         let mut counts = settings.merge_counts.into_iter();
-        let complete = counts.rfind(|count| start / count < timeline.end.sequence / count);
+        let complete = counts.rfind(|count| start / count < generation.end.sequence / count);
         let span_max = complete.unwrap_or(1);
 
         let length = longest_block(rest, span_max, settings.file_bytes);

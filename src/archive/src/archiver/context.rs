@@ -4,7 +4,7 @@ use super::settings::Settings;
 use crate::archive::{Archive, Event};
 use crate::catalog::Catalog;
 use crate::error::Error;
-use crate::name::{BaseName, TimelineId};
+use crate::name::{BaseName, GenerationId};
 use crate::timestamp::millis;
 use detcd_client::{Client, Config};
 use detcd_env::{Clock, Mono};
@@ -14,15 +14,15 @@ use std::time::Duration;
 /// How far an archiver has come.
 #[derive(Clone, Debug, Default)]
 pub struct Status {
-    /// The timeline to which this archiver has last written.
-    pub timeline: Option<TimelineId>,
-    /// The last revision of that timeline in the store.
+    /// The generation to which this archiver has last written.
+    pub generation: Option<GenerationId>,
+    /// The last revision of that generation in the store.
     pub archived_revision: i64,
     /// The revision of the cluster when it last responded.
     pub cluster_revision: i64,
     /// All writes that were acknowledged before this moment are in the store.
     pub complete_at: Option<Mono>,
-    /// The base from which the end of the timeline can be restored. `None` while there is none.
+    /// The base from which the end of the generation can be restored. `None` while there is none.
     pub base: Option<BaseName>,
     /// The last known version of the cluster's users; see [`BaseName::auth_version`].
     pub auth_version: Option<i64>,
@@ -131,8 +131,8 @@ pub(super) struct Claim {
 
 impl Claim {
     pub(super) fn new(writer: i64, started_at: Mono, catalog: &Catalog) -> Claim {
-        let ends = catalog.timelines.iter().map(|timeline| timeline.end.uptime_ms);
-        let bases = catalog.timelines.iter().flat_map(|timeline| &timeline.bases);
+        let ends = catalog.generations.iter().map(|generation| generation.end.uptime_ms);
+        let bases = catalog.generations.iter().flat_map(|generation| &generation.bases);
         let earlier_uptime_ms = ends.chain(bases.map(|base| base.id.uptime_ms)).max().unwrap_or(0);
         Claim { writer, started_at, earlier_uptime_ms }
     }

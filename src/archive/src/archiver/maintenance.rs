@@ -4,10 +4,10 @@ use super::base;
 use super::cleanup::Cleanup;
 use super::context::{Claim, Context};
 use crate::archive::Event;
-use crate::catalog::{Catalog, Timeline};
+use crate::catalog::{Catalog, Generation};
 use crate::cluster;
 use crate::error::{Error, Result};
-use crate::name::{BaseName, Name, TimelineId};
+use crate::name::{BaseName, GenerationId, Name};
 use crate::timestamp::millis;
 use detcd_env::Mono;
 use std::time::Duration;
@@ -50,10 +50,10 @@ impl<'a> Maintenance<'a> {
             }
 
             // Until this archiver has written a segment, a late one of its predecessor may look
-            // like the end of the timeline, and must not be merged. But that segment needs room.
+            // like the end of the generation, and must not be merged. But that segment needs room.
             let was_full = self.context.shared().was_full;
-            let result = match self.context.status().timeline {
-                Some(timeline) => self.round(timeline).await,
+            let result = match self.context.status().generation {
+                Some(generation) => self.round(generation).await,
                 None if was_full => self.make_room().await,
                 None => continue,
             };
@@ -77,7 +77,7 @@ impl<'a> Maintenance<'a> {
     fn is_base_urgent(&self) -> bool {
         let now = self.context.clock.now();
         let status = self.context.status();
-        let is_following = status.timeline.is_some() && self.context.shared().client.is_some();
+        let is_following = status.generation.is_some() && self.context.shared().client.is_some();
         if !is_following || now < self.next_base_attempt {
             return false;
         }
@@ -85,7 +85,7 @@ impl<'a> Maintenance<'a> {
         status.base.is_none() || (status.has_unarchived_users() && now >= self.next_auth_base)
     }
 
-    async fn round(&mut self, id: TimelineId) -> Result<()> {
+    async fn round(&mut self, id: GenerationId) -> Result<()> {
         let Context { archive, clock, settings, .. } = self.context;
         let catalog = archive.catalog().await?;
         if catalog.last_writer > self.claim.writer {
@@ -93,18 +93,18 @@ impl<'a> Maintenance<'a> {
         }
         self.check_files(&catalog);
 
-        let Some(timeline) = catalog.timeline(id) else {
+        let Some(generation) = catalog.generation(id) else {
             // Somebody has emptied the store. The next segment lets a base follow.
             self.publish(id, None);
             self.context.shared().wants_flush = true;
-            return Err(Error::NoTimeline(id.number));
+            return Err(Error::NoGeneration(id.number));
         };
 
         // A failed base must not prevent the cleanup, which may make room for it.
-        let base = self.usable_base(timeline);
+        let base = self.usable_base(generation);
         self.publish(id, base);
         if clock.now() >= self.next_base_attempt
-            && let Err(error) = self.renew_base(timeline, base).await
+            && let Err(error) = self.renew_base(generation, base).await
         {
             self.context.report_failure(&error);
             self.next_base_attempt = clock.now() + self.base_backoff;
@@ -120,7 +120,7 @@ impl<'a> Maintenance<'a> {
 
     /// Counts the places at which files are lost, and reports them if there are new ones.
     fn check_files(&mut self, catalog: &Catalog) {
-        let bases = catalog.timelines.iter().flat_map(|timeline| &timeline.bases);
+        let bases = catalog.generations.iter().flat_map(|generation| &generation.bases);
         self.cleanup.expected_bases.extend(bases);
 
         let defects = self.cleanup.defects(catalog);
@@ -132,20 +132,25 @@ impl<'a> Maintenance<'a> {
         self.context.shared().status.defect_count = defects.len();
     }
 
-    /// The newest base, if the end of the timeline can be restored from it as far as is known.
-    fn usable_base(&self, timeline: &Timeline) -> Option<BaseName> {
-        let base = *timeline.bases.last()?;
-        let segments = timeline.segments_between(base.revision, timeline.last_revision()).ok()?;
+    /// The newest base, if the end of the generation can be restored from it as far as is known.
+    fn usable_base(&self, generation: &Generation) -> Option<BaseName> {
+        let base = *generation.bases.last()?;
+        let segments =
+            generation.segments_between(base.revision, generation.last_revision()).ok()?;
 
         let mut needed = segments.iter().copied().map(Name::Segment).chain([Name::Base(base)]);
         let is_damaged = needed.any(|name| self.cleanup.damaged.contains(&name))
-            || timeline.missing_part(&base).is_some()
+            || generation.missing_part(&base).is_some()
             || self.context.shared().unusable_base == Some(base);
         if is_damaged { None } else { Some(base) }
     }
 
     /// Takes a base if there is none, if it is old, or if users have changed.
-    async fn renew_base(&mut self, timeline: &Timeline, current: Option<BaseName>) -> Result<()> {
+    async fn renew_base(
+        &mut self,
+        generation: &Generation,
+        current: Option<BaseName>,
+    ) -> Result<()> {
         let Context { archive, clock, settings, .. } = self.context;
         let Some(mut client) = self.context.shared().client.clone() else { return Ok(()) };
 
@@ -166,7 +171,7 @@ impl<'a> Maintenance<'a> {
         }
 
         let endpoint = client.connector().address();
-        let taken = base::take(self.context, self.claim, timeline, endpoint).await;
+        let taken = base::take(self.context, self.claim, generation, endpoint).await;
         self.context.shared().status.has_base_failed = taken.is_err();
         let base = taken?;
 
@@ -176,7 +181,7 @@ impl<'a> Maintenance<'a> {
             self.next_auth_base = clock.now() + settings.base_interval_min;
         }
 
-        self.publish(timeline.id, Some(base));
+        self.publish(generation.id, Some(base));
         archive.report(Event::BaseWritten(&base));
         Ok(())
     }
@@ -192,17 +197,17 @@ impl<'a> Maintenance<'a> {
     }
 
     async fn merge(&mut self, catalog: &Catalog) -> Result<()> {
-        for timeline in &catalog.timelines {
-            self.cleanup.sweep(timeline).await?;
-            self.cleanup.merge(timeline, &self.context.settings).await?;
+        for generation in &catalog.generations {
+            self.cleanup.sweep(generation).await?;
+            self.cleanup.merge(generation, &self.context.settings).await?;
         }
         Ok(())
     }
 
-    /// Shows the base in the status, unless the recorder has begun another timeline meanwhile.
-    fn publish(&self, timeline: TimelineId, base: Option<BaseName>) {
+    /// Shows the base in the status, unless the recorder has begun another generation meanwhile.
+    fn publish(&self, generation: GenerationId, base: Option<BaseName>) {
         let status = &mut self.context.shared().status;
-        if status.timeline == Some(timeline) {
+        if status.generation == Some(generation) {
             status.base = base;
         }
     }

@@ -21,7 +21,7 @@ pub use context::Status;
 pub use settings::Settings;
 
 use crate::archive::Archive;
-use crate::catalog::{Catalog, Timeline};
+use crate::catalog::{Catalog, Generation};
 use crate::cluster;
 use crate::error::{Error, Result};
 use context::{Claim, Context};
@@ -124,7 +124,7 @@ impl Archiver {
         let header = cluster::current(&mut client).await?;
         client.call_without_failover(AuthRoleListRequest {}).await?;
         let catalog = archive.catalog().await?;
-        if let Some(newest) = catalog.timelines.last()
+        if let Some(newest) = catalog.generations.last()
             && !settings.allow_new_cluster
         {
             cluster::check_id(newest.id.cluster_id, header.cluster_id)?;
@@ -150,22 +150,22 @@ impl Archiver {
         Ok((Claim::new(writer, clock.now(), &catalog), catalog))
     }
 
-    /// Fails with [`Error::Diverged`] if the cluster can be shown not to continue `timeline`. The
+    /// Fails with [`Error::Diverged`] if the cluster can be shown not to continue `generation`. The
     /// id does not tell: a staging cluster with the same peer URLs and token has the same one.
-    async fn check_history(&self, timeline: &Timeline, mut client: Client) -> Result<()> {
-        // This read follows the listing, because another archiver may be extending the timeline.
-        if cluster::current(&mut client).await?.revision < timeline.last_revision() {
-            return Err(Error::Diverged(timeline.last_revision()));
+    async fn check_history(&self, generation: &Generation, mut client: Client) -> Result<()> {
+        // This read follows the listing, because another archiver may be extending the generation.
+        if cluster::current(&mut client).await?.revision < generation.last_revision() {
+            return Err(Error::Diverged(generation.last_revision()));
         }
 
-        let Some(last) = timeline.segments.last() else { return Ok(()) };
+        let Some(last) = generation.segments.last() else { return Ok(()) };
         let mut tail = match self.context.archive.read_covering(*last).await {
-            Ok((name, segment)) => Tail::resume(timeline.id, name.to, &segment),
+            Ok((name, segment)) => Tail::resume(generation.id, name.to, &segment),
             Err(error) if error.is_damage() => return Ok(()),
             Err(error) => return Err(error),
         };
 
-        // If nothing can be compared, the recorder begins a new timeline.
+        // If nothing can be compared, the recorder begins a new generation.
         match Session::open(&self.context, &mut tail, client, false).await {
             Ok(_) | Err(Error::Compacted(_) | Error::TooLarge) => Ok(()),
             Err(error) => Err(error),

@@ -1,14 +1,14 @@
-//! The loop that follows the cluster: it moves between members, and begins new timelines.
+//! The loop that follows the cluster: it moves between members, and begins new generations.
 
 use super::context::{Claim, Context};
 use super::session::Session;
 use super::tail::Tail;
 use crate::archive::Event;
-use crate::catalog::{Catalog, Timeline};
+use crate::catalog::{Catalog, Generation};
 use crate::cluster;
 use crate::error::{Error, Result};
 use crate::format::Mark;
-use crate::name::TimelineId;
+use crate::name::GenerationId;
 use crate::timestamp::Timestamp;
 use detcd_proto::etcdserverpb::ResponseHeader;
 use std::collections::BTreeSet;
@@ -16,28 +16,28 @@ use std::collections::BTreeSet;
 pub(super) struct Recorder<'a> {
     context: &'a Context,
     claim: Claim,
-    /// The newest timeline at the start, until its last segment is read.
-    inherited: Option<Timeline>,
-    /// `None` between two timelines.
+    /// The newest generation at the start, until its last segment is read.
+    inherited: Option<Generation>,
+    /// `None` between two generations.
     tail: Option<Tail>,
-    /// The cluster of the newest timeline.
+    /// The cluster of the newest generation.
     cluster_id: Option<u64>,
     /// The indexes of the endpoints that have led to another cluster since ours last responded.
     foreign_endpoints: BTreeSet<usize>,
     last_number: i64,
-    /// The last timeline has ended at a response that was too large.
+    /// The last generation has ended at a response that was too large.
     was_too_large: bool,
 }
 
 impl<'a> Recorder<'a> {
     pub(super) fn new(context: &'a Context, claim: Claim, mut catalog: Catalog) -> Recorder<'a> {
-        let numbers = catalog.timelines.iter().map(|timeline| timeline.id.number);
+        let numbers = catalog.generations.iter().map(|generation| generation.id.number);
         Recorder {
             context,
             claim,
             last_number: numbers.max().unwrap_or(0),
-            cluster_id: catalog.timelines.last().map(|timeline| timeline.id.cluster_id),
-            inherited: catalog.timelines.pop(),
+            cluster_id: catalog.generations.last().map(|generation| generation.id.cluster_id),
+            inherited: catalog.generations.pop(),
             tail: None,
             foreign_endpoints: BTreeSet::new(),
             was_too_large: false,
@@ -75,7 +75,7 @@ impl<'a> Recorder<'a> {
                 return Err(error);
             }
             if is_replaced || matches!(error, Error::Compacted(_) | Error::TooLarge) {
-                self.end_timeline(&error);
+                self.end_generation(&error);
                 context.clock.sleep(context.settings.retry_pause).await;
             } else {
                 context.pause_after(&error.at(context.endpoint(attempt))).await;
@@ -106,10 +106,10 @@ impl<'a> Recorder<'a> {
         let mut client = self.context.connect(endpoint).await?;
         let header = cluster::current(&mut client).await?;
         if self.tail.is_none() {
-            self.tail = Some(self.begin_timeline(&header)?);
+            self.tail = Some(self.begin_generation(&header)?);
         }
         let tail = self.tail.as_mut().expect("it was just set");
-        cluster::check_id(tail.timeline.cluster_id, header.cluster_id)?;
+        cluster::check_id(tail.generation.cluster_id, header.cluster_id)?;
         self.foreign_endpoints.clear();
 
         // The read was linearizable, so a lower revision is not just a lagging member.
@@ -118,34 +118,34 @@ impl<'a> Recorder<'a> {
             return Err(Error::Diverged(revision));
         }
 
-        // The new timeline may begin at the very revision that was too large. Its base has that.
+        // The new generation may begin at the very revision that was too large. Its base has that.
         let skips_overlap = self.was_too_large && tail.stored.sequence == 0;
-        let timeline = tail.timeline.number;
+        let generation = tail.generation.number;
         let session = Session::open(self.context, tail, client, skips_overlap).await?;
-        self.context.archive.report(Event::Following { endpoint, timeline, revision });
+        self.context.archive.report(Event::Following { endpoint, generation, revision });
         session.run(self.claim).await
     }
 
-    /// Continues the timeline of the previous archiver, unless its last segment is lost.
+    /// Continues the generation of the previous archiver, unless its last segment is lost.
     async fn resume(&mut self) -> Result<()> {
-        let Some(timeline) = &self.inherited else { return Ok(()) };
-        let revision = timeline.last_revision();
+        let Some(generation) = &self.inherited else { return Ok(()) };
+        let revision = generation.last_revision();
 
-        let last_segment = match timeline.segments.last() {
-            Some(last) if last.to == timeline.end && last.to.revision == revision => {
+        let last_segment = match generation.segments.last() {
+            Some(last) if last.to == generation.end && last.to.revision == revision => {
                 self.context.archive.read_segment(*last).await
             }
             last => Err(Error::MissingSegments {
-                timeline: timeline.id.number,
+                generation: generation.id.number,
                 after: last.map_or(0, |last| last.to.revision),
                 until: revision,
             }),
         };
 
         match last_segment {
-            Ok(segment) => self.tail = Some(Tail::resume(timeline.id, timeline.end, &segment)),
+            Ok(segment) => self.tail = Some(Tail::resume(generation.id, generation.end, &segment)),
             Err(error) if error.is_damage() => {
-                self.context.archive.report(Event::TimelineEnded(&error));
+                self.context.archive.report(Event::GenerationEnded(&error));
             }
             Err(error) => return Err(error),
         }
@@ -153,7 +153,7 @@ impl<'a> Recorder<'a> {
         Ok(())
     }
 
-    fn begin_timeline(&mut self, header: &ResponseHeader) -> Result<Tail> {
+    fn begin_generation(&mut self, header: &ResponseHeader) -> Result<Tail> {
         let ResponseHeader { cluster_id, revision, .. } = *header;
         if let Some(archived) = self.cluster_id
             && !self.context.settings.allow_new_cluster
@@ -163,19 +163,19 @@ impl<'a> Recorder<'a> {
 
         self.cluster_id = Some(cluster_id);
         self.last_number += 1;
-        let id = TimelineId { number: self.last_number, writer: self.claim.writer, cluster_id };
+        let id = GenerationId { number: self.last_number, writer: self.claim.writer, cluster_id };
         Ok(Tail::begin(id, Mark { time_ms: Timestamp::now(&*self.context.clock).0, revision }))
     }
 
-    fn end_timeline(&mut self, reason: &Error) {
+    fn end_generation(&mut self, reason: &Error) {
         if self.tail.take().is_none() {
             return;
         }
-        self.context.archive.report(Event::TimelineEnded(reason));
+        self.context.archive.report(Event::GenerationEnded(reason));
         self.was_too_large = matches!(reason, Error::TooLarge);
 
         let status = &mut self.context.shared().status;
-        status.timeline = None;
+        status.generation = None;
         status.base = None;
     }
 }

@@ -23,7 +23,7 @@ pub(super) struct Session<'a> {
     tail: &'a mut Tail,
     client: Client,
     feed: Feed,
-    /// The last revision of the timeline when the watch was opened. The watch repeats it.
+    /// The last revision of the generation when the watch was opened. The watch repeats it.
     overlap: i64,
     compactions: Compactions,
     next_auth_poll: Mono,
@@ -34,8 +34,8 @@ pub(super) struct Session<'a> {
 }
 
 impl<'a> Session<'a> {
-    /// Opens a watch, and checks that the member's history continues the timeline. Only a new
-    /// timeline may set `skips_overlap`, with which the watch does not repeat the last revision.
+    /// Opens a watch, and checks that the member's history continues the generation. Only a new
+    /// generation may set `skips_overlap`, with which the watch does not repeat the last revision.
     ///
     /// # Errors
     /// [`Error::Compacted`] or [`Error::Diverged`] if it does not.
@@ -49,7 +49,7 @@ impl<'a> Session<'a> {
         let connection = context.connect(client.connector().address()).await?;
         let start = if skips_overlap { overlap + 1 } else { overlap };
         let limit = context.settings.response_bytes_max;
-        let opening = Feed::open(connection, tail.timeline.cluster_id, start, limit);
+        let opening = Feed::open(connection, tail.generation.cluster_id, start, limit);
         let opened = context.clock.within(context.config.command_timeout, opening).await;
 
         let mut session = Session {
@@ -76,7 +76,7 @@ impl<'a> Session<'a> {
     /// or happens to have the same events as the archive's.
     async fn check_raft_index(&mut self) -> Result<()> {
         let header = cluster::current(&mut self.client).await?;
-        cluster::check_id(self.tail.timeline.cluster_id, header.cluster_id)?;
+        cluster::check_id(self.tail.generation.cluster_id, header.cluster_id)?;
         let status = self.client.call_without_failover(StatusRequest {}).await?;
 
         // Behind a proxy, the status may come from a member that lags.
@@ -90,7 +90,7 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// Demands proof that the member has the timeline's last revision, with the same events.
+    /// Demands proof that the member has the generation's last revision, with the same events.
     ///
     /// The number alone proves nothing: two restores of different snapshots can be bumped to the
     /// same revision, and etcd keeps its cluster id.
@@ -125,7 +125,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// A new timeline has nothing to compare. It records the digest for the next session.
+    /// A new generation has nothing to compare. It records the digest for the next session.
     async fn adopt_overlap(&mut self) -> Result<()> {
         // The watch may stay silent then. If it does not, `receive` records the digest.
         if self.may_lack_overlap().await? {
@@ -198,7 +198,7 @@ impl<'a> Session<'a> {
         let time_ms = Timestamp::now(&*self.context.clock).0;
 
         // The connection dials again by itself, so another cluster may have responded.
-        cluster::check_id(self.tail.timeline.cluster_id, header.cluster_id)?;
+        cluster::check_id(self.tail.generation.cluster_id, header.cluster_id)?;
         if header.revision < self.tail.revision() {
             return Err(Error::Diverged(self.tail.revision()));
         }

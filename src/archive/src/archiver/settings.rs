@@ -31,12 +31,12 @@ pub struct Settings {
     pub retry_pause: Duration,
     /// The size of a part of a base, and the size at which a segment is full.
     pub file_bytes: usize,
-    /// A larger response of the watch ends the timeline. It is held in memory several times over.
+    /// A larger response of the watch ends the generation. It is held in memory several times over.
     /// etcd sends a lagging watch up to 1,000 revisions in one response, whatever their size.
     pub response_bytes_max: usize,
     /// Segments are merged once this many were written. Ascending powers of two.
     pub merge_counts: [i64; 3],
-    /// If the cluster was restored or replaced, begin a new timeline instead of failing.
+    /// If the cluster was restored or replaced, begin a new generation instead of failing.
     pub allow_new_cluster: bool,
 }
 

@@ -1,10 +1,10 @@
-//! The end of the current timeline: the segment that is being filled.
+//! The end of the current generation: the segment that is being filled.
 
 use super::context::{Claim, Context};
 use super::feed::Received;
 use crate::error::{Error, Result};
 use crate::format::{LeaseUse, Mark, Segment};
-use crate::name::{Name, Position, TimelineId};
+use crate::name::{GenerationId, Name, Position};
 use crate::timestamp::millis;
 use detcd_client::Client;
 use detcd_proto::etcdserverpb::LeaseTimeToLiveRequest;
@@ -18,7 +18,7 @@ const LOOKUPS_MAX: usize = 30;
 const PENDING_LEASES_MAX: usize = 50_000;
 
 pub(super) struct Tail {
-    pub(super) timeline: TimelineId,
+    pub(super) generation: GenerationId,
     /// The end of what is in the store.
     pub(super) stored: Position,
     pub(super) segment: Segment,
@@ -27,16 +27,16 @@ pub(super) struct Tail {
 }
 
 impl Tail {
-    /// Begins a timeline at the revision of `mark`.
-    pub(super) fn begin(timeline: TimelineId, mark: Mark) -> Tail {
+    /// Begins a generation at the revision of `mark`.
+    pub(super) fn begin(generation: GenerationId, mark: Mark) -> Tail {
         let stored = Position { revision: mark.revision, ..Position::default() };
         let segment = Segment { marks: vec![mark], ..Segment::default() };
-        Tail { timeline, stored, segment, size_bytes: 0 }
+        Tail { generation, stored, segment, size_bytes: 0 }
     }
 
-    /// Continues a timeline after its `last` segment, which ends at `stored`.
-    pub(super) fn resume(timeline: TimelineId, stored: Position, last: &Segment) -> Tail {
-        Tail { timeline, stored, segment: last.successor(), size_bytes: 0 }
+    /// Continues a generation after its `last` segment, which ends at `stored`.
+    pub(super) fn resume(generation: GenerationId, stored: Position, last: &Segment) -> Tail {
+        Tail { generation, stored, segment: last.successor(), size_bytes: 0 }
     }
 
     /// The last revision that was received.
@@ -127,18 +127,18 @@ impl Tail {
                 Err(error) => return Err(error),
             }
         }
-        *self = Tail::resume(self.timeline, to, &self.segment);
+        *self = Tail::resume(self.generation, to, &self.segment);
 
         let status = &mut context.shared().status;
-        status.timeline = Some(self.timeline);
+        status.generation = Some(self.generation);
         status.archived_revision = to.revision;
         Ok(())
     }
 
     async fn write(&self, context: &Context, to: Position) -> Result<()> {
-        let name = self.segment.name(self.timeline, self.stored, to);
+        let name = self.segment.name(self.generation, self.stored, to);
         context.archive.write(Name::Segment(name), self.segment.encode_to_vec()).await?;
-        context.archive.write(Name::Head(self.timeline, to), Vec::new()).await?;
+        context.archive.write(Name::Head(self.generation, to), Vec::new()).await?;
 
         // If there is no successor yet, any future one will see this segment and continue after it.
         context.archive.check_claim(to.writer).await

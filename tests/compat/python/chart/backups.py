@@ -132,7 +132,7 @@ def restore_from_archive(bed, target):
         bed.stop_all()
         bed.kubectl(f"rollout restart {ARCHIVER}")
         bed.kubectl(f"rollout status {ARCHIVER} --timeout={TIMEOUT_SECONDS}s")
-        assert "imeline 1" in in_archiver(bed, f"archive list {target}")
+        assert "Generation 1" in in_archiver(bed, f"archive list {target}")
         bed.check_refused(f"replicas=1,archive.restore={revision}", "needs empty volumes")
         bed.delete_volumes()
         bed.helm(f"replicas=1,archive.restore={revision},archive.restoreTimeline=1")
@@ -144,8 +144,8 @@ def restore_from_archive(bed, target):
 
     bed.helm("replicas=3,archive.allowNewCluster=true")
     bed.settle("scale the restored member to 3", 3)
-    wait_for_archive(bed, target, "--timeline 2")
+    wait_for_archive(bed, target, "--generation 2")
 
     bed.helm("archive.allowNewCluster=false")
     bed.wait_for_writes()
-    wait_for_archive(bed, target, "--timeline 2")
+    wait_for_archive(bed, target, "--generation 2")

@@ -47,7 +47,7 @@ pub(crate) struct Flags {
     /// Serve /health and /metrics at this address, such as 127.0.0.1:2382.
     #[arg(long, requires = "continuous")]
     listen_metrics: Option<String>,
-    /// If the cluster was restored or replaced, begin a new timeline instead of failing.
+    /// If the cluster was restored or replaced, begin a new generation instead of failing.
     #[arg(long, requires = "continuous")]
     allow_new_cluster: bool,
     #[command(flatten)]

@@ -14,7 +14,7 @@ const DAMAGE: &str = "Revisions before this place, or after a later base, may st
 const STORE: &str = "Check that the directory or bucket exists, has room, and is open to this \
                      user. `detcdctl backup --help` lists the variables for S3.";
 const OTHER_CLUSTER: &str = "Check --endpoints. If the cluster was restored or replaced on \
-                             purpose, give --allow-new-cluster to `backup`, or --timeline to \
+                             purpose, give --allow-new-cluster to `backup`, or --generation to \
                              `undo`.";
 const DIVERGED: &str = "Check that the target belongs to this cluster. If the cluster has lost its \
                         data, restore it from this archive. If it was restored or emptied on \
@@ -22,7 +22,7 @@ const DIVERGED: &str = "Check that the target belongs to this cluster. If the cl
 const ONE_ARCHIVER: &str = "Run only one archiver for each target.";
 const TIME: &str = "Choose a time or a revision within these ranges. An idle cluster's times are \
                     stored only once a minute; if you want all archived writes, give `latest`.";
-const LIST: &str = "`detcdctl archive list` shows the timelines, and what each can restore.";
+const LIST: &str = "`detcdctl archive list` shows the generations, and what each can restore.";
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
@@ -33,7 +33,9 @@ impl From<Error> for Failure {
             Error::Diverged(_) => (CONFLICT, DIVERGED),
             Error::TimeOutside { .. } => (ERROR, TIME),
             Error::Superseded => (CONFLICT, ONE_ARCHIVER),
-            Error::AmbiguousTimeline(_) | Error::NoTimeline(_) | Error::NoBase(_) => (ERROR, LIST),
+            Error::AmbiguousGeneration(_) | Error::NoGeneration(_) | Error::NoBase(_) => {
+                (ERROR, LIST)
+            }
             _ if error.is_damage() => (DAMAGED, DAMAGE),
             _ => return Failure::of(error).explained(),
         };

@@ -39,9 +39,9 @@ struct Selection {
     /// Print no values.
     #[arg(long)]
     keys_only: bool,
-    /// The timeline (see `archive list`), if several have this time or revision.
-    #[arg(long)]
-    timeline: Option<i64>,
+    /// The generation (see `archive list`), if several have this time or revision.
+    #[arg(long, alias = "timeline")]
+    generation: Option<i64>,
     #[command(flatten)]
     decoder: Decoder,
     #[command(flatten)]
@@ -62,7 +62,7 @@ impl Selection {
         let set = self.matching.key_set(&self.words)?;
         if !target::is_backup_file(&self.source) {
             let archive = target::open(&self.source, &self.scratch)?;
-            let target = archive.locate(point, self.timeline).await?;
+            let target = archive.locate(point, self.generation).await?;
             return Ok((target.revision, archive.read_keys(&target, &set).await?));
         }
 

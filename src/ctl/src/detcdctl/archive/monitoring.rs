@@ -137,7 +137,7 @@ impl Page {
 
     fn metrics(&self) -> String {
         let Page { status, age, flush_interval, verification } = self;
-        let timeline = status.timeline.map_or(0, |timeline| timeline.number);
+        let generation = status.generation.map_or(0, |generation| generation.number);
         let base_secs = status.base.map_or(0, |base| base.id.time.0 / 1000);
         let metrics = [
             metric("healthy", "1 if /health says so.", u8::from(self.problem().is_none())),
@@ -149,7 +149,7 @@ impl Page {
                 "The cluster's last known revision.",
                 status.cluster_revision,
             ),
-            metric("timeline", "The current timeline. It rises after a gap.", timeline),
+            metric("timeline", "The current generation. It rises after a gap.", generation),
             metric("failures_total", "Steps that failed and were retried.", status.failure_count),
             metric("base_timestamp_seconds", "When the usable base was taken, or 0.", base_secs),
             metric("base_failed", "1 if the last base failed.", u8::from(status.has_base_failed)),

@@ -57,10 +57,10 @@ impl Reporter {
                 return self.failure(format!("{error}; add room, or shorten --retention"));
             }
             Event::Failed(error) => return self.failure(error.to_string()),
-            Event::Following { endpoint, timeline, revision } => {
-                format!("following {endpoint} from revision {revision}, on timeline {timeline}")
+            Event::Following { endpoint, generation, revision } => {
+                format!("following {endpoint} from revision {revision}, on generation {generation}")
             }
-            Event::TimelineEnded(reason) => format!("Warning: {reason}; a new timeline begins"),
+            Event::GenerationEnded(reason) => format!("Warning: {reason}; a new generation begins"),
             Event::BaseWritten(base) => {
                 let size = size(base.size_bytes as u64);
                 format!("stored a base of {size} at revision {}", base.revision)
@@ -68,8 +68,8 @@ impl Reporter {
             Event::BaseSkipped(error) => {
                 format!("Warning: {error}; trying another base, whose users may differ")
             }
-            Event::NewestTimelineChosen(number) => {
-                format!("Note: `latest` is in timeline {number}; `archive list` shows older ones")
+            Event::NewestGenerationChosen(number) => {
+                format!("Note: `latest` is in generation {number}; `archive list` shows older ones")
             }
             Event::DefectFound(defect) => format!("Warning: {defect}"),
             Event::Expired(count) => format!("deleted {count} files that are past the retention"),

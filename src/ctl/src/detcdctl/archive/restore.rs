@@ -5,7 +5,7 @@ use super::target::{self, Scratch};
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::partial_file::PartialFile;
 use clap::Args;
-use detcd_archive::{FALLBACK_TTL_SECS, Located, Point, Restored, Timeline};
+use detcd_archive::{FALLBACK_TTL_SECS, Generation, Located, Point, Restored};
 use std::path::{Path, PathBuf};
 
 /// The advised bump goes this far past the archive, for the revisions that never reached it.
@@ -32,9 +32,9 @@ pub(crate) struct Restore {
     /// A revision, a time such as 2026-03-01T14:30:00Z, or "10m ago".
     #[arg(long, default_value = "latest", value_parser = moment::point)]
     at: Point,
-    /// The timeline (see `archive list`), if several have this time or revision.
-    #[arg(long)]
-    timeline: Option<i64>,
+    /// The generation (see `archive list`), if several have this time or revision.
+    #[arg(long, alias = "timeline")]
+    generation: Option<i64>,
     #[command(flatten)]
     scratch: Scratch,
 }
@@ -47,9 +47,9 @@ pub(super) async fn run(args: Restore) -> Result<()> {
 
     let scratch = args.scratch.or(args.file.parent().unwrap_or(Path::new(".")));
     let archive = target::open(&args.archive, &scratch)?;
-    let target = archive.locate(args.at, args.timeline).await?;
-    let timelines = archive.catalog().await?.timelines;
-    let highest = timelines.iter().map(Timeline::last_revision).fold(target.revision, i64::max);
+    let target = archive.locate(args.at, args.generation).await?;
+    let generations = archive.catalog().await?.generations;
+    let highest = generations.iter().map(Generation::last_revision).fold(target.revision, i64::max);
 
     let mut part = PartialFile::create(&args.file)?;
     let restored = archive.restore(&target, &mut |bytes| part.append(bytes)).await?;
@@ -66,18 +66,18 @@ pub(super) async fn run(args: Restore) -> Result<()> {
 }
 
 fn print_summary(file: &Path, target: &Located, restored: &Restored) {
-    let Located { timeline, revision, .. } = target;
+    let Located { generation, revision, .. } = target;
     println!(
-        "{}: revision {revision} of timeline {}, with {} keys and {} leases",
+        "{}: revision {revision} of generation {}, with {} keys and {} leases",
         file.display(),
-        timeline.id.number,
+        generation.id.number,
         restored.key_count,
         restored.lease_count
     );
-    if *revision == timeline.last_revision()
-        && let Some(last) = timeline.segments.last()
+    if *revision == generation.last_revision()
+        && let Some(last) = generation.segments.last()
     {
-        println!("The timeline ends here. Its last recorded time is {}.", last.latest);
+        println!("The generation ends here. Its last recorded time is {}.", last.latest);
     }
     println!("Users and roles are as of {}.", restored.base.id.time);
     println!("Leases without keys are left out.");

@@ -48,9 +48,9 @@ pub(crate) struct Flags {
     /// Read the keys from this archive or backup file; needed for a time, or a compacted revision.
     #[arg(long)]
     archive: Option<String>,
-    /// Take the keys from this timeline of the archive, even if it is of another cluster.
-    #[arg(long, requires = "archive")]
-    timeline: Option<i64>,
+    /// Take the keys from this generation of the archive, even if it is of another cluster.
+    #[arg(long, alias = "timeline", requires = "archive")]
+    generation: Option<i64>,
     /// Only bring back deleted keys, and leave all existing ones alone.
     #[arg(long)]
     only_deleted: bool,
@@ -82,8 +82,8 @@ impl Flags {
     fn point(&self) -> Result<Point> {
         let has_backup_file = self.backup_file().is_some();
         let text = match self.to {
-            _ if has_backup_file && self.timeline.is_some() => {
-                "a backup file has no timelines: leave out --timeline"
+            _ if has_backup_file && self.generation.is_some() => {
+                "a backup file has no generations: leave out --generation"
             }
             Some(Point::Time(_)) if has_backup_file => {
                 "a backup file has no times: leave out --to, or give a revision"
@@ -108,7 +108,7 @@ pub(crate) async fn run(args: Flags, options: &Options) -> Result<()> {
     let undo_options = UndoOptions {
         keys: args.matching.key_set(&args.words)?,
         point: args.point()?,
-        timeline: args.timeline,
+        generation: args.generation,
         with_leases: args.with_leases,
         detach_leases: args.detach_leases,
         only_deleted: args.only_deleted,
@@ -185,8 +185,8 @@ async fn print_values(undo: &Undo, args: &Flags) -> Result<()> {
 }
 
 fn print_preview(undo: &Undo, args: &Flags) {
-    let source = match undo.timeline {
-        Some(number) => format!("timeline {number} of the archive"),
+    let source = match undo.generation {
+        Some(number) => format!("generation {number} of the archive"),
         None if args.backup_file().is_some() => "the backup file".to_string(),
         None if args.archive.is_some() => {
             "the cluster's history, because the archive lacks that revision".to_string()
@@ -272,8 +272,8 @@ async fn apply(undo: &Undo, options: &Options) -> Result<()> {
     let applied = undo.apply(&mut client, |done| reporter.progress("keys", done as i64, total));
 
     // A time such as "10m ago" would mean another revision in the next run.
-    let moment = match undo.timeline {
-        Some(number) => format!("--to {} --timeline {number}", undo.revision),
+    let moment = match undo.generation {
+        Some(number) => format!("--to {} --generation {number}", undo.revision),
         None => format!("--to {}", undo.revision),
     };
     let advice = format!("{{}}; the undo is incomplete: run it again with {moment}");

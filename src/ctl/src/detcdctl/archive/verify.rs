@@ -21,24 +21,24 @@ pub(crate) struct Verify {
     /// Only the newest base, and what follows it.
     #[arg(long)]
     latest: bool,
-    /// Only this timeline.
-    #[arg(long)]
-    timeline: Option<i64>,
+    /// Only this generation.
+    #[arg(long, alias = "timeline")]
+    generation: Option<i64>,
     #[command(flatten)]
     scratch: Scratch,
 }
 
-/// The line that is printed for an intact timeline.
+/// The line that is printed for an intact generation.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Report {
-    timeline: i64,
+    generation: i64,
     revision: i64,
     pub(super) hash_revision: Option<i64>,
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "timeline {}: revision {} can be restored; ", self.timeline, self.revision)?;
+        write!(f, "generation {}: revision {} can be restored; ", self.generation, self.revision)?;
         match self.hash_revision {
             Some(revision) => write!(f, "revision {revision} has the cluster's hash"),
             None => write!(f, "no hash was compared, because none is recorded since its base"),
@@ -49,24 +49,29 @@ impl fmt::Display for Report {
 pub(super) async fn run(args: Verify, output: Output) -> Result<()> {
     output.refuse(&[Format::Table, Format::Fields, Format::Protobuf])?;
     let archive = target::open(&args.archive, &args.scratch)?;
-    let mut timelines = archive.catalog().await?.timelines;
-    timelines.retain(|timeline| args.timeline.is_none_or(|number| number == timeline.id.number));
-    let Some(newest) = timelines.last().map(|timeline| timeline.id) else {
-        return Err(args.timeline.map_or(Error::Empty, Error::NoTimeline).into());
+    let mut generations = archive.catalog().await?.generations;
+    generations
+        .retain(|generation| args.generation.is_none_or(|number| number == generation.id.number));
+    let Some(newest) = generations.last().map(|generation| generation.id) else {
+        return Err(args.generation.map_or(Error::Empty, Error::NoGeneration).into());
     };
 
     let scope = if args.latest { Scope::Latest } else { Scope::All };
     let mut failure: Option<Failure> = None;
-    for timeline in timelines.iter().filter(|timeline| !args.latest || timeline.id == newest) {
-        match archive.verify(timeline, scope).await {
+    for generation in
+        generations.iter().filter(|generation| !args.latest || generation.id == newest)
+    {
+        match archive.verify(generation, scope).await {
             Ok(Verified { revision, hash_revision }) => {
                 print_report(
-                    &Report { timeline: timeline.id.number, revision, hash_revision },
+                    &Report { generation: generation.id.number, revision, hash_revision },
                     output,
                 );
             }
-            // A timeline may end before its first base is complete.
-            Err(error @ Error::NoBase(_)) if timeline.id != newest => eprintln!("Warning: {error}"),
+            // A generation may end before its first base is complete.
+            Err(error @ Error::NoBase(_)) if generation.id != newest => {
+                eprintln!("Warning: {error}")
+            }
             Err(error) => {
                 if let Some(earlier) = failure.replace(error.into()) {
                     eprintln!("Error: {}", earlier.text);

@@ -35,7 +35,7 @@ impl Burst {
     }
 
     fn continues_at(&self, next: Moment, time_of: impl Fn(Moment) -> Option<Timestamp>) -> bool {
-        if self.last.timeline != next.timeline {
+        if self.last.generation != next.generation {
             return false;
         }
         match (time_of(self.last), time_of(next)) {
@@ -121,7 +121,7 @@ mod tests {
         for (revision, key) in [(2, "b"), (9, "a/1"), (9, "a/2"), (11, "a/3"), (30, "c")] {
             let kv = Some(KeyValue { key: key.into(), ..KeyValue::default() });
             let event = Event { r#type: EventType::Delete.into(), kv, prev_kv: None };
-            deletions.add(Moment { timeline: None, revision }, &event);
+            deletions.add(Moment { generation: None, revision }, &event);
         }
 
         let bursts = deletions.into_bursts(time_of);

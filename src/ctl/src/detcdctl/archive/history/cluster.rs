@@ -51,7 +51,7 @@ pub(super) async fn read(
             let Some(kv) = &event.kv else { continue };
             reached = kv.mod_revision;
             if selector.matches(&kv.key) {
-                visit(Moment { timeline: None, revision: reached }, event);
+                visit(Moment { generation: None, revision: reached }, event);
             }
         }
     }

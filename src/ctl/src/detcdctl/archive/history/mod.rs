@@ -45,9 +45,9 @@ pub(crate) struct Flags {
     /// Read this archive instead of the cluster: a directory, or s3://BUCKET/PREFIX.
     #[arg(long)]
     archive: Option<String>,
-    /// Only this timeline of the archive.
-    #[arg(long, requires = "archive")]
-    timeline: Option<i64>,
+    /// Only this generation of the archive.
+    #[arg(long, alias = "timeline", requires = "archive")]
+    generation: Option<i64>,
     /// List the largest bursts of deletions instead. Keys with a lease are not counted.
     #[arg(long)]
     deletions: bool,
@@ -107,7 +107,7 @@ async fn read(
 
     let archive = target::open(archive, &args.scratch)?;
     let keys_only = args.keys_only || args.deletions;
-    Ok(archive.history(&KeySet(vec![selector]), args.timeline, keys_only, visit).await?)
+    Ok(archive.history(&KeySet(vec![selector]), args.generation, keys_only, visit).await?)
 }
 
 async fn list_bursts(args: &Flags, options: &Options) -> Result<History> {

@@ -1,4 +1,4 @@
-//! Prints the time and the timeline of a change, as far as they are known.
+//! Prints the time and the generation of a change, as far as they are known.
 
 use detcd_archive::{History, Moment};
 use serde_json::Value;
@@ -14,17 +14,18 @@ pub(super) fn describe(moment: Moment, history: &History) -> String {
         (None, None) => String::new(),
     };
 
-    if let Some(number) = moment.timeline
-        && history.has_several_timelines()
+    if let Some(number) = moment.generation
+        && history.has_several_generations()
     {
-        text += &format!("  timeline {number}");
+        text += &format!("  generation {number}");
     }
     text
 }
 
-/// Adds `timeline`, and the times `after` and `before`, to the JSON object of an archived change.
+/// Adds the generation as `timeline`, and the times `after` and `before`, to the JSON object of an
+/// archived change.
 pub(super) fn add_fields(object: &mut Value, moment: Moment, history: &History) {
-    let Some(number) = moment.timeline else { return };
+    let Some(number) = moment.generation else { return };
     let span = history.span(moment);
 
     object["timeline"] = number.into();
