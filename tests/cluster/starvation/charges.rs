@@ -20,9 +20,6 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// How often things are added until their charge must agree with their cost.
-const BATCHES_MAX: usize = 4;
-
 /// The memory of a member, in bytes.
 struct Usage {
     /// What admission control has charged.
@@ -100,8 +97,8 @@ impl Member {
     /// Compares the cost of `count` things with their charge. Some more come first, which load the
     /// code and fill the caches.
     ///
-    /// A buffer or a thread that appears meanwhile can add some megabytes once. So if the two do
-    /// not agree, as many things again are added, and all are compared. A wrong charge stays wrong.
+    /// A buffer or a thread that appears meanwhile can add two megabytes once. So `count` must be
+    /// large enough for the things to take many times that.
     async fn check<T>(&self, count: usize, make: impl AsyncFn(usize) -> T) {
         let mut held = Vec::new();
         for _ in 0..count / 2 {
@@ -109,21 +106,16 @@ impl Member {
         }
         let before = self.usage().await;
 
-        for batches in 1..=BATCHES_MAX {
-            for _ in 0..count {
-                held.push(make(held.len()).await);
-            }
-            let after = self.usage().await;
-
-            let measured = (batches * count) as f64;
-            let charge = (after.charged - before.charged) / measured;
-            let cost = (after.resident - before.resident) / measured;
-            println!("each of {measured} is charged {charge:.0} bytes, and takes {cost:.0}");
-            if (cost..=2.0 * cost).contains(&charge) {
-                return;
-            }
+        for _ in 0..count {
+            held.push(make(held.len()).await);
         }
-        panic!("the charge is not between the cost and twice that");
+        let after = self.usage().await;
+
+        let charge = (after.charged - before.charged) / count as f64;
+        let cost = (after.resident - before.resident) / count as f64;
+        println!("each of {count} is charged {charge:.0} bytes, and takes {cost:.0}");
+        assert!(charge >= cost, "the charge is below the cost");
+        assert!(charge <= 2.0 * cost, "the charge is over twice the cost");
     }
 
     /// Opens a connection with `count` calls of a method. Each sends `body`, and stays open.
@@ -167,7 +159,7 @@ fn create_watcher(number: usize) -> Vec<u8> {
 #[tokio::test]
 async fn a_connection() {
     let member = Member::start(None);
-    member.check(1200, async |_| http2(&member.url, true).await).await;
+    member.check(3600, async |_| http2(&member.url, true).await).await;
 }
 
 #[tokio::test]
@@ -176,20 +168,20 @@ async fn a_connection_with_tls() {
     let member = Member::start(Some(&certificates));
     let endpoints = vec![member.url.clone()];
     let config = Config { endpoints, cacert: certificates.ca(), ..Config::default() };
-    member.check(240, async |_| Client::connect(config.clone()).await.expect("it serves")).await;
+    member.check(960, async |_| Client::connect(config.clone()).await.expect("it serves")).await;
 }
 
 #[tokio::test]
 async fn a_connection_with_json() {
     let member = Member::start(None);
-    member.check(500, async |_| member.json("kv/range", r#"{"key":"aw=="}"#).await).await;
+    member.check(1500, async |_| member.json("kv/range", r#"{"key":"aw=="}"#).await).await;
 }
 
 #[tokio::test]
 async fn a_watch_in_json() {
     let member = Member::start(None);
     let request = r#"{"create_request":{"key":"aw=="}}"#;
-    member.check(500, async |_| member.json("watch", request).await).await;
+    member.check(1500, async |_| member.json("watch", request).await).await;
 }
 
 #[tokio::test]
@@ -202,20 +194,20 @@ async fn a_hundred_puts_on_the_fast_path() {
     assert!(harness::detcdctl(&member.url).args(add).output().expect("it runs").status.success());
 
     let puts = call_frames("KV/Put", 100, b"\0\0\0\0\x03\x0a\x01k");
-    member.check(30, async |_| send(http2(&member.url, false).await, &puts).await).await;
+    member.check(60, async |_| send(http2(&member.url, false).await, &puts).await).await;
 }
 
 #[tokio::test]
 async fn a_hundred_watch_streams() {
     let member = Member::start(None);
-    member.check(16, async |n| member.calls("Watch/Watch", 100, &create_watcher(n)).await).await;
+    member.check(32, async |n| member.calls("Watch/Watch", 100, &create_watcher(n)).await).await;
 }
 
 #[tokio::test]
 async fn a_hundred_streams_of_renewals() {
     let member = Member::start(None);
     let renewal = message(false, &pb::LeaseKeepAliveRequest { id: 1 }.encode_to_vec());
-    member.check(16, async |_| member.calls("Lease/LeaseKeepAlive", 100, &renewal).await).await;
+    member.check(32, async |_| member.calls("Lease/LeaseKeepAlive", 100, &renewal).await).await;
 }
 
 #[tokio::test]
@@ -225,7 +217,7 @@ async fn a_thousand_watchers() {
         let requests: Vec<u8> = (0..1000).flat_map(|n| create_watcher(1000 * stream + n)).collect();
         member.calls("Watch/Watch", 1, &requests).await
     };
-    member.check(20, open_stream).await;
+    member.check(40, open_stream).await;
 }
 
 #[tokio::test]
@@ -242,11 +234,11 @@ async fn a_response_that_is_not_read() {
 #[tokio::test]
 async fn ten_thousand_keys() {
     let member = Member::start(None);
-    member.check(10, async |n| put_keys(&member.url, &format!("{n}/"), 10_000, 40, 0).await).await;
+    member.check(20, async |n| put_keys(&member.url, &format!("{n}/"), 10_000, 40, 0).await).await;
 }
 
 #[tokio::test]
 async fn ten_thousand_versions() {
     let member = Member::start(None);
-    member.check(10, async |_| put_keys(&member.url, "a/", 10_000, 40, 0).await).await;
+    member.check(20, async |_| put_keys(&member.url, "a/", 10_000, 40, 0).await).await;
 }
