@@ -1,4 +1,5 @@
-# The stages are in tests/xtask/src/stages.rs, and fetch their own tools.
+# The stages are in tests/xtask/src, and fetch most of their tools. A stage that is skipped for lack
+# of one fails its job.
 name: ci
 on:
   push:
@@ -25,8 +26,9 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: rustup component add clippy rustfmt
+      - uses: mamba-org/setup-micromamba@v2
       - run: apt-get update && apt-get install -y iproute2
-      - run: cargo xtask ci
+      - run: cargo xtask ci --no-skips
   # The other stages need Linux.
   macos:
     if: github.event_name == 'push' || github.event_name == 'pull_request'
@@ -40,13 +42,34 @@ jobs:
       - run: cargo test --no-fail-fast
   nightly:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
-    runs-on: ubuntu-24.04
+    strategy:
+      fail-fast: false
+      matrix:
+        stage:
+          - advisories
+          - clients
+          - operations
+          - tutorials
+          - simulator
+          - fuzz
+          - faults
+          - overload
+          - release
+          - virtual-machines
+          - other-machines
+        machine: [ubuntu-24.04]
+        include:
+          - { stage: release, machine: ubuntu-24.04-arm }
+          # Its nodes need cgroups v1, which GitHub's machines lack. Register a runner with this
+          # label that has booted with systemd.unified_cgroup_hierarchy=0.
+          - { stage: kubernetes, machine: cgroups-v1 }
+    runs-on: ${{ matrix.machine }}
     container:
       image: rust:1.95-bookworm
-      options: --privileged --init
-    timeout-minutes: 360
+      options: --privileged --init --volume /dev:/dev
+    timeout-minutes: 240
     steps:
-      # The stage `upgrade` builds the last release.
+      # Two stages build the last release.
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0
@@ -57,24 +80,11 @@ jobs:
           go-version: stable
       - run: >-
           apt-get update && apt-get install -y
-          buildah default-jdk-headless iproute2 maven musl-tools npm python3-venv strace systemd
-          gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user
-          debootstrap e2fsprogs kmod nbdkit qemu-system-x86 xfsprogs
-      - run: cargo xtask nightly
-  # Makes the arm64 files of a release, and runs members from their image.
-  release-arm64:
-    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
-    runs-on: ubuntu-24.04-arm
-    container:
-      image: rust:1.95-bookworm
-      options: --privileged --init
-    timeout-minutes: 60
-    steps:
-      - uses: actions/checkout@v4
-      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: azure/setup-helm@v4
-      - run: apt-get update && apt-get install -y buildah iproute2 musl-tools
-      - run: cargo xtask nightly release
+          btrfs-progs buildah chromium debootstrap default-jdk-headless e2fsprogs iproute2 kmod maven
+          musl-tools nbdkit npm python3-venv qemu-system-x86 qemu-user strace systemd xfsprogs
+      - if: matrix.stage == 'other-machines'
+        run: apt-get install -y gcc-aarch64-linux-gnu libc6-dev-arm64-cross
+      - run: cargo xtask nightly --no-skips ${{ matrix.stage }}
   # Each machine begins at a random seed, so they need not agree on anything.
   search:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'

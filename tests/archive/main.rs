@@ -3,8 +3,8 @@
 //! The *target* is the directory or bucket of an archive. It holds *bases*, which are snapshots,
 //! and *segments* with the revisions after them. A *generation* is one unbroken history of these.
 //!
-//! The ignored tests need foreign tools, which `cargo xtask nightly archive` fetches: SeaweedFS's
-//! `weed` on the `PATH`, and etcd.
+//! The ignored tests need foreign tools, which `cargo xtask nightly operations` fetches:
+//! SeaweedFS's `weed` on the `PATH`, and etcd.
 //!
 //! | variable | names |
 //! |---|---|

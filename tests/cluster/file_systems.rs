@@ -1,5 +1,5 @@
 //! Tests of full disks and bad sectors on ext4, xfs and btrfs, in loop devices. They need root:
-//! `cargo xtask nightly file-systems`. A file system that can't be mounted is skipped.
+//! `cargo xtask nightly faults`. A file system that can't be mounted is skipped.
 
 use crate::binary;
 use crate::support::client::{bounded, channel, kv, leader, put, status, wait_writable};

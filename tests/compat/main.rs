@@ -20,7 +20,7 @@
 //! |---|---|
 //! | `DETCD_ETCD`, `DETCD_ETCDCTL` | a real etcd and its client |
 //! | `DETCD_PYTHON` | a Python with the packages of `python/requirements.txt` |
-//! | `DETCD_CLIENT` | the binary of `go/` or `rust/` |
+//! | `DETCD_CLIENT` | the binary of `go/` |
 //! | `DETCD_H2SPEC`, `DETCD_NGINX` | h2spec, as `h2spec/go.mod` names it, and nginx |
 //! | `DETCD_JARS`, `DETCD_NODE_MODULES` | directories with the libraries of `java/` and `node/` |
 //! | `DETCD_PROMETHEUS` | Prometheus, with `promtool` beside it |
@@ -73,8 +73,8 @@ fn main() -> ExitCode {
 /// The stages in `tests/xtask` select tests by these names.
 fn single_trials() -> Vec<Trial> {
     vec![
-        trial("clients::binary", clients::libraries::binary),
         trial("clients::etcdctl", clients::etcdctl::run),
+        trial("clients::go", clients::libraries::go),
         trial("clients::python", clients::libraries::python),
         trial("differential::requests", differential::requests_and_watches),
         trial_without_tools("differential::twice", differential::twice),
@@ -88,19 +88,20 @@ fn single_trials() -> Vec<Trial> {
         trial("fuzzed::storm", fuzzed::storm),
         trial("guide::detcdctl", manual::guide::with_detcdctl),
         trial("guide::etcdctl", manual::guide::with_etcdctl),
+        trial_without_tools("http2::gateway_streams", http2::gateway::streams),
         trial("http2::h2spec", http2::h2spec),
         trial("http2::java", http2::java),
         trial("http2::nginx", http2::nginx),
         trial("http2::node", http2::node),
         trial("migration::both_ways", operations::migration::run),
         trial("monitoring", operations::monitoring::run),
-        trial_without_tools("nginx::gateway_streams", http2::gateway::streams),
         trial("pictures::real", manual::pictures::real),
         trial("pictures::live", manual::pictures::live),
         trial("pictures::simulated", manual::pictures::simulated),
         trial_without_tools("proxies::gateway", || clients::proxies::check("gateway")),
         trial_without_tools("proxies::grpc-proxy", || clients::proxies::check("grpc-proxy")),
         trial_without_tools("sick_member", sick_member::run),
+        trial_without_tools("simulator_tutorial", pages::simulator_tutorial),
         trial("upgrade::rolling", operations::upgrade::run),
         trial_without_tools("vm::debian::install", vm::package::from_install_to_purge),
         trial_without_tools("vm::debian::stalled_clients", vm::stalled_clients::run),

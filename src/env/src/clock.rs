@@ -99,7 +99,8 @@ impl dyn Clock + '_ {
 
 /// A real timer of at least this length may end late by up to [`TIMER_SLACK`].
 const LONG_TIMER: Duration = Duration::from_millis(250);
-/// Long timers end at a multiple of this. It is Raft's default tick, at which a member wakes anyway.
+/// Long timers end at a multiple of this. It is Raft's default tick, at which a member wakes
+/// anyway.
 const TIMER_SLACK: Duration = Duration::from_millis(25);
 
 /// The clock of the machine, with the timers of the runtime.

@@ -5,7 +5,7 @@
 //! that is rare on a real machine soon comes up here. A call that waits forever fails the test too,
 //! because the number of steps is limited.
 //!
-//! `cargo xtask nightly thread-orders` runs them.
+//! `cargo xtask nightly simulator` runs them.
 
 use crate::handle::Handle;
 use crate::server::Server;

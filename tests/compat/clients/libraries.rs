@@ -1,4 +1,4 @@
-//! Runs the programs in `python/`, `go/` and `rust/`, which use the client libraries of etcd.
+//! Runs the programs in `python/` and `go/`, which use the client libraries of etcd.
 //!
 //! Such a program has parts, such as `kv` and `lease`. Its arguments are a part and the endpoints.
 
@@ -30,8 +30,8 @@ pub(crate) fn python() -> Result<()> {
     compare(&[expected], &[found])
 }
 
-/// The client in `go/` or `rust/` succeeds, and prints the same on both servers.
-pub(crate) fn binary() -> Result<()> {
+/// The client in `go/` succeeds, and prints the same on both servers.
+pub(crate) fn go() -> Result<()> {
     let client = settings::tool("DETCD_CLIENT")?;
     on_both_servers(|cluster| {
         let mut outputs = run_parts(&client, &[], cluster)?;

@@ -6,11 +6,12 @@ use super::markdown::{self, Example};
 use crate::common::settings;
 use anyhow::{Result, bail, ensure};
 use harness::simulator::simulator;
-use harness::{ShellSession, scratch_dir};
+use harness::{Run, ShellSession, scratch_dir};
 use std::ffi::OsString;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 use std::{env, fs};
 
 /// The pages in `docs/tutorials` and `docs/operations` whose commands are run.
@@ -27,7 +28,10 @@ pub(crate) const PAGES: [&str; 11] = [
     "monitoring",
     "patroni",
 ];
-const TIMEOUT_SECONDS: &str = "240";
+const REPOSITORY: &str = env!("CARGO_MANIFEST_DIR");
+const PAGE_TIMEOUT: Duration = Duration::from_secs(240);
+/// The tutorial of the simulator compiles it twice.
+const SIMULATOR_TUTORIAL_TIMEOUT: Duration = Duration::from_secs(45 * 60);
 /// The name that the simulator has in a release, and so in the pages.
 const SIMULATOR: &str = "detcd-sim";
 
@@ -46,16 +50,41 @@ pub(crate) fn check(page: &str) -> Result<()> {
     outcome
 }
 
+/// Types the tutorial that breaks a line of Raft, in a copy of the repository.
+pub(crate) fn simulator_tutorial() -> Result<()> {
+    let examples = markdown::examples(&fs::read_to_string(find_page("simulator"))?);
+    ensure!(!examples.is_empty(), "it has no commands");
+    build_simulator()?;
+
+    // The copy keeps the times of the files, so cargo builds only what the tutorial changes.
+    let dir = scratch_dir("tutorial")?;
+    let copy = "cp -a --parents $(ls -A | grep -vx -e target -e fuzz) target/sim \"$0\"";
+    Command::new("sh").args(["-c", copy]).arg(&dir).current_dir(REPOSITORY).try_run_ok()?;
+
+    let outcome = run_within(SIMULATOR_TUTORIAL_TIMEOUT, &examples, &dir, &[]);
+    fs::remove_dir_all(dir)?;
+    outcome
+}
+
 /// Runs all examples in one shell, which finds this build and these binaries. An error contains
 /// what was printed.
 pub(super) fn run(examples: &[Example], dir: &Path, binaries: &[PathBuf]) -> Result<()> {
+    run_within(PAGE_TIMEOUT, examples, dir, binaries)
+}
+
+fn run_within(
+    limit: Duration,
+    examples: &[Example],
+    dir: &Path,
+    binaries: &[PathBuf],
+) -> Result<()> {
     let script = ShellSession::script(examples.iter().map(|example| &example.commands));
 
     // Everything that the page starts ends with it, and it finds all ports free.
     let mut shell = Command::new("unshare");
     shell
         .args(["--user", "--map-root-user", "--net", "--pid", "--fork", "--kill-child"])
-        .args(["--mount-proc", "timeout", TIMEOUT_SECONDS, "bash", "-c"])
+        .args(["--mount-proc", "timeout", &limit.as_secs().to_string(), "bash", "-c"])
         .arg(format!("ip link set lo up\nset -e\n{script}"))
         .env("PATH", search_path(binaries)?)
         .env("ETCDCTL_API", "3")
@@ -72,18 +101,23 @@ pub(super) fn run(examples: &[Example], dir: &Path, binaries: &[PathBuf]) -> Res
     Ok(())
 }
 
+fn build_simulator() -> Result<()> {
+    let status = simulator(Path::new(REPOSITORY), &["--version"]).status()?;
+    ensure!(status.success(), "the simulator does not build");
+    Ok(())
+}
+
 /// Builds the simulator, and returns the path of a link to it in `dir`.
 fn link_simulator(dir: &Path) -> Result<PathBuf> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    ensure!(simulator(root, &["--version"]).status()?.success(), "the simulator does not build");
+    build_simulator()?;
 
     let link = dir.join(SIMULATOR);
-    symlink(root.join("target/sim/simulated/sim"), &link)?;
+    symlink(Path::new(REPOSITORY).join("target/sim/simulated/sim"), &link)?;
     Ok(link)
 }
 
 fn find_page(page: &str) -> PathBuf {
-    let docs = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs");
+    let docs = Path::new(REPOSITORY).join("docs");
     let paths = ["tutorials", "operations"].map(|part| docs.join(format!("{part}/{page}.md")));
     paths.into_iter().find(|path| path.exists()).expect("each of PAGES is in one of these")
 }

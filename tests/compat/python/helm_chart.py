@@ -1,7 +1,7 @@
 """Takes the Helm chart through docs/operations/helm.md, with the release's image and under a real kubelet.
 
 All pods have a memory limit. A client writes through the Service all the time, and no acknowledged
-write may be lost. `cargo xtask nightly chart` fetches the programs, makes a release, and runs:
+write may be lost. `cargo xtask nightly kubernetes` fetches the programs, makes a release, and runs:
 
     python3 tests/compat/python/helm_chart.py --release DIR --kubernetes DIR --runtime DIR [TEST...]
 

@@ -59,7 +59,7 @@ chmod +x /usr/local/bin/systemctl
 XDG_RUNTIME_DIR=/run/user /lib/systemd/systemd --user --log-target=console > /var/log/systemd.log 2>&1 &
 """
 
-# The package's own unit needs a system manager. The stage `package` runs it.
+# The package's own unit needs a system manager. The stage `virtual-machines` runs it.
 UNIT = """[Service]
 Type=notify
 User={server}

@@ -1,9 +1,11 @@
 //! `cargo xtask`: runs the checks of the project with the tools that they need, and makes releases.
 
-mod coverage;
 mod cross;
+mod fuzz;
+mod kubernetes;
 mod last_release;
 mod manual;
+mod nightly;
 mod published;
 mod release;
 mod runner;
@@ -12,7 +14,7 @@ mod tools;
 mod vm;
 
 use release::Release;
-use runner::Stage;
+use runner::{Skips, Stage};
 use std::env;
 use std::error::Error;
 use std::path::Path;
@@ -22,8 +24,8 @@ use xshell::{Shell, cmd};
 const USAGE: &str = "\
 cargo xtask ci [--list | STAGE...]       what must hold on every change
 cargo xtask nightly [--list | STAGE...]  the slow checks, and those with many foreign tools
-cargo xtask release [--profile PROFILE] [--image NAME]
-                                         makes the files of a release in target/publish
+  with --no-skips before the stages, a skipped stage or test is a failure
+cargo xtask release [--image NAME]       makes the files of a release in target/publish
 cargo xtask sweep [ARGUMENT...]          cargo sim run
 cargo xtask mutants [ARGUMENT...]        cargo sim mutants";
 
@@ -46,7 +48,7 @@ fn run(arguments: &[&str]) -> Result<ExitCode> {
 
     match arguments {
         ["ci", names @ ..] => return run_set(stages::CI, names),
-        ["nightly", names @ ..] => return run_set(stages::NIGHTLY, names),
+        ["nightly", names @ ..] => return run_set(nightly::NIGHTLY, names),
         // As a process without cargo's variables, like a stage.
         ["release", rest @ ..] => {
             let xtask = env::current_exe()?;
@@ -56,7 +58,7 @@ fn run(arguments: &[&str]) -> Result<ExitCode> {
         ["sweep", rest @ ..] => runner::forward(cmd!(sh, "cargo sim run {rest...}").into())?,
         ["mutants", rest @ ..] => runner::forward(cmd!(sh, "cargo sim mutants {rest...}").into())?,
         [runner::CHILD, name] => {
-            let mut all = stages::CI.iter().chain(stages::NIGHTLY);
+            let mut all = stages::CI.iter().chain(nightly::NIGHTLY);
             let stage = all.find(|stage| stage.name == *name).ok_or("no such stage")?;
             (stage.run)(&sh)?;
         }
@@ -67,16 +69,20 @@ fn run(arguments: &[&str]) -> Result<ExitCode> {
 }
 
 /// Runs the named stages of a set, or all of them.
-fn run_set(set: &[Stage], names: &[&str]) -> Result<ExitCode> {
-    if names == ["--list"] {
+fn run_set(set: &[Stage], arguments: &[&str]) -> Result<ExitCode> {
+    if arguments == ["--list"] {
         for stage in set {
             println!("{}", stage.name);
         }
         return Ok(ExitCode::SUCCESS);
     }
 
+    let names = arguments.strip_prefix(&["--no-skips"]).unwrap_or(arguments);
+    let skipping = if names == arguments { Skips::Pass } else { Skips::Fail };
     if let Some(name) = names.iter().find(|name| set.iter().all(|stage| stage.name != **name)) {
         return Err(format!("this set has no stage {name}; --list prints its stages").into());
     }
-    runner::run(set.iter().filter(|stage| names.is_empty() || names.contains(&stage.name)))
+
+    let chosen = set.iter().filter(|stage| names.is_empty() || names.contains(&stage.name));
+    runner::run(chosen, skipping)
 }

@@ -1,4 +1,4 @@
-//! Makes a release of unoptimised binaries and uses its files: three members run from the image.
+//! Makes a release and uses its files: three members run from the image.
 
 use crate::Result;
 use crate::release::{BINARIES, PUBLIC_CAS, Release, VERSION, architecture, buildah};
@@ -20,7 +20,7 @@ const UNSHARE: [&str; 5] = ["--mount", "--net", "--pid", "--fork", "--mount-proc
 /// Makes the release in this directory of the run, and returns its path.
 pub(crate) fn make(sh: &Shell, dir: &str) -> Result<PathBuf> {
     conda(sh, "helm", "kubernetes-helm");
-    let release = Release { profile: "dev", image: IMAGE, out: work(dir) };
+    let release = Release { image: IMAGE, out: work(dir) };
     release.make(sh)?;
     Ok(release.out)
 }

@@ -10,8 +10,6 @@ use std::{env, os};
 use xshell::{Cmd, Shell, cmd};
 
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
-/// The profile of cargo for a real release.
-pub(crate) const PROFILE: &str = "dist";
 pub(crate) const BINARIES: [&str; 3] = ["detcd", "detcdctl", "detcdutl"];
 pub(crate) const CHART: &str = "packaging/helm/detcd";
 /// The public CAs of this machine, which the image gets too. An archive in S3 needs them.
@@ -23,8 +21,6 @@ const LINKS: [(&str, &str); 3] =
 
 /// What the command line chooses.
 pub(crate) struct Release<'a> {
-    /// A profile of cargo.
-    pub(crate) profile: &'a str,
     /// The name of the image without its tag, also in the chart.
     pub(crate) image: &'a str,
     /// The directory for the files. What it holds is deleted.
@@ -52,49 +48,46 @@ fn target() -> String {
 
 /// Builds the static binaries, which keep the names of functions for backtraces. Returns their
 /// directory.
-pub(crate) fn build(sh: &Shell, profile: &str) -> Result<PathBuf> {
+pub(crate) fn build(sh: &Shell) -> Result<PathBuf> {
     let target = target();
     require_binaries(&["musl-gcc"]);
     require(cmd!(sh, "rustup target add {target}"));
 
-    let mut build = cmd!(sh, "cargo build --locked --profile {profile} --target {target}");
     // Otherwise they name the commit at which they were last compiled.
-    if profile == PROFILE {
-        let head = cmd!(sh, "git rev-parse HEAD").read()?;
-        build = build.env("DETCD_COMMIT", &head[..8]);
-    }
+    let head = cmd!(sh, "git rev-parse HEAD").read()?;
+    cmd!(sh, "cargo build --locked --release --target {target} {PACKAGES...} --target-dir=target")
+        .env("DETCD_COMMIT", &head[..8])
+        .run()?;
 
-    let setting = |text| format!("--config=profile.{profile}.{text}");
-    let settings = ["debug=false", "strip='debuginfo'", "incremental=false"].map(setting);
-    build.args(settings).args(PACKAGES).arg("--target-dir=target").run()?;
+    Ok(sh.current_dir().join("target").join(target).join("release"))
+}
 
-    let dir = if profile == "dev" { "debug" } else { profile };
-    Ok(sh.current_dir().join("target").join(target).join(dir))
+/// Builds the simulator, and returns its path. It can't be static, because madsim finds the C
+/// library's clock and random numbers with `dlsym`.
+fn build_simulator(sh: &Shell) -> Result<PathBuf> {
+    cmd!(sh, "cargo --locked sim incidents").ignore_stdout().run()?;
+    Ok(sh.current_dir().join("target/sim/simulated/sim"))
 }
 
 /// Makes the Debian package of the binaries that `build` has made.
-pub(crate) fn package(sh: &Shell, profile: &str, file: &Path) -> Result {
+pub(crate) fn package(sh: &Shell, file: &Path) -> Result {
     cargo_deb(sh);
-    let pack = cmd!(sh, "cargo deb --package detcd --no-build --no-strip --profile {profile}");
+    let pack = cmd!(sh, "cargo deb --package detcd --no-build --no-strip");
     Ok(pack.args(["--target", &target(), "--deb-version", VERSION, "--output"]).arg(file).run()?)
 }
 
 impl<'a> Release<'a> {
     pub(crate) fn parse(sh: &Shell, arguments: &[&'a str]) -> Result<Release<'a>> {
         let out = sh.current_dir().join("target/publish");
-        let mut release = Release { profile: PROFILE, image: "detcd", out };
-        for pair in arguments.chunks(2) {
-            match *pair {
-                ["--profile", profile] => release.profile = profile,
-                ["--image", image] => release.image = image,
-                _ => return Err("release takes --profile PROFILE and --image NAME".into()),
-            }
+        match arguments {
+            [] => Ok(Release { image: "detcd", out }),
+            ["--image", image] => Ok(Release { image, out }),
+            _ => Err("release takes only --image NAME".into()),
         }
-        Ok(release)
     }
 
     pub(crate) fn make(&self, sh: &Shell) -> Result {
-        if self.profile == PROFILE && !cmd!(sh, "git status --porcelain").read()?.is_empty() {
+        if !cmd!(sh, "git status --porcelain").read()?.is_empty() {
             return Err("a version names one program: commit your changes first".into());
         }
 
@@ -103,12 +96,12 @@ impl<'a> Release<'a> {
 
         let out = &self.out;
         let staging = sh.create_temp_dir()?;
-        let built = build(sh, self.profile)?;
+        let built = build(sh)?;
         sh.remove_path(out)?;
         sh.create_dir(out)?;
 
         self.archive(sh, &built, staging.path())?;
-        package(sh, self.profile, &out.join(format!("detcd_{VERSION}_{}.deb", architecture())))?;
+        package(sh, &out.join(format!("detcd_{VERSION}_{}.deb", architecture())))?;
         self.image(sh, &built, staging.path())?;
         self.chart(sh, staging.path())?;
         let sbom = format!("detcd-{VERSION}-linux-{}.cdx.json", architecture());
@@ -129,17 +122,6 @@ impl<'a> Release<'a> {
         Ok(())
     }
 
-    /// Builds the simulator, and returns its path. It can't be static, because madsim finds the C
-    /// library's clock and random numbers with `dlsym`.
-    fn build_simulator(&self, sh: &Shell) -> Result<PathBuf> {
-        let (alias, dir) = match self.profile {
-            "dev" => ("sim-dev", "debug"),
-            _ => ("sim", "simulated"),
-        };
-        cmd!(sh, "cargo --locked {alias} incidents").ignore_stdout().run()?;
-        Ok(sh.current_dir().join("target/sim").join(dir).join("sim"))
-    }
-
     fn archive(&self, sh: &Shell, built: &Path, staging: &Path) -> Result {
         let name = format!("detcd-{VERSION}-linux-{}", architecture());
         let dir = sh.create_dir(staging.join(&name))?;
@@ -149,7 +131,7 @@ impl<'a> Release<'a> {
         let pages = ["README", "ARCHITECTURE", "CHANGELOG", "CONTRIBUTING", "SECURITY", "STYLE"];
         let pages = pages.map(|page| format!("{page}.md"));
         cmd!(sh, "cp -R {binaries...} {pages...} LICENSE docs examples packaging {dir}").run()?;
-        sh.copy_file(self.build_simulator(sh)?, dir.join("detcd-sim"))?;
+        sh.copy_file(build_simulator(sh)?, dir.join("detcd-sim"))?;
 
         let owner = ["--owner=0", "--group=0", "--numeric-owner", "--sort=name"];
         Ok(cmd!(sh, "tar {owner...} -czf {out}/{name}.tar.gz -C {staging} {name}").run()?)

@@ -33,12 +33,35 @@ pub(crate) struct Stage {
     pub(crate) run: fn(&Shell) -> Result,
 }
 
+pub(crate) const fn stage(
+    name: &'static str,
+    minutes_max: u64,
+    run: fn(&Shell) -> Result,
+) -> Stage {
+    Stage { name, minutes_max, run }
+}
+
+/// What a skipped stage or test means for a run.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Skips {
+    /// A developer's machine may lack a tool.
+    Pass,
+    /// The machines of the workflow must have everything.
+    Fail,
+}
+
 /// Numbers of tests, by outcome.
 #[derive(Debug, Default, PartialEq)]
 struct Counts {
     passed: usize,
     failed: usize,
     skipped: usize,
+}
+
+impl Counts {
+    fn is_success(&self, skipping: Skips) -> bool {
+        self.failed == 0 && (self.skipped == 0 || skipping == Skips::Pass)
+    }
 }
 
 /// Ends the current stage as skipped, because the machine lacks a tool or a kernel feature.
@@ -48,7 +71,10 @@ pub(crate) fn skip(reason: impl fmt::Display) -> ! {
 }
 
 /// Runs all stages, also after a failure. The last lines repeat the failures and give the totals.
-pub(crate) fn run<'a>(stages: impl Iterator<Item = &'a Stage>) -> Result<ExitCode> {
+pub(crate) fn run<'a>(
+    stages: impl Iterator<Item = &'a Stage>,
+    skipping: Skips,
+) -> Result<ExitCode> {
     let interrupted = Arc::new(AtomicBool::new(false));
     for signal in [SIGHUP, SIGINT, SIGTERM] {
         signal_hook::flag::register(signal, interrupted.clone())?;
@@ -95,7 +121,7 @@ pub(crate) fn run<'a>(stages: impl Iterator<Item = &'a Stage>) -> Result<ExitCod
     }
     println!("all stages: {} s, {} skipped", begin.elapsed().as_secs(), total.skipped);
     println!("{} passed, {} failed", total.passed, total.failed);
-    Ok(if total.failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if total.is_success(skipping) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
 /// Replaces this process by the command. Returns only if that fails.
@@ -226,7 +252,7 @@ fn begins_panic(line: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{Counts, count};
+    use super::{Counts, Skips, count};
 
     fn counts(passed: usize, failed: usize) -> Counts {
         Counts { passed, failed, skipped: 0 }
@@ -243,6 +269,15 @@ mod tests {
             count(&log.map(String::from), true),
             Counts { passed: 0, failed: 0, skipped: 1 }
         );
+    }
+
+    #[test]
+    fn a_skip_fails_a_run_that_allows_none() {
+        let with_skip = Counts { passed: 9, failed: 0, skipped: 1 };
+
+        assert!(with_skip.is_success(Skips::Pass));
+        assert!(!with_skip.is_success(Skips::Fail));
+        assert!(counts(9, 0).is_success(Skips::Fail));
     }
 
     #[test]

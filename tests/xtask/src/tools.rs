@@ -8,6 +8,11 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use xshell::{Cmd, Shell, cmd};
 
+/// The releases of etcd that the nightly stages build: the last patches of the oldest and of the
+/// newest line that the archiver supports.
+pub(crate) const OLD_ETCD: &str = "v3.5.37";
+pub(crate) const NEW_ETCD: &str = "v3.7.5";
+
 /// A path in the temporary directory that all stages of a run share.
 pub(crate) fn work(name: &str) -> PathBuf {
     PathBuf::from(env::var_os(WORK_DIR).expect("the runner sets it")).join(name)
@@ -50,6 +55,17 @@ pub(crate) fn require_binaries(binaries: &[&str]) {
     if let Some(missing) = binaries.iter().find(|binary| !is_installed(binary)) {
         skip(format_args!("{missing} is not installed"));
     }
+}
+
+/// Skips the stage unless the tests can make a network of their own, and disturb it.
+pub(crate) fn require_network_namespaces(sh: &Shell) {
+    /// Everything that the tests need of the kernel.
+    const PROBE: &str = "mount -t tmpfs tmpfs /run; ip netns add m0; \
+        ip link add bridge type bridge; ip link add port0 type veth peer name eth0 netns m0; \
+        tc qdisc add dev bridge clsact; tc filter add dev bridge ingress protocol ip pref 1 \
+        handle 1 bpf direct-action bytecode '1,6 0 0 0'; \
+        nsenter --net=/run/netns/m0 setpriv --pdeathsig KILL true";
+    require(cmd!(sh, "unshare --mount --net sh -ec {PROBE}"));
 }
 
 /// Unpacks a Debian package without touching the system. Returns the path of a binary in it.
@@ -143,6 +159,25 @@ pub(crate) fn go_tool(sh: &Shell, dir: &str) -> Result<PathBuf> {
     Ok(binary)
 }
 
+/// Fetches the libraries of `tests/compat/java`. Returns their directory.
+pub(crate) fn java_libraries(sh: &Shell) -> PathBuf {
+    require_binaries(&["java", "mvn"]);
+
+    let jars = work("jars");
+    let copy = cmd!(sh, "mvn -q -B -f tests/compat/java dependency:copy-dependencies");
+    require(copy.arg(format!("-DoutputDirectory={}", jars.display())));
+    jars
+}
+
+/// Fetches the library of `tests/compat/node`. Returns the directory `node_modules`.
+pub(crate) fn node_modules(sh: &Shell) -> PathBuf {
+    require_binaries(&["node", "npm"]);
+
+    let dir = work("node");
+    require(cmd!(sh, "npm install --silent --ignore-scripts --prefix {dir} @grpc/grpc-js@1.14.7"));
+    dir.join("node_modules")
+}
+
 /// Installs a tool from crates.io, as `NAME` or `NAME@VERSION`, unless it is installed.
 pub(crate) fn cargo_install(sh: &Shell, tool: &str) {
     if !is_installed(tool.split_once('@').map_or(tool, |(name, _)| name)) {
@@ -163,17 +198,4 @@ pub(crate) fn chromium() -> PathBuf {
     let path = env::var_os("PATH").unwrap_or_default();
     let found = env::split_paths(&path).map(|dir| dir.join("chromium")).find(|file| file.exists());
     found.unwrap_or_else(|| skip("chromium is not installed"))
-}
-
-/// The binary of cargo-deny. Conda-forge has it built, which saves minutes.
-pub(crate) fn cargo_deny(sh: &Shell) -> PathBuf {
-    let dir = work("conda");
-    let create = cmd!(sh, "micromamba create -q -y -p {dir} -c conda-forge cargo-deny");
-    let binary = dir.join("bin/cargo-deny");
-    if binary.exists() || !is_installed("cargo-deny") && create.run().is_ok() {
-        return binary;
-    }
-
-    cargo_install(sh, "cargo-deny");
-    PathBuf::from("cargo-deny")
 }

@@ -1,4 +1,4 @@
-//! The stages that run virtual machines. Their tests are in `tests/compat/vm`.
+//! The stage that runs virtual machines. Its tests are in `tests/compat/vm`.
 
 use crate::runner::skip;
 use crate::tools::{self, require, require_binaries, work};
@@ -7,26 +7,19 @@ use std::env;
 use std::path::PathBuf;
 use xshell::{Shell, cmd};
 
-/// Tests the package of a release in Debian with systemd.
-pub(crate) fn package(sh: &Shell) -> Result {
+/// Tests the package of a release in Debian with systemd, and cuts the power under its server.
+pub(crate) fn run(sh: &Shell) -> Result {
     fetch_kernel(sh)?;
-    sh.set_var("DETCD_DEBIAN", debian_root(sh)?);
-
-    let new = work("new.deb");
-    release::build(sh, release::PROFILE)?;
-    release::package(sh, release::PROFILE, &new)?;
-    sh.set_var("DETCD_PACKAGE", new);
-    sh.set_var("DETCD_OLD_PACKAGE", last_release::package(sh)?);
-    Ok(cmd!(sh, "cargo compat vm::debian::").run()?)
-}
-
-/// Cuts the power under the static server of a release.
-pub(crate) fn power_cuts(sh: &Shell) -> Result {
     require_binaries(&["nbdkit", "mkfs.xfs"]);
-    fetch_kernel(sh)?;
+    sh.set_var("DETCD_DEBIAN", debian_root(sh)?);
+    sh.set_var("DETCD_PROGRAM", release::build(sh)?.join("detcd"));
 
-    sh.set_var("DETCD_PROGRAM", release::build(sh, release::PROFILE)?.join("detcd"));
-    Ok(cmd!(sh, "cargo compat vm::power_cuts::").run()?)
+    let package = work("new.deb");
+    release::package(sh, &package)?;
+    sh.set_var("DETCD_PACKAGE", package);
+    sh.set_var("DETCD_OLD_PACKAGE", last_release::package(sh)?);
+
+    Ok(cmd!(sh, "cargo compat vm::").run()?)
 }
 
 /// Checks that guests can run here, and names Debian's kernel and busybox to the tests.

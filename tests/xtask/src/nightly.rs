@@ -1,0 +1,177 @@
+//! The stages that must hold in a release: the slow checks, and those that need many foreign tools.
+//!
+//! Each has one subject. `docs/reference/evidence.md` names the commit at which it has last passed.
+
+use crate::runner::{Stage, stage};
+use crate::stages::compat;
+use crate::tools::{self, require, require_binaries, work};
+use crate::{Result, cross, fuzz, kubernetes, last_release, published, release, vm};
+use xshell::{Shell, cmd};
+
+pub(crate) const NIGHTLY: &[Stage] = &[
+    stage("advisories", 30, advisories),
+    stage("clients", 60, clients),
+    stage("operations", 90, operations),
+    stage("tutorials", 60, tutorials),
+    stage("simulator", 120, simulator),
+    stage("fuzz", 75, fuzz::run),
+    stage("faults", 120, faults),
+    stage("overload", 90, overload),
+    stage("kubernetes", 180, kubernetes::run),
+    stage("release", 60, published::run),
+    stage("virtual-machines", 120, vm::run),
+    stage("other-machines", 60, cross::run),
+];
+
+/// Looks for known vulnerabilities of the dependencies. Their list is on the internet.
+fn advisories(sh: &Shell) -> Result {
+    tools::conda(sh, "cargo-deny", "cargo-deny");
+    require(cmd!(sh, "cargo-deny fetch db"));
+    Ok(cmd!(sh, "cargo-deny --workspace check advisories").run()?)
+}
+
+/// The programs of others as clients: of etcd's API, and of our HTTP/2.
+fn clients(sh: &Shell) -> Result {
+    let python_packages = ["-r", "tests/compat/python/requirements.txt"];
+    tools::etcd(sh)?;
+    sh.set_var("DETCD_PYTHON", tools::python(sh, "python", &python_packages));
+    sh.set_var("DETCD_CLIENT", tools::go(sh, "go")?);
+    compat(sh, "clients::")?;
+
+    sh.set_var("DETCD_JARS", tools::java_libraries(sh));
+    sh.set_var("DETCD_NODE_MODULES", tools::node_modules(sh));
+    sh.set_var("DETCD_NGINX", tools::debian(sh, "nginx", "nginx")?);
+    sh.set_var("DETCD_H2SPEC", tools::go_tool(sh, "h2spec")?);
+    compat(sh, "http2::")
+}
+
+/// What an operator does: settings, an upgrade from the last release, monitoring, and continuous
+/// backups into a real S3 server.
+fn operations(sh: &Shell) -> Result {
+    require(cmd!(sh, "unshare --user --map-root-user --net ip link set lo up"));
+    tools::etcd(sh)?;
+    compat(sh, "every_setting")?;
+    // The control of the stage `deployments`: etcd must pass the same steps.
+    compat(sh, "deployments::etcd")?;
+
+    sh.set_var("DETCD_OLD", last_release::build(sh)?.join("detcd"));
+    compat(sh, "upgrade::")?;
+
+    sh.set_var("DETCD_PROMETHEUS", tools::debian(sh, "prometheus", "prometheus")?);
+    // Not `pages::monitoring`, which belongs to another stage.
+    cmd!(sh, "cargo compat --exact monitoring").run()?;
+
+    archive(sh)
+}
+
+/// Archives detcd and etcd, and undoes a mistake under Kubernetes' API server.
+fn archive(sh: &Shell) -> Result {
+    require_binaries(&["python3"]);
+    tools::conda(sh, "weed", "seaweedfs");
+    tools::conda(sh, "kubectl", "kubernetes-client=1.34");
+    tools::conda(sh, "kube-apiserver", "kubernetes-server=1.34");
+
+    for version in [tools::OLD_ETCD, tools::NEW_ETCD] {
+        let etcd = tools::etcd_release(sh, version)?.join("etcd");
+        tools::etcdutl_release(sh, version)?;
+        sh.set_var("DETCD_ETCD", &etcd);
+        let tests = cmd!(sh, "cargo test --test archive -- --include-ignored");
+        tests.env("DETCD_PROGRAM", etcd).run()?;
+    }
+
+    // Against detcd, the stage `cluster` runs the other tests.
+    cmd!(sh, "cargo test --test archive -- --ignored").run()?;
+    cmd!(sh, "python3 -B tests/compat/python/kube_namespace.py target/debug").run()?;
+    Ok(cmd!(sh, "python3 -B tests/compat/python/kube_undo.py target/debug").run()?)
+}
+
+/// Makes the pictures of the manual, and types the tutorial that breaks a line of Raft.
+fn tutorials(sh: &Shell) -> Result {
+    sh.set_var("DETCD_CHROMIUM", tools::chromium());
+    compat(sh, "pictures::")?;
+    compat(sh, "simulator_tutorial")
+}
+
+/// Checks the simulator itself, and the orders of threads, which it does not have.
+fn simulator(sh: &Shell) -> Result {
+    // A checker that shares no code with ours reads what the clients of 200 seeds saw.
+    let checker = tools::go(sh, "judge")?;
+    let histories = work("histories");
+    cmd!(sh, "cargo sim histories --seeds 200 --mode lite {histories}").run()?;
+    cmd!(sh, "{checker} {histories}").run()?;
+
+    // The tools must name the causes of 1,000 outages that nobody has seen before.
+    cmd!(sh, "cargo sim diagnosis").run()?;
+    // Each incident must fail with the bug that it tells of.
+    cmd!(sh, "cargo sim mutants incidents").run()?;
+
+    let packages = ["--package=detcd-env", "--package=detcd-server"];
+    Ok(cmd!(sh, "cargo test {packages...} --lib --features shuttle thread_orders").run()?)
+}
+
+/// Real processes under damaged files, full file systems, partitions, and one sick member.
+fn faults(sh: &Shell) -> Result {
+    require_binaries(&["mkfs.ext4", "mkfs.xfs", "mkfs.btrfs", "debugfs", "strace"]);
+    require(cmd!(sh, "losetup --find"));
+    tools::require_network_namespaces(sh);
+
+    compat(sh, "disk_faults")?;
+    let file_systems = ["file_systems::", "--ignored", "--test-threads=1", "--nocapture"];
+    cmd!(sh, "cargo test --test cluster -- {file_systems...}").run()?;
+    partitions(sh)?;
+
+    // etcd is optimised too. On a busy machine, a debug build would show its own slowness.
+    use_release_and_new_etcd(sh)?;
+    sh.set_var("DETCD_CLIENT", tools::go(sh, "go")?);
+    compat(sh, "sick_member")
+}
+
+fn partitions(sh: &Shell) -> Result {
+    let checker = tools::go(sh, "judge")?;
+    let histories = work("partitions");
+    let _threads = sh.push_env("ETCD_CONNECTION_THREADS", "2");
+    let _histories = sh.push_env("DETCD_HISTORIES", &histories);
+
+    compat(sh, "partitions::")?;
+    Ok(cmd!(sh, "{checker} {histories}").run()?)
+}
+
+/// Greedy, fuzzed and very many clients. The limits are meant for an optimised server.
+fn overload(sh: &Shell) -> Result {
+    use_release_and_new_etcd(sh)?;
+
+    // At their full size, the floods need the machine to themselves.
+    let floods = cmd!(sh, "cargo test --test cluster starvation -- --test-threads=1");
+    floods.env("DETCD_FLOOD", "full").run()?;
+
+    // On two cores, a member would serve its connections from its only thread.
+    cmd!(sh, "cargo compat fuzzed::storm").env("ETCD_CONNECTION_THREADS", "2").run()?;
+
+    sh.set_var("DETCD_FLEETS", tools::go(sh, "fleets")?);
+    compat(sh, "fleets::")
+}
+
+/// Names the static server of a release, and the newest etcd, to the tests of this shell.
+fn use_release_and_new_etcd(sh: &Shell) -> Result {
+    sh.set_var("DETCD_PROGRAM", release::build(sh)?.join("detcd"));
+    sh.set_var("DETCD_ETCD", tools::etcd_release(sh, tools::NEW_ETCD)?.join("etcd"));
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::NIGHTLY;
+
+    #[test]
+    fn the_workflow_runs_each_stage_and_the_page_of_evidence_reports_it() {
+        let workflow = include_str!("../../../.github/workflows/ci.yaml");
+        let evidence = include_str!("../../../docs/reference/evidence.md");
+
+        for name in NIGHTLY.iter().map(|stage| stage.name) {
+            let is_in_matrix = workflow.contains(&format!("- {name}\n"));
+            let is_included = workflow.contains(&format!("stage: {name},"));
+            assert!(is_in_matrix || is_included, "the workflow lacks {name}");
+            assert!(evidence.contains(&format!("\n| `{name}` |")), "evidence.md lacks {name}");
+        }
+    }
+}
