@@ -20,6 +20,7 @@ async fn wait_idle(pids: &[u32]) {
             return;
         }
     }
+    panic!("a member without clients is still busy after a minute");
 }
 
 #[tokio::test]

@@ -16,7 +16,7 @@ pub(crate) fn run(sh: &Shell) -> Result {
     let node = [flag("kubernetes", &kubernetes), flag("runtime", &tools::container_runtime(sh)?)];
 
     let files = flag("release", &published::make(sh, "chart")?);
-    cmd!(sh, "python3 -B tests/compat/python/helm_chart.py {files} {node...}").run()?;
+    cmd!(sh, "python3 -B tests/compat/python/helm_chart.py {files}").args(&node).run()?;
 
     move_and_return(sh, "move_kubeadm.py", &node)?;
     move_patroni(sh)
