@@ -2,6 +2,9 @@
 
 use sim_machine::time::Nanos;
 
+/// In the text of a violation, this comes before whole requests and responses, which fill a screen.
+pub(crate) const DETAILS: &str = "\n  in detail: ";
+
 /// The guarantees that are checked. Their names appear in verdicts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Guarantee {
@@ -117,6 +120,12 @@ impl Violation {
     pub fn new(guarantee: Guarantee, at: Option<Nanos>, text: impl Into<String>) -> Violation {
         Violation { guarantee, at, text: text.into() }
     }
+
+    /// The same without its [`DETAILS`], for a story or a list of failures.
+    pub fn brief(&self) -> Violation {
+        let text = self.text.split_once(DETAILS).map_or(self.text.as_str(), |(brief, _)| brief);
+        Violation::new(self.guarantee, self.at, text)
+    }
 }
 
 impl std::fmt::Display for Violation {
@@ -148,4 +157,20 @@ pub fn fail(guarantee: Guarantee, reason: impl Into<String>) -> Verdict {
 /// Fails a check unless `condition` is true. `reason` describes the failure.
 pub(crate) fn ensure(condition: bool, guarantee: Guarantee, reason: &str) -> Verdict {
     if condition { Ok(()) } else { fail(guarantee, reason) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{DETAILS, Guarantee, Violation};
+
+    #[test]
+    fn a_brief_violation_lacks_only_the_details() {
+        let violation = |text: &str| Violation::new(Guarantee::ApiModel, None, text);
+
+        let of_call = violation(&format!("it is stale{DETAILS}the response{DETAILS}the request"));
+        assert_eq!(of_call.brief().text, "it is stale");
+
+        let of_panic = violation("assertion failed\n  left: 1\n right: 2");
+        assert_eq!(of_panic.brief().text, of_panic.text);
+    }
 }

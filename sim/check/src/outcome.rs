@@ -38,7 +38,7 @@ impl Outcome {
     pub fn check(&self) -> Result<(), RunFailed> {
         match &self.violation {
             Some(violation) => {
-                Err(RunFailed { seed: self.plan.seed, violation: violation.clone() })
+                Err(RunFailed { seed: self.plan.seed, violation: violation.brief() })
             }
             None => Ok(()),
         }

@@ -321,7 +321,7 @@ pub(crate) fn keep_failure(plan: &Plan, violation: &Violation) -> Result<String>
     let outcome = run::run(&shrunk, true);
 
     let title = format!("{guarantee:?} broken by seed {}", plan.seed);
-    let body = outcome.violation.as_ref().unwrap_or(violation).to_string();
+    let body = outcome.violation.as_ref().unwrap_or(violation).brief().to_string();
     let text = format!("# {title}. {}\n\n{}", body.replace('\n', " "), shrunk.to_toml());
     let name = format!("seed-{}", plan.seed);
     let path = Path::new(FAILURES).join(format!("{name}.toml"));

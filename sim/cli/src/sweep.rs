@@ -270,7 +270,7 @@ impl Report {
 
 /// The text for a failed seed, with the command that shows it.
 fn failure(seed: u64, violation: &Violation, plans: Plans) -> String {
-    let short: String = violation.to_string().chars().take(400).collect();
+    let short: String = violation.brief().to_string().chars().take(400).collect();
     let arguments = format!("--seed {seed}{}", plans.arguments());
     format!("FAILED seed {seed} of {VERSION}: {short}\n  see it: cargo sim replay {arguments}")
 }

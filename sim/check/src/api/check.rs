@@ -3,7 +3,7 @@
 use super::{headers, images, leases, locks, members, order, restores, watch};
 use crate::causes::conditions::Conditions;
 use crate::coverage::Coverage;
-use crate::guarantee::{Guarantee, Verdict, Violation, ensure, fail};
+use crate::guarantee::{DETAILS, Guarantee, Verdict, Violation, ensure, fail};
 use crate::history::calls::{Request, Response};
 use crate::history::refusals::refusal;
 use crate::history::refusals::{has_no_effect, is_error};
@@ -356,7 +356,11 @@ impl Judge<'_> {
             )
             .peekable();
         if matching.peek().is_none() {
-            let reason = format!("no state fits; the first gives {first_expected:?}");
+            let oldest = self.readable_states(call)[0].revisions.newest;
+            let reason = format!(
+                "the call may read revision {oldest} or later, and no such state gives this \
+                 response{DETAILS}the first gives {first_expected:?}"
+            );
             return fail(Guarantee::ApiModel, reason);
         }
 

@@ -4,7 +4,7 @@
 use crate::api::check::{encoded_bytes, is_judged_by_model};
 use crate::causes::conditions::{Condition, Conditions, Leadership};
 use crate::coverage::Coverage;
-use crate::guarantee::{Guarantee, Violation};
+use crate::guarantee::{DETAILS, Guarantee, Violation};
 use crate::history::calls::{Request, Response};
 use crate::history::refusals::{NOT_SENT, has_no_effect, is_error};
 use crate::history::{Call, Context, GAVE_UP, History, Stream};
@@ -47,7 +47,7 @@ pub fn check(
             && conditions.is_calm(context.member, context.time())
         {
             let text =
-                format!("nothing explains the end of a watch stream: {text}, with {context:?}");
+                format!("nothing explains the end of a watch stream: {text}{DETAILS}{context:?}");
             return Err(Violation::new(Guarantee::CalmSucceeds, context.returned, text));
         }
     }

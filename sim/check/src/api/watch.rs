@@ -2,7 +2,7 @@
 
 use crate::causes::conditions::Conditions;
 use crate::coverage::Coverage;
-use crate::guarantee::{Finding, Guarantee, Verdict, Violation, ensure, fail};
+use crate::guarantee::{DETAILS, Finding, Guarantee, Verdict, Violation, ensure, fail};
 use crate::history::calls::Request;
 use crate::history::refusals::refusal;
 use crate::history::{History, Stream};
@@ -63,7 +63,8 @@ pub(super) fn check(
 
     for (at, response) in responses {
         judge.check_response(response).map_err(|Finding { guarantee, reason }| {
-            let text = format!("{reason}: {response:?}, after {requests:?} with {context:?}");
+            let text =
+                format!("{reason}{DETAILS}{response:?}, after {requests:?} with {context:?}");
             Violation::new(guarantee, Some(*at), text)
         })?;
         if !response.events.is_empty() {
@@ -103,8 +104,10 @@ pub(super) fn check(
 
     coverage.judge(Guarantee::PromptEvents);
     verdict.map_err(|Finding { reason, .. }| {
-        let text =
-            format!("{reason}: after {requests:?} with {context:?}, and {:?}", responses.last());
+        let text = format!(
+            "{reason}{DETAILS}after {requests:?} with {context:?}, and {:?}",
+            responses.last()
+        );
         Violation::new(Guarantee::PromptEvents, Some(closed), text)
     })
 }

@@ -5,7 +5,7 @@ pub mod calls;
 pub mod refusals;
 pub mod requests;
 
-use crate::guarantee::{Guarantee, Violation};
+use crate::guarantee::{DETAILS, Guarantee, Violation};
 use crate::history::calls::{Request, Response};
 use crate::history::refusals::refusal;
 use bytes::Bytes;
@@ -163,7 +163,8 @@ impl Call {
     pub fn breaks(&self, guarantee: Guarantee, why: &str) -> Violation {
         let Call { context, request, outcome } = self;
         let member = context.member;
-        let text = format!("{why}: m{member} {self}; {request:?} -> {outcome:?} with {context:?}");
+        let details = format!("{request:?} -> {outcome:?} with {context:?}");
+        let text = format!("m{member} {self}: {why}{DETAILS}{details}");
         Violation::new(guarantee, Some(context.called), text)
     }
 }

@@ -46,7 +46,7 @@ pub fn record(
         broken: violation.map(|violation| Broken {
             guarantee: format!("{:?}", violation.guarantee),
             at: violation.at,
-            text: violation.text.clone(),
+            text: violation.brief().text,
             is_about_logs: violation.guarantee.is_about_logs(),
         }),
         slow_sync: options.heartbeat_ms * MILLISECOND,
