@@ -14,6 +14,8 @@ pub(crate) const BINARIES: [&str; 3] = ["detcd", "detcdctl", "detcdutl"];
 pub(crate) const CHART: &str = "packaging/helm/detcd";
 /// The public CAs of this machine, which the image gets too. An archive in S3 needs them.
 pub(crate) const PUBLIC_CAS: &str = "/etc/ssl/certs/ca-certificates.crt";
+/// All that goes into the binaries.
+const SOURCES: [&str; 5] = ["src", "proto", "build.rs", "Cargo.toml", "Cargo.lock"];
 const PACKAGES: [&str; 2] = ["--package=detcd", "--package=detcdctl"];
 /// etcd's names, and the binary that behaves like each.
 const LINKS: [(&str, &str); 3] =
@@ -53,10 +55,10 @@ pub(crate) fn build(sh: &Shell) -> Result<PathBuf> {
     require_binaries(&["musl-gcc"]);
     require(cmd!(sh, "rustup target add {target}"));
 
-    // Otherwise they name the commit at which they were last compiled.
-    let head = cmd!(sh, "git rev-parse HEAD").read()?;
+    // They name the last commit that has changed them, and not the one at which they were compiled.
+    let commit = cmd!(sh, "git log -1 --format=%H -- {SOURCES...}").read()?;
     cmd!(sh, "cargo build --locked --release --target {target} {PACKAGES...} --target-dir=target")
-        .env("DETCD_COMMIT", &head[..8])
+        .env("DETCD_COMMIT", &commit[..8])
         .run()?;
 
     Ok(sh.current_dir().join("target").join(target).join("release"))
