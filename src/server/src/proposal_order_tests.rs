@@ -127,6 +127,14 @@ async fn a_token_is_refused_if_authentication_was_turned_off_since_its_caller_wa
     assert_eq!(change(&old, add_role("b")).await, Err(Error::InvalidAuthToken));
     let checked = run(&clock, handle.auth.permissions.check_admin(&old)).await;
     assert_eq!(checked, Err(Error::InvalidAuthToken));
+
+    let users = handle.auth.read_auth(&old, |store, who| store.is_admin(who));
+    assert_eq!(run(&clock, users).await, Err(Error::InvalidAuthToken));
+    let leases = run(&clock, handle.lease.list(&old)).await;
+    assert_eq!(leases.err(), Some(Error::InvalidAuthToken));
+    let members = run(&clock, handle.cluster.list(&old, /* linearizable */ true)).await;
+    assert_eq!(members.err(), Some(Error::InvalidAuthToken));
+
     change(&root_with_token(), add_role("b")).await.expect("a new token is valid");
 
     // The same holds for a new password, even in a transaction that names no key.

@@ -34,7 +34,7 @@ pub(super) async fn status(
     auth.permissions.check(call.caller, |authorizer| authorizer.check(&Needs::Nothing)).await?;
 
     let (enabled, auth_revision) =
-        auth.read_auth(|store| Ok((store.is_enabled(), store.revision()))).await?;
+        auth.read_auth(call.caller, |store, _| Ok((store.is_enabled(), store.revision()))).await?;
     Ok(pb::AuthStatusResponse { header: Some(call.api.status.header()), enabled, auth_revision })
 }
 
@@ -72,8 +72,11 @@ pub(super) async fn get_user(
     call: UnaryCall<'_>,
     request: pb::AuthUserGetRequest,
 ) -> Result<pb::AuthUserGetResponse, Error> {
-    let who = &call.caller.who;
-    let roles = call.api.auth.read_auth(|store| store.roles_of(who, &request.name)).await?;
+    let roles = call
+        .api
+        .auth
+        .read_auth(call.caller, |store, who| store.roles_of(who, &request.name))
+        .await?;
     Ok(pb::AuthUserGetResponse { header: Some(call.api.status.header()), roles })
 }
 
@@ -81,9 +84,11 @@ pub(super) async fn list_users(
     call: UnaryCall<'_>,
     _request: pb::AuthUserListRequest,
 ) -> Result<pb::AuthUserListResponse, Error> {
-    let who = &call.caller.who;
-    let users =
-        call.api.auth.read_auth(|store| store.is_admin(who).map(|()| store.users())).await?;
+    let users = call
+        .api
+        .auth
+        .read_auth(call.caller, |store, who| store.is_admin(who).map(|()| store.users()))
+        .await?;
     Ok(pb::AuthUserListResponse { header: Some(call.api.status.header()), users })
 }
 
@@ -144,8 +149,11 @@ pub(super) async fn get_role(
     call: UnaryCall<'_>,
     request: pb::AuthRoleGetRequest,
 ) -> Result<pb::AuthRoleGetResponse, Error> {
-    let who = &call.caller.who;
-    let perm = call.api.auth.read_auth(|store| store.permissions_of(who, &request.role)).await?;
+    let perm = call
+        .api
+        .auth
+        .read_auth(call.caller, |store, who| store.permissions_of(who, &request.role))
+        .await?;
     Ok(pb::AuthRoleGetResponse { header: Some(call.api.status.header()), perm })
 }
 
@@ -153,9 +161,11 @@ pub(super) async fn list_roles(
     call: UnaryCall<'_>,
     _request: pb::AuthRoleListRequest,
 ) -> Result<pb::AuthRoleListResponse, Error> {
-    let who = &call.caller.who;
-    let roles =
-        call.api.auth.read_auth(|store| store.is_admin(who).map(|()| store.roles())).await?;
+    let roles = call
+        .api
+        .auth
+        .read_auth(call.caller, |store, who| store.is_admin(who).map(|()| store.roles()))
+        .await?;
     Ok(pb::AuthRoleListResponse { header: Some(call.api.status.header()), roles })
 }
 

@@ -230,10 +230,15 @@ impl AuthService {
         }
     }
 
-    /// Reads users and roles, as they are after everything that was committed before.
-    pub async fn read_auth<T>(&self, read: impl FnOnce(&AuthStore) -> Result<T>) -> Result<T> {
-        self.consensus.linearizable_barrier().await?;
-        read(&self.state.read().auth)
+    /// Reads users and roles, as they are after everything that was committed before. `read` also
+    /// gets the caller as it is identified by then.
+    pub async fn read_auth<T>(
+        &self,
+        caller: &Caller,
+        read: impl FnOnce(&AuthStore, &Identity) -> Result<T>,
+    ) -> Result<T> {
+        let caller = self.permissions.catch_up(caller).await?;
+        read(&self.state.read().auth, &caller.who)
     }
 
     /// Whether authentication is on, as far as this member has applied.

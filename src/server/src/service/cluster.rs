@@ -43,9 +43,11 @@ impl ClusterService {
         linearizable: bool,
     ) -> Result<(ResponseHeader, Vec<raftpb::Member>)> {
         if linearizable {
-            self.consensus.linearizable_barrier().await?;
+            self.permissions.check_user(&self.permissions.catch_up(caller).await?).await?;
+        } else {
+            self.permissions.check_user(caller).await?;
         }
-        self.permissions.check_user(caller).await?;
+
         let members = self.state.read().members.iter().cloned().collect();
         Ok((self.status.header_at(0), members))
     }

@@ -181,7 +181,7 @@ impl LeaseService {
 
         if request.keys && response.granted_ttl > 0 {
             // The attachments are replicated, so this member knows them all once it has caught up.
-            self.consensus.linearizable_barrier().await?;
+            let caller = &self.permissions.catch_up(caller).await?;
             match caller.permit.make(|| self.attached_keys(caller, request.id)).await? {
                 Some(keys) => response.keys = keys,
                 // The lease has ended since the leader responded.
@@ -253,7 +253,7 @@ impl LeaseService {
 
     /// Lists all leases.
     pub async fn list(&self, caller: &Caller) -> Result<api::LeaseLeasesResponse> {
-        self.consensus.linearizable_barrier().await?;
+        let caller = &self.permissions.catch_up(caller).await?;
 
         let ids = caller.permit.make(|| self.lease_ids(caller)).await?;
         let leases = ids.into_iter().map(|id| api::LeaseStatus { id }).collect();
