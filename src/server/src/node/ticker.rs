@@ -2,6 +2,7 @@
 
 use crate::consensus::{Event, RaftStatus};
 use crate::context::Context;
+use detcd_env::{Clock, Mono};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -9,6 +10,8 @@ use tokio::sync::mpsc;
 /// Ticks in one heartbeat interval. More than one, so that election timeouts are drawn finely
 /// enough to keep two members from campaigning at once.
 pub(crate) const TICKS_PER_HEARTBEAT: u32 = 4;
+/// A timer of the runtime ends up to this much late, even on an idle machine.
+const TIMER_RESOLUTION: Duration = Duration::from_millis(2);
 
 /// The task that sends ticks.
 pub(crate) struct Ticker {
@@ -32,7 +35,33 @@ impl Ticker {
             if self.inbox.send(Event::Tick).await.is_err() {
                 return;
             }
-            next = clock.align((next + period).max(clock.now()), period);
+            next = next_tick(&**clock, next, period);
         }
+    }
+}
+
+/// When the tick after the one that was `due` is to be sent.
+fn next_tick(clock: &dyn Clock, due: Mono, period: Duration) -> Mono {
+    let next = due + period;
+    let now = clock.now();
+    // Ticks that are shorter than a timer can be must still add up to the election timeout.
+    if now - next <= TIMER_RESOLUTION { next } else { clock.align(now, period) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use detcd_env::ManualClock;
+
+    #[test]
+    fn ticks_are_dropped_after_a_pause_but_not_between_two_timers() {
+        let period = Duration::from_micros(250);
+        let clock = ManualClock::new();
+
+        clock.advance(Duration::from_millis(2));
+        assert_eq!(next_tick(&clock, Mono::ZERO, period), Mono::ZERO + period);
+
+        clock.advance(Duration::from_secs(1));
+        assert_eq!(next_tick(&clock, Mono::ZERO, period), clock.now());
     }
 }
