@@ -207,7 +207,8 @@ struct Source {
     index: Index,
     /// The checkpoint must include at least this entry.
     index_min: Index,
-    /// The sender was chosen because it is the leader, so a new leader ends the transfer.
+    /// The sender was chosen because it is the leader, so a new leader ends a transfer that has
+    /// stalled. One that flows goes on: if leaders change often, it would otherwise never finish.
     is_of_leader: bool,
 }
 

@@ -68,8 +68,9 @@ pub enum StatefulSetError {
     NoOwnClaim(String),
     /// These claims may belong to an existing cluster, so founding a new one is unsafe.
     #[error(
-        "these claims may hold the data of a cluster: {}. Let their pods run, or retain their \
-         volumes and delete the claims (docs/operations/helm.md#set-a-volume-aside)",
+        "these claims may hold the data of a cluster: {}. Scale up to include their pods and let \
+         those run, or retain their volumes and delete the claims \
+         (docs/operations/helm.md#set-a-volume-aside)",
         .0.join(", ")
     )]
     MayHoldData(Vec<String>),
