@@ -74,6 +74,7 @@ pub const ALL: &[(&str, &str)] = &[
     ("leader removed", "the member that led was removed"),
     ("member replaced", "a member was lost with its disk, and another one took its place"),
     ("removed member stopped", "a member that was removed heard of it and stopped"),
+    ("member given up for its lost votes", "damage had left it no way to recover its promises"),
     ("pod replaced its former member", "it had lost its volume, and had that member removed"),
     ("pods scaled away", "a StatefulSet got fewer replicas"),
     ("removed pod joined again", "it moved its data aside, and got a new id"),

@@ -255,6 +255,7 @@ async fn supervise(cluster: Cluster, mut stops: mpsc::UnboundedReceiver<Stop>) {
 
         if stop.kind == StopKind::Damage && log_damage::has_lost_its_votes(&cluster, member) {
             // Its operator would have to replace it. That may show only when it is to be healed.
+            event_log.reach("member given up for its lost votes");
             event_log.lock().members[member].out = true;
             event_log.lock().core.retain(|healed| *healed != member);
             cluster.hold_down(member, /* power_cut */ false);

@@ -68,14 +68,22 @@ pub(crate) fn may_have_lost_identity(cluster: &Cluster, member: usize) -> bool {
     cluster.is_log_corrupt(member) && !has_run && vote_files(cluster.disk(member)).len() < 2
 }
 
-/// Whether a member that has run has no intact vote file left. It can't know what it has promised,
-/// so it must refuse to start if its log is damaged too.
+/// Whether a member that has run has no intact vote file left, and can't recover without one: it
+/// has no other voter to ask, or no intact segment or manifest that says who it is.
 pub(crate) fn has_lost_its_votes(cluster: &Cluster, member: usize) -> bool {
     let disk = cluster.disk(member);
-    let paths = vote_paths(disk);
-    cluster.state(member).came_up
-        && !paths.is_empty()
-        && paths.iter().all(|path| disk.is_damaged(path))
+    let votes = vote_paths(disk);
+    let are_lost = !votes.is_empty() && votes.iter().all(|path| disk.is_damaged(path));
+    if !cluster.state(member).came_up || !are_lost {
+        return false;
+    }
+
+    let checkpoint_dir = Path::new(DATA_DIR).join("member/runs");
+    let manifests = written_files(disk, &checkpoint_dir, |name| name.ends_with(".manifest"));
+    let is_nameless =
+        segments(disk).iter().chain(&manifests).all(|file| disk.is_damaged(&file.path));
+    let is_alone = cluster.current() == [member];
+    is_nameless || is_alone
 }
 
 /// Removes the segments of the log, and the vote files.
