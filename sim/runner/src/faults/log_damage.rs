@@ -4,6 +4,7 @@
 //! detect such a loss of entries by itself. Only a leader can, so `post_heal/rollback.rs` tests
 //! that case with a leader that stays up.
 
+use super::bit_rot::checkpoint_dir;
 use sim_cluster::members::cluster::Cluster;
 use sim_machine::directories::{DATA_DIR, wal_dir};
 use sim_machine::disk::SimDisk;
@@ -78,8 +79,7 @@ pub(crate) fn has_lost_its_votes(cluster: &Cluster, member: usize) -> bool {
         return false;
     }
 
-    let checkpoint_dir = Path::new(DATA_DIR).join("member/runs");
-    let manifests = written_files(disk, &checkpoint_dir, |name| name.ends_with(".manifest"));
+    let manifests = written_files(disk, &checkpoint_dir(), |name| name.ends_with(".manifest"));
     let is_nameless =
         segments(disk).iter().chain(&manifests).all(|file| disk.is_damaged(&file.path));
     let is_alone = cluster.current() == [member];
