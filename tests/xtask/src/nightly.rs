@@ -75,7 +75,10 @@ fn archive(sh: &Shell) -> Result {
         let etcd = tools::etcd_release(sh, version)?.join("etcd");
         tools::etcdutl_release(sh, version)?;
         sh.set_var("DETCD_ETCD", &etcd);
-        let tests = cmd!(sh, "cargo test --test archive -- --include-ignored");
+
+        // That test starts a server on what detcdutl has restored, which etcd can't read.
+        let only_for_detcd = "--skip=a_history_that_cannot_be_compared";
+        let tests = cmd!(sh, "cargo test --test archive -- --include-ignored {only_for_detcd}");
         tests.env("DETCD_PROGRAM", etcd).run()?;
     }
 
