@@ -347,16 +347,19 @@ impl Judge<'_> {
 
         // Only a KV response has the exact revision that it read. Others get their header later.
         let is_kv_request = as_op(request).is_some();
-        let mut matching = self
-            .readable_states(call)
-            .iter()
-            .filter(|state| !is_kv_request || state.revisions.newest == revision)
-            .filter(
-                |state| matches!(model.read(state, request), Some(Ok(read)) if read == *response),
-            )
-            .peekable();
+        let states = self.readable_states(call);
+        let gives_response = |state: &&State| {
+            let is_at_revision = !is_kv_request || state.revisions.newest == revision;
+            is_at_revision
+                && matches!(model.read(state, request), Some(Ok(read)) if read == *response)
+        };
+        let amid_expiry =
+            states.windows(2).filter(|pair| is_amid_expiry(&pair[0], &pair[1], response));
+
+        let mut matching =
+            states.iter().filter(gives_response).chain(amid_expiry.map(|pair| &pair[1])).peekable();
         if matching.peek().is_none() {
-            let oldest = self.readable_states(call)[0].revisions.newest;
+            let oldest = states[0].revisions.newest;
             let reason = format!(
                 "the call may read revision {oldest} or later, and no such state gives this \
                  response{DETAILS}the first gives {first_expected:?}"
@@ -650,4 +653,15 @@ impl Judge<'_> {
         }
         Ok(())
     }
+}
+
+/// Whether a response lists the leases while one entry ends several, one after the other. In etcd
+/// each expiry is an entry of its own, so its clients see such lists too.
+fn is_amid_expiry(before: &State, after: &State, response: &Response) -> bool {
+    let Response::LeaseLeases(list) = response else { return false };
+    let listed: BTreeSet<i64> = list.leases.iter().map(|lease| lease.id).collect();
+
+    listed.len() == list.leases.len()
+        && listed.iter().all(|id| before.leases.contains_key(id))
+        && after.leases.keys().all(|id| listed.contains(id))
 }

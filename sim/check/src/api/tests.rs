@@ -306,6 +306,29 @@ fn expire(history: &mut History, secs: u64) {
 }
 
 #[test]
+fn a_list_may_show_that_only_some_leases_of_one_expiry_have_ended() {
+    let grant = |id| entry("", 0, Op::LeaseGrant(LeaseGrantRequest { id, ttl: 10 }), 1);
+    let expiry = with!(raftpb::LeaseExpire { term: 1_u64, ids: [1, 2], granted_at: [1_u64, 2] });
+    let expiry = Entry { clocks: vec![10 * SECOND], ..entry("", 0, Op::LeaseExpire(expiry), 1) };
+
+    let holds_with = |ids: &[i64]| {
+        let leases: Vec<_> = ids.iter().map(|id| LeaseStatus { id: *id }).collect();
+        let list = with!(LeaseLeasesResponse { header: header(1), leases: leases });
+        let request = Request::LeaseLeases(Default::default());
+        let outcome = Some(Ok(Response::LeaseLeases(list)));
+        let calls = vec![Call { context: context(3, 4), request, outcome }];
+
+        let entries = (1..).zip([grant(1), grant(2), grant(3), expiry.clone()]).collect();
+        let history = History { entries, calls, leaders: [(1, 0)].into(), ..History::default() };
+        check(&history).map_err(|violation| violation.guarantee)
+    };
+
+    assert_eq!(holds_with(&[2, 3]), Ok(()));
+    assert_eq!(holds_with(&[2]), Err(Guarantee::ApiModel));
+    assert_eq!(holds_with(&[2, 3, 4]), Err(Guarantee::ApiModel));
+}
+
+#[test]
 fn a_lease_may_expire_only_after_its_ttl() {
     let mut in_time = history();
     expire(&mut in_time, 10);
