@@ -199,6 +199,8 @@ pub(crate) fn run_inside(case: &str) -> ExitCode {
 fn measure(row: Row, server: Server) -> Result<Measurement> {
     let binary = match server {
         Server::Etcd => settings::tool("DETCD_ETCD")?,
+        // A static server would ignore the library that shifts its clock.
+        Server::Detcd if row.fault == Fault::WrongClock => settings::this_build().to_path_buf(),
         Server::Detcd => settings::server(),
     };
     let mut testbed = Testbed::new(&binary)?;
