@@ -63,8 +63,6 @@ struct Judge<'a> {
 struct Tenure {
     leader: usize,
     time: Range<Nanos>,
-    /// The leader before this one, if that has stepped aside only after the cluster had settled.
-    late_predecessor: Option<usize>,
 }
 
 impl Judge<'_> {
@@ -97,16 +95,15 @@ impl Judge<'_> {
                 return Err(Violation::new(Guarantee::Available, Some(*at), text));
             }
         } else if let Some((at, _)) = self.elections(settled..self.end + self.call_time).next() {
-            let time = settled..at - self.transfer_time;
-            let mut tenures = vec![Tenure { leader: first, time, late_predecessor: None }];
+            let mut tenures =
+                vec![Tenure { leader: first, time: settled..at - self.transfer_time }];
             if *at < self.end {
                 let leader = self.good_leader(self.end)?;
-                let time = at + self.call_time..self.end;
-                tenures.push(Tenure { leader, time, late_predecessor: Some(first) });
+                tenures.push(Tenure { leader, time: at + self.call_time..self.end });
             }
             return Ok(tenures);
         }
-        Ok(vec![Tenure { leader: first, time: settled..self.end, late_predecessor: None }])
+        Ok(vec![Tenure { leader: first, time: settled..self.end }])
     }
 
     /// The member that was elected last before `at`. Checks that it is one of those that may lead.
@@ -145,7 +142,7 @@ impl Judge<'_> {
             }
 
             if self.must_serve(leader, member) {
-                self.check_success(tenure, call)?;
+                self.check_success(call)?;
                 owed_calls.push(position);
             } else if !self.period.is_viable && call.error().is_some_and(has_no_effect) {
                 let why = "its member refuses it, although no other can do better";
@@ -155,16 +152,11 @@ impl Judge<'_> {
         Ok(owed_calls)
     }
 
-    fn check_success(&self, tenure: &Tenure, call: &Call) -> Result<(), Violation> {
+    fn check_success(&self, call: &Call) -> Result<(), Violation> {
         let time = call.context.time();
-        // A member may have waited for that predecessor to step aside for longer than any TTL.
-        let could_renew = tenure
-            .late_predecessor
-            .is_none_or(|before| self.must_serve(before, call.context.member));
-
         let why = match call.response() {
             None => "it must succeed".to_string(),
-            Some(Response::LeaseKeepAlive(renewal)) if renewal.ttl <= 0 && could_renew => {
+            Some(Response::LeaseKeepAlive(renewal)) if renewal.ttl <= 0 => {
                 "its lease must live".to_string()
             }
             Some(_) if time.end - time.start > self.call_time => {

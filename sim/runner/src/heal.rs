@@ -58,13 +58,7 @@ pub(super) async fn heal(cluster: &Cluster) {
         event_log.judge(Guarantee::CorruptionContained);
     }
     require_eventually(cluster, "catch up", has_caught_up).await;
-
-    let probes = cluster
-        .endpoints()
-        .into_iter()
-        .map(|member| cluster.run_client(move |caller| probe(caller, member)));
-    futures::future::join_all(probes).await;
-    cluster.run_client(compare_hashes).await;
+    check_that_all_serve(cluster).await;
 
     if cluster.plan().mode == Mode::Liveness {
         // The members that were not healed receive no messages, so a leader among them must step
@@ -75,6 +69,26 @@ pub(super) async fn heal(cluster: &Cluster) {
         .await;
     }
     event_log.judge(Guarantee::Liveness);
+}
+
+/// Writes and reads through each healed member, and compares their hashes. A late change of the
+/// members may add one meanwhile, which must serve too.
+async fn check_that_all_serve(cluster: &Cluster) {
+    let mut probed = Vec::new();
+    loop {
+        let mut members = cluster.endpoints();
+        members.retain(|member| !probed.contains(member));
+        if members.is_empty() {
+            return;
+        }
+        probed.extend(members.iter().copied());
+
+        let probes = members
+            .into_iter()
+            .map(|member| cluster.run_client(move |caller| probe(caller, member)));
+        futures::future::join_all(probes).await;
+        cluster.run_client(compare_hashes).await;
+    }
 }
 
 /// Waits until the healed members are past the grace periods of earlier faults, in which the
