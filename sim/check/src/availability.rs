@@ -129,6 +129,17 @@ impl Judge<'_> {
             && self.condition.talk(leader, member)
     }
 
+    /// Whether a leader that may stay has stayed for longer than a transfer takes, and has not
+    /// talked with `member`. No lease that is renewed there outlasts that.
+    fn has_waited_for_late_transfer(&self, member: usize) -> bool {
+        let begin = self.period.begin_ms * MILLISECOND;
+        self.history.elections.array_windows().any(|[(from, leader), (until, _)]| {
+            let has_stayed = until.saturating_sub(begin.max(*from)) > self.transfer_time;
+            let may_stay = self.period.leaders.contains(leader);
+            has_stayed && may_stay && !self.condition.talk(*leader, member)
+        })
+    }
+
     /// Checks the calls to the members that talk with the leader. Returns the positions of those
     /// that had to succeed.
     fn check_calls(&self, tenure: &Tenure) -> Result<Vec<usize>, Violation> {
@@ -154,9 +165,11 @@ impl Judge<'_> {
 
     fn check_success(&self, call: &Call) -> Result<(), Violation> {
         let time = call.context.time();
+        let could_renew = !self.has_waited_for_late_transfer(call.context.member);
+
         let why = match call.response() {
             None => "it must succeed".to_string(),
-            Some(Response::LeaseKeepAlive(renewal)) if renewal.ttl <= 0 => {
+            Some(Response::LeaseKeepAlive(renewal)) if renewal.ttl <= 0 && could_renew => {
                 "its lease must live".to_string()
             }
             Some(_) if time.end - time.start > self.call_time => {

@@ -6,6 +6,7 @@ use crate::history::{Context, GAVE_UP, requests};
 use detcd_proto::etcdserverpb::{LeaseKeepAliveResponse, PutResponse, ResponseHeader};
 use sim_machine::time::SECOND;
 use sim_plan::availability::Disk::{Frozen, Healthy};
+use sim_plan::availability::Stalls;
 use sim_plan::options::Options;
 
 /// A second at which the cluster must have settled.
@@ -65,6 +66,32 @@ fn a_renewed_lease_lives() {
     let renewal = Call { outcome: Some(Ok(gone)), ..put(1, LATE..LATE) };
 
     assert!(!holds(|history| history.calls = vec![renewal]));
+}
+
+/// The stalls keep m2 at a limit, so it may take long to step aside for m1. Until then, m4 has no
+/// leader.
+#[test]
+fn a_lease_may_end_at_a_member_that_waits_for_a_late_transfer() {
+    let condition = LastingCondition {
+        begin_ms: 2_000,
+        kill_ms: Some(4_000),
+        disks: vec![Healthy; 5],
+        cuts: vec![(3, 0), (3, 4), (4, 2)],
+        stalls: Some(Stalls { for_ms: 594, pause_ms: 1_846 }),
+        ..LastingCondition::default()
+    };
+    let options = Options { heartbeat_ms: 50, election_ms: 500, ..Options::shipped(5) };
+    let plan = Plan { options, condition: Some(condition), ..Plan::idle(1) };
+
+    let end_lease_at = |member| {
+        let gone = Response::LeaseKeepAlive(LeaseKeepAliveResponse::default());
+        let calls = vec![Call { outcome: Some(Ok(gone)), ..put(member, LATE..LATE) }];
+        let elections = vec![(SECOND, 0), (5 * SECOND, 2), (28 * SECOND, 1)];
+        let history = History { elections, calls, ..History::default() };
+        check(&plan, &history, &mut Coverage::default())
+    };
+    assert_eq!(end_lease_at(4).err(), None);
+    assert!(end_lease_at(3).is_err_and(|violation| violation.text.contains("must live")));
 }
 
 #[test]
