@@ -27,7 +27,7 @@ const REASON: &str = "reason";
 /// An empty file that marks a copy as incomplete. No repair has relied on such a copy.
 const UNFINISHED: &str = "unfinished";
 /// Bytes that are copied in one step.
-const COPY_BYTES: Threshold = Threshold::new("set-aside/copy-bytes", 1 << 20, 512);
+const COPY_BYTES: Threshold = Threshold::new("set-aside/copy-bytes", 1 << 20, 8192);
 
 /// Saves the files of one member.
 #[derive(Clone)]
