@@ -60,9 +60,9 @@ jobs:
         machine: [ubuntu-24.04]
         include:
           - { stage: release, machine: ubuntu-24.04-arm }
-          # Its nodes need cgroups v1, which GitHub's machines lack. Register a runner with this
-          # label that has booted with systemd.unified_cgroup_hierarchy=0.
-          - { stage: kubernetes, machine: cgroups-v1 }
+          # Its nodes need cgroups v1, which GitHub's machines lack. Register a runner that has
+          # booted with systemd.unified_cgroup_hierarchy=0.
+          - { stage: kubernetes, machine: self-hosted }
     runs-on: ${{ matrix.machine }}
     container:
       image: rust:1.95-bookworm
