@@ -172,9 +172,9 @@ async fn await_refusal(url: &str) {
         .await;
     assert_refused("a put on a full disk", put(url, "a", "b").await);
 
-    let health = http::get_async(url, "/health").await.status;
-    let health_without_space = http::get_async(url, "/health?exclude=NOSPACE").await.status;
-    assert_eq!((health, health_without_space), (503, 200));
+    assert_eq!(http::get_async(url, "/health").await.status, 503);
+    let without_space = http::get_async(url, "/health?exclude=NOSPACE").await;
+    assert_eq!(without_space.status, 200, "{}", without_space.body);
 }
 
 #[tokio::test]
