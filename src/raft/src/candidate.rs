@@ -3,7 +3,7 @@
 //!
 //! An election takes two syncs in a row: the candidate's vote, and then those of the voters. On
 //! slow disks that is longer than an election timeout, and each new campaign would end the previous
-//! one just before it is won. Three rules let an election take as long as its syncs do:
+//! one just before it is won. Four rules let an election take as long as its syncs do:
 //!
 //! 1. While a member waits for its own term or vote to become durable, its election timer stands
 //!    still.
@@ -11,12 +11,18 @@
 //!    quorum has done its part in this one. A voter goes on ignoring other members than its
 //!    candidate for half an election timeout, while its vote and the winner's first message travel.
 //! 3. A candidate that has timed out, and asks for pre-votes again, still counts late votes.
+//! 4. Among five members, that quorum may include a rival that has lost, while the deciding vote is
+//!    still being synced. So a voter also waits for as long as its own sync has taken.
 
 use std::collections::BTreeMap;
 
 use crate::message::{EntryId, Index, Loss, NodeId, Payload, Term};
 use crate::quorum::{Tally, tally};
 use crate::state::{PreVoteRequest, Role, State};
+
+/// The longest wait of a voter for the winner, in election timeouts. A disk that has hung for
+/// minutes says nothing about the others.
+const AWAITED_TIMEOUTS_MAX: u32 = 4;
 
 impl State {
     /// Starts an election, if this member is eligible. `transfer` means that the leader has asked
@@ -116,6 +122,21 @@ impl State {
         self.durable_vote != (self.term, self.vote)
     }
 
+    /// Notes that this member's vote for another has waited for the disk for one more tick. The
+    /// votes of the others may take that long too.
+    pub(super) fn prolong_wait_for_winner(&mut self) {
+        if self.awaits_winner_ticks > 0 {
+            let ticks_max = self.config.election_ticks.saturating_mul(AWAITED_TIMEOUTS_MAX);
+            self.awaits_winner_ticks = ticks_max.min(self.awaits_winner_ticks + 1);
+        }
+    }
+
+    /// Whether this member's sync was so slow that those of other voters may still be under way. It
+    /// then helps nobody to begin the next election, not even its own candidate.
+    pub(super) fn awaits_slow_voters(&self) -> bool {
+        self.awaits_winner_ticks > self.config.election_ticks
+    }
+
     pub(super) fn handle_vote_response(&mut self, from: NodeId, granted: bool) {
         let id = self.id();
         match &mut self.role {
@@ -187,6 +208,9 @@ impl State {
         }
 
         let PreVoteRequest { from, term, last } = request;
+        if self.awaits_slow_voters() {
+            return;
+        }
         if self.awaits_winner_ticks > 0 && from != self.vote {
             return;
         }
@@ -218,7 +242,8 @@ impl State {
         // candidate does not count its vote.
         if self.is_up_to_date(last) && self.could_vote_for(from) {
             self.vote = from;
-            self.awaits_winner_ticks = self.config.election_ticks / 2;
+            // A candidate repeats its request while this vote is being synced.
+            self.awaits_winner_ticks = self.awaits_winner_ticks.max(self.config.election_ticks / 2);
             self.election_elapsed = 0;
             self.send_after_write(from, Payload::VoteResponse { granted: true });
         } else {

@@ -244,10 +244,14 @@ impl State {
 
         // An election may be waiting for this member's disk; see the module `candidate`.
         if self.leader() == 0 && self.is_vote_unsynced() {
+            self.prolong_wait_for_winner();
+            return;
+        }
+        self.awaits_winner_ticks = self.awaits_winner_ticks.saturating_sub(1);
+        if self.awaits_slow_voters() {
             return;
         }
 
-        self.awaits_winner_ticks = self.awaits_winner_ticks.saturating_sub(1);
         self.election_elapsed += 1;
         if self.election_elapsed == self.config.election_ticks && self.leader() != 0 {
             // If the last heartbeat reached only some members, their timers differ by one heartbeat

@@ -180,7 +180,7 @@ pub(super) struct State {
     /// The last pre-vote request that this member ignored because it still heard from its leader.
     pub(super) ignored_pre_vote: Option<PreVoteRequest>,
     /// For how many more ticks this member waits for the candidate that has its vote to win. They
-    /// count from when the vote is durable.
+    /// grow while the vote is being synced, and count down from when it is durable.
     pub(super) awaits_winner_ticks: u32,
     /// The election timeouts of the members in milliseconds, as far as the driver knows them.
     pub(super) timeouts_ms: BTreeMap<NodeId, u64>,
