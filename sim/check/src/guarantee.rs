@@ -121,7 +121,7 @@ impl Violation {
         Violation { guarantee, at, text: text.into() }
     }
 
-    /// The same without its [`DETAILS`], for a story or a list of failures.
+    /// The same without whole requests and responses, for a story or a list of failures.
     pub fn brief(&self) -> Violation {
         let text = self.text.split_once(DETAILS).map_or(self.text.as_str(), |(brief, _)| brief);
         Violation::new(self.guarantee, self.at, text)
