@@ -16,3 +16,8 @@ pub fn wal_dir(disk: &SimDisk) -> PathBuf {
     // If the file that records the WAL's location is unreadable, the member can't start anyway.
     block_on(wal_location::find(disk, &member_dir)).unwrap_or_else(|_| member_dir.join("wal"))
 }
+
+/// The directory of a member's data files and manifests.
+pub fn checkpoint_dir() -> PathBuf {
+    Path::new(DATA_DIR).join("member").join("runs")
+}

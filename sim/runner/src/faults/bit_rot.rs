@@ -8,7 +8,7 @@ use detcd_storage::data_file;
 use futures::executor::block_on;
 use sim_check::invariants::raft::Fact;
 use sim_cluster::members::cluster::Cluster;
-use sim_machine::directories::{DATA_DIR, wal_dir};
+use sim_machine::directories::{checkpoint_dir, wal_dir};
 use sim_machine::disk::SimDisk;
 use sim_machine::random::SimRng;
 use sim_machine::timer;
@@ -37,11 +37,6 @@ pub(crate) struct MisdirectedWrite {
 fn draw_sector_offset(file: &WrittenFile, sectors: u64, rng: &mut SimRng) -> u64 {
     let last_start = (file.used / SECTOR_BYTES).saturating_sub(sectors);
     rng.below(last_start + 1) * SECTOR_BYTES
-}
-
-/// The directory of a member's data files and manifests.
-pub(crate) fn checkpoint_dir() -> PathBuf {
-    Path::new(DATA_DIR).join("member").join("runs")
 }
 
 /// The paths of the data files if `kind` is `.run`, or of the manifests if it is `.manifest`.

@@ -4,9 +4,8 @@
 //! detect such a loss of entries by itself. Only a leader can, so `post_heal/rollback.rs` tests
 //! that case with a leader that stays up.
 
-use super::bit_rot::checkpoint_dir;
 use sim_cluster::members::cluster::Cluster;
-use sim_machine::directories::{DATA_DIR, wal_dir};
+use sim_machine::directories::{DATA_DIR, checkpoint_dir, wal_dir};
 use sim_machine::disk::SimDisk;
 use sim_machine::random::SimRng;
 use std::path::{Path, PathBuf};

@@ -1,13 +1,12 @@
 //! Tracks which members have injected damage. The checkers accept a member's failures only until
 //! the damage is repaired; from then on the member is checked like any other.
 
-use super::bit_rot::checkpoint_dir;
 use detcd_storage::data_file;
 use detcd_storage::manifest::Manifest;
 use sim_check::causes::Cause;
 use sim_check::invariants::raft::each;
 use sim_cluster::members::cluster::Cluster;
-use sim_machine::directories::{DATA_DIR, wal_dir};
+use sim_machine::directories::{DATA_DIR, checkpoint_dir, wal_dir};
 use sim_machine::timer;
 use std::path::Path;
 use std::time::Duration;

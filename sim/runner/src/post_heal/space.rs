@@ -6,7 +6,6 @@
 //!
 //! These requests are not in the history of the clients, which is checked without them.
 
-use crate::faults::bit_rot::checkpoint_dir;
 use detcd_env::Disk;
 use detcd_proto::{Error, etcdserverpb as api};
 use detcd_server::{Caller, Handle};
@@ -16,7 +15,7 @@ use futures::executor::block_on;
 use sim_check::guarantee::Guarantee;
 use sim_cluster::members::cluster::Cluster;
 use sim_cluster::members::waiting::{agreed_leader, call, limit, wait_for_leader, wait_until};
-use sim_machine::directories::{DATA_DIR, wal_dir};
+use sim_machine::directories::{DATA_DIR, checkpoint_dir, wal_dir};
 use sim_machine::random::SimRng;
 use sim_plan::options::Mode;
 use std::ops::RangeInclusive;

@@ -4,7 +4,7 @@
 //! salvage may report losses. But neither may pass off wrong keys as the right ones.
 
 use super::member::Process;
-use crate::faults::bit_rot::{checkpoint_dir, damage_file};
+use crate::faults::bit_rot::damage_file;
 use crate::faults::log_damage::{looks_torn, segments};
 use detcd_env::recorder::NoRecorder;
 use detcd_env::{Disk, MemDisk};
@@ -17,7 +17,7 @@ use detcd_storage::{BackupFile, DataDir, ReadableLog, Salvage, VoteFiles};
 use sim_check::guarantee::{Finding, Guarantee, Verdict, fail};
 use sim_cluster::event_log::images::AnyError;
 use sim_cluster::event_log::{SharedEventLog, images};
-use sim_machine::directories::{DATA_DIR, wal_dir};
+use sim_machine::directories::{DATA_DIR, checkpoint_dir, wal_dir};
 use sim_machine::disk::SimDisk;
 use sim_machine::disk::faults::DiskFaults;
 use sim_machine::random::SimRng;
