@@ -105,11 +105,13 @@ impl Situation {
                 is_much_faster(health, hang) && self.has_faster_quorum(voter, hang)
             }),
             Reason::VoterLost => {
-                // With slower syncs, the voter might have to step aside in its turn.
+                // With slower syncs, or with fewer links than another voter, this one might have to
+                // step aside in its turn.
                 let has_fast_disk =
                     Duration::from_millis(health.disk_wait_ms) < self.election_timeout / 3;
+                let would_stay = has_fast_disk && !self.is_outreached(voter);
                 let can_commit = self.is_quorum(self.leader_reach_count());
-                self.has_better_links(voter) && (has_fast_disk || !can_commit)
+                self.has_better_links(voter) && (would_stay || !can_commit)
             }
         }
     }
@@ -144,6 +146,16 @@ impl Situation {
         voter.connected_for >= Some(steady_time)
             && steady.len() > self.leader_reach_count()
             && self.others.iter().any(|other| self.is_lost(other) && steady.contains(&other.id))
+    }
+
+    /// Whether another voter that can lead reaches more voters than `voter`. That one's disk may be
+    /// slow now, but its next report can say otherwise.
+    fn is_outreached(&self, voter: &Voter) -> bool {
+        let reach_count = self.reached_by(voter).count();
+        self.others.iter().any(|other| {
+            let can_lead = other.health.as_ref().is_some_and(|health| health.can_lead);
+            can_lead && self.reached_by(other).count() > reach_count
+        })
     }
 
     /// The other voters with working disks that `voter` hears.
@@ -286,6 +298,21 @@ mod tests {
 
         situation.health(2).disk_wait_ms = 900;
         assert_eq!(choose(&situation), None);
+    }
+
+    #[test]
+    fn the_second_best_member_takes_over_only_if_the_best_cannot_lead() {
+        let mut situation = cluster(5);
+        situation.cut_from_leader(4);
+        situation.cut_from_leader(5);
+        situation.health(2).reached.retain(|member| member.id != 5);
+        assert_eq!(choose(&situation), Some((3, Reason::VoterLost)));
+
+        situation.health(3).disk_wait_ms = 900;
+        assert_eq!(choose(&situation), None, "2 would hand over to 3 once that is fast again");
+
+        situation.health(3).can_lead = false;
+        assert_eq!(choose(&situation), Some((2, Reason::VoterLost)));
     }
 
     #[test]
