@@ -52,7 +52,10 @@ func main() {
 	passed := counts["consistent as told"] + counts["violated as told"]
 	wrong := len(paths) - passed - counts[undecided]
 	fmt.Printf("%d passed, %d failed, %d undecided\n", passed, wrong, counts[undecided])
-	if wrong > 0 || passed == 0 {
+
+	// The search can take exponential time, so a few histories stay undecided. Many would make the
+	// comparison worthless.
+	if wrong > 0 || 4*counts[undecided] > len(paths) {
 		os.Exit(1)
 	}
 }
