@@ -7,7 +7,7 @@
 use detcd_env::{Disk, HeldDirectory, RealDisk};
 use detcd_server::{Handle, ServerConfig, StopReason};
 use detcd_storage::{DataDir, Wal};
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join3};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -81,13 +81,18 @@ impl Directories {
     /// Returns a directory that was removed or replaced, or whose deleted WAL could not be
     /// rewritten. Errors, such as too many open files, do not count as a loss.
     async fn lost(&self, handle: &Handle) -> Option<&Path> {
-        if self.checkpoints.is_gone().await {
+        // Asked at once, so that the three answers can share a wake-up of an idle member.
+        let segments = Wal::exists(&*self.disk, self.wal.path());
+        let (are_checkpoints_gone, is_wal_gone, has_segments) =
+            join3(self.checkpoints.is_gone(), self.wal.is_gone(), segments).await;
+
+        if are_checkpoints_gone {
             return Some(self.checkpoints.path());
         }
-        if self.wal.is_gone().await {
+        if is_wal_gone {
             return Some(self.wal.path());
         }
-        if !matches!(Wal::exists(&*self.disk, self.wal.path()).await, Ok(false)) {
+        if !matches!(has_segments, Ok(false)) {
             return None;
         }
 
