@@ -43,6 +43,7 @@ const BUILT_IN: &[(&str, &str)] = embed![
     "no-leader-majority-down",
     "no-leader-partition",
     "no-leader-slow-disk",
+    "repeated-stalls",
     "space-exceeded",
 ];
 

@@ -1,4 +1,5 @@
-//! Checks that the incidents `known-*` still end as `docs/reference/known-outages.md` says.
+//! Checks that the incidents `known-*` still end as `docs/reference/known-outages.md` says, and
+//! `repeated-stalls` as `docs/reference/availability.md` does.
 
 use crate::incident::Incident;
 use crate::run;
@@ -18,7 +19,7 @@ struct Expected {
     outage_secs: Range<u64>,
 }
 
-const EXPECTED: [(&str, Expected); 8] = [
+const EXPECTED: [(&str, Expected); 9] = [
     ("known-constrained-election", expected(1, 17..25, 18..25)),
     ("known-cut-link", expected(1, 0..1, 0..4)),
     ("known-flapping-leader", expected(1, 0..2, 0..4)),
@@ -27,6 +28,7 @@ const EXPECTED: [(&str, Expected); 8] = [
     ("known-slow-election", expected(1, 3..12, 3..28)),
     ("known-slow-majority", expected(0, 0..1, 15..28)),
     ("known-stalled-leader", expected(1, 0..1, 0..3)),
+    ("repeated-stalls", expected(2, 0..1, 0..4)),
 ];
 
 const fn expected(
@@ -70,7 +72,9 @@ mod tests {
         incidents.retain(|incident| incident.name.starts_with("known-"));
 
         let names: Vec<_> = incidents.iter().map(|incident| &incident.name).collect();
-        assert_eq!(names, EXPECTED.map(|(name, ..)| name));
+        let mut checked = Vec::from(EXPECTED.map(|(name, ..)| name));
+        checked.retain(|name| name.starts_with("known-"));
+        assert_eq!(names, checked);
         for name in names {
             assert!(page.contains(&format!("detcd-sim replay {name}`")), "{name}");
         }

@@ -25,6 +25,9 @@ const REPORTS_PER_ELECTION: u32 = 3;
 const RETRY_ELECTIONS: u32 = 5;
 /// For how many election timeouts a member's report still shows how long a probe has taken.
 const PROBE_VALID_ELECTIONS: u32 = 3;
+/// For how long a member reports that its disk has cost it the leadership. Each new leader renews
+/// all leases of up to five minutes, so they expire only if leadership rests for longer.
+const STALL_MEMORY: Duration = Duration::from_secs(600);
 
 /// What the monitor reads and reports to.
 pub(crate) struct HealthHandles {
@@ -51,6 +54,8 @@ pub(crate) struct HealthMonitor {
     shortest_timeout: Duration,
     reported_at: Mono,
     last_transfer: Option<Transfer>,
+    /// When this member has last begun a transfer because of its disk.
+    stalled_as_leader_at: Option<Mono>,
     disk_probe: Option<DiskProbe>,
 }
 
@@ -83,6 +88,7 @@ impl HealthMonitor {
             shortest_timeout: election_timeout,
             reported_at: now,
             last_transfer: None,
+            stalled_as_leader_at: None,
             disk_probe: None,
         }
     }
@@ -101,7 +107,7 @@ impl HealthMonitor {
         let is_report_due = now - self.reported_at >= report_interval;
         if is_report_due {
             self.reported_at = now;
-            self.report_health();
+            self.report_health(now);
         }
 
         if !core.is_leader() {
@@ -152,16 +158,18 @@ impl HealthMonitor {
         self.disk_hang = self.hangs.observe(now, oldest_age, are_writes_held_up);
     }
 
-    fn report_health(&self) {
+    fn report_health(&self, now: Mono) {
         let space = &self.handles.space;
         let is_serving = self.handles.lifecycle.member_state() == MemberState::Serving;
         let is_disk_hanging = self.disk_hang.is_some();
+        let stalled_at = self.stalled_as_leader_at;
 
         self.handles.peers.broadcast_health(&HealthReport {
             can_lead: is_serving && !space.lacks_space() && !is_disk_hanging,
             is_disk_hanging,
             disk_wait_ms: self.hangs.recent_wait().as_millis() as u64,
             reached: self.handles.peers.reached(),
+            has_stalled_as_leader: stalled_at.is_some_and(|at| now - at < STALL_MEMORY),
         });
     }
 
@@ -208,6 +216,9 @@ impl HealthMonitor {
 
         core.transfer_leader(target).expect("this member leads, and the target is a voter");
         self.last_transfer = Some(Transfer { target, began_at: now, has_caught_up: false });
+        if reason != Reason::VoterLost {
+            self.stalled_as_leader_at = Some(now);
+        }
     }
 
     /// Makes `target` sync an empty entry, and returns whether it has just done so. Without that,

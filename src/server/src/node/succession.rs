@@ -105,15 +105,19 @@ impl Situation {
                 is_much_faster(health, hang) && self.has_faster_quorum(voter, hang)
             }),
             Reason::VoterLost => {
-                // With slower syncs, or with fewer links than another voter, this one might have to
-                // step aside in its turn.
-                let has_fast_disk =
-                    Duration::from_millis(health.disk_wait_ms) < self.election_timeout / 3;
-                let would_stay = has_fast_disk && !self.is_outreached(voter);
+                // A leader that can commit nothing gains by any successor with better links.
                 let can_commit = self.is_quorum(self.leader_reach_count());
-                self.has_better_links(voter) && (would_stay || !can_commit)
+                self.has_better_links(voter) && (!can_commit || self.would_stay(voter, health))
             }
         }
+    }
+
+    /// Whether `voter` would keep the leadership, and not have to step aside in its turn.
+    fn would_stay(&self, voter: &Voter, health: &HealthReport) -> bool {
+        let has_fast_disk = Duration::from_millis(health.disk_wait_ms) < self.election_timeout / 3;
+
+        // A disk that stalls now and then looks fast in between.
+        has_fast_disk && !health.has_stalled_as_leader && !self.is_outreached(voter)
     }
 
     /// Whether `voter` could win an election and commit while the leader's disk is of no use.
@@ -127,6 +131,7 @@ impl Situation {
         let faster = self.reached_by(voter).filter(|member| {
             let other = self.others.iter().find(|other| other.id == member.id);
             let health = other.and_then(|other| other.health.as_ref());
+            // Only `voter` hears a member without a report, and has not found its disk hanging.
             member.id != self.leader && health.is_none_or(|health| is_much_faster(health, hang))
         });
         self.is_quorum(faster.count())
@@ -142,10 +147,13 @@ impl Situation {
             .map(|member| member.id)
             .collect();
 
-        // Each side counts the other voters: the leader is among those that `voter` reaches.
-        voter.connected_for >= Some(steady_time)
-            && steady.len() > self.leader_reach_count()
-            && self.others.iter().any(|other| self.is_lost(other) && steady.contains(&other.id))
+        let is_steady_with_leader = voter.connected_for.is_some_and(|time| time >= steady_time);
+        // Neither count includes the member itself, and `steady` includes the leader.
+        let reaches_more = steady.len() > self.leader_reach_count();
+        let reaches_lost_voter =
+            self.others.iter().any(|other| self.is_lost(other) && steady.contains(&other.id));
+
+        is_steady_with_leader && reaches_more && reaches_lost_voter
     }
 
     /// Whether another voter that can lead reaches more voters than `voter`. That one's disk may be
@@ -297,6 +305,14 @@ mod tests {
         assert_eq!(choose(&situation), Some((2, Reason::VoterLost)));
 
         situation.health(2).disk_wait_ms = 900;
+        assert_eq!(choose(&situation), None);
+    }
+
+    #[test]
+    fn a_member_that_has_stepped_aside_for_its_disk_does_not_take_over_for_a_link() {
+        let mut situation = cluster(3);
+        situation.cut_from_leader(3);
+        situation.health(2).has_stalled_as_leader = true;
         assert_eq!(choose(&situation), None);
     }
 
