@@ -62,7 +62,7 @@ impl Directories {
         let mut was_lost = false;
         loop {
             handle.clock.sleep(INTERVAL).await;
-            match self.lost(&handle).await {
+            match self.check_and_repair(&handle).await {
                 // Two checks in a row must fail: one listing may find no segment while the log is
                 // being replaced.
                 Some(dir) if was_lost => {
@@ -78,9 +78,9 @@ impl Directories {
         }
     }
 
-    /// Returns a directory that was removed or replaced, or whose deleted WAL could not be
-    /// rewritten. Errors, such as too many open files, do not count as a loss.
-    async fn lost(&self, handle: &Handle) -> Option<&Path> {
+    /// Writes the WAL again if its segments were deleted. Returns a directory that is lost: it was
+    /// removed or replaced, or that repair has failed.
+    async fn check_and_repair(&self, handle: &Handle) -> Option<&Path> {
         // Asked at once, so that the three answers can share a wake-up of an idle member.
         let segments = Wal::exists(&*self.disk, self.wal.path());
         let (are_checkpoints_gone, is_wal_gone, has_segments) =
@@ -92,7 +92,8 @@ impl Directories {
         if is_wal_gone {
             return Some(self.wal.path());
         }
-        if !matches!(has_segments, Ok(false)) {
+        // An error, such as too many open files, does not count as a loss.
+        if has_segments.unwrap_or(true) {
             return None;
         }
 
