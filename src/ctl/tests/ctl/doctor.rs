@@ -106,6 +106,21 @@ fn it_names_an_exceeded_quota_and_members_that_are_down() {
     assert_eq!(code, Some(1), "{two_down}");
 }
 
+#[test]
+fn it_sees_an_outage_that_has_only_just_begun() {
+    let cluster = start(3, &[]);
+    let endpoints = cluster.endpoints();
+    put(&endpoints[0]);
+
+    // At first, m0 still says that it is in contact with both.
+    cluster.freeze(1).expect("it runs");
+    cluster.freeze(2).expect("it runs");
+    let Diagnosis { text, code } = diagnosis(&endpoints[0]);
+
+    assert!(!text.contains("3 of 3 voting members are in contact"), "{text}");
+    assert_eq!(code, Some(1), "{text}");
+}
+
 /// Whether the advice could cost data.
 fn is_drastic(found: &str) -> bool {
     ["restore", "replace"].iter().any(|word| found.to_lowercase().contains(word))
