@@ -8,6 +8,7 @@ use crate::binary;
 use crate::support::auth::{SECRET, enable_auth};
 use crate::support::client::{bounded, channel, get_request, kv, leader, put, put_request, status};
 use crate::support::timeouts::TIMEOUT;
+use bytes::Bytes;
 use detcd_proto::etcdserverpb as pb;
 use detcd_proto::etcdserverpb::auth_client::AuthClient;
 use detcd_proto::etcdserverpb::kv_client::KvClient;
@@ -17,12 +18,15 @@ use futures::future::join_all;
 use futures::{StreamExt, stream};
 use harness::certificates::Certificates;
 use harness::{Cluster, http, retry_async, usage};
+use http_body_util::Full;
+use hyper::client::conn::http2::handshake;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use std::io::Write;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
-use tonic::{Code, Request};
+use tonic::{Code, Request, Status};
 
 /// Sends all but the last byte of a long JSON request.
 async fn send_unfinished_json(url: &str) -> TcpStream {
@@ -175,14 +179,21 @@ async fn transactions_of_empty_operations_are_not_decoded() {
     gzip.write_all(&txn).expect("it is in memory");
     let bodies = [message(false, &txn), message(true, &gzip.finish().expect("it is in memory"))];
 
+    // This client obeys flow control, because later connections begin with small windows.
     let call = async |body: &Vec<u8>| {
-        let head = [&head("KV/Txn")[..], b"\0\x0dgrpc-encoding\x04gzip"].concat();
-        let frames =
-            [frame(HEADERS, END_HEADERS, 1, &head), data(1, body), frame(DATA, END_STREAM, 1, &[])];
-        let mut stream = http2(&target.url, false).await;
-        stream.write_all(&frames.concat()).await.expect("it reads");
-        let response = greedy::until(&mut stream, HEADERS).await.expect("a response");
-        assert!(String::from_utf8_lossy(&response).contains("too%20many%20operations"));
+        let stream = TokioIo::new(connect(&target.url).await);
+        let (mut client, connection) =
+            handshake(TokioExecutor::new(), stream).await.expect("it speaks HTTP/2");
+        tokio::spawn(connection);
+
+        let request = hyper::Request::post(format!("{}/etcdserverpb.KV/Txn", target.url))
+            .header("content-type", "application/grpc")
+            .header("grpc-encoding", "gzip")
+            .body(Full::<Bytes>::from(body.clone()));
+        let response = client.send_request(request.expect("a valid request")).await;
+        let response = response.expect("a response");
+        let status = Status::from_header_map(response.headers()).expect("a refusal");
+        assert!(status.message().contains("too many operations"), "{status:?}");
     };
     // These nested transactions have few commas, so counting commas does not find them.
     let nested =

@@ -9,11 +9,13 @@ use detcd_proto::etcdserverpb::lease_client::LeaseClient;
 use futures::stream;
 use harness::{Cluster, Wait, eventually_async, free_ports, http, usage};
 use std::time::Duration;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tonic::Request;
 
 /// How long a test waits for an effect of a flood.
 pub(super) const WAIT: Wait = Wait::up_to(TIMEOUT).pause_ms(100);
+/// A longer flood would end only when the quiet client has filled the quota.
+const FLOOD_MAX: Duration = Duration::from_secs(300);
 /// The memory limit of each member.
 const MEMORY_MIB: usize = 256;
 
@@ -89,7 +91,7 @@ impl Target {
 
         let is_over = std::cell::Cell::new(false);
         let flood = async {
-            let left = flood.await;
+            let left = timeout(FLOOD_MAX, flood).await.expect("the flood hangs");
             is_over.set(true);
             left
         };
