@@ -43,8 +43,9 @@ const BUILT_IN: &[(&str, &str)] = embed![
     "no-leader-majority-down",
     "no-leader-partition",
     "no-leader-slow-disk",
-    "repeated-stalls",
     "space-exceeded",
+    "stalls-and-cut-links",
+    "stalls-in-turn",
 ];
 
 /// The directory for timeline pages, unless `--page` names a file.

@@ -1,5 +1,5 @@
 //! Checks that the incidents `known-*` still end as `docs/reference/known-outages.md` says, and
-//! `repeated-stalls` as `docs/reference/availability.md` does.
+//! `stalls-*` as `docs/reference/availability.md` does.
 
 use crate::incident::Incident;
 use crate::run;
@@ -19,7 +19,7 @@ struct Expected {
     outage_secs: Range<u64>,
 }
 
-const EXPECTED: [(&str, Expected); 9] = [
+const EXPECTED: [(&str, Expected); 10] = [
     ("known-constrained-election", expected(1, 17..25, 18..25)),
     ("known-cut-link", expected(1, 0..1, 0..4)),
     ("known-flapping-leader", expected(1, 0..2, 0..4)),
@@ -28,7 +28,8 @@ const EXPECTED: [(&str, Expected); 9] = [
     ("known-slow-election", expected(1, 3..12, 3..28)),
     ("known-slow-majority", expected(0, 0..1, 15..28)),
     ("known-stalled-leader", expected(1, 0..1, 0..3)),
-    ("repeated-stalls", expected(2, 0..1, 0..4)),
+    ("stalls-and-cut-links", expected(2, 0..1, 0..4)),
+    ("stalls-in-turn", expected(2, 0..1, 0..4)),
 ];
 
 const fn expected(

@@ -11,6 +11,9 @@
 //!
 //! Each transfer goes up in that order, so leadership comes to rest. If all members are equally
 //! sick, none is better, and the leader stays.
+//!
+//! A disk that stalls now and then looks fast in between. So a member that has lately stepped aside
+//! for its disk takes over only from a leader that hangs or can commit nothing.
 
 use detcd_proto::raftpb::{HealthReport, ReachedMember};
 use detcd_raft::{NodeId, majority};
@@ -100,7 +103,11 @@ impl Situation {
         }
 
         match reason {
-            Reason::LogStalled => self.is_log_overtaken && self.has_quorum_without_leader(voter),
+            Reason::LogStalled => {
+                self.is_log_overtaken
+                    && !health.has_stalled_as_leader
+                    && self.has_quorum_without_leader(voter)
+            }
             Reason::DiskHangs => self.disk_hang.is_some_and(|hang| {
                 is_much_faster(health, hang) && self.has_faster_quorum(voter, hang)
             }),
@@ -115,8 +122,6 @@ impl Situation {
     /// Whether `voter` would keep the leadership, and not have to step aside in its turn.
     fn would_stay(&self, voter: &Voter, health: &HealthReport) -> bool {
         let has_fast_disk = Duration::from_millis(health.disk_wait_ms) < self.election_timeout / 3;
-
-        // A disk that stalls now and then looks fast in between.
         has_fast_disk && !health.has_stalled_as_leader && !self.is_outreached(voter)
     }
 
@@ -309,11 +314,17 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_has_stepped_aside_for_its_disk_does_not_take_over_for_a_link() {
+    fn a_member_that_has_stepped_aside_for_its_disk_replaces_only_a_leader_that_hangs() {
         let mut situation = cluster(3);
         situation.cut_from_leader(3);
         situation.health(2).has_stalled_as_leader = true;
         assert_eq!(choose(&situation), None);
+
+        situation.is_log_overtaken = true;
+        assert_eq!(choose(&situation), None);
+
+        situation.disk_hang = Some(LONG);
+        assert_eq!(choose(&situation), Some((2, Reason::DiskHangs)));
     }
 
     #[test]
