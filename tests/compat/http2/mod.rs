@@ -12,8 +12,15 @@ use nginx::Nginx;
 use std::path::Path;
 use std::process::Command;
 
-/// All but `http2/3.5/2`: after an invalid preface, a port that also speaks HTTP/1 responds in it.
-const SECTIONS: &str = "generic hpack http2/3.5/1 http2/4 http2/5 http2/6 http2/7 http2/8";
+/// All cases but three:
+///
+/// - `http2/3.5/2`: after an invalid preface, a port that also speaks HTTP/1 responds in it.
+/// - `http2/6.9/2` and `http2/6.9.1/3` send a GET, and then a wrong frame for its stream. If the
+///   server responds in between, there is no stream left to refuse. The tests of
+///   `detcd_net::http2` send the same frames without that race.
+const SECTIONS: &str = "generic hpack http2/3.5/1 http2/4 http2/5 http2/6.1 http2/6.2 http2/6.3 \
+                        http2/6.4 http2/6.5 http2/6.7 http2/6.8 http2/6.9/1 http2/6.9/3 \
+                        http2/6.9.1/1 http2/6.9.1/2 http2/6.9.2 http2/6.10 http2/7 http2/8";
 
 /// It reads the body of a POST first. An earlier response would race with the cases about bodies.
 const PATH: &str = "/v3/kv/range";
