@@ -147,6 +147,8 @@ pub struct EventLog {
     founders: usize,
     /// The added members that have applied their own addition.
     joined: MemberSet,
+    /// For each member, the index at which it was first seen in a configuration.
+    added_at: BTreeMap<usize, u64>,
 }
 
 /// The event log, shared by all tasks that write into it.
@@ -185,6 +187,7 @@ impl SharedEventLog {
             events: if keep_trace { Some(Vec::new()) } else { None },
             founders: ids.len(),
             joined: 0,
+            added_at: BTreeMap::new(),
             urls: BTreeMap::new(),
             urls_at: 0,
             feature_versions: BTreeMap::new(),

@@ -327,6 +327,7 @@ impl SharedEventLog {
         }
         if applied > 0 {
             self.reach("recovered from a checkpoint");
+            self.lock().record_loaded(member, applied);
         }
         self.fact(member, Fact::Loaded { index: applied, revision, state_hash });
     }
@@ -386,6 +387,7 @@ impl SharedEventLog {
 
             let Some(slot) = slot_of(urls) else { continue };
             event_log.ids.insert(*id, slot);
+            event_log.added_at.entry(slot).or_insert(index);
             if is_newest {
                 event_log.urls.insert(slot, urls.split(',').map(str::to_string).collect());
             }
@@ -540,6 +542,14 @@ impl EventLog {
                 self.coverage.reach("leader changed");
             }
             self.leaders = [previous, Some(member)];
+        }
+    }
+
+    /// Records that `member` has loaded a state as of `index`. If it crashed while it installed its
+    /// first snapshot, it has joined without ever reporting a configuration.
+    fn record_loaded(&mut self, member: usize, index: u64) {
+        if self.added_at.get(&member).is_some_and(|added_at| *added_at <= index) {
+            self.joined |= 1 << member;
         }
     }
 
