@@ -112,8 +112,9 @@ impl Judge<'_> {
         }
 
         self.conditions.during(call.context.time()).any(|condition| match condition.leadership {
-            Leadership::Steady => condition.has_old_build && is_error(text, Error::NotCapable),
-            Leadership::Handover => false,
+            Leadership::Steady | Leadership::Handover => {
+                condition.has_old_build && is_error(text, Error::NotCapable)
+            }
             Leadership::Failover | Leadership::Outage => true,
         })
     }
