@@ -128,11 +128,22 @@ impl Disk for RealDisk {
 
         let dir = dir.to_path_buf();
         Box::pin(async move {
+            let mut has_warned = false;
             loop {
-                let dir = dir.clone();
-                let synced = self.threads.write(move || fs::File::open(&dir)?.sync_all()).await;
+                let opened = dir.clone();
+                let synced = self.threads.write(move || fs::File::open(&opened)?.sync_all()).await;
                 if !synced.as_ref().is_err_and(descriptors::are_used_up) {
                     return synced;
+                }
+
+                // To everybody else, this wait looks like a disk that hangs.
+                if !has_warned {
+                    has_warned = true;
+                    tracing::warn!(
+                        dir = %dir.display(),
+                        "cannot sync a directory now: too many open files; raise the limit \
+                         (ulimit -n, LimitNOFILE)"
+                    );
                 }
                 tokio::time::sleep(DESCRIPTORS_PAUSE).await;
             }

@@ -7,30 +7,25 @@ use harness::{Cluster, Wait, http, retry_async, scratch_dir};
 use std::fs;
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 const TIMEOUT: Duration = Duration::from_secs(40);
-/// More connections than a member with 400 file descriptors can accept.
+/// A limit on open files and sockets that is enough for a member, and for some clients.
+const DESCRIPTORS: usize = 400;
+/// More connections than a member with that limit can accept.
 const IDLE: usize = 600;
 
-/// Starts a member that may open only this many files and sockets. Returns also the directory of
-/// its start script.
-fn start(descriptors: usize) -> (PathBuf, Cluster) {
+#[tokio::test]
+async fn idle_connections_leave_room_for_the_disk_and_the_operator() {
     let dir = scratch_dir("descriptors").expect("a directory");
     let script = dir.join("detcd");
     let server = binary();
-    let text = format!("#!/bin/sh\nulimit -n {descriptors}\nexec {} \"$@\"\n", server.display());
+    let text = format!("#!/bin/sh\nulimit -n {DESCRIPTORS}\nexec {} \"$@\"\n", server.display());
     fs::write(&script, text).expect("a script");
     fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).expect("it may be run");
 
     let cluster = Cluster::start(&script, 1, &["--snapshot-count=20"]).expect("a member starts");
-    (dir, cluster)
-}
-
-#[tokio::test]
-async fn idle_connections_leave_room_for_the_disk_and_the_operator() {
-    let (dir, cluster) = start(400);
     let url = cluster.endpoints().remove(0);
     assert!(wait_writable(&url, TIMEOUT).await, "it takes writes");
     let host = url.strip_prefix("http://").expect("a plain address").to_string();
@@ -64,27 +59,44 @@ async fn idle_connections_leave_room_for_the_disk_and_the_operator() {
 }
 
 #[tokio::test]
-async fn a_member_with_too_many_open_files_waits_and_goes_on() {
-    // Less than the lowest limit for connections, together with the files that a member needs.
-    let (dir, cluster) = start(37);
-    let url = cluster.endpoints().remove(0);
-    assert!(wait_writable(&url, TIMEOUT).await, "it takes writes");
-    let host = url.strip_prefix("http://").expect("a plain address").to_string();
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc and prlimit")]
+async fn a_member_with_too_many_open_files_says_so_and_goes_on() {
+    // A new segment of the log needs two descriptors: one for itself, and one for its directory.
+    for (free_count, warning) in [(0, "too many open files"), (1, "cannot sync a directory now")] {
+        let cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+        let url = cluster.endpoints().remove(0);
+        let pid = cluster.pids()[0];
+        assert!(wait_writable(&url, TIMEOUT).await, "it takes writes");
 
-    let mut writer = kv(&url);
-    bounded(writer.put(put_request("first", ""))).await.expect("it has a connection");
-    let idle: Vec<_> = (0..60).filter_map(|_| TcpStream::connect(&host).ok()).collect();
+        let mut writer = kv(&url);
+        bounded(writer.put(put_request("first", ""))).await.expect("it has a connection");
 
-    let begin = Instant::now();
-    while !cluster.log(0).expect("it has a log").contains("too many open files") {
-        assert!(begin.elapsed() < TIMEOUT, "no file was missing");
+        let begin = Instant::now();
+        while !cluster.log(0).expect("it has a log").contains(warning) {
+            assert!(begin.elapsed() < TIMEOUT, "no {warning:?} in {:?}", cluster.log(0));
 
-        // The log waits until it can open its next segment, and this put waits with it.
-        let put = writer.put(put_request("more", &"v".repeat(1 << 20)));
-        let _unknown = tokio::time::timeout(Duration::from_secs(1), put).await;
+            // Count again each time: the member opens other files now and then.
+            limit_descriptors(pid, free_descriptors(pid)[free_count]);
+
+            // The log waits until it has its next segment, and this put waits with it.
+            let put = writer.put(put_request("more", &"v".repeat(1 << 20)));
+            let _unknown = tokio::time::timeout(Duration::from_secs(1), put).await;
+        }
+
+        limit_descriptors(pid, DESCRIPTORS);
+        assert!(wait_writable(&url, TIMEOUT).await, "it does not go on");
     }
+}
 
-    drop(idle);
-    assert!(wait_writable(&url, TIMEOUT).await, "it does not go on");
-    fs::remove_dir_all(dir).expect("it was made here");
+/// The numbers of the descriptors that a process does not use, the lowest first.
+fn free_descriptors(pid: u32) -> Vec<usize> {
+    let is_free = |number: &usize| fs::read_link(format!("/proc/{pid}/fd/{number}")).is_err();
+    (0..DESCRIPTORS).filter(is_free).collect()
+}
+
+/// Lets a running process open only the descriptors whose numbers are below `limit`.
+fn limit_descriptors(pid: u32, limit: usize) {
+    let arguments = [format!("--pid={pid}"), format!("--nofile={limit}:")];
+    let status = Command::new("prlimit").args(arguments).status();
+    assert!(status.expect("there is prlimit").success());
 }
