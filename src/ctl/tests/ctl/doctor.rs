@@ -108,17 +108,26 @@ fn it_names_an_exceeded_quota_and_members_that_are_down() {
 
 #[test]
 fn it_sees_an_outage_that_has_only_just_begun() {
-    let cluster = start(3, &[]);
-    let endpoints = cluster.endpoints();
-    put(&endpoints[0]);
+    let open: (&[&str], _) = (&["put a a"], "doctor");
+    let protected: (&[&str], _) =
+        (&["user add root:secret", "auth enable"], "doctor --user=root:secret");
 
-    // At first, m0 still says that it is in contact with both.
-    cluster.freeze(1).expect("it runs");
-    cluster.freeze(2).expect("it runs");
-    let Diagnosis { text, code } = diagnosis(&endpoints[0]);
+    for (preparations, doctor) in [open, protected] {
+        let cluster = start(3, &[]);
+        let url = cluster.endpoints().remove(0);
+        for line in preparations {
+            printed(&url, line, "");
+        }
 
-    assert!(!text.contains("3 of 3 voting members are in contact"), "{text}");
-    assert_eq!(code, Some(1), "{text}");
+        // At first, m0 still says that it is in contact with both.
+        cluster.freeze(1).expect("it runs");
+        cluster.freeze(2).expect("it runs");
+        let output = run(&url, &words(doctor), "");
+
+        assert!(output.stdout.contains("BROKEN   m0 reaches no majority"), "{output}");
+        assert!(!output.stdout.contains("3 of 3 voting members are in contact"), "{output}");
+        assert_eq!(output.status.code(), Some(1), "{output}");
+    }
 }
 
 /// Whether the advice could cost data.

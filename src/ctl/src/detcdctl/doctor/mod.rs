@@ -26,9 +26,11 @@ use detcd_timeline::diagnosis::Diagnosis;
 use futures::future::join;
 use std::collections::BTreeSet;
 use std::io::IsTerminal;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 const PAST_FAULTS_MAX: usize = 3;
+/// A member notices within about this time that it has lost the others.
+const RESPONSE_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// Says what is wrong with the cluster, and what to do.
 #[derive(Args)]
@@ -46,9 +48,7 @@ pub(crate) async fn doctor(args: Doctor, options: &Options) -> Result<()> {
     let [] = exactly(args.words, "doctor takes no arguments: name the members with --endpoints")?;
     options.output.refuse(&[Format::Table, Format::Fields, Format::Protobuf])?;
 
-    let ports = ClientPorts::new(&options.client, options.client.command_timeout);
-    let (probes, faults) = join(probe_cluster(options), ports.diagnose()).await;
-    let probes = probes?;
+    let (probes, faults) = examine(options).await?;
 
     let has_certificate = !options.client.cert.is_empty();
     let needs_login = match is_auth_enabled(&probes, options).await {
@@ -80,6 +80,25 @@ pub(crate) async fn doctor(args: Doctor, options: &Options) -> Result<()> {
         Some(Severity::Unknown) => Err(Failure::new(BAD_CONNECTION, "").explained()),
         Some(Severity::Warning | Severity::Advice) | None => Ok(()),
     }
+}
+
+/// Probes all members, and diagnoses their flight recordings.
+async fn examine(options: &Options) -> Result<(Vec<Probe>, Option<Diagnosis>)> {
+    let ports = ClientPorts::new(&options.client, options.client.command_timeout);
+    let ask_all = async || {
+        let (probes, faults) = join(probe_cluster(options), ports.diagnose()).await;
+        Ok((probes?, faults))
+    };
+
+    let began_at = Instant::now();
+    let first = ask_all().await?;
+    if began_at.elapsed() <= RESPONSE_AGE_MAX {
+        return Ok(first);
+    }
+
+    // Silent members have taken the whole timeout. If they fell silent just before, the others
+    // have responded before they knew of it.
+    ask_all().await
 }
 
 /// Whether authentication is on; `None` if that can't be read. The call needs a leader, so it goes

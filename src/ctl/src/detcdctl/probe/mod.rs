@@ -16,13 +16,11 @@ use detcd_timeline::fetch::is_same_port;
 use futures::future::{join_all, join3};
 use std::collections::BTreeSet;
 use std::pin::pin;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 use tokio::time::timeout;
 
 /// A response that takes longer is too imprecise for estimating the member's clock offset.
 const CLOCK_RESPONSE_MAX: Duration = Duration::from_secs(1);
-/// A member notices within about this time that it has lost the others.
-const RESPONSE_AGE_MAX: Duration = Duration::from_secs(1);
 /// The most that is read of `/version`. A real page is much shorter.
 const VERSION_BYTES_MAX: usize = 1 << 12;
 
@@ -183,7 +181,6 @@ impl Probe {
 /// # Errors
 /// When the options are wrong.
 pub(crate) async fn probe_cluster(options: &Options) -> Result<Vec<Probe>> {
-    let began_at = Instant::now();
     let given = Connector::all(&options.client)?;
     let mut probes = join_all(given.iter().map(|connector| probe_once(connector, options))).await;
 
@@ -195,13 +192,6 @@ pub(crate) async fn probe_cluster(options: &Options) -> Result<Vec<Probe>> {
     let others = members.iter().filter(|member| probes.iter().all(|probe| probe.id() != member.id));
     let others = join_all(others.map(|member| probe_member(member, options))).await;
     probes.extend(others);
-
-    // Silent members have taken the whole timeout. If they fell silent just before, the others
-    // have responded before they knew of it.
-    if began_at.elapsed() > RESPONSE_AGE_MAX {
-        let responding = probes.iter_mut().filter(|probe| probe.responses.is_ok());
-        join_all(responding.map(|probe| probe_again(probe, options))).await;
-    }
 
     remove_duplicates(&mut probes);
     probes.sort_by(|left, right| left.name().cmp(right.name()));
@@ -260,14 +250,6 @@ async fn probe_member_at(url: &str, member_id: u64, options: &Options) -> Probe 
         return Probe::unreached(url, ConnectFailure::OtherMember, "another member is at its URL");
     }
     probe
-}
-
-/// Replaces `probe` by a new one of the same address.
-async fn probe_again(probe: &mut Probe, options: &Options) {
-    if let Ok(connector) = Connector::new(&probe.address, &options.client) {
-        let member = probe.member.take();
-        *probe = Probe { member, ..probe_once(&connector, options).await };
-    }
 }
 
 async fn probe_once(connector: &Connector, options: &Options) -> Probe {
