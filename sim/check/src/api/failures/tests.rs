@@ -6,6 +6,7 @@ use crate::coverage::Coverage;
 use crate::history::calls::Request;
 use crate::history::requests;
 use crate::history::{Call, Context, GAVE_UP, History, Limits};
+use detcd_proto::{Error, to_status};
 use sim_machine::time::SECOND;
 use sim_plan::Plan;
 use sim_plan::options::Options;
@@ -121,6 +122,20 @@ fn three_of_five_members_must_replace_their_leader() {
     ledger.begin(Cause::Down, 1);
     ledger.advance(23 * SECOND);
     assert!(ledger.late_failover.is_some());
+}
+
+#[test]
+fn only_an_old_build_excuses_the_refusal_of_a_new_operation_during_a_handover() {
+    let is_excused_with = |old_builds, error: Error| {
+        let mut ledger = calm();
+        ledger.begin(Cause::OldBuild, old_builds);
+        ledger.add_cause(Cause::Handover, ALL, 2 * SECOND);
+        is_excused(&mut ledger, context(1, 11..11), to_status(error).message())
+    };
+
+    assert!(is_excused_with(1 << 2, Error::NotCapable));
+    assert!(!is_excused_with(1 << 2, Error::NoLeader));
+    assert!(!is_excused_with(0, Error::NotCapable));
 }
 
 #[test]
