@@ -5,7 +5,12 @@
 //! decision depend on it.
 
 /// Substrings of error messages, each with its advice. The first match wins.
-const ADVICE: [(&[&str], &str); 9] = [
+const ADVICE: [(&[&str], &str); 10] = [
+    (
+        // The texts of glibc and of musl.
+        &["Too many open files", "No file descriptors"],
+        "raise this member's limit on open files (ulimit -n, LimitNOFILE)",
+    ),
     (
         &["lookup "],
         "check the name, and the name servers in /etc/resolv.conf; in Kubernetes, the Service \
@@ -47,4 +52,20 @@ pub fn advice(error: &str) -> &'static str {
         }
     }
     "check the network, firewalls, and the log of the other side"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::advice;
+
+    #[test]
+    fn a_lack_of_descriptors_is_not_blamed_on_the_network_or_a_name_server() {
+        for error in [
+            "Too many open files (os error 24)",
+            "No file descriptors available (os error 24)",
+            "lookup m1: Too many open files (os error 24)",
+        ] {
+            assert!(advice(error).contains("ulimit -n"), "{error}");
+        }
+    }
 }
