@@ -26,7 +26,8 @@ const RETRY_ELECTIONS: u32 = 5;
 /// For how many election timeouts a member's report still shows how long a probe has taken.
 const PROBE_VALID_ELECTIONS: u32 = 3;
 /// For how long a member reports that its disk has cost it the leadership. Each new leader renews
-/// all leases of up to five minutes, so they expire only if leadership rests for longer.
+/// all leases of up to five minutes, so they expire only if leadership rests for longer. A leader
+/// whose disk hangs does not heed this report.
 const STALL_MEMORY: Duration = Duration::from_secs(600);
 
 /// What the monitor reads and reports to.

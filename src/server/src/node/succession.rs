@@ -13,7 +13,8 @@
 //! sick, none is better, and the leader stays.
 //!
 //! A disk that stalls now and then looks fast in between. So a member that has lately stepped aside
-//! for its disk takes over only from a leader that hangs or can commit nothing.
+//! for its disk takes over only from a leader that hangs or can commit nothing. Such a leader must
+//! always go, so leadership does not rest while one leader's disk after the other hangs.
 
 use detcd_proto::raftpb::{HealthReport, ReachedMember};
 use detcd_raft::{NodeId, majority};
