@@ -31,6 +31,28 @@ fn config(args: &[&str]) -> Config {
     }
 }
 
+/// As in etcd, a wildcard in the flag is no pattern: it must be in the certificate too.
+#[tokio::test]
+async fn an_allowed_host_name_may_be_that_of_a_wildcard_certificate() {
+    let files = Files::new();
+    let allowed = "--client-cert-allowed-hostname=*.a.example,x.b.example".to_string();
+    let flags = [files.flags("", 1), vec![allowed]].concat();
+    let cluster = start(1, &flags, |member| use_https(&mut member.client_url));
+    let address = address_of(&cluster.members[0].client_url);
+
+    for (host, is_allowed) in [
+        ("*.a.example", true),
+        ("x.a.example", false),
+        ("*.example", false),
+        ("x.b.example", true),
+        ("*.b.example", true),
+    ] {
+        let name = rcgen::SanType::DnsName(host.try_into().expect("ASCII"));
+        let client = Client::new(&files.ca, Some(&files.ca.sign_for(2, "alice", &[name])));
+        assert_eq!(client.is_served(&address).await, is_allowed, "{host}");
+    }
+}
+
 /// While 60 connections stall in their handshakes, other clients are served. The server closes the
 /// stalled ones after a timeout.
 #[tokio::test]

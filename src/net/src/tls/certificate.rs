@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::net::IpAddr;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName};
+use tokio_rustls::rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use x509_parser::asn1_rs::{Any, Oid, Tag};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::{GeneralName, X509Extension};
@@ -102,14 +102,13 @@ impl<'a> Certificate<'a> {
 
     /// Whether its alternative names include a host (Go, `VerifyHostname`). A wildcard matches
     /// only the first label, and the common name is ignored.
-    pub(crate) fn is_valid_for(&self, host: &ServerName<'_>) -> bool {
+    pub(crate) fn is_valid_for(&self, host: &str) -> bool {
         let Hosts { addresses, names } = self.hosts();
-        let host = host.to_str();
         if let Ok(address) = host.parse::<IpAddr>() {
             return addresses.iter().any(|own| own.to_canonical() == address.to_canonical());
         }
 
-        let host = host.strip_suffix('.').unwrap_or(&host);
+        let host = host.strip_suffix('.').unwrap_or(host);
         names.iter().any(|pattern| matches_host(pattern, host))
     }
 
@@ -321,7 +320,7 @@ mod tests {
         let made = params.expect("good names").self_signed(&KeyPair::generate().expect("a key"));
         let made = made.expect("a certificate");
         let read = Certificate::parse(made.der()).expect("it is one");
-        let is_valid = |host: &str| read.is_valid_for(&ServerName::try_from(host).expect("a host"));
+        let is_valid = |host: &str| read.is_valid_for(host);
         assert!(["x.a.example", "X.A.example.", "b.example", "::1"].into_iter().all(is_valid));
         assert!(!["a.example", "x.y.a.example", "x.b.example", "::2"].into_iter().any(is_valid));
     }

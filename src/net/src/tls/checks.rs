@@ -105,7 +105,8 @@ pub struct Checks {
     revoked: Option<Arc<Reloaded<Serials>>>,
     /// Common names, and URIs such as SPIFFE ids. An entry with `://` is a URI.
     allowed_names: Vec<String>,
-    allowed_hostnames: Vec<ServerName<'static>>,
+    /// An entry such as `*.example.org` allows only certificates with that same wildcard.
+    allowed_hostnames: Vec<String>,
 }
 
 impl Checks {
@@ -134,17 +135,18 @@ impl Checks {
             Some(Arc::new(Reloaded::new(flag, paths, |files| certificate::revoked(&files[0]))?))
         };
 
-        let mut allowed_hostnames = Vec::new();
         for name in &settings.allowed_hostnames {
-            let parsed = ServerName::try_from(name.clone());
-            allowed_hostnames.push(parsed.map_err(|_| TlsError::HostName(name.clone()))?);
+            let host = name.strip_prefix("*.").unwrap_or(name);
+            if ServerName::try_from(host).is_err() {
+                return Err(TlsError::HostName(name.clone()));
+            }
         }
 
         Ok(Checks {
             cas,
             revoked,
             allowed_names: settings.allowed_names.clone(),
-            allowed_hostnames,
+            allowed_hostnames: settings.allowed_hostnames.clone(),
         })
     }
 
@@ -345,7 +347,7 @@ impl ServerCertVerifier for Checks {
         // With `--peer-auto-tls` there are no CAs, and any server is accepted.
         let Some(trusted) = self.trusted()? else { return Ok(ServerCertVerified::assertion()) };
         let certificate = self.check(&trusted, certificate, others, Usage::Server, now)?;
-        if !certificate.is_valid_for(name) {
+        if !certificate.is_valid_for(&name.to_str()) {
             let Hosts { addresses, names: mut presented } = certificate.hosts();
             presented.extend(addresses.iter().map(ToString::to_string));
             let expected = name.to_owned();
