@@ -196,9 +196,18 @@ fn the_first_member_after_a_power_cut_is_not_called_corrupt() {
     let mut cluster = start(3, &["--feature-gates=InitialCorruptCheck=true"]);
     let all = cluster.endpoints().join(",");
     let first = cluster.endpoints().remove(0);
-    for index in 0..3 {
-        cluster.kill(index).expect("it runs");
+
+    // After its restart, m0 knows the others' client URLs only if its log says that they were
+    // committed. Without m2, it must sync the second put, and with it the commit of the first.
+    cluster.kill(2).expect("it runs");
+    for _ in 0..2 {
+        eventually(TIMEOUT, "a put succeeds", || {
+            run(&first, &words("put a a"), "").status.success()
+        });
     }
+
+    cluster.kill(0).expect("it runs");
+    cluster.kill(1).expect("it runs");
     cluster.spawn(0).expect("it starts");
 
     let reason = "it waits for the others to compare its data";
