@@ -10,7 +10,7 @@ const PAGE: &str = include_str!("../../../docs/reference/compatibility.md");
 
 /// For each row of the table, the parts of a line: its text and its fields.
 fn listed() -> Vec<Vec<String>> {
-    let (_, section) = PAGE.split_once("## Log texts").expect("the page has the section");
+    let (_, section) = PAGE.split_once("## Log messages").expect("the page has the section");
     let rows = section.lines().skip_while(|line| !line.starts_with("| `"));
     rows.take_while(|line| line.starts_with('|')).map(parts_of_row).collect()
 }

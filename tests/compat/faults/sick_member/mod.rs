@@ -1,5 +1,6 @@
 //! Measures what sick members among three cost etcd's Go client, with etcd and with detcd. It
-//! makes the table of `docs/reference/sick-member.md`, which explains the faults and the columns.
+//! makes the table of `docs/reference/single-member-failures.md`, which explains the faults and
+//! the columns.
 //!
 //! Each case runs in a copy of this process, in network and mount namespaces of its own. The test
 //! needs root, iproute2, strace, loop devices, `mkfs.ext4`, `DETCD_ETCD` and `DETCD_CLIENT`.

@@ -4,7 +4,7 @@ use super::observer::Calls;
 use super::{Measurement, Measurements, Row, Server};
 use std::{fs, io};
 
-const PAGE: &str = "docs/reference/sick-member.md";
+const PAGE: &str = "docs/reference/single-member-failures.md";
 const HEADER: &str = "| sick member | failed puts, % | failed reads, % | lost leases, of 6 \
                       | longest silence of a watch, s | elections |\n|---|---|---|---|---|---|\n";
 
