@@ -38,7 +38,7 @@ pub(crate) fn check(scenario: &str) -> Result<()> {
     outcome
 }
 
-/// Writes the commands of each section into a file that is named like `disaster: Go on alone`.
+/// Writes the commands in each section to a file with a name like `disaster: Restore a backup`.
 fn write_sections(runbook: &str, dir: &Path) -> io::Result<()> {
     let page = fs::read_to_string(format!("{SOURCE}/docs/runbooks/{runbook}.md"))?;
     for section in page.split("\n##") {

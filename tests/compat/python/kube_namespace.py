@@ -141,7 +141,7 @@ def make_mistake(plane, archive, is_compacted):
 
 
 def follow_runbook(plane, archive):
-    section = RUNBOOK.read_text().split("\n## Bring back a Kubernetes namespace")[1].split("\n## ")[0]
+    section = RUNBOOK.read_text().split("\n## Recover a deleted Kubernetes namespace")[1].split("\n## ")[0]
     script = [
         f'detcdctl() {{ {shlex.join(detcdctl_command(plane))} "$@"; }}',
         f"ARCHIVE={shlex.quote(archive)} NAMESPACE=shop",

@@ -16,8 +16,8 @@ detcdctl del $PREFIX --prefix
 await_listed 'revisions 1 to 12,'
 
 MOMENT=11
-on 1 follow 'data-loss: Find the moment' | expect 'revisions 11 and 12: 10$'
-on 1 follow 'data-loss: Undo a prefix' <<< yes
+on 1 follow 'data-loss: Find the recovery point' | expect 'revisions 11 and 12: 10$'
+on 1 follow 'data-loss: Undo changes to a prefix' <<< yes
 on 1 expect_keys 10
 
 on 1 put_keys 11 15

@@ -6,11 +6,11 @@ for n in 2 3; do on $n systemctl start --no-block detcd; done
 on 2 await_log 'has lost'
 
 for n in 2 3; do on $n follow 'disaster: Examine each member'; done
-on 3 follow 'disaster: Compare them' | expect '^best     m2' '^next     Go on from entry .* with m2'
-on 2 follow 'disaster: Go on alone'
+on 3 follow 'disaster: Compare the reports' | expect '^best     m2' '^next     Go on from entry .* with m2'
+on 2 follow 'disaster: Force a new cluster'
 on 2 await_log 'gives up all other members.*127.0.0.3:2380'
 
 RUNNING=127.0.0.2:2379
-for n in 1 3; do on $n follow 'disaster: Join the cluster again'; done
+for n in 1 3; do on $n follow 'disaster: Rejoin the cluster'; done
 for n in 1 2 3; do on $n expect_keys 29; done
 detcdutl salvage --data-dir m3/$DATA/set-aside/member-1 --backup old.db | expect '^saved    5 keys'

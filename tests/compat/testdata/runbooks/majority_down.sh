@@ -8,7 +8,7 @@ detcdutl salvage --data-dir m3/$DATA --backup first.db
 test "$(on 3 fingerprint)" = "$before"
 
 on 3 systemctl start --no-block detcd
-on 3 follow 'no-leader: Get the data out without a quorum' > said
+on 3 follow 'no-leader: Export data without a quorum' > said
 expect '^saved    5 keys' < said
 
 for n in 1 2; do on $n follow 'no-leader: A majority is down'; done

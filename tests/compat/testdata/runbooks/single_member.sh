@@ -6,7 +6,7 @@ printf 'mod("key/20") = "21"\n\nput key/20 updated\n\n\n' | detcdctl txn | expec
 on 1 systemctl kill detcd
 on 1 corrupt_put 11
 
-on 1 follow 'corruption: Fix: a single member is corrupt' | expect '^readable 2. of the lost entries'
+on 1 follow 'corruption: Fix: a single-member cluster is corrupt' | expect '^readable 2. of the lost entries'
 on 1 follow 'disaster: Salvage a backup' | expect '^lost     entries' '^doubtful the key "key/20"'
 BACKUP=salvaged.db
 on 1 follow 'disaster: Restore a backup'
