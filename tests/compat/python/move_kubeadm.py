@@ -137,7 +137,7 @@ def main():
     clients = [Client(node.name, functools.partial(create_object, node)) for node in nodes]
     move.await_progress(clients)
 
-    giving_up = [*TO_DETCD, "Give up", "5. Stop the members", *TO_ETCD]
+    giving_up = [*TO_DETCD, "Abort the migration", "5. Stop the members", *TO_ETCD]
     summaries = [
         check_move("giving up", page, clients, "2. Write detcd's manifest", giving_up, "etcd"),
         check_move("to detcd", page, clients, "2. Write detcd's manifest", TO_DETCD, "detcd"),

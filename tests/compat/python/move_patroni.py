@@ -289,7 +289,7 @@ def check_move(title, page, clients, replace_steps, server, is_slow=False):
     page.follow("2. Pause Patroni")
 
     began = time.monotonic()
-    page.follow("3. Cut Patroni off")
+    page.follow("3. Block Patroni's connections")
     hash_before = move.common_hash(page.follow("4. Save a backup"), nodes)
     move.copy_backup(nodes)
     for heading in replace_steps:
@@ -300,7 +300,7 @@ def check_move(title, page, clients, replace_steps, server, is_slow=False):
     if is_slow:
         wait("the end of the leader key", lambda: not read(nodes[0], LEADER_KEY), pause_seconds=1)
 
-    page.follow("7. Let Patroni in")
+    page.follow("7. Unblock Patroni's connections")
     page.follow("8. Resume Patroni")
     pause_seconds = time.monotonic() - began
     move.await_progress(clients)
@@ -354,10 +354,10 @@ def main():
     clients = [Client(node.name, functools.partial(databases.put, node)) for node in nodes]
     move.await_progress(clients)
 
-    to_detcd = ["5. Replace etcd by detcd"]
-    to_etcd = ["5. Replace detcd by etcd"]
+    to_detcd = ["5. Replace etcd with detcd"]
+    to_etcd = ["5. Replace detcd with etcd"]
     summaries = [
-        check_move("giving up", page, clients, [*to_detcd, "6. Compare the hashes", "Give up"], "etcd"),
+        check_move("giving up", page, clients, [*to_detcd, "6. Compare the hashes", "Abort the migration"], "etcd"),
         check_move("to detcd", page, clients, to_detcd, "detcd"),
         check_move("back to etcd", page, clients, to_etcd, "etcd"),
         check_move("slowly to detcd", page, clients, to_detcd, "detcd", is_slow=True),
