@@ -1,4 +1,4 @@
-//! What every task and service of a member may use.
+//! Dependencies shared by all of a member's tasks and services.
 
 use crate::metrics::Metrics;
 use crate::settings::Settings;
@@ -6,7 +6,7 @@ use detcd_env::Clock;
 use detcd_env::recorder::Recorder;
 use std::sync::Arc;
 
-/// The time, the settings, and the means to report what happens.
+/// The clock, settings, metrics and recorder.
 ///
 /// Nothing here can change what the member stores or sends. A handle that can, such as the disk or
 /// the `Proposer`, is a field of each task that needs it.

@@ -1,4 +1,4 @@
-//! The way into a running server for its ports, the daemon, the simulator and tests.
+//! The interface to a running server, used by its ports, the daemon, the simulator and tests.
 
 use crate::admission::Admission;
 use crate::consensus::{Consensus, Event, PendingTable, RaftStatus};
@@ -18,8 +18,8 @@ use detcd_env::Clock;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
-/// The services of one server, and what may be observed of it. No task or service has a `Handle`,
-/// and the ports keep only the parts that they use.
+/// A server's services and observable state. Tasks and services never hold a `Handle`, and the
+/// ports keep only the parts that they use.
 #[derive(Clone)]
 pub struct Handle {
     /// Ranges, puts, deletions, transactions and compactions.
@@ -28,33 +28,33 @@ pub struct Handle {
     pub lease: Arc<LeaseService>,
     /// Opens watch streams.
     pub watch: Arc<WatchService>,
-    /// Lists and changes the members.
+    /// Lists and changes cluster members.
     pub cluster: Arc<ClusterService>,
     /// Status, alarms, hashes, backups and leadership transfers.
     pub maintenance: Arc<MaintenanceService>,
     /// Users, roles and tokens.
     pub auth: Arc<AuthService>,
-    /// Takes and releases locks.
+    /// Acquires and releases locks.
     pub lock: Arc<LockService>,
     /// Elections among clients.
     pub election: Arc<ElectionService>,
-    /// The clock of this server.
+    /// The server's clock.
     pub clock: Arc<dyn Clock>,
-    /// Its ids, timeouts and limits.
+    /// IDs, timeouts and limits.
     pub settings: Arc<Settings>,
-    /// Its Prometheus metrics.
+    /// Prometheus metrics.
     pub metrics: Arc<Metrics>,
-    /// Its state machine, to read.
+    /// Read access to the state machine.
     pub state: Arc<State>,
-    /// Its role, its leader and the progress of its log.
+    /// The Raft role, leader and log progress.
     pub status: Arc<RaftStatus>,
-    /// Whether it serves clients, and why it has stopped.
+    /// Whether the member is serving clients, or why it stopped.
     pub lifecycle: Arc<Lifecycle>,
     /// Linearizable barriers and leadership transfers.
     pub consensus: Arc<Consensus>,
-    /// Shares its memory and its work among clients.
+    /// Admission control, which shares memory and processing capacity among clients.
     pub admission: Arc<Admission>,
-    /// What metrics and checkers look at, and where the simulator injects faults.
+    /// Internal state for metrics, checkers and the simulator's fault injection.
     pub internals: Arc<Internals>,
 }
 
@@ -67,7 +67,7 @@ pub struct Internals {
     pub(crate) quarantine: Arc<crate::integrity::quarantine::Quarantine>,
     /// The inbox of the consensus task.
     pub(crate) inbox: mpsc::Sender<Event>,
-    /// The requests that wait for their outcome.
+    /// Requests awaiting their results.
     pub pending: Arc<PendingTable>,
     /// The watchers of this member.
     pub watchers: Arc<Watchers>,
@@ -89,17 +89,17 @@ pub struct Internals {
 /// Current queue lengths. Without any requests, all are 0 except `log_entries`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Load {
-    /// Requests that wait for their outcome.
+    /// Requests awaiting their results.
     pub pending_requests: usize,
-    /// Their encoded bytes.
+    /// The encoded size of the pending requests, in bytes.
     pub pending_bytes: usize,
     /// Events in the inbox of the consensus task.
     pub inbox: usize,
-    /// Linearizable reads that wait for their read index.
+    /// Linearizable reads waiting for their read index.
     pub readers: usize,
-    /// Lease keep-alives that wait for the leader.
+    /// Lease keep-alives waiting for the leader.
     pub keep_alives: usize,
-    /// Places in lock and election queues whose callers have disconnected.
+    /// Lock and election queue entries whose callers have disconnected.
     pub abandoned: usize,
     /// Entries that are committed and not yet applied.
     pub apply_lag: u64,
@@ -109,11 +109,11 @@ pub struct Load {
     pub watchers: usize,
     /// Revisions queued in watch streams.
     pub watch_items: usize,
-    /// Entries of the log that are in memory.
+    /// Log entries in memory.
     pub log_entries: u64,
     /// The number of checkpoints that are being sent to other members.
     pub sent: usize,
-    /// Backups that are being made or hashed.
+    /// Backups being created or hashed.
     pub backups: usize,
 }
 
@@ -123,12 +123,12 @@ impl Internals {
         let _full = self.inbox.try_send(Event::Tick);
     }
 
-    /// Proposes an encoded request without any check. False if the member has stopped.
+    /// Proposes an encoded request without validation. Returns false if the member has stopped.
     pub async fn propose_unchecked(&self, id: u64, data: bytes::Bytes) -> bool {
         self.inbox.send(Event::Propose { id, data, again: true }).await.is_ok()
     }
 
-    /// Asks the consensus task to write the log anew. False if the member has stopped.
+    /// Asks the consensus task to rewrite the WAL. Returns false if the member has stopped.
     pub async fn rewrite_log(&self) -> bool {
         self.inbox.send(Event::RewriteLog).await.is_ok()
     }

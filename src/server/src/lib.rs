@@ -1,32 +1,32 @@
-//! One member of a detcd cluster: its tasks and its services.
+//! The tasks and services of a detcd cluster member.
 //!
-//! [`Server::start`] recovers a member from its disk and spawns its tasks. [`Server::handle`] gives
+//! [`Server::start`] recovers a member from disk and spawns its tasks. [`Server::handle`] returns
 //! its services, which take etcd's request messages and a [`Caller`], and fail with
-//! `detcd_proto::Error`. `detcd-rpc` puts them on ports, and `detcd-daemon` adds flags, logs and
-//! signals. `server.rs` lists all tasks and limits.
+//! `detcd_proto::Error`. `detcd-rpc` exposes them over the network, and `detcd-daemon` adds flags,
+//! logging and signal handling. `server.rs` lists all tasks and limits.
 //!
-//! A module uses only those that come before it in this table.
+//! Each module depends only on those listed before it.
 //!
 //! | module | contents |
 //! |---|---|
-//! | `settings`, `metrics`, `context`, `rng`, `lock_order` | what any task may use |
-//! | `lifecycle` | whether the member joins, serves or stops, and what it may do then |
-//! | `state` | the lock around the state machine, and the rights to change it |
+//! | `settings`, `metrics`, `context`, `rng`, `lock_order` | facilities shared by all tasks |
+//! | `lifecycle` | member states (joining, serving, stopping) and what each permits |
+//! | `state` | the state machine's lock and write capabilities |
 //! | `authenticator` | tokens and passwords |
-//! | `consensus` | the inbox and the status of the consensus task, and the callers that wait |
-//! | `pacing` | when a checkpoint is due, and when writes or transfers must pause |
-//! | `data_files` | reads values that are on the disk and not in memory |
-//! | `admission` | shares memory and work among the clients |
-//! | `transport` | the connections to the other members |
-//! | `space` | the quota, and what a member does while its disk is full |
-//! | `service` | the services that clients call |
+//! | `consensus` | the consensus task's inbox and status, and pending requests |
+//! | `pacing` | checkpoint scheduling, and backpressure on writes and transfers |
+//! | `data_files` | reads nonresident values from disk |
+//! | `admission` | shares memory and processing capacity among clients |
+//! | `transport` | peer connections |
+//! | `space` | the quota and full-disk handling |
+//! | `service` | client-facing services |
 //! | `integrity` | finds corrupt data, and repairs it from other members |
 //! | `node` | the tasks that propose, write and apply entries |
 //! | `checkpoints` | writes, sends and receives checkpoints |
 //! | `compaction` | requests compactions, and frees their memory |
 //! | `membership` | publishes and promotes this member, and raises the cluster version |
 //! | `startup` | recovers from the disk, and bootstraps or joins a cluster |
-//! | `handle`, `audit`, `peer_service` | what the ports call |
+//! | `handle`, `audit`, `peer_service` | entry points for the ports |
 //! | `wiring`, `server` | give each task the handles that it uses, and start it |
 
 pub mod admission;
@@ -60,7 +60,7 @@ mod thread_orders;
 mod transport;
 mod wiring;
 
-// To start a member.
+// Starting a member.
 pub use lifecycle::StopReason;
 pub use node::reconfig_check::MembershipOptions;
 pub use pacing::CheckpointOptions;
@@ -73,13 +73,13 @@ pub use startup::{server_config::ServerConfig, start_error::StartError};
 pub use transport::batch::{BatchReader, DamagedBatch};
 pub use transport::dialer::Dialer;
 
-// To call it.
+// Sending requests.
 pub use handle::Handle;
 pub use service::{AuthService, ClusterService, ElectionService, KvService, LeaseService};
 pub use service::{BackupChunk, BackupChunks, Permissions, queue_prefix};
 pub use service::{Caller, LockService, MaintenanceService, WatchService, WatchSession};
 
-// To observe it.
+// Observing a member.
 pub use consensus::RaftStatus;
 pub use data_files::table::DataFileTable;
 pub use lifecycle::{Calls, Lifecycle, MemberState};
@@ -88,12 +88,12 @@ pub use settings::Settings;
 pub use state::State;
 pub use transport::streams::LinkState;
 
-// To find its cluster, and to ask the other members.
+// Cluster discovery and peer queries.
 pub use node::leave::quorum_knows;
 pub use startup::auto_join::{empty_member, find_cluster};
 pub use startup::neighbors::Neighbors;
 pub use transport::{dialer::EmptyMember, peer_log::LOG_INTERVAL as PEER_LOG_INTERVAL};
 
-// For tests and the simulator: its internals.
+// Internals for tests and the simulator.
 pub use handle::{Internals, Load};
 pub use metrics::NAMES as METRIC_NAMES;

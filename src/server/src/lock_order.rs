@@ -1,9 +1,9 @@
-//! Checks the order in which a thread takes locks that it holds at the same time.
+//! Enforces a lock acquisition order.
 //!
-//! The calls of clients run on other threads than consensus. Two threads that take two locks in
-//! different orders can wait for each other forever. So can a thread that locks the state for
-//! reading twice, if another one waits to write in between. Neither happens while one thread does
-//! everything, as in the simulator. So the simulator and all debug builds check the order itself.
+//! Client requests and consensus run on different threads. Two threads that acquire two locks in
+//! opposite orders can deadlock, as can a thread that read-locks the state twice while a writer
+//! queues in between. Neither deadlock occurs on a single thread, as in the simulator, so the
+//! simulator and all debug builds check the order explicitly.
 
 use detcd_env::locks::thread_local;
 use std::cell::Cell;
@@ -21,7 +21,7 @@ pub enum Lock {
 const IS_CHECKED: bool = cfg!(debug_assertions);
 
 thread_local! {
-    /// The locks that this thread holds: one bit for each.
+    /// A bitmask of the locks held by this thread.
     static HELD: Cell<u8> = const { Cell::new(0) };
 }
 

@@ -1,8 +1,9 @@
 //! The metrics of one server, with etcd's names, so that existing dashboards and alerts continue to
 //! work.
 //!
-//! They are never global, because the simulator runs five servers in one process. This module does
-//! not ask the operating system: the code that measures a value sets it (a port sets `process_*`).
+//! Metrics are never global, because the simulator runs five servers in one process. This module
+//! does not query the operating system: each value is set by the code that measures it (a port sets
+//! `process_*`).
 
 use bytes::Bytes;
 use detcd_env::log::Lines;
@@ -19,14 +20,14 @@ use tonic::{Code, Status};
 /// The cluster version and the storage version, in etcd's sense.
 pub(crate) const CLUSTER_VERSION: &str = "3.7.0";
 
-/// A member or cluster id in hexadecimal, as labels and logs show it.
+/// Formats a member or cluster ID in hexadecimal, for labels and logs.
 pub fn hex(id: u64) -> String {
     format!("{id:x}")
 }
 
 /// The names of the labels in [`CallLabels`].
 const BY_METHOD: [&str; 3] = ["grpc_method", "grpc_service", "grpc_type"];
-/// The names of the gRPC codes, in the order of their numbers.
+/// The gRPC status code names, in numeric order.
 pub(crate) const CODES: [&str; 17] = [
     "OK",
     "Canceled",
@@ -47,15 +48,15 @@ pub(crate) const CODES: [&str; 17] = [
     "Unauthenticated",
 ];
 
-/// The first bound of a histogram and the number of bounds. Each is twice the previous one.
+/// A histogram's first bucket bound and bucket count. Each bound is twice the previous one.
 #[derive(Clone, Copy)]
 struct Buckets(f64, usize);
 
 /// Buckets for disk latencies, in seconds: from 1 ms to about 8 s.
 const DISK: Buckets = Buckets(0.001, 14);
 
-/// Generates the struct `Metrics`. A metric is named by the prefix of its group and its field. It
-/// is made by a method of `Registrar`, from its help text and any buckets and labels.
+/// Generates the `Metrics` struct. A metric's name is its group prefix plus its field name. A
+/// `Registrar` method creates it from its help text and any buckets and labels.
 macro_rules! family {
     ($($prefix:literal {
         $($(#[$about:meta])* $field:ident: $make:ident($help:literal $(, $with:expr)*),)*
@@ -64,9 +65,9 @@ macro_rules! family {
         pub struct Metrics {
             registry: Registry,
             grpc: GrpcMetrics,
-            /// Counters of dropped log lines, each with the log queues that it sums up.
+            /// Counters of dropped log lines, each with the log queues that it covers.
             losses: Mutex<Vec<(IntCounter, Vec<Arc<Lines>>)>>,
-            /// The last renderings of these metrics.
+            /// The most recent renderings of these metrics.
             pub page: Page,
             $($(#[doc = $help] $(#[$about])* pub $field: made_by!($make),)*)*
         }
@@ -75,7 +76,7 @@ macro_rules! family {
         pub const NAMES: &[&str] = &[$($(concat!($prefix, stringify!($field)),)*)*];
 
         impl Metrics {
-            /// Registers all metrics in a registry of their own.
+            /// Creates all metrics in a new registry.
             pub fn new() -> Metrics {
                 let registry = Registry::new();
                 let make = Registrar(&registry);
@@ -148,7 +149,7 @@ family! {
         healthcheck: gauges("Result of each check.", &["type", "name"]),
         /// By type, name and status (success, error).
         healthchecks_total: counters("Results of each check.", &["type", "name", "status"]),
-        /// By type of call and API version of the client.
+        /// By RPC type and client API version.
         client_requests_total: counters(
             "Requests by API version of the client.", &["type", "client_api_version"]
         ),
@@ -166,7 +167,7 @@ family! {
         ),
         /// By name and stage.
         feature_enabled: gauges("1 for a feature gate that is on.", &["name", "stage"]),
-        /// By member id in hexadecimal.
+        /// By member ID in hexadecimal.
         id: gauges("1 for the id of this member, in hex.", &["server_id"]),
         version: gauges("1 for the version that runs.", &["server_version"]),
     }
@@ -296,7 +297,7 @@ family! {
         peer_received_bytes_total: counters("Bytes received from members.", &["From"]),
         peer_sent_failures_total: counters("Failures to send to members.", &["To"]),
         peer_received_failures_total: counters("Failures to receive from members.", &["From"]),
-        /// By local and remote id.
+        /// By local and remote ID.
         active_peers: gauges("Open connections to members.", &["Local", "Remote"]),
         known_peers: gauges("Known members.", &["Local", "Remote"]),
         disconnected_peers_total: counters(
@@ -361,11 +362,11 @@ pub struct Page {
 pub struct Texts {
     /// The text of the last rendering.
     pub newest: Bytes,
-    /// Which rendering has made `newest`, counted as in `Page::renderings`.
+    /// The sequence number of the rendering that produced `newest` (see `Page::renderings`).
     pub number: u64,
     /// When `newest` was rendered.
     pub rendered_at: Mono,
-    /// Older texts that are still in memory, because their clients have not read them.
+    /// Older renderings that are still in memory because clients have not read them.
     pub unread: Vec<Bytes>,
 }
 
@@ -380,19 +381,19 @@ pub(crate) struct GrpcMetrics {
     handling_seconds: Arc<OnceLock<HistogramVec>>,
 }
 
-/// Identifies an RPC in the metrics `grpc_server_*`.
+/// Identifies an RPC in the `grpc_server_*` metrics.
 #[derive(Clone, Copy)]
 pub struct CallLabels {
-    /// Such as `etcdserverpb.KV`.
+    /// The service name, such as `etcdserverpb.KV`.
     pub service: &'static str,
-    /// Such as `Put`.
+    /// The method name, such as `Put`.
     pub method: &'static str,
     /// `unary`, `server_stream` or `bidi_stream`.
     pub kind: &'static str,
 }
 
-/// The counters of one RPC. They are looked up at its first call, so that counting a success is a
-/// single addition afterwards.
+/// The counters of one RPC method. They are looked up on first use, after which counting a success
+/// is a single increment.
 #[derive(Clone)]
 pub struct CallCounters(Arc<Method>);
 
@@ -420,7 +421,7 @@ impl CallCounters {
         self.0.counters.get_or_init(|| self.0.grpc.counters(self.0.labels))
     }
 
-    /// The path of the call in gRPC, without the slash at its beginning.
+    /// The method's gRPC path, without the leading slash.
     pub fn path(&self) -> String {
         let CallLabels { service, method, .. } = self.0.labels;
         format!("{service}/{method}")
@@ -448,7 +449,7 @@ impl CallCounters {
     }
 }
 
-/// A call in progress. Dropping it counts its end, so a cancelled call is counted too.
+/// An in-flight RPC. Completion is counted on drop, so canceled RPCs are counted too.
 pub struct OpenCall {
     /// The counters of its RPC.
     pub call: CallCounters,
@@ -459,7 +460,7 @@ pub struct OpenCall {
 }
 
 impl OpenCall {
-    /// Counts the next item of a stream of responses.
+    /// Counts the next item in a response stream.
     pub fn count(&mut self, next: &Option<Result<impl Message, Status>>) {
         match next {
             Some(Ok(response)) => self.call.sent(response.encoded_len()),
@@ -505,8 +506,8 @@ impl Metrics {
         }))
     }
 
-    /// Creates the series of an RPC that are still missing, with the value 0, so that Prometheus
-    /// can always compute a rate. Looking a series up creates it.
+    /// Initializes an RPC's missing series to 0, so that Prometheus can always compute a rate.
+    /// Looking up a series creates it.
     pub fn create_series(&self, labels: CallLabels) {
         self.grpc.counters(labels);
         for code in CODES {
@@ -514,8 +515,8 @@ impl Metrics {
         }
     }
 
-    /// Adds `grpc_server_handling_seconds`, with Prometheus' default buckets. It must come before
-    /// the first call.
+    /// Enables `grpc_server_handling_seconds` with the default Prometheus buckets. Must be called
+    /// before the first RPC.
     pub fn time_calls(&self) {
         let options = HistogramOpts::new("grpc_server_handling_seconds", "How long a call takes.");
         self.grpc
@@ -528,7 +529,7 @@ impl Metrics {
         self.losses.lock().expect("no holder panics and goes on").push((counter.clone(), queues));
     }
 
-    /// All metrics in the text format of Prometheus, sorted by name.
+    /// Renders all metrics in the Prometheus text format, sorted by name.
     pub fn render(&self) -> String {
         for (counter, queues) in &*self.losses.lock().expect("no holder panics and goes on") {
             let lost: u64 = queues.iter().map(|lines| lines.lost()).sum();
@@ -631,7 +632,7 @@ impl GrpcMetrics {
         }
     }
 
-    /// The counter of the calls of an RPC that have ended with this code.
+    /// The counter of calls to this method that completed with `code`.
     fn handled(&self, labels: CallLabels, code: &str) -> IntCounter {
         self.handled_total.with_label_values(&[code, labels.method, labels.service, labels.kind])
     }

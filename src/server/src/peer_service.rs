@@ -30,7 +30,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Serves the other members.
+/// Handles RPCs from peers.
 #[derive(Clone)]
 pub struct PeerService {
     pub(crate) context: Arc<Context>,
@@ -42,13 +42,13 @@ pub struct PeerService {
     pub(crate) lease_driver: Arc<LeaseDriver>,
     pub(crate) cluster: Arc<ClusterService>,
     pub(crate) snapshots: Arc<Snapshots>,
-    /// Limits the log lines about refused peers.
+    /// Rate-limits log lines about rejected peers.
     pub(crate) refusals: Arc<RateLimiter>,
 }
 
 impl PeerService {
-    /// Refuses a peer of another cluster, a peer that looks for another member, and one with a
-    /// newer protocol.
+    /// Rejects a peer that belongs to another cluster, expects a different member, or uses a newer
+    /// protocol.
     fn check(&self, header: Option<pb::PeerHeader>) -> Result<pb::PeerHeader, Status> {
         let header = header.ok_or_else(|| {
             Status::invalid_argument("the request has no header that names its sender")
@@ -73,15 +73,15 @@ impl PeerService {
         Ok(header)
     }
 
-    /// Like `check`, and also refuses a member that was removed. It is for every call that returns
-    /// data or changes something. A stream of messages tells such a member so in its own way.
+    /// Like `check`, but also rejects removed members. Used by every RPC that returns data or
+    /// changes state. Message streams report the removal in their own way.
     fn check_member(&self, header: Option<pb::PeerHeader>) -> Result<pb::PeerHeader, Status> {
         let header = self.check(header)?;
         check_not_removed(&self.state, header.from)?;
         Ok(header)
     }
 
-    /// Refuses a sender with another cluster id, and records that for the metrics.
+    /// Rejects a sender with a different cluster ID, and records the mismatch for the metrics.
     fn check_cluster(&self, header: &pb::PeerHeader) -> Result<(), Status> {
         if header.cluster_id == self.context.settings.cluster_id {
             return Ok(());
@@ -99,7 +99,7 @@ impl PeerService {
         Err(self.refuse(header, reason))
     }
 
-    /// Logs why a peer is refused, and returns the error for it.
+    /// Logs why a peer is rejected, and returns the error to send it.
     fn refuse(&self, header: &pb::PeerHeader, reason: String) -> Status {
         if self.refusals.allows(self.context.clock.now()).is_some() {
             // The URL is untrusted input, so it is escaped and shortened.
@@ -110,7 +110,7 @@ impl PeerService {
         Status::failed_precondition(reason)
     }
 
-    /// The response that ends the stream of a member which is no peer of this one.
+    /// The response that closes a stream from a member that is not a current peer.
     fn closed(&self, id: NodeId) -> Response<pb::PeerClosed> {
         if !self.state.read().members.is_removed(id) {
             return Response::new(pb::PeerClosed::default());
@@ -206,14 +206,14 @@ impl Peer for PeerService {
         }))
     }
 
-    /// Reports this member's ids, versions, list of members and health.
+    /// Reports this member's IDs, versions, list of members and health.
     async fn info(
         &self,
         request: Request<pb::InfoRequest>,
     ) -> Result<Response<pb::InfoResponse>, Status> {
-        // A running member of another cluster is refused. After a restore the member ids are the
-        // same, so it would mistake this member for its peer. A member that is only starting names
-        // no receiver (`to` is 0), and may learn who runs here.
+        // Reject a running member of another cluster: member IDs are unchanged after a restore, so
+        // it would mistake this member for its peer. A member that is still starting specifies no
+        // recipient (`to` is 0), and is allowed to discover this member's identity.
         if let Some(header) = request.into_inner().header
             && let Err(refusal) = self.check_cluster(&header)
             && header.to != 0
@@ -249,7 +249,7 @@ impl Peer for PeerService {
         }))
     }
 
-    /// Serves a membership change that another member, or one that joins, sends to the leader.
+    /// Handles a membership change sent to the leader by a peer or a joining member.
     async fn change_members(
         &self,
         request: Request<pb::ChangeMembersRequest>,
@@ -263,8 +263,8 @@ impl Peer for PeerService {
         let change =
             change.ok_or_else(|| Status::invalid_argument("the change names no member"))?;
 
-        // Only changes that a member asks for by itself are audited here. Those of a client are
-        // audited by the member that the client has called.
+        // Audit only member-initiated changes here. A client's change is audited by the member that
+        // received it.
         let is_from_member = caller.as_ref().is_some_and(|caller| caller.is_member);
         let audit = if is_from_member { audit } else { None };
         let record = audit.map(|audit| {

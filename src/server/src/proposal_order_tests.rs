@@ -1,5 +1,5 @@
-//! Tests on a whole server in which order writes, renewals, remaining TTLs and expiries reach the
-//! log, and what is checked before.
+//! Whole-server tests of the order in which writes, renewals, lease checkpoints and expiries reach
+//! the log, and of the checks that precede them.
 
 use crate::integrity::policy::Event;
 use crate::{Caller, Handle, Server, ServerConfig};
@@ -20,14 +20,14 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Large ids make the remaining TTLs of a thousand leases as long as a bulk write.
+/// Large IDs make the lease checkpoint for a thousand leases as large as a bulk write.
 const FIRST_ID: i64 = 1 << 62;
 const MIB: u64 = 1 << 20;
 
 async fn start(clock: &Arc<ManualClock>, disk: &Arc<MemDisk>) -> Server {
     let mut config =
         ServerConfig { lease_checkpoint_interval: Duration::from_secs(20), ..Default::default() };
-    // With these, long writes wait for a checkpoint from 40 MiB on, and short ones from 64 MiB on.
+    // With these limits, large writes wait for a checkpoint at 40 MiB, and small ones at 64 MiB.
     config.limits.memory_bytes = 1 << 30;
     config.checkpoints.log_bytes = 32 * MIB;
 
@@ -45,7 +45,7 @@ async fn start(clock: &Arc<ManualClock>, disk: &Arc<MemDisk>) -> Server {
     server
 }
 
-/// Moves the clock until the work is done. It stands still while the tasks are busy.
+/// Advances the clock until `work` completes. Time does not advance while tasks are busy.
 async fn run<T>(clock: &ManualClock, work: impl Future<Output = T>) -> T {
     let pass_time = async {
         for _ in 0..1_000 {
@@ -62,7 +62,7 @@ async fn run<T>(clock: &ManualClock, work: impl Future<Output = T>) -> T {
     }
 }
 
-/// Keeps the member from taking further checkpoints, and pretends that `bytes` wait for one.
+/// Blocks further checkpoints, and simulates `bytes` of unwritten entries.
 async fn stall_checkpoints(handle: &Handle, clock: &ManualClock, disk: &MemDisk, bytes: u64) {
     // A checkpoint ends by reading its manifest back.
     disk.delay_reads(Duration::from_hours(1));
@@ -97,7 +97,7 @@ async fn short_writes_pass_long_ones_that_wait_for_a_checkpoint() {
     run(&clock, long).await.expect("the checkpoint has made room");
 }
 
-/// A member that lags behind identifies a caller before it has applied all that is committed.
+/// A lagging member may identify a caller before it has applied all committed entries.
 #[tokio::test]
 async fn a_token_is_refused_if_authentication_was_turned_off_since_its_caller_was_identified() {
     let clock = Arc::new(ManualClock::new());
@@ -160,7 +160,7 @@ async fn a_lease_that_is_renewed_during_a_bulk_load_keeps_its_time_under_the_nex
         assert!(run(&clock, join_all(grants)).await.iter().all(Result::is_ok));
         pass(19_500).await;
 
-        // Just before the remaining 20 seconds are saved, all writes of clients begin to wait.
+        // Block all client writes just before the remaining 20 seconds are saved.
         stall_checkpoints(&handle, &clock, &disk, 65 * MIB).await;
         pass(1_000).await;
         assert!(handle.internals.checkpoints.is_late_for(1, 0, handle.settings.limits.memory()));
@@ -188,8 +188,8 @@ async fn an_untrusted_state_serves_no_client_and_ends_no_lease() {
     let handle = server.handle();
     let pass = |ms| run(&clock, clock.sleep_until(clock.now() + Duration::from_millis(ms)));
 
-    // The member checks its state each second, and finds it sound. So the quarantine must begin
-    // between two checks, and just before the lease is due.
+    // The member verifies its state every second and will find it intact, so the quarantine must
+    // start between two checks and just before the lease expires.
     pass(500).await;
     let grant = handle.lease.grant(&caller, LeaseGrantRequest { id: 1, ttl: 2 });
     run(&clock, grant).await.expect("the id is new");
@@ -230,8 +230,8 @@ async fn an_expiry_does_not_wait_until_the_remaining_ttls_of_all_other_leases_ar
     let short = handle.lease.grant(&caller, LeaseGrantRequest { id: SHORT_ID, ttl: 26 });
     run(&clock, short).await.expect("the id is new");
 
-    // All remaining TTLs are due now. The short lease expires once the first of them are saved.
-    // A task of its own sees each entry in time, because it takes turns with those of the server.
+    // All lease checkpoints are due now, and the short lease expires after the first is saved. A
+    // separate task observes each entry in time, because it is interleaved with the server's tasks.
     let before = applied();
     let observer = tokio::spawn({
         let clock = clock.clone();

@@ -1,4 +1,4 @@
-//! The random numbers of a member that are no secret.
+//! A member's random number generator for values that need not be secret.
 
 use detcd_env::locks::Mutex;
 use rand::rngs::StdRng;

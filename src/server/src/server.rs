@@ -1,59 +1,59 @@
-//! The server: the tasks around the consensus core that do its input and output.
+//! The server: the tasks that perform I/O for the Raft core.
 //!
 //! `Server::start` reads the disk, and `wiring` gives each task and service the handles that it
 //! uses. Callers get a `Handle` with the services.
 //!
 //! # Tasks
 //!
-//! Each task runs from the start to the end of the server, if nothing else is said.
+//! Unless noted otherwise, each task runs for the lifetime of the server.
 //!
 //! | task | what it does |
 //! |---|---|
 //! | `node/raft_node` | owns the Raft core; its inbox is the complete input of consensus |
 //! | `node/log_writer` | owns the write-ahead log; makes one batch at a time durable |
-//! | `node/log_remover` | deletes segments of the log that checkpoints have replaced |
-//! | `node/log_scrub` | reads the log again and again to find damage |
+//! | `node/log_remover` | deletes WAL segments that checkpoints have superseded |
+//! | `node/log_scrub` | periodically reads the WAL to detect corruption |
 //! | `node/applier` | applies committed entries, notifies watchers, responds to callers |
 //! | `compaction/compactor` | removes compacted records from memory |
 //! | `node/ticker` | turns the clock into ticks for the core |
-//! | `node/leave` | only in a removed member: stops it when the others no longer need its vote |
-//! | `node/violations` | only in a member whose log can't be trusted: stops it |
-//! | `transport/link` | one for each other member: keeps a stream to it open |
-//! | `transport/prober` | measures round trips, and asks the others for their versions |
+//! | `node/leave` | on a removed member: stops it once its vote is no longer needed |
+//! | `node/violations` | on a member whose log can't be trusted: stops it |
+//! | `transport/link` | one per peer: keeps a stream to it open |
+//! | `transport/prober` | measures round-trip times, and polls peer versions |
 //! | `service/lease` | renews leases in batches, on the leader or through it |
 //! | `service/lease_driver` | on the leader: revokes expired leases, replicates remaining TTLs |
 //! | `service/key_queues` | deletes the lock and election keys of callers that disconnected |
-//! | `service/watch`, `catch_up` | feeds watchers that lag behind from the history |
-//! | `service/backup` | one for each backup, while it is sent |
+//! | `service/watch`, `catch_up` | serves lagging watchers from history |
+//! | `service/backup` | one per backup in progress |
 //! | `checkpoints/checkpoint_dir` | takes, installs and rewrites checkpoints, and reclaims space |
-//! | `checkpoints/hint_writer` | writes what the next start needs to know of the values on disk |
+//! | `checkpoints/hint_writer` | writes the hint files that describe on-disk values at startup |
 //! | `integrity/repair` | fetches corrupt values from other members |
-//! | `integrity/scrub` | reads all data files again and again to find corruption |
+//! | `integrity/scrub` | periodically reads all data files to detect corruption |
 //! | `membership/publish` | publishes this member's name and client URLs |
-//! | `membership/publish`, `catch_up` | finds out when this member has caught up |
-//! | `membership/auto_promote` | with `--auto-promote`: makes this learner a voter, and then ends |
+//! | `membership/publish`, `catch_up` | detects when this member has caught up |
+//! | `membership/auto_promote` | with `--auto-promote`: promotes this learner, then exits |
 //! | `membership/versions` | on the leader: raises the cluster version |
 //! | `compaction/auto_compactor` | on the leader: requests compactions |
-//! | `service/space_alarm` | raises and disarms the alarm NOSPACE |
-//! | `space/driver` | checks the disk, and steps aside while it is full |
-//! | `integrity/compare` | compares this member's state with those of the others |
+//! | `service/space_alarm` | raises and disarms the NOSPACE alarm |
+//! | `space/driver` | monitors the disk, and drains clients while it is full |
+//! | `integrity/compare` | compares this member's state with its peers' |
 //! | `integrity/saved_copies` | measures the data that repairs have set aside |
 //! | `integrity/quarantine` | checks the values in memory (`--corrupt-check-time`) |
-//! | `admission` | makes room for calls that wait for memory, and logs who is limited |
+//! | `admission` | frees memory for waiting RPCs, and logs limited clients |
 //! | `membership/quorum` | logs which members are missing; only the daemon starts it |
-//! | `scaling` in the daemon | with `--statefulset`: removes the members that were scaled away |
+//! | `scaling` in the daemon | with `--statefulset`: removes members after a scale-down |
 //! | `directories` in the daemon | stops the member if its directories are removed or replaced |
 //!
-//! Some short tasks come and go: one writes the key of a Lock or Campaign call, one frees the
+//! There are also short-lived tasks that write the key for a Lock or Campaign request, or free the
 //! memory of a very large change.
 //!
 //! # Threads
 //!
-//! These tasks share one thread: between two awaits of one, no other runs. The calls of clients run
-//! there too, or on threads of their own (`detcd-rpc`). So a task must not rely on what a call
-//! may change meanwhile (waiting requests, watchers, pins, queues of calls), and a call relies only
-//! on what it has locked. A lock is held for one bounded step, and never across an await.
-//! `lock_order` checks the order of the locks.
+//! These tasks share one thread, so they interleave only at await points. Client requests run on
+//! the same thread or on separate ones (`detcd-rpc`). A task therefore must not rely on data that
+//! requests can change concurrently (pending requests, watchers, pins, request queues), and a
+//! request may rely only on data that it has locked. Locks are held for one bounded step, and never
+//! across an await. `lock_order` checks the acquisition order.
 //!
 //! # Limits
 //!
@@ -65,8 +65,8 @@
 //! | proposals that wait for the next round | 64 requests or messages | they begin a round |
 //! | lease keep-alives | 200,000 | `too many requests` |
 //! | revisions in a watch stream | `Limits`: 1,024, and 8 MiB | the watchers read history |
-//! | requests that wait for their outcome | `Limits`: 20,000 and 256 MiB | `too many requests` |
-//! | linearizable reads that wait for their index | `Limits`: 100,000 | `too many requests` |
+//! | pending requests | `Limits`: 20,000 and 256 MiB | `too many requests` |
+//! | linearizable reads awaiting their index | `Limits`: 100,000 | `too many requests` |
 //! | keys that apply reads or changes in one step | 4,096 | other tasks run before the next step |
 //! | keys that a client's read takes in one step | 512 | as above |
 //! | depth of nested transactions | 32 | `too many operations` |
@@ -74,36 +74,37 @@
 //! | keys that its compares read | 100,000, and the largest range | `too many operations` |
 //! | bytes of one response | `admission` | `the response is too large` |
 //! | entries committed and not yet applied | `Limits`: 50,000 | `too many requests` |
-//! | jobs for `log_writer` | 512 MiB of uncommitted data in the core | the core refuses proposals |
+//! | jobs for `log_writer` | 512 MiB of uncommitted data in the core | the core rejects proposals |
 //! | jobs for `applier` | the entries committed and not yet applied, as above | as above |
-//! | passwords hashed at once | 2 | others wait |
-//! | tokens of users | 100,000 | the one closest to its end is deleted |
-//! | backups at once | 4 | `too many requests` |
-//! | chunks of a backup | 8 | it waits, and ends after a minute without a reader |
+//! | concurrent password checks | `Limits::logins_at_once` | others wait |
+//! | auth tokens | 100,000 | the one closest to expiry is evicted |
+//! | concurrent backups | 4 | `too many requests` |
+//! | queued backup chunks | 16 | the backup waits, and aborts if none is read for a minute |
 //! | cached blocks of data files | 16 MiB | the least recently used block is dropped |
-//! | blocks read from the disk at once | 64 | the next reader waits |
-//! | calls that wait for the disk | 128 each: reads, writes, names | the next caller waits |
-//! | offers of a snapshot from the leader | 1 | dropped; the leader offers again |
-//! | log kept for a checkpoint in transfer | see `transport/transfers` | the transfer is given up |
+//! | concurrent block reads | 64 | the next reader waits |
+//! | outstanding disk operations | 128 each: reads, writes, names | the next caller waits |
+//! | snapshot offers from the leader | 1 | dropped; the leader offers again |
+//! | log retained for a checkpoint transfer | see `transport/transfers` | the transfer is aborted |
 //! | requests to rebuild this member | 1 | dropped; the next comparison asks again |
 //! | messages for one peer | 4,096 | dropped and reported; Raft sends again |
 //! | batches in a peer's stream | HTTP/2 flow control | they wait in the queue above |
 //!
-//! `admission` keeps any one client from filling these queues, and bounds the memory and the
-//! connections of clients: see `docs/reference/limits.md`. The others are in the named file of
-//! `http/` in `detcd-rpc`.
+//! `admission` keeps any one client from filling these queues, and bounds client memory and
+//! connections (see `docs/reference/limits.md`). The following limits are defined in the named
+//! modules under `http/` in `detcd-rpc`.
 //!
-//! - Open files and sockets: the limit of the process (`permits`). Without a free one, the log and
-//!   the checkpoints wait and log a warning.
-//! - Request headers: 64 KiB (`http2`); in HTTP/1 also 30 seconds (`settings`).
-//! - Bytes that a connection reads before other connections run: 32 KiB (`http2`).
-//! - Bytes that wait for the socket: about 640 KiB a connection (`http2`). Then it is not read.
-//! - Unread data: 2 MiB per call. Then the client must wait (`settings`). This window grows up to
-//!   eightfold. Those of members are twice as wide. Of a snapshot, 64 MiB may be unread.
-//! - Calls per connection: `--max-concurrent-streams`. Then the client must wait.
-//! - One message: `--max-request-bytes` plus 512 KiB; `received message larger than max`.
-//! - The first message of a peer call: 64 KiB (`peer_call_body`).
-//! - Long JSON messages are converted one at a time (`gateway`).
+//! - Open files and sockets: the process limit (`permits`). When it is reached, the WAL and
+//!   checkpoints wait and log a warning.
+//! - Request headers: 64 KiB (`http2`), and a 30-second timeout in HTTP/1 (`settings`).
+//! - Bytes that a connection reads before yielding to others: 32 KiB (`http2`).
+//! - Output queued for a socket: about 640 KiB per connection (`http2`), after which the connection
+//!   is no longer read.
+//! - Unread data: 2 MiB per RPC, after which the client must wait (`settings`). This window grows
+//!   up to eightfold, and peer windows are twice as large. A snapshot may have 64 MiB unread.
+//! - RPCs per connection: `--max-concurrent-streams`, after which the client must wait.
+//! - Message size: `--max-request-bytes` plus 512 KiB (`received message larger than max`).
+//! - The first message of a peer RPC: 64 KiB (`peer_call_body`).
+//! - Large JSON messages are converted one at a time (`gateway`).
 
 use crate::handle::Handle;
 use crate::lifecycle::{Calls, Change, MemberState, StopReason};
@@ -122,7 +123,7 @@ use futures::future::BoxFuture;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// How long a stop waits for its checkpoint.
+/// How long shutdown waits for the final checkpoint.
 const LAST_CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A running server. Dropping it leaves its tasks running; `stop` ends them.
@@ -132,7 +133,7 @@ impl Server {
     /// Recovers the state from the disk and starts the tasks.
     ///
     /// # Errors
-    /// When the data directory can't be used or is corrupt, or contradicts the configuration.
+    /// Fails if the data directory is unusable, corrupt or inconsistent with the configuration.
     pub fn start(config: ServerConfig, env: Env) -> BoxFuture<'static, Result<Server, StartError>> {
         Box::pin(async move {
             startup::adopt::adopt(&env.disk, &config).await?;
@@ -185,8 +186,8 @@ impl Server {
         self.0.handle.lifecycle.stopped().await
     }
 
-    /// Takes no new clients, ends watches, and transfers leadership if this member leads. Calls
-    /// that have begun go on until `stop`.
+    /// Stops accepting clients, closes watches, and transfers leadership if this member is the
+    /// leader. In-flight requests continue until `stop`.
     pub async fn begin_stop(&self) {
         let Handle { lifecycle, status, consensus, clock, settings, .. } = &self.0.handle;
         lifecycle.change_state(Change::Stopping);
@@ -200,8 +201,8 @@ impl Server {
         }
     }
 
-    /// Takes a last checkpoint, so that no write is only in the log while this member is down. The
-    /// stop does not depend on it, so it gets only a few seconds.
+    /// Takes a final checkpoint, so that no write exists only in the WAL while this member is down.
+    /// Shutdown does not depend on it, so it times out after a few seconds.
     pub async fn checkpoint_before_stop(&self) {
         let Handle { lifecycle, status, clock, internals, .. } = &self.0.handle;
         if lifecycle.member_state() == MemberState::Stopping && !internals.space.is_disk_full() {
@@ -210,7 +211,7 @@ impl Server {
         }
     }
 
-    /// Ends all tasks, and the calls that still wait for them.
+    /// Aborts all tasks and fails the requests still waiting on them.
     pub fn stop(self) {
         let Handle { lifecycle, internals, .. } = &self.0.handle;
         lifecycle.stop(StopReason::Requested);
@@ -226,7 +227,7 @@ impl Server {
 /// Serves the peer port until the server stops.
 ///
 /// # Errors
-/// When the address can't be listened on.
+/// Fails if the server can't listen on `address`.
 pub async fn serve_peers(
     service: impl Peer,
     address: SocketAddr,

@@ -1,9 +1,9 @@
-//! Calls of clients on threads of their own, beside the consensus thread, in many orders.
+//! Explores interleavings of client threads with the consensus thread.
 //!
-//! Each test starts a whole server, with its tasks on one thread, as in the daemon. Each client has
-//! another thread. Whenever a thread takes a lock, `shuttle` draws which one goes on. So an order
-//! that is rare on a real machine soon comes up here. A call that waits forever fails the test too,
-//! because the number of steps is limited.
+//! Each test starts a full server with its tasks on one thread, as in the daemon, and runs each
+//! client on a separate thread. At every lock acquisition, `shuttle` randomly chooses the thread to
+//! run next, which quickly produces schedules that are rare on a real machine. The number of steps
+//! is limited, so a request that hangs also fails the test.
 //!
 //! `cargo xtask nightly simulator` runs them.
 
@@ -28,10 +28,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// How many orders each test tries, in two ways.
+/// The number of schedules that each test runs with each of the two schedulers.
 const ORDERS: usize = 200;
-/// The depth of `PctScheduler`: one more than the number of times that it interrupts a thread which
-/// could go on.
+/// The depth of `PctScheduler`: one more than the number of times it preempts a runnable thread.
 const DEPTH: usize = 3;
 /// How far the clock moves before the other tasks run.
 const STEP: Duration = Duration::from_millis(20);
@@ -39,14 +38,14 @@ const STEP: Duration = Duration::from_millis(20);
 /// The threads of one run.
 struct World {
     handle: Handle,
-    /// The clients that have not ended.
+    /// The number of clients still running.
     running: Arc<AtomicUsize>,
-    /// Somebody wants the server to stop.
+    /// Whether server shutdown has been requested.
     stop: Arc<AtomicBool>,
 }
 
 impl World {
-    /// Starts a client on a thread of its own.
+    /// Starts a client on its own thread.
     fn client(&self, work: impl FnOnce(Handle) + Send + 'static) {
         let handle = self.handle.clone();
         let running = self.running.clone();
@@ -58,7 +57,7 @@ impl World {
     }
 }
 
-/// Runs a server and the clients that `begin` starts, each time in another order.
+/// Runs a server and the clients started by `begin` under many different schedules.
 fn in_many_orders(begin: impl Fn(&World) + Send + Sync + 'static) {
     let mut config = Config::new();
     config.stack_size = 8 << 20;
@@ -68,11 +67,11 @@ fn in_many_orders(begin: impl Fn(&World) + Send + Sync + 'static) {
         runtime.expect("it needs nothing").block_on(serve(&*begin));
     };
     Runner::new(RandomScheduler::new_from_seed(1, ORDERS), config.clone()).run(run.clone());
-    // Here one thread often gets far while another stands still.
+    // This scheduler often lets one thread run far ahead of another.
     Runner::new(PctScheduler::new_from_seed(1, DEPTH, ORDERS), config).run(run);
 }
 
-/// The consensus thread. It never sleeps: its clock moves on whenever all tasks have had a turn.
+/// The consensus thread. It never sleeps, and advances its clock whenever all tasks have run.
 async fn serve(begin: &impl Fn(&World)) {
     let clock = Arc::new(ManualClock::new());
     let disk = Arc::new(MemDisk::new());
@@ -160,7 +159,7 @@ fn a_watcher_gets_each_change_once_wherever_it_begins() {
                 }
             });
         }
-        // From the first change, and from whatever comes after the creation.
+        // Watch from the first change, and from the time the watcher is created.
         for start in [2, 0] {
             world.client(move |handle| {
                 let mut session = handle.watch.open().expect("it runs");
@@ -250,7 +249,7 @@ fn a_member_in_quarantine_responds_to_nobody() {
         let handle = world.handle.clone();
         let known = Arc::new(AtomicBool::new(false));
         let tell = known.clone();
-        // As a task of the node does it.
+        // Report the corruption from a task, as the server does.
         tokio::spawn(async move {
             handle.internals.quarantine.report(crate::integrity::policy::Event::MemoryCorrupt);
             tell.store(true, Ordering::SeqCst);
@@ -283,7 +282,7 @@ fn a_member_in_quarantine_responds_to_nobody() {
     });
 }
 
-/// Adds a user `reader` who may read everything, and turns the check of permissions on.
+/// Adds a user `reader` who may read everything, and enables authentication.
 fn add_reader(handle: &Handle) {
     let name = |name: &str| name.to_string();
     let user = |name| api::AuthUserAddRequest { name, ..Default::default() };

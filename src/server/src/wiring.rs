@@ -34,23 +34,24 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-/// Once a response of a watch has this many bytes, no further revision is added to it.
+/// No further revisions are added to a watch response once it reaches this size.
 const WATCH_RESPONSE_BYTES: Threshold = Threshold::new("watch/response-bytes", 1 << 20, 256);
-/// A fragment of such a response is at most as long as a gRPC message: a request, and this much.
+/// A watch response fragment is limited to the gRPC message size: the request limit plus this.
 const FRAGMENT_OVERHEAD_BYTES: Threshold = Threshold::new("watch/fragment-overhead", 512 << 10, 1);
-/// The most events that wait for the consensus task.
+/// The capacity of the consensus task's inbox.
 const INBOX_EVENTS: Threshold = Threshold::new("wiring/inbox-events", 4096, 8);
-/// The most bytes of events in all watch streams. Only the memory limit lowers it in the daemon.
+/// The maximum bytes of events across all watch streams. In the daemon, only the memory limit
+/// lowers this.
 const WATCH_QUEUES_BYTES: Threshold = Threshold::new("watch/all-queues-bytes", usize::MAX, 256);
-/// The most bytes of entries in one message to a follower.
+/// The maximum bytes of entries per append message.
 const APPEND_BYTES: Threshold = Threshold::new("wiring/append-bytes", 1 << 20, 64);
-/// The most such messages that a follower has not acknowledged.
+/// The maximum number of unacknowledged append messages per follower.
 const INFLIGHT_MESSAGES: Threshold = Threshold::new("wiring/inflight-messages", 512, 1);
-/// The most bytes in them, unless the memory limit is low.
+/// The maximum unacknowledged bytes per follower, unless the memory limit is low.
 const INFLIGHT_BYTES: Threshold = Threshold::new("wiring/inflight-bytes", 64 << 20, 512);
-/// A leader refuses proposals while this many bytes are not committed.
+/// The leader rejects proposals while this many bytes are uncommitted.
 const UNCOMMITTED_BYTES: Threshold = Threshold::new("wiring/uncommitted-bytes", 512 << 20, 2048);
-/// The most bytes of entries in one job of the applier, unless the memory limit is low.
+/// The maximum bytes of entries per applier job, unless the memory limit is low.
 const READY_BYTES: Threshold = Threshold::new("wiring/ready-bytes", 16 << 20, 64);
 
 /// The parts of a member whose tasks have been spawned.
@@ -158,7 +159,7 @@ impl ServerConfig {
         }
     }
 
-    /// Builds the tracker of the quota and of the free disk space, for the log and the data files.
+    /// Builds the quota and free space tracker for the WAL and data files.
     fn space(&self, env: &Env, data_dir: &DataDir, wal: &Wal) -> Space {
         let options = SpaceOptions {
             quota_bytes: self.quota_bytes,
@@ -173,7 +174,7 @@ impl ServerConfig {
         Space::new(options, log, data, wal.next_segment_bytes())
     }
 
-    /// The settings of the running member, with the ids that recovery has found.
+    /// The settings of the running member, with the IDs that recovery has found.
     fn settings(&self, recovery: &Recovery) -> Settings {
         let configured = Members::bootstrap(&self.initial_cluster, &self.initial_cluster_token);
         Settings {

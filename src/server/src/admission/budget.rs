@@ -1,16 +1,16 @@
-//! Decides who gets memory, who waits for it, and who is evicted. It has no clock.
+//! Decides which clients get memory, wait for it, or are evicted. It does not read the clock.
 //!
-//! All clients share one budget. The fuller it is, the fewer demands are met:
+//! All clients share one budget, which grants fewer kinds of reservations as it fills up:
 //!
-//! | up to | is for | so that |
+//! | up to | available to | purpose |
 //! |---|---|---|
-//! | 70 % | everything | nobody is limited while memory is plentiful |
-//! | 80 % | one waiting call at a time (the overcommit) | a call that has begun can end |
-//! | 90 % | short calls | a client's lists do not hold up its puts |
-//! | 100 % | clients that hold far less than the largest | a flood starves nobody else |
+//! | 70 % | everything | no client is limited while memory is plentiful |
+//! | 80 % | one waiting RPC at a time (the overcommit) | an RPC that has started can finish |
+//! | 90 % | small RPCs | a client's large ranges do not block its puts |
+//! | 100 % | clients that hold far less than the largest | a flood does not starve other clients |
 //!
-//! A call waits for `Charge::Data`. It can't wait for `Charge::Fixed`, which may never be freed, so
-//! it is refused.
+//! An RPC waits for `Charge::Data`. If it needs `Charge::Fixed` it is rejected instead, because
+//! that memory may never be freed.
 
 use super::client::{ClientId, Flow, Port};
 use super::ledger::{Charge, Ledger, Shared, Slot, SlotId, SlotKind};
@@ -21,11 +21,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::sync::oneshot;
 
-/// A call with at most this many bytes of data may fill the budget up to `Level::Short`.
+/// An RPC with at most this many bytes of data may fill the budget up to `Level::Short`.
 const SHORT_BYTES: Threshold = Threshold::new("budget/short-bytes", 64 << 10, 1 << 10);
 /// A client holds "far less" than another if the other holds this many times as much.
 const FAR_FACTOR: usize = 4;
-/// How long a client may make no progress, and a call may wait, before somebody is evicted.
+/// How long a client may stall, or an RPC may wait, before eviction starts.
 const PATIENCE_SECS: u32 = 3;
 /// The maximum number of entries in `Budget::limited`.
 const LIMITED_MAX: usize = 16;
@@ -39,7 +39,7 @@ pub(super) enum Level {
     Full = 100,
 }
 
-/// What was done to a client.
+/// An action taken against a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Action {
     Delayed,
@@ -47,16 +47,16 @@ pub(crate) enum Action {
     Evicted,
 }
 
-/// How a wait for memory has ended.
+/// The outcome of a wait for memory.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Wakeup {
-    /// The call must check again: it has got the memory, or was moved to another account.
+    /// The RPC was granted the memory or moved to another account, and must check again.
     TryAgain,
-    /// The memory is held by watchers, connections and other waiting calls. Waiting is useless.
+    /// Waiting is futile, because watchers, connections and other waiting RPCs hold the memory.
     Refused,
 }
 
-/// The order of waiting calls: the smallest demand first, and then the oldest call.
+/// The sort key for waiting RPCs: smallest reservation first, then oldest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Place {
     is_unauthenticated: bool,
@@ -65,7 +65,7 @@ struct Place {
 }
 
 impl Place {
-    /// `None` if the slot does not wait.
+    /// Returns `None` if the slot is not waiting.
     fn of(slot: &Slot) -> Option<Place> {
         let is_unauthenticated = slot.flow.client.is_unauthenticated();
         Some(Place { is_unauthenticated, bytes: slot.awaited_bytes?, number: slot.number })
@@ -78,29 +78,29 @@ struct Waiter {
     wakeup: oneshot::Sender<Wakeup>,
 }
 
-/// The memory of all clients.
+/// The memory budget shared by all clients.
 ///
 /// Invariant: `waiting` has exactly the slots with `awaited_bytes`.
 #[derive(Default)]
 pub(super) struct Budget {
     /// Other modules must not change it, except to reset `Account::calls`.
     pub(super) ledger: Ledger,
-    /// The size of the budget. It changes with that of the store.
+    /// The size of the budget, which depends on the size of the store.
     pub(super) bytes: usize,
-    /// Unauthenticated clients may always have this much, so that the longest request fits.
+    /// The minimum allowance for unauthenticated clients, sized so that the largest request fits.
     unauthenticated_bytes_min: usize,
     waiting: BTreeMap<Place, Waiter>,
-    /// The call that may go up to `Level::Overcommit`, until its data shrinks.
+    /// The RPC that may fill the budget up to `Level::Overcommit`, until its data shrinks.
     overcommit: Option<SlotId>,
-    /// A demand has exceeded its level since the last tick.
+    /// Whether a reservation has exceeded its level since the last tick.
     was_scarce: bool,
-    /// How often each `Action` was taken since the start.
+    /// The number of times each `Action` has been taken since startup.
     pub(super) actions: [u64; 3],
-    /// How often each action was taken against each client since the last tick.
+    /// The number of times each action has been taken against each client since the last tick.
     pub(super) limited: BTreeMap<(ClientId, Action), u64>,
 }
 
-// --- changes that can't be refused ---
+// --- infallible updates ---
 
 impl Budget {
     pub(super) fn new(bytes: usize, unauthenticated_bytes_min: usize) -> Budget {
@@ -128,14 +128,14 @@ impl Budget {
         self.serve_waiters();
     }
 
-    /// Gives a slot to another client.
+    /// Reassigns a slot to another client.
     pub(super) fn transfer(&mut self, id: SlotId, flow: Flow) {
         self.withdraw(id);
         self.ledger.transfer(id, flow);
         self.serve_waiters();
     }
 
-    /// Records what a slot holds already. If that overfills the budget, somebody is evicted.
+    /// Records an amount that a slot already holds, and evicts clients if the budget overflows.
     pub(super) fn set(&mut self, id: SlotId, charge: Charge, amount: usize) {
         let before = self.ledger.slot(id).held.of(charge);
         self.ledger.set(id, charge, amount);
@@ -164,18 +164,18 @@ impl Budget {
     }
 }
 
-// --- demands ---
+// --- reservations ---
 
 impl Budget {
-    /// Whether `flow` may have `more` bytes of `Charge::Fixed`, if the budget may fill up to
-    /// `level`. It may evict unauthenticated clients to make room.
+    /// Returns whether `flow` may take `more` bytes of `Charge::Fixed`, filling the budget up to
+    /// `level`. May evict unauthenticated clients to make room.
     pub(super) fn admits(&mut self, flow: &Flow, more: usize, level: Level) -> bool {
         match flow.client {
             ClientId::Member => true,
             ClientId::Evicted => false,
-            // The caller may turn out to be a probe, a member or an administrator, so older
-            // unauthenticated clients are evicted for it. It is refused only if the evicted ones do
-            // not free their memory fast enough.
+            // The caller may turn out to be a probe, a member or an administrator, so evict older
+            // unauthenticated clients in its favor. Reject it only if the evicted clients do not
+            // free their memory fast enough.
             ClientId::Unauthenticated(_) => {
                 self.ledger.totals.evicted.bytes() <= self.bytes / 4 || self.is_small(flow, more)
             }
@@ -189,13 +189,13 @@ impl Budget {
         }
     }
 
-    /// Whether a shortage is only temporary: `more` bytes would fit below `Level::Plentiful` once
-    /// the running calls have freed their requests and responses.
+    /// Whether memory pressure is transient: `more` bytes would fit below `Level::Plentiful` once
+    /// in-flight RPCs have freed their requests and responses.
     pub(super) fn is_pressure_passing(&self, more: usize) -> bool {
         self.excess(more, Level::Plentiful) <= self.ledger.totals.proven.of(Charge::Data)
     }
 
-    /// Lets a call hold at least `bytes` of `Charge::Data`, if it need not wait for that.
+    /// Tries to grow an RPC's `Charge::Data` reservation to at least `bytes` without waiting.
     pub(super) fn try_reserve(&mut self, id: SlotId, bytes: usize) -> bool {
         let slot = self.ledger.slot(id);
         let held = slot.held.of(Charge::Data);
@@ -207,8 +207,8 @@ impl Budget {
         let fits = match slot.flow.client {
             ClientId::Member => true,
             ClientId::Evicted => return false,
-            // Unauthenticated calls start to wait at an eighth of the budget. That keeps them far
-            // from the half at which they would evict each other.
+            // Unauthenticated RPCs start waiting at an eighth of the budget, well below the half at
+            // which they would evict each other.
             ClientId::Unauthenticated(_) => {
                 let data_bytes = self.ledger.totals.unauthenticated.of(Charge::Data);
                 let may_begin = data_bytes == 0 || data_bytes + more <= self.bytes / 8;
@@ -219,9 +219,9 @@ impl Budget {
             _ => self.fits(more, Level::Plentiful),
         };
 
-        // The first calls of a new connection are unauthenticated, and move to the account of its
-        // address one by one. That account counts here too, or many large calls could each pass for
-        // a small client.
+        // The first RPCs on a new connection are unauthenticated and move to its address's account
+        // one by one. Include that account here, or many large RPCs could each qualify as a small
+        // client.
         let address_bytes = match slot.flow.client {
             ClientId::Unauthenticated(from) if bytes > SHORT_BYTES.get() => {
                 self.ledger.held(&Flow::of(ClientId::Address(from))).bytes()
@@ -237,7 +237,7 @@ impl Budget {
         is_granted
     }
 
-    /// Queues a call for which `try_reserve` has failed.
+    /// Queues an RPC after `try_reserve` has failed.
     pub(super) fn wait(&mut self, id: SlotId, bytes: usize) -> oneshot::Receiver<Wakeup> {
         self.end_wait(id, Wakeup::TryAgain);
         let client = self.ledger.slot(id).flow.client.clone();
@@ -256,7 +256,7 @@ impl Budget {
         woken
     }
 
-    /// Whether a connection should leave its input in the socket, because calls wait for memory.
+    /// Whether a connection should stop reading its socket because RPCs are waiting for memory.
     pub(super) fn should_throttle(&self, id: SlotId) -> bool {
         let Slot { flow, held, .. } = self.ledger.slot(id);
 
@@ -274,7 +274,7 @@ impl Budget {
         is_scarce && !self.is_small(flow, 0)
     }
 
-    /// Whether calls wait for memory while buffers take more than a quarter of the budget.
+    /// Whether RPCs are waiting for memory while buffers use over a quarter of the budget.
     pub(super) fn is_backed_up(&self) -> bool {
         !self.waiting.is_empty() && self.ledger.totals.proven.of(Charge::Buffered) > self.bytes / 4
     }
@@ -289,15 +289,15 @@ impl Budget {
             let spared_per_client = 0;
             self.evict_largest(wanted, spared_per_client, |slot| {
                 let is_on_port = slot.kind == SlotKind::Connection(port);
-                // The unit is connections. A slot that counts as none is never evicted.
+                // The unit is connections. A slot that counts as 0 is never evicted.
                 if is_on_port && slot.flow.client.is_unauthenticated() { 1 } else { 0 }
             });
         }
         self.ledger.connections[port as usize] < limit
     }
 
-    /// Returns whether a client may have another connection, if all proven clients together may
-    /// have `limit`. At the limit, it evicts a connection of a client that has far more.
+    /// Returns whether a client may open another connection, given a total of `limit` for all
+    /// identified clients. At the limit, evicts a connection from a client that has far more.
     pub(super) fn make_room_for_client(&mut self, flow: &Flow, limit: usize) -> bool {
         if self.ledger.totals.proven.of(Charge::Connections) < limit {
             return true;
@@ -324,13 +324,13 @@ impl Budget {
 // --- waiting ---
 
 impl Budget {
-    /// Gives memory to the waiting calls that fit.
+    /// Grants memory to the waiting RPCs that fit.
     fn serve_waiters(&mut self) {
         if self.waiting.is_empty() {
             return;
         }
 
-        // One call at a time may exceed the normal level, so that it can finish and free memory.
+        // One RPC at a time may exceed the normal level, so that it can finish and free memory.
         if self.overcommit.is_none() {
             self.overcommit = self.neediest_waiter(0);
         }
@@ -338,7 +338,8 @@ impl Budget {
             self.serve(id);
         }
 
-        // Serve proven clients, and then unauthenticated ones, each until a call does not fit.
+        // Serve identified clients first, then unauthenticated ones. In each group, stop at the
+        // first RPC that does not fit.
         for is_unauthenticated in [false, true] {
             let first = Place { is_unauthenticated, bytes: 0, number: 0 };
             while let Some((_, waiter)) = self.waiting.range(first..).next() {
@@ -349,7 +350,7 @@ impl Budget {
         }
     }
 
-    /// Ends the wait of a call if its demand fits. Returns whether it did.
+    /// Wakes a waiting RPC if its reservation fits, and returns whether it did.
     fn serve(&mut self, id: SlotId) -> bool {
         let Some(bytes) = self.ledger.slot(id).awaited_bytes else { return false };
         let is_granted = self.try_reserve(id, bytes);
@@ -359,8 +360,8 @@ impl Budget {
         is_granted
     }
 
-    /// The oldest waiting call of the proven client that holds the least memory. Only calls that
-    /// have waited at least `waited_secs` count.
+    /// The oldest waiting RPC of the identified client that holds the least memory. Considers only
+    /// RPCs that have waited at least `waited_secs`.
     fn neediest_waiter(&self, waited_secs: u32) -> Option<SlotId> {
         let candidates = self.waiting.iter().filter(|(place, waiter)| {
             !place.is_unauthenticated && waiter.waited_secs >= waited_secs
@@ -371,13 +372,13 @@ impl Budget {
         Some(neediest.slot)
     }
 
-    /// The bytes that a call waits for beyond those that it holds.
+    /// The number of additional bytes that an RPC is waiting for.
     fn missing_bytes(&self, id: SlotId) -> usize {
         let slot = self.ledger.slot(id);
         slot.awaited_bytes.unwrap_or(0).saturating_sub(slot.held.of(Charge::Data))
     }
 
-    /// Removes a call from the queue for memory and wakes it. Does nothing if it is not waiting.
+    /// Removes an RPC from the wait queue and wakes it. Does nothing if it is not waiting.
     fn end_wait(&mut self, id: SlotId, wakeup: Wakeup) {
         let slot = self.ledger.slot_mut(id);
         let Some(place) = Place::of(slot) else { return };
@@ -387,7 +388,7 @@ impl Budget {
         let _cancelled = waiter.wakeup.send(wakeup);
     }
 
-    /// Ends a slot's wait for memory, and its right to fill the budget up to `Level::Overcommit`.
+    /// Cancels a slot's wait for memory and revokes its right to use `Level::Overcommit`.
     fn withdraw(&mut self, id: SlotId) {
         self.end_wait(id, Wakeup::TryAgain);
         self.overcommit.take_if(|holder| *holder == id);
@@ -402,7 +403,7 @@ impl Budget {
         self.ledger.tick();
         self.enforce_bounds();
 
-        // `serve_waiters` stops at the first call that does not fit. One behind it may.
+        // `serve_waiters` stops at the first RPC that does not fit, but a later one might.
         let waiters: Vec<SlotId> = self.waiting.values().map(|waiter| waiter.slot).collect();
         for id in waiters {
             self.serve(id);
@@ -451,7 +452,7 @@ impl Budget {
         }
     }
 
-    /// Evicts clients that make no progress, as far as others need their memory.
+    /// Evicts stalled clients to the extent that others need their memory.
     fn evict_stalled_for_waiters(&mut self) {
         if self.waiting.keys().any(|place| place.is_unauthenticated) {
             self.evict_largest(usize::MAX, 0, |slot| {
@@ -460,8 +461,8 @@ impl Budget {
                 if is_in_the_way { stalled_bytes(slot) } else { 0 }
             });
 
-            // The first call of each connection counts as unauthenticated. It may not end the calls
-            // of others, but a socket that nobody reads must not keep out all new clients.
+            // The first RPC on each connection counts as unauthenticated. It must not evict other
+            // clients' RPCs, but an unread socket must not lock out all new clients either.
             let wanted = self.excess(self.bytes / 10, Level::Plentiful);
             self.evict_largest(wanted, 0, |slot| {
                 if slot.held.of(Charge::Unsent) > 0 { stalled_bytes(slot) } else { 0 }
@@ -471,14 +472,14 @@ impl Budget {
         let proven = self.waiting.keys().filter(|place| !place.is_unauthenticated);
         let awaited: usize = proven.map(|place| place.bytes).sum();
         if std::mem::take(&mut self.was_scarce) || awaited > 0 {
-            // Free an extra tenth of the budget for the calls that were refused and will retry.
+            // Free an extra tenth of the budget for rejected RPCs, which will be retried.
             let wanted = self.excess(awaited + self.bytes / 10, Level::Plentiful);
             self.evict_largest(wanted, 0, stalled_bytes);
         }
     }
 
-    /// Makes room for a call that has waited long, at the cost of clients that hold more than twice
-    /// as much as its own client would. Equal clients wait for each other.
+    /// Makes room for a long-waiting RPC at the expense of clients that hold more than twice as
+    /// much as its own client would. Clients of similar size wait for each other.
     fn evict_largest_for(&mut self, id: SlotId) {
         let flow = self.ledger.slot(id).flow.clone();
         let more = self.missing_bytes(id);
@@ -490,7 +491,7 @@ impl Budget {
         });
     }
 
-    /// Refuses the calls that would not fit even if all running calls ended.
+    /// Rejects the RPCs that would not fit even if all running RPCs finished.
     fn refuse_hopeless_waiters(&mut self) {
         let overdue = self.waiting.values().filter(|waiter| waiter.waited_secs > 2 * PATIENCE_SECS);
         let overdue: Vec<SlotId> = overdue.map(|waiter| waiter.slot).collect();
@@ -518,12 +519,12 @@ impl Budget {
         (self.ledger.live_bytes() + more).saturating_sub(self.bytes_at(level))
     }
 
-    /// Evicts slots until `wanted` is freed, and returns how much was. `amount` measures a slot, in
-    /// bytes or connections, and is 0 for one that must stay.
+    /// Evicts slots until `wanted` is freed, and returns the amount freed. `amount` measures a slot
+    /// in bytes or connections, and returns 0 to exempt it.
     ///
-    /// Each victim comes from the flow that has most at that point. A flow with no more than
-    /// `spared` loses nothing. An unauthenticated client loses its oldest slot first, and any other
-    /// its largest.
+    /// Each victim comes from the currently largest flow. Flows that hold no more than `spared` are
+    /// exempt. Unauthenticated clients lose their oldest slot first, and other clients their
+    /// largest.
     fn evict_largest(
         &mut self,
         wanted: usize,
@@ -534,7 +535,7 @@ impl Budget {
             return 0;
         }
 
-        // Sort the candidates in the reverse of the order in which a flow loses them.
+        // Sort the candidates in reverse eviction order.
         let mut slots: Vec<(SlotId, &Slot)> = self.ledger.slots().collect();
         slots.retain(|(_, slot)| slot.flow.client.is_limited() && amount(slot) > 0);
         slots.sort_by_key(|(_, slot)| {
@@ -566,7 +567,7 @@ impl Budget {
         freed
     }
 
-    /// Tells the task of a slot to end. Its memory counts until then.
+    /// Signals a slot's task to exit. The slot's memory stays charged until it does.
     pub(super) fn evict(&mut self, id: SlotId) {
         let client = self.ledger.slot(id).flow.client.clone();
         self.record(&client, Action::Evicted);
@@ -579,10 +580,10 @@ impl Budget {
     }
 }
 
-/// The bytes of a slot whose client makes no progress; 0 for any other.
+/// Returns the bytes held by the slot if its client is stalled, and 0 otherwise.
 fn stalled_bytes(slot: &Slot) -> usize {
-    // An HTTP/1 connection shares its progress flags with its call, so it looks stalled while that
-    // call waits for memory. A connection therefore counts only if it buffers data.
+    // An HTTP/1 connection shares its progress flags with its RPC, so it looks stalled while that
+    // RPC waits for memory. A connection therefore counts only if it buffers data.
     let is_responsible = slot.kind == SlotKind::Call || slot.held.buffer_bytes() > 0;
     if is_responsible && slot.stalled_secs >= PATIENCE_SECS { slot.held.bytes() } else { 0 }
 }

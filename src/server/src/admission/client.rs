@@ -1,32 +1,32 @@
-//! Who counts as one client, and what kind of call it makes.
+//! Client identities and RPC classes for admission control.
 
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// The most bytes of a name in the log and in metrics.
+/// The maximum length of a name in logs and metrics, in bytes.
 const SHOWN_BYTES_MAX: usize = 64;
 
-/// A client. One on a Unix socket has no address.
+/// Identifies a client. Clients on a Unix socket have no address.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ClientId {
-    /// It has not proved who it is.
+    /// A client that has not authenticated.
     Unauthenticated(Option<IpAddr>),
-    /// It is known by its address, because no login is needed.
+    /// A client identified by its address, because authentication is not required.
     Address(Option<IpAddr>),
-    /// The common name of its certificate.
+    /// A client identified by its certificate's common name.
     Certificate(Arc<str>),
-    /// The name with which it has logged in.
+    /// A client identified by its authenticated user name.
     User(Arc<str>),
-    /// Another member. Nothing limits it.
+    /// Another member, which is exempt from all limits.
     Member,
-    /// A pseudo-client that owns evicted connections and calls until their memory is freed.
+    /// A pseudo-client that owns evicted connections and RPCs until their memory is freed.
     Evicted,
 }
 
 impl ClientId {
-    /// Whether the client is identified: as a user, by a certificate, or by its address where no
-    /// login is needed.
+    /// Whether the client is identified by a user name, a certificate or, if authentication is not
+    /// required, an address.
     pub(super) fn is_proven(&self) -> bool {
         matches!(self, ClientId::Address(_) | ClientId::Certificate(_) | ClientId::User(_))
     }
@@ -35,12 +35,12 @@ impl ClientId {
         matches!(self, ClientId::Unauthenticated(_))
     }
 
-    /// Whether it may have to wait, or be evicted.
+    /// Whether the client can be delayed or evicted.
     pub(super) fn is_limited(&self) -> bool {
         self.is_proven() || self.is_unauthenticated()
     }
 
-    /// The name that `--user-limits` knows.
+    /// The name to look up in `--user-limits`.
     pub(super) fn name(&self) -> Option<&Arc<str>> {
         if let ClientId::Certificate(name) | ClientId::User(name) = self {
             Some(name)
@@ -76,8 +76,8 @@ fn shown_name(name: &str) -> String {
     name.replace(|letter: char| letter.is_control() || letter == '"' || letter == '\\', "?")
 }
 
-/// The owner of an account. The urgent calls of a client have an account of their own, so they do
-/// not wait for its other calls, and still have a bound.
+/// The owner of an account. A client's urgent RPCs use a separate account, so they are bounded but
+/// do not queue behind its other RPCs.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Flow {
     pub(super) client: ClientId,
@@ -89,40 +89,40 @@ impl Flow {
         Flow { client, is_urgent: false }
     }
 
-    /// Only a client that has proved who it is can make an urgent call.
+    /// Only identified clients can make urgent RPCs.
     pub(super) fn of_call(client: ClientId, kind: Kind) -> Flow {
         Flow { is_urgent: kind.is_urgent && client.is_proven(), client }
     }
 }
 
-/// What admission knows of a call from its path.
+/// The admission class of an RPC, derived from its path.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Kind {
-    /// It renews leases, asks for health, or repairs the cluster.
+    /// Whether the RPC renews leases, checks health or repairs the cluster.
     pub is_urgent: bool,
-    /// The call may stay open for hours, so other calls can't wait for it to free its memory.
+    /// Whether the RPC may stay open for hours, so that others can't wait for its memory.
     pub is_long: bool,
-    /// It came through the gateway.
+    /// Whether the RPC came through the JSON gateway.
     pub is_json: bool,
 }
 
 impl Kind {
-    /// An ordinary call: it has no priority, and ends soon.
+    /// A short-lived RPC with normal priority.
     pub const NORMAL: Kind = Kind { is_urgent: false, is_long: false, is_json: false };
-    /// A call that does not wait for the other calls of its client, such as Status.
+    /// An RPC that does not queue behind its client's other RPCs, such as Status.
     pub const URGENT: Kind = Kind { is_urgent: true, ..Kind::NORMAL };
-    /// A call that may stay open for hours, such as Lock.
+    /// An RPC that may stay open for hours, such as Lock.
     pub const LONG: Kind = Kind { is_long: true, ..Kind::NORMAL };
-    /// An urgent call that may stay open for hours, such as LeaseKeepAlive.
+    /// An urgent RPC that may stay open for hours, such as LeaseKeepAlive.
     pub const URGENT_AND_LONG: Kind = Kind { is_long: true, ..Kind::URGENT };
 }
 
-/// A group of listening sockets with one limit on connections.
+/// A group of listeners that share a connection limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Port {
-    /// The ports for clients.
+    /// The client ports.
     Clients,
-    /// The ports for the other members.
+    /// The peer ports.
     Members,
     /// The ports that serve only health and metrics.
     Probes,
@@ -132,7 +132,7 @@ impl Port {
     /// Every kind of port.
     pub const ALL: [Port; 3] = [Port::Clients, Port::Members, Port::Probes];
 
-    /// Its name in metrics and in the log.
+    /// The name used in metrics and logs.
     pub fn name(self) -> &'static str {
         match self {
             Port::Clients => "clients",

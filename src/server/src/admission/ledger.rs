@@ -1,4 +1,4 @@
-//! Counts what each connection and each call holds, and sums that up by client. It decides nothing.
+//! Tracks resource usage per connection, RPC and client. It contains no policy.
 
 use super::client::{ClientId, Flow, Port};
 use futures::task::AtomicWaker;
@@ -6,19 +6,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-/// The position of a slot in the ledger. It is used again after the slot is closed.
+/// A slot's index in the ledger, which is reused after the slot is closed.
 pub(super) type SlotId = usize;
 
-/// What is counted. The first four are bytes of the one budget.
+/// A tracked resource. The first four are in bytes and share one budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Charge {
-    /// The connection or the call itself, with its watchers. It may stay for ever.
+    /// The connection or RPC itself, including its watchers. It may be held indefinitely.
     Fixed,
-    /// A request or a response. A call asks for it beforehand, and may have to wait.
+    /// A request or response. An RPC reserves this in advance, and may have to wait.
     Data,
-    /// Bytes that are counted only after they are in memory, such as input that no call has read.
+    /// Bytes that are charged only once they are in memory, such as unread input.
     Buffered,
-    /// The output in the socket of a connection whose client does not keep up.
+    /// Output queued in the socket of a slow client.
     Unsent,
     /// The number of connections to the client port.
     Connections,
@@ -39,7 +39,7 @@ impl Held {
         self.of(Charge::Fixed) + self.of(Charge::Data) + self.buffer_bytes()
     }
 
-    /// The bytes that were counted only after they were in memory.
+    /// The bytes that were charged only once they were in memory.
     pub(super) fn buffer_bytes(&self) -> usize {
         self.of(Charge::Buffered) + self.of(Charge::Unsent)
     }
@@ -52,16 +52,16 @@ impl Held {
     }
 }
 
-/// The flags of a connection or call that its task can access without the admission lock.
+/// Flags that a connection's or RPC's task can access without the admission lock.
 #[derive(Default)]
 pub(super) struct Shared {
     pub(super) is_evicted: AtomicBool,
     pub(super) task: AtomicWaker,
-    /// The server waits for the client to send the rest of a request, or to read a response.
+    /// The server is waiting for the client to finish sending a request or to read a response.
     pub(super) awaits_client: AtomicBool,
     /// The client has sent or read something since the last tick.
     pub(super) has_progressed: AtomicBool,
-    /// A copy of the call's `Charge::Data`.
+    /// A copy of the RPC's `Charge::Data`.
     pub(super) data_bytes: AtomicUsize,
 }
 
@@ -71,7 +71,7 @@ pub(super) enum SlotKind {
     Call,
 }
 
-/// The ledger's record of one connection or call.
+/// The ledger entry for one connection or RPC.
 pub(super) struct Slot {
     pub(super) kind: SlotKind,
     pub(super) flow: Flow,
@@ -79,22 +79,22 @@ pub(super) struct Slot {
     pub(super) shared: Arc<Shared>,
     /// Older slots have lower numbers.
     pub(super) number: u64,
-    /// For how many seconds the server has waited for the client without any progress.
+    /// The number of seconds the server has waited for the client without progress.
     pub(super) stalled_secs: u32,
-    /// The `Charge::Data` that it waits for, if it does.
+    /// The amount of `Charge::Data` that the slot is waiting for, if any.
     pub(super) awaited_bytes: Option<usize>,
 }
 
-/// The total held by the connections and calls of one `Flow`. It exists while there are any.
+/// The total usage of one `Flow`. An account exists as long as the flow has connections or RPCs.
 #[derive(Default)]
 pub(super) struct Account {
     pub(super) held: Held,
-    /// The number of calls that began since the last tick.
+    /// The number of RPCs started since the last tick.
     pub(super) calls: u64,
     slots: usize,
 }
 
-/// The sum of all accounts, for each class of clients. Other members are not limited or summed up.
+/// Total usage by client class. Peers are neither limited nor included.
 #[derive(Default)]
 pub(super) struct Totals {
     pub(super) proven: Held,
@@ -102,7 +102,7 @@ pub(super) struct Totals {
     pub(super) evicted: Held,
 }
 
-/// All slots, and their sums.
+/// All slots and their totals.
 #[derive(Default)]
 pub(super) struct Ledger {
     slots: Vec<Option<Slot>>,
@@ -110,9 +110,9 @@ pub(super) struct Ledger {
     last_number: u64,
     pub(super) accounts: BTreeMap<Flow, Account>,
     pub(super) totals: Totals,
-    /// The connections of each port that are not evicted.
+    /// The number of connections on each port, excluding evicted ones.
     pub(super) connections: [usize; 3],
-    /// The most bytes that one client has held since the last tick.
+    /// The peak bytes held by any one client since the last tick.
     pub(super) largest_bytes: usize,
 }
 
@@ -133,17 +133,17 @@ impl Ledger {
         self.accounts.get(flow).map_or(Held::default(), |account| account.held)
     }
 
-    /// The bytes of all clients, without those that are about to be freed.
+    /// The bytes held by all clients, excluding those about to be freed.
     pub(super) fn live_bytes(&self) -> usize {
         self.totals.proven.bytes() + self.totals.unauthenticated.bytes()
     }
 
-    /// The bytes of all clients.
+    /// The bytes held by all clients, including evicted ones.
     pub(super) fn used_bytes(&self) -> usize {
         self.live_bytes() + self.totals.evicted.bytes()
     }
 
-    /// Adds a connection or call that holds `bytes` of `Charge::Fixed` to the account of `flow`.
+    /// Adds a connection or RPC that holds `bytes` of `Charge::Fixed` to the account of `flow`.
     pub(super) fn open(
         &mut self,
         flow: Flow,
@@ -169,17 +169,17 @@ impl Ledger {
         id
     }
 
-    /// Removes a connection or call, and subtracts all that it holds.
+    /// Removes a connection or RPC and releases its charges.
     pub(super) fn close(&mut self, id: SlotId) {
         self.remove_from_account(id);
-        // In HTTP/1, the next call of the connection uses the same flags.
+        // In HTTP/1, the next RPC on the connection reuses these flags.
         self.slot(id).shared.data_bytes.store(0, Ordering::Relaxed);
         self.slot(id).shared.awaits_client.store(false, Ordering::Relaxed);
         self.slots[id] = None;
         self.free.push(id);
     }
 
-    /// Moves a connection or call, with all that it holds, to the account of `flow`.
+    /// Moves a connection or RPC and its charges to the account of `flow`.
     pub(super) fn transfer(&mut self, id: SlotId, flow: Flow) {
         self.remove_from_account(id);
         self.slot_mut(id).flow = flow;
@@ -199,7 +199,7 @@ impl Ledger {
         self.update_sums(id, before, after);
     }
 
-    /// Must be called once a second. Finds out who makes no progress, and who holds most.
+    /// Detects stalled clients and finds the largest one. Must be called once per second.
     pub(super) fn tick(&mut self) {
         for slot in self.slots.iter_mut().flatten() {
             let is_stalled = slot.shared.awaits_client.load(Ordering::Relaxed)
@@ -208,7 +208,7 @@ impl Ledger {
             slot.stalled_secs = if is_stalled { slot.stalled_secs + 1 } else { 0 };
         }
 
-        // Reset in a second pass, because an HTTP/1 connection and its call share this flag.
+        // Reset in a second pass, because an HTTP/1 connection and its RPC share this flag.
         for slot in self.slots.iter().flatten() {
             slot.shared.has_progressed.store(false, Ordering::Relaxed);
         }
@@ -241,7 +241,7 @@ impl Ledger {
         }
     }
 
-    /// The port whose connection limit this slot counts against; `None` for a call or an evicted
+    /// The port whose connection limit this slot counts against, or `None` for an RPC or an evicted
     /// connection.
     fn occupied_port(&self, id: SlotId) -> Option<Port> {
         let slot = self.slot(id);

@@ -1,11 +1,11 @@
-//! Admission control: shares the memory and the work of a member among its clients.
+//! Admission control: shares a member's memory and processing capacity among its clients.
 //!
-//! Each connection and each call has a [`Permit`]. `ledger` counts what they hold, by client.
-//! `budget` decides who gets memory, and `turns` orders costly work.
-//! `docs/reference/limits.md` has the rules.
+//! Every connection and RPC holds a [`Permit`]. `ledger` tracks their usage per client, `budget`
+//! allocates memory, and `turns` schedules expensive work. See `docs/reference/limits.md` for the
+//! rules.
 //!
-//! One lock guards all of this. Its holder must take no other lock, and must not drop a permit,
-//! which locks it again.
+//! A single lock guards all of this state. While holding it, do not take another lock or drop a
+//! permit, which would acquire it again.
 
 mod budget;
 pub mod charges;
@@ -38,18 +38,18 @@ use std::time::Duration;
 use turns::Turns;
 
 const SECOND: Duration = Duration::from_secs(1);
-/// The memory for a message of 2 GiB, which is the longest that clients of etcd accept.
+/// The memory needed for a 2 GiB message, the largest that etcd clients accept.
 const CALL_BYTES_MAX: usize = u32::MAX as usize;
-/// The maximum number of clients in the per-client metrics of bytes and of calls.
+/// The maximum number of clients in the per-client byte and RPC metrics.
 const SHOWN_CLIENTS: usize = 5;
-/// How long the metrics name a client after it was limited.
+/// How long a client stays in the metrics after being limited.
 const SHOWN_TIME: Duration = Duration::from_secs(60);
-/// The least time between two log lines about the same action.
+/// The minimum interval between log lines about the same action.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// The labels of `Action`.
+/// The metric label for each `Action`.
 const ACTIONS: [&str; 3] = ["delayed", "refused", "evicted"];
 
-/// The admission control of one member.
+/// A member's admission controller.
 pub struct Admission {
     clock: Arc<dyn Clock>,
     users: UserLimits,
@@ -60,16 +60,16 @@ pub struct Admission {
 struct AdmissionState {
     budget: Budget,
     turns: [Turns; 6],
-    /// For each user with a rate limit: when its requests so far would end if they came at exactly
-    /// that rate (the generic cell rate algorithm).
+    /// The theoretical arrival time of each rate-limited user's next request, had all its requests
+    /// arrived at exactly the permitted rate (the generic cell rate algorithm).
     due: BTreeMap<Arc<str>, Mono>,
-    /// The clients with most calls in the last second, and the number of their calls.
+    /// The clients with the most RPCs in the last second, and their RPC counts.
     busiest: Vec<(ClientId, u64)>,
-    /// The recently limited clients that the metrics name.
+    /// The recently limited clients that appear in the metrics.
     limited: Vec<Limited>,
 }
 
-/// How often a client was delayed, refused or evicted within one second.
+/// The number of times a client was delayed, rejected or evicted within one second.
 #[derive(Clone)]
 struct Limited {
     client: ClientId,
@@ -82,7 +82,7 @@ struct Limited {
 impl Admission {
     pub(crate) fn new(limits: &Limits, clock: Arc<dyn Clock>) -> Arc<Admission> {
         let limit = limits.memory();
-        // The longest request must fit, in JSON too.
+        // The largest request must fit, even when encoded as JSON.
         let unauthenticated_bytes_min = limits.max_request_bytes.saturating_mul(8);
         let state = Mutex::new(AdmissionState {
             budget: Budget::new(limit.budget_bytes(0), unauthenticated_bytes_min),
@@ -94,32 +94,32 @@ impl Admission {
         Arc::new(Admission { clock, users: limits.users.clone(), state, limit })
     }
 
-    /// The bytes that all clients hold.
+    /// The total bytes held by clients.
     pub fn held_bytes(&self) -> usize {
         self.with(|state| state.budget.ledger.live_bytes())
     }
 
-    /// The bytes that all clients may hold.
+    /// The memory budget for all clients, in bytes.
     pub fn budget_bytes(&self) -> usize {
         self.with(|state| state.budget.bytes)
     }
 
-    /// The bytes that one call may hold.
+    /// The memory limit for a single RPC, in bytes.
     pub(crate) fn call_bytes_max(&self) -> usize {
         self.with(|state| state.call_bytes_max())
     }
 
-    /// Whether calls wait for memory while buffers take more than a quarter of the budget.
+    /// Whether RPCs are waiting for memory while buffers use over a quarter of the budget.
     pub(crate) fn is_backed_up(&self) -> bool {
         self.with(|state| state.budget.is_backed_up())
     }
 
-    /// Resizes the budget of the clients to the memory that a store of this size leaves.
+    /// Resizes the client budget to the memory left over by a store of this size.
     pub(crate) fn set_store_bytes(&self, store_bytes: usize) {
         self.with(|state| state.budget.bytes = self.limit.budget_bytes(store_bytes));
     }
 
-    /// The details for the error of a call that needs more memory than any call may hold.
+    /// The error details for an RPC that exceeds the per-RPC memory limit.
     fn shortfall(&self, state: &AdmissionState, needed_bytes: usize) -> Shortfall {
         Shortfall::new(needed_bytes, state.call_bytes_max(), self.limit.0)
     }
@@ -129,7 +129,7 @@ impl Admission {
         self.with(|state| state.budget.ledger.connections[port as usize] >= most)
     }
 
-    /// Makes room for waiting calls, and logs who is limited. It runs until the server stops.
+    /// Makes room for waiting RPCs and logs limited clients. Runs until the server stops.
     pub(crate) async fn run(self: Arc<Self>) {
         let logged = ACTIONS.map(|_| RateLimiter::every(LOG_INTERVAL));
         loop {
@@ -149,9 +149,9 @@ impl Admission {
         }
     }
 
-    /// Sets the metrics. The caller makes sure that no other thread does so too.
+    /// Updates the metrics. Must not be called concurrently.
     pub fn observe(&self, metrics: &Metrics) {
-        // Remove the per-client series that the previous call has set.
+        // Remove the per-client series set by the previous call.
         metrics.client_bytes.reset();
         metrics.client_calls.reset();
         metrics.client_limited.reset();
@@ -167,7 +167,7 @@ impl Admission {
         work(&mut state)
     }
 
-    /// The limits that the operator has set. Urgent calls have none.
+    /// The operator-configured limits for a flow. Urgent RPCs are exempt.
     fn limit_of(&self, flow: &Flow) -> UserLimit {
         match flow.client.name() {
             Some(name) if !flow.is_urgent => self.users.of(name),
@@ -175,7 +175,7 @@ impl Admission {
         }
     }
 
-    /// Whether the other calls of this call's user hold less data than that user's limit.
+    /// Whether the user's other RPCs hold less data than the user's limit.
     fn is_within_bytes(&self, state: &AdmissionState, slot: SlotId) -> bool {
         let ledger = &state.budget.ledger;
         let slot = ledger.slot(slot);
@@ -184,8 +184,8 @@ impl Admission {
         (other_bytes as u64) < limit
     }
 
-    /// Counts a request against the limits of its user. If it is beyond one, returns when to try
-    /// again. A user may send the requests of one second at once.
+    /// Counts a request against its user's limits, and returns a retry delay if it exceeds one. A
+    /// user may burst up to one second's worth of requests.
     fn retry_after(&self, state: &mut AdmissionState, slot: SlotId) -> Option<Duration> {
         if !self.is_within_bytes(state, slot) {
             return Some(SECOND);
@@ -212,8 +212,8 @@ impl AdmissionState {
         self.budget.bytes_at(Level::Overcommit).min(CALL_BYTES_MAX)
     }
 
-    /// Must be called once a second. Returns who was limited since the last tick: the most severe
-    /// action first, and then the most frequent.
+    /// Must be called once per second. Returns the clients limited since the last tick, ordered by
+    /// descending severity and then frequency.
     fn tick(&mut self, now: Mono) -> Vec<Limited> {
         self.budget.tick();
         self.due.retain(|_, due| *due > now);
@@ -242,7 +242,7 @@ impl AdmissionState {
         newly_limited
     }
 
-    /// Sets the metrics that sum up all clients.
+    /// Updates the aggregate metrics.
     fn observe_totals(&self, metrics: &Metrics) {
         let ledger = &self.budget.ledger;
         metrics.client_budget_bytes.set(to_gauge(self.budget.bytes));
@@ -266,7 +266,7 @@ impl AdmissionState {
         }
     }
 
-    /// Sets the metrics that name single clients.
+    /// Updates the per-client metrics.
     fn observe_clients(&self, metrics: &Metrics) {
         let accounts = self.budget.ledger.accounts.iter();
         let held = accounts.map(|(flow, account)| (flow, account.held.bytes() as u64));
@@ -285,7 +285,7 @@ impl AdmissionState {
     }
 }
 
-/// Sums up the amounts by client, and returns the `SHOWN_CLIENTS` largest sums, in falling order.
+/// Sums the amounts by client, and returns the top `SHOWN_CLIENTS` in descending order.
 fn largest<'a>(amounts: impl Iterator<Item = (&'a Flow, u64)>) -> Vec<(ClientId, u64)> {
     let mut sums = BTreeMap::<&ClientId, u64>::new();
     for (Flow { client, .. }, amount) in amounts {

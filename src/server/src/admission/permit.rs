@@ -1,5 +1,5 @@
-//! The handle through which a connection or a call asks for memory and for turns at work. Dropping
-//! the last copy frees all that it holds.
+//! The handle through which a connection or RPC reserves memory and queues for work. Dropping the
+//! last clone releases everything it holds.
 
 use super::budget::{Action, Level, Wakeup};
 use super::charges::{self, CONNECTION_BYTES};
@@ -19,15 +19,14 @@ use std::task::Poll;
 use tokio::sync::oneshot;
 use tonic::Status;
 
-/// Data up to this length is covered by the fixed charge of a call. So short calls never wait for
-/// memory.
+/// Data up to this size is covered by an RPC's fixed charge, so small RPCs never wait for memory.
 pub const FREE_BYTES: Threshold = Threshold::new("permit/free-bytes", 8 << 10, 16);
 /// The number of connections on the client port that identified clients can't take, so that a new
 /// client can always connect and authenticate.
 const NEWCOMERS: usize = 16;
 
-/// The handle with which a connection or call reserves memory and queues for costly work. The
-/// default permit is for the member's own calls, and has no limits.
+/// Lets a connection or RPC reserve memory and queue for expensive work. The default permit is
+/// unlimited, and is used for the member's internal requests.
 #[derive(Clone, Default)]
 pub struct Permit(Option<Arc<Inner>>);
 
@@ -46,12 +45,12 @@ enum Role {
 struct Call {
     connection: Arc<Inner>,
     kind: Kind,
-    /// The client and the `Charge::Fixed` that it began with.
+    /// The initial client and `Charge::Fixed`.
     first_client: ClientId,
     first_bytes: usize,
     /// The `Charge::Fixed` that `keep` has added, for example for watchers.
     kept_bytes: AtomicUsize,
-    /// The part of `kept_bytes` that is the buffer for requests, which never shrinks.
+    /// The part of `kept_bytes` used by the request buffer, which never shrinks.
     request_buffer_bytes: AtomicUsize,
 }
 
@@ -67,17 +66,17 @@ impl std::fmt::Debug for Permit {
     }
 }
 
-/// How full the budget may be for a call to be admitted. One that may stay for hours must leave
-/// memory for short ones.
+/// The budget level up to which an RPC is admitted. Long-lived RPCs must leave memory for
+/// short-lived ones.
 fn level_of(kind: Kind) -> Level {
     if kind.is_long && !kind.is_urgent { Level::Plentiful } else { Level::Short }
 }
 
-// --- who holds it ---
+// --- ownership ---
 
 impl Permit {
-    /// Admits a connection. Returns `None` if its port already has `port_limit` connections, and
-    /// none of them is unauthenticated and so can be evicted.
+    /// Admits a connection. Returns `None` if the port already has `port_limit` connections and no
+    /// unauthenticated one to evict.
     pub fn connect(
         admission: &Arc<Admission>,
         port: Port,
@@ -97,11 +96,11 @@ impl Permit {
         Some(Permit(Some(Arc::new(Inner { admission: admission.clone(), slot, shared, role }))))
     }
 
-    /// Admits a call on this connection, and charges `bytes` to the client that last authenticated
-    /// there. Returns `None` if there is no memory for it.
+    /// Admits an RPC on this connection, and charges `bytes` to the client that last authenticated
+    /// on it. Returns `None` if there is not enough memory.
     ///
-    /// `is_only` means that the connection has one call at a time, as in HTTP/1. Evicting either
-    /// then ends both.
+    /// `is_only` means that the connection carries one RPC at a time, as in HTTP/1, in which case
+    /// evicting either terminates both.
     pub fn call(&self, kind: Kind, bytes: usize, is_only: bool) -> Option<Permit> {
         let Some(connection) = &self.0 else { return Some(Permit(None)) };
         let shared = if is_only { connection.shared.clone() } else { Arc::default() };
@@ -130,8 +129,8 @@ impl Permit {
         Some(permit)
     }
 
-    /// Assigns the connection to an identified client. For the permit of a call, that is the
-    /// connection of the call. The connection is evicted if that client has too many.
+    /// Assigns this connection, or this RPC's connection, to an identified client. The connection
+    /// is evicted if the client has too many.
     pub fn prove(&self, client: ClientId) {
         let Some(inner) = &self.0 else { return };
         match &inner.role {
@@ -140,7 +139,7 @@ impl Permit {
                 self.with(|state, slot| state.assign_connection(slot, Flow::of(client), limit));
             }
             Role::Call(call) => {
-                // `identify` is never called for the calls of members, so they are moved here.
+                // `identify` is never called for peer RPCs, so reassign them here.
                 self.with(|state, slot| {
                     if client == ClientId::Member && state.client(slot).is_unauthenticated() {
                         state.budget.transfer(slot, Flow::of(ClientId::Member));
@@ -151,15 +150,14 @@ impl Permit {
         }
     }
 
-    /// Assigns this call to its client once the request has arrived, and checks that client's
-    /// limits.
+    /// Assigns this RPC to its client once the request has arrived, and checks the client's limits.
     ///
-    /// The client is `user`, if there is one. Otherwise it is the certificate of the connection, or
-    /// its address if no login is needed (`is_open`), or else unauthenticated. The user of an
-    /// earlier call is ignored, because several users may share a connection.
+    /// The client is identified by `user` if set, then by the connection's certificate, then by its
+    /// address if authentication is not required (`is_open`). Otherwise it is unauthenticated. The
+    /// user of an earlier RPC is ignored, because several users may share a connection.
     ///
     /// # Errors
-    /// When the client is over a limit.
+    /// Fails if the client is over a limit.
     pub fn identify(
         &self,
         user: Option<&Arc<str>>,
@@ -182,7 +180,7 @@ impl Permit {
             (None, client) => client.clone(),
         };
 
-        // The usual call takes no lock here.
+        // The common case takes no lock.
         let has_changed = client != call.first_client;
         if !has_changed && inner.admission.users.is_empty() {
             return Ok(());
@@ -191,7 +189,7 @@ impl Permit {
             self.prove(client.clone());
         }
 
-        // The budget was checked already if the client is the same, or if the call was granted
+        // The budget has already been checked if the client is unchanged or the RPC was granted
         // memory for its request.
         let is_admitted = !has_changed || self.data_bytes() > 0;
         let flow = Flow::of_call(client, call.kind);
@@ -201,7 +199,7 @@ impl Permit {
                 state.budget.record(&flow.client, Action::Refused);
                 return Err(to_status(Error::OverLimit));
             }
-            // Making room for it may have evicted this very call.
+            // Making room may have evicted this RPC itself.
             if has_changed && !state.is_evicted(inner.slot) {
                 state.budget.transfer(inner.slot, flow.clone());
             }
@@ -212,18 +210,18 @@ impl Permit {
         })
     }
 
-    /// Whether it is the default permit, of a call that came through no port.
+    /// Whether this is the default permit, used for requests that did not arrive on a port.
     #[inline]
     pub fn is_internal(&self) -> bool {
         self.0.is_none()
     }
 
-    /// Whether this is a call on a connection whose client had not proved who it is.
+    /// Whether this RPC started on an unauthenticated connection.
     pub(crate) fn began_unauthenticated(&self) -> bool {
         self.as_call().is_some_and(|call| call.first_client.is_unauthenticated())
     }
 
-    /// The kind of this call; the default for a connection.
+    /// The kind of this RPC, or the default for a connection.
     #[inline]
     pub fn kind(&self) -> Kind {
         self.as_call().map_or(Kind::default(), |call| call.kind)
@@ -237,7 +235,7 @@ impl Permit {
         }
     }
 
-    /// Runs `work` under the lock. `None` for the default permit.
+    /// Runs `work` under the lock. Returns `None` for the default permit.
     fn with<T>(&self, work: impl FnOnce(&mut AdmissionState, SlotId) -> T) -> Option<T> {
         self.0.as_ref().map(|inner| inner.admission.with(|state| work(state, inner.slot)))
     }
@@ -246,7 +244,7 @@ impl Permit {
 // --- progress and eviction ---
 
 impl Permit {
-    /// Completes when this call or connection must end. Only one task may wait for that.
+    /// Completes when this RPC or connection is evicted. Only one task may wait on it.
     pub fn evicted(&self) -> impl Future<Output = ()> {
         poll_fn(move |cx| {
             let Some(Inner { shared, .. }) = self.0.as_deref() else { return Poll::Pending };
@@ -264,7 +262,7 @@ impl Permit {
         }
     }
 
-    /// Records that the client has nothing to do, so that a delay is not held against it.
+    /// Records that the client is waiting for the server, so a delay does not count as a stall.
     #[inline]
     pub fn await_server(&self) {
         if let Some(inner) = &self.0 {
@@ -272,13 +270,13 @@ impl Permit {
         }
     }
 
-    /// Records an amount that this call or connection already holds, so it can't be refused. If the
-    /// budget overflows, calls or connections are evicted.
+    /// Records an amount that this RPC or connection already holds. This can't fail, but evicts
+    /// RPCs or connections if the budget overflows.
     pub fn set(&self, charge: Charge, amount: usize) {
         self.with(|state, slot| state.budget.set(slot, charge, amount));
     }
 
-    /// Whether this connection should leave its input in the socket, because memory is scarce.
+    /// Whether this connection should stop reading its socket because memory is scarce.
     pub fn should_throttle(&self) -> bool {
         self.with(|state, slot| state.budget.should_throttle(slot)).unwrap_or(false)
     }
@@ -287,19 +285,19 @@ impl Permit {
 // --- requests and responses ---
 
 impl Permit {
-    /// The `Charge::Data` of this call. It takes no lock.
+    /// Returns this RPC's `Charge::Data` without locking.
     #[inline]
     pub(crate) fn data_bytes(&self) -> usize {
         self.0.as_ref().map_or(0, |inner| inner.shared.data_bytes.load(Ordering::Relaxed))
     }
 
-    /// The memory that a response of this size takes, in the encoding of this call.
+    /// The memory needed for a response of this size in this RPC's encoding.
     #[inline]
     pub fn response_bytes(&self, size: ResponseSize) -> usize {
         charges::response_bytes(size, self.kind().is_json)
     }
 
-    /// Lets this call hold at least `bytes` of data, if it need not wait for that.
+    /// Tries to grow this RPC's data reservation to at least `bytes` without waiting.
     pub fn try_reserve(&self, bytes: usize) -> bool {
         let Some(inner) = &self.0 else { return true };
         if self.has_reserved(bytes) {
@@ -313,11 +311,11 @@ impl Permit {
         })
     }
 
-    /// Waits until this call may hold at least `bytes` of data.
+    /// Grows this RPC's data reservation to at least `bytes`, waiting if necessary.
     ///
     /// # Errors
-    /// Those of `wait_for`; and `OverLimit` when the other calls of its user have all the bytes
-    /// that the user may have.
+    /// Returns `OverLimit` if the user's other RPCs have exhausted its byte limit. Otherwise fails
+    /// like `wait_for`.
     pub async fn reserve(&self, bytes: usize) -> Result<()> {
         let Some(inner) = &self.0 else { return Ok(()) };
         if self.try_reserve(bytes) {
@@ -330,12 +328,12 @@ impl Permit {
         self.wait_for(bytes).await
     }
 
-    /// Like `reserve`, but ignores the user's byte limit. It is for a call that has already taken
-    /// effect, such as an applied write, which should not be refused any more.
+    /// Like `reserve`, but ignores the user's byte limit. Use it for requests that have already
+    /// taken effect and should no longer be rejected, such as applied writes.
     ///
     /// # Errors
-    /// `ResponseTooLarge` when no call can have so much. `OverLimit` when the memory is held by
-    /// things that do not end by themselves, such as watchers.
+    /// Returns `ResponseTooLarge` if `bytes` exceeds the per-RPC limit, or `OverLimit` if the
+    /// memory is held indefinitely, for example by watchers.
     pub async fn wait_for(&self, bytes: usize) -> Result<()> {
         let Some(inner) = &self.0 else { return Ok(()) };
         while !self.has_reserved(bytes) {
@@ -351,8 +349,7 @@ impl Permit {
             })?;
 
             if inner.shared.is_evicted.load(Ordering::Acquire) {
-                // The task that awaits `evicted` cancels this call, with an error that clients
-                // retry.
+                // The task awaiting `evicted` cancels this RPC with a retryable error.
                 return std::future::pending().await;
             }
             if let Some(wakeup) = wakeup
@@ -364,7 +361,7 @@ impl Permit {
         Ok(())
     }
 
-    /// Gives back the data beyond `bytes`.
+    /// Shrinks the data reservation to at most `bytes`.
     #[inline]
     pub fn shrink_to(&self, bytes: usize) {
         if self.data_bytes() > bytes {
@@ -377,8 +374,8 @@ impl Permit {
         bytes <= FREE_BYTES.get() || bytes <= self.data_bytes()
     }
 
-    /// Builds a response with `make`, which also returns its size, and reserves the memory for it.
-    /// If the call has to wait for memory, it drops the response and builds it again afterwards.
+    /// Builds a response with `make`, which also returns its size, and reserves memory for it. If
+    /// that requires waiting, the response is dropped and rebuilt afterward.
     pub(crate) async fn make<T>(&self, make: impl Fn() -> Result<(T, ResponseSize)>) -> Result<T> {
         loop {
             let (response, size) = make()?;
@@ -393,13 +390,13 @@ impl Permit {
     }
 }
 
-// --- what long calls keep ---
+// --- memory retained by long-lived RPCs ---
 
 impl Permit {
-    /// Lets this call keep at least `bytes` until it ends.
+    /// Reserves at least `bytes` for the lifetime of this RPC.
     ///
     /// # Errors
-    /// `OverLimit` when there is no memory for them.
+    /// Returns `OverLimit` if there is not enough memory.
     pub fn keep(&self, bytes: usize) -> Result<()> {
         let Some(call) = self.as_call() else { return Ok(()) };
         let before = call.kept_bytes.load(Ordering::Relaxed);
@@ -411,8 +408,8 @@ impl Permit {
             let flow = state.budget.ledger.slot(slot).flow.clone();
             let more = bytes - before;
 
-            // Clients do not retry a refused watch. So if memory is scarce only because of calls
-            // that will end soon, a higher level applies.
+            // Clients do not retry a rejected watch, so use a higher level if the pressure comes
+            // only from RPCs that will finish soon.
             let level = if state.budget.is_pressure_passing(more) {
                 Level::Short
             } else {
@@ -428,7 +425,11 @@ impl Permit {
         kept.unwrap_or(Ok(()))
     }
 
-    /// Like `keep`, for the request buffer. That never shrinks, so `keep_only` does not release it.
+    /// Like `keep`, but for the request buffer, which never shrinks and so is not released by
+    /// `keep_only`.
+    ///
+    /// # Errors
+    /// Returns `OverLimit` if there is not enough memory.
     pub fn keep_request(&self, bytes: usize) -> Result<()> {
         self.keep(bytes)?;
         if let Some(call) = self.as_call() {
@@ -437,7 +438,7 @@ impl Permit {
         Ok(())
     }
 
-    /// Gives back what this call keeps beyond `bytes`.
+    /// Releases retained memory in excess of `bytes`.
     pub fn keep_only(&self, bytes: usize) {
         let Some(call) = self.as_call() else { return };
         let bytes = bytes.max(call.request_buffer_bytes.load(Ordering::Relaxed));
@@ -446,7 +447,10 @@ impl Permit {
         }
     }
 
-    /// Checks that the user of this call may have another watcher.
+    /// Checks that this RPC's user may create another watcher.
+    ///
+    /// # Errors
+    /// Returns `OverLimit` if the user has reached its watch limit.
     pub fn may_watch(&self) -> Result<()> {
         let Some(inner) = &self.0 else { return Ok(()) };
         if inner.admission.users.is_empty() {
@@ -465,7 +469,7 @@ impl Permit {
     }
 }
 
-// --- turns ---
+// --- fair queuing ---
 
 impl Permit {
     /// Enters the fair queue for this kind of work. `cost` is in bytes for a write, and otherwise
@@ -474,7 +478,7 @@ impl Permit {
         let mut turn = Turn { permit: self.clone(), work, ticket: None, woken: None };
         self.with(|state, slot| {
             let flow = state.budget.ledger.slot(slot).flow.clone();
-            // Only clients are limited. Work for another member begins at once.
+            // Only clients are limited. Work for a peer starts immediately.
             if flow.client == ClientId::Member {
                 return;
             }
@@ -524,7 +528,7 @@ impl AdmissionState {
         *self.client(slot) == ClientId::Evicted
     }
 
-    /// Counts a refusal of the slot's client, and returns `OverLimit`.
+    /// Counts a rejection for the slot's client, and returns `OverLimit`.
     fn refuse(&mut self, slot: SlotId) -> Result<()> {
         let client = self.client(slot).clone();
         self.budget.record(&client, Action::Refused);
@@ -553,12 +557,12 @@ impl AdmissionState {
     }
 }
 
-/// A place in a queue of work, and then the right to do that work, until it is dropped.
+/// A position in a fair queue and, once granted, the right to do the work. Released on drop.
 pub struct Turn {
     permit: Permit,
     work: Work,
     ticket: Option<Ticket>,
-    /// Completes when the work may begin; `None` if it need not wait any more.
+    /// Completes when the work may begin. `None` once the wait is over.
     woken: Option<oneshot::Receiver<()>>,
 }
 
@@ -569,7 +573,7 @@ impl Turn {
         self.woken.is_none()
     }
 
-    /// Completes when the work may begin. Dropping the future keeps the place.
+    /// Completes when the work may begin. Dropping the future keeps the queue position.
     pub async fn begun(&mut self) {
         if let Some(woken) = &mut self.woken {
             woken.await.expect("only dropping the turn takes it from the queue");

@@ -1,4 +1,4 @@
-//! Tests of the rules of admission, without sockets.
+//! Tests the admission rules without sockets.
 
 use super::*;
 use detcd_env::ManualClock;
@@ -33,7 +33,7 @@ fn call(connection: &Permit) -> Permit {
     call
 }
 
-/// Calls with a mebibyte of data each, for as long as they get it at once.
+/// Opens RPCs that reserve 1 MiB each, until one would have to wait.
 fn take_all(connection: &Permit) -> Vec<Permit> {
     std::iter::repeat_with(|| call(connection)).take_while(|call| call.try_reserve(MIB)).collect()
 }
@@ -232,8 +232,8 @@ fn writes_take_turns_by_their_bytes_and_a_quiet_client_needs_none() {
     assert_eq!(order, "LssLssL");
 }
 
-/// Runs for 100 s. A login arrives every `interval_ms`, takes 80 ms, and is given up after 2 s.
-/// Returns how many succeed.
+/// Simulates 100 s in which a login arrives every `interval_ms`, takes 80 ms and times out after 2
+/// s. Returns the number of successful logins.
 fn successful_logins(interval_ms: usize) -> usize {
     struct Login {
         turn: Turn,
@@ -256,7 +256,7 @@ fn successful_logins(interval_ms: usize) -> usize {
                 login.begun_ms = Some(now_ms);
             }
 
-            // A hash that has begun can't be cancelled.
+            // A running password hash can't be canceled.
             let is_given_up = now_ms - login.arrived_ms >= 2000;
             let Some(begun_ms) = login.begun_ms else { return !is_given_up };
             let is_done = now_ms - begun_ms >= 80;
@@ -287,7 +287,7 @@ fn a_patient_login_is_served_while_others_are_given_up() {
     let mut patient = login();
 
     for _ in 0..20 {
-        // Two arrive, of which one is given up. Then one that runs is done.
+        // Two logins arrive and one of them is canceled. Then a running login finishes.
         others.push(login());
         drop(login());
         let done = others.iter_mut().position(|other| other.begun().now_or_never().is_some());

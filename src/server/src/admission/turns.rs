@@ -1,13 +1,13 @@
-//! Lets costly work take turns by client: start-time fair queuing (Goyal, Vin and Cheng, 1996).
+//! Schedules expensive work fairly among clients, using start-time fair queuing (Goyal, Vin and
+//! Cheng, 1996).
 //!
-//! Each kind of work has a fixed capacity, which is enough to keep the member busy. Work waits only
-//! while other work of its kind uses that up.
+//! Each kind of work has a fixed capacity, large enough to keep the member busy. Work waits only
+//! while the capacity for its kind is exhausted.
 //!
-//! The work of one client begins in the order of its arrival, with one exception. Suppose that a
-//! member can check 25 passwords a second, 60 arrive, and each caller gives up after two seconds.
-//! The oldest login is then always about to be given up, so none would succeed. Therefore, while a
-//! client gives up logins that wait, its newest ones go first ("adaptive LIFO": Maurer, "Fail at
-//! Scale", 2015).
+//! A client's work starts in FIFO order, with one exception. Suppose that a member can check 25
+//! passwords per second, 60 arrive, and each caller times out after two seconds. The oldest login
+//! is then always about to time out, so none would succeed. While a client is canceling queued
+//! logins, its newest ones therefore go first ("adaptive LIFO": Maurer, "Fail at Scale", 2015).
 
 use super::client::Flow;
 use crate::settings::Limits;
@@ -20,44 +20,44 @@ pub(crate) const WRITE_COST_MIN: usize = 1 << 10;
 /// The maximum bytes of writes in flight. More would only make a client with few writes wait longer
 /// behind one with many.
 const WRITE_BYTES_MAX: Threshold = Threshold::new("turns/write-bytes-max", 8 << 20, 2 << 10);
-/// The most renewals of leases that have their turn at once.
+/// The maximum number of concurrent lease renewals.
 const RENEWALS_MAX: Threshold = Threshold::new("turns/renewals-max", 1 << 16, 1);
-/// After a client has given up a login, a series of this many turns follows. The last goes to its
-/// oldest login, so that patient callers do not starve, and the others to its newest ones.
+/// The length of the series of turns that follows a canceled login. The last turn goes to the
+/// client's oldest login, to prevent starvation, and the others go to its newest logins.
 const SERIES_TURNS: u32 = 16;
 
-/// Work that has a queue of its own.
+/// A kind of work with its own queue.
 #[derive(Clone, Copy, Debug)]
 pub enum Work {
     /// A write, from its proposal until it is applied. Its cost is in bytes; other work costs 1.
     Write,
-    /// A read that does not finish in its first chunk of keys, or the encoding of a long response.
+    /// A read that spans more than one chunk of keys, or the encoding of a large response.
     Read,
     /// Checking a password.
     Login,
     /// Renewing a lease.
     Renewal,
-    /// Reading the next portion of input from a busy connection, or beginning a request that
-    /// anybody may send and that takes some time: a page, or one with a signed token.
+    /// Reading more input from a busy connection, or starting an expensive request that any client
+    /// may send: an HTTP page, or a request with a signed token.
     Input,
     /// Sending the next few responses of a watch stream.
     Events,
 }
 
-/// A position in the queue. It belongs to a client, whose work may change places.
+/// A queue position. It belongs to a client, whose work items may swap positions.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Place {
     /// The virtual time at which the work starts.
     start: u64,
-    /// Orders places with the same start by their creation.
+    /// Breaks ties in creation order.
     sequence: u64,
 }
 
-/// Work that waits or runs.
+/// A queued or running work item.
 pub(super) struct Ticket {
     flow: Flow,
     cost: usize,
-    /// Counts the work in the order of its arrival.
+    /// The arrival sequence number.
     number: u64,
     /// The work runs beyond the capacity, so its cost is counted in `Turns::extra`.
     is_extra: bool,
@@ -67,17 +67,17 @@ pub(super) struct Ticket {
 #[derive(Default)]
 struct Usage {
     tickets: usize,
-    /// The virtual time at which the last work of this flow ends.
+    /// The virtual finish time of this flow's last work item.
     finish: u64,
-    /// The place of each ticket that waits, by its number.
+    /// The position of each queued ticket, by ticket number.
     places: BTreeMap<u64, Place>,
-    /// What is left of `SERIES_TURNS`; 0 outside of a series.
+    /// The turns remaining out of `SERIES_TURNS`, or 0 outside a series.
     series_turns: u32,
 }
 
 struct Waiter {
     flow: Flow,
-    /// The number of its ticket.
+    /// The ticket number.
     number: u64,
     cost: usize,
     wake: oneshot::Sender<()>,
@@ -86,18 +86,19 @@ struct Waiter {
 /// The queue for one kind of work.
 ///
 /// Invariants:
-/// - If anybody waits, something runs.
+/// - If any work is queued, some work is running.
 /// - The keys of `waiting` are exactly the `places` of all flows.
 #[derive(Default)]
 pub(super) struct Turns {
-    /// The total cost of the work that may run at once.
+    /// The maximum total cost of concurrently running work.
     capacity: usize,
-    /// Whether a client's work may begin in another order than it has arrived.
+    /// Whether a client's work may start out of order.
     may_reorder: bool,
     /// The total cost of the running work, without `extra`.
     running: usize,
-    /// The cost of work that runs beyond the capacity, at most a quarter of it. This is only for
-    /// clients with no other work here, so that they need not wait for somebody's long read.
+    /// The cost of work running in excess of the capacity, limited to a quarter of it. Reserved for
+    /// clients with no other work in this queue, so that they need not wait for another client's
+    /// long read.
     extra: usize,
     virtual_time: u64,
     last_number: u64,
@@ -108,7 +109,7 @@ pub(super) struct Turns {
 impl Turns {
     /// Creates one queue for each kind of `Work`, in the order of its variants.
     pub(super) fn all(limits: &Limits) -> [Turns; 6] {
-        // A part of the pending table is left for the requests of the member itself.
+        // Reserve part of the pending table for the member's internal requests.
         let pending = limits.max_pending_bytes.min(limits.max_pending_requests * WRITE_COST_MIN);
         let writes = WRITE_BYTES_MAX.get().min(limits.memory().queue_bytes()).min(pending / 2);
         let logins = limits.logins_at_once();
@@ -160,7 +161,7 @@ impl Turns {
         (ticket, Some(pending_start))
     }
 
-    /// Ends work, whether it runs or still waits.
+    /// Removes a running or queued work item.
     pub(super) fn leave(&mut self, ticket: &Ticket) {
         let usage = self.flows.get_mut(&ticket.flow).expect("it has a ticket");
         if ticket.is_extra {
@@ -181,7 +182,7 @@ impl Turns {
         self.advance();
     }
 
-    /// Whether work of this cost may begin. Work larger than the capacity may if nothing else runs.
+    /// Whether work of this cost may start. Work that exceeds the capacity may run alone.
     fn fits(&self, cost: usize) -> bool {
         self.running == 0 || self.running + cost <= self.capacity
     }
@@ -201,8 +202,9 @@ impl Turns {
         }
     }
 
-    /// The work that gets the turn of `first`, which has just left the head of the queue. It is the
-    /// oldest or the newest of the same client. If that is not `first`, `first` takes its place.
+    /// Chooses the work that gets the turn of `first`, which was just popped from the queue: the
+    /// same client's oldest or newest item. If that is not `first`, `first` inherits the chosen
+    /// item's position.
     fn choose_for_turn_of(&mut self, first: Waiter) -> Waiter {
         let usage = self.flows.get_mut(&first.flow).expect("it has a ticket");
         let wants_newest = usage.series_turns > 1;

@@ -1,8 +1,8 @@
 //! The audit log: who did what, from where, on which keys, and with which outcome.
 //!
-//! It is a file with one line of JSON for each call that matches a rule
-//! (`docs/reference/users.md`). A line never holds a value or a password. Writing never delays a
-//! call: if the disk is too slow, lines are dropped, and the next line says how many.
+//! The log file has one JSON line for each request that matches a rule (`docs/reference/users.md`).
+//! Lines never contain values or passwords. Logging never delays a request: if the disk is too
+//! slow, lines are dropped and the next line reports how many.
 
 mod rules;
 pub(crate) mod subject;
@@ -27,8 +27,8 @@ use std::sync::Arc;
 use subject::SHOWN_KEYS_MAX;
 use tonic::{Code, Request, Status};
 
-/// The IP address of a client, as an extension of its requests. It is set only if there is an audit
-/// log, and never for a Unix socket.
+/// A request extension that holds the client's IP address. It is set only if audit logging is
+/// enabled, and never for a Unix socket.
 #[derive(Clone, Copy, Debug)]
 pub struct Address(pub IpAddr);
 
@@ -47,7 +47,7 @@ impl Origin {
         Origin::new(request.extensions())
     }
 
-    /// The origin of the request that has these extensions.
+    /// Extracts the origin from a request's extensions.
     pub fn new(extensions: &tonic::Extensions) -> Origin {
         if let Some(from_gateway) = extensions.get::<Origin>() {
             return from_gateway.clone();
@@ -70,7 +70,7 @@ pub struct Audit {
 }
 
 impl Audit {
-    /// Writes a line to `file` for each call that matches `rules`.
+    /// Creates an audit log that writes a line to `file` for each request that matches `rules`.
     pub fn new(rules: Rules, file: Arc<Lines>, handle: &Handle) -> Arc<Audit> {
         Arc::new(Audit {
             rules,
@@ -81,7 +81,7 @@ impl Audit {
         })
     }
 
-    /// Begins the record of a call, such as `etcdserverpb.KV/Put`.
+    /// Starts the record for an RPC, such as `etcdserverpb.KV/Put`.
     pub fn begin(self: &Arc<Self>, call: String, subject: Subject, origin: Origin) -> Box<Record> {
         Box::new(Record {
             audit: self.clone(),
@@ -96,7 +96,7 @@ impl Audit {
         })
     }
 
-    /// Records a call whose caller was denied access before its request was read.
+    /// Records an RPC that was denied before its request was read.
     pub fn deny(self: &Arc<Self>, call: String, origin: Origin, refusal: &Status) {
         let mut record = self.begin(call, Subject::empty(), origin);
         record.is_denied = true;
@@ -104,19 +104,19 @@ impl Audit {
     }
 }
 
-/// A call that is under way. Dropping it writes its line, if the call matches a rule.
+/// The audit record of an in-flight RPC. It is written on drop if the RPC matches a rule.
 pub struct Record {
     audit: Arc<Audit>,
     call: String,
     subject: Subject,
     user: Option<Arc<str>>,
-    /// A certificate names a user who does not exist.
+    /// Whether the certificate names a nonexistent user.
     is_unknown_user: bool,
-    /// The call counts as denied, whatever its status says.
+    /// Whether the RPC counts as denied regardless of its status.
     is_denied: bool,
     origin: Origin,
     started_at: Mono,
-    /// `None` until the call has a result. If the client disconnects before, the line says
+    /// `None` until the RPC completes. If the client disconnects first, the outcome is logged as
     /// `Canceled`, although a write may still be applied.
     outcome: Option<Status>,
 }
@@ -142,16 +142,16 @@ impl Record {
             return;
         }
 
-        // Catch up, because keys may have been attached through another member. An error can be
-        // ignored, because the call itself fails then too.
+        // Catch up, because keys may have been attached through another member. Errors can be
+        // ignored, because the request itself would then fail too.
         drop(self.audit.consensus.linearizable_barrier().await);
         for key in state.read().lessor.keys(id) {
             self.subject.keys.push(Keys { key: key.clone(), range_end: Bytes::new(), written });
         }
     }
 
-    /// Writes an extra line that says that the caller has entered the queue of a lock or an
-    /// election. The line of the call itself comes only when the wait is over.
+    /// Logs an extra line when the caller joins a lock or election queue, because the RPC itself is
+    /// logged only after the wait.
     pub fn write_queue_entry(&self, who: &Identity) {
         let mut subject = self.subject.clone();
         subject.names.push(("queue", "entered".to_string()));
@@ -161,14 +161,14 @@ impl Record {
         record.end(None);
     }
 
-    /// Writes the line of a call. `refusal` is `None` if it has succeeded.
+    /// Completes and writes the record. `refusal` is `None` if the RPC succeeded.
     pub fn end(mut self, refusal: Option<&Status>) {
         self.outcome = Some(refusal.cloned().unwrap_or_else(|| Status::new(Code::Ok, "")));
     }
 }
 
 impl Drop for Record {
-    /// Writes the line or lines of the call, if it matches a rule.
+    /// Writes one or more lines if the RPC matches a rule.
     fn drop(&mut self) {
         let outcome = self.outcome.take().unwrap_or_else(|| Status::new(Code::Cancelled, ""));
         if !self.audit.rules.matches(&self.subject, self.denies_access(&outcome)) {
@@ -193,7 +193,7 @@ impl Drop for Record {
 }
 
 impl Record {
-    /// Whether a call with this outcome falls under the rule `denied`.
+    /// Whether an RPC with this outcome matches the `denied` rule.
     fn denies_access(&self, outcome: &Status) -> bool {
         if self.is_denied || denies_access(outcome) {
             return true;
@@ -202,7 +202,7 @@ impl Record {
         self.is_unknown_user && outcome.message() == to_status(Error::UserNotFound).message()
     }
 
-    /// Queues one line of JSON for this call, with the keys that `subject` has now.
+    /// Queues one JSON line for this RPC, with the keys currently in `subject`.
     fn write(&self, outcome: &Status) {
         let Audit { file, clock, .. } = &*self.audit;
         let took = clock.now() - self.started_at;

@@ -1,25 +1,25 @@
-//! The rules of the audit log: which calls it records.
+//! Rules that select which requests the audit log records.
 
 use super::subject::{Area, Keys, Subject};
 use bytes::Bytes;
 
-/// A call is recorded if it matches any rule.
+/// A set of audit rules. A request is recorded if it matches any of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rules(Vec<Rule>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Rule {
     All,
-    /// Calls that were refused because of their caller, whatever they are about.
+    /// Requests of any kind whose caller was denied access.
     Denied,
-    /// Calls that read a key with this prefix.
+    /// Requests that read a key with this prefix.
     Reads(Bytes),
-    /// Calls that write a key with this prefix.
+    /// Requests that write a key with this prefix.
     Writes(Bytes),
     Area(Area),
 }
 
-/// A mistake in `--audit-rules`.
+/// An error in `--audit-rules`.
 #[derive(Debug, thiserror::Error)]
 pub enum RuleError {
     #[error(
@@ -32,15 +32,15 @@ pub enum RuleError {
 }
 
 impl Rules {
-    /// Parses rules that are separated by commas, such as `users,writes:/secrets/`.
+    /// Parses a comma-separated list of rules, such as `users,writes:/secrets/`.
     ///
     /// # Errors
-    /// When a rule is unknown, or has a prefix that it does not take.
+    /// Fails if a rule is unknown or has an unexpected prefix.
     pub fn parse(text: &str) -> Result<Rules, RuleError> {
         text.split(',').map(|rule| parse(rule.trim())).collect::<Result<_, _>>().map(Rules)
     }
 
-    /// Whether a call is to be recorded.
+    /// Whether a request should be recorded.
     pub fn matches(&self, subject: &Subject, is_denied: bool) -> bool {
         self.0.iter().any(|rule| match rule {
             Rule::All => true,
@@ -52,7 +52,7 @@ impl Rules {
         })
     }
 
-    /// Whether it matters to any rule which keys a call touches.
+    /// Whether any rule depends on the keys that a request touches.
     pub(crate) fn are_about_keys(&self) -> bool {
         self.0.iter().any(|rule| matches!(rule, Rule::All | Rule::Reads(_) | Rule::Writes(_)))
     }
@@ -142,7 +142,7 @@ mod tests {
     }
 
     proptest! {
-        /// The model looks at all keys of up to two letters.
+        /// The model enumerates all keys of up to two letters.
         #[test]
         fn a_prefix_names_the_ranges_that_hold_one_of_its_keys(
             key in "[a-c]{1,2}", end in "[a-c]{0,2}|\0", prefix in "[a-c]{0,1}",

@@ -1,36 +1,36 @@
-//! What a request touches, as the audit log shows it; never a value or a password.
+//! Describes what a request touches for the audit log, never including values or passwords.
 
 use crate::metrics::hex;
 use bytes::Bytes;
 use detcd_proto::raftpb::ConfChange;
 use serde::Serialize;
 
-/// The most keys or ranges that a line names.
+/// The maximum number of keys or ranges per line.
 pub(crate) const SHOWN_KEYS_MAX: usize = 64;
-/// A key or name is cut after this many bytes.
+/// Keys and names are truncated to this many bytes.
 const SHOWN_BYTES_MAX: usize = 256;
 
 /// The part of the API that a request belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Area {
-    /// Keys are read or written.
+    /// Key reads and writes.
     Keys,
-    /// Leases are granted or revoked.
+    /// Lease grants and revocations.
     Leases,
-    /// Somebody signs in, or users, roles or permissions are changed.
+    /// Logins, and changes to users, roles or permissions.
     Users,
-    /// Members, alarms or the leader are changed, history is compacted, or a backup is taken.
+    /// Membership, alarm and leadership changes, compactions, and backups.
     Cluster,
-    /// The request changes nothing, such as Status or UserList.
+    /// Requests that change nothing, such as Status or UserList.
     Inspection,
 }
 
-/// Keys that a request reads or writes: a range in the form of the API.
+/// A key range that a request reads or writes, in the API's representation.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Keys {
     /// The first key.
     pub key: Bytes,
-    /// The first key after the range. Empty for a single key, and a zero byte for no end.
+    /// The exclusive end of the range. Empty for a single key, or a zero byte if unbounded.
     pub range_end: Bytes,
     /// False if the keys are only read.
     pub written: bool,
@@ -49,17 +49,17 @@ pub struct Subject {
     pub lease: Option<LeaseKeys>,
 }
 
-/// The keys of a lease, which a request reads or deletes without naming them.
+/// The keys attached to a lease, which a request reads or deletes implicitly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseKeys {
-    /// The id of the lease.
+    /// The ID of the lease.
     pub id: i64,
     /// True if the keys are deleted, false if they are read.
     pub written: bool,
 }
 
 impl Subject {
-    /// A request without keys. Long names are cut.
+    /// A request without keys. Long names are truncated.
     pub fn of<const N: usize>(area: Area, names: [(&'static str, String); N]) -> Subject {
         // Untrusted clients choose these names, and may make them as long as a request.
         let names = names.into_iter().map(|(name, value)| (name, text(value.as_bytes())));
@@ -76,17 +76,17 @@ impl Subject {
         Subject { area: Area::Keys, keys, ..Subject::empty() }
     }
 
-    /// The keys that are read, as a line shows them.
+    /// The keys read, formatted for the log.
     pub fn reads(&self) -> Vec<Shown> {
         self.shown(false)
     }
 
-    /// The keys that are written, as a line shows them.
+    /// The keys written, formatted for the log.
     pub fn writes(&self) -> Vec<Shown> {
         self.shown(true)
     }
 
-    /// The written or the read keys: the first `SHOWN_KEYS_MAX`, and then a count of the rest.
+    /// Returns the first `SHOWN_KEYS_MAX` keys written or read, followed by a count of the rest.
     fn shown(&self, written: bool) -> Vec<Shown> {
         let mut keys = self.keys.iter().filter(|keys| keys.written == written);
         let mut shown: Vec<Shown> = keys.by_ref().take(SHOWN_KEYS_MAX).map(Shown::of).collect();
@@ -98,7 +98,7 @@ impl Subject {
     }
 }
 
-/// The subject of a membership change that another member asks for.
+/// The subject of a membership change requested by a peer.
 pub(crate) fn conf_change(request: &ConfChange) -> Subject {
     let member = request.member.clone().unwrap_or_default();
     let names = [
@@ -109,29 +109,29 @@ pub(crate) fn conf_change(request: &ConfChange) -> Subject {
     Subject::of(Area::Cluster, names)
 }
 
-/// A key or a range as a line shows it.
+/// A key or range, formatted for the log.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 #[serde(untagged)]
 pub enum Shown {
     /// A single key.
     Key(String),
-    /// The keys from `from` up to `to`, which is not included.
+    /// The keys from `from` (inclusive) to `to` (exclusive).
     Range {
         /// The first key.
         from: String,
-        /// Not set if the range has no end.
+        /// `None` if the range is unbounded.
         #[serde(skip_serializing_if = "Option::is_none")]
         to: Option<String>,
     },
-    /// The number of further keys or ranges that are left out.
+    /// A placeholder for omitted keys or ranges.
     More {
-        /// How many they are.
+        /// The number omitted.
         more: usize,
     },
 }
 
 impl Shown {
-    /// Turns the keys into text. Long ones are cut.
+    /// Formats the keys as strings, truncating long ones.
     pub fn of(keys: &Keys) -> Shown {
         let from = text(&keys.key);
         match &keys.range_end[..] {
@@ -142,7 +142,7 @@ impl Shown {
     }
 }
 
-/// Bytes as text, cut at `SHOWN_BYTES_MAX`. Invalid UTF-8 is escaped, as in `\xff`.
+/// Formats bytes, truncated to `SHOWN_BYTES_MAX`. Invalid UTF-8 is escaped, as in `\xff`.
 fn text(bytes: &[u8]) -> String {
     let shown = match std::str::from_utf8(bytes) {
         Ok(text) => &text[..text.floor_char_boundary(SHOWN_BYTES_MAX)],

@@ -1,4 +1,4 @@
-//! What authenticates users: their tokens, the key that signs tokens, and the hashing of passwords.
+//! User authentication: tokens, the token signing key and password hashing.
 
 mod tokens;
 
@@ -14,7 +14,7 @@ pub(crate) struct Authenticator {
     /// Signs JSON Web Tokens; `None` with simple tokens.
     pub(crate) signer: Option<Arc<dyn Signer>>,
     pub(crate) passwords: Passwords,
-    /// Incremented whenever users or roles may have changed. Long-running calls then check their
-    /// permissions again.
+    /// Incremented whenever users or roles may have changed, which makes long-running RPCs recheck
+    /// their permissions.
     pub(crate) changes: Signal<u64>,
 }

@@ -1,5 +1,5 @@
-//! The simple tokens of users who have logged in. A member keeps them only in memory, so clients
-//! log in again after its restart.
+//! Simple tokens for authenticated users. They are kept only in memory, so clients must
+//! reauthenticate after the member restarts.
 
 use detcd_env::Mono;
 use detcd_env::locks::{Mutex, MutexGuard};
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The most tokens that a member holds. Beyond it, the one that expires first is evicted.
+/// The maximum number of tokens. At the limit, the token closest to expiry is evicted.
 const TOKENS_MAX: usize = 100_000;
 
 /// The valid tokens, as far as this member knows.
@@ -53,7 +53,7 @@ impl Tokens {
         held.insert(token, Token { user: user.into(), expires_at: now + left });
     }
 
-    /// The user of a token, unless it has expired. Each use renews the TTL.
+    /// Returns a token's user, unless the token has expired. Each use renews the TTL.
     pub(crate) fn user(&self, token: &str, now: Mono) -> Option<Arc<str>> {
         let mut held = self.lock();
         let found = held.get_mut(token)?;
@@ -70,7 +70,7 @@ impl Tokens {
         self.lock().retain(|_, token| *token.user != *user);
     }
 
-    /// Revokes all tokens. `auth_revision` is that of the state which no longer has them.
+    /// Revokes all tokens. `auth_revision` is the revision at which they are no longer valid.
     pub(crate) fn end_all(&self, auth_revision: u64) {
         self.lock().clear();
         self.all_ended_at.store(auth_revision, Ordering::Relaxed);

@@ -1,5 +1,4 @@
-//! The events in the inbox of the consensus task. A recording of them is enough to repeat an
-//! incident.
+//! The consensus task's input events. Replaying a recording of them reproduces an incident.
 
 use bytes::Bytes;
 use detcd_proto::{Result, raftpb};
@@ -14,20 +13,21 @@ use tokio::sync::oneshot;
 pub(crate) enum ReadWait {
     /// Once a quorum has confirmed the leader.
     UntilConfirmed,
-    /// Once this member has also applied everything that was committed when the caller asked.
+    /// Once this member has also applied everything committed before the read arrived.
     UntilApplied,
 }
 
 /// An event for the consensus task.
 pub(crate) enum Event {
-    /// An encoded request from a caller of this member. Its outcome comes from apply.
+    /// An encoded request from a local caller. The applier delivers the result.
     Propose {
         id: u64,
         data: Bytes,
-        /// Whether to send the request to the next leader, if the first one has lost it.
+        /// Whether to resend the request to the next leader if the first one loses it.
         again: bool,
     },
-    /// A membership change. Its outcome comes from apply, or at once if it is refused.
+    /// A membership change. The applier delivers the result, unless the change is rejected up
+    /// front.
     ProposeConfChange(Box<MemberChange>),
     /// A linearizable read.
     Read {
@@ -40,16 +40,16 @@ pub(crate) enum Event {
     Unreachable(NodeId),
     /// The addresses of this peer refuse connections.
     Gone(NodeId),
-    /// A peer has told its `--election-timeout`.
+    /// A peer has reported its `--election-timeout`.
     ElectionTimeout {
         peer: NodeId,
         timeout_ms: u64,
     },
-    /// Another member says that this one was removed.
+    /// A peer reports that this member was removed.
     Removed,
-    /// One tick of the clock.
+    /// A clock tick.
     Tick,
-    /// The log write with this number, and all before it, are durable.
+    /// All log writes up to and including this sequence number are durable.
     Persisted {
         seq: u64,
     },
@@ -58,17 +58,17 @@ pub(crate) enum Event {
         index: Index,
         conf_changes: Vec<raftpb::ConfChange>,
     },
-    /// The newest durable checkpoint includes the log up to `index`, and all checkpoints that are
-    /// kept include it up to `releasable`.
+    /// The newest durable checkpoint covers the log up to `index`, and all retained checkpoints
+    /// cover it up to `releasable`.
     Checkpointed {
         index: Index,
         releasable: Index,
     },
-    /// The log on the disk is damaged, and must be written again from memory.
+    /// The WAL is corrupt and must be rewritten from memory.
     RewriteLog,
-    /// Stop applying entries, because another member's state will replace this one's. The response
-    /// is the least index that the other state must include. A leader refuses with `None` and
-    /// continues. `Install` or `AbortInstall` follows.
+    /// Stop applying entries, because a peer's state will replace the local one. The response is
+    /// the minimum index that the new state must include. A leader responds with `None` and keeps
+    /// applying. Followed by `Install` or `AbortInstall`.
     HoldApply {
         reply: oneshot::Sender<Option<Index>>,
     },
@@ -83,29 +83,29 @@ pub(crate) enum Event {
     Install(Box<Swap>),
     /// The state machine was replaced.
     Installed(Installed),
-    /// The transfer of a snapshot to this peer has ended.
+    /// A snapshot transfer to this peer has finished.
     SnapshotSent {
         peer: NodeId,
         ok: bool,
     },
-    /// Transfer leadership to `target`. With 0, Raft chooses the member.
+    /// Transfer leadership to `target`, or to a member chosen by Raft if `target` is 0.
     TransferLeader {
         target: NodeId,
         done: oneshot::Sender<Result<()>>,
     },
 }
 
-/// A membership change, and the caller who asks for it.
+/// A membership change and the caller that requested it.
 pub(crate) struct MemberChange {
-    /// Its id is that of the caller's entry in `Pending`.
+    /// The change, whose ID is the caller's key in `Pending`.
     pub(crate) change: raftpb::ConfChange,
     pub(crate) who: Identity,
 }
 
-/// A state machine that is to replace the current one.
+/// A replacement for the current state machine.
 pub(crate) struct Swap {
     pub(crate) state: StateMachine,
-    /// The data files that hold its records. They are already open in the table of data files.
+    /// The data files that hold its records. They are already open in the data file table.
     pub(crate) files: Vec<DataFileMeta>,
     pub(crate) done: oneshot::Sender<()>,
 }

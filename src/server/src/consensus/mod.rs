@@ -1,7 +1,7 @@
-//! How calls and other tasks reach the consensus task, `node/raft_node`.
+//! The interface between the consensus task (`node/raft_node`) and RPC handlers or other tasks.
 //!
-//! `requests` puts an `event` into its inbox. The caller of a write then waits in `pending` until
-//! its entry is applied. `status` shows the role of this member and the progress of its log.
+//! `requests` sends an `event` to the task's inbox. A write then waits in `pending` until its entry
+//! is applied. `status` exposes this member's role and log progress.
 
 mod event;
 mod pending;

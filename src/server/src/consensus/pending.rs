@@ -1,4 +1,4 @@
-//! The callers that wait until their request is applied on this member.
+//! Tracks callers that are waiting for their requests to be applied on this member.
 
 use crate::lock_order::{Lock, Ordered};
 use crate::settings::{Limits, Settings};
@@ -11,11 +11,11 @@ use detcd_state::apply::Response;
 use std::collections::BTreeMap;
 use tokio::sync::oneshot;
 
-/// The bits of a request's id from here on name the member whose caller waits for it.
+/// The bits of a request ID from this position up identify the originating member.
 const MEMBER_SHIFT: u32 = 48;
 
-/// Whether `member` may have given a request this id. With another member's id, the request would
-/// respond to a caller there.
+/// Whether `member` could have assigned this request ID. A request with another member's ID would
+/// complete a pending request on that member.
 pub(crate) fn is_id_of(member: u64, request_id: u64) -> bool {
     let low_bits_of_member = member & (u64::MAX >> MEMBER_SHIFT);
     request_id >> MEMBER_SHIFT == low_bits_of_member
@@ -26,7 +26,7 @@ pub struct PendingTable(Mutex<Pending>);
 
 impl PendingTable {
     pub fn new(settings: &Settings, random: u64) -> PendingTable {
-        // The high bits are the low 16 of the member's id, so members seldom share a range of ids.
+        // The high bits are the low 16 bits of the member ID, so members rarely share an ID range.
         // The rest is random, so that it differs after each restart.
         let first_id = (settings.member_id << MEMBER_SHIFT) | (random >> 17) | 1;
         let Limits { max_pending_requests, max_pending_bytes, .. } = settings.limits;
@@ -40,31 +40,30 @@ impl PendingTable {
     }
 }
 
-/// A caller that waits for the outcome of its request.
+/// A caller waiting for the result of its request.
 struct Waiting {
     deadline: Mono,
-    /// A request that was not sent can safely be refused. The outcome of one that was sent is
-    /// unknown until it is applied, or known to be lost.
+    /// An unsent request can safely be rejected. Once sent, its outcome is unknown until it is
+    /// applied or known to be lost.
     sent: Option<Sent>,
     bytes: usize,
     reply: oneshot::Sender<Result<Response>>,
-    /// The client's admission permit. It is held until the request is applied, even if the caller
-    /// has given up.
+    /// The client's admission permit, held until the request is applied even if the caller cancels.
     _permit: Option<Box<dyn Send>>,
 }
 
 /// A request that was sent to a leader.
 struct Sent {
-    /// Only the leader of this term may put it into the log.
+    /// Only the leader of this term may append the request to the log.
     term: Term,
-    /// The request itself, if it may be sent again.
+    /// The encoded request, if it may be resent.
     request: Option<Bytes>,
 }
 
-/// The waiting callers, by the id of their request.
+/// The waiting callers, by request ID.
 ///
 /// Invariants:
-/// - Ids ascend, and so do deadlines: the first entry is the next to time out.
+/// - IDs and deadlines both increase, so the first entry is the next to time out.
 /// - `bytes` is the sum of the sizes of all waiting requests, and limits their memory.
 pub struct Pending {
     waiting: BTreeMap<u64, Waiting>,
@@ -75,13 +74,13 @@ pub struct Pending {
 }
 
 impl Pending {
-    /// `first_id` is random for each start of the process, so that an entry proposed before a
-    /// restart can't respond to a caller after it.
+    /// `first_id` is randomized at startup, so that an entry proposed before a restart can't
+    /// complete a request made after it.
     pub fn new(first_id: u64, count_max: usize, bytes_max: usize) -> Pending {
         Pending { waiting: BTreeMap::new(), bytes: 0, next_id: first_id, count_max, bytes_max }
     }
 
-    /// Registers a request of `bytes` bytes. Returns its id, and the receiver for its response.
+    /// Registers a request of `bytes` bytes. Returns its ID, and the receiver for its response.
     /// Fails with `TooManyRequests` if the table is full.
     pub(crate) fn enter(
         &mut self,
@@ -89,7 +88,7 @@ impl Pending {
         deadline: Mono,
         permit: Option<Box<dyn Send>>,
     ) -> Result<(u64, oneshot::Receiver<Result<Response>>)> {
-        // A request that is alone may be larger than the limit.
+        // A request may exceed the limit if it is the only one.
         let lacks_memory = !self.waiting.is_empty() && self.bytes + bytes > self.bytes_max;
         if self.waiting.len() >= self.count_max || lacks_memory {
             return Err(Error::TooManyRequests);
@@ -103,19 +102,19 @@ impl Pending {
         Ok((id, response))
     }
 
-    /// Records that the request was sent to the leader of this term. With `request` it may be sent
-    /// again, if that leader has lost it.
+    /// Records that the request was sent to the leader of `term`. If `request` is set, it may be
+    /// resent should that leader lose it.
     pub fn sent(&mut self, id: u64, term: Term, request: Option<Bytes>) {
         if let Some(waiting) = self.waiting.get_mut(&id) {
             let before = waiting.sent.replace(Sent { term, request }).map(|sent| sent.term);
-            // A request that is sent again without being known as lost could be applied twice.
+            // Resending a request that is not known to be lost could apply it twice.
             assert_eq!(before, None, "request {id} is sent in term {term} and is not known lost");
         }
     }
 
-    /// Takes back the requests that earlier leaders have lost. Call it when an entry of `term` is
-    /// applied, and all before it: what was sent in an earlier term and has no response by now will
-    /// never be in the log.
+    /// Returns the requests lost by earlier leaders. Call this once an entry of `term` and all
+    /// preceding entries are applied: a request sent in an earlier term that is still unanswered
+    /// will never be in the log.
     pub(crate) fn take_lost(&mut self, term: Term) -> Vec<(u64, Bytes)> {
         let mut lost = Vec::new();
         let mut abandoned = Vec::new();
@@ -129,15 +128,15 @@ impl Pending {
             }
         }
 
-        // A request whose caller is gone is not sent again. It ends now, because its admission
-        // permit would hold up other writes until its deadline.
+        // Don't resend requests whose callers are gone. Fail them now, because their admission
+        // permits would otherwise block other writes until the deadline.
         for id in abandoned {
             self.respond(id, Err(Error::LeaderChanged));
         }
         lost
     }
 
-    /// Prevents all sent requests from being sent again. Call it after installing a snapshot: that
+    /// Prevents all sent requests from being resent. Call this after installing a snapshot, which
     /// may include them, so a missing response no longer proves that they were lost.
     pub(crate) fn lose_track(&mut self) {
         for waiting in self.waiting.values_mut() {
@@ -147,7 +146,7 @@ impl Pending {
         }
     }
 
-    /// Whether a caller still waits for this request.
+    /// Whether this request is still pending.
     pub fn contains(&self, id: u64) -> bool {
         self.waiting.contains_key(&id)
     }
@@ -157,7 +156,7 @@ impl Pending {
         if let Some(waiting) = self.waiting.remove(&id) {
             self.bytes -= waiting.bytes;
             assert!(self.bytes == 0 || !self.is_empty(), "{} bytes of no request", self.bytes);
-            // The caller may be gone; then the response is dropped.
+            // The response is dropped if the caller is gone.
             let _gone = waiting.reply.send(result);
         }
     }
@@ -180,7 +179,7 @@ impl Pending {
         }
     }
 
-    /// Responds to all callers, because the server stops.
+    /// Fails all pending requests at shutdown.
     pub fn stop(&mut self) {
         while let Some((&id, _)) = self.waiting.first_key_value() {
             self.respond(id, Err(Error::Stopped));
@@ -191,7 +190,7 @@ impl Pending {
         self.waiting.len()
     }
 
-    /// The bytes of all waiting requests.
+    /// The total size of all pending requests, in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
 
-/// The callers' end of the inbox of the consensus task.
+/// The sending side of the consensus task's inbox.
 pub struct Consensus {
     pub lifecycle: Arc<Lifecycle>,
     pub(crate) inbox: mpsc::Sender<Event>,
@@ -18,14 +18,15 @@ impl Consensus {
     /// Waits until this member has applied everything that was committed at the time of the call.
     ///
     /// # Errors
-    /// `NoLeader` when no leader was known during the whole request timeout; `Timeout` when one
-    /// was.
+    /// Returns `NoLeader` if no leader was known for the entire request timeout, and `Timeout` for
+    /// any other timeout. Returns `TooManyRequests` if too many reads are waiting, or `Stopped` if
+    /// the server has stopped.
     pub async fn linearizable_barrier(&self) -> Result<()> {
         self.read_index(ReadWait::UntilApplied).await
     }
 
-    /// Waits until a quorum has confirmed the leader, after the time of the call. The errors are
-    /// those of `linearizable_barrier`.
+    /// Waits for a quorum to confirm the leader at some point after this call. Fails like
+    /// `linearizable_barrier`.
     pub(crate) async fn confirm_leader(&self) -> Result<()> {
         self.read_index(ReadWait::UntilConfirmed).await
     }
@@ -37,7 +38,12 @@ impl Consensus {
         response.await.map_err(|_| Error::Stopped)?.map(|_| ())
     }
 
-    /// Transfers leadership to a member. With 0 the leader chooses the member.
+    /// Transfers leadership to `target`, or to a member chosen by the leader if `target` is 0.
+    ///
+    /// # Errors
+    /// Returns `NotLeader` if this member is not the leader, `BadLeaderTransferee` if there is no
+    /// valid target, `Timeout` if the transfer does not finish in time, or `Stopped` if the server
+    /// has stopped.
     pub async fn transfer_leadership(&self, target: NodeId) -> Result<()> {
         let (done, response) = oneshot::channel();
         self.send(Event::TransferLeader { target, done }).await?;
@@ -49,7 +55,7 @@ impl Consensus {
         match self.inbox.try_send(event) {
             Ok(()) => Ok(()),
             Err(TrySendError::Full(event)) => {
-                // This is rare. The box keeps the future of each call small.
+                // Box this rare path to keep every request's future small.
                 let sent = Box::pin(self.inbox.send(event)).await;
                 sent.map_err(|_| Error::Stopped)
             }

@@ -1,7 +1,7 @@
-//! The leases whose revocation a leader has appended to its log, and not applied yet.
+//! Lease revocations that the leader has appended to its log but not yet applied.
 //!
-//! A follower with a faster disk may have applied such a revocation, and told its client. So the
-//! leader must not renew the lease, although its own state still has it.
+//! A follower with a faster disk may already have applied such a revocation and told its client, so
+//! the leader must not renew the lease even though it still exists in the leader's state.
 
 use detcd_env::locks::Mutex;
 use detcd_raft::{Entry, EntryKind, Index};
@@ -9,7 +9,7 @@ use detcd_state::apply::request;
 use std::collections::BTreeMap;
 use std::ops::DerefMut;
 
-/// The index of the last pending revocation of each lease id.
+/// The index of the last pending revocation of each lease ID.
 #[derive(Default)]
 pub(crate) struct PendingRevocations(Mutex<BTreeMap<i64, Index>>);
 
@@ -28,8 +28,8 @@ impl PendingRevocations {
         self.lock().retain(|_, index| *index > up_to);
     }
 
-    /// Ask this before the lease is looked up in the state, or while the state is locked. Otherwise
-    /// the revocation may be missed in both.
+    /// Call this before looking up the lease in the state, or while holding the state lock.
+    /// Otherwise both checks may miss the revocation.
     pub(crate) fn contains(&self, id: i64) -> bool {
         self.lock().contains_key(&id)
     }

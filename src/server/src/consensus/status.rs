@@ -1,4 +1,4 @@
-//! What a member knows of consensus, and the response headers that report it.
+//! This member's Raft status, and the response headers that report it.
 
 use super::revocations::PendingRevocations;
 use crate::settings::Settings;
@@ -23,13 +23,13 @@ pub struct View {
     pub last_index: Index,
     pub commit: Index,
     pub applied: Index,
-    /// Linearizable reads that wait for their read index.
+    /// The number of linearizable reads waiting for their read index.
     pub readers: usize,
-    /// Entries of the log that are in memory.
+    /// The number of log entries in memory.
     pub(crate) log_entries: u64,
-    /// Since when no leader has been known. Meaningless while a leader is known.
+    /// When this member lost its leader. Meaningless while a leader is known.
     pub(crate) leaderless_since: Mono,
-    /// That was at least an election timeout ago, as of the last tick.
+    /// Whether `leaderless_since` was at least an election timeout ago, as of the last tick.
     pub(crate) is_election_overdue: bool,
 }
 
@@ -38,7 +38,7 @@ pub struct RaftStatus {
     settings: Arc<Settings>,
     state: Arc<State>,
     view: Mutex<View>,
-    /// Wakes the tasks that wait until the next entry is applied, such as a throttled backup.
+    /// Wakes tasks waiting for the next entry to be applied, such as a throttled backup.
     pub(crate) next_apply: Notify,
     pub(crate) revocations: PendingRevocations,
 }
@@ -66,21 +66,25 @@ impl RaftStatus {
         self.view().leader != 0
     }
 
-    /// Refuses a call whose client requires a leader (the metadata `hasleader`).
+    /// Checks for a leader on behalf of a client that requires one (`hasleader` metadata).
     ///
-    /// A short election refuses none. A follower gives up a dead leader within milliseconds, while
-    /// etcd's believes in it for an election timeout, and its clients rely on that: they reconnect
-    /// at once, and give up their watches at the first `no leader`.
+    /// A short election does not fail this check. A detcd follower drops a dead leader within
+    /// milliseconds, whereas an etcd follower keeps it for an election timeout. etcd clients rely
+    /// on that delay: they reconnect immediately and abandon their watches on the first `no
+    /// leader`.
     ///
     /// # Errors
-    /// `NoLeader` once none has been known for an election timeout.
+    /// Returns `NoLeader` if no leader has been known for an election timeout.
     #[inline]
     pub fn check_leader(&self) -> Result<()> {
         let view = self.view();
         if view.leader == 0 && view.is_election_overdue { Err(Error::NoLeader) } else { Ok(()) }
     }
 
-    /// Returns an error if this member is a learner.
+    /// Checks that this member is not a learner.
+    ///
+    /// # Errors
+    /// Returns `NotSupportedForLearner` on a learner.
     #[inline]
     pub fn check_voter(&self) -> Result<()> {
         if self.view().is_learner { Err(Error::NotSupportedForLearner) } else { Ok(()) }
@@ -99,7 +103,7 @@ impl RaftStatus {
         ResponseHeader { cluster_id, member_id, revision, raft_term: self.view().term }
     }
 
-    /// Fills in the fields that the apply path does not know: this member's id and the term.
+    /// Fills in the fields that the apply path does not know: this member's ID and the term.
     #[inline]
     pub(crate) fn complete(&self, header: &mut Option<ResponseHeader>) {
         *header = Some(self.header_at(header.map_or(0, |header| header.revision)));

@@ -1,18 +1,18 @@
-//! Compares this member's state with the other members'. `integrity/policy` draws the conclusions.
+//! Compares this member's state with its peers'. `integrity/policy` acts on the result.
 //!
-//! Every member checks only itself. About once a second it asks the others for the hash of their
-//! state after an entry that it applied some time ago. If a majority of the voters agrees on
-//! another state, this member is corrupt. It is then quarantined, transfers leadership if it leads,
-//! and is rebuilt from a member of that majority.
+//! Each member checks only itself. About once per second, it asks its peers for their state hash at
+//! a previously applied index. If a majority of voters agrees on a different hash, this member is
+//! corrupt: it is quarantined, transfers leadership if it is the leader, and is rebuilt from a
+//! member of that majority.
 //!
-//! A leader that finds corruption in its own memory transfers leadership at once. It sends no
-//! checkpoints any more, and the members whose responses it needs may be waiting for one.
+//! A leader that detects corruption in its own memory transfers leadership immediately, because it
+//! no longer sends checkpoints and the peers whose responses it needs may be waiting for one.
 //!
-//! If no state can get a majority, it is unknown which one is right. Then no member is rebuilt, and
-//! the alarm CORRUPT is raised for the cluster, as in etcd (`etcdserver/corrupt.go`).
+//! If no hash can reach a majority, the correct state is unknown. No member is rebuilt, and the
+//! CORRUPT alarm is raised for the cluster, as in etcd (`etcdserver/corrupt.go`).
 //!
-//! A member that started without a state (`lost_state`) is rebuilt first, from any other member.
-//! One that is still joining knows no voters, and compares nothing.
+//! A member that started without a state (`lost_state`) is first rebuilt from any peer. A member
+//! that is still joining does not know the voters and skips the comparison.
 
 use crate::consensus::{Consensus, Event, RaftStatus};
 use crate::context::Context;
@@ -34,13 +34,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
-/// The time between two comparisons. It is four times shorter while the state is not trusted,
-/// because clients wait for the result.
+/// The interval between comparisons. It drops to a quarter while the state is untrusted, because
+/// clients are waiting for the result.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How often the members that have not responded are asked again for the same index.
+/// The maximum number of rounds in which unresponsive peers are asked for the same index.
 const ROUNDS_MAX: u32 = 3;
-/// While its state is lost, a member checks once in this many rounds whether any other has a usable
-/// one.
+/// The number of rounds between checks for a peer with a usable state, while the local state is
+/// lost.
 const LOST_TURNS: usize = 20;
 
 /// A request to rebuild this member from the state of the member `from`.
@@ -55,17 +55,16 @@ struct Comparison {
     own: u64,
     responses: BTreeMap<NodeId, u64>,
     rounds: u32,
-    /// How often a snapshot had replaced the state when this comparison began.
+    /// The number of snapshots that had replaced the state when this comparison began.
     swaps: u64,
 }
 
-/// What the checker remembers from one round to the next.
+/// State carried between comparison rounds.
 #[derive(Default)]
 pub(crate) struct Progress {
     comparison: Option<Comparison>,
-    /// The index of the last comparison, whether it had a result or not. The next index is chosen
-    /// relative to it, so that the checker moves on from one whose hash restarted members no longer
-    /// have.
+    /// The index of the last comparison, conclusive or not. The next index is chosen relative to
+    /// it, so that the checker does not get stuck on a hash that restarted members no longer have.
     asked_at: Index,
     /// The last index at which a majority had the same state as this member.
     consistent_at: Index,
@@ -124,7 +123,7 @@ impl StateChecker {
         self.ask(voters, &mut comparison).await;
 
         let is_corrupt = self.state.read().store.is_corrupt();
-        // If a snapshot has replaced the state meanwhile, the responses are about the old one.
+        // If a snapshot has replaced the state in the meantime, the responses are stale.
         if comparison.swaps != self.state.swaps() {
             return;
         }
@@ -143,8 +142,8 @@ impl StateChecker {
         }
     }
 
-    /// Requests another member's state, because this member has discarded its own. Now and then it
-    /// logs an error if no member has a usable one.
+    /// Requests a peer's state after the local state was discarded. Periodically logs an error if
+    /// no peer has a usable state.
     async fn replace_lost(&mut self) {
         let me = self.context.settings.member_id;
         let mut others: Vec<NodeId> =
@@ -166,8 +165,8 @@ impl StateChecker {
         }
     }
 
-    /// Whether all other members say that they have no state, or one that is too old for this
-    /// member's log to continue. Their states may still advance.
+    /// Whether every peer reports that its state is missing or too old for the local log to
+    /// continue from. Their states may still advance.
     async fn has_no_usable_source(&self, others: &[NodeId]) -> bool {
         let index = self.state.read().applied().index;
         let responses = others.iter().map(|other| self.peers.info(*other));
@@ -236,8 +235,8 @@ impl StateChecker {
         Situation { leader: view.leader, is_leader: view.is_leader, is_rebuild_queued }
     }
 
-    /// Carries out what the policy decides. `voters` are those whose hashes were compared. If a
-    /// task has ended, the server is stopping.
+    /// Executes the policy's decision. `voters` are the members whose hashes were compared. A
+    /// closed channel means that the server is shutting down.
     async fn act_on(&self, event: policy::Event, voters: &[NodeId]) {
         let Some(action) = self.quarantine.report(event) else { return };
         match action {
@@ -256,7 +255,8 @@ impl StateChecker {
         }
     }
 
-    /// The state hash of a member at an index; `None` if it does not know it, or does not respond.
+    /// Fetches a peer's state hash at `index`. Returns `None` if the peer lacks it or does not
+    /// respond.
     async fn ask_one(&self, id: NodeId, index: Index) -> Option<u64> {
         let peer = self.peers.get(id)?;
         let request = StateHashRequest { header: Some(peer.header()), index };
@@ -268,8 +268,8 @@ impl StateChecker {
         is_comparable.then_some(response.hash)
     }
 
-    /// Whether this member may raise an alarm because `voters` disagree. They must be the present
-    /// voters: a member that lags may know only some of them.
+    /// Whether this member may raise an alarm because `voters` disagree. They must be the current
+    /// voters, since a lagging member may know only some of them.
     async fn may_raise_alarm(&self, voters: &[NodeId]) -> bool {
         let is_current = tokio::select! {
             biased;
@@ -281,7 +281,7 @@ impl StateChecker {
             && self.state.known().is_some_and(|known| known.voters() == voters)
     }
 
-    /// Raises the alarm CORRUPT for the whole cluster, with member id 0, as in etcd.
+    /// Raises the CORRUPT alarm for the whole cluster, with member ID 0, as in etcd.
     async fn raise_alarm(&self) {
         if self.state.read().alarms.is_raised(AlarmType::Corrupt) || !self.status.has_leader() {
             return;

@@ -1,20 +1,24 @@
-//! Finds corrupt data in this member, and repairs it from the other members.
+//! Detects local data corruption and repairs it from peers.
 //!
-//! A corrupt block of a data file loses only values, so the member goes on serving:
+//! A corrupt block in a data file loses only values, so the member keeps serving:
 //!
-//! 1. `scrub` or any reader finds a wrong checksum, and marks the file (`data_files/corruption`).
-//! 2. `repair` fetches the lost values from other members.
-//! 3. It wakes the owner of the data files, which writes a new one (`checkpoints/replace`).
+//! 1. `scrub` or any reader detects a checksum mismatch and marks the file
+//!    (`data_files/corruption`).
+//! 2. `repair` fetches the lost values from peers.
+//! 3. It wakes the task that owns the data files, which writes a replacement
+//!    (`checkpoints/replace`).
 //!
 //! A corrupt state is replaced as a whole:
 //!
-//! 1. `compare` finds that a majority has another hash, or `quarantine` that memory has changed.
-//! 2. `policy` decides what follows, without I/O. Tasks report to it through `quarantine`, which
-//!    also keeps the member from serving.
-//! 3. `compare` asks the owner of the data files for a rebuild (`checkpoints/installer`). That sets
-//!    the old files aside first, and `saved_copies` tells the operator of them.
+//! 1. `compare` finds that a majority has a different hash, or `quarantine` detects memory
+//!    corruption.
+//! 2. `policy` decides what to do, without I/O. Tasks report to it through `quarantine`, which also
+//!    stops the member from serving.
+//! 3. `compare` requests a rebuild from the task that owns the data files
+//!    (`checkpoints/installer`). That task first sets the old files aside, and `saved_copies`
+//!    reports them to the operator.
 //!
-//! A damaged log is the business of Raft: see `node/log_scrub` and `startup/damaged_log`.
+//! WAL corruption is handled through Raft: see `node/log_scrub` and `startup/damaged_log`.
 
 pub(crate) mod compare;
 pub(crate) mod policy;

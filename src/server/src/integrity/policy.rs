@@ -1,5 +1,5 @@
-//! When the state of a member is trusted, and how it is replaced if not. This is a state machine
-//! without I/O.
+//! A sans-I/O state machine that decides when a member's state is trusted, and how to replace it
+//! when it is not.
 //!
 //! ```text
 //!                 a majority agrees
@@ -11,31 +11,31 @@
 //!       +---------------------------- Lost
 //! ```
 //!
-//! A majority can be wrong. So the files of a state that is quarantined or lost must be set aside
-//! before another state takes their place.
+//! Because a majority can be wrong, the files of a quarantined or lost state must be set aside
+//! before they are replaced.
 
 use detcd_env::recorder::Integrity;
 use detcd_raft::NodeId;
 use std::collections::BTreeMap;
 
-/// The target of a transfer to any member. The Raft core chooses the most up-to-date one.
+/// The leadership transfer target that lets the Raft core choose the most up-to-date member.
 const ANYBODY: NodeId = 0;
 
-/// What is known of a member's state.
+/// The trust level of a member's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum DataState {
-    /// It was not compared yet.
+    /// The state has not been compared yet.
     Unverified,
     Trusted,
-    /// It is not served, but entries are still applied to it.
+    /// The state is not served, but entries are still applied to it.
     Quarantined,
     /// The state is discarded, so no entries can be applied.
     Lost,
 }
 
-/// Something that a task has found out or done.
+/// A finding or completed action reported by a task.
 pub(crate) enum Event {
-    /// The hash of the state was compared with those of the voters.
+    /// The state hash was compared with the voters' hashes.
     Compared(Verdict, Situation),
     /// There was nothing to compare, because the state is lost. Lists the other members.
     NothingToCompare(Vec<NodeId>, Situation),
@@ -44,7 +44,7 @@ pub(crate) enum Event {
     /// Apply needs a value that is corrupt here, and compacted on all other members.
     ValueLost,
     FilesSetAside,
-    /// Another member's state has replaced this one's.
+    /// A peer's state has replaced the local state.
     Installed,
 }
 
@@ -63,9 +63,9 @@ pub(crate) struct Situation {
 pub(crate) enum Action {
     /// Transfer leadership to the given member, because only a follower can install a state.
     TransferLeadership(NodeId),
-    /// Replace the state by that of the given member.
+    /// Replace the local state with the given member's.
     Rebuild(NodeId),
-    /// Raise the alarm CORRUPT: it is unknown which state is right, so an operator must decide.
+    /// Raise the CORRUPT alarm. The correct state is unknown, so an operator must decide.
     RaiseAlarm,
 }
 
@@ -74,9 +74,9 @@ pub(crate) enum Action {
 pub(crate) enum Verdict {
     /// A majority of the voters has the same state as this member.
     Consistent,
-    /// A majority of the voters agrees on another state. These members have it.
+    /// The listed members, a majority of the voters, agree on a different state.
     Corrupt(Vec<NodeId>),
-    /// No state can get a majority, whatever the missing responses are.
+    /// No state can reach a majority, regardless of the missing responses.
     NoMajority,
     /// Too few members have responded.
     Open,
@@ -119,14 +119,14 @@ pub(crate) fn verdict_of(
 /// Decides whether this member's state is trusted, and how to repair it if not.
 pub(crate) struct Policy {
     state: DataState,
-    /// The files of the present quarantined or lost state are set aside.
+    /// Whether the files of the current quarantined or lost state have been set aside.
     is_set_aside: bool,
-    /// The number of attempts to repair, so that each one tries another member.
+    /// The number of repair attempts, used to rotate among source members.
     attempts: usize,
 }
 
 impl Policy {
-    /// For a member that has just started.
+    /// Creates the policy for a member that has just started.
     pub(crate) fn new(integrity: Integrity, is_lost: bool) -> Policy {
         assert!(!is_lost || integrity == Integrity::Quarantined, "a lost state is {integrity:?}");
         let state = match integrity {
@@ -147,7 +147,7 @@ impl Policy {
         }
     }
 
-    /// Why the files must be set aside before any is replaced; `None` if they need not be.
+    /// The reason to set the files aside before replacing any, or `None` if there is no need.
     pub(crate) fn reason_to_set_aside(&self) -> Option<&'static str> {
         match self.state {
             DataState::Unverified | DataState::Trusted => None,
@@ -157,7 +157,7 @@ impl Policy {
         }
     }
 
-    /// Takes one event. Only the results of comparisons lead to actions.
+    /// Processes one event. Only comparison results produce actions.
     pub(crate) fn step(&mut self, event: Event) -> Option<Action> {
         let is_lost = self.state == DataState::Lost;
         let mut action = None;
@@ -172,7 +172,7 @@ impl Policy {
             Event::MemoryCorrupt => self.state = DataState::Quarantined,
             Event::ValueLost => self.state = DataState::Lost,
             Event::FilesSetAside => self.is_set_aside = true,
-            // That was an ordinary snapshot for a follower that lagged.
+            // This was an ordinary snapshot for a lagging follower.
             Event::Installed if self.state == DataState::Trusted => {}
             Event::Installed => self.state = DataState::Unverified,
         }
@@ -205,9 +205,9 @@ impl Policy {
         }
     }
 
-    /// Chooses the member from which to fetch a state, after this one's was lost. Any will do,
-    /// because the state is compared once it is installed. The leader is known to be reachable, so
-    /// every second attempt asks it.
+    /// Chooses a peer to fetch the state from after the local state was lost. Any peer will do,
+    /// because the state is verified after installation. Every other attempt uses the leader, which
+    /// is known to be reachable.
     fn replace_lost(&mut self, others: &[NodeId], situation: Situation) -> Option<Action> {
         assert!(!others.is_empty(), "a single member stops if it loses its state");
         if self.attempts.is_multiple_of(2) && others.contains(&situation.leader) {
@@ -223,8 +223,8 @@ impl Policy {
         let action = if situation.is_leader {
             Action::TransferLeadership(source)
         } else if situation.is_rebuild_queued {
-            // This is no attempt. Counting it would advance the rotation of sources, which could
-            // then skip the same member every time.
+            // Don't count this as an attempt: advancing the rotation could skip the same source
+            // every time.
             return None;
         } else {
             Action::Rebuild(source)
@@ -282,13 +282,13 @@ mod tests {
 
     #[derive(goldenscript::Command)]
     enum Command {
-        /// Takes the hashes of members 2 and 3, where 0 means no response. That of member 1 is 7.
+        /// The hashes of members 2 and 3, where 0 means no response. Member 1's hash is 7.
         Compare(u64, u64),
         /// A round without a state.
         Nothing,
         Leader(u64),
         Queued(bool),
-        /// One of the events without data.
+        /// An event without a payload.
         Report(String),
     }
 

@@ -13,10 +13,10 @@ use detcd_state::mvcc::Revision;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The maximum number of records checked under one lock of the state.
+/// The maximum number of records checked per acquisition of the state lock.
 const STEP_RECORDS: Threshold = Threshold::new("quarantine/step-records", 512, 1);
 
-/// Puts this member into quarantine, and takes it out again.
+/// Moves this member into and out of quarantine.
 pub(crate) struct Quarantine {
     pub(crate) context: Arc<Context>,
     pub(crate) state: Arc<State>,
@@ -48,8 +48,8 @@ impl Quarantine {
         self.policy.lock().expect("no holder of the policy panics and goes on")
     }
 
-    /// Tells the other tasks and the operator whether the data is trusted. A quarantine ends all
-    /// watchers.
+    /// Tells the other tasks and the operator whether the data is trusted. Entering quarantine
+    /// cancels all watchers.
     fn publish(&self, integrity: Integrity) {
         if self.lifecycle.integrity() == integrity {
             return;
@@ -76,7 +76,7 @@ impl Quarantine {
         }
     }
 
-    /// Stops using a corrupt state, until that of another member is installed.
+    /// Stops using a corrupt state until a peer's state is installed.
     pub(crate) fn discard_state(&self) {
         self.repairs.write().lose();
         self.report(Event::ValueLost);
@@ -94,7 +94,7 @@ impl Quarantine {
         }
     }
 
-    /// Checks all records once. Corruption that is found also changes the state hash.
+    /// Checks all records once. Detected corruption also changes the state hash.
     pub(crate) async fn recheck_once(&self) {
         // If a snapshot replaces the state meanwhile, the result is meaningless.
         let swaps = self.state.swaps();

@@ -1,18 +1,17 @@
 //! Repairs corrupt data files with values from other members.
 //!
-//! Keys, revisions and leases are in memory, so a corrupt block loses only values. A corrupt block
-//! is never served. A client that reads one of its values waits. Apply waits too, if an entry
-//! depends on the value.
+//! Keys, revisions and leases are in memory, so a corrupt block loses only values. The block is
+//! never served: reads of its values wait for the repair, as does the applier if an entry depends
+//! on one.
 //!
 //! A repair has two steps:
 //!
-//! 1. A task fetches the values from other members into memory. It never waits for other tasks of
-//!    this member. Memory holds a digest of each value, and only a value that matches it is
-//!    accepted.
-//! 2. The owner of the directory writes a new data file (`checkpoints/replace`).
+//! 1. A task, which never waits for other local tasks, fetches the values from peers into memory.
+//!    It accepts only values that match their in-memory digests.
+//! 2. The task that owns the directory writes a new data file (`checkpoints/replace`).
 //!
-//! If apply waits for a value that every other member has compacted, the value is lost. Then this
-//! member discards its whole state and takes another member's, as in `lost_state`.
+//! If the applier needs a value that every peer has compacted, the value is lost. The member then
+//! discards its entire state and fetches a peer's, as in `lost_state`.
 
 use crate::consensus::RaftStatus;
 use crate::context::Context;
@@ -31,13 +30,13 @@ use detcd_storage::data_file::{DataFile, DataFileMeta, ReadAhead};
 use detcd_storage::{StorageError, data_file};
 use std::sync::Arc;
 
-/// The maximum number of records read under one lock of the state.
+/// The maximum number of records read per acquisition of the state lock.
 pub(crate) const CHUNK_RECORDS: Threshold = Threshold::new("repair/chunk-records", 256, 1);
-/// The maximum number of values requested from another member at once.
+/// The maximum number of values per request to a peer.
 const ASKED_MAX: Threshold = Threshold::new("repair/asked-max", 1024, 8);
-/// The longest pause between two attempts to fetch lost values, in election timeouts.
+/// The maximum backoff between attempts to fetch lost values, in election timeouts.
 const PAUSE_MAX_ELECTIONS: u32 = 4;
-/// A response ends once its values reach this size.
+/// A response is truncated once its values reach this size.
 const RESPONSE_BYTES: Threshold = Threshold::new("repair/response-bytes", 1 << 20, 256);
 /// A compaction revision before all records, so that every record in memory is included.
 pub(crate) const NOTHING_COMPACTED: i64 = -1;
@@ -79,7 +78,7 @@ impl Repairer {
                 compacted_everywhere = compacted_everywhere.or(missing.compacted_everywhere);
             }
 
-            // Readers and watchers try again, and the checkpointer replaces the healed files.
+            // Let readers and watchers retry, and the checkpointer replace the repaired files.
             corruption.end_round();
             self.watchers.wake();
             self.checkpoints.wake();
@@ -97,7 +96,8 @@ impl Repairer {
             if let Some(index) = corruption.blocked_entry()
                 && let Some(error) = compacted_everywhere
             {
-                // Apply made no progress for a whole round. Only a snapshot helps.
+                // The applier made no progress for a whole round, so only a snapshot can unblock
+                // it.
                 if previous == Some(index) {
                     self.discard_state(error);
                 }
@@ -109,8 +109,8 @@ impl Repairer {
         }
     }
 
-    /// Discards the state, because apply waits for a value that no member has. A single member can
-    /// get no other state, so it stops instead.
+    /// Discards the state because the applier needs a value that no member has. A single-member
+    /// cluster has no other state to fetch, so it stops instead.
     fn discard_state(&self, corruption: StorageError) {
         let me = self.context.settings.member_id;
         if self.state.read().members.iter().all(|member| member.id == me) {
@@ -170,8 +170,8 @@ impl Repairer {
         let mut first_error = None;
         let mut read_ahead = ReadAhead::default();
 
-        // Memory knows where each value is stored. Try to read those in this file, including the
-        // values of records that are compacted but not yet removed.
+        // The in-memory records give each value's location. Try to read the values in this file,
+        // including those of records that are compacted but not yet removed.
         while let Some(from) = next {
             let (records, continue_at) = self.state.read().store.records_at(
                 from,
@@ -196,7 +196,7 @@ impl Repairer {
         (wanted, first_error)
     }
 
-    /// Asks a member for values, and accepts those that match their digest. Returns the others.
+    /// Fetches values from a peer and accepts those that match their digests. Returns the rest.
     async fn fetch(&self, from: NodeId, mut wanted: Vec<Wanted>) -> Vec<Wanted> {
         let Some(peer) = self.peers.get(from) else { return wanted };
         let Some(mut client) = peer.transfer_client() else { return wanted };
@@ -255,7 +255,7 @@ impl Wanted {
     }
 }
 
-/// The response to another member that asks for values, up to the size limit.
+/// Reads the values requested by a peer, up to the response size limit.
 pub(crate) async fn values(
     state: &State,
     files: &DataFileTable,

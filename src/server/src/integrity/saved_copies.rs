@@ -1,4 +1,4 @@
-//! Tells the operator of the copies that repairs have set aside.
+//! Reports the copies that repairs have set aside to the operator.
 
 use crate::metrics::Metrics;
 use detcd_env::Clock;
@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The time between two measurements. An operator may remove copies at any time.
+/// The interval between measurements. An operator may remove copies at any time.
 const INTERVAL: Duration = Duration::from_secs(2);
 
 /// Logs a new copy.
@@ -15,12 +15,12 @@ pub(crate) fn log(copy: &Path) {
     tracing::warn!(dir = %copy.display(), "set the old files aside (docs/operations/set-aside.md)");
 }
 
-/// Logs the copy that a repair at the start has made, or how much space that repair needs.
+/// Logs the copy made by a startup repair, or how much space the repair needs.
 pub(crate) async fn log_at_start(data_dir: &DataDir, saved: &Result<PathBuf, StorageError>) {
     match saved {
         Ok(copy) => log(copy),
         Err(StorageError::NoSpace { .. }) => {
-            // That is enough for a copy of the log, and for a new one.
+            // Enough for a copy of the WAL plus a new WAL.
             let needed_bytes = 2 * SetAside::new(data_dir).log_bytes().await;
             tracing::error!(
                 needed_bytes,
@@ -28,7 +28,7 @@ pub(crate) async fn log_at_start(data_dir: &DataDir, saved: &Result<PathBuf, Sto
                  member again"
             );
         }
-        // The start ends with this error, and logs it.
+        // Startup fails with this error and logs it.
         Err(_) => {}
     }
 }

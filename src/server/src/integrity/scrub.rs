@@ -1,6 +1,6 @@
-//! The scrub: slowly reads all data files and manifests, again and again, so that corruption is
-//! found while other members still have the data. It looks for missing files much more often: their
-//! contents can be saved only while they are still open.
+//! The scrubber, which repeatedly reads all data files and manifests at a limited rate to detect
+//! corruption while peers still have the data. It checks for deleted files much more often, because
+//! their contents can be saved only while they are still open.
 
 use crate::context::Context;
 use crate::data_files::hint_file;
@@ -14,15 +14,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The time between two listings of the directory. A file counts as deleted only if two in a row
-/// lack it. If the whole directory was replaced, the member stops before the second listing, and so
-/// repairs nothing in it.
+/// The interval between directory listings. A file counts as deleted only if it is missing from two
+/// consecutive listings. If the whole directory was replaced, the member stops before the second
+/// listing and so repairs nothing in it.
 const LISTING_INTERVAL: Duration = Duration::from_secs(2);
-/// How often a sleeping scrub checks whether the file that it reads was replaced. The space of that
-/// file is freed only when the scrub closes it.
+/// How often a sleeping scrubber checks whether its current file was replaced. The file's space is
+/// not freed until the scrubber closes it.
 const PAUSE_STEP: Duration = Duration::from_millis(250);
 
-/// The task that scrubs.
+/// The task that scrubs data files and manifests.
 pub(crate) struct Scrubber {
     pub(crate) context: Arc<Context>,
     pub(crate) disk: Arc<dyn Disk>,
@@ -41,7 +41,7 @@ impl Scrubber {
         let dir = &*self.checkpoints.checkpoint_dir;
         let mut missing_before = BTreeSet::new();
 
-        // A checkpoint that was taken during the listing knows better.
+        // A checkpoint taken during the listing takes precedence.
         let sequences = Manifest::sequences(&*self.disk, dir).await.unwrap_or_default();
         if self.checkpoints.manifests.get().is_empty() {
             self.checkpoints.manifests.set(sequences.into_iter().take(KEPT).collect());
@@ -64,7 +64,7 @@ impl Scrubber {
         }
     }
 
-    /// The names of the state's data files, and of the kept manifests.
+    /// The names of the current data files and the retained manifests.
     fn needed_names(&self) -> BTreeSet<String> {
         let manifests = self.checkpoints.manifests.get().into_iter().map(manifest::file_name);
         self.files.ids().into_iter().map(data_file::file_name).chain(manifests).collect()
@@ -78,7 +78,7 @@ impl Scrubber {
         loop {
             let next = self.context.clock.now() + self.checkpoints.options.scrub_interval;
             for meta in self.files.metas() {
-                // A data file that is missing was rewritten meanwhile.
+                // A missing data file has been rewritten in the meantime.
                 let Some(file) = self.files.get(meta.id) else { continue };
                 if self.files.corruption.is_corrupt(meta.id) {
                     continue;
@@ -124,14 +124,14 @@ impl Scrubber {
         self.files.get(file.meta().id).is_some()
     }
 
-    /// Opens a data file again by its name and verifies it. That checks what a restart would read,
-    /// even if the file was replaced on the disk.
+    /// Reopens a data file by name and verifies it. This checks what a restart would read, even if
+    /// the file was replaced on disk.
     async fn scrub(&self, file: &DataFile) -> Result<(), StorageError> {
         self.read_all(&file.open_again(&*self.disk).await?).await
     }
 
-    /// Reads a whole file at the configured speed. It stops when the data file is rewritten: an
-    /// open file keeps its space.
+    /// Reads a whole file at the configured rate. Stops early if the data file is rewritten,
+    /// because an open file still occupies disk space.
     async fn read_all(&self, file: &DataFile) -> Result<(), StorageError> {
         // The first pause also covers the bytes that were read to open the file.
         let mut opening_bytes = file.ends_bytes();
@@ -145,7 +145,7 @@ impl Scrubber {
         Ok(())
     }
 
-    /// Removes a corrupt hint file, so that it is written again.
+    /// Removes the hint file if it is corrupt, so that it is regenerated.
     async fn scrub_hint_file(&self, file: &DataFile) {
         let disk = &*self.disk;
         let dir = &*self.checkpoints.checkpoint_dir;
@@ -164,7 +164,7 @@ impl Scrubber {
         }
     }
 
-    /// Waits as long as reading these bytes may take at the configured speed, or until the file is
+    /// Sleeps for as long as `read` bytes take at the configured rate, or until the file is
     /// replaced.
     async fn pause(&self, read: u64, file: &DataFile) {
         self.context.metrics.scrub_bytes_total.inc_by(read);
@@ -183,7 +183,7 @@ impl Scrubber {
             Manifest::sequences(disk, dir).await.unwrap_or_default().into_iter().take(KEPT)
         {
             let loaded = Manifest::load(disk, dir, sequence).await;
-            // A manifest that is missing may have been replaced meanwhile.
+            // A missing manifest may have been replaced in the meantime.
             if let Err(error @ StorageError::Corrupt { .. }) = loaded
                 && disk.exists(&dir.join(manifest::file_name(sequence))).await.unwrap_or(true)
             {

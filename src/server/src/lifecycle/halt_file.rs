@@ -1,17 +1,18 @@
-//! The file that keeps a member from starting once its log was proved inconsistent.
+//! A marker file that prevents a member from starting after its log was proven inconsistent.
 //!
-//! Only a leader that has seen this member's acknowledgements can prove that they are lost. After
-//! the next election nobody can, and the member would vote with a log that lacks committed entries.
+//! Only a leader that saw this member's acknowledgments can prove that the entries were lost. After
+//! the next election no member can, and this member would vote with a log that lacks committed
+//! entries.
 
 use bytes::Bytes;
 use detcd_env::Disk;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The most bytes of the file that are shown.
+/// The maximum number of bytes to display from the file.
 const TEXT_BYTES_MAX: u64 = 4096;
 
-/// The file `halted` beside the log of a member. It holds the cause and the remedy as text.
+/// The `halted` file next to a member's WAL, which describes the cause and the remedy.
 #[derive(Clone, Debug)]
 pub(crate) struct HaltFile {
     dir: PathBuf,
@@ -35,7 +36,7 @@ impl HaltFile {
         file.sync().await
     }
 
-    /// The text of the file, which may be empty; `None` if there is no file.
+    /// Returns the file's contents, which may be empty, or `None` if it does not exist.
     pub(crate) async fn read(&self, disk: &dyn Disk) -> io::Result<Option<String>> {
         if !disk.exists(&self.path()).await? {
             return Ok(None);

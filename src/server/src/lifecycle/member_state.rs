@@ -1,48 +1,49 @@
-//! The states of a member, and what it does in each (`docs/reference/member-states.md`).
+//! Member states and the behavior in each (`docs/reference/member-states.md`).
 //!
-//! `Lifecycle` owns the state. Tasks report what they find out as a `Change`, and everybody else
-//! asks `MemberState::rules`.
+//! `Lifecycle` owns the state. Tasks report their findings as a `Change`, and all other code
+//! consults `MemberState::rules`.
 
 use crate::metrics::Metrics;
 use detcd_env::recorder::Integrity;
 
-/// The state of a member, in the order of its life.
+/// The state of a member, in lifecycle order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberState {
-    /// It reads its data directory.
+    /// Reading the data directory.
     Starting,
-    /// It waits for its first state from the cluster.
+    /// Waiting for the initial state from the cluster.
     Joining,
-    /// It fetches what its damaged log has lost.
+    /// Fetching entries lost to WAL corruption.
     Recovering,
-    /// It waits until other members confirm its state.
+    /// Waiting for peers to confirm the local state.
     Verifying,
-    /// It applies the entries that it has missed.
+    /// Applying missed entries.
     CatchingUp,
-    /// It serves clients.
+    /// Serving clients.
     Serving,
-    /// Its disk is full, so it leaves its clients to the other members.
+    /// Draining clients because the disk is full, so that they use other members.
     DiskFull,
-    /// Its state is corrupt, and must be replaced.
+    /// The state is corrupt and must be replaced.
     Quarantined,
-    /// It is no longer a member of the cluster.
+    /// No longer a member of the cluster.
     Removed,
-    /// It finishes its calls before it stops.
+    /// Draining in-flight requests before shutdown.
     Stopping,
-    /// Its tasks have ended.
+    /// All tasks have exited.
     Stopped,
 }
 
-/// What a member does with the calls of clients.
+/// How a member handles client requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Calls {
-    /// It serves none yet. Early connections wait a moment, and later ones are closed.
+    /// Requests are not served yet. Early connections wait briefly, and later ones are closed.
     Delayed,
-    /// It serves them.
+    /// Requests are served.
     Served,
-    /// It finishes those of open connections, tells their clients to go away, and takes no more.
+    /// Requests on open connections finish, their clients are told to go away, and no more are
+    /// accepted.
     Drained,
-    /// It serves none, and closes their connections.
+    /// Requests are rejected and their connections closed.
     Refused,
 }
 
@@ -51,12 +52,11 @@ pub enum Calls {
 pub struct Rules {
     /// The name in `/status`, the metric `detcd_member_state` and the log.
     pub name: &'static str,
-    /// What the member is doing, for the operator: the end of a sentence that begins with "this
-    /// member".
+    /// An operator-facing description that completes the sentence "this member ...".
     pub reason: &'static str,
-    /// `/readyz` and `/health` fail unless calls are `Served`.
+    /// How requests are handled. `/readyz` and `/health` fail unless this is `Served`.
     pub calls: Calls,
-    /// Whether it may raise an alarm, which stops writes on all members.
+    /// Whether the member may raise an alarm, which stops writes on all members.
     pub(crate) raises_alarms: bool,
     /// Whether `/livez` passes. It does while a member waits, because a restart would not help.
     pub is_live: bool,
@@ -115,12 +115,12 @@ impl MemberState {
         self.rules().name
     }
 
-    /// What the member is doing, as the end of a sentence that begins with "this member".
+    /// A description of this state that completes the sentence "this member ...".
     pub fn reason(self) -> &'static str {
         self.rules().reason
     }
 
-    /// Shows in the log and in the metrics that the member has entered this state.
+    /// Logs the transition to this state and updates the metrics.
     pub fn report(self, metrics: &Metrics) {
         tracing::info!(state = self.name(), "this member {}", self.reason());
         for other in MemberState::ALL {
@@ -130,29 +130,29 @@ impl MemberState {
     }
 }
 
-/// Something that a member has found out about itself.
+/// An event that may change the member's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
-    /// Its data lists it as a member.
+    /// The member appears in its own copy of the membership.
     Joined,
-    /// It has applied everything that a leader had committed a moment ago.
+    /// The member has applied everything up to a leader's recent commit index.
     CaughtUp,
-    /// It may have missed entries, and must catch up again.
+    /// The member may have missed entries and must catch up again.
     FellBehind,
-    /// It has begun or ceased to leave its clients to the others, because its disk is full.
+    /// The member started or stopped draining clients because of a full disk.
     SteppedAside(bool),
-    /// It has begun or ceased to recover from a loss on its disk.
+    /// The member started or finished recovering from data loss on its disk.
     Recovering(bool),
-    /// Its data was compared with that of the others, replaced, or found corrupt.
+    /// The member's data was compared with its peers', replaced, or found corrupt.
     Data(Integrity),
     Removed,
-    /// It was told to stop.
+    /// Shutdown was requested.
     Stopping,
-    /// It has stopped, or takes no part in consensus any more.
+    /// The member has stopped or no longer participates in consensus.
     Stopped,
 }
 
-/// All that a running member has found out about itself. Its state follows from that.
+/// The conditions from which a running member's state is derived.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Findings {
     has_joined: bool,
@@ -177,7 +177,7 @@ impl Findings {
         }
     }
 
-    /// The state that follows from the findings. The most severe one decides.
+    /// Derives the member state. The most severe finding takes precedence.
     pub(crate) fn state(&self) -> MemberState {
         self.end.unwrap_or(match self.data {
             Integrity::Quarantined => MemberState::Quarantined,
@@ -195,8 +195,8 @@ impl Findings {
         self.data
     }
 
-    /// Whether calls on open connections are served. A member may find its disk full before it has
-    /// caught up, and then it has no clients to drain.
+    /// Whether requests on open connections are served. A member whose disk fills up before it has
+    /// caught up has no clients to drain.
     pub(crate) fn takes_calls(&self) -> bool {
         match self.state().rules().calls {
             Calls::Served => true,
@@ -220,7 +220,7 @@ impl Findings {
             Change::Recovering(value) => self.is_recovering = value,
             Change::Data(data) => self.data = data,
             Change::Removed => self.end = self.end.or(Some(MemberState::Removed)),
-            // A member that does not serve has no calls to finish, and must not begin any.
+            // A member that is not serving has no requests to drain, and must not accept any.
             Change::Stopping if self.takes_calls() => self.end = Some(MemberState::Stopping),
             Change::Stopping | Change::Stopped => self.end = Some(MemberState::Stopped),
         }

@@ -1,4 +1,4 @@
-//! Changes the state of this member (`member_state`), and tells the other tasks what it permits.
+//! Tracks this member's state (`member_state`) and tells other tasks what that state permits.
 
 mod halt_file;
 mod member_state;
@@ -16,13 +16,13 @@ use std::sync::Arc;
 /// Why a server stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StopReason {
-    /// An operator or the process asked for it.
+    /// An operator or the process requested shutdown.
     Requested,
     /// This member was removed from the cluster.
     Removed,
     /// The disk failed. Writes that were not acknowledged may be lost; acknowledged writes are not.
     Disk(String),
-    /// The log of this member can't be trusted or applied. The text gives the cause and the remedy.
+    /// This member's log can't be trusted or applied. The message gives the cause and the remedy.
     Failed(String),
 }
 
@@ -50,7 +50,7 @@ impl Lifecycle {
         self.findings.get().state()
     }
 
-    /// Completes with the state of this member once `is_wanted` holds for it.
+    /// Waits until this member's state satisfies `is_wanted`, and returns that state.
     pub async fn await_state(&self, is_wanted: impl Fn(MemberState) -> bool) -> MemberState {
         self.findings.wait_for(|findings| is_wanted(findings.state())).await.state()
     }
@@ -60,7 +60,11 @@ impl Lifecycle {
         self.findings.wait_for(|findings| findings.must_catch_up()).await;
     }
 
-    /// Refuses a new call of a client, unless the state of this member permits it.
+    /// Checks that this member's state permits new client requests.
+    ///
+    /// # Errors
+    /// Returns `Stopped` if the server has stopped, or `NotServing` in any other state that does
+    /// not accept requests.
     #[inline]
     pub fn check_serving(&self) -> Result<()> {
         if self.findings.get().takes_calls() {
@@ -70,8 +74,8 @@ impl Lifecycle {
         Err(Error::NotServing)
     }
 
-    /// Completes when this member stops serving, so that watches and other open-ended calls must
-    /// end. Returns the error for them, whose code makes clients retry at another member.
+    /// Completes when this member stops serving and must close watches and other long-lived RPCs.
+    /// Returns the error to send them, whose code makes clients retry on another member.
     pub async fn closing(&self) -> Error {
         match self.await_state(|state| state.rules().calls != Calls::Served).await {
             MemberState::Stopping | MemberState::Stopped | MemberState::Removed => Error::Stopped,
@@ -99,7 +103,7 @@ impl Lifecycle {
         self.integrity() == Integrity::Trusted
     }
 
-    /// Records what this member has found out about itself, and reports a new state.
+    /// Applies a change and reports the resulting state transition, if any.
     pub(crate) fn change_state(&self, change: Change) {
         let mut new_state = None;
         self.findings.update(|findings| {
@@ -137,7 +141,10 @@ impl Lifecycle {
         stopped.expect("waited for a reason")
     }
 
-    /// Returns an error if the server has stopped.
+    /// Checks that the server is still running.
+    ///
+    /// # Errors
+    /// Returns `Stopped` if the server has stopped.
     #[inline]
     pub fn check_running(&self) -> Result<()> {
         if self.stopped.get().is_some() { Err(Error::Stopped) } else { Ok(()) }

@@ -8,10 +8,10 @@ use detcd_env::RateLimiter;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The time between two log lines about refusals.
+/// The interval between log lines about rejected promotions.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The task that asks the leader for the promotion. The leader checks it like that of a client.
+/// The task that asks the leader for promotion. The leader validates this like a client request.
 pub(crate) struct AutoPromoter {
     pub(crate) context: Arc<Context>,
     pub(crate) status: Arc<RaftStatus>,
@@ -24,7 +24,7 @@ impl AutoPromoter {
     pub(crate) async fn run(self) {
         let logged = RateLimiter::every(LOG_INTERVAL);
         loop {
-            // In any other state it lacks entries, or its data is in doubt, or it is leaving.
+            // In any other state, the member is lagging, has untrusted data or is leaving.
             self.lifecycle.await_state(|state| state == MemberState::Serving).await;
             if !self.status.view().is_learner {
                 return;

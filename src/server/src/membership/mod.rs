@@ -1,7 +1,7 @@
-//! The tasks that look after this member's place in the cluster: its published URLs, its promotion,
-//! the cluster version, and the log of missing members.
+//! Background membership tasks: publishing this member's URLs, automatic promotion, updating the
+//! cluster version, and logging missing members.
 //!
-//! Requests to change the members pass `service/cluster`, and then `node/conf_changes`.
+//! Membership change requests go through `service/cluster` and then `node/conf_changes`.
 
 pub(crate) mod auto_promote;
 pub(crate) mod publish;

@@ -1,5 +1,5 @@
-//! Publishes this member's name and client URLs to the cluster, and the first cluster version.
-//! Then the member catches up with its leader, and is ready for clients.
+//! Publishes this member's name and client URLs, and the initial cluster version. The member then
+//! catches up with the leader and becomes ready for clients.
 
 use crate::consensus::{Consensus, RaftStatus};
 use crate::context::Context;
@@ -12,7 +12,7 @@ use detcd_state::apply::request::Op;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The pause between two checks of the replicated state.
+/// The polling interval for the replicated state.
 const POLL: Duration = Duration::from_millis(50);
 
 /// The two tasks that make a member ready for clients.
@@ -28,8 +28,8 @@ pub(crate) struct Publisher {
 }
 
 impl Publisher {
-    /// Publishes this member's name and client URLs after the start, and again whenever its state
-    /// was replaced by another member's, which may lack them. Runs until the server stops.
+    /// Publishes this member's name and client URLs at startup, and again whenever its state is
+    /// replaced by a peer's, which may lack them. Runs until the server stops.
     pub(crate) async fn run(self) {
         loop {
             self.publish_until_applied().await;
@@ -45,8 +45,8 @@ impl Publisher {
         // The other members accept nothing from a removed member.
         while !self.is_published() && !self.state.is_removed() {
             if self.status.has_leader() {
-                // A proposal that is lost with its leader would delay the clients for a whole
-                // request timeout. It can be repeated safely, so this does not wait for that.
+                // A proposal lost with its leader would delay clients for a whole request timeout.
+                // Publishing is idempotent, so retry without waiting that long.
                 tokio::select! {
                     biased;
                     () = self.publish() => {}
@@ -66,8 +66,8 @@ impl Publisher {
         }
     }
 
-    /// Finds out when this member has caught up: after its start, and after each rebuild. Runs
-    /// until the server stops.
+    /// Detects when this member has caught up, after startup and after each rebuild. Runs until the
+    /// server stops.
     pub(crate) async fn catch_up(self) {
         let clock = &self.context.clock;
         // How long the last linearizable read took.
@@ -80,8 +80,8 @@ impl Publisher {
                 continue;
             }
 
-            // During a slow read, more entries were committed, so this member is behind again. The
-            // read is repeated as long as it gets faster.
+            // More entries are committed during a slow read, leaving this member behind again.
+            // Repeat the read for as long as it keeps getting faster.
             let took = clock.now() - started_at;
             if took > self.context.settings.election_timeout && took < previous_took {
                 previous_took = took;

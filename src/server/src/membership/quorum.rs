@@ -9,10 +9,10 @@ use detcd_raft::majority;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long there may be no leader before it is logged, in election timeouts. An ordinary election
-/// is over by then.
+/// How long to wait before logging that there is no leader, in election timeouts. A normal election
+/// finishes sooner.
 const TIMEOUT_ELECTIONS: u32 = 3;
-/// The time between two log lines.
+/// The interval between log lines.
 const INTERVAL: Duration = Duration::from_secs(10);
 
 /// The task that logs missing members.

@@ -1,12 +1,12 @@
 //! The cluster version, which is the lowest version of all members.
 //!
-//! The members ask each other for their versions (`prober`). The leader proposes the cluster
-//! version that follows (etcd, `etcdserver/version/monitor.go`).
+//! Members poll each other's versions (`prober`), and the leader proposes the resulting cluster
+//! version (etcd, `etcdserver/version/monitor.go`).
 //!
-//! Beside etcd's version, the cluster has a feature version, which says which of detcd's operations
-//! and formats all members can read. A new cluster begins with that of its members (`publish`).
-//! After an upgrade it rises by itself, but only after a delay, during which members can still be
-//! rolled back.
+//! In addition to the etcd version, the cluster has a feature version, which determines the detcd
+//! operations and formats that all members can read. A new cluster starts at its members' feature
+//! version (`publish`). After an upgrade it is raised automatically, following a delay during which
+//! members can still be rolled back.
 
 use crate::consensus::RaftStatus;
 use crate::context::Context;
@@ -48,11 +48,11 @@ pub(crate) struct VersionMonitor {
 }
 
 impl VersionMonitor {
-    /// Updates the cluster version and the feature version while this member leads; runs until the
-    /// server stops. The feature version rises when all members have been upgraded for
-    /// `rollback_time`.
+    /// Updates the cluster version and feature version while this member is the leader. The feature
+    /// version is raised once all members have been upgraded for `rollback_time`. Runs until the
+    /// server stops.
     pub(crate) async fn run(self, rollback_time: Duration) {
-        // Since when this member has led with all members upgraded and the cluster at the old
+        // When this leader first saw all members upgraded while the cluster was still at the old
         // feature version.
         let mut upgraded_since = None;
         while self.lifecycle.stop_reason().is_none() {
@@ -109,7 +109,7 @@ impl VersionMonitor {
         Version::parse(&self.peers.last_info(id)?.version)
     }
 
-    /// Whether every member knows this member's feature version, and the cluster does not use it
+    /// Whether every member supports this member's feature version but the cluster does not use it
     /// yet.
     fn is_upgraded(&self) -> bool {
         let state = self.state.read();

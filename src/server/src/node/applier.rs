@@ -24,23 +24,23 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// The maximum number of entries applied under one lock of the state. It bounds how long reads
-/// wait.
+/// The maximum number of entries applied per acquisition of the state lock, which bounds how long
+/// reads wait.
 const CHUNK_ENTRIES: Threshold = Threshold::new("applier/chunk-entries", 64, 1);
 
-/// A job for the state machine; jobs are done in order.
+/// A job for the state machine. Jobs run in order.
 pub(crate) enum ApplyJob {
     Entries(Vec<Entry>),
     Install(Box<Swap>),
 }
 
-/// The task that changes the replicated state. No other can.
+/// The only task that can change the replicated state.
 ///
 /// Invariants:
 ///
-/// - Entries are applied once each, in the order of their indexes and terms.
-/// - The watchers are told of an entry's revisions without a gap, up to that of the store.
-/// - No job ends within an entry, and a snapshot never takes the state back.
+/// - Entries are applied exactly once, in index and term order.
+/// - Watchers are notified of an entry's revisions without gaps, up to the store's revision.
+/// - A job never stops partway through an entry, and a snapshot never rolls the state back.
 pub(crate) struct Applier {
     pub(crate) context: Arc<Context>,
     pub(crate) writer: Writer<Everything>,
@@ -59,7 +59,7 @@ pub(crate) struct Applier {
 }
 
 impl Applier {
-    /// Runs until the consensus task is gone.
+    /// Runs until the consensus task exits.
     pub(crate) async fn run(self, jobs: mpsc::UnboundedReceiver<ApplyJob>) {
         let mut jobs = Jobs { inbox: jobs, waiting: VecDeque::new() };
         while let Some(job) = jobs.next().await {
@@ -139,7 +139,7 @@ impl Applier {
         true
     }
 
-    /// Tells the other tasks that the entries up to `index` are applied. `bytes` is the memory of
+    /// Notifies other tasks that entries up to `index` are applied. `bytes` is the memory used by
     /// the entries since the last call.
     fn publish_applied(&self, index: Index, bytes: u64) {
         self.status.update(|view| {
@@ -165,8 +165,8 @@ impl Applier {
         }
     }
 
-    /// Waits until another member has sent a value that an entry needs and this member can't read.
-    /// Returns true if a snapshot is to be installed instead; it includes the entry.
+    /// Waits for a peer to supply an unreadable value that an entry needs. Returns true if a
+    /// snapshot, which includes the entry, should be installed instead.
     async fn wait_for_value(&self, entry: &Entry, round: u64, jobs: &mut Jobs) -> bool {
         tracing::error!(
             index = entry.index,
@@ -186,7 +186,7 @@ impl Applier {
         has_snapshot_arrived
     }
 
-    /// Replaces the state machine by an installed snapshot. Watchers continue from its history.
+    /// Replaces the state machine with a snapshot. Watchers resume from the snapshot's history.
     fn install(&self, swap: Swap) -> Installed {
         let Swap { state: new, files, done } = swap;
         // The store counts its work, which the simulated clock turns into time under the lock.
@@ -236,7 +236,7 @@ impl Applier {
             hub.authorize_all(&state.auth);
             old_state
         };
-        // Freeing a large state takes long, so it happens after the lock is released.
+        // Freeing a large state is slow, so do it after releasing the lock.
         drop(old_state);
 
         self.quarantine.report(policy::Event::Installed);
@@ -247,8 +247,8 @@ impl Applier {
         Installed { applied, conf_state, members, done }
     }
 
-    /// Applies some entries while it holds the state lock. An entry that touches many keys needs
-    /// several calls; `partly_applied` keeps its progress between them.
+    /// Applies a chunk of entries under the state lock. An entry that touches many keys needs
+    /// several calls, and `partly_applied` carries its progress between them.
     fn apply_chunk(&self, chunk: &[Entry], partly_applied: &mut Option<Applying>) -> ChunkResult {
         let now = self.context.clock.now().since_start();
         let mut state = self.writer.write();
@@ -325,8 +325,8 @@ impl Applier {
         ChunkResult { applied_count, conf_changes, lacks_value, value_bytes }
     }
 
-    /// Begins to apply an entry. If this member does not understand the entry, it stops and returns
-    /// `None`: skipping the entry would make it diverge from the others.
+    /// Starts applying an entry. If the entry is not understood, stops the member and returns
+    /// `None`, because skipping it would make the member diverge.
     fn begin(&self, entry: &Entry, state: &StateMachine, now: Duration) -> Option<Applying> {
         let Entry { index, term, .. } = *entry;
         let applied = state.applied();
@@ -364,8 +364,8 @@ impl Applier {
         }
     }
 
-    /// Tells the recorder of an applied entry, and of the leases that it has granted or ended.
-    /// `revision` and `state_hash` are those after the entry.
+    /// Records an applied entry and the leases that it granted or revoked. `revision` and
+    /// `state_hash` are the values after the entry.
     fn record_entry(&self, entry: &Entry, outcome: &Outcome, revision: i64, state_hash: u64) {
         let Entry { index, term, .. } = *entry;
         self.context.recorder.record(&recorder::Event::Applied {
@@ -387,9 +387,9 @@ impl Applier {
         }
     }
 
-    /// Passes the effects of an entry to watchers, the compactor and the tokens. Returns the
-    /// request id and the response, if a caller of this member waits for it. So watch events are
-    /// always queued before the writer sees its response.
+    /// Propagates an entry's effects to watchers, the compactor and the token store. Returns the
+    /// request ID and response if a local caller is waiting, so watch events are always queued
+    /// before the writer sees its response.
     fn deliver(
         &self,
         outcome: Outcome,
@@ -442,12 +442,12 @@ impl Applier {
         response
     }
 
-    /// Updates tokens and watchers after a login, or a change of users or permissions. This must
-    /// happen before anybody gets another response or event.
+    /// Updates tokens and watchers after a login or a change to users or permissions. This must
+    /// happen before any further response or event is sent.
     fn handle_auth_change(&self, fact: &AuthFact, state: &StateMachine) {
         match fact {
             AuthFact::SignedIn { user, token, issued_at_ms } => {
-                // An entry without an issue time has 0 there. Its token counts as new.
+                // An issue time of 0 means that the entry has none. Treat its token as new.
                 let age = match Duration::from_millis(*issued_at_ms) {
                     Duration::ZERO => Duration::ZERO,
                     issued_at => self.context.clock.wall().saturating_sub(issued_at),
@@ -465,7 +465,7 @@ impl Applier {
     }
 }
 
-/// The jobs that are still to be done, in order.
+/// The queue of outstanding jobs.
 struct Jobs {
     inbox: mpsc::UnboundedReceiver<ApplyJob>,
     /// Jobs that were already taken out of the inbox.
@@ -484,8 +484,8 @@ impl Jobs {
         self.waiting.is_empty() && self.inbox.is_empty()
     }
 
-    /// Completes once a snapshot waits to be installed. The snapshot includes all entries that were
-    /// queued before it, so these are dropped.
+    /// Completes once a snapshot is queued for installation. Entries queued before the snapshot are
+    /// dropped, because it includes them.
     async fn install_arrived(&mut self) {
         loop {
             let install = self.waiting.iter().position(|job| matches!(job, ApplyJob::Install(_)));
@@ -495,7 +495,7 @@ impl Jobs {
             }
             match self.inbox.recv().await {
                 Some(job) => self.waiting.push_back(job),
-                // The consensus task has ended, and this task is about to end too.
+                // The consensus task has exited, and this task is about to exit too.
                 None => std::future::pending().await,
             }
         }
@@ -510,7 +510,7 @@ struct ChunkResult {
     conf_changes: Vec<raftpb::ConfChange>,
     /// The next entry needs a value that can't be read now.
     lacks_value: bool,
-    /// The memory of the values that were written.
+    /// The memory used by the values written.
     value_bytes: u64,
 }
 
@@ -543,8 +543,8 @@ async fn drop_in_steps(changes: Arc<Vec<Change>>, step: usize) {
     }
 }
 
-/// Starts to read a response. Most are short and complete at once; the caller reads the rest of a
-/// long one.
+/// Starts reading a response. Most are small and complete immediately. The request handler reads
+/// the rest of a large one.
 fn begin_response(response: &mut PendingResponse, state: &mut StateMachine, budget: &mut usize) {
     // A value that can't be read now must not delay the next entries.
     if !response.read_on(&state.store, budget).unwrap_or(false) {

@@ -5,7 +5,7 @@ use detcd_state::apply::{LeaseFact, Outcome, Response};
 use detcd_state::mvcc::Operations;
 use std::time::Duration;
 
-/// Updates the metrics for one applied entry. One that took longer than `slow` is logged too.
+/// Updates the metrics for an applied entry, and logs it if it took longer than `slow`.
 pub(crate) fn count(metrics: &Metrics, outcome: &Outcome, took: Duration, slow: Duration) {
     if outcome.op.is_empty() {
         return;
@@ -16,7 +16,7 @@ pub(crate) fn count(metrics: &Metrics, outcome: &Outcome, took: Duration, slow: 
     metrics.apply_duration_seconds.with_label_values(&labels).observe(took.as_secs_f64());
     if took > slow {
         metrics.slow_apply_total.inc();
-        // The text is etcd's.
+        // This message matches etcd's.
         tracing::warn!(op = outcome.op, took = %format!("{took:?}"), "apply request took too long");
     }
 

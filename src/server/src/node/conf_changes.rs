@@ -1,5 +1,5 @@
-//! Proposes changes of the members, one at a time. Only the leader knows which members are
-//! connected and how much of the log a learner has, so only the leader checks a change.
+//! Proposes membership changes one at a time. The leader validates them, because only it knows
+//! which members are connected and how far a learner has caught up.
 
 use super::reconfig_check::{Health, Leader, MembershipOptions, check};
 use crate::consensus::MemberChange;
@@ -14,7 +14,7 @@ use detcd_state::apply::request;
 use detcd_state::auth::Identity;
 
 impl Node {
-    /// Queues a change that a caller of this member or another member requests.
+    /// Queues a change requested by a local caller or a peer.
     pub(crate) fn enter_conf_change(&mut self, requested: MemberChange) {
         // The request may have timed out while it waited in the inbox.
         if self.handles.pending.lock().contains(requested.change.id) {
@@ -23,7 +23,7 @@ impl Node {
         }
     }
 
-    /// Proposes the waiting changes one at a time. A member that does not lead refuses them.
+    /// Proposes the queued changes one at a time, or rejects them if this member is not the leader.
     pub(crate) fn propose_conf_changes(&mut self) {
         while let Some(queued) = self.conf_changes.front() {
             // Raft allows a change only after the previous one is applied, and after an entry of
@@ -49,7 +49,7 @@ impl Node {
                         applied: self.core.applied_index(),
                     });
                 }
-                // A leadership transfer is running. It ends within an election timeout.
+                // A leadership transfer is in progress, and will end within an election timeout.
                 Err(Error::LeaderChanged) => return,
                 Err(refusal) => self.handles.pending.lock().respond(id, Err(refusal)),
             }
@@ -99,10 +99,10 @@ fn authorize(handles: &NodeHandles, who: &Identity) -> Result<()> {
     state.authorizer(who).check(&Needs::Admin)
 }
 
-/// What the leader knows of a member's connection and log, for the checks of a change.
+/// The leader's view of a member's connection and log, for validating a change.
 fn health(id: NodeId, progress: Option<&ProgressView>, peers: &Peers) -> Health {
-    // A member that recovers its log counts for no quorum, and one with a full disk may stop taking
-    // entries. Both are treated as down.
+    // A member that is recovering its log does not count toward a quorum, and one with a full disk
+    // may stop accepting entries. Treat both as down.
     let is_recovering = progress.is_some_and(|progress| progress.is_recovering);
     if is_recovering || peers.last_info(id).is_some_and(|info| info.has_stepped_aside) {
         return Health { connected: None, matched: Some(0) };

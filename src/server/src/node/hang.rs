@@ -1,20 +1,21 @@
-//! Tells a disk that hangs from one that is only slow.
+//! Distinguishes a hung disk from a slow one.
 
 use detcd_env::Mono;
 use std::time::Duration;
 
-/// A disk hangs once an operation has taken this many election timeouts, and at least `HANG_MIN`.
+/// A disk is considered hung once an operation has taken this many election timeouts, and at least
+/// `HANG_MIN`.
 const HANG_ELECTIONS: u32 = 3;
-/// The timeouts of clients do not shrink with the election timeout. Most are five seconds.
+/// Client timeouts, typically five seconds, do not shrink with the election timeout.
 const HANG_MIN: Duration = Duration::from_secs(3);
 /// A long wait is remembered for one to two periods of this many election timeouts.
 const PERIOD_ELECTIONS: u32 = 5;
 
-/// Follows how long this member waits for its disk. It does no I/O.
+/// Tracks how long this member waits for its disk. Performs no I/O.
 pub(super) struct HangDetector {
     election_timeout: Duration,
     observed_at: Mono,
-    /// Since when the process has run without a pause. After one, every operation looks old.
+    /// When the process started or last resumed from a pause, which makes every operation look old.
     running_since: Mono,
     period_began_at: Mono,
     /// The longest wait in this period, and in the one before.
@@ -34,11 +35,11 @@ impl HangDetector {
         }
     }
 
-    /// Takes the age of the disk's oldest unfinished operation; must be called at each tick.
-    /// Returns that age if the disk hangs.
+    /// Records the age of the oldest outstanding disk operation, and returns it if the disk is
+    /// hung. Must be called on every tick.
     ///
-    /// A long operation is no hang unless writes are held up. For example, an idle member serves
-    /// reads while its volume is frozen for a snapshot.
+    /// A slow operation counts as a hang only if writes are blocked. For example, an idle member
+    /// still serves reads while its volume is frozen for a snapshot.
     pub(super) fn observe(
         &mut self,
         now: Mono,

@@ -1,5 +1,5 @@
-//! The part of the consensus task that watches this member's health. It reports that to the other
-//! members, and transfers leadership if `succession` finds a better leader among them.
+//! The part of the consensus task that monitors this member's health, reports it to peers, and
+//! transfers leadership if `succession` finds a better leader.
 
 use super::hang::HangDetector;
 use super::succession::{self, Reason, Situation, Voter};
@@ -17,20 +17,20 @@ use detcd_raft::{Index, NodeId, RaftCore};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The reports are also the signs of life of an idle link, which is replaced after an election
-/// timeout of silence. So each election timeout has this many.
+/// The number of health reports per election timeout. Reports double as keep-alives on an idle
+/// link, which is replaced after an election timeout of silence.
 const REPORTS_PER_ELECTION: u32 = 3;
-/// The least time between two transfers of one leader, in election timeouts. One that fails holds
-/// up writes for an election timeout.
+/// The minimum interval between a leader's transfer attempts, in election timeouts. A failed
+/// transfer blocks writes for an election timeout.
 const RETRY_ELECTIONS: u32 = 5;
-/// For how many election timeouts a member's report still shows how long a probe has taken.
+/// How long a member's report still reflects a probe's latency, in election timeouts.
 const PROBE_VALID_ELECTIONS: u32 = 3;
-/// For how long a member reports that its disk has cost it the leadership. Each new leader renews
-/// all leases of up to five minutes, so they expire only if leadership rests for longer. A leader
-/// whose disk hangs does not heed this report.
+/// How long a member keeps reporting that it lost leadership because of its disk. Each new leader
+/// renews all leases with a TTL of up to five minutes, so they expire only if leadership is stable
+/// for longer. A leader with a hung disk ignores this report.
 const STALL_MEMORY: Duration = Duration::from_secs(600);
 
-/// What the monitor reads and reports to.
+/// The health monitor's dependencies.
 pub(crate) struct HealthHandles {
     pub(crate) context: Arc<Context>,
     pub(crate) state: Arc<State>,
@@ -46,7 +46,7 @@ pub(crate) struct HealthMonitor {
     handles: HealthHandles,
     pub(super) unsynced: UnsyncedWrites,
     hangs: HangDetector,
-    /// For how long a disk has hung, if one does.
+    /// How long the disk has been hung, if it is.
     disk_hang: Option<Duration>,
     /// The last applied entry, and when apply was last seen to make progress or to be idle.
     applied: Index,
@@ -55,7 +55,7 @@ pub(crate) struct HealthMonitor {
     shortest_timeout: Duration,
     reported_at: Mono,
     last_transfer: Option<Transfer>,
-    /// When this member has last begun a transfer because of its disk.
+    /// When this member last started a leadership transfer because of its disk.
     stalled_as_leader_at: Option<Mono>,
     disk_probe: Option<DiskProbe>,
 }
@@ -63,15 +63,15 @@ pub(crate) struct HealthMonitor {
 /// An empty entry that makes the other members use their disks.
 struct DiskProbe {
     index: Index,
-    /// When it was last seen to be on its way.
+    /// When the probe was last seen in flight.
     pending_at: Mono,
 }
 
-/// A transfer of leadership that this member has decided on by itself.
+/// An automatic leadership transfer.
 struct Transfer {
     target: NodeId,
     began_at: Mono,
-    /// The target has had the whole log, and so was told to campaign.
+    /// Whether the target has caught up at some point, and so was told to campaign.
     has_caught_up: bool,
 }
 
@@ -94,7 +94,7 @@ impl HealthMonitor {
         }
     }
 
-    /// Records the election timeout of another member, which must get its reports in time too.
+    /// Records a peer's election timeout, so that reports are frequent enough for that peer too.
     pub(super) fn record_peer_timeout(&mut self, timeout: Duration) {
         self.shortest_timeout = self.shortest_timeout.min(timeout);
     }
@@ -123,12 +123,13 @@ impl HealthMonitor {
         if self.last_transfer.is_some() {
             self.continue_transfer(core);
         } else if is_log_stalled || is_report_due {
-            // All but a stalled log is known from reports, and so changes no faster than those.
+            // Everything except a WAL stall is known from reports, so it changes no faster than
+            // they do.
             self.consider_transfer(core, now, is_log_stalled);
         }
     }
 
-    /// Returns whether the log is stalled, and shows that in the metrics and the flight recording.
+    /// Returns whether the WAL is stalled, and updates the metrics and the flight recording.
     fn observe_log(&self, now: Mono) -> bool {
         let context = &self.handles.context;
         context.metrics.wal_stall_seconds.set(self.unsynced.sync_time(now).as_secs() as i64);
@@ -140,7 +141,7 @@ impl HealthMonitor {
         stall.is_some()
     }
 
-    /// Finds out whether a disk hangs.
+    /// Checks for a hung disk.
     fn observe_disk(&mut self, core: &RaftCore, now: Mono) {
         let applied = core.applied_index();
         if applied != self.applied || applied == core.commit_index() {
@@ -174,8 +175,8 @@ impl HealthMonitor {
         });
     }
 
-    /// Keeps this leader's last transfer going until its target has the whole log. The core gives
-    /// up after an election timeout, which is too soon for a target with a slow disk.
+    /// Retries the last leadership transfer until its target has caught up. The core aborts a
+    /// transfer after an election timeout, which is too soon for a target with a slow disk.
     fn continue_transfer(&mut self, core: &mut RaftCore) {
         let Some(transfer) = &mut self.last_transfer else { return };
 
@@ -199,8 +200,8 @@ impl HealthMonitor {
         let is_log_overtaken = is_log_stalled && self.unsynced.is_overtaken(now, commit);
         let are_others_idle = commit == core.last_index();
         if is_log_stalled && !is_log_overtaken && are_others_idle && self.unsynced.has_request() {
-            // An empty entry shows whether their disks work. This ends when no request waits any
-            // more, or the empty entries would keep a slow log stalled for ever.
+            // Probe the followers' disks with an empty entry. Stop once no request is waiting, or
+            // the empty entries would keep a slow WAL stalled forever.
             let _overloaded = core.propose(vec![Bytes::new()]);
             return;
         }
@@ -222,8 +223,8 @@ impl HealthMonitor {
         }
     }
 
-    /// Makes `target` sync an empty entry, and returns whether it has just done so. Without that,
-    /// an idle member would report a fast disk even if the disk hangs.
+    /// Makes `target` fsync an empty entry, and returns whether it has recently done so. Otherwise
+    /// an idle member would report a fast disk even if the disk is hung.
     fn probe_disk(&mut self, core: &mut RaftCore, target: NodeId, now: Mono) -> bool {
         let valid_time = PROBE_VALID_ELECTIONS * self.handles.context.settings.election_timeout;
         let matched = core.progress().get(&target).map_or(0, |progress| progress.matched);
@@ -240,7 +241,7 @@ impl HealthMonitor {
         false
     }
 
-    /// What this leader knows of itself and of the other voters.
+    /// This leader's view of itself and the other voters.
     fn situation(&self, core: &RaftCore, is_log_overtaken: bool) -> Situation {
         let peers = &self.handles.peers;
         let mut others = Vec::new();

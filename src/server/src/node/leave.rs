@@ -1,4 +1,4 @@
-//! Stops a removed member, once the others can go on without it.
+//! Stops a removed member once the cluster no longer needs it.
 
 use crate::context::Context;
 use crate::lifecycle::{Lifecycle, StopReason};
@@ -22,12 +22,13 @@ impl Leave {
     /// Stops this member once the other members can continue without it.
     ///
     /// Until a quorum of the remaining voters has applied the removal, they may still need this
-    /// member's vote. Example: one of two voters removes itself while the other is down. The other
-    /// could then never become leader. (etcd stops after a second, and has this problem.) So the
-    /// removed member keeps running, transfers leadership, and tells candidates what is committed.
+    /// member's vote. For example, if one of two voters removes itself while the other is down, the
+    /// other could never become leader. (etcd stops after a second, and has this problem.) The
+    /// removed member therefore keeps running, transfers leadership, and tells candidates what is
+    /// committed.
     ///
-    /// A member that was down during its removal learns of it from another member, and then does
-    /// the same. That other member may fail, and the rest would still need a vote.
+    /// A member that was down during its removal learns of it from a peer and then does the same,
+    /// because that peer may fail while the rest still need a vote.
     pub(crate) async fn run(self) {
         tracing::warn!(
             "the member has been permanently removed from the cluster: it stops once a quorum of \
@@ -48,8 +49,8 @@ impl Leave {
                 return self.lifecycle.stop(StopReason::Removed);
             }
 
-            // This member gets no more entries. Only the responses tell it who has joined or moved
-            // since, and the quorum may need those members.
+            // This member no longer receives entries, so only these responses reveal members that
+            // have since joined or moved, and the quorum may need them.
             let informed = responses.iter().filter(|info| info.removed.contains(&me));
             if let Some(newest) = informed.max_by_key(|info| info.applied) {
                 for member in &newest.members {

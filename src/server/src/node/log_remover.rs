@@ -1,5 +1,5 @@
-//! Deletes released log segments in a separate task. Deleting a segment takes some ten
-//! milliseconds, and no write should wait for that.
+//! Deletes released WAL segments in a separate task. A deletion takes on the order of ten
+//! milliseconds and should not delay writes.
 
 use crate::lifecycle::{Lifecycle, StopReason};
 use crate::space::Space;
@@ -15,8 +15,8 @@ use tokio::task::JoinHandle;
 
 type Removal = BoxFuture<'static, Result<(), StorageError>>;
 
-/// The task that deletes segments. It ends when this is dropped, so that it never deletes files of
-/// a member that has restarted in the same directory.
+/// Owns the task that deletes segments. The task is aborted on drop, so that it never deletes the
+/// files of a member restarted in the same directory.
 pub(crate) struct LogRemover {
     queue: mpsc::UnboundedSender<Removal>,
     task: JoinHandle<()>,
@@ -52,7 +52,7 @@ impl LogRemover {
         let _stopping = self.queue.send(removal.boxed());
     }
 
-    /// Queues the deletion of the damaged files that recovery at startup has left in `dirs`.
+    /// Queues the deletion of corrupt files that startup recovery left in `dirs`.
     pub(crate) fn remove_damaged(&self, disk: Arc<dyn Disk>, dirs: Vec<PathBuf>) {
         let removal = async move {
             if let Err(error) = Salvage::remove_damaged(&*disk, &dirs).await {

@@ -1,5 +1,5 @@
-//! Slowly reads the log again and again, so that damage is repaired while its entries are still in
-//! memory.
+//! Repeatedly reads the WAL at a limited rate, so that corruption is repaired while the affected
+//! entries are still in memory.
 
 use super::log_writer::{LogJob, VoteCheck};
 use crate::consensus::{Event, RaftStatus};
@@ -63,7 +63,7 @@ impl LogScrubber {
         extents.await.ok()
     }
 
-    /// Reads one segment at the configured speed, and compares its checksum.
+    /// Reads one segment at the configured rate and verifies its checksum.
     async fn verify(&self, extent: &Extent) -> Result<(), StorageError> {
         let path = &extent.path;
         let rate = self.checkpoints.options.scrub_bytes_per_second;
@@ -100,7 +100,7 @@ impl LogScrubber {
         self.context.metrics.scrub_damage_total.inc();
         self.context.recorder.record(&recorder::Event::ScrubFound);
 
-        // Request a checkpoint first, so that few entries have to be written again.
+        // Request a checkpoint first, so that fewer entries need to be rewritten.
         tokio::select! {
             biased;
             () = self.checkpoints.wait_for(self.status.view().applied) => {}
@@ -108,7 +108,7 @@ impl LogScrubber {
             () = self.context.clock.sleep(self.checkpoints.options.scrub_interval) => {}
         }
 
-        // If the consensus task has ended, the server is stopping.
+        // If the consensus task has exited, the server is shutting down.
         let _stopping = self.inbox.send(Event::RewriteLog).await;
     }
 }

@@ -22,16 +22,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 
-/// The most writes in one fsync, so that a long stall is not followed by one giant write.
+/// The maximum number of writes per fsync, so that a long stall is not followed by one huge write.
 const BATCH_WRITES_MAX: Threshold = Threshold::new("log-writer/batch-writes-max", 1024, 2);
-/// Appends are split at about this size while the disk is full, and until the writes that queued up
-/// meanwhile are done.
+/// Appends are split at about this size while the disk is full, and until the resulting backlog is
+/// cleared.
 const BACKLOG_BYTES: Threshold = Threshold::new("log-writer/backlog-bytes", 1 << 20, 256);
 
-/// Reads the vote files, and returns the damage that it finds.
+/// Reads the vote files and returns any corruption found.
 pub(crate) type VoteCheck = BoxFuture<'static, Option<DamagedVote>>;
 
-/// A job for the log.
+/// A job for the log writer.
 pub(crate) enum LogJob {
     Write(Write),
     /// Delete the log up to this index, because checkpoints include it.
@@ -42,9 +42,9 @@ pub(crate) enum LogJob {
     Alone(bool),
     /// Reply with the length and checksum of each segment, and with a check of the vote files.
     Scrub(oneshot::Sender<(Vec<Extent>, VoteCheck)>),
-    /// Write a damaged vote file again.
+    /// Rewrite a corrupt vote file.
     RepairVote(DamagedVote),
-    /// Replace a damaged log by `entries`, which follow the checkpoint at `base`.
+    /// Replace a corrupt WAL with `entries`, which follow the checkpoint at `base`.
     Rewrite {
         base: (Index, Term),
         entries: Vec<Entry>,
@@ -55,22 +55,21 @@ pub(crate) enum LogJob {
 ///
 /// Invariants:
 ///
-/// - Writes become durable in the order in which the core has made them.
-/// - The durable term never goes back, and a vote never changes within its term.
-/// - A message leaves only when the term, the vote or the entries that it promises are durable.
+/// - Writes become durable in the order in which the core issued them.
+/// - The durable term never decreases, and a vote never changes within its term.
+/// - A message is sent only after the term, vote or entries that it promises are durable.
 pub(crate) struct LogWriter {
     pub(crate) context: Arc<Context>,
     pub(crate) wal: Wal,
     pub(crate) votes: VoteFiles,
     /// What the vote files must hold after the next write.
     pub(crate) vote: Vote,
-    /// The directories in which recovery at startup may have left damaged files.
+    /// The directories in which startup recovery may have left corrupt files.
     pub(crate) damaged_dirs: Vec<PathBuf>,
     pub(crate) jobs: mpsc::UnboundedReceiver<LogJob>,
-    /// Jobs that arrived while the log waited for space, in order. They come before those in
-    /// `jobs`.
+    /// Jobs deferred while waiting for disk space, in order. They run before those in `jobs`.
     pub(crate) put_off: VecDeque<LogJob>,
-    /// The log has waited for space, and has not yet written all that piled up meanwhile.
+    /// Whether writes that queued up during a wait for disk space are still outstanding.
     pub(crate) has_backlog: bool,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) lifecycle: Arc<Lifecycle>,
@@ -81,7 +80,7 @@ pub(crate) struct LogWriter {
 }
 
 impl LogWriter {
-    /// Runs until the consensus task has ended or the disk has failed.
+    /// Runs until the consensus task exits or the disk fails.
     pub(crate) async fn run(mut self) {
         let remover = LogRemover::start(self.lifecycle.clone(), self.space.clone());
         let mut has_damaged_files = true;
@@ -95,14 +94,13 @@ impl LogWriter {
             }
 
             if let Err(error) = result {
-                // A failed fsync is never repeated: the page cache may already have dropped the
-                // data.
+                // Never retry a failed fsync: the page cache may already have dropped the data.
                 return self.lifecycle.stop(StopReason::Disk(error.to_string()));
             }
         }
     }
 
-    /// Does one job. An error stops the member.
+    /// Runs one job. An error stops the member.
     async fn handle(&mut self, job: LogJob, remover: &LogRemover) -> Result<(), StorageError> {
         match job {
             LogJob::Release { up_to } => remover.remove(Some(up_to), self.wal.detach(up_to)),
@@ -116,7 +114,7 @@ impl LogWriter {
             }
             LogJob::Alone(is_alone) => self.vote.is_alone = is_alone,
             LogJob::Scrub(reply) => {
-                // If the scrub has ended, the server is stopping.
+                // If the scrubber has exited, the server is shutting down.
                 let _stopping = reply.send((self.wal.extents(), Box::pin(self.votes.check())));
                 self.try_store_vote().await?;
             }
@@ -135,7 +133,7 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Reports a vote file that the scrub has found damaged, and writes it again.
+    /// Reports and rewrites a vote file that the scrubber found corrupt.
     async fn repair_vote(&mut self, damaged: DamagedVote) -> Result<(), StorageError> {
         if let Some(damage) = self.votes.distrust(damaged) {
             tracing::error!("{}; it is written again", damage.summary());
@@ -158,7 +156,7 @@ impl LogWriter {
         }
     }
 
-    /// The writes that wait behind `first` and can share its fsync.
+    /// Collects `first` and the queued writes that can share its fsync.
     fn collect_batch(&mut self, first: Write) -> Vec<Write> {
         let mut batch = vec![first];
         while batch.len() < BATCH_WRITES_MAX.get() {
@@ -228,19 +226,19 @@ impl LogWriter {
             assert_eq!(self.wal.last_index(), last_index, "the log ends at another entry");
         }
 
-        // Votes and acknowledgements promise that data is on the disk, so they are sent only now.
+        // Votes and acknowledgments promise that data is on the disk, so they are sent only now.
         for message in messages {
             debug_assert!(self.is_durable(&message), "{message:?} with {:?}", self.vote);
             self.peers.send(message);
         }
-        // If the consensus task has ended, the server is stopping.
+        // If the consensus task has exited, the server is shutting down.
         let _stopping = self.inbox.send(Event::Persisted { seq }).await;
         Ok(())
     }
 
-    /// Notes the term and the vote that the next write stores in the vote files.
+    /// Sets the term and vote that the next write stores in the vote files.
     fn advance_vote(&mut self, state: HardState) {
-        // The first values come from the disk.
+        // The initial values come from disk.
         let Vote { term, vote, .. } = self.vote;
         debug_assert!(
             state.term > term || (state.term == term && [0, state.vote].contains(&vote)),
@@ -251,7 +249,8 @@ impl LogWriter {
         self.vote.vote = state.vote;
     }
 
-    /// Whether the disk has what a message promises. In a later term, it promises nothing any more.
+    /// Whether everything that a message promises is durable. A message from an earlier term no
+    /// longer promises anything.
     fn is_durable(&self, message: &Message) -> bool {
         let is_kept = match message.payload {
             Payload::Vote { .. } => self.vote.vote == message.from,
@@ -262,7 +261,7 @@ impl LogWriter {
         message.term < self.vote.term || (message.term == self.vote.term && is_kept)
     }
 
-    /// Makes the records durable. While the disk is full or too many files are open, it waits.
+    /// Makes the records durable, waiting while the disk is full or too many files are open.
     async fn append(&mut self, mut records: &[WalBatch]) -> Result<(), StorageError> {
         loop {
             // The log and the vote files are synced in parallel, so a vote waits for only one sync.
@@ -288,9 +287,8 @@ impl LogWriter {
         }
     }
 
-    /// Waits until another attempt makes sense after `obstacle`. Until then this member
-    /// acknowledges no writes. On a full disk, a checkpoint makes space when it releases part of
-    /// the log.
+    /// Waits until it is worth retrying after `obstacle`. This member acknowledges no writes in the
+    /// meantime. On a full disk, a checkpoint frees space by releasing part of the WAL.
     async fn wait_for_space(&mut self, obstacle: StorageError) -> Result<(), StorageError> {
         let mut released = self.space.log_released.get();
         for job in &self.put_off {
@@ -302,14 +300,14 @@ impl LogWriter {
         if !matches!(obstacle, StorageError::NoSpace { .. }) {
             tracing::warn!(%obstacle, "cannot write to the log now; trying again");
         } else if self.wal.release(released).await? > 0 || self.space.free_reserve_for_log().await {
-            // There is space for another try.
+            // Some space was freed, so retry.
             return Ok(());
         } else if self.full_warnings.allows(self.context.clock.now()).is_some() {
             tracing::error!("the log has no space left. Free some, or delete keys and compact");
         }
 
-        // During the pause, releases are done at once, because they may free space. All other jobs
-        // are put off.
+        // While waiting, handle releases immediately because they may free space. Defer all other
+        // jobs.
         let mut pause = self.context.clock.sleep(self.context.settings.election_timeout / 4);
         loop {
             let job = tokio::select! {
@@ -329,15 +327,15 @@ impl LogWriter {
                     self.put_off.push_back(job);
                     self.has_backlog = true;
                 }
-                // The consensus task has ended, because the server is stopping.
+                // The consensus task has exited because the server is shutting down.
                 None => return Err(obstacle),
             }
         }
     }
 }
 
-/// Cuts records into batches of about `bytes_max`. The log is valid after each batch, so a crash
-/// between two of them is harmless.
+/// Splits records into batches of about `bytes_max`. The log is valid after each batch, so a crash
+/// between batches is harmless.
 fn split(records: &[WalBatch], bytes_max: usize) -> Vec<Vec<WalBatch>> {
     let mut batches = Vec::new();
     let mut batch = Vec::new();

@@ -1,4 +1,4 @@
-//! Logs changes of the membership with etcd's texts and fields, which tools parse
+//! Logs membership changes with etcd's messages and fields, which tools parse
 //! (`api/membership/cluster.go`).
 
 use crate::metrics::hex;

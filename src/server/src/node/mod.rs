@@ -2,7 +2,7 @@
 //! new entries to `log_writer`, which owns the WAL, and committed entries to `applier`, which
 //! changes the state machine. Both report back to `raft_node`.
 //!
-//! `conf_changes` and `health` are parts of the task `raft_node`.
+//! `conf_changes` and `health` are part of the `raft_node` task.
 
 pub(crate) mod applier;
 pub(crate) mod apply_metrics;

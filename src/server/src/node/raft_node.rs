@@ -1,7 +1,8 @@
-//! The consensus task: owns the Raft core, reads one inbox, and passes on what the core decides.
+//! The consensus task, which owns the Raft core, feeds it events from a single inbox, and
+//! dispatches its output.
 //!
-//! It never waits for a disk, a peer or a caller. Events that arrive while it works are taken from
-//! the inbox together: the proposals become one batch, and the reads share one read index.
+//! The task never waits for a disk, a peer or a caller. Events that arrive while it is busy are
+//! drained together, so that proposals form one batch and reads share one read index.
 
 use super::applier::ApplyJob;
 use super::health::HealthMonitor;
@@ -39,16 +40,16 @@ use tokio::sync::{mpsc, oneshot};
 
 /// The maximum number of events to handle before the Raft core's output is processed.
 const DRAIN_EVENTS: Threshold = Threshold::new("raft-node/drain-events", 1024, 1);
-/// The most bytes of proposals in one batch for the core, or for the leader.
+/// The maximum size of a proposal batch passed to the core or forwarded to the leader.
 const BATCH_BYTES: Threshold = Threshold::new("raft-node/batch-bytes", 1 << 20, 1024);
-/// The memory that an applied entry takes beside its data, in the log and in the store.
+/// The memory overhead of an applied entry in the log and the store, excluding its data.
 const ENTRY_MEMORY_BYTES: u64 = 256;
-/// The most proposals from followers that the leader queues, for example while a checkpoint is
-/// overdue. It drops further ones.
+/// The maximum number of forwarded proposals that the leader queues, for example while a checkpoint
+/// is overdue. Further proposals are dropped.
 const FORWARDED_MAX: Threshold = Threshold::new("raft-node/forwarded-max", 1 << 16, 2);
 
-/// The queues that receive the core's decisions. They have no bound of their own, but the core's
-/// limit on uncommitted data and the table of pending requests limit what they can hold.
+/// The queues that receive the core's output. They are bounded indirectly, by the core's limit on
+/// uncommitted data and by the pending request table.
 pub(crate) struct Outputs {
     pub(crate) peers: Arc<Peers>,
     pub(crate) log: mpsc::UnboundedSender<LogJob>,
@@ -59,7 +60,7 @@ pub(crate) struct Outputs {
     pub(crate) leave: Leave,
 }
 
-/// What the consensus task reads and reports to.
+/// The consensus task's dependencies.
 pub(crate) struct NodeHandles {
     pub(crate) context: Arc<Context>,
     pub(crate) rng: Arc<SharedRng>,
@@ -72,11 +73,11 @@ pub(crate) struct NodeHandles {
     pub(crate) checkpoints: Arc<Checkpointing>,
 }
 
-/// A request that waits for a leader.
+/// A request waiting for a leader.
 struct Unsent {
     id: u64,
     data: Bytes,
-    /// The request is sent to the next leader if the first one has lost it.
+    /// Whether to resend the request to the next leader if the first one loses it.
     again: bool,
 }
 
@@ -87,7 +88,7 @@ pub(super) struct QueuedConfChange {
     pub(super) commit_at_arrival: Index,
 }
 
-/// A transfer of leadership that a caller waits for.
+/// A leadership transfer that a caller is waiting for.
 struct LeaderTransfer {
     /// 0 if any other member will do.
     target: NodeId,
@@ -97,12 +98,12 @@ struct LeaderTransfer {
 
 /// The consensus task.
 ///
-/// Invariants, between two rounds of its loop:
+/// Invariants between loop iterations:
 ///
-/// - The applier has only entries that are committed, and durable on this member.
-/// - The term never goes back, and a term has at most one leader.
-/// - Only a leader keeps the deadlines of leases.
-/// - The log is released only up to a checkpoint, and a checkpoint has only applied entries.
+/// - The applier receives only entries that are committed and locally durable.
+/// - The term never decreases, and each term has at most one leader.
+/// - Only the leader tracks lease deadlines.
+/// - The log is released only up to a checkpoint, and a checkpoint covers only applied entries.
 pub(crate) struct Node {
     pub(super) core: RaftCore,
     pub(super) handles: NodeHandles,
@@ -110,31 +111,31 @@ pub(crate) struct Node {
     reads: Reads,
     /// Requests that have not been sent to a leader yet, in order.
     unsent: VecDeque<Unsent>,
-    /// Proposals of other members that wait for the next round of replication, in order.
+    /// Proposals forwarded by peers, queued for the next replication round.
     forwarded: Vec<Message>,
     rounds: Rounds,
-    /// The term of the last entry that is applied.
+    /// The term of the last applied entry.
     applied_term: Term,
-    /// Membership changes that wait until the previous one is done, in order.
+    /// Membership changes queued until the previous one completes.
     pub(super) conf_changes: VecDeque<QueuedConfChange>,
     health: HealthMonitor,
-    /// The settings for the checks of membership changes.
+    /// Options for validating membership changes.
     pub(super) membership: MembershipOptions,
     leader_transfers: Vec<LeaderTransfer>,
     /// The last entry that the newest checkpoint includes.
     checkpoint_index: Index,
-    /// The kept checkpoints allow the WAL to be deleted up to this index.
+    /// The retained checkpoints allow the WAL to be deleted up to this index.
     releasable: Index,
     /// When the log was last released, the entries after this index were kept for members that are
     /// being sent a checkpoint.
     kept_for_transfers: Index,
     /// This member was removed from the cluster, and is leaving.
     is_leaving: bool,
-    /// What this member's disk has lost of the log, as last reported to the other tasks.
+    /// The extent of local log loss, as last reported to the other tasks.
     loss: Loss,
-    /// Whether this member is the only voter, as the log writer was told.
+    /// Whether this member is the only voter, as last reported to the log writer.
     is_alone: Option<bool>,
-    /// Limits the warnings about other members that have lost the end of their log.
+    /// Rate-limits warnings about peers that have lost their log tail.
     recovering: RateLimiter,
 }
 
@@ -245,7 +246,7 @@ impl Node {
 
     fn enqueue_read(&mut self, wait: ReadWait, reply: oneshot::Sender<Result<Index>>) {
         if self.reads.count() >= self.handles.context.settings.limits.max_waiting_reads {
-            // The caller may be gone; then the response is dropped.
+            // The response is dropped if the caller is gone.
             let _gone = reply.send(Err(Error::TooManyRequests));
             return;
         }
@@ -271,7 +272,7 @@ impl Node {
 
         let index = self.core.hold_apply();
         if reply.send(Some(index)).is_err() {
-            // The installer is gone, so nobody else would resume apply.
+            // The installer is gone, so nothing else would resume the applier.
             self.core.abort_install();
         }
     }
@@ -306,7 +307,7 @@ impl Node {
         }
     }
 
-    /// Whether, by its own log, this member's cluster has never had another member.
+    /// Whether the cluster has never had another member, according to the local log.
     fn was_always_alone(&self) -> bool {
         let members = &self.handles.state.read().members;
         self.core.is_only_voter() && members.iter().count() == 1 && members.removed().count() == 0
@@ -314,7 +315,7 @@ impl Node {
 
     /// Whether a message proves that the cluster has voters which this member has forgotten. That
     /// happens if the founding member restarts on an empty disk: it bootstraps a cluster of one
-    /// with the same ids, while the members that had joined it still run.
+    /// with the same IDs, while the members that had joined it still run.
     fn proves_lost_members(&self, message: &Message) -> bool {
         match message.payload {
             Payload::Heartbeat { .. } | Payload::Append { .. } => {
@@ -330,9 +331,9 @@ impl Node {
         }
     }
 
-    /// Whether to take no more entries until a checkpoint has freed memory. A member with a full
-    /// disk or a corrupt state never waits: it can't take a checkpoint, and needs later entries or
-    /// a snapshot to recover.
+    /// Whether to stop accepting entries until a checkpoint frees memory. A member with a full disk
+    /// or a corrupt state never waits: it can't take a checkpoint, and needs later entries or a
+    /// snapshot to recover.
     fn awaits_checkpoint(&self) -> bool {
         let settings = &self.handles.context.settings;
         let NodeHandles { checkpoints, space, lifecycle, .. } = &self.handles;
@@ -366,7 +367,7 @@ impl Node {
         self.review_checkpoint_transfers(now);
     }
 
-    /// Fails the proposals that have timed out, and drops those of them that were not sent yet.
+    /// Fails timed-out proposals, and drops any of them that are still unsent.
     fn expire_proposals(&mut self, now: Mono) {
         self.handles.pending.lock().expire(now);
 
@@ -414,7 +415,7 @@ impl Node {
                 self.leader_transfers.push(LeaderTransfer { target, deadline, done });
             }
             Err(error) => {
-                // The caller may be gone; then the response is dropped.
+                // The response is dropped if the caller is gone.
                 let _gone = done.send(Err(error));
             }
         }
@@ -465,7 +466,7 @@ impl Node {
         self.reads.applied(index);
     }
 
-    /// Tells the other tasks what the configuration of the core says about this member.
+    /// Publishes this member's status in the Raft configuration to the other tasks.
     fn publish_membership(&mut self) {
         let conf = self.core.conf_state();
         let me = self.handles.context.settings.member_id;
@@ -477,10 +478,10 @@ impl Node {
         }
     }
 
-    /// Sends the requests again that earlier leaders have lost. Otherwise a client whose request
-    /// was on its way to a leader that died would wait for the whole request timeout.
+    /// Resends requests lost by earlier leaders. Otherwise a request in flight to a leader that
+    /// crashed would wait for the whole request timeout.
     fn resend_lost_proposals(&mut self, applied: Index) {
-        // A proposal is certainly lost only when an entry of a later term is applied.
+        // A proposal is known to be lost only once an entry from a later term is applied.
         let term = self.core.term_at(applied).unwrap_or(0);
         let previous_term = std::mem::replace(&mut self.applied_term, term);
         if term <= previous_term {
@@ -493,8 +494,8 @@ impl Node {
         }
     }
 
-    /// Handles the report of a new checkpoint at `index`. The checkpoints that are kept need no
-    /// entry up to `releasable`.
+    /// Handles a new checkpoint at `index`. The retained checkpoints need no entries up to
+    /// `releasable`.
     fn checkpointed(&mut self, index: Index, releasable: Index) {
         let applied = self.handles.status.view().applied;
         debug_assert!(index <= applied, "a checkpoint at {index}, with {applied} applied");
@@ -505,15 +506,15 @@ impl Node {
         self.release_log();
     }
 
-    /// Deletes log entries that the checkpoints include, from the disk and from memory. In memory
-    /// it keeps those that slow followers are likely to need.
+    /// Deletes checkpointed log entries from disk and memory, but keeps those that slow followers
+    /// are likely to need in memory.
     fn release_log(&mut self) {
         let point = self.compaction_point();
         let needed = self.outputs.peers.transfers.oldest_index().unwrap_or(Index::MAX);
         self.core.compact(point.min(needed));
 
         let up_to = self.releasable.min(needed);
-        // The log writer ends only when the disk has failed, and then the server stops.
+        // The log writer exits only on disk failure, which stops the server.
         let _failed = self.outputs.log.send(LogJob::Release { up_to });
         self.kept_for_transfers = needed;
     }
@@ -524,7 +525,7 @@ impl Node {
         self.core.compaction_point(self.checkpoint_index, options.keep_entries, options.keep_bytes)
     }
 
-    /// Tells the log writer to replace a damaged log by the entries after the newest checkpoint.
+    /// Tells the log writer to replace a corrupt WAL with the entries after the newest checkpoint.
     fn rewrite_log(&mut self) {
         // Queue the core's outstanding writes first. Otherwise their entries would be written
         // twice: in the new log, and again after it.
@@ -564,8 +565,8 @@ impl Node {
         self.handles.lifecycle.change_state(Change::Recovering(!is_over));
     }
 
-    /// Ends the transfers of checkpoints that are complete or hopeless, and releases the log that
-    /// was kept for them.
+    /// Removes checkpoint transfers that have completed or can't succeed, and releases the log
+    /// retained for them.
     fn review_checkpoint_transfers(&mut self, now: Mono) {
         let transfers = &self.outputs.peers.transfers;
         if transfers.count() > 0 {
@@ -610,8 +611,8 @@ impl Node {
         let _gone = done.send(());
     }
 
-    /// Starts the expiry of leases on a new leader. The leader must first have applied an entry of
-    /// its own term, because the last renewals of earlier terms may have reset the remaining TTLs.
+    /// Starts lease expiry on a new leader. The leader must first apply an entry from its own term,
+    /// because the last renewals from earlier terms may have reset the remaining TTLs.
     fn start_lease_expiry(&self) {
         if self.core.has_applied_in_term() && !self.handles.state.read().lessor.is_primary() {
             let clock = &self.handles.context.clock;
@@ -626,7 +627,7 @@ impl Node {
         }
     }
 
-    /// Starts to leave the cluster, once.
+    /// Starts leaving the cluster. Idempotent.
     fn leave(&mut self) {
         if !self.is_leaving {
             self.is_leaving = true;
@@ -635,7 +636,7 @@ impl Node {
         }
     }
 
-    /// Makes the transport follow an applied membership change.
+    /// Updates the transport after a membership change is applied.
     fn update_peer(&mut self, change: raftpb::ConfChange) {
         let Some(member) = change.member else { return };
         let removed = change.kind == raftpb::ConfChangeKind::Remove as i32;
@@ -648,7 +649,7 @@ impl Node {
         }
     }
 
-    /// Proposes the queued requests, unless they should wait for the next round of replication.
+    /// Proposes the queued requests, unless they should wait for the next replication round.
     fn propose_if_due(&mut self) {
         let now = self.handles.context.clock.now();
         self.update_round(now);
@@ -656,8 +657,8 @@ impl Node {
             return;
         }
 
-        // During a transfer the core would drop them, and if it fails, nobody would send them
-        // again.
+        // The core drops forwarded proposals during a leadership transfer, and nothing would resend
+        // them if the transfer failed.
         if !self.forwarded.is_empty() && !self.awaits_checkpoint() && !self.core.is_transferring() {
             for message in self.forwarded.drain(..) {
                 self.core.step(message);
@@ -667,9 +668,9 @@ impl Node {
         self.update_round(now);
     }
 
-    /// Tells `rounds` how far replication has come. For a leader, a round ends when its entries are
-    /// committed. For a follower it ends when they are synced, so that the next proposals leave
-    /// together with the acknowledgement.
+    /// Reports replication progress to `rounds`. On a leader, a round ends when its entries are
+    /// committed. On a follower it ends when they are fsynced, so that the next proposals are sent
+    /// together with the acknowledgment.
     fn update_round(&mut self, now: Mono) {
         let core = &self.core;
         let done = if core.is_leader() { core.commit_index() } else { core.persisted_index() };
@@ -718,7 +719,7 @@ impl Node {
         }
     }
 
-    /// Starts a ReadIndex round if reads wait for one.
+    /// Starts a ReadIndex round if reads are waiting for one.
     fn begin_reads(&mut self) {
         if self.core.leader() == 0 || self.reads.is_idle() {
             return;
@@ -778,7 +779,7 @@ impl Node {
                 self.handles.status.revocations.appended(&write.entries);
             }
             self.health.unsynced.push(write.seq, &write.entries, self.handles.context.clock.now());
-            // The log writer ends only when the disk has failed, and then the server stops.
+            // The log writer exits only on disk failure, which stops the server.
             let _failed = self.outputs.log.send(LogJob::Write(write));
         }
 
@@ -851,7 +852,7 @@ impl Node {
     }
 }
 
-/// The election timeout in ticks of the core.
+/// The election timeout in Raft ticks.
 pub(crate) fn election_ticks(election_ms: u64, heartbeat_ms: u64) -> u32 {
     let ticks = election_ms * u64::from(TICKS_PER_HEARTBEAT) / heartbeat_ms.max(1);
     u32::try_from(ticks).unwrap_or(u32::MAX).max(2)

@@ -1,4 +1,4 @@
-//! Linearizable reads that wait until this member has applied everything committed when they began.
+//! Holds linearizable reads until this member has applied everything committed before they began.
 //!
 //! All reads that wait at the same time share one ReadIndex round. A read that arrives during a
 //! round joins the next one, because a round confirms only what was committed when it began
@@ -44,14 +44,14 @@ pub(crate) struct Reads {
     lost: u64,
 }
 
-/// After this time a round counts as lost and is repeated with a new number.
+/// The time after which a round is considered lost and retried with a new number.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 
 impl Reads {
-    /// `first_ctx` is random for each start of the process, so that a late response from before a
-    /// restart can't confirm a round after it.
+    /// `first_ctx` is randomized at startup, so that a late response from before a restart can't
+    /// confirm a round after it.
     pub(crate) fn new(first_ctx: u64) -> Reads {
-        // Halved, so that counting up can't overflow.
+        // Halve the value so that incrementing it can't overflow.
         let next_ctx = first_ctx >> 1;
         Reads { waiting: Vec::new(), round: None, ready: BTreeMap::new(), next_ctx, lost: 0 }
     }
@@ -66,8 +66,8 @@ impl Reads {
         self.waiting.is_empty() && self.round.is_none()
     }
 
-    /// Starts a round for all waiting readers, and returns its number. Returns `None` if nobody
-    /// waits, or if a round is running and has not timed out.
+    /// Starts a round for all waiting readers and returns its number. Returns `None` if there are
+    /// no readers, or if a round is in flight and has not timed out.
     pub(crate) fn begin(&mut self, now: Mono) -> Option<u64> {
         let mut readers = match self.round.take() {
             Some(round) if round.retry_at > now => {
@@ -92,7 +92,7 @@ impl Reads {
         Some(ctx)
     }
 
-    /// Notes that a round was refused or could not be started. Its readers join the next one.
+    /// Handles a round that was rejected or could not be started. Its readers join the next one.
     pub(crate) fn refused(&mut self, ctx: u64) {
         if let Some(round) = self.round.take_if(|round| round.ctx == ctx) {
             let later = std::mem::replace(&mut self.waiting, round.readers);
@@ -136,8 +136,7 @@ impl Reads {
         }
     }
 
-    /// Responds to the readers that have timed out before they got a read index. Returns their
-    /// number.
+    /// Fails the readers that timed out before getting a read index, and returns their count.
     pub(crate) fn expire(&mut self, now: Mono, error: &Error) -> usize {
         let mut expired = 0;
         let round = self.round.iter_mut().map(|round| &mut round.readers);
@@ -162,7 +161,7 @@ impl Reads {
     }
 }
 
-/// Sends the response. The reader may be gone; then the response is dropped.
+/// Sends the response, or drops it if the reader is gone.
 fn respond(reply: Reply, result: Result<Index>) {
     let _gone = reply.send(result);
 }

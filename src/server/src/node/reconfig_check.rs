@@ -1,13 +1,13 @@
-//! Decides which membership changes a leader proposes. It refuses changes that would leave the
-//! cluster without a quorum, and the promotion of a learner that is far behind.
+//! Validates membership changes on the leader. Rejects changes that would leave the cluster without
+//! a quorum, and the promotion of a learner that is far behind.
 //!
-//! The rules are those of etcd (`server/etcdserver/server.go`, `strict-reconfig-check`), with two
+//! The rules match etcd's (`server/etcdserver/server.go`, `strict-reconfig-check`), with two
 //! differences:
 //!
-//! - To add a voter, etcd 3.5 wants every voter connected. Here the connected voters must be a
-//!   quorum of the enlarged cluster (etcd issue 21669).
-//! - etcd always removes a voter that is down. Here the connected voters must be a quorum of the
-//!   remaining cluster.
+//! - To add a voter, etcd 3.5 requires every voter to be connected. Here the connected voters must
+//!   form a quorum of the enlarged cluster (etcd issue 21669).
+//! - etcd always allows removing a voter that is down. Here the connected voters must form a quorum
+//!   of the remaining cluster.
 
 use detcd_proto::raftpb::{ConfChange, ConfChangeKind};
 use detcd_proto::{Error, Result};
@@ -15,13 +15,13 @@ use detcd_raft::NodeId;
 use detcd_state::membership::Members;
 use std::time::Duration;
 
-/// The settings for the checks of membership changes.
+/// Options for validating membership changes.
 #[derive(Clone, Copy, Debug)]
 pub struct MembershipOptions {
-    /// Refuse changes that would leave the cluster without a quorum (etcd's
+    /// Reject changes that would leave the cluster without a quorum (etcd's
     /// `--strict-reconfig-check`).
     pub strict: bool,
-    /// The most learners in the cluster.
+    /// The maximum number of learners in the cluster.
     pub max_learners: usize,
     /// How long a member must have been connected to count as healthy.
     pub healthy_after: Duration,
@@ -36,12 +36,12 @@ impl Default for MembershipOptions {
     }
 }
 
-/// The state of another member, as the leader knows it.
+/// The leader's view of a peer.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Health {
-    /// How long it has been connected; `None` if it is not.
+    /// How long the peer has been connected, or `None` if it is disconnected.
     pub(crate) connected: Option<Duration>,
-    /// The last entry that is durable on it; `None` if it is not in the leader's configuration.
+    /// The peer's last durable index, or `None` if it is not in the leader's configuration.
     pub(crate) matched: Option<u64>,
 }
 
@@ -53,8 +53,8 @@ pub(crate) struct Leader {
     pub(crate) last_index: u64,
 }
 
-/// Checks whether the leader may propose this change. A change that apply would refuse is refused
-/// here with the same error, and does not get into the log.
+/// Checks whether the leader may propose this change. A change that would fail when applied is
+/// rejected here with the same error, and never enters the log.
 pub(crate) fn check(
     change: &ConfChange,
     members: &Members,
@@ -127,7 +127,7 @@ impl Cluster<'_> {
         Ok(())
     }
 
-    /// Refuses a removal after which the started and connected voters would be no quorum.
+    /// Rejects a removal after which the started and connected voters would not form a quorum.
     fn check_remove_voter(&self, id: NodeId) -> Result<()> {
         if !self.members.may_remove(id) {
             return Err(Error::NotEnoughStartedMembers);
@@ -172,7 +172,7 @@ mod tests {
     const LONG: Health = Health { connected: Some(Duration::from_secs(9)), matched: Some(100) };
     const DOWN: Health = Health { connected: None, matched: Some(0) };
 
-    /// Members with ids from 1 on, which are all voters and all started.
+    /// Creates `count` started voters, with IDs starting at 1.
     fn started(count: u64) -> Members {
         let mut members = Members::default();
         for id in 1..=count {
@@ -206,7 +206,7 @@ mod tests {
         assert_eq!(asked(add, 9, &started(3), &[]), Ok(()));
         assert_eq!(asked(add, 9, &started(3), &[2]), Err(Error::UnhealthyCluster));
         assert_eq!(asked(add, 9, &started(2), &[2]), Err(Error::UnhealthyCluster));
-        // While four of five members work, adding a sixth is safe (etcd issue 21669).
+        // With four of five members up, adding a sixth is safe (etcd issue 21669).
         assert_eq!(asked(add, 9, &started(5), &[2]), Ok(()));
         assert_eq!(asked(add, 9, &started(5), &[2, 3]), Err(Error::UnhealthyCluster));
     }

@@ -1,8 +1,8 @@
-//! Lets proposals that arrive during a round of replication share the next round.
+//! Batches proposals that arrive during a replication round into the next round.
 //!
-//! A round costs each member a sync and some messages, whether it has one entry or fifty. A
-//! proposal can't be committed before the running round anyway, so waiting delays it by one round
-//! at most. Where rounds take long, such as between distant members, nothing waits and they
+//! A round costs each member an fsync and a few messages, whether it has one entry or fifty. A
+//! proposal can't commit before the current round anyway, so waiting delays it by at most one
+//! round. When rounds are slow, such as between distant members, proposals do not wait and rounds
 //! overlap.
 
 use detcd_env::Mono;
@@ -15,7 +15,7 @@ const SHORT: Duration = Duration::from_millis(4);
 /// Once this many proposals are queued, they no longer wait for the running replication round.
 const FULL_PROPOSALS: Threshold = Threshold::new("rounds/full-proposals", 64, 1);
 
-/// Measures the rounds of replication.
+/// Times replication rounds.
 ///
 /// It needs no timer: the end of a round is an event for the consensus task. If a round never
 /// ends, the next tick ends the wait.
@@ -36,7 +36,7 @@ impl Rounds {
     /// Ends the running round if its entries are done, and starts one if further entries exist. The
     /// log ends at `last_index`, and its replication is finished up to `done_index`.
     pub(crate) fn update(&mut self, now: Mono, done_index: Index, last_index: Index) {
-        // A new leader may have cut off the end of the round, hence the `min`.
+        // A new leader may have truncated the round's last entries, hence the `min`.
         if let Some(round) = &self.running
             && round.last_index.min(last_index) <= done_index
         {

@@ -1,20 +1,20 @@
-//! Decides whether another member would be a better leader than this one. It does no I/O.
+//! Decides whether another member would be a better leader. Performs no I/O.
 //!
-//! A leader may be unfit in two ways: its disk is much slower than the others', or it has lost the
-//! link to a voter. The two cures must not chase each other, because the member that reaches
-//! everybody may be the one with the slow disk. So [`choose`] decides both, in one order of
-//! preference:
+//! A leader can be degraded in two ways: its disk is much slower than its peers', or it has lost
+//! the link to a voter. Handling these separately could cause leader flapping, because the member
+//! that reaches all others may be the one with the slow disk. [`choose`] therefore handles both
+//! with a single order of preference:
 //!
 //! 1. a member that reaches a quorum of working disks,
 //! 2. then one with a fast disk,
-//! 3. then the one that reaches most voters.
+//! 3. then the one that reaches the most voters.
 //!
-//! Each transfer goes up in that order, so leadership comes to rest. If all members are equally
-//! sick, none is better, and the leader stays.
+//! Every transfer moves up in this order, so leadership converges. A fault that affects all members
+//! equally causes no transfer.
 //!
-//! A disk that stalls now and then looks fast in between. So a member that has lately stepped aside
-//! for its disk takes over only from a leader that hangs or can commit nothing. Such a leader must
-//! always go, so leadership does not rest while one leader's disk after the other hangs.
+//! A disk with intermittent stalls looks fast in between, so a member that recently stepped down
+//! because of its disk takes over only from a leader that is hung or unable to commit. Such a
+//! leader must always step down, so leadership keeps moving if each successive leader's disk hangs.
 
 use detcd_proto::raftpb::{HealthReport, ReachedMember};
 use detcd_raft::{NodeId, majority};
@@ -22,40 +22,41 @@ use std::cmp::Reverse;
 use std::fmt;
 use std::time::Duration;
 
-/// Another member's disk counts as better only if it is this many times as fast. Disks of one kind
-/// differ by less, even if one of them needs four syncs to begin a new segment of the log.
+/// A peer's disk counts as better only if it is this many times as fast. Similar disks differ by
+/// less, even when one of them needs four fsyncs to start a new WAL segment.
 pub(super) const FASTER_FACTOR: u32 = 5;
-/// A voter is lost once the leader has not heard it for this many election timeouts.
+/// A voter is considered lost after this many election timeouts without a message from it.
 const LOST_ELECTIONS: u32 = 3;
-/// A link is steady once it has worked for this many. So one that flaps attracts no leader.
+/// A link is considered stable after being up for this many election timeouts, so that a flapping
+/// link does not trigger a transfer.
 const STEADY_ELECTIONS: u32 = 6;
 
-/// What a leader knows of itself and of the other voters.
+/// The leader's view of itself and the other voters.
 pub(super) struct Situation {
     pub(super) leader: NodeId,
     pub(super) election_timeout: Duration,
-    /// The leader's log is stalled, and the others commit much faster without it.
+    /// Whether the leader's WAL is stalled while its followers commit much faster without it.
     pub(super) is_log_overtaken: bool,
-    /// For how long a disk of the leader has hung, if one does.
+    /// How long the leader's disk has been hung, if it is.
     pub(super) disk_hang: Option<Duration>,
     pub(super) others: Vec<Voter>,
 }
 
-/// What a leader knows of another voter.
+/// The leader's view of another voter.
 pub(super) struct Voter {
     pub(super) id: NodeId,
-    /// Its log has all committed entries, so it can take over soon.
+    /// Whether the voter has all committed entries, and so can take over quickly.
     pub(super) is_current: bool,
     pub(super) election_timeout_ms: u64,
     /// The time since its last message.
     pub(super) silence: Duration,
-    /// For how long it has been heard without a pause; `None` if it is silent or gone.
+    /// How long it has been continuously connected, or `None` if it is silent or down.
     pub(super) connected_for: Option<Duration>,
     /// `None` if it is silent, or runs version 0.5.
     pub(super) health: Option<HealthReport>,
 }
 
-/// Why a leader steps aside.
+/// The reason for a leadership transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reason {
     LogStalled,
@@ -96,7 +97,7 @@ impl Situation {
             return false;
         }
         let Some(health) = &voter.health else {
-            // Of a member of 0.5, only its log is known.
+            // For a member running 0.5, only its log progress is known.
             return reason == Reason::LogStalled && self.is_log_overtaken;
         };
         if !health.can_lead {
@@ -113,38 +114,39 @@ impl Situation {
                 is_much_faster(health, hang) && self.has_faster_quorum(voter, hang)
             }),
             Reason::VoterLost => {
-                // A leader that can commit nothing gains by any successor with better links.
+                // If the leader can't commit, any better-connected successor is an improvement.
                 let can_commit = self.is_quorum(self.leader_reach_count());
                 self.has_better_links(voter) && (!can_commit || self.would_stay(voter, health))
             }
         }
     }
 
-    /// Whether `voter` would keep the leadership, and not have to step aside in its turn.
+    /// Whether `voter` would remain leader rather than transfer leadership again.
     fn would_stay(&self, voter: &Voter, health: &HealthReport) -> bool {
         let has_fast_disk = Duration::from_millis(health.disk_wait_ms) < self.election_timeout / 3;
         has_fast_disk && !health.has_stalled_as_leader && !self.is_outreached(voter)
     }
 
-    /// Whether `voter` could win an election and commit while the leader's disk is of no use.
+    /// Whether `voter` could win an election and commit without the leader's disk.
     fn has_quorum_without_leader(&self, voter: &Voter) -> bool {
         self.is_quorum(self.reached_by(voter).filter(|member| member.id != self.leader).count())
     }
 
-    /// Whether `voter` has a quorum of disks that are much faster than the leader's, which has hung
-    /// for this long. If two disks stop together, the second is not reported as hanging at once.
+    /// Whether `voter` reaches a quorum of disks much faster than the leader's, which has been hung
+    /// for `hang`. If two disks stall together, the second is not reported as hung immediately.
     fn has_faster_quorum(&self, voter: &Voter, hang: Duration) -> bool {
         let faster = self.reached_by(voter).filter(|member| {
             let other = self.others.iter().find(|other| other.id == member.id);
             let health = other.and_then(|other| other.health.as_ref());
-            // Only `voter` hears a member without a report, and has not found its disk hanging.
+            // A member without a report is reachable only by `voter`, which has not seen its disk
+            // hang.
             member.id != self.leader && health.is_none_or(|health| is_much_faster(health, hang))
         });
         self.is_quorum(faster.count())
     }
 
-    /// Whether `voter` has steady links to more voters than the leader has, and among them to one
-    /// that the leader has lost.
+    /// Whether `voter` has stable links to more voters than the leader does, including one that the
+    /// leader has lost.
     fn has_better_links(&self, voter: &Voter) -> bool {
         let steady_time = STEADY_ELECTIONS * self.election_timeout;
         let steady: Vec<NodeId> = self
@@ -162,8 +164,8 @@ impl Situation {
         is_steady_with_leader && reaches_more && reaches_lost_voter
     }
 
-    /// Whether another voter that can lead reaches more voters than `voter`. That one's disk may be
-    /// slow now, but its next report can say otherwise.
+    /// Whether another eligible voter reaches more voters than `voter`. Its disk may be slow now,
+    /// but that can change with its next report.
     fn is_outreached(&self, voter: &Voter) -> bool {
         let reach_count = self.reached_by(voter).count();
         self.others.iter().any(|other| {
@@ -172,7 +174,7 @@ impl Situation {
         })
     }
 
-    /// The other voters with working disks that `voter` hears.
+    /// The other voters with working disks that `voter` receives messages from.
     fn reached_by<'a>(&'a self, voter: &'a Voter) -> impl Iterator<Item = &'a ReachedMember> {
         let reached = voter.health.iter().flat_map(|health| &health.reached);
         reached.filter(|member| {
@@ -180,7 +182,7 @@ impl Situation {
         })
     }
 
-    /// How many other voters with working disks the leader has not lost.
+    /// The number of other voters with working disks that the leader still reaches.
     fn leader_reach_count(&self) -> usize {
         let reached = self.others.iter().filter(|voter| !self.is_lost(voter));
         reached.filter(|voter| voter.health.as_ref().is_none_or(|it| !it.is_disk_hanging)).count()
@@ -190,7 +192,7 @@ impl Situation {
         voter.silence >= LOST_ELECTIONS * self.election_timeout
     }
 
-    /// Whether a voter and this many others are a quorum.
+    /// Whether a voter and this many others form a quorum.
     fn is_quorum(&self, other_count: usize) -> bool {
         other_count + 1 >= majority(self.others.len() + 1)
     }
@@ -207,7 +209,7 @@ mod tests {
 
     const LONG: Duration = Duration::from_secs(60);
 
-    /// A healthy cluster of the members 1 to `count`, in which 1 leads.
+    /// A healthy cluster of members 1 to `count`, led by member 1.
     fn cluster(count: NodeId) -> Situation {
         let mut others = Vec::new();
         for id in 2..=count {
@@ -243,7 +245,7 @@ mod tests {
             voter.health = None;
         }
 
-        /// Takes a member out of all reports, as its death or a hanging disk does.
+        /// Removes a member from all reports, as a crash or a hung disk would.
         fn forget(&mut self, id: NodeId) {
             for health in self.others.iter_mut().filter_map(|voter| voter.health.as_mut()) {
                 health.reached.retain(|member| member.id != id);

@@ -1,4 +1,4 @@
-//! Turns the member's clock into ticks of the consensus core.
+//! Generates ticks for the Raft core from the member's clock.
 
 use crate::consensus::{Event, RaftStatus};
 use crate::context::Context;
@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Ticks in one heartbeat interval. More than one, so that election timeouts are drawn finely
-/// enough to keep two members from campaigning at once.
+/// Ticks per heartbeat interval. Using more than one randomizes election timeouts finely enough to
+/// keep two members from campaigning simultaneously.
 pub(crate) const TICKS_PER_HEARTBEAT: u32 = 4;
-/// A timer of the runtime ends up to this much late, even on an idle machine.
+/// A runtime timer can fire this late, even on an idle machine.
 const TIMER_RESOLUTION: Duration = Duration::from_millis(2);
 
 /// The task that sends ticks.
@@ -21,8 +21,8 @@ pub(crate) struct Ticker {
 }
 
 impl Ticker {
-    /// Sends a tick every `period` until the consensus task has ended. Late ticks are not repeated:
-    /// after a pause of this process, a burst of ticks would make the other members look dead.
+    /// Sends a tick every `period` until the consensus task exits. Missed ticks are skipped,
+    /// because a burst of ticks after a process pause would make peers look dead.
     pub(crate) async fn run(self, period: Duration) {
         let clock = &self.context.clock;
         let mut next = clock.align(clock.now() + period, period);
@@ -40,11 +40,11 @@ impl Ticker {
     }
 }
 
-/// When the tick after the one that was `due` is to be sent.
+/// Returns when to send the tick after the one scheduled for `due`.
 fn next_tick(clock: &dyn Clock, due: Mono, period: Duration) -> Mono {
     let next = due + period;
     let now = clock.now();
-    // Ticks that are shorter than a timer can be must still add up to the election timeout.
+    // Ticks shorter than the timer resolution must still add up to the election timeout.
     if now - next <= TIMER_RESOLUTION { next } else { clock.align(now, period) }
 }
 

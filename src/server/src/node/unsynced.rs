@@ -1,4 +1,4 @@
-//! The log writes that the log writer has been given, and has not made durable yet.
+//! Tracks writes that were passed to the log writer but are not yet durable.
 
 use super::succession::FASTER_FACTOR;
 use detcd_env::Mono;
@@ -11,7 +11,7 @@ struct UnsyncedWrite {
     started_at: Mono,
     /// `None` if the write has no entries.
     last_index: Option<Index>,
-    /// One of its entries is not empty.
+    /// Whether any of its entries is nonempty.
     has_request: bool,
 }
 
@@ -30,7 +30,7 @@ impl UnsyncedWrites {
         self.writes.push_back(UnsyncedWrite { seq, started_at: now, last_index, has_request });
     }
 
-    /// Whether a request waits for the disk, and not only empty entries.
+    /// Whether any unsynced entry holds a request, as opposed to being empty.
     pub(super) fn has_request(&self) -> bool {
         self.writes.iter().any(|write| write.has_request)
     }
@@ -46,7 +46,7 @@ impl UnsyncedWrites {
         self.persisted_at = now;
     }
 
-    /// How long the running sync has taken so far; zero if there is none.
+    /// How long the current fsync has taken so far, or zero if there is none.
     pub(super) fn sync_time(&self, now: Mono) -> Duration {
         match self.writes.front() {
             Some(oldest) => now - oldest.started_at.max(self.persisted_at),
@@ -54,19 +54,20 @@ impl UnsyncedWrites {
         }
     }
 
-    /// The age of the oldest write, if the log is stalled: that write has waited for an election
-    /// timeout. A burst is no stall, because the disk then completes one write after the other.
+    /// Returns the age of the oldest write if the WAL is stalled, meaning that the write has waited
+    /// for an election timeout. A backlog is not a stall as long as the disk keeps completing
+    /// writes.
     pub(super) fn stall(&self, now: Mono, election_timeout: Duration) -> Option<Duration> {
         let age = now - self.writes.front()?.started_at;
         let is_stalled = age >= election_timeout && self.sync_time(now) >= election_timeout / 4;
         if is_stalled { Some(age) } else { None }
     }
 
-    /// Whether the other members have proved that their disks are much faster than this leader's:
-    /// they have committed an entry that was appended in the last fifth of its running sync.
+    /// Whether the followers' disks are demonstrably much faster than this leader's: they have
+    /// committed an entry that was appended during the last fifth of its current fsync.
     ///
-    /// An older entry proves nothing. Equally slow disks begin their syncs at different moments,
-    /// and when all disks stall together, the others may have finished one more sync just before.
+    /// An older entry proves nothing. Equally slow disks start their fsyncs at different times, and
+    /// when all disks stall together, the followers may have finished one more fsync just before.
     pub(super) fn is_overtaken(&self, now: Mono, commit: Index) -> bool {
         let window = self.sync_time(now) / FASTER_FACTOR;
         let mut recent = self.writes.iter().rev().take_while(|it| now - it.started_at <= window);

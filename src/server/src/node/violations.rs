@@ -1,5 +1,5 @@
-//! Tells the operator of the broken guarantees that the Raft core has found, and stops a member
-//! whose log can't be trusted.
+//! Reports safety violations detected by the Raft core to the operator, and stops a member whose
+//! log can't be trusted.
 
 use crate::context::Context;
 use crate::lifecycle::{Change, HaltFile, Lifecycle, StopReason};
@@ -10,19 +10,19 @@ use std::sync::Arc;
 
 const RUNBOOK: &str = "docs/runbooks/corruption.md";
 
-/// Acts on the violations of one member.
+/// Handles Raft safety violations.
 pub(crate) struct Violations {
     pub(crate) context: Arc<Context>,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) state: Arc<State>,
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) file: HaltFile,
-    /// Limits the log lines, because most violations are found again at every heartbeat.
+    /// Rate-limits logging, because most violations are detected again on every heartbeat.
     pub(crate) logged: RateLimiter,
 }
 
 impl Violations {
-    /// Logs a violation, and stops the member if it can't safely go on.
+    /// Logs a violation, and stops the member if it can't safely continue.
     pub(crate) fn report(self: &Arc<Self>, violation: Violation) {
         self.context.metrics.raft_violations_total.inc();
         if violation.halts() || violation == Violation::MajorityDamaged {
@@ -46,7 +46,7 @@ impl Violations {
         self.lifecycle.stop(StopReason::Failed(text));
     }
 
-    /// The cause and the remedy.
+    /// Describes the cause and the remedy.
     fn explain(&self, violation: Violation) -> String {
         match violation {
             Violation::LostEntries { leader, acknowledged, last_index } => format!(

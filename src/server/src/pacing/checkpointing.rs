@@ -1,5 +1,5 @@
-//! When the next checkpoint is due. The applier notes its progress here, tasks that need a
-//! checkpoint ask for it here, and `checkpoints/checkpoint_dir` takes it.
+//! Checkpoint scheduling. The applier records its progress here, other tasks request checkpoints
+//! here, and `checkpoints/checkpoint_dir` takes them.
 
 use crate::settings::MemoryLimit;
 use detcd_config::flags::Flags;
@@ -11,23 +11,22 @@ use std::path::PathBuf;
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// The most requests for a checkpoint that are remembered. A member whose request is dropped asks
-/// again.
+/// The maximum number of outstanding checkpoint requests. A member whose request is dropped
+/// retries.
 const WANTED_MAX: usize = 16;
-/// Writes up to this length are the last to wait for a checkpoint. They include those of locks and
-/// leader elections.
+/// Writes up to this size, including lock and election writes, are the last to be delayed by a
+/// checkpoint.
 const SHORT_WRITE_BYTES: Threshold = Threshold::new("checkpointing/short-write-bytes", 1024, 64);
-/// How far the longest writes may get ahead of a checkpoint, unless the memory limit is low.
+/// How far the largest writes may run ahead of a checkpoint, unless the memory limit is low.
 ///
-/// A bulk load leaves a checkpoint little of the thread. With more room, each checkpoint would be
-/// larger than the one before, until the memory limit stopped all writes for many seconds.
+/// A bulk load leaves little CPU time for the checkpoint. With more headroom, each checkpoint would
+/// be larger than the last, until the memory limit blocked all writes for many seconds.
 const BULK_ROOM_BYTES: Threshold = Threshold::new("checkpointing/bulk-room-bytes", 128 << 20, 64);
-/// How far any writes may get ahead of a checkpoint that is due. Only the memory limit lowers it in
-/// the daemon.
+/// How far any write may run ahead of a due checkpoint. In the daemon, only the memory limit lowers
+/// this.
 const ROOM_BYTES: Threshold = Threshold::new("checkpointing/room-bytes", usize::MAX, 256);
 
-/// When checkpoints are taken, how much of the log and the values stays in memory after them, and
-/// how fast the scrub reads.
+/// Options for checkpoint frequency, in-memory retention of entries and values, and the scrub rate.
 #[derive(Clone, Copy, Debug)]
 pub struct CheckpointOptions {
     /// Take a checkpoint after this many applied entries (etcd's `--snapshot-count`).
@@ -36,18 +35,18 @@ pub struct CheckpointOptions {
     pub log_bytes: u64,
     /// Entries that stay in memory for slow followers (etcd's `--snapshot-catchup-entries`).
     pub keep_entries: u64,
-    /// The most bytes that these entries may take.
+    /// The maximum total size of the retained entries, in bytes.
     pub keep_bytes: u64,
-    /// The most bytes of values that stay cached in memory once they are in data files.
+    /// The maximum bytes of values that stay cached in memory once they are in data files.
     pub resident_bytes: u64,
-    /// A data file gets a hint file if its records have at least this many bytes on average. With
-    /// shorter records, skipping the values would not speed up a start.
+    /// The minimum average record size for a data file to get a hint file. With smaller records,
+    /// skipping the values would not speed up startup.
     pub hint_file_bytes: u64,
-    /// Bytes of one chunk of a checkpoint that is sent to another member.
+    /// The chunk size for sending a checkpoint to a peer, in bytes.
     pub piece_bytes: usize,
-    /// How fast the scrub reads the data files; 0 turns it off.
+    /// The rate at which the scrubber reads data files. 0 disables scrubbing.
     pub scrub_bytes_per_second: u64,
-    /// The least time between the starts of two scrubs.
+    /// The minimum interval between the starts of consecutive scrubs.
     pub scrub_interval: Duration,
 }
 
@@ -58,7 +57,7 @@ impl Default for CheckpointOptions {
 }
 
 impl CheckpointOptions {
-    /// The options that the flags ask for, lowered to fit into `memory`.
+    /// Derives the options from the flags, reduced as needed to fit in `memory`.
     pub(crate) fn new(flags: &Flags, memory: MemoryLimit) -> CheckpointOptions {
         let cache_bytes = memory.cache_bytes() as u64;
 
@@ -81,7 +80,7 @@ impl CheckpointOptions {
     }
 }
 
-/// Tracks what was applied since the newest checkpoint, and who waits for the next one.
+/// Tracks the entries applied since the newest checkpoint, and requests for the next one.
 pub struct Checkpointing {
     pub options: CheckpointOptions,
     /// The directory of the data files and manifests.
@@ -91,14 +90,14 @@ pub struct Checkpointing {
     newest: Signal<Index>,
     /// The sequence numbers of the manifests that should be on the disk, newest first.
     pub(crate) manifests: Signal<Vec<u64>>,
-    /// The outcome of the latest call of `reclaim` that is done.
+    /// The result of the most recently completed `reclaim` request.
     reclaimed: Signal<Reclaimed>,
     progress: Mutex<Progress>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq)]
 struct Reclaimed {
-    /// The calls of `reclaim` are numbered from 1.
+    /// The request's sequence number, starting at 1.
     number: u64,
     /// False if the disk was too full for the work.
     had_space: bool,
@@ -107,7 +106,7 @@ struct Reclaimed {
 #[derive(Default)]
 struct Progress {
     applied: Index,
-    /// Bytes of all entries applied since the start.
+    /// The total bytes of entries applied since startup.
     applied_bytes: u64,
     /// The value of `applied_bytes` when the newest checkpoint was taken.
     newest_bytes: u64,
@@ -115,7 +114,7 @@ struct Progress {
     wanted: BTreeSet<Index>,
     /// Checkpoints are due this many entries after each multiple of `CheckpointOptions::entries`.
     offset: u64,
-    /// How often `reclaim` was called.
+    /// The number of calls to `reclaim`.
     reclaims: u64,
 }
 
@@ -167,7 +166,7 @@ impl Checkpointing {
         progress.applied_bytes += bytes;
     }
 
-    /// Bytes of all entries applied since the start.
+    /// The total bytes of entries applied since startup.
     pub(crate) fn applied_bytes(&self) -> u64 {
         self.progress().applied_bytes
     }
@@ -181,10 +180,10 @@ impl Checkpointing {
     /// Whether a write of `write_bytes` must wait for the next checkpoint. `pending_bytes` is the
     /// size of the writes before it that are not applied yet.
     ///
-    /// New values stay in memory until a checkpoint has written them. One is due after `log_bytes`,
-    /// and the room beyond that is for the writes that arrive while it runs. A write that is twice
-    /// as long may use only half of that room. So those who write most wait first, and leave the
-    /// rest to short writes.
+    /// New values stay in memory until a checkpoint writes them. A checkpoint is due after
+    /// `log_bytes`, and the headroom beyond that absorbs writes that arrive while it runs. Doubling
+    /// a write's size halves the headroom it may use, so the heaviest writers see backpressure
+    /// first and leave the rest for small writes.
     pub(crate) fn is_late_for(
         &self,
         write_bytes: usize,
@@ -194,33 +193,33 @@ impl Checkpointing {
         let room_bytes = self.unwritten_bytes_max(memory) - self.options.log_bytes;
         let relative_length = write_bytes.div_ceil(SHORT_WRITE_BYTES.get()).max(1) as u64;
 
-        // Even the longest writes get some room, so that they go on beside a quick checkpoint.
+        // Give even the largest writes some headroom, so that a fast checkpoint does not block
+        // them.
         let bulk_room_bytes = (room_bytes / 4).min(BULK_ROOM_BYTES.get() as u64);
         let usable_bytes = (room_bytes / relative_length).max(bulk_room_bytes);
         self.unwritten_bytes() + pending_bytes as u64 > self.options.log_bytes + usable_bytes
     }
 
-    /// Whether any writes of this member's clients must wait for a checkpoint: the longest do
-    /// first.
+    /// Whether any local client writes must wait for a checkpoint. The largest are delayed first.
     pub(crate) fn is_late(&self, memory: MemoryLimit) -> bool {
         self.is_late_for(usize::MAX, 0, memory)
     }
 
-    /// Whether the entries and proposals of other members must wait for a checkpoint too. They do
-    /// at twice the bytes at which this member's own clients wait.
+    /// Whether entries and proposals from peers must also wait for a checkpoint. Their threshold is
+    /// twice that of local clients.
     pub(crate) fn is_overdue(&self, memory: MemoryLimit) -> bool {
         self.unwritten_bytes() > 2 * self.unwritten_bytes_max(memory)
     }
 
-    /// The unwritten bytes above which all writes of this member's clients wait.
+    /// The number of unwritten bytes above which all local client writes wait.
     pub fn unwritten_bytes_max(&self, memory: MemoryLimit) -> u64 {
         let due_bytes = self.options.log_bytes;
         let room_bytes = (memory.queue_bytes() as u64).saturating_sub(due_bytes);
         due_bytes + room_bytes.min(ROOM_BYTES.get() as u64)
     }
 
-    /// Sets this member's position among `members`. Their checkpoints are staggered by it, so that
-    /// a quorum is seldom busy with them at the same time.
+    /// Sets this member's position among `members`, which staggers checkpoints so that a quorum is
+    /// rarely checkpointing at the same time.
     pub(crate) fn set_turn(&self, position: usize, members: usize) {
         self.progress().offset = self.options.entries / members as u64 * position as u64;
     }
@@ -319,7 +318,7 @@ mod tests {
         assert!(!checkpoints.is_due());
     }
 
-    /// The unwritten MiB at which a write of this length begins to wait.
+    /// The unwritten MiB at which a write of this size starts to wait.
     fn waits_from_mib(write_bytes: usize, memory: MemoryLimit) -> u64 {
         let options = CheckpointOptions::new(&Flags::default(), memory);
         let checkpoints = Checkpointing::new(options, PathBuf::new(), 0);

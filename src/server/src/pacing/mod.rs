@@ -1,7 +1,7 @@
-//! When checkpoints are due, and how bulk work shares the machine with the writes of clients.
+//! Balances checkpoints and bulk transfers against client writes.
 //!
-//! `checkpointing` says when the next checkpoint is due, and slows writes down while checkpoints
-//! lag behind. `throttle` does the reverse: it pauses backups and snapshots for the sake of writes.
+//! `checkpointing` schedules checkpoints, and applies backpressure to writes while checkpoints lag.
+//! `throttle` does the reverse, pausing backups and snapshots in favor of writes.
 
 mod checkpointing;
 mod throttle;

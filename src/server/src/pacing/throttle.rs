@@ -1,7 +1,7 @@
-//! Makes a backup or a checkpoint in transfer pause for the writes of clients.
+//! Throttles backups and checkpoint transfers in favor of client writes.
 //!
-//! A write needs the thread several times, and would wait for a step of the transfer each time. So
-//! the transfer pauses while a write is under way. Without writes it runs at full speed.
+//! A write is scheduled on the thread several times and would wait for a transfer step each time,
+//! so the transfer pauses while a write is in flight. Without writes it runs at full speed.
 
 use super::checkpointing::Checkpointing;
 use crate::consensus::RaftStatus;
@@ -13,11 +13,11 @@ use std::time::Duration;
 
 /// A transfer sends at least this many bytes between two pauses.
 const STEP_BYTES: Threshold = Threshold::new("throttle/step-bytes", 512 << 10, 256);
-/// The longest time that a transfer pauses for a write.
+/// The maximum time that a transfer pauses for a write.
 const PAUSE_MAX: Duration = Duration::from_millis(1);
-/// A transfer only pauses while it has sent this many times the bytes that clients have written
-/// meanwhile. It must stay ahead: a new member has to catch up with those writes, and a backup
-/// keeps compacted records in memory.
+/// A transfer pauses only if it has sent this many times the bytes that clients have written since
+/// it began. It must stay ahead, because a new member has to catch up with those writes, and a
+/// backup keeps compacted records in memory.
 const LEAD: u64 = 4;
 
 /// How long a transfer pauses for a write.
@@ -25,18 +25,18 @@ const LEAD: u64 = 4;
 pub(crate) enum Pause {
     /// Until the next entry is applied, but not longer than `PAUSE_MAX`.
     UntilApplied,
-    /// Always `PAUSE_MAX`. In measurements, shorter pauses did not speed up a new member's start.
+    /// Always `PAUSE_MAX`. In measurements, shorter pauses did not speed up a new member's startup.
     Full,
 }
 
-/// What tells a transfer whether a write is under way.
+/// The handles that a transfer uses to detect in-flight writes.
 pub(crate) struct Throttler {
     pub(crate) context: Arc<Context>,
     pub(crate) status: Arc<RaftStatus>,
     pub(crate) checkpoints: Arc<Checkpointing>,
 }
 
-/// The pauses of one transfer.
+/// The throttling state of one transfer.
 pub(crate) struct Throttle {
     pause: Pause,
     /// `Checkpointing::applied_bytes` when the transfer began.
@@ -52,17 +52,17 @@ impl Throttle {
         Throttle { pause, applied_bytes, sent_bytes: 0, step_end: 0 }
     }
 
-    /// Counts a chunk of `bytes`, and pauses if a write is under way. Await it for each chunk.
+    /// Counts a chunk of `bytes`, and pauses if a write is in flight. Call this for every chunk.
     pub(crate) async fn pass(&mut self, bytes: usize, writes: &Throttler) {
         if !self.may_pause(bytes as u64, writes.checkpoints.applied_bytes()) {
             return;
         }
 
-        // Yield twice: for other tasks to read the requests that have arrived, and to propose them.
+        // Yield twice, so that other tasks can read incoming requests and then propose them.
         yield_now().await;
         yield_now().await;
 
-        // An entry that is not applied yet is a write under way.
+        // An unapplied entry indicates a write in flight.
         let applied = writes.status.next_apply.notified();
         let view = writes.status.view();
         if view.applied >= view.last_index {
@@ -74,7 +74,7 @@ impl Throttle {
             () = writes.context.clock.sleep(PAUSE_MAX) => {}
         }
 
-        // Yield twice: for other tasks to encode the responses, and to send them.
+        // Yield twice, so that other tasks can encode the responses and then send them.
         yield_now().await;
         yield_now().await;
     }

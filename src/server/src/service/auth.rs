@@ -1,4 +1,4 @@
-//! Users and roles: who a client is, how they get a token, and the calls that change permissions.
+//! The Auth service: identifies clients, issues tokens, and manages users and roles.
 
 use super::permissions::{Caller, Permissions};
 use super::proposer::Proposer;
@@ -17,9 +17,9 @@ use detcd_state::auth::{AuthStore, Credentials, Fingerprint, Identity, User};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long the response to a wrong password is held back, so that guessing takes long.
+/// How long to delay the response to a wrong password, to slow down guessing.
 const WRONG_PASSWORD_PAUSE: Duration = Duration::from_secs(1);
-/// A user name in the log is cut to this length, because an unauthenticated client chooses it.
+/// Logged user names are truncated to this length, because unauthenticated clients choose them.
 const LOGGED_NAME_BYTES_MAX: usize = 256;
 /// The number of random letters in a simple token, which has the form `letters.index`.
 const TOKEN_LETTERS: usize = 16;
@@ -34,21 +34,22 @@ pub struct AuthService {
     pub(crate) consensus: Arc<Consensus>,
     /// Authorizes callers.
     pub permissions: Arc<Permissions>,
-    /// Public for the simulator, which proposes changes of users without the checks of a call.
+    /// Public for the simulator, which proposes auth changes without the usual request checks.
     pub proposer: Arc<Proposer>,
-    /// Limits the warnings about wrong passwords, in case somebody is guessing.
+    /// Rate-limits warnings about wrong passwords, in case of a brute-force attack.
     pub(crate) refusals: RateLimiter,
 }
 
 impl AuthService {
-    /// Does all waiting that must come before `identify`.
+    /// Performs any waiting required before `identify`.
     ///
-    /// It catches up with the cluster if a client's token is newer than this member's state. A
-    /// simple token ends with the index of its log entry, and a signed token has the auth revision.
+    /// Catches up with the cluster if the client's token is newer than this member's state. A
+    /// simple token ends with the index of its log entry, and a signed token contains the auth
+    /// revision.
     pub async fn await_token(&self, credentials: &Credentials, permit: &Permit) {
         let Some(token) = &credentials.token else { return };
 
-        // Checking a signature can take milliseconds, and anybody can send forged ones.
+        // Verifying a signature can take milliseconds, and any client can send forged ones.
         if self.authenticator.signer.is_some() && permit.began_unauthenticated() {
             permit.pace(Work::Input).await;
         }
@@ -64,21 +65,22 @@ impl AuthService {
             }
         };
 
-        // A member that lags may not even know that authentication is on. It does not wait for
-        // that without a leader: the token may only be left over from before a restore.
+        // A lagging member may not even know that authentication is enabled. Don't wait to find out
+        // if there is no leader, because the token may just be left over from before a restore.
         let is_awaited =
             is_ahead && (self.status.has_leader() || self.state.read().auth.is_enabled());
 
-        // A forged token may claim any number. So wait only for what is committed, not for that
+        // A forged token can claim any number, so wait for the commit index rather than that
         // number.
         if is_awaited && self.consensus.linearizable_barrier().await.is_ok() {
             tracing::debug!("waited for the entry of a token");
         }
     }
 
-    /// The user that a token or a certificate belongs to; no user while authentication is off.
+    /// Identifies the user of a token or certificate. There is no user while authentication is
+    /// disabled.
     pub fn identify(&self, credentials: &Credentials) -> Identity {
-        // A signature takes too long to be checked while the state is locked.
+        // Signature verification is too slow to do under the state lock.
         let signed = self.authenticator.signer.as_ref().zip(credentials.token.as_ref());
         let signed = signed.map(|(signer, token)| signer.user(token, self.context.clock.wall()));
 
@@ -106,10 +108,10 @@ impl AuthService {
         user.map_or(Identity::BadToken, Identity::User)
     }
 
-    /// Identifies the caller of an open stream for its next request, because a token can end
-    /// meanwhile. `opener` is who has opened the stream.
+    /// Identifies the caller again for each request on an open stream, because its token may have
+    /// expired or been revoked. `opener` is the identity that opened the stream.
     pub fn identify_again(&self, opener: &Identity, credentials: &Credentials) -> Identity {
-        // A forged signature is not checked again for each of thousands of requests.
+        // Avoid verifying a forged signature again for each of thousands of requests.
         let is_refused = *opener == Identity::BadToken && self.authenticator.signer.is_some();
         if is_refused && self.is_enabled() {
             return Identity::BadToken;
@@ -120,7 +122,8 @@ impl AuthService {
     /// Exchanges a password for a token.
     ///
     /// # Errors
-    /// When the password is wrong, or authentication is off.
+    /// Fails if the credentials are wrong, authentication is disabled, or this member can't reach a
+    /// quorum.
     pub async fn authenticate(
         &self,
         caller: &Caller,
@@ -129,7 +132,7 @@ impl AuthService {
     ) -> Result<String> {
         self.consensus.linearizable_barrier().await?;
 
-        // Counted from here, so that the time for bcrypt does not tell whether the user exists.
+        // Start the delay here, so that bcrypt timing does not reveal whether the user exists.
         let refuse_at = self.context.clock.now() + WRONG_PASSWORD_PAUSE;
         loop {
             let (hash, revision) = {
@@ -168,19 +171,19 @@ impl AuthService {
         }
     }
 
-    /// Waits in the fair queue of logins, and then compares a password with a hash.
+    /// Waits in the fair queue for logins, then verifies a password against a hash.
     async fn is_right(&self, permit: &Permit, password: String, hash: Vec<u8>) -> bool {
         let turn = permit.turn(Work::Login).await;
 
-        // A hash that has begun can't be cancelled. So a task of its own keeps the turn, even if
-        // the caller leaves.
+        // A running hash can't be canceled, so a separate task holds the turn even if the caller
+        // disconnects.
         let authenticator = self.authenticator.clone();
         let comparison = tokio::spawn(async move {
             let _turn = turn;
             authenticator.passwords.is_right(password, &hash).await
         });
 
-        // The task is cancelled only when the server stops.
+        // The task is canceled only when the server stops.
         comparison.await.unwrap_or(false)
     }
 
@@ -209,10 +212,10 @@ impl AuthService {
         numbers.map(|number| char::from(LETTERS[number % LETTERS.len()])).collect()
     }
 
-    /// The hash of a new password.
+    /// Hashes a new password.
     ///
     /// # Errors
-    /// When the password is so long that bcrypt would ignore its end.
+    /// Returns `PasswordTooLong` if bcrypt would truncate the password.
     pub async fn hash_password(&self, password: String) -> Result<String> {
         if password.len() > PASSWORD_BYTES_MAX {
             return Err(Error::PasswordTooLong);
@@ -223,6 +226,10 @@ impl AuthService {
     }
 
     /// Changes users, roles or permissions.
+    ///
+    /// # Errors
+    /// Fails if the caller lacks permission, the auth store rejects the change, or the proposal
+    /// fails. After `Timeout`, the outcome is unknown.
     pub async fn change_auth(&self, caller: &Caller, op: Op) -> Result<ResponseHeader> {
         match self.proposer.propose(caller, op).await? {
             Response::Done => Ok(self.status.header()),
@@ -230,8 +237,11 @@ impl AuthService {
         }
     }
 
-    /// Reads users and roles, as they are after everything that was committed before. `read` also
-    /// gets the caller as it is identified by then.
+    /// Performs a linearizable read of users and roles. `read` also receives the caller's identity
+    /// as of that point.
+    ///
+    /// # Errors
+    /// Fails if this member can't catch up with the leader, or if `read` fails.
     pub async fn read_auth<T>(
         &self,
         caller: &Caller,
@@ -241,16 +251,16 @@ impl AuthService {
         read(&self.state.read().auth, &caller.who)
     }
 
-    /// Whether authentication is on, as far as this member has applied.
+    /// Whether authentication is enabled in this member's applied state.
     #[inline]
     pub fn is_enabled(&self) -> bool {
         self.state.read().auth.is_enabled()
     }
 }
 
-/// Completes the user of a signed token with the fingerprint of the password that it was issued
-/// for. `None` if its auth revision is in the future: then the token is from another cluster, or
-/// from before a restore.
+/// Adds the fingerprint of the password that a signed token was issued for to its user. Returns
+/// `None` if the token's auth revision is in the future, meaning that it comes from another cluster
+/// or predates a restore.
 fn with_password(user: User, auth: &AuthStore) -> Option<User> {
     if user.revision > auth.revision() {
         return None;

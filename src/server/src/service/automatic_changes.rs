@@ -1,9 +1,9 @@
-//! Decides which changes of the members a leader makes for a server, without a user
-//! (`--auto-promote`, `--auto-join`).
+//! Authorizes membership changes that a server requests without user credentials (`--auto-promote`,
+//! `--auto-join`).
 //!
-//! What the server says of itself proves nothing, and neither does the silence of a member. So the
-//! leader calls the peer URLs of the member that is to be added or removed. The process that asks
-//! must respond at each, and say that it has no data.
+//! Neither the server's own claims nor a member's silence prove anything, so the leader dials the
+//! peer URLs of the member to be added or removed. The requesting process must respond at each URL
+//! and report that it has no data.
 
 use crate::consensus::Consensus;
 use crate::settings::Settings;
@@ -14,11 +14,11 @@ use detcd_env::Clock;
 use detcd_proto::raftpb::{ConfChange, ConfChangeKind, Joiner};
 use std::sync::Arc;
 
-/// The server that asks for a change.
+/// The server requesting a change.
 pub(crate) struct Sender {
-    /// Its member id; 0 if it has none.
+    /// Its member ID; 0 if it has none.
     pub(crate) id: u64,
-    /// Whether the peer port has verified a certificate of it.
+    /// Whether it presented a verified certificate on the peer port.
     pub(crate) has_certificate: bool,
     pub(crate) joiner: Option<Joiner>,
 }
@@ -32,7 +32,7 @@ pub(crate) struct Leader<'a> {
     pub(crate) consensus: &'a Arc<Consensus>,
 }
 
-/// Why the leader refuses a change. The text goes to the operator of the sender.
+/// Why the leader rejected a change. The message is shown to the sender's operator.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Refusal {
     #[error("the leader runs without {0}")]

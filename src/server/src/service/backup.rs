@@ -1,10 +1,10 @@
-//! Backups: writes the state at one moment as a database file of etcd, while writes continue.
+//! Streams a consistent backup in etcd's database format while writes continue.
 //!
-//! The state at that moment is pinned, so that compacted records are not removed. The records up to
-//! its revision are read in chunks, and other tasks run in between. They are read twice, because
-//! the first pages of the file refer to pages at its end. The first pass needs only the lengths of
-//! the values, which the index knows. The second pass reads the values. Memory holds a few chunks
-//! and the open pages of a tree.
+//! The state is pinned so that compacted records are not removed. Records up to the pinned revision
+//! are read in chunks, yielding to other tasks in between. This takes two passes, because the first
+//! pages of the file refer to pages at its end: the first pass needs only the value lengths, which
+//! are in the index, and the second reads the values. Only a few chunks and the tree's open pages
+//! are held in memory.
 
 use super::backup_checksum::BackupChecksum;
 use super::trusted_state::TrustedState;
@@ -30,33 +30,33 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// The maximum number of backups that one member sends or hashes at once.
+/// The maximum number of backups that a member sends or hashes concurrently.
 const BACKUPS_MAX: usize = 4;
 /// The maximum number of chunks that are queued for the client of a backup.
 const CHUNKS_MAX: Threshold = Threshold::new("backup/chunks-max", 16, 1);
-/// A batch of records ends once it would fill this many chunks. A limit on the number of records is
-/// not enough, because one value may have megabytes.
+/// The size limit of a record batch, in chunks. Limiting the record count is not enough, because a
+/// single value can be several megabytes.
 const CHUNKS_PER_READ: usize = 8;
-/// The first pass copies nothing, so one of its steps covers the records of this many batches. The
-/// client gets no byte until that pass is over.
+/// The first pass copies nothing, so each of its steps covers this many batches of records. The
+/// client receives nothing until that pass completes.
 const BATCHES_PER_PLAN_STEP: Threshold = Threshold::new("backup/batches-per-plan-step", 4, 1);
-/// A reader that takes no chunk for this long is disconnected, because compaction waits for it.
+/// A client that reads no chunk for this long is disconnected, because it blocks compaction.
 const READER_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for the repair of a value in a corrupt data file.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One chunk of a backup.
 pub struct BackupChunk {
-    /// The bytes of the file after this chunk, without the checksum at the end.
+    /// The bytes remaining after this chunk, excluding the trailing checksum.
     pub remaining: u64,
     /// The next bytes of the backup.
     pub bytes: Bytes,
 }
 
-/// The chunks of a backup, as its reader receives them.
+/// The receiving end of a backup stream.
 pub type BackupChunks = mpsc::Receiver<Result<BackupChunk>>;
 
-/// Makes backups, and hashes what they would contain.
+/// Creates backups and hashes their contents.
 pub(crate) struct Backups {
     pub(crate) context: Arc<Context>,
     pub(crate) trusted: TrustedState,
@@ -64,7 +64,7 @@ pub(crate) struct Backups {
     pub(crate) removal: Arc<Removal>,
     pub(crate) files: Arc<DataFileTable>,
     pub(crate) throttler: Arc<Throttler>,
-    /// How many backups are being made or hashed.
+    /// The number of backups being created or hashed.
     pub(crate) running: Signal<usize>,
 }
 
@@ -72,7 +72,7 @@ impl Backups {
     /// Starts a backup of the current state.
     ///
     /// # Errors
-    /// When too many backups are running, or the state is known to be corrupt.
+    /// Fails if too many backups are running or the state is not trusted.
     pub(crate) async fn begin(self: &Arc<Self>) -> Result<BackupChunks> {
         self.lifecycle.check_running()?;
         let pinned = PinnedState::pin(self).await?;
@@ -92,11 +92,11 @@ impl Backups {
     /// same hash.
     ///
     /// # Errors
-    /// The errors of a backup.
+    /// Fails under the same conditions as a backup.
     pub(crate) async fn hash(self: &Arc<Self>) -> Result<(u32, i64)> {
         let pinned = PinnedState::pin(self).await?;
 
-        // The buckets are hashed in the order of their names, so `key` comes between small ones.
+        // Buckets are hashed in name order, so `key` falls between the small buckets.
         let (before, after): (Vec<_>, Vec<_>) =
             pinned.small.iter().partition(|bucket| bucket.name < buckets::KEY);
         let mut hash = BucketHash::default();
@@ -141,14 +141,14 @@ impl BucketHash {
     }
 }
 
-/// The state at one moment, pinned until this is dropped.
+/// A consistent view of the state, pinned until dropped.
 struct PinnedState {
     backups: Arc<Backups>,
     /// All buckets except the one with the records.
     small: Vec<SmallBucket>,
     revision: i64,
     compacted: i64,
-    /// How often a snapshot had replaced the state when it was pinned.
+    /// The number of snapshots that had replaced the state when it was pinned.
     swaps: u64,
     _pin: RemovalPin,
     _running: RunningBackup,
@@ -159,7 +159,7 @@ struct RunningBackup(Arc<Backups>);
 
 impl RunningBackup {
     fn enter(backups: &Arc<Backups>) -> Result<RunningBackup> {
-        // One update both checks and counts, so that two threads can't take the last place.
+        // Check and increment atomically, so that two threads can't both take the last slot.
         let mut is_admitted = false;
         backups.running.update(|running| {
             if *running < BACKUPS_MAX {
@@ -197,7 +197,7 @@ impl PinnedState {
         })
     }
 
-    /// Passes up to `count` records from `from` on to `each`. Returns the revision at which to
+    /// Passes up to `count` records to `each`, starting at `from`. Returns the revision at which to
     /// continue.
     fn each(
         &self,
@@ -277,10 +277,10 @@ struct Item {
     lease: i64,
 }
 
-/// Some records in order. Their data files stay readable even if they are replaced meanwhile.
+/// An ordered batch of records. Their data files stay readable even if they are replaced.
 struct RecordBatch {
     backups: Arc<Backups>,
-    /// The encoded bytes before each value, one after the other.
+    /// The encoded bytes that precede each value, concatenated.
     heads: Vec<u8>,
     items: Vec<Item>,
     files: BTreeMap<u64, Arc<DataFile>>,
@@ -312,7 +312,7 @@ impl RecordBatch {
         })
     }
 
-    /// Passes the items of the bucket `key` to `take`: the key, and the parts of the value.
+    /// Passes each item of the `key` bucket to `take`, as a key and the parts of its value.
     fn each(&self, values: &[Bytes], mut take: impl FnMut(&[u8], &[&[u8]])) {
         let mut begin = 0;
         let mut tail = Vec::new();
@@ -339,7 +339,7 @@ impl<'a> Walk<'a> {
         Walk { pinned, from: Revision::default(), last_main: 0, read_ahead: ReadAhead::default() }
     }
 
-    /// Passes the next batch of items of the bucket `key` to `take`. Returns false at the end.
+    /// Passes the next batch of items in the `key` bucket to `take`. Returns false at the end.
     async fn step(&mut self, mut take: impl FnMut(&[u8], &[&[u8]])) -> Result<bool> {
         let (batch, values) = self.read().await?;
         batch.each(&values, &mut take);
@@ -406,7 +406,7 @@ impl ChunkSender {
     /// Sends a chunk.
     ///
     /// # Errors
-    /// When the reader has disconnected, or takes no chunk for too long.
+    /// Fails if the reader has disconnected or reads nothing for `READER_TIMEOUT`.
     async fn send(&self, chunk: Result<BackupChunk>) -> Result<()> {
         tokio::select! {
             biased;

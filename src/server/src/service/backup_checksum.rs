@@ -1,8 +1,8 @@
 //! The SHA-256 at the end of a backup, computed on another thread.
 //!
-//! On a CPU without SHA instructions, the checksum is more work than all the rest of a backup. On
-//! the server's thread it would delay every write. So the chunks are collected into batches, and
-//! the blocking pool hashes one batch while the next is made and sent.
+//! On a CPU without SHA instructions, the checksum costs more than the rest of the backup, and
+//! computing it on the server thread would delay every write. Instead, the blocking pool hashes one
+//! batch of chunks while the next is produced and sent.
 
 use bytes::Bytes;
 use detcd_env::{Threshold, spawn_blocking};
@@ -37,7 +37,7 @@ impl BackupChecksum {
         }
     }
 
-    /// The 32 bytes of the checksum.
+    /// Returns the 32-byte checksum.
     pub(super) async fn finish(mut self) -> Bytes {
         self.start_batch().await;
         let hash = self.earlier.await;
@@ -50,7 +50,7 @@ impl BackupChecksum {
         let batch = std::mem::take(&mut self.batch);
         self.batch_bytes = 0;
 
-        // This starts at once, although it is only awaited before the next batch.
+        // This starts immediately, although it is not awaited until the next batch.
         let hashing = spawn_blocking(move || {
             for chunk in batch {
                 hash.update(&chunk);

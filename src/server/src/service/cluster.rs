@@ -23,7 +23,7 @@ use std::time::Duration;
 /// The pause before the next attempt to reach a leader.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// Lists and changes the members.
+/// Lists and changes cluster members.
 pub struct ClusterService {
     pub(crate) context: Arc<Context>,
     pub(crate) state: Arc<State>,
@@ -36,7 +36,12 @@ pub struct ClusterService {
 }
 
 impl ClusterService {
-    /// The members of the cluster. With `linearizable`, they are at least as new as this call.
+    /// Lists the cluster's members. With `linearizable`, the list reflects all changes committed
+    /// before this call.
+    ///
+    /// # Errors
+    /// Fails if authentication is enabled and the caller is not a valid user, or if this member
+    /// needs to catch up with the leader and can't.
     pub async fn list(
         &self,
         caller: &Caller,
@@ -54,6 +59,11 @@ impl ClusterService {
 
     /// Adds a member with these peer URLs; its process must be started afterwards. Returns the new
     /// member, and all members.
+    ///
+    /// # Errors
+    /// Fails if the caller is not an administrator, the member or a peer URL already exists, there
+    /// are too many learners, the change would endanger quorum, or the proposal fails. After
+    /// `Timeout`, the outcome is unknown.
     pub async fn add(
         &self,
         caller: &Caller,
@@ -62,7 +72,7 @@ impl ClusterService {
     ) -> Result<(Member, Vec<Member>)> {
         peer_urls.sort_unstable();
         let now = self.context.clock.wall().as_secs();
-        // As in etcd, the id does not depend on the cluster token.
+        // As in etcd, the ID does not depend on the cluster token.
         let id = member_id(&peer_urls, "", Some(now));
         let member = Member { id, peer_urls, is_learner, ..Default::default() };
 
@@ -71,13 +81,22 @@ impl ClusterService {
         Ok((member, members))
     }
 
-    /// Removes a member, and returns those that are left.
+    /// Removes a member and returns the remaining members.
+    ///
+    /// # Errors
+    /// Fails if the caller is not an administrator, the member does not exist, the change would
+    /// endanger quorum, or the proposal fails. After `Timeout`, the outcome is unknown.
     pub async fn remove(&self, caller: &Caller, id: u64) -> Result<Vec<Member>> {
         let member = Member { id, ..Default::default() };
         self.change_members(caller, ConfChangeKind::Remove, member).await
     }
 
-    /// Makes a learner a voter, once it has nearly all of the log.
+    /// Promotes a learner to a voter, provided that it has nearly caught up.
+    ///
+    /// # Errors
+    /// Returns `MemberNotFound`, `MemberNotLearner` or `LearnerNotReady` if `id` is not an eligible
+    /// learner. Also fails if the caller is not an administrator, too few voters have started, or
+    /// the proposal fails. After `Timeout`, the outcome is unknown.
     pub async fn promote(&self, caller: &Caller, id: u64) -> Result<Vec<Member>> {
         let member = Member { id, ..Default::default() };
         let promoted = self.change_members(caller, ConfChangeKind::Promote, member).await;
@@ -93,8 +112,12 @@ impl ClusterService {
         promoted
     }
 
-    /// Changes the addresses of a member. The Raft configuration stays the same, so this is an
-    /// ordinary entry.
+    /// Updates a member's peer URLs. The Raft configuration does not change, so this is an ordinary
+    /// entry.
+    ///
+    /// # Errors
+    /// Fails if the caller is not an administrator, the member does not exist, a URL is already in
+    /// use, or the proposal fails. After `Timeout`, the outcome is unknown.
     pub async fn update(
         &self,
         caller: &Caller,
@@ -112,14 +135,14 @@ impl ClusterService {
         }
     }
 
-    /// Lets the leader make a change, and waits until this member has applied it too.
+    /// Submits a change to the leader, and waits until this member has applied it too.
     async fn change_members(
         &self,
         caller: &Caller,
         kind: ConfChangeKind,
         member: Member,
     ) -> Result<Vec<Member>> {
-        // A learner refuses the changes of clients, but may ask for its own promotion.
+        // A learner rejects changes from clients, but may request its own promotion.
         let is_client = caller.who != Identity::Server;
         if is_client {
             self.proposer.check_takes_writes(caller)?;
@@ -131,7 +154,7 @@ impl ClusterService {
         let change = ConfChange { id: 0, kind: kind.into(), member: Some(member) };
         loop {
             self.lifecycle.check_running()?;
-            // Only this member knows the caller's token, which may end between two attempts.
+            // Only this member knows the caller's token, which may become invalid between attempts.
             if is_client {
                 self.permissions.check_admin(caller).await?;
             }
@@ -156,7 +179,7 @@ impl ClusterService {
                 self.check_started_voters()?;
             }
 
-            // No leader has taken the change, so it is safe to try again.
+            // No leader has accepted the change, so it is safe to retry.
             if self.context.clock.now() >= deadline {
                 let known = self.status.view().leader != 0;
                 return Err(if known { Error::Timeout } else { Error::NoLeader });
@@ -165,10 +188,11 @@ impl ClusterService {
         }
     }
 
-    /// The leader's first check of a new voter, for a member that knows no leader.
+    /// Runs the leader's first check for adding a voter locally, when no leader is known.
     ///
-    /// A single member that has added a second voter has no quorum until that one starts. A script
-    /// that repeats the addition must get etcd's error, and not wait for a leader that can't come.
+    /// A single member that has added a second voter has no quorum until that voter starts. A
+    /// script that repeats the addition must get etcd's error instead of waiting for a leader that
+    /// can't be elected.
     fn check_started_voters(&self) -> Result<()> {
         let is_strict = self.context.settings.flags.strict_reconfig_check;
         if is_strict && !self.state.read().members.may_add_voter() {
@@ -177,25 +201,25 @@ impl ClusterService {
         Ok(())
     }
 
-    /// Makes a change on this member, which must be the leader. Returns the members after it.
+    /// Executes a change on this member, which must be the leader. Returns the new membership.
     ///
     /// # Errors
-    /// `NotLeader` when nothing was proposed because this member is not the leader; the reason of a
-    /// refusal; `Timeout` when the outcome is unknown.
+    /// Returns `NotLeader` if nothing was proposed because this member is not the leader, `Timeout`
+    /// if the outcome is unknown, or the reason that the change was rejected.
     async fn change_here(&self, change: ConfChange, who: Identity) -> Result<Vec<Member>> {
         let changed = self.propose_change(change.clone(), who.clone()).await;
         if !changed.as_ref().is_err_and(tells_of_members) {
             return changed;
         }
 
-        // This member may have been deposed without knowing it. It would then say "member not
-        // found" of a member that the new leader has added. Nothing was changed, so catch up with
-        // the cluster and decide again.
+        // This member may have been deposed without knowing it, and could report "member not found"
+        // for a member that the new leader has added. Nothing has changed yet, so catch up with the
+        // cluster and try again.
         self.consensus.linearizable_barrier().await?;
         self.propose_change(change, who).await
     }
 
-    /// Lets the consensus task check a change against this member's state, and propose it.
+    /// Asks the consensus task to validate a change against the local state and propose it.
     async fn propose_change(&self, mut change: ConfChange, who: Identity) -> Result<Vec<Member>> {
         let (id, response) = self.proposer.enter(prost::Message::encoded_len(&change), None)?;
         change.id = id;
@@ -208,8 +232,8 @@ impl ClusterService {
         }
     }
 
-    /// Asks the leader for a change. Returns `NotLeader` if nothing was proposed because there is
-    /// none.
+    /// Forwards a change to the leader. Returns `NotLeader` if nothing was proposed because there
+    /// is no leader.
     async fn ask_leader(
         &self,
         change: ConfChange,
@@ -249,7 +273,7 @@ impl ClusterService {
         }
     }
 
-    /// Makes a change that another member has forwarded, and returns the response to that member.
+    /// Executes a change forwarded by a peer, and returns the response for that peer.
     pub(crate) async fn serve_forwarded(
         &self,
         change: ConfChange,
@@ -279,7 +303,7 @@ impl ClusterService {
         to_response(self.change_here(change, who).await)
     }
 
-    /// Whether `id` is a member, as far as this member has applied.
+    /// Whether `id` is a member according to the locally applied state.
     pub fn has_member(&self, id: u64) -> bool {
         self.state.read().members.get(id).is_some()
     }
@@ -300,7 +324,7 @@ fn forwarded_caller(who: &Identity) -> raftpb::Caller {
     }
 }
 
-/// Whether a refusal tells the caller who is a member. Like a read, it must not be stale.
+/// Whether an error reveals the membership, in which case it must not be stale, like a read.
 fn tells_of_members(error: &Error) -> bool {
     matches!(
         error,
@@ -324,7 +348,7 @@ fn to_response(changed: Result<Vec<Member>>) -> raftpb::ChangeMembersResponse {
     }
 }
 
-/// The errors of a forwarded change, each with its code between members.
+/// Maps the errors of a forwarded change to their codes in the peer protocol.
 const REFUSALS: [(ChangeRefusal, Error); 14] = [
     (ChangeRefusal::NotLeader, Error::NotLeader),
     (ChangeRefusal::MemberExists, Error::MemberExists),
@@ -342,7 +366,7 @@ const REFUSALS: [(ChangeRefusal, Error); 14] = [
     (ChangeRefusal::AuthOldRevision, Error::AuthOldRevision),
 ];
 
-/// The error in the response of a leader to a forwarded change.
+/// Decodes the error in the leader's response to a forwarded change.
 pub(crate) fn refused(refusal: i32) -> Option<Error> {
     if refusal == i32::from(ChangeRefusal::NotRefused) {
         return None;

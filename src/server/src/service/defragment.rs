@@ -1,5 +1,5 @@
-//! Defragment: frees the disk space of everything that is compacted, before it returns. The member
-//! serves all other calls meanwhile.
+//! The Defragment RPC, which reclaims the disk space of all compacted data before returning. The
+//! member keeps serving other requests in the meantime.
 
 use crate::consensus::Consensus;
 use crate::context::Context;
@@ -9,7 +9,7 @@ use crate::state::{Removal, State};
 use detcd_proto::{Error, Result};
 use std::sync::Arc;
 
-/// Serves the call Defragment. `checkpoints/reclaim` does the work.
+/// Handles Defragment requests. `checkpoints/reclaim` does the work.
 pub(crate) struct Defragmenter {
     pub(crate) context: Arc<Context>,
     pub(crate) state: Arc<State>,
@@ -20,11 +20,11 @@ pub(crate) struct Defragmenter {
 }
 
 impl Defragmenter {
-    /// Waits for the last compaction, and then frees the disk space of what it has removed.
+    /// Waits for the latest compaction, then reclaims the disk space of the records it removed.
     ///
     /// # Errors
-    /// `NoSpace` if no checkpoint fits, or the disk stays full with garbage. Another one if the
-    /// member stops serving.
+    /// Returns `NoSpace` if no checkpoint fits or the disk remains full of garbage. Also fails if
+    /// the member stops serving.
     pub(crate) async fn run(&self) -> Result<()> {
         let started_at = self.context.clock.now();
         let work = async {
@@ -42,17 +42,17 @@ impl Defragmenter {
         if had_space { Ok(()) } else { Err(Error::NoSpace) }
     }
 
-    /// Waits until the records of the cluster's last compaction are out of memory.
+    /// Waits until the cluster's latest compaction has removed its records from memory.
     async fn await_compaction(&self) {
-        // Catch up, to learn of that compaction. Without a quorum, go on with the local state.
+        // Catch up to learn of that compaction. Without a quorum, continue with the local state.
         tokio::select! {
             biased;
             _caught_up = self.consensus.linearizable_barrier() => {}
             () = self.context.clock.sleep(self.context.settings.election_timeout) => {}
         }
 
-        // Wait without a limit while records are being removed. Give up after the request timeout
-        // only if a reader or a backup blocks the removal.
+        // Wait indefinitely while records are being removed. The request timeout applies only if a
+        // reader or a backup blocks the removal.
         let compacted = self.state.read().store.compact_revision();
         let until = self.context.clock.now() + self.context.settings.request_timeout();
         while self.context.clock.now() < until || !self.is_removal_blocked() {

@@ -1,4 +1,4 @@
-//! The Election service: the first key in the queue of a name is the leader.
+//! The Election service. The first key in an election's queue is the leader.
 
 use super::key_queues::{KeyQueues, queue_prefix};
 use super::permissions::{Caller, Permissions};
@@ -19,8 +19,12 @@ pub struct ElectionService {
 }
 
 impl ElectionService {
-    /// Waits until the caller leads, and calls `on_wait` if another one does. Returns `None` if the
-    /// lease has ended meanwhile.
+    /// Waits until the caller is elected, calling `on_wait` if there is already another leader.
+    /// Returns `None` if the lease expires or is revoked first.
+    ///
+    /// # Errors
+    /// Fails if the lease does not exist, the caller lacks or loses permission for the election's
+    /// keys, or an underlying lease, KV or watch request fails.
     pub async fn campaign(
         &self,
         caller: &Caller,
@@ -41,7 +45,11 @@ impl ElectionService {
         }))
     }
 
-    /// Changes the value of a leader. Returns `None` if it does not lead any more.
+    /// Updates the leader's value. Returns `None` if `leader` is no longer the leader.
+    ///
+    /// # Errors
+    /// Fails if the caller lacks permission for the key, or the underlying lease grant or
+    /// transaction fails.
     pub async fn proclaim(
         &self,
         caller: &Caller,
@@ -53,20 +61,29 @@ impl ElectionService {
         self.queues.proclaim(caller, &queue_key, value, lease).await
     }
 
-    /// The leader of an election; its `kv` is `None` if there is none.
+    /// Returns an election's leader. The response's `kv` is `None` if there is no leader.
+    ///
+    /// # Errors
+    /// Fails like `KvService::range`.
     pub async fn leader(&self, caller: &Caller, name: &Bytes) -> Result<LeaderResponse> {
         let found = self.queues.first_in_queue(caller, &queue_prefix(name)).await?;
         Ok(LeaderResponse { header: found.header, kv: found.kvs.into_iter().next() })
     }
 
-    /// Begins to follow the leaders of an election.
+    /// Starts observing an election's leaders.
+    ///
+    /// # Errors
+    /// Fails if the caller's permission to read the election's keys is denied or can't be checked.
     pub async fn observe(self: &Arc<Self>, caller: &Caller, name: &Bytes) -> Result<Observer> {
         let prefix = queue_prefix(name);
         self.permissions.check(caller, |authorizer| may_observe(authorizer, &prefix)).await?;
         Ok(Observer { service: self.clone(), caller: caller.for_long(), prefix, leader: None })
     }
 
-    /// Gives up leadership, or a place in the queue.
+    /// Resigns leadership or leaves the queue.
+    ///
+    /// # Errors
+    /// Fails like `KvService::txn`.
     pub async fn resign(&self, caller: &Caller, leader: LeaderKey) -> Result<ResponseHeader> {
         self.queues.leave(caller, &QueueKey { key: leader.key, revision: leader.rev }).await
     }
@@ -86,7 +103,10 @@ fn may_observe(authorizer: &Authorizer, prefix: &[u8]) -> Result<()> {
 }
 
 impl Observer {
-    /// The next value of a leader, or the refusal once the caller may no longer read it.
+    /// Waits for the next value proclaimed by a leader.
+    ///
+    /// # Errors
+    /// Fails as soon as the caller loses read permission, or if an underlying read or watch fails.
     pub async fn next_if_permitted(&mut self) -> Result<LeaderResponse> {
         let permissions = self.service.permissions.clone();
         let who = self.caller.who.clone();
@@ -99,7 +119,7 @@ impl Observer {
         }
     }
 
-    /// The next value of a leader.
+    /// Waits for the next value proclaimed by a leader.
     async fn next(&mut self) -> Result<LeaderResponse> {
         if let Some((queue_key, seen)) = self.leader.take()
             && let Some((header, kv)) = self.next_proclamation(&queue_key.key, seen + 1).await?
@@ -144,8 +164,8 @@ impl Observer {
             if response.canceled {
                 return Ok(None);
             }
-            // Several values may arrive at once. The first one is reported, and the next watch
-            // starts after its revision.
+            // Several values may arrive together. Report the first, and start the next watch after
+            // its revision.
             if let Some(event) = response.events.into_iter().next() {
                 if event.r#type() != EventType::Put {
                     return Ok(None);

@@ -1,7 +1,7 @@
-//! Finds out which operations all members know.
+//! Determines which operations all members support.
 //!
-//! A new kind of operation goes into the log only once every member knows it, so that members can
-//! be upgraded one by one. The feature versions are in `apply/operations.rs`.
+//! To allow rolling upgrades, a new kind of operation is proposed only once every member supports
+//! it. Feature versions are defined in `apply/operations.rs`.
 
 use crate::context::Context;
 use crate::state::State;
@@ -25,10 +25,10 @@ impl FeatureVersions {
         feature_version <= of_cluster.min(self.context.settings.feature_version)
     }
 
-    /// Asks every member whether it knows `feature_version`.
+    /// Checks that every member supports `feature_version`.
     ///
     /// # Errors
-    /// `NotCapable` when a member is older than that, or does not respond.
+    /// Returns `NotCapable` if a member is too old or does not respond.
     pub(crate) async fn check_known_to_all(&self, feature_version: u32) -> Result<()> {
         if self.context.settings.feature_version < feature_version {
             return Err(Error::NotCapable);
@@ -50,7 +50,7 @@ impl FeatureVersions {
         Ok(())
     }
 
-    /// The highest feature version that every member knows; 0 if one of them does not respond.
+    /// The highest feature version that every member supports, or 0 if any does not respond.
     pub(crate) async fn known_to_all(&self) -> u32 {
         let others = self.ask_others().await.into_iter();
         others
@@ -58,7 +58,7 @@ impl FeatureVersions {
             .fold(self.context.settings.feature_version, u32::min)
     }
 
-    /// The feature version that each other member knows; `None` for one that does not respond.
+    /// Fetches each peer's feature version, with `None` for peers that do not respond.
     async fn ask_others(&self) -> Vec<(NodeId, Option<u32>)> {
         let me = self.context.settings.member_id;
         let others: Vec<NodeId> = {

@@ -1,4 +1,4 @@
-//! The lease keep-alives that wait on this member.
+//! This member's queue of lease keep-alives.
 
 use crate::admission::Turn;
 use detcd_env::Threshold;
@@ -7,10 +7,10 @@ use detcd_proto::{Error, Result};
 use std::sync::Arc;
 use tokio::sync::{Notify, oneshot};
 
-/// The most keep-alives that may wait on one member. Further ones are refused.
+/// The maximum number of queued keep-alives. Further ones are rejected.
 const WAITING_MAX: Threshold = Threshold::new("keep-alive-queue/waiting-max", 200_000, 2);
 
-/// The maximum number of keep-alives renewed under one lock of the state.
+/// The maximum number of keep-alives handled per acquisition of the state lock.
 const BATCH_MAX: Threshold = Threshold::new("keep-alive-queue/batch-max", 2_000, 1);
 
 /// A request to renew a lease.
@@ -20,7 +20,7 @@ pub(crate) struct KeepAlive {
     pub(crate) reply: oneshot::Sender<Result<i64>>,
 }
 
-/// The lease keep-alives that wait on one member.
+/// The keep-alives waiting to be processed.
 pub(crate) struct KeepAlives {
     /// `None` once the server has stopped.
     waiting: Mutex<Option<Vec<(KeepAlive, Turn)>>>,
@@ -64,7 +64,7 @@ impl KeepAlives {
         response
     }
 
-    /// Queues a keep-alive. It is refused if the queue is full, and dropped if the server stopped.
+    /// Queues a keep-alive. It is rejected if the queue is full, and dropped after shutdown.
     fn push(&self, keep_alive: KeepAlive, turn: Turn) {
         match &mut *self.waiting() {
             None => {}
@@ -89,7 +89,7 @@ impl KeepAlives {
         waiting.drain(..count).map(|(keep_alive, _turn)| keep_alive).collect()
     }
 
-    /// Refuses all that wait, and all that come later, because the server stops.
+    /// Fails all queued and future keep-alives at shutdown.
     pub(crate) fn stop(&self) {
         *self.waiting() = None;
     }

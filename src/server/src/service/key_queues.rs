@@ -1,10 +1,10 @@
-//! Queues of keys, on which locks and elections are built.
+//! Key queues, the building block for locks and elections.
 //!
-//! A caller that wants its turn creates a key under a prefix, attached to its lease. The creation
-//! revisions give the order: a key has its turn when no older one is left. Each caller watches only
-//! the key just before its own, so a deletion wakes a single caller. The creation revision also
-//! works as a fencing token: it differs each time that the same lease enters the queue. (etcd,
-//! `client/v3/concurrency`, `mutex.go` and `election.go`.)
+//! A caller joins a queue by creating a key under its prefix, attached to the caller's lease. Keys
+//! are ordered by creation revision, and a key reaches the front once no older key remains. Each
+//! caller watches only its predecessor, so a deletion wakes a single caller. The creation revision
+//! also serves as a fencing token, because it differs each time the same lease joins the queue.
+//! (etcd, `client/v3/concurrency`, `mutex.go` and `election.go`.)
 
 use super::kv::KvService;
 use super::lease::LeaseService;
@@ -28,14 +28,14 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// The TTL in seconds of the lease for a caller that has none (etcd, `concurrency/session.go`).
+/// The TTL of the lease granted to a caller that has none (etcd, `concurrency/session.go`).
 const SESSION_TTL_SECS: i64 = 60;
 
 /// How many of the latest abandoned claims `KeyQueues::run` remembers.
 const GIVEN_UP_MAX: Threshold = Threshold::new("key-queues/given-up-max", 256, 1);
 
-/// Gives up a claim when it is dropped, unless `keep` was called. If a caller disconnects, the
-/// future in which it waits is dropped, and this with it.
+/// Abandons a claim on drop unless `keep` was called. When a caller disconnects, its future is
+/// dropped along with this guard.
 struct ClaimGuard {
     abandoned: Arc<Abandoned>,
     claim: Option<Claim>,
@@ -59,11 +59,11 @@ pub struct Entered {
     pub header: ResponseHeader,
     pub queue_key: QueueKey,
     pub(crate) claim: Claim,
-    /// Another key is first in the queue.
+    /// Whether another key is ahead in the queue.
     pub waits: bool,
 }
 
-/// The queues of keys on which locks and elections are built.
+/// The key queues behind locks and elections.
 pub struct KeyQueues {
     pub(crate) permissions: Arc<Permissions>,
     pub abandoned: Arc<Abandoned>,
@@ -75,11 +75,11 @@ pub struct KeyQueues {
 impl KeyQueues {
     /// Deletes the keys of callers that disconnected; runs until the server stops.
     ///
-    /// If an earlier call with the same key may have been told that it holds the lock, the key
-    /// stays until its lease ends. That is better than two holders.
+    /// If an earlier request with the same key may have been told that it holds the lock, the key
+    /// stays until its lease expires or is revoked, which is safer than risking two holders.
     pub async fn run(self: Arc<Self>) {
-        // The last calls that disconnected. The key of a repeated call is deleted only if the call
-        // before it is among them: otherwise that one may hold the lock.
+        // The most recently abandoned claims. A retried request's key is deleted only if the
+        // previous request is among them, because otherwise that request may hold the lock.
         let mut given_up: VecDeque<Claim> = VecDeque::new();
         loop {
             self.abandoned.wake.notified().await;
@@ -92,7 +92,7 @@ impl KeyQueues {
                     continue;
                 }
 
-                // Without a quorum the key stays until its lease ends.
+                // Without a quorum, the key stays for the lifetime of its lease.
                 if let Err(error) = self.give_up(&claim).await {
                     tracing::debug!(%error, "an abandoned lock key stays until its lease ends");
                 }
@@ -104,8 +104,8 @@ impl KeyQueues {
         }
     }
 
-    /// Returns `lease`, or grants a new one if it is 0. The grant is refused unless the caller may
-    /// read the range from `key` to `range_end`, for which the lease is meant.
+    /// Returns `lease`, or grants a new lease if it is 0. Granting requires read permission on the
+    /// range from `key` to `range_end`, for which the lease is intended.
     pub(crate) async fn session_lease(
         &self,
         caller: &Caller,
@@ -123,10 +123,10 @@ impl KeyQueues {
         Ok(self.lease.grant(caller, request).await?.id)
     }
 
-    /// Enters a queue, or claims the place that the lease already has in it.
+    /// Joins a queue, or reclaims the position that the lease already has in it.
     ///
-    /// Unlike in etcd, the key is written in both cases. The write tells the task that cleans up
-    /// after an earlier call of the same lease that the place is in use again.
+    /// Unlike in etcd, the key is written in both cases. The write tells the task cleaning up after
+    /// an earlier request with the same lease that the position is in use again.
     async fn join_queue(
         &self,
         caller: &Caller,
@@ -146,7 +146,7 @@ impl KeyQueues {
         let response = self.kv.txn(caller, TxnRequest { success, ..Default::default() }).await?;
         let header = response.header.expect("the KV service fills in the header");
 
-        // A key that existed already keeps its creation revision, and so its place in the queue.
+        // An existing key keeps its creation revision, and therefore its position in the queue.
         let previous = kv_at(&response, 0);
         let revision = previous.as_ref().map_or(header.revision, |kv| kv.create_revision);
         let first_revision = kv_at(&response, 1).map(|kv| kv.create_revision);
@@ -160,9 +160,13 @@ impl KeyQueues {
         })
     }
 
-    /// Writes the caller's key into a queue, and waits until it is the first. Calls `on_wait` if it
-    /// has to wait. Returns `None` if the lease ended meanwhile. If the caller disconnects before
-    /// it is first, its key is handed to `run` for deletion.
+    /// Adds the caller's key to a queue and waits until it is first, calling `on_wait` if it has to
+    /// wait. Returns `None` if the lease expires or is revoked in the meantime. If the caller
+    /// disconnects before it is first, its key is handed to `run` for deletion.
+    ///
+    /// # Errors
+    /// Fails if the lease does not exist, the caller lacks or loses permission for the queue, or an
+    /// underlying transaction or watch fails.
     pub async fn take_turn(
         self: &Arc<Self>,
         caller: &Caller,
@@ -242,8 +246,8 @@ impl KeyQueues {
         }
     }
 
-    /// Waits until one of two keys, both seen at `revision`, is deleted. One of them is the
-    /// caller's own key, so that a caller whose lease has expired gets its error at once.
+    /// Waits until either of two keys, both seen at `revision`, is deleted. One is the caller's own
+    /// key, so that a caller whose lease expires gets an error immediately.
     async fn wait_for_delete(
         &self,
         caller: &Caller,
@@ -269,7 +273,10 @@ impl KeyQueues {
         Err(Error::Stopped)
     }
 
-    /// Leaves a queue, if the key was not deleted and created again since it was entered.
+    /// Leaves a queue, unless the key has been deleted and recreated since joining.
+    ///
+    /// # Errors
+    /// Fails like `KvService::txn`.
     pub async fn leave(&self, caller: &Caller, queue_key: &QueueKey) -> Result<ResponseHeader> {
         self.delete_if(caller, created_at(&queue_key.key, queue_key.revision)).await
     }
@@ -297,6 +304,9 @@ impl KeyQueues {
     }
 
     /// Changes the value of a key in a queue. Returns `None` if that key was deleted meanwhile.
+    ///
+    /// # Errors
+    /// Fails like `KvService::txn`.
     pub async fn proclaim(
         &self,
         caller: &Caller,
@@ -324,7 +334,7 @@ impl KeyQueues {
         self.kv.range(caller, first_of(prefix)).await
     }
 
-    /// Watches one key from a revision on.
+    /// Watches one key, starting at revision `from`.
     pub(crate) fn watch_key(
         &self,
         caller: &Caller,
@@ -338,7 +348,10 @@ impl KeyQueues {
         Ok(session)
     }
 
-    /// Watches a whole queue from a revision on.
+    /// Watches a whole queue, starting at revision `from`.
+    ///
+    /// # Errors
+    /// Fails like `WatchService::open`.
     pub fn watch_queue(&self, caller: &Caller, prefix: &Bytes, from: i64) -> Result<WatchSession> {
         let session = self.watch.open()?;
         let request = WatchCreateRequest {
@@ -352,13 +365,14 @@ impl KeyQueues {
     }
 }
 
-/// A waiting caller must stay permitted to write its key and to read the queue.
+/// Checks that a waiting caller may still write its key and read the queue.
 fn may_wait(authorizer: &Authorizer, prefix: &[u8], queue_key: &QueueKey) -> Result<()> {
     authorizer.auth.may_write(authorizer.who, &queue_key.key, &[])?;
     authorizer.auth.may_read(authorizer.who, prefix, &prefix_end(prefix))
 }
 
-/// The error of a call whose key is already written. It must not say that nothing was done.
+/// Maps an error that occurs after the key was written, so that it does not imply that the request
+/// had no effect.
 fn after_write(error: Error) -> Error {
     match error {
         Error::NoLeader | Error::TooManyRequests => Error::Timeout,
@@ -367,7 +381,7 @@ fn after_write(error: Error) -> Error {
     }
 }
 
-/// The prefix of the keys of a queue.
+/// The key prefix of a queue.
 pub fn queue_prefix(name: &Bytes) -> Bytes {
     let mut prefix = BytesMut::from(name.as_ref());
     prefix.put_u8(b'/');

@@ -18,32 +18,32 @@ use detcd_state::apply::{Response, StateMachine, validation};
 use detcd_state::mvcc::{PendingResponse, RangeCursor, ResponseSize};
 use std::sync::Arc;
 
-/// The maximum number of keys that a read visits under one lock of the state.
+/// The maximum number of keys that a read visits per acquisition of the state lock.
 const CHUNK_KEYS: Threshold = Threshold::new("kv/chunk-keys", 512, 1);
 
-/// How far `read_on` has come.
+/// The result of `read_on`.
 #[derive(PartialEq, Eq)]
 enum Progress {
     Complete,
-    /// The call must wait until it may hold this many bytes.
+    /// The request must wait to reserve this many bytes.
     NeedsMemory(usize),
 }
 
-/// A response after its first chunk, with the revisions that the store had then.
+/// A response after its first chunk, with the store's revisions at that time.
 struct BegunRead {
     revision: i64,
     compacted: i64,
     response: PendingResponse,
 }
 
-/// The context of a call whose response is read in chunks.
+/// The context of a request whose response is read in chunks.
 #[derive(Clone, Copy)]
 struct Reader<'a> {
     caller: &'a Caller,
-    /// The memory that the call holds for its request.
+    /// The memory reserved for the request itself.
     request_bytes: usize,
-    /// Whether the request only reads. Then it fails if permissions change between its steps. A
-    /// write is already applied, so its response is still read.
+    /// Whether the request is read-only, in which case it fails if permissions change between
+    /// steps. A write has already been applied, so its response is read regardless.
     is_read_only: bool,
 }
 
@@ -53,13 +53,13 @@ impl Reader<'_> {
         Reader { caller, request_bytes: caller.permit.data_bytes(), is_read_only }
     }
 
-    /// The memory that the call needs with what was read so far.
+    /// The memory needed for the request and the response so far.
     #[inline]
     fn bytes_with(&self, response: &PendingResponse) -> usize {
         self.request_bytes + self.caller.permit.response_bytes(response.size())
     }
 
-    /// Whether the response is complete, and the call could reserve its memory.
+    /// Whether the response is complete and its memory could be reserved.
     #[inline]
     fn has_all_of(&self, response: &PendingResponse) -> bool {
         response.is_complete() && self.caller.permit.try_reserve(self.bytes_with(response))
@@ -80,6 +80,11 @@ pub struct KvService {
 
 impl KvService {
     /// Reads a range of keys, in bounded steps at one pinned revision.
+    ///
+    /// # Errors
+    /// Fails if the caller lacks permission, the revision is compacted or in the future, the
+    /// response exceeds a memory limit, a value can't be read in time, or this member is not
+    /// serving. A linearizable read also fails on a learner or without a quorum.
     pub async fn range(
         &self,
         caller: &Caller,
@@ -123,7 +128,7 @@ impl KvService {
         let reader = Reader::new(caller, true);
         let begun = self.begin_read(&open)?;
 
-        // Most responses fit into their first chunk. The box keeps the futures of those small.
+        // Most responses fit in their first chunk. Boxing the slow path keeps their futures small.
         if reader.has_all_of(&begun.response) {
             return Ok((begun.revision, self.finish(begun.response, true)));
         }
@@ -147,12 +152,12 @@ impl KvService {
         Ok(BegunRead { revision: store.revision(), compacted: store.compact_revision(), response })
     }
 
-    /// Completes a read that needs several chunks, a value from the disk, or more memory. It goes
-    /// through the fair queue of reads, and starts again after each wait.
+    /// Completes a read that needs several chunks, a value from disk, or more memory. The read goes
+    /// through the fair queue and restarts after each wait.
     ///
-    /// A read reserves memory as it goes. If there is none, it releases what it has, measures its
-    /// whole response, and waits for that much. So half-finished reads cannot deadlock by waiting
-    /// for each other's memory.
+    /// A read reserves memory incrementally. If that fails, it releases what it holds, measures the
+    /// whole response and waits for the full amount, so partial reads cannot deadlock on each
+    /// other's memory.
     async fn read_long(
         &self,
         reader: Reader<'_>,
@@ -181,8 +186,8 @@ impl KvService {
             };
 
             match waited {
-                // A compaction or a snapshot has overtaken the read. The error may fit neither the
-                // old state nor the new one, in which a transaction may take its other branch.
+                // A compaction or snapshot has overtaken the read. The error may be wrong for both
+                // the old state and the new one, in which a transaction may take its other branch.
                 Err(Error::Compacted)
                     if self.trusted.read()?.store.compact_revision() != compacted => {}
                 waited => waited?,
@@ -225,7 +230,7 @@ impl KvService {
         permit.reserve(bytes.max(reached_bytes)).await
     }
 
-    /// Reads a response in steps, for as long as it gets memory without waiting.
+    /// Reads a response in steps, for as long as memory is available without waiting.
     async fn read_on(
         &self,
         response: &mut PendingResponse,
@@ -243,7 +248,7 @@ impl KvService {
         }
     }
 
-    /// Lets other tasks run, and then reads some more of a response.
+    /// Yields to other tasks, then reads the next chunk of a response.
     async fn step(&self, response: &mut PendingResponse, reader: Reader<'_>) -> Result<()> {
         detcd_env::yield_now().await;
         self.when_readable(|state| {
@@ -274,7 +279,11 @@ impl KvService {
         response
     }
 
-    /// Opens a range that is read in chunks. The header is that of the whole response.
+    /// Opens a range for reading in chunks. The header applies to the whole response.
+    ///
+    /// # Errors
+    /// Fails if the caller lacks permission, the revision is compacted or in the future, or this
+    /// member is not serving. A linearizable read also fails on a learner or without a quorum.
     pub async fn open_range(
         &self,
         caller: &Caller,
@@ -296,8 +305,9 @@ impl KvService {
     /// The next keys of a range; `None` at the end.
     ///
     /// # Errors
-    /// `Compacted` when the revision of the range was compacted meanwhile; a refusal when the
-    /// caller may no longer read the keys of `request`.
+    /// Returns `Compacted` if the range's revision has since been compacted, or an auth error if
+    /// the caller may no longer read the keys in `request`. Also fails if the chunk can't be read
+    /// or exceeds a memory limit.
     pub async fn next_chunk(
         &self,
         caller: &Caller,
@@ -333,7 +343,7 @@ impl KvService {
     /// corrupt.
     ///
     /// # Errors
-    /// The errors of `read`; `Timeout` when the disk took too long.
+    /// Returns any error from `read`, or `Timeout` if the disk is too slow.
     async fn when_readable<T>(
         &self,
         mut read: impl FnMut(&StateMachine) -> Result<T>,
@@ -380,7 +390,14 @@ impl KvService {
         Ok(())
     }
 
-    /// Writes one key. After `Timeout` the outcome of any write is unknown.
+    /// Writes one key.
+    ///
+    /// # Errors
+    /// Fails if the request is invalid, the caller lacks permission, a quota or limit is exceeded,
+    /// the proposal fails, or the state machine rejects the write, for example because its lease
+    /// does not exist. After `Timeout`, the outcome of any write is unknown.
+    /// `AppliedWithoutResponse` means that the write succeeded but there was no memory for its
+    /// response.
     pub async fn put(&self, caller: &Caller, request: api::PutRequest) -> Result<api::PutResponse> {
         match self.write(caller, Op::Put(request)).await? {
             response_op::Response::ResponsePut(mut response) => {
@@ -392,6 +409,10 @@ impl KvService {
     }
 
     /// Deletes a range of keys, in one revision.
+    ///
+    /// # Errors
+    /// Fails if the request is invalid, the caller lacks permission, a limit is exceeded, or the
+    /// proposal fails. See `put` for `Timeout` and `AppliedWithoutResponse`.
     pub async fn delete_range(
         &self,
         caller: &Caller,
@@ -406,7 +427,11 @@ impl KvService {
         }
     }
 
-    /// Runs a transaction. One that only reads does not go through the log.
+    /// Runs a transaction. Read-only transactions bypass the log.
+    ///
+    /// # Errors
+    /// Returns `TooManyOps` if the transaction has too many operations or compares too many keys.
+    /// Otherwise fails like `range` and `put`.
     pub async fn txn(&self, caller: &Caller, request: api::TxnRequest) -> Result<api::TxnResponse> {
         let reply = if is_read_only(&request) {
             self.read_txn(caller, &request).await?
@@ -448,7 +473,8 @@ impl KvService {
         request: &api::TxnRequest,
     ) -> Result<PendingResponse> {
         let authorizer = state.authorizer(&caller.who);
-        // A token may have ended since the call began. That counts even if no key is named.
+        // The token may have become invalid since the request began, which matters even if the
+        // transaction touches no keys.
         if caller.who.has_token() {
             authorizer.check(&Needs::User)?;
         }
@@ -474,8 +500,8 @@ impl KvService {
     /// Reads the rest of the response to a write. Its memory was reserved before the proposal, but
     /// other writes may have made it larger since.
     async fn read_written(&self, response: &mut PendingResponse, reader: Reader<'_>) -> Result<()> {
-        // Most of these responses are short: apply only used up its key budget before it had read
-        // them. So read one chunk before waiting for memory or in the fair queue.
+        // Most of these responses are small, and incomplete only because the applier ran out of its
+        // key budget, so read one chunk before waiting for memory or in the fair queue.
         self.step(response, reader).await?;
 
         let permit = &reader.caller.permit;
@@ -488,6 +514,10 @@ impl KvService {
     }
 
     /// Compacts the history up to a revision. With `physical`, waits until the records are removed.
+    ///
+    /// # Errors
+    /// Fails if the revision is already compacted or in the future, the caller lacks permission,
+    /// the proposal fails, or the server stops. After `Timeout`, the outcome is unknown.
     pub async fn compact(
         &self,
         caller: &Caller,
@@ -530,8 +560,8 @@ fn start_range(
     PendingResponse::to_range(&state.store, request.clone())
 }
 
-/// The error for a write that is applied, but whose response cannot be read. It must not look like
-/// a refusal, or the client would assume that nothing was written.
+/// Maps the error for a write that was applied but whose response cannot be read. It must not look
+/// like a rejection, or the client would assume that nothing was written.
 fn after_apply(error: Error) -> Error {
     match error {
         Error::Unreadable | Error::Compacted | Error::NotServing => Error::Timeout,

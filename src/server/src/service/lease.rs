@@ -1,8 +1,8 @@
-//! The lease calls of clients: grant, revoke, keep alive, time to live and list. A client may send
-//! them to any member.
+//! The Lease service: grant, revoke, keep-alive, time-to-live and list. Any member accepts these
+//! requests.
 //!
-//! Keep-alives are frequent, so they are batched. All that wait on the leader share one
-//! confirmation of leadership. On any other member they are forwarded to the leader in one call.
+//! Keep-alives are frequent, so they are batched. On the leader, a batch shares one leadership
+//! confirmation. Other members forward each batch to the leader in one RPC.
 
 use super::keep_alive_queue::KeepAlives;
 use super::lease_driver::{ASK_AGAIN, LeaseDriver};
@@ -27,10 +27,10 @@ use detcd_state::mvcc::ResponseSize;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The pause before a keep-alive is tried again: without a leader, or during a revocation.
+/// The delay before retrying a keep-alive when there is no leader or a revocation is pending.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// How many random lease ids are tried before the client gets an error that the id exists.
+/// The number of random lease IDs to try before returning `LeaseExists`.
 const DRAWS_MAX: usize = 8;
 
 /// The remaining and the granted TTL of a lease, in seconds.
@@ -49,7 +49,7 @@ impl Ttls {
     }
 }
 
-/// Serves the lease calls.
+/// Handles lease requests.
 pub struct LeaseService {
     pub(crate) context: Arc<Context>,
     pub(crate) rng: Arc<SharedRng>,
@@ -65,8 +65,12 @@ pub struct LeaseService {
 }
 
 impl LeaseService {
-    /// Grants a lease. The id (if the client did not choose one) and the shortest TTL are decided
-    /// here, before the request goes into the log, because they could differ between members.
+    /// Grants a lease. The ID (unless the client chose one) and the minimum TTL are resolved before
+    /// proposing, because they could differ between members.
+    ///
+    /// # Errors
+    /// Fails if the ID is in use, the TTL is too large, the caller lacks permission, the quota is
+    /// exceeded, or the proposal fails. After `Timeout`, the outcome is unknown.
     pub async fn grant(
         &self,
         caller: &Caller,
@@ -75,7 +79,7 @@ impl LeaseService {
         let ttl = self.trusted.read()?.lessor.granted_ttl(request.ttl);
         for draw in 1.. {
             let id = match request.id {
-                // A random positive id.
+                // A random positive ID.
                 0 => (self.rng.draw() >> 1).max(1).cast_signed(),
                 id => id,
             };
@@ -94,6 +98,10 @@ impl LeaseService {
     }
 
     /// Revokes a lease and deletes its keys.
+    ///
+    /// # Errors
+    /// Fails if the lease does not exist, the caller lacks permission, or the proposal fails. After
+    /// `Timeout`, the outcome is unknown.
     pub async fn revoke(
         &self,
         caller: &Caller,
@@ -112,8 +120,9 @@ impl LeaseService {
     /// it expired while the client waited.
     ///
     /// # Errors
-    /// `NoLeader` or `Timeout` when no leader has responded within the request timeout.
-    /// `TimeoutConnectionLost`, much sooner, when this member hears its leader but can't call it.
+    /// Returns `NoLeader` or `Timeout` if no leader responds within the request timeout. Returns
+    /// `TimeoutConnectionLost`, much sooner, if this member receives messages from the leader but
+    /// can't dial it. Also fails if the caller lacks permission.
     pub async fn renew(&self, caller: &Caller, id: i64) -> Result<i64> {
         self.permissions.check(caller, |authorizer| authorizer.check(&Needs::Lease(id))).await?;
 
@@ -142,17 +151,21 @@ impl LeaseService {
         }
     }
 
-    /// Whether calls to `leader` have failed for an election timeout since `started`, although it
-    /// still leads and its messages arrive. Then dialing works only from the leader to this member.
-    /// No election will change that, so the client must move to another member before its lease
-    /// expires.
+    /// Whether RPCs to `leader` have failed for an election timeout since `started`, even though it
+    /// is still the leader and its messages arrive. That means dialing works only from the leader
+    /// to this member. No election will fix this, so the client must switch members before its
+    /// lease expires.
     fn is_out_of_reach(&self, leader: NodeId, started: Mono) -> bool {
         self.context.clock.now() - started >= self.context.settings.election_timeout
             && self.status.view().leader == leader
             && self.peers.is_in_contact(leader)
     }
 
-    /// The remaining time of a lease and, if requested, the keys attached to it.
+    /// Returns a lease's remaining TTL and, if requested, its attached keys.
+    ///
+    /// # Errors
+    /// Fails if the caller lacks permission, no leader responds in time, the keys exceed a memory
+    /// limit, or this member is not serving. An unknown lease is not an error, and has a TTL of -1.
     pub async fn time_to_live(
         &self,
         caller: &Caller,
@@ -184,7 +197,7 @@ impl LeaseService {
             let caller = &self.permissions.catch_up(caller).await?;
             match caller.permit.make(|| self.attached_keys(caller, request.id)).await? {
                 Some(keys) => response.keys = keys,
-                // The lease has ended since the leader responded.
+                // The lease has expired or been revoked since the leader responded.
                 None => Ttls::NOT_FOUND.write_to(&mut response),
             }
         }
@@ -194,7 +207,7 @@ impl LeaseService {
     }
 
     /// Whether this member can prove by `deadline` that a lease does not exist. A leader with a
-    /// slow disk may need too long for that, because it applies late.
+    /// slow disk may take too long to do so, because it applies entries late.
     async fn is_gone(&self, id: i64, deadline: Mono) -> Result<bool> {
         let now = self.context.clock.now();
         if now >= deadline || self.trusted.read()?.lessor.exists(id) {
@@ -252,6 +265,10 @@ impl LeaseService {
     }
 
     /// Lists all leases.
+    ///
+    /// # Errors
+    /// Fails if the caller may not read the keys of every lease, the response exceeds a memory
+    /// limit, or this member is not serving or can't catch up with the leader.
     pub async fn list(&self, caller: &Caller) -> Result<api::LeaseLeasesResponse> {
         let caller = &self.permissions.catch_up(caller).await?;
 
@@ -260,7 +277,7 @@ impl LeaseService {
         Ok(api::LeaseLeasesResponse { header: Some(self.status.header()), leases })
     }
 
-    /// The ids of all leases, and their size in a response. The caller must be permitted to read
+    /// The IDs of all leases, and their size in a response. The caller must be permitted to read
     /// the keys of each.
     fn lease_ids(&self, caller: &Caller) -> Result<(Vec<i64>, ResponseSize)> {
         let state = self.trusted.read()?;
@@ -274,12 +291,12 @@ impl LeaseService {
             }
         }
 
-        // Each id is held twice: in this list, and in the response.
+        // Each ID is held twice: in this list, and in the response.
         let bytes = 2 * size_of_val(&ids[..]);
         Ok((ids, ResponseSize { keys: 0, bytes }))
     }
 
-    /// Renews the waiting leases batch by batch; runs until the server stops.
+    /// Processes queued keep-alives in batches until the server stops.
     pub async fn run(self: Arc<Self>) {
         loop {
             self.keep_alives.wake.notified().await;
@@ -293,7 +310,7 @@ impl LeaseService {
                 let renewed = self.renew_batch(&ids).await;
                 for (i, keep_alive) in batch.into_iter().enumerate() {
                     let response = renewed.as_ref().map(|ttls| ttls[i]).map_err(Clone::clone);
-                    // The caller may be gone; then the response is dropped.
+                    // The response is dropped if the caller is gone.
                     let _gone = keep_alive.reply.send(response);
                 }
             }

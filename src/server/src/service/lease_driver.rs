@@ -1,9 +1,9 @@
-//! The leader's work for leases: it revokes expired leases, replicates remaining TTLs, and renews
-//! leases once it has confirmed that it still leads.
+//! Lease management on the leader: revokes expired leases, replicates remaining TTLs, and renews
+//! leases after confirming leadership.
 //!
-//! All decisions that concern other members go through the log, with the term in which they were
-//! made. Apply ignores them in any other term. So a deposed leader that does not know it yet can't
-//! revoke a lease, nor can a leader that was paused at any point.
+//! Every decision that affects other members goes through the log, tagged with the term in which it
+//! was made, and is ignored if applied in any other term. A leader that was deposed without knowing
+//! it therefore can't revoke a lease, no matter where it was paused.
 
 use super::permissions::Caller;
 use super::proposer::Proposer;
@@ -21,21 +21,21 @@ use detcd_state::lease::{Grant, RenewError, TimeToLive};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The longest time between two checks of the deadlines. The shortest TTL is longer, so a lease
-/// that is granted in between is still revoked in time.
+/// The maximum interval between deadline checks. The minimum TTL is longer, so a lease granted
+/// between checks is still revoked on time.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The most leases in one proposal to revoke them. Each is a separate revision, and apply revokes
-/// all in one step, during which no read can run. 50,000 leases take 200 proposals, and other
-/// writes run in between.
+/// The maximum number of leases per expiry proposal. Each is a separate revision, and the applier
+/// revokes them all in one step that blocks reads. Expiring 50,000 leases takes 200 proposals, with
+/// other writes interleaved.
 const EXPIRE_BATCH: Threshold = Threshold::new("lease-driver/expire-batch", 256, 1);
 
-/// The most leases in one LeaseCheckpoint, the log entry that saves remaining TTLs. Applying it
-/// costs almost nothing.
+/// The maximum number of leases per LeaseCheckpoint, the log entry that saves remaining TTLs. It is
+/// very cheap to apply.
 const CHECKPOINT_BATCH: Threshold = Threshold::new("lease-driver/checkpoint-batch", 1000, 1);
 
-/// The response for a lease that may wait for an entry of the log: its grant, its revocation, or
-/// the reset of its remaining TTL. The caller should ask again, or find it gone.
+/// The response for a lease whose grant, revocation or TTL reset may not be applied yet. The caller
+/// should retry, or establish that the lease is gone.
 pub(crate) const ASK_AGAIN: i64 = -1;
 
 /// The leader's side of leases.
@@ -47,11 +47,11 @@ pub(crate) struct LeaseDriver {
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) consensus: Arc<Consensus>,
     pub(crate) proposer: Arc<Proposer>,
-    /// Held from the moment that remaining TTLs are read until their proposal has ended.
+    /// Held from reading the remaining TTLs until their proposal completes.
     ///
-    /// Say a lease has 20 of its 40 seconds left, and is renewed just after that was read. If the
-    /// renewal reached the log first, the next leader would find 20 seconds there, and end the
-    /// lease early. So a renewal waits for this lock, however long a proposal is delayed.
+    /// Suppose that a lease has 20 of its 40 seconds left and is renewed just after that value is
+    /// read. If the renewal reached the log first, the next leader would see 20 seconds and expire
+    /// the lease early. A renewal therefore waits for this lock, however long the proposal takes.
     pub(crate) saving_ttls: tokio::sync::Mutex<()>,
 }
 
@@ -76,8 +76,7 @@ impl LeaseDriver {
                 None => CHECK_INTERVAL,
             };
 
-            // The leases of a refused proposal are still due, and must not be tried again without a
-            // pause.
+            // The leases in a rejected proposal are still due, so always pause before retrying.
             self.context.clock.sleep(pause.max(Duration::from_millis(10))).await;
             if self.lifecycle.stop_reason().is_some() {
                 return;
@@ -118,7 +117,8 @@ impl LeaseDriver {
     async fn expire(&self, term: Term) {
         loop {
             let now = self.context.clock.now().since_start();
-            // A leader whose state is not trusted renews no lease, so it must not end one either.
+            // A leader with an untrusted state does not renew leases, so it must not expire them
+            // either.
             if !self.has_due_work(now) {
                 return;
             }
@@ -133,9 +133,9 @@ impl LeaseDriver {
             let proposal = Op::LeaseExpire(LeaseExpire { term, ids, granted_at });
             let outcome = self.proposer.propose(&Caller::server(), proposal).await;
 
-            // Leases that were not revoked are due again: the proposal was lost, refused, or
-            // applied in another term. It may also still be applied later. Then the leases are
-            // already gone, or are revoked rightly, because a lease that is due can't be renewed.
+            // Leases that were not revoked become due again, because the proposal was lost,
+            // rejected or applied in another term. If it is applied later, the leases are either
+            // already gone or correctly revoked, because a due lease can't be renewed.
             self.deadlines.write().not_expired(&due);
             match outcome {
                 Ok(_) => self.context.metrics.lease_expired_total.inc_by(due.len() as u64),
@@ -149,23 +149,23 @@ impl LeaseDriver {
         }
     }
 
-    /// Logs the remaining TTL of the leases that are due for that, so that the next leader does not
-    /// give them their full TTL again.
+    /// Replicates the remaining TTLs of leases that are due for a lease checkpoint, so that the
+    /// next leader does not restore their full TTL.
     async fn save_remaining_ttls(&self, term: Term) {
         let now = self.context.clock.now().since_start();
         if !self.has_due_work(now) {
             return;
         }
 
-        // Confirm leadership first. While a leader is cut off, clients cannot renew, so that time
-        // must not be deducted from their leases.
+        // Confirm leadership first. Clients cannot renew while the leader is partitioned, so that
+        // time must not be deducted from their leases.
         if self.consensus.linearizable_barrier().await.is_err() || self.leader_term() != Some(term)
         {
             return;
         }
         while self.has_due_work(now) {
-            // Many leases need many proposals. An expiry must not wait for them all, and neither
-            // must a renewal that comes too late for it.
+            // Checkpointing many leases takes many proposals. Neither an expiry nor a renewal that
+            // is too late to prevent it should wait for all of them.
             self.expire(term).await;
 
             let _saving = self.saving_ttls.lock().await;
@@ -189,21 +189,22 @@ impl LeaseDriver {
         }
     }
 
-    /// Confirms that this member leads, and keeps the deadlines of a trusted state. Returns the
-    /// term, which the caller must check again once it has locked the state.
+    /// Confirms that this member is the leader, has a trusted state and tracks lease deadlines.
+    /// Returns the term, which the caller must recheck after locking the state.
     ///
     /// The state may still lack grants and revocations that were acknowledged. A leader with a slow
     /// disk applies seconds after the others, and leases would expire if renewals waited for that.
     async fn confirm_leadership(&self) -> Result<Term> {
         let term = self.leader_term().ok_or(Error::NotLeader)?;
 
-        // Either call confirms leadership after the callers have asked. If this member leads in the
-        // same term before and after it, the confirmed leader was this member.
+        // Both calls confirm leadership after the requests arrived. If this member is the leader in
+        // the same term before and after, it is the leader that was confirmed.
         let is_primary = self.trusted.read()?.lessor.is_primary();
         if is_primary {
             self.consensus.confirm_leader().await?;
         } else {
-            // A new leader keeps the deadlines once it has applied the entries of earlier terms.
+            // A new leader starts tracking deadlines once it has applied entries from earlier
+            // terms.
             self.consensus.linearizable_barrier().await?;
         }
 
@@ -213,10 +214,10 @@ impl LeaseDriver {
     /// Renews leases on this member, which must be the leader. It confirms its leadership once for
     /// all of them.
     ///
-    /// The responses are in the order of the ids: the TTL, or `ASK_AGAIN`.
+    /// Returns the TTL or `ASK_AGAIN` for each lease, in the order of `ids`.
     ///
     /// # Errors
-    /// When this member is not the leader, or can't confirm that it is.
+    /// Fails if this member is not the leader or can't confirm its leadership.
     pub(crate) async fn renew_here(&self, ids: &[i64]) -> Result<Vec<i64>> {
         let term = self.confirm_leadership().await?;
 
@@ -254,8 +255,9 @@ impl LeaseDriver {
             return Ok(ttls);
         }
 
-        // If the log has a shortened TTL for a lease, its renewal counts only once that is cleared.
-        // Disks or links may hold that up for long, and the other leases must not expire meanwhile.
+        // If the log holds a shortened TTL for a lease, its renewal takes effect only once that is
+        // cleared. A slow disk or link can delay this, and the other leases must not expire in the
+        // meantime.
         let limit = self.context.settings.election_timeout / 4;
         match self.context.clock.within(limit, self.reset_remaining_ttls(term, resets)).await {
             Some(outcome) => outcome?,
@@ -268,7 +270,7 @@ impl LeaseDriver {
         Ok(ttls)
     }
 
-    /// Clears the remaining TTLs that the log has for these leases.
+    /// Clears the remaining TTLs recorded in the log for these leases.
     async fn reset_remaining_ttls(&self, term: Term, leases: Vec<LeaseRemaining>) -> Result<()> {
         // Let the remaining TTLs that were read before the renewal reach the log first.
         drop(self.saving_ttls.lock().await);
@@ -285,7 +287,7 @@ impl LeaseDriver {
     /// The remaining and the granted TTL of a lease. This member must be the leader.
     ///
     /// # Errors
-    /// When this member is not the leader, or can't confirm that it is.
+    /// Fails if this member is not the leader or can't confirm its leadership.
     pub(crate) async fn time_to_live_here(&self, id: i64) -> Result<Option<TimeToLive>> {
         let term = self.confirm_leadership().await?;
 
@@ -294,7 +296,7 @@ impl LeaseDriver {
         let found = self.trusted.read()?.lessor.time_to_live(id, now);
         let has_time_left = found.is_some_and(|found| found.remaining > Some(0));
         if is_revoked || !has_time_left {
-            // Its grant or its end may be committed, and not applied yet.
+            // The lease's grant or revocation may be committed but not yet applied.
             self.consensus.linearizable_barrier().await?;
         }
 

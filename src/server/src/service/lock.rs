@@ -1,4 +1,4 @@
-//! The Lock service: the first key in the queue of a name holds the lock.
+//! The Lock service. The first key in a lock's queue holds the lock.
 
 use super::key_queues::{KeyQueues, queue_prefix};
 use super::kv::KvService;
@@ -9,7 +9,7 @@ use detcd_proto::v3lockpb::{LockRequest, LockResponse, UnlockResponse};
 use detcd_proto::{Result, prefix_end};
 use std::sync::Arc;
 
-/// Takes and releases locks.
+/// Acquires and releases locks.
 pub struct LockService {
     pub(crate) kv: Arc<KvService>,
     /// The queues of waiting keys, which tests drive directly.
@@ -17,8 +17,12 @@ pub struct LockService {
 }
 
 impl LockService {
-    /// Waits for the lock, and calls `on_wait` if another caller holds it. Returns `None` if the
-    /// lease has ended meanwhile.
+    /// Acquires the lock, calling `on_wait` if another caller holds it. Returns `None` if the lease
+    /// expires or is revoked first.
+    ///
+    /// # Errors
+    /// Fails if the lease does not exist, the caller lacks or loses permission for the lock's keys,
+    /// or an underlying lease, KV or watch request fails.
     pub async fn lock(
         &self,
         caller: &Caller,
@@ -36,6 +40,9 @@ impl LockService {
     }
 
     /// Releases the lock that `key` holds, or leaves its queue.
+    ///
+    /// # Errors
+    /// Fails like `KvService::delete_range`.
     pub async fn unlock(&self, caller: &Caller, key: Bytes) -> Result<UnlockResponse> {
         let request = DeleteRangeRequest { key, ..Default::default() };
         Ok(UnlockResponse { header: self.kv.delete_range(caller, request).await?.header })

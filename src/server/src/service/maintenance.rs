@@ -1,4 +1,4 @@
-//! The calls about a server and its cluster: status, alarms, hashes, backups and downgrades.
+//! The Maintenance service: status, alarms, hashes, backups and downgrades.
 
 use super::backup::{BackupChunks, Backups};
 use super::defragment::Defragmenter;
@@ -24,7 +24,7 @@ use detcd_state::mvcc::{HashCursor, HashResult};
 use std::fmt;
 use std::sync::Arc;
 
-/// The maximum number of records hashed under one lock of the state.
+/// The maximum number of records hashed per acquisition of the state lock.
 const HASH_STEP_RECORDS: Threshold = Threshold::new("maintenance/hash-step-records", 2_000, 1);
 /// The size of an empty etcd database.
 const EMPTY_DB_BYTES: u64 = 20 << 10;
@@ -44,13 +44,13 @@ pub fn storage_version(members: &Members) -> &str {
 
 /// Where the result of HashKV comes from.
 enum KvHash {
-    /// The store has kept it from a compaction.
+    /// The store saved the hash during a compaction.
     Kept(HashResult),
-    /// It must be computed from the records.
+    /// The hash must be computed from the records.
     Pending(HashCursor),
 }
 
-/// Serves the calls of operators.
+/// Handles maintenance requests.
 pub struct MaintenanceService {
     pub(crate) context: Arc<Context>,
     pub(crate) state: Arc<State>,
@@ -67,7 +67,7 @@ impl MaintenanceService {
     /// The status of this member; never waits for another member.
     ///
     /// # Errors
-    /// When authentication is on and the caller is not a user.
+    /// Fails if authentication is enabled and the caller is not a valid user.
     pub fn status(&self, caller: &Caller) -> Result<api::StatusResponse> {
         let view = self.status.view();
         let state = self.state.read();
@@ -95,7 +95,7 @@ impl MaintenanceService {
         })
     }
 
-    /// The problems that the status reports, as texts for the operator.
+    /// The operator-facing error messages for the status response.
     fn status_errors(&self, state: &StateMachine, leader: NodeId) -> Vec<String> {
         let mut errors = Vec::new();
         if leader == 0 {
@@ -116,12 +116,15 @@ impl MaintenanceService {
     }
 
     /// Lists, raises or disarms alarms.
+    ///
+    /// # Errors
+    /// Fails if the request is invalid, the caller lacks permission, or the proposal fails.
     pub async fn alarm(
         &self,
         caller: &Caller,
         request: api::AlarmRequest,
     ) -> Result<api::AlarmResponse> {
-        // The accessor `alarm()` would take an unknown type for `None`.
+        // The `alarm()` accessor would map an unknown type to `None`.
         let raises_nothing = request.alarm == AlarmType::None as i32
             && request.action() == api::alarm_request::AlarmAction::Activate;
         if raises_nothing {
@@ -139,11 +142,14 @@ impl MaintenanceService {
         }
     }
 
-    /// The hash of all data that is visible at a revision (0 means the latest), read in steps. It
-    /// is the same on every member, and the same as in an etcd with the same data.
+    /// Incrementally hashes all data visible at a revision (0 means the latest). The hash is the
+    /// same on every member, and matches etcd's for the same data.
+    ///
+    /// # Errors
+    /// Fails if the revision is compacted or in the future.
     pub async fn hash_kv(&self, revision: i64) -> Result<api::HashKvResponse> {
         let started_at = self.context.clock.now();
-        // The header has the revision at the start, not one that is reached during the hash.
+        // The header reports the revision at which hashing started.
         let (header, hash) = {
             let state = self.state.read();
             let hash = match state.store.hash_before_compaction(revision) {
@@ -175,13 +181,21 @@ impl MaintenanceService {
         })
     }
 
-    /// Transfers leadership to a member. With 0 the leader chooses the member.
+    /// Transfers leadership to `target`, or to a member chosen by the leader if `target` is 0.
+    ///
+    /// # Errors
+    /// Fails like `move_leader`.
     pub async fn transfer_leadership(&self, caller: &Caller, target: NodeId) -> Result<()> {
         self.permissions.check_admin(caller).await?;
         self.consensus.transfer_leadership(target).await
     }
 
     /// Transfers leadership from this member to another voter, as MoveLeader does in etcd.
+    ///
+    /// # Errors
+    /// Returns `NotLeader` if this member is not the leader, `BadLeaderTransferee` if there is no
+    /// valid target, or `Timeout` if the transfer does not finish in time. Also fails if the caller
+    /// is not an administrator.
     pub async fn move_leader(&self, caller: &Caller, target: NodeId) -> Result<()> {
         self.permissions.check_admin(caller).await?;
         if !self.status.view().is_leader {
@@ -193,7 +207,12 @@ impl MaintenanceService {
         self.consensus.transfer_leadership(target).await
     }
 
-    /// Validates, starts or cancels a downgrade of the cluster.
+    /// Validates, starts or cancels a cluster downgrade.
+    ///
+    /// # Errors
+    /// Fails if the caller is not an administrator, the request is malformed, the cluster has no
+    /// version, or there is no quorum. Validating or starting also fails if the target is not the
+    /// previous minor version or a downgrade is already in progress.
     pub async fn downgrade(
         &self,
         caller: &Caller,
@@ -222,7 +241,7 @@ impl MaintenanceService {
             check_downgrade(current, target, is_under_way)?;
         }
 
-        // As in etcd 3.7, it is no error if there is nothing to cancel.
+        // As in etcd 3.7, it is not an error if there is nothing to cancel.
         let cancels = action == DowngradeAction::Cancel && is_under_way;
         if action == DowngradeAction::Enable || cancels {
             let downgrade = Downgrade {
@@ -236,13 +255,14 @@ impl MaintenanceService {
         Ok(DowngradeResponse { header, version: current.to_string() })
     }
 
-    /// Frees the disk space of everything that is compacted.
+    /// Reclaims the disk space of all compacted data.
     ///
     /// # Errors
-    /// `NoSpace` if the disk is too full for a checkpoint, even with its reserve.
+    /// Returns `NoSpace` if a checkpoint does not fit even with the disk reserve. Also fails if the
+    /// caller is not an administrator or the member stops serving.
     pub async fn defragment(&self, caller: &Caller) -> Result<()> {
-        // Full disks can cause an outage, and this may end it. Nobody can log in then, so the
-        // operator has a certificate.
+        // Defragmenting may resolve an outage caused by full disks. Logging in is impossible during
+        // such an outage, so the operator uses a certificate.
         if caller.who.has_token() {
             self.permissions.check_admin(caller).await?;
         } else {
@@ -252,12 +272,20 @@ impl MaintenanceService {
     }
 
     /// Starts a backup of this member's current state.
+    ///
+    /// # Errors
+    /// Fails if the caller is not an administrator, too many backups are running, the state is not
+    /// trusted, or the server has stopped.
     pub async fn backup(&self, caller: &Caller) -> Result<BackupChunks> {
         self.permissions.check_admin_despite_outage(caller).await?;
         self.backups.begin().await
     }
 
-    /// The hash of everything that a backup would contain.
+    /// Hashes everything that a backup would contain.
+    ///
+    /// # Errors
+    /// Fails if the caller is not an administrator, too many backups are running, a value can't be
+    /// read, or the state is untrusted or replaced by a snapshot.
     pub async fn hash(&self, caller: &Caller) -> Result<api::HashResponse> {
         self.permissions.check_admin_despite_outage(caller).await?;
         let started_at = self.context.clock.now();
@@ -269,12 +297,15 @@ impl MaintenanceService {
         Ok(api::HashResponse { header: Some(self.status.header_at(revision)), hash })
     }
 
-    /// Fails if the receiver of a backup has lost the role `root`. It does not wait for the leader.
+    /// Checks that a backup's recipient is still authorized, without waiting for the leader.
+    ///
+    /// # Errors
+    /// Fails if authentication is enabled and the caller no longer has the `root` role.
     pub fn authorize_backup_chunk(&self, caller: &Caller) -> Result<()> {
         self.state.read().auth.is_admin(&caller.who)
     }
 
-    /// Records the duration of a backup that ends now.
+    /// Records the duration of a backup that has just finished.
     pub fn observe_backup(&self, started_at: Mono) {
         let took = self.context.clock.now() - started_at;
         self.context.metrics.backend_snapshot_duration_seconds.observe(took.as_secs_f64());

@@ -1,7 +1,7 @@
-//! The services that clients call, one type each, and what they share: `Proposer` puts a request
-//! into the log, `Permissions` authorizes its caller, and `TrustedState` guards what is read.
+//! The client-facing services and their shared components: `Proposer` submits requests to the log,
+//! `Permissions` authorizes callers, and `TrustedState` guards reads.
 //!
-//! Two tasks here propose requests of the member itself: `lease_driver` and `space_alarm`.
+//! The `lease_driver` and `space_alarm` tasks propose requests on the member's own behalf.
 
 mod auth;
 pub(crate) mod automatic_changes;

@@ -1,4 +1,4 @@
-//! The caller of a request, and the checks of its permissions before anything is proposed.
+//! Caller identity, and the permission checks that run before a request is proposed.
 
 use crate::admission::Permit;
 use crate::authenticator::Authenticator;
@@ -13,14 +13,14 @@ use detcd_state::auth::Identity;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-/// Who makes a call, and the options and limits that apply to it.
+/// The caller of a request, and the options and limits that apply to it.
 #[derive(Clone, Debug)]
 pub struct Caller {
     /// The identity that permissions are checked for.
     pub who: Identity,
-    /// The client wants an error at once while a leader is missing (`hasleader` metadata).
+    /// Whether the client wants to fail fast when there is no leader (`hasleader` metadata).
     pub require_leader: bool,
-    /// The call's share of memory and work.
+    /// The request's admission permit.
     pub permit: Permit,
 }
 
@@ -41,7 +41,7 @@ impl Caller {
     }
 }
 
-/// Authorizes callers by the users and roles in the state.
+/// Authorizes callers against the users and roles in the state.
 pub struct Permissions {
     pub(crate) state: Arc<State>,
     pub(crate) status: Arc<RaftStatus>,
@@ -50,8 +50,12 @@ pub struct Permissions {
 }
 
 impl Permissions {
-    /// Checks a permission. A member that lags behind may not know the newest ones, so it refuses
-    /// only after it has caught up.
+    /// Checks a permission. A lagging member may not have the latest permissions, so it catches up
+    /// before denying access.
+    ///
+    /// # Errors
+    /// Returns the error from `is_permitted`, or `NotServing` if this member has no usable state.
+    /// Also fails if the member can't catch up with the leader.
     pub async fn check(
         &self,
         caller: &Caller,
@@ -66,14 +70,14 @@ impl Permissions {
         self.check_now(caller, &is_permitted)
     }
 
-    /// Checks that the caller may propose `op`. Returns the caller as the entry must name it.
+    /// Checks that the caller may propose `op`. Returns the caller to record in the entry.
     pub(crate) async fn authorize_write<'a>(
         &self,
         caller: &'a Caller,
         op: &Op,
     ) -> Result<Cow<'a, Caller>> {
-        // For a write of keys, apply itself refuses a token that has ended, by its auth revision.
-        // For other operations this member catches up first, so that the check below refuses it.
+        // For key writes, the applier rejects a revoked token based on its auth revision. For other
+        // operations, catch up first so that the check below rejects it.
         let writes_keys = matches!(op, Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_));
         let mut caller = Cow::Borrowed(caller);
         if caller.who.has_token() && !writes_keys {
@@ -90,7 +94,7 @@ impl Permissions {
         Ok(caller)
     }
 
-    /// Checks a permission against the state that this member has now.
+    /// Checks a permission against the current local state.
     fn check_now(
         &self,
         caller: &Caller,
@@ -102,9 +106,9 @@ impl Permissions {
 
     /// Catches up with the cluster, and returns the caller as it would be identified now.
     ///
-    /// A member that lags behind may have accepted a token that has ended already. If its password
-    /// has changed, any later check sees that. But only this one sees that authentication was
-    /// turned off, which ends all simple tokens.
+    /// A lagging member may have accepted a token that is already revoked. Any later check detects
+    /// a password change, but only this function detects that authentication was disabled, which
+    /// revokes all simple tokens.
     pub(crate) async fn catch_up(&self, caller: &Caller) -> Result<Caller> {
         self.consensus.linearizable_barrier().await?;
 
@@ -121,10 +125,12 @@ impl Permissions {
         Ok(caller)
     }
 
-    /// Checks that the caller has the role `root`. Passes if authentication is off.
+    /// Checks that the caller has the `root` role. Succeeds if authentication is disabled.
     ///
-    /// A member that lags behind may not know that a token or a role is gone, so it catches up
-    /// first, and fails if it can't.
+    /// A lagging member may not know that a token or role was revoked, so it catches up first.
+    ///
+    /// # Errors
+    /// Fails if the caller is not an administrator or this member can't catch up with the leader.
     pub async fn check_admin(&self, caller: &Caller) -> Result<()> {
         let mut caller = Cow::Borrowed(caller);
         if matches!(caller.who, Identity::User(_)) {
@@ -133,9 +139,12 @@ impl Permissions {
         self.check(&caller, |authorizer| authorizer.check(&Needs::Admin)).await
     }
 
-    /// Like `check_admin`, but without a leader this member decides by what it knows. It is for
-    /// calls that must work during an outage, such as a backup, and that change nothing which is
-    /// replicated.
+    /// Like `check_admin`, but falls back to the local state when there is no leader. Use it for
+    /// requests that must work during an outage and change no replicated state, such as backups.
+    ///
+    /// # Errors
+    /// Fails if the caller is not an administrator, or if there is a leader and this member can't
+    /// catch up with it.
     pub async fn check_admin_despite_outage(&self, caller: &Caller) -> Result<()> {
         if self.status.has_leader() {
             let checked = self.check_admin(caller).await;
@@ -146,12 +155,12 @@ impl Permissions {
         self.check(caller, |authorizer| authorizer.check(&Needs::Admin)).await
     }
 
-    /// Checks that the caller is a user. Passes if authentication is off.
+    /// Checks that the caller is a user. Succeeds if authentication is disabled.
     pub(crate) async fn check_user(&self, caller: &Caller) -> Result<()> {
         self.check(caller, |authorizer| authorizer.check(&Needs::User)).await
     }
 
-    /// Completes with the refusal as soon as a long call is no longer permitted. `who` comes from
+    /// Completes with an error as soon as a long-lived RPC loses its permission. `who` comes from
     /// `Identity::for_long`.
     pub(crate) async fn refused(
         &self,
@@ -170,9 +179,9 @@ impl Permissions {
     }
 }
 
-/// Marks a point between two steps of a call at which shared data may change. In production that
-/// can happen because calls run on other threads than consensus, and this does nothing. The
-/// simulator has one thread, so it may pause the call here.
+/// Marks a point between two steps of a request at which shared data may change. This is a no-op in
+/// production, where requests and consensus run on different threads. The single-threaded simulator
+/// may pause the request here instead.
 ///
 /// The member's own tasks are never paused. They share a thread in production too.
 #[track_caller]

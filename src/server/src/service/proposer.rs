@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// Puts requests into the log.
+/// Proposes requests to the Raft log.
 pub struct Proposer {
     pub(crate) context: Arc<Context>,
     pub(crate) trusted: TrustedState,
@@ -35,11 +35,11 @@ pub struct Proposer {
     pub(crate) feature_versions: FeatureVersions,
 }
 
-/// A client that leaves sooner than this is impatient. That says nothing about the cluster.
+/// A client that cancels sooner than this does not indicate a problem with the cluster.
 const FAILED_WRITE_MIN: Duration = Duration::from_millis(500);
 
-/// Counts a proposal as failed when it is dropped before the proposal is settled. So, as in etcd,
-/// a proposal also counts as failed if its caller disconnects.
+/// Counts a proposal as failed if dropped before the proposal completes. As in etcd, this includes
+/// proposals whose caller disconnects.
 struct FailureCounter<'a> {
     context: &'a Context,
     started_at: Mono,
@@ -61,19 +61,20 @@ impl Drop for FailureCounter<'_> {
 }
 
 impl Proposer {
-    /// Puts a request into the log and waits until this member has applied it.
+    /// Proposes a request and waits until this member has applied it.
     ///
     /// # Errors
-    /// A refusal by the state machine; `TooManyRequests` when too many requests wait; `NoLeader`
-    /// when the request was never sent to a leader; `Timeout` when its outcome is unknown.
+    /// Returns `TooManyRequests` if too many requests are pending, `NoLeader` if the request was
+    /// never sent to a leader, `Timeout` if its outcome is unknown, or the error from a preliminary
+    /// check or the state machine.
     pub async fn propose(&self, caller: &Caller, op: Op) -> Result<Response> {
         // This comes first, as in etcd, so that a malformed request always gets the same error.
         validation::validate(&op, self.context.settings.flags.max_txn_ops)?;
         self.check_takes_writes(caller)?;
 
-        // Apply authorizes the caller again, and has the last word. This early check keeps
-        // unauthorized callers out of the log, and away from the steps below: their errors reveal
-        // something of the data, and the quota check can raise an alarm.
+        // The applier makes the final authorization decision. This early check keeps unauthorized
+        // callers out of the log and away from the steps below, whose errors leak information about
+        // the data and whose quota check can raise an alarm.
         let caller = self.permissions.authorize_write(caller, &op).await?;
 
         let turn = self.admission.admit(&caller.permit, &op).await?;
@@ -85,9 +86,9 @@ impl Proposer {
         self.submit(&caller.who, op, Some(turn)).await
     }
 
-    /// Refuses an operation on keys or leases if the state is not trusted, if it would exceed the
-    /// quota, or if it would hold up apply for too long. Other operations pass even on a corrupt
-    /// state: one of them raises the alarm CORRUPT.
+    /// Rejects a key or lease operation if the state is untrusted, the quota would be exceeded, or
+    /// the applier would be blocked for too long. Other operations are allowed even on a corrupt
+    /// state, because one of them raises the CORRUPT alarm.
     fn check_against_state(&self, op: &Op) -> Result<()> {
         let operation = operations::of(op);
         if !operation.touches_data {
@@ -104,8 +105,8 @@ impl Proposer {
         self.space.admit(live_bytes, operation.cost.bytes())
     }
 
-    /// Proposes a request of this member itself, without the checks of `propose` for learners,
-    /// overload, corrupt state, the quota and permissions.
+    /// Proposes an internal request, skipping the learner, overload, corruption, quota and
+    /// permission checks in `propose`.
     pub(crate) async fn propose_own(&self, op: Op) -> Result<Response> {
         validation::validate(&op, self.context.settings.flags.max_txn_ops)?;
         self.submit(&Identity::Server, op, None).await
@@ -117,7 +118,7 @@ impl Proposer {
         let started_at = self.context.clock.now();
         let response = self.send_and_await_apply(who, op, turn, started_at).await;
 
-        // As in etcd, a request that apply refuses is a success here.
+        // As in etcd, a request that the state machine rejects counts as a success here.
         use Error::{NoLeader, RequestTooLarge, Stopped, Timeout, TooManyRequests};
         let has_failed = matches!(
             response,
@@ -127,7 +128,7 @@ impl Proposer {
         response
     }
 
-    /// Hands a request to the consensus task, and waits for its response from apply.
+    /// Sends a request to the consensus task and waits for the applier's response.
     async fn send_and_await_apply(
         &self,
         who: &Identity,
@@ -137,7 +138,7 @@ impl Proposer {
     ) -> Result<Response> {
         self.lifecycle.check_running()?;
         let feature_version = operations::of(&op).feature_version;
-        // Every version knows the operations of feature version 1.
+        // Every release supports the operations in feature version 1.
         if feature_version > 1 {
             Box::pin(self.await_feature_version(feature_version)).await?;
         }
@@ -149,11 +150,11 @@ impl Proposer {
 
         let (id, response) = self.enter(bytes, turn)?;
 
-        // Sending to a bounded channel may suspend any task, also one of the member's own.
+        // Sending to a bounded channel may suspend any task, including the member's own.
         preemption_point().await;
 
-        // If a client's proposal is lost, it is proposed again. The member's own are not: what it
-        // decided as the leader of one term may be wrong in the next.
+        // Lost client proposals are retried. Internal ones are not, because a decision made as the
+        // leader of one term may be wrong in the next.
         let is_of_client = *who != Identity::Server;
         let data = request::encode(id, who, op);
         self.consensus.send(Event::Propose { id, data, again: is_of_client }).await?;
@@ -165,8 +166,8 @@ impl Proposer {
         response
     }
 
-    /// Refuses a write if this member has stopped, is a learner, lacks a leader that the caller
-    /// requires, or is too far behind with apply.
+    /// Rejects a write if this member has stopped, is a learner, has no leader when the caller
+    /// requires one, or has too many unapplied entries.
     #[inline]
     pub(crate) fn check_takes_writes(&self, caller: &Caller) -> Result<()> {
         self.lifecycle.check_running()?;
@@ -183,8 +184,8 @@ impl Proposer {
         Ok(())
     }
 
-    /// Refuses a transaction whose compares read too many keys. Every member evaluates the compares
-    /// before it writes, and later writes wait for that.
+    /// Rejects a transaction whose compares read too many keys. Every member evaluates the compares
+    /// before writing, which blocks later writes.
     pub(crate) fn check_compares(
         &self,
         state: &StateMachine,
@@ -195,7 +196,7 @@ impl Proposer {
         if is_bounded { Ok(()) } else { Err(Error::TooManyOps) }
     }
 
-    /// Registers a request of `bytes` as pending. Returns its id for the log entry, and the
+    /// Registers a request of `bytes` as pending. Returns its ID for the log entry, and the
     /// receiver of its response. `turn` is held for as long as the request is pending.
     pub(crate) fn enter(
         &self,
@@ -203,8 +204,8 @@ impl Proposer {
         turn: Option<Turn>,
     ) -> Result<(u64, oneshot::Receiver<Result<Response>>)> {
         let mut pending = self.pending.lock();
-        // A stopping server fails all pending requests once. One that entered afterwards would wait
-        // for ever, so this is checked under the lock.
+        // Shutdown fails all pending requests only once, and a request added later would wait
+        // forever, so check under the lock.
         self.lifecycle.check_running()?;
         // Read under the lock, so that a later request never has an earlier deadline.
         let deadline = self.context.clock.now() + self.context.settings.request_timeout();
@@ -218,25 +219,25 @@ impl Proposer {
         self.context.metrics.request_duration_seconds.with_label_values(&labels).observe(took);
     }
 
-    /// Makes sure that every member knows the operations of a feature version. If the cluster has
-    /// not recorded that yet, the others are asked now.
+    /// Ensures that every member supports a feature version, querying the peers if the cluster has
+    /// not recorded that version yet.
     ///
     /// # Errors
-    /// `NotCapable` when a member is older than that, or does not respond.
+    /// Returns `NotCapable` if a member is too old or does not respond.
     pub(crate) async fn await_feature_version(&self, feature_version: u32) -> Result<()> {
         if self.feature_versions.is_in_use(feature_version) {
             return Ok(());
         }
         self.feature_versions.check_known_to_all(feature_version).await?;
 
-        // Record the feature version in the log. The empty text leaves the cluster version
+        // Record the feature version in the log. The empty string leaves the cluster version
         // unchanged.
         let raise = Op::ClusterVersion(ClusterVersion { version: String::new(), feature_version });
         Box::pin(self.submit(&Identity::Server, raise, None)).await.map(|_| ())
     }
 }
 
-/// The encoded length of a request with this operation and the longest id, without its caller.
+/// The encoded length of a request with this operation and the longest ID, without its caller.
 fn request_bytes(op: &Op) -> usize {
     let envelope = raftpb::Request { id: u64::MAX, op: None, ..Default::default() };
     envelope.encoded_len() + op.encoded_len()

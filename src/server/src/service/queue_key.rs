@@ -12,14 +12,14 @@ pub struct QueueKey {
     pub revision: i64,
 }
 
-/// The write with which one call got its key. A lease has only one key in a queue, so a call that
-/// is repeated writes the key of the first call again.
+/// The write with which a request claimed its key. A lease has only one key per queue, so a retried
+/// request rewrites the original request's key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claim {
     pub key: Bytes,
-    /// The revision in which this call wrote the key.
+    /// The revision at which this request wrote the key.
     pub revision: i64,
-    /// The revision of the previous write of this key; `None` if this call created the key.
+    /// The revision of the key's previous write, or `None` if this request created it.
     pub(crate) before: Option<i64>,
 }
 
@@ -42,7 +42,7 @@ impl Abandoned {
         self.wake.notify_one();
     }
 
-    /// The number of abandoned claims that wait for the task that deletes their keys.
+    /// The number of abandoned claims awaiting deletion.
     pub fn count(&self) -> usize {
         self.lock().len()
     }

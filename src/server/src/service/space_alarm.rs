@@ -18,10 +18,10 @@ use detcd_state::apply::request::Op;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The longest time between two checks of the alarms.
+/// The maximum interval between alarm checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The memory of the keys, compared with `MemoryLimit::key_quota_bytes`.
+/// Key memory usage relative to `MemoryLimit::key_quota_bytes`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum KeyMemory {
     Ample,
@@ -30,7 +30,7 @@ enum KeyMemory {
     Exceeded,
 }
 
-/// The task that keeps the alarms NOSPACE up to date.
+/// The task that maintains the NOSPACE alarms.
 pub(crate) struct SpaceAlarm {
     pub(crate) context: Arc<Context>,
     pub(crate) state: Arc<State>,
@@ -54,8 +54,8 @@ impl SpaceAlarm {
         }
     }
 
-    /// Compares the memory of the keys with its quota. It also updates the memory budget of the
-    /// clients, and stops a follower whose keys no longer fit.
+    /// Compares key memory usage with its quota. Also updates the client memory budget, and stops a
+    /// follower whose keys no longer fit.
     fn check_memory(&self) -> KeyMemory {
         let state = self.state.read();
         let key_bytes = state.key_memory_bytes();
@@ -64,17 +64,17 @@ impl SpaceAlarm {
         drop(state);
         self.admission.set_store_bytes(key_bytes + value_bytes as usize);
 
-        // A follower can't refuse entries. It stops instead of raising the alarm, so that one
-        // member with little memory does not block the writes of the cluster.
+        // A follower can't reject entries. It stops instead of raising the alarm, so that one
+        // member with little memory does not block writes cluster-wide.
         let limit = self.context.settings.limits.memory();
         let view = self.status.view();
         if key_bytes > limit.usable_bytes() && view.leader != 0 && !view.is_leader {
             self.lifecycle.stop(StopReason::Failed(KeysDoNotFit { limit, key_bytes }.to_string()));
         }
 
-        // If an operator deletes keys and compacts at that very revision, the keys stay in memory
-        // until the next compaction. That needs another write, which the alarm would refuse. So
-        // only a quarter of their memory counts.
+        // If an operator deletes keys and compacts at that exact revision, the keys stay in memory
+        // until the next compaction. That requires another write, which the alarm would reject, so
+        // count only a quarter of their memory.
         let counted_bytes = key_bytes.saturating_sub(lingering_bytes / 4 * 3);
         let quota_bytes = limit.key_quota_bytes();
         self.context.metrics.key_memory_bytes.set(counted_bytes as i64);
@@ -105,7 +105,7 @@ impl SpaceAlarm {
         }
     }
 
-    /// Whether this member may stop the writes of the whole cluster.
+    /// Whether this member may block writes cluster-wide.
     fn may_raise(&self) -> bool {
         self.lifecycle.member_state().rules().raises_alarms && !self.status.view().is_learner
     }

@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 /// Read access to the state, for as long as it is trusted.
 ///
-/// A member may find its state corrupt at any time, for example between two chunks of a long range.
-/// From then on no client may be served from it. The services for keys, leases, watches and backups
-/// have this handle instead of a [`State`], so they can't read without that check.
+/// A member may detect corruption at any time, for example between two chunks of a large range, and
+/// must then stop serving clients from that state. The KV, lease, watch and backup services hold
+/// this handle instead of a [`State`], so they can't bypass the check.
 #[derive(Clone)]
 pub(crate) struct TrustedState {
     state: Arc<State>,
@@ -25,13 +25,13 @@ impl TrustedState {
     /// Locks the state for reading. Never hold the guard across an await.
     ///
     /// # Errors
-    /// `NotServing` while the state is quarantined, or not yet verified by the other members.
+    /// Returns `NotServing` if the state is quarantined or not yet verified by peers.
     #[inline]
     pub(crate) fn read(&self) -> Result<ReadGuard<'_>> {
         self.check(self.state.read())
     }
 
-    /// Like `read`, but waits until no entry is half applied.
+    /// Like `read`, but waits until no entry is partially applied.
     pub(crate) async fn between_entries(&self) -> Result<ReadGuard<'_>> {
         self.check(self.state.between_entries().await)
     }

@@ -1,4 +1,4 @@
-//! A client's stream of watchers, and the task that sends events to watchers that lag behind.
+//! Client watch streams, and the task that catches up lagging watchers.
 
 use super::trusted_state::TrustedState;
 use crate::admission::Admission;
@@ -21,18 +21,18 @@ use std::sync::Arc;
 use std::task::{self, Poll, ready};
 use std::time::Duration;
 
-/// The shortest and the longest time between two checks of the progress timers and the metrics.
+/// The minimum and maximum interval between checks of the progress timers and metrics.
 const CHECK_MIN: Duration = Duration::from_millis(10);
 const CHECK_MAX: Duration = Duration::from_secs(1);
-/// While a watcher is more revisions behind than this, catching up pauses between its steps.
+/// Catch-up pauses between steps while any watcher lags by more than this many revisions.
 const FAR_BEHIND: Threshold = Threshold::new("watch/far-behind", 10_000, 1);
-/// How long catching up may run between two pauses, while a watcher is `FAR_BEHIND`.
+/// How long catch-up may run between pauses while a watcher is `FAR_BEHIND`.
 const CATCH_UP_BURST: Duration = Duration::from_millis(2);
 
-/// A stream of watchers. Dropping it ends all of them.
+/// A watch stream. Dropping it cancels all of its watchers.
 ///
-/// Responses are created only when the client reads the stream. If a client does not read them,
-/// `is_congested` becomes true, and then no more of its requests should be read.
+/// Responses are created only when the client reads the stream. If the client stops reading,
+/// `is_congested` becomes true and the caller should stop reading its requests.
 pub struct WatchSession {
     service: Arc<WatchService>,
     stream: StreamId,
@@ -44,7 +44,7 @@ pub struct WatchSession {
     ended: bool,
 }
 
-/// Opens watch streams, and feeds the watchers that lag behind.
+/// Opens watch streams and catches up lagging watchers.
 pub struct WatchService {
     pub(crate) context: Arc<Context>,
     pub(crate) trusted: TrustedState,
@@ -53,15 +53,15 @@ pub struct WatchService {
     pub(crate) watchers: Arc<Watchers>,
     pub(crate) files: Arc<DataFileTable>,
     pub(crate) admission: Arc<Admission>,
-    /// Limits the log lines about watchers that were cancelled for lack of memory.
+    /// Rate-limits log lines about watchers canceled for lack of memory.
     pub(crate) cancellations: RateLimiter,
 }
 
 impl WatchService {
-    /// Opens a stream of watchers.
+    /// Opens a watch stream.
     ///
     /// # Errors
-    /// When the server has stopped, or has no state that it may serve.
+    /// Returns `Stopped` if the server has stopped, or `NotServing` if its state is not trusted.
     pub fn open(self: &Arc<Self>) -> Result<WatchSession> {
         self.lifecycle.check_running()?;
         let (stream, generation) = {
@@ -76,8 +76,8 @@ impl WatchService {
         Ok(WatchSession { service: self.clone(), stream, generation, ending, ended: false })
     }
 
-    /// Sends events to the watchers that lag behind, and sends progress notifications; runs until
-    /// the server stops. Other tasks run between two steps, writers first.
+    /// Sends events to lagging watchers, and progress notifications, until the server stops. Yields
+    /// between steps, with writers going first.
     pub async fn catch_up(self: Arc<Self>) {
         // The first notification of a new watcher is due after a whole interval, so this pause is
         // short enough.
@@ -136,14 +136,14 @@ impl WatchService {
         }
     }
 
-    /// Updates the metrics of the hub. `events` is the number of events counted so far.
+    /// Updates the watch metrics. `events` is the number of events counted so far.
     fn measure(&self, events: &mut u64) {
         let stats = self.update_gauges();
         self.context.metrics.mvcc_events_total.inc_by(stats.events - *events);
         *events = stats.events;
     }
 
-    /// Sets the gauges to the present numbers of the hub, and returns those.
+    /// Updates the gauges from the hub's current statistics, and returns the statistics.
     pub fn update_gauges(&self) -> HubStats {
         let stats = self.watchers.hub().stats();
         let metrics = &self.context.metrics;
@@ -154,13 +154,13 @@ impl WatchService {
         stats
     }
 
-    /// Makes one step of catching up, and fetches the blocks that it needs from the disk. Returns
-    /// whether there is more to do.
+    /// Runs one catch-up step, fetching the blocks it needs from disk. Returns whether there is
+    /// more to do.
     async fn next_step(&self, needs: &mut NeededBlocks) -> bool {
         loop {
             let more = self.files.attempt(needs, || self.step());
             if more {
-                // This attempt got further, so the blocks that it read are no longer needed.
+                // This attempt made progress, so the blocks it read are no longer needed.
                 needs.release();
             }
             if !needs.lacks_some() {
@@ -172,10 +172,10 @@ impl WatchService {
 
     /// Reads a bounded amount of history for lagging watchers. Returns whether there is more to do.
     fn step(&self) -> bool {
-        // A quarantine has ended all watchers.
+        // Quarantine has already canceled all watchers.
         let Ok(state) = self.trusted.read() else { return false };
         let changes = self.context.settings.limits.catch_up_changes;
-        // Only half of the memory of a call, because encoding makes a second copy of the values.
+        // Use only half of the per-RPC memory limit, because encoding copies the values.
         let prev_bytes = self.admission.call_bytes_max() / 2;
         let budget = StepBudget { changes, prev_bytes, ..StepBudget::default() };
         self.watchers.hub().catch_up(&state.store, budget)
@@ -189,8 +189,8 @@ impl WatchSession {
         if hub.generation() == self.generation { Some(hub) } else { None }
     }
 
-    /// Creates a watcher. The next reply in the stream says whether that worked. Returns the reason
-    /// if it did not: a refusal, or `Canceled` for a request that is not valid.
+    /// Creates a watcher and reports the result in the stream's next response. On failure, also
+    /// returns the reason for the rejection, which is `Canceled` for an invalid request.
     pub fn create(&self, who: &Identity, request: &WatchCreateRequest) -> Option<Error> {
         let now = self.service.context.clock.now().since_start();
 
@@ -218,19 +218,19 @@ impl WatchSession {
         refused
     }
 
-    /// Replies that a watcher is not created.
+    /// Rejects a request to create a watcher.
     pub fn refuse(&self, error: &Error) {
         if let Some(mut hub) = self.hub() {
             hub.refuse(self.stream, refusal(error));
         }
     }
 
-    /// The number of its watchers, and the bytes of their ranges.
+    /// The number of watchers in this stream, and the size of their key ranges in bytes.
     pub fn watchers(&self) -> (usize, usize) {
         self.hub().map_or((0, 0), |hub| hub.watchers_of(self.stream))
     }
 
-    /// Ends one watcher. The stream confirms that.
+    /// Cancels a watcher and sends a confirmation on the stream.
     pub fn cancel(&self, watch_id: i64) {
         let Some(mut hub) = self.hub() else { return };
         hub.cancel(self.stream, watch_id);
@@ -254,12 +254,13 @@ impl WatchSession {
         }
     }
 
-    /// Whether so many replies wait that no more requests should be read.
+    /// Whether so many responses are queued that no more requests should be read.
     pub fn is_congested(&self) -> bool {
         self.hub().is_some_and(|hub| hub.is_congested(self.stream))
     }
 
-    /// The next response. There are none after an error. See `Hub::poll_next` for `has_memory`.
+    /// Polls for the next response. The stream ends after an error. See `Hub::poll_next` for
+    /// `has_memory`.
     pub fn poll_next(
         &mut self,
         cx: &mut task::Context<'_>,

@@ -1,7 +1,7 @@
-//! All that a write waits for before it is proposed: memory, a late checkpoint, and the fair queue.
+//! Backpressure for writes. Before it is proposed, a write may wait for memory, a late checkpoint,
+//! and the fair queue.
 //!
-//! Most writes wait for none of them. So each wait is boxed, which keeps the future of a write
-//! small.
+//! Most writes do not wait at all, so each wait is boxed to keep the write's future small.
 
 use super::trusted_state::TrustedState;
 use super::write_memory;
@@ -16,7 +16,7 @@ use detcd_state::apply::operations;
 use detcd_state::apply::request::Op;
 use std::sync::Arc;
 
-/// Holds writes back until this member can take them.
+/// Delays writes until this member can accept them.
 pub(crate) struct WriteAdmission {
     pub(crate) context: Arc<Context>,
     pub(crate) trusted: TrustedState,
@@ -28,20 +28,21 @@ pub(crate) struct WriteAdmission {
 }
 
 impl WriteAdmission {
-    /// Waits until `op` may be proposed. Returns its place in the fair queue of writes, which must
-    /// be held until it is applied. The caller must be authorized, because an error may tell the
-    /// size of its keys.
+    /// Waits until `op` may be proposed. Returns its turn in the fair queue, which must be held
+    /// until `op` is applied. The caller must already be authorized, because an error may reveal
+    /// the size of the keys involved.
     ///
     /// # Errors
-    /// Those of [`write_memory::reserve`]; `NoLeader` if the queue stands still for lack of one.
+    /// Fails like [`write_memory::reserve`], or with `NoLeader` if the queue is stalled without a
+    /// leader.
     pub(crate) async fn admit(&self, permit: &Permit, op: &Op) -> Result<Turn> {
         let mut apply_bytes = 0;
         if write_memory::may_need_memory(op) && !permit.is_internal() {
             apply_bytes = Box::pin(write_memory::reserve(&self.trusted, permit, op)).await?;
         }
 
-        // What the write adds to the store. That can be more than its request: a short put with
-        // `ignore_value` adds a copy of a value that may be long. A deletion adds nothing.
+        // The bytes that the write adds to the store. This can exceed the request size, because a
+        // small put with `ignore_value` copies a potentially large value. A deletion adds nothing.
         let quota_bytes = operations::of(op).cost.bytes() as usize;
         let added_bytes = if quota_bytes > 0 { quota_bytes + apply_bytes } else { 0 };
         let queue_bytes = op.encoded_len().max(added_bytes).max(WRITE_COST_MIN);
@@ -57,8 +58,8 @@ impl WriteAdmission {
             }
             Box::pin(self.await_turn(&mut turn)).await?;
 
-            // The writes ahead in the queue may have used up the room before the next checkpoint.
-            // This one then leaves the queue again, or it would keep shorter ones waiting too.
+            // Earlier writes in the queue may have used up the checkpoint headroom. If so, leave
+            // the queue to avoid blocking smaller writes.
             if !self.is_checkpoint_late(added_bytes) {
                 return Ok(turn);
             }
@@ -66,7 +67,7 @@ impl WriteAdmission {
     }
 
     /// Whether a write that adds this many bytes to the store must wait for a checkpoint. A member
-    /// with a full disk or a corrupt state can't take one, so there waiting would not help.
+    /// with a full disk or a corrupt state can't take one, so waiting would not help.
     #[inline]
     fn is_checkpoint_late(&self, added_bytes: usize) -> bool {
         let memory = self.context.settings.limits.memory();
@@ -77,7 +78,7 @@ impl WriteAdmission {
             && !self.lifecycle.is_quarantined()
     }
 
-    /// Slows a write down to the pace of the checkpoints.
+    /// Delays a write until checkpoints have caught up.
     async fn await_checkpoint(&self, added_bytes: usize) -> Result<()> {
         while self.is_checkpoint_late(added_bytes) {
             self.lifecycle.check_running()?;

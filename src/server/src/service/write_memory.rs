@@ -1,5 +1,5 @@
-//! Reserves the memory for a write and its response, before the write is proposed. Afterwards it
-//! would be too late to refuse it.
+//! Reserves memory for a write and its response before proposing it, while it can still be
+//! rejected.
 
 use super::trusted_state::TrustedState;
 use crate::admission::Permit;
@@ -12,7 +12,7 @@ use detcd_proto::{Error, Result};
 use detcd_state::apply::request::Op;
 use detcd_state::mvcc::{PendingResponse, ResponseSize};
 
-/// The maximum number of keys measured under one lock of the state.
+/// The maximum number of keys measured per acquisition of the state lock.
 const STEP_KEYS: Threshold = Threshold::new("write-memory/step-keys", 512, 1);
 
 /// The memory that a write would need if it were applied to the current state.
@@ -32,11 +32,13 @@ pub(super) fn may_need_memory(op: &Op) -> bool {
     }
 }
 
-/// Waits until the call has the memory for `op`. Returns the bytes that apply needs beyond the
-/// request. The caller must be permitted to read its keys, because an error tells their size.
+/// Reserves the memory for `op`, waiting if necessary. Returns the bytes needed to apply it in
+/// addition to the request. The caller must have permission to read the keys, because an error
+/// reveals their size.
 ///
 /// # Errors
-/// `ResponseTooLarge` or `WriteTooLarge` if it can never fit; `OverLimit` if it can't now.
+/// Returns `ResponseTooLarge` or `WriteTooLarge` if the write can never fit, or `OverLimit` if it
+/// does not fit now.
 pub(super) async fn reserve(trusted: &TrustedState, permit: &Permit, op: &Op) -> Result<usize> {
     let demand = match op {
         Op::Put(put) => of_put(trusted, put)?,
@@ -84,7 +86,7 @@ async fn of_deletion(trusted: &TrustedState, deletion: &DeleteRangeRequest) -> R
     Ok(demand)
 }
 
-/// The result of the compares is not known yet, so this is the demand of the larger branch.
+/// Estimates the memory for the larger branch, because the compare result is not known yet.
 async fn of_txn(trusted: &TrustedState, permit: &Permit, txn: &TxnRequest) -> Result<Demand> {
     let success = of_branch(trusted, permit, &txn.success).await?;
     let failure = of_branch(trusted, permit, &txn.failure).await?;
@@ -122,8 +124,8 @@ async fn of_range(trusted: &TrustedState, range: &RangeRequest) -> Result<Demand
     } else if is_one_key {
         trusted.read()?.store.size_of_key(&range.key)
     } else if range.limit == 1 {
-        // Each Lock call reads the first of all its waiters like this. Measuring would scan them a
-        // second time, only to learn the size of one value.
+        // Every Lock request reads the first waiter this way. Measuring would scan all waiters a
+        // second time just to learn the size of one value.
         ResponseSize::default()
     } else {
         // An invalid range counts as empty here. Apply reports its error.
@@ -132,7 +134,7 @@ async fn of_range(trusted: &TrustedState, range: &RangeRequest) -> Result<Demand
     Ok(Demand { response, apply_bytes: 0 })
 }
 
-/// The size of the response to a range, found in steps between which other tasks run.
+/// Measures a range response incrementally, yielding between steps.
 async fn measure(trusted: &TrustedState, range: &RangeRequest) -> Result<ResponseSize> {
     let mut response = {
         let store = &trusted.read()?.store;

@@ -6,14 +6,14 @@
 //!                     |<--- half: NOSPACE ---->|
 //! ```
 //!
-//! The keys may take only half of the usable memory. Deleting them first adds a tombstone for each,
-//! and a member that receives a snapshot holds two states for a moment.
+//! Keys may use only half of the usable memory, because deleting them first adds a tombstone for
+//! each, and a member that receives a snapshot briefly holds two states.
 
 use detcd_config::settings::Config;
 use std::fmt;
 
 const MIB: usize = 1 << 20;
-/// The code, the threads and the tables of an idle member.
+/// The memory used by an idle member's code, threads and tables.
 const PROGRAM_BYTES: usize = 16 * MIB;
 
 /// The memory that the process may use (`--memory-limit-bytes`).
@@ -21,68 +21,68 @@ const PROGRAM_BYTES: usize = 16 * MIB;
 pub struct MemoryLimit(pub(crate) usize);
 
 impl MemoryLimit {
-    /// The limit in these settings, or 4 GiB if neither they nor the system name one.
+    /// The configured limit, or 4 GiB if neither the configuration nor the system sets one.
     pub fn of(config: &Config) -> MemoryLimit {
         MemoryLimit(config.memory_limit_bytes.unwrap_or(4 << 30))
     }
 
-    /// The size of each cache: of blocks, of values, and of entries for slow followers. A
-    /// checkpoint is due after as many bytes of entries.
+    /// The size of each cache (blocks, values, and entries for slow followers). A checkpoint is due
+    /// after the same number of bytes of entries.
     pub(crate) fn cache_bytes(self) -> usize {
         self.0 / 32
     }
 
-    /// The size of each queue: of writes in flight, of entries that wait for a checkpoint or for a
-    /// follower, and of events that wait for watch streams.
+    /// The size of each queue (in-flight writes, entries awaiting a checkpoint or a follower, and
+    /// undelivered watch events).
     pub fn queue_bytes(self) -> usize {
         self.0 / 16
     }
 
-    /// The size of a segment of the WAL. A start reads each one into memory as a whole.
+    /// The WAL segment size. Startup reads each segment into memory in full.
     pub(crate) fn segment_bytes(self) -> u64 {
         (self.0 / 8).min(64 * MIB).next_multiple_of(MIB) as u64
     }
 
-    /// The most bytes buffered for the socket of one client. There may be a thousand clients.
+    /// The output buffer limit per client socket, sized to allow for a thousand clients.
     pub fn output_bytes(self) -> usize {
         self.0 / 4096
     }
 
-    /// The most bytes that the kernel takes for one client before it can send them: 16 KiB with a
-    /// limit of 256 MiB. Where memory allows more, the link stays busy while the member does other
-    /// work.
+    /// The limit on unsent bytes in the kernel per client, which is 16 KiB for a memory limit of
+    /// 256 MiB. When memory permits, a larger buffer keeps the link busy while the member does
+    /// other work.
     pub fn socket_bytes(self) -> usize {
         (self.output_bytes() / 4).clamp(16 << 10, MIB)
     }
 
     /// The memory that is left for the store and for clients.
     pub(crate) fn usable_bytes(self) -> usize {
-        // Two queues: the entries that wait for a checkpoint are both in the log and in the store.
-        // Two caches: of blocks and of entries. The rest is counted elsewhere: cached values in the
-        // store, and writes in flight for their clients. The other queues mostly share these bytes.
+        // Count two queues, because entries awaiting a checkpoint are in both the log and the
+        // store, and two caches, for blocks and entries. Cached values are charged to the store,
+        // and in-flight writes to their clients. The other queues mostly share these bytes.
         let buffers = 2 * self.queue_bytes() + 2 * self.cache_bytes();
         self.loadable_bytes() - buffers
     }
 
-    /// The memory that keys may take while a checkpoint is loaded. It is more than later, because
-    /// compacted versions are only freed at the end of the load.
+    /// The memory available for keys while loading a checkpoint. This exceeds the steady-state
+    /// limit, because compacted versions are freed only once loading completes.
     pub(crate) fn loadable_bytes(self) -> usize {
         self.0 - PROGRAM_BYTES.min(self.0 / 4)
     }
 
-    /// The memory of keys at which the leader raises the alarm NOSPACE.
+    /// The key memory usage at which the leader raises the NOSPACE alarm.
     pub(crate) fn key_quota_bytes(self) -> usize {
         self.usable_bytes() / 2
     }
 
-    /// The memory budget of clients while the store takes `store_bytes`. It is never 0, because
-    /// only clients can delete keys.
+    /// The client memory budget when the store uses `store_bytes`. It is never 0, because only
+    /// clients can delete keys.
     pub(crate) fn budget_bytes(self, store_bytes: usize) -> usize {
         self.usable_bytes().saturating_sub(store_bytes).max(self.usable_bytes() / 8)
     }
 }
 
-/// A member can't hold its keys. The text names the limit that it needs.
+/// The error for keys that do not fit in memory. Its message states the required limit.
 #[derive(Clone, Copy, Debug)]
 pub struct KeysDoNotFit {
     pub(crate) limit: MemoryLimit,

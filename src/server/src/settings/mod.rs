@@ -1,4 +1,4 @@
-//! The settings of a running member. They never change.
+//! The immutable settings of a running member.
 
 mod memory_limit;
 
@@ -19,14 +19,14 @@ pub struct Settings {
     pub flags: Arc<Flags>,
     /// The value of `--name`.
     pub name: String,
-    /// The id of the cluster.
+    /// The ID of the cluster.
     pub cluster_id: u64,
-    /// The id of this member.
+    /// The ID of this member.
     pub member_id: NodeId,
-    /// This member has bootstrapped its cluster alone. It was not restored from a backup, and never
-    /// started with `--force-new-cluster`.
+    /// Whether this member bootstrapped its cluster alone, was not restored from a backup, and was
+    /// never started with `--force-new-cluster`.
     pub is_sole_founder: bool,
-    /// The bounds of its requests, queues and memory.
+    /// Limits on requests, queues and memory.
     pub limits: Limits,
     /// `--election-timeout`. Most other timeouts are multiples of it.
     pub election_timeout: Duration,
@@ -36,11 +36,11 @@ pub struct Settings {
     pub version: &'static str,
     /// The newest feature version that this member supports (`apply/operations.rs`).
     pub feature_version: u32,
-    /// The members as the settings of this process name them, for log lines.
+    /// The members listed in this process's configuration, for use in log messages.
     pub configured: Members,
-    /// The changes that members may ask for by themselves while this one is the leader.
+    /// The automatic membership changes that this member permits as leader.
     pub automation: Automation,
-    /// The shortest TTL that a lease can get.
+    /// The minimum lease TTL, in seconds.
     pub lease_ttl_secs_min: i64,
     /// How often a leader replicates the remaining TTL of long leases.
     pub lease_checkpoint_interval: Duration,
@@ -56,36 +56,36 @@ impl Settings {
 /// Limits on requests and their responses.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// The most keys in the ranges that the compares of one transaction read. Its largest range
-    /// does not count.
+    /// The maximum number of keys that a transaction's compares may read, excluding the largest
+    /// range.
     pub max_compared_keys: u64,
-    /// The most bytes of one request, as encoded in the log.
+    /// The maximum size of a request as encoded in the log, in bytes.
     pub max_request_bytes: usize,
-    /// The most requests on this member that may wait for their outcome at once.
+    /// The maximum number of pending requests on this member.
     pub max_pending_requests: usize,
-    /// The most bytes of these waiting requests.
+    /// The maximum total size of pending requests, in bytes.
     pub max_pending_bytes: usize,
-    /// The most linearizable reads on this member that may wait for their read index at once.
+    /// The maximum number of linearizable reads waiting for a read index on this member.
     pub max_waiting_reads: usize,
-    /// The most entries that may be committed and not yet applied. Beyond it, requests are refused.
+    /// The number of committed but unapplied entries above which requests are rejected.
     pub max_apply_lag: u64,
-    /// The most keys read or changed in one step, while the state is locked.
+    /// The maximum number of keys read or changed per acquisition of the state lock.
     pub apply_step_keys: usize,
     /// The memory that the process may use.
     pub memory_bytes: usize,
     /// The number of CPU cores that the process may use.
     pub cores: usize,
-    /// The limits by user (`--user-limits`).
+    /// Per-user limits (`--user-limits`).
     pub users: UserLimits,
-    /// The most revisions queued in a watch stream, beside a few for each of its watchers.
+    /// The maximum number of revisions queued in a watch stream, in addition to a few per watcher.
     pub watch_queue_items: usize,
-    /// The most changes read from history at once, for watchers that lag behind.
+    /// The maximum number of changes read from history per step for lagging watchers.
     pub catch_up_changes: usize,
-    /// The most records that a backup copies while it holds the state lock once.
+    /// The maximum number of records that a backup copies per acquisition of the state lock.
     pub backup_chunk_records: usize,
-    /// Bytes of one chunk of a backup.
+    /// The backup chunk size, in bytes.
     pub backup_chunk_bytes: usize,
-    /// The stream to a member is opened again when it has received nothing for this time.
+    /// The stream to a peer is reopened if the peer has received nothing for this long.
     pub peer_read_timeout: Duration,
 }
 
@@ -119,7 +119,8 @@ impl Limits {
         }
     }
 
-    /// How many passwords are checked at once. With more than two cores, one is left to consensus.
+    /// The number of concurrent password checks. With more than two cores, one is reserved for
+    /// consensus.
     pub(crate) fn logins_at_once(&self) -> usize {
         if self.cores > 2 { self.cores - 1 } else { self.cores }
     }

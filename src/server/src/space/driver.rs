@@ -1,5 +1,5 @@
-//! The task that checks the disk, asks the other voters if it is full, and carries out what
-//! `policy` decides.
+//! The task that monitors free space, polls the other voters when the disk is full, and executes
+//! the decisions of `policy`.
 
 use super::Space;
 use super::policy::{Action, DiskState, Event, Policy, Survey, Voter};
@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 
-/// The longest time between two checks. They are four times as frequent while the disk is full.
+/// The maximum interval between checks. They are four times as frequent while the disk is full.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The task that acts on a full disk.
@@ -61,7 +61,7 @@ impl SpaceDriver {
         }
     }
 
-    /// Measures the free space. If it is short, asks the other voters whether they can take over.
+    /// Measures free space and, if it is low, asks the other voters whether they can take over.
     async fn check_disk(&self, applied: Index) -> Event {
         self.space.measure().await;
         if !self.space.lacks_space() {
@@ -74,8 +74,8 @@ impl SpaceDriver {
         if self.space.lacks_space() { Event::Full(survey) } else { Event::HasSpace }
     }
 
-    /// Asks the other voters. Followers learn of a commit after their leader, so one counts as
-    /// current if it has applied the entry `index`, which this member had a moment ago.
+    /// Polls the other voters. Followers learn of commits after the leader, so a voter counts as
+    /// current if it has applied `index`, this member's applied index from a moment ago.
     async fn survey(&self, index: Index) -> Survey {
         let voters = self.state.read().members.voters();
         let mut requests = Vec::new();
@@ -87,11 +87,11 @@ impl SpaceDriver {
         Survey { voter_count: voters.len(), others, is_leader: self.status.view().is_leader }
     }
 
-    /// Finds out whether a voter could serve this member's clients.
+    /// Checks whether a voter could serve this member's clients.
     async fn ask(&self, id: NodeId, index: Index) -> Voter {
         let Some(Ok(info)) = self.peers.info(id).await else {
-            // A voter behind a firewall can't be asked, so it is assumed to have space. If it is
-            // full too, it learns by its own survey that it is needed, and keeps serving.
+            // A voter behind a firewall can't be polled, so assume that it has space. If its disk
+            // is full too, its own survey shows that it is needed, and it keeps serving.
             let is_only_heard = self.peers.get(id).is_some_and(|peer| peer.is_only_heard());
             let is_live = is_only_heard && self.status.has_leader();
             return if is_live { Voter::Lagging } else { Voter::Unknown };
@@ -120,14 +120,14 @@ impl SpaceDriver {
             }
             Action::TransferLeadership(target) => {
                 let (done, _unheard) = oneshot::channel();
-                // Without the consensus task the server is stopping.
+                // If the consensus task has exited, the server is shutting down.
                 let _stopping =
                     self.inbox.send(consensus::Event::TransferLeader { target, done }).await;
             }
         }
     }
 
-    /// Tells the other tasks of a new state.
+    /// Publishes a new state to the other tasks.
     fn report(&self, before: DiskState, state: DiskState) {
         self.space.lock().disk_state = state;
 
@@ -138,7 +138,7 @@ impl SpaceDriver {
         }
     }
 
-    /// Tells the operator of a new state.
+    /// Logs a new state for the operator.
     async fn log(&self, state: DiskState) {
         let text = match state {
             DiskState::HasSpace => "the disk has space again: writes are accepted",

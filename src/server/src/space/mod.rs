@@ -1,11 +1,11 @@
-//! Storage limits: the quota of this member, and the free space on its disk.
+//! Storage limits: this member's quota and free disk space.
 //!
-//! An exceeded quota raises the alarm NOSPACE (`service/space_alarm`). The alarm is replicated,
-//! so all members refuse writes from the same entry on.
+//! Exceeding the quota raises the NOSPACE alarm (`service/space_alarm`). The alarm is replicated,
+//! so all members start rejecting writes at the same entry.
 //!
-//! A full disk concerns only its own member, and raises no alarm. The tasks that write report each
-//! `Shortage` to `Space`, and `policy` decides what the member does about its clients. Nothing that
-//! it does deletes data: a disk that is too small needs an operator.
+//! A full disk affects only the local member and raises no alarm. Tasks that write report each
+//! `Shortage` to `Space`, and `policy` decides how to handle clients. None of this deletes data: a
+//! disk that is too small requires operator action.
 
 pub(crate) mod driver;
 mod policy;
@@ -28,65 +28,65 @@ use volume::Volume;
 const BACKLOG_MARGIN_BYTES: Threshold =
     Threshold::new("space/backlog-margin-bytes", 16 << 20, 1 << 20);
 
-/// The NOSPACE alarm is checked whenever the memory of the keys has changed by this many bytes.
+/// The NOSPACE alarm is checked whenever key memory usage changes by this many bytes.
 const KEY_MEMORY_STEP_BYTES: Threshold =
     Threshold::new("space/key-memory-step-bytes", 256 << 10, 1 << 10);
 
-/// One way in which space can be short.
+/// A kind of disk space shortage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Shortage {
-    /// The file system of the log can't hold its reserve and the next segment.
+    /// The WAL's file system can't hold its reserve and the next segment.
     LogVolume,
-    /// The file system of the checkpoints can't hold its reserve and the next checkpoint. This is
-    /// used only if `--wal-dir` is on another one.
+    /// The checkpoint file system can't hold its reserve and the next checkpoint. Used only if
+    /// `--wal-dir` is on a different file system.
     DataVolume,
-    /// The last write of the log did not fit. The free space may not show that, for example with a
-    /// quota of the file system.
+    /// The last WAL write did not fit. The reported free space may not reflect this, for example
+    /// under a file system quota.
     LogWrite,
     /// The last checkpoint did not fit.
     Checkpoint,
-    /// A checkpoint is using the space of the reserve.
+    /// A checkpoint is using the disk reserve.
     ReserveLent,
-    /// A snapshot or a repaired file does not fit beside the old data. Writes may still fit.
+    /// A snapshot or repaired file does not fit alongside the old data. Writes may still fit.
     SecondCopy,
 }
 
-/// The sizes by which a member manages its space, in bytes.
+/// Space management settings, in bytes.
 pub(crate) struct SpaceOptions {
     pub(crate) quota_bytes: i64,
-    /// The size of a segment once the log has grown.
+    /// The full size of a WAL segment.
     pub(crate) segment_bytes: u64,
-    /// The size of the reserve once the data has grown, and its least size.
+    /// The full and minimum sizes of the disk reserve.
     pub(crate) reserve_bytes: u64,
     pub(crate) reserve_bytes_min: u64,
     pub(crate) checkpoints: CheckpointOptions,
 }
 
-/// What is known of the quota and the disk of one member.
+/// Tracks a member's quota and disk usage.
 pub struct Space {
     options: SpaceOptions,
     log: Volume,
-    /// Where the checkpoints are, if the log is on another file system.
+    /// The checkpoint volume, if the WAL is on a different file system.
     data: Option<Volume>,
     usage: Mutex<Usage>,
     shortages_changed: Notify,
     /// Notified when this member's alarm may have to be raised or disarmed.
     pub(crate) alarm_outdated: Notify,
-    /// The index of the last release of the log whose segments have been deleted.
+    /// The index of the latest WAL release whose segments have been deleted.
     pub(crate) log_released: Signal<Index>,
 }
 
 struct Usage {
     shortages: BTreeSet<Shortage>,
-    /// What `policy` has last decided.
+    /// The latest decision from `policy`.
     disk_state: DiskState,
     /// The quota was hit, and this member still has to raise its alarm.
     is_alarm_due: bool,
     /// The size of the live data after the last applied entry.
     live_bytes: u64,
-    /// The memory of the keys when `alarm_outdated` was last notified of it.
+    /// The key memory usage when it last triggered `alarm_outdated`.
     key_memory_bytes: usize,
-    /// The size of the next segment of the log.
+    /// The size of the next WAL segment.
     next_segment_bytes: u64,
 }
 
@@ -150,8 +150,8 @@ impl Space {
         self.lock().is_disk_full()
     }
 
-    /// Refuses a request of `cost_bytes` if it exceeds the quota, or if the disk is full and the
-    /// cluster has no quorum without this member. Otherwise a full disk is no reason to refuse,
+    /// Rejects a request of `cost_bytes` if it exceeds the quota, or if the disk is full and the
+    /// cluster has no quorum without this member. A full disk alone is not a reason to reject it,
     /// because the other members can store the request.
     pub(crate) fn admit(&self, live_bytes: u64, cost_bytes: u64) -> Result<()> {
         if cost_bytes == 0 {
@@ -195,8 +195,8 @@ impl Space {
         }
     }
 
-    /// Records the memory of the keys after some entries. It can grow by 100 MB a second, so the
-    /// task of the alarm must not wait for its timer.
+    /// Records key memory usage after applying entries. It can grow by 100 MB per second, so the
+    /// alarm task must not wait for its timer.
     pub(crate) fn set_key_memory(&self, bytes: usize) {
         let mut usage = self.lock();
         if bytes.abs_diff(usage.key_memory_bytes) >= KEY_MEMORY_STEP_BYTES.get() {
@@ -225,14 +225,14 @@ impl Space {
         self.lock().is_alarm_due = false;
     }
 
-    /// Records that a batch was written, and the size of the next segment of the log.
+    /// Records a successful WAL write and the size of the next segment.
     pub(crate) fn log_grew(&self, next_segment_bytes: u64) {
         self.lock().next_segment_bytes = next_segment_bytes;
         self.set(Shortage::LogWrite, false);
     }
 
-    /// Records that the log found the disk full. Returns true if it got the reserve and may try
-    /// again.
+    /// Records that a WAL write hit a full disk. Returns true if the reserve was released and the
+    /// write can be retried.
     pub(crate) async fn free_reserve_for_log(&self) -> bool {
         let _permit = self.log.lock_reserve().await;
         self.set(Shortage::LogVolume, true);
@@ -246,15 +246,15 @@ impl Space {
         self.checkpoint_volume().reserved_bytes().await
     }
 
-    /// Frees the reserve for a checkpoint that makes space, until `end_loan`. Returns false if
-    /// there is none.
+    /// Releases the reserve until `end_loan`, for a checkpoint that will free space. Returns false
+    /// if there is no reserve.
     pub(crate) async fn lend_reserve(&self) -> bool {
         let _permit = self.checkpoint_volume().lock_reserve().await;
         self.set(Shortage::ReserveLent, true);
         self.checkpoint_volume().spend_reserve().await
     }
 
-    /// Records that no checkpoint uses the disk reserve any more, so `measure` may restore it.
+    /// Records that no checkpoint uses the disk reserve anymore, so `measure` may restore it.
     pub(crate) fn end_loan(&self) {
         self.set(Shortage::ReserveLent, false);
     }
@@ -275,9 +275,9 @@ impl Space {
         }
     }
 
-    /// Checks that a volume has space for its reserve and one more segment. A checkpoint is about
-    /// as long as a segment. A full volume needs space for two before it recovers, so that the
-    /// member does not flap.
+    /// Checks that a volume has room for its reserve and one more segment, which is also about the
+    /// size of a checkpoint. To prevent flapping, a full volume needs room for two segments before
+    /// it recovers.
     async fn measure_volume(&self, volume: &Volume, shortage: Shortage) {
         let segments = if self.has(shortage) { 2 } else { 1 };
         let segment_bytes = self.lock().next_segment_bytes.min(self.options.segment_bytes);
@@ -291,8 +291,8 @@ impl Space {
         }
     }
 
-    /// The size that the reserve should have now. A small store needs only a small one. So the
-    /// reserve grows in proportion to the segments of the log, or to the live data if that is more.
+    /// The current target size of the reserve. A small store needs only a small reserve, so it
+    /// grows in proportion to the WAL segment size or with the live data, whichever gives more.
     fn wanted_reserve_bytes(&self) -> u64 {
         let SpaceOptions { reserve_bytes, reserve_bytes_min, segment_bytes, .. } = self.options;
         let usage = self.lock();
@@ -350,7 +350,7 @@ mod tests {
     #[test]
     fn the_reserve_grows_with_the_log_and_with_the_data() {
         let space = space(-1);
-        // A single batch can be longer than a segment.
+        // A single batch can be larger than a segment.
         for (next_segment_bytes, live_bytes, expected) in
             [(5, 0, 10), (25, 0, 25), (25, 60, 60), (25, 1000, 100), (500, 0, 100)]
         {

@@ -1,9 +1,9 @@
-//! What a member does while its disk is full. This is a state machine without I/O: `driver` gives
-//! it events, and carries out its actions.
+//! A sans-I/O state machine that decides what a member does while its disk is full. `driver` feeds
+//! it events and executes its actions.
 //!
-//! A client with three endpoints sends a third of its writes to each. If one member refused them,
-//! the client would be worse off than if that member were dead. So the member steps aside, as long
-//! as the others can do without it.
+//! A client with three endpoints sends a third of its writes to each. If one member rejected them,
+//! the client would be worse off than if that member were down. The member therefore drains its
+//! clients (`SteppedAside`), provided that the cluster can operate without it.
 //!
 //! ```text
 //!                          the others are a quorum with space
@@ -13,8 +13,8 @@
 //!                    +-----------------------------------> Needed +<---+
 //! ```
 //!
-//! Every state returns to `HasSpace`. A member tells the others that it is full before it asks
-//! them. So if all disks fill up together, at most a minority steps aside.
+//! Every state can return to `HasSpace`. A member reports its own full disk before polling its
+//! peers, so if all disks fill up together, at most a minority drains its clients.
 
 use detcd_env::Mono;
 use detcd_raft::{NodeId, majority};
@@ -23,44 +23,44 @@ use std::time::Duration;
 /// How long to wait for voters that do not respond, in election timeouts. They may be in an
 /// election.
 const SILENCE_ELECTIONS: u32 = 2;
-/// The minimum time between two transfers of leadership, in election timeouts. A failed transfer
+/// The minimum interval between leadership transfers, in election timeouts. A failed transfer
 /// blocks writes for one election timeout.
 const TRANSFER_ELECTIONS: u32 = 5;
 
-/// How a member deals with its disk.
+/// The state of full-disk handling.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DiskState {
     HasSpace,
     /// The disk is full, and too few voters have responded yet. Writes use the reserve.
     Deciding,
-    /// The member sends its clients to the others.
+    /// The member drains its clients so that they use other members.
     SteppedAside,
-    /// The cluster can't do without this member. It serves all that needs no space.
+    /// The cluster needs this member, which serves all requests that require no disk space.
     Needed,
 }
 
-/// The result of one check of the disk.
+/// The result of a disk check.
 pub(super) enum Event {
     HasSpace,
     Full(Survey),
 }
 
-/// What a member with a full disk has found out about the other voters.
+/// The result of polling the other voters while the disk is full.
 pub(super) struct Survey {
-    /// The number of voters, with this member if it is one. 0 if it knows no members yet.
+    /// The number of voters, including this member if it is one. 0 if the membership is unknown.
     pub(super) voter_count: usize,
     /// All other voters.
     pub(super) others: Vec<(NodeId, Voter)>,
     pub(super) is_leader: bool,
 }
 
-/// What is known of another voter.
+/// The status of another voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Voter {
-    /// It has space, intact data and a leader, and has applied what this member has.
+    /// The voter has space, intact data and a leader, and has caught up with this member.
     Current,
-    /// Like `Current`, but it has applied less. A voter that is alive but can't be dialed counts as
-    /// this too.
+    /// Like `Current`, but with a lower applied index. Also used for a voter that is alive but
+    /// can't be dialed.
     Lagging,
     /// Its disk is full too, or it has lost data.
     Unable,
@@ -71,22 +71,22 @@ pub(super) enum Voter {
 /// What the driver must do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
-    /// Turn clients away.
+    /// Drain clients.
     StepAside,
-    /// Serve clients again at once, because nobody else may be able to.
+    /// Resume serving immediately, because no other member may be able to serve.
     ServeNow,
     /// Serve clients again after catching up. The member may have missed entries.
     ServeWhenCaughtUp,
     TransferLeadership(NodeId),
 }
 
-/// Decides whether a member with a full disk goes on serving clients.
+/// Decides whether a member with a full disk keeps serving clients.
 pub(super) struct Policy {
     election_timeout: Duration,
     state: DiskState,
-    /// When the disk became full, or the others were last found to be a quorum.
+    /// When the disk became full, or the other voters were last seen to form a quorum.
     silent_since: Mono,
-    /// The earliest time for the next transfer of leadership.
+    /// The earliest time for the next leadership transfer.
     transfer_at: Mono,
 }
 
@@ -104,7 +104,7 @@ impl Policy {
         self.state
     }
 
-    /// Takes one event, and returns the actions in the order in which they must be done.
+    /// Processes one event and returns the actions to execute, in order.
     pub(super) fn step(&mut self, now: Mono, event: Event) -> Vec<Action> {
         let was_aside = self.state == DiskState::SteppedAside;
         let Event::Full(survey) = event else {
@@ -166,7 +166,7 @@ mod tests {
 
     #[derive(goldenscript::Command)]
     enum Command {
-        /// Lets so many election timeouts pass.
+        /// Advances time by this many election timeouts.
         Wait(u64),
         Space,
         /// The disk is full. Takes this member's role, and then a word for each other voter.

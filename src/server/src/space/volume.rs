@@ -1,7 +1,8 @@
-//! One file system that a member writes to, and its reserve.
+//! A file system that the member writes to, and its disk reserve.
 //!
-//! The reserve is a file that is deleted when the disk is full. An operator then deletes keys to
-//! make space, so it must hold the log of those deletes and the files of a checkpoint.
+//! The reserve is a ballast file that is deleted when the disk fills up. An operator then deletes
+//! keys to free space, so the reserve must be large enough for the WAL entries of those deletes
+//! plus a checkpoint.
 
 use detcd_env::Disk;
 use detcd_storage::Reserve;
@@ -28,8 +29,9 @@ impl Volume {
         }
     }
 
-    /// Waits until no other task uses the reserve. Restoring it takes several calls. If the log
-    /// asked for the reserve between them, it would find none, and then lose the space to it.
+    /// Acquires exclusive access to the reserve. Restoring it takes several disk operations, and if
+    /// the log writer needed it in between, it would find no reserve and then lose the free space
+    /// to the new one.
     pub(super) async fn lock_reserve(&self) -> SemaphorePermit<'_> {
         self.reserve_lock.acquire().await.expect("nobody closes it")
     }
@@ -42,8 +44,8 @@ impl Volume {
         self.reserve.held_bytes().await.unwrap_or(0)
     }
 
-    /// Brings the reserve to `reserve_bytes`, if `spare_bytes` stay free beside it. Returns false
-    /// if there is too little space for that.
+    /// Restores the reserve to `reserve_bytes`, provided that `spare_bytes` remain free. Returns
+    /// false if there is not enough space.
     pub(super) async fn restore_reserve(
         &self,
         reserve_bytes: u64,

@@ -1,14 +1,14 @@
-//! Converts a data directory that etcd's own tools have restored from a backup, at the first start.
-//! So `etcdctl snapshot restore` works as before.
+//! Converts a data directory restored by etcd's tools on first startup, so that `etcdctl snapshot
+//! restore` keeps working.
 //!
-//! This works only if no etcd has ever run on the directory: the log of an etcd that has run may
-//! hold entries that are not in its database yet, and these would be lost. Other etcd directories
-//! are refused; the error prints the import command.
+//! This works only if etcd has never run on the directory, because otherwise its WAL may hold
+//! entries that are not yet in its database and would be lost. Other etcd directories are rejected
+//! with an error that shows the import command.
 //!
-//! The new files are made in a separate directory, and two renames put them in place. etcd's files
-//! become `member.etcd`, which finally moves into `member`. If the log has its own directory
-//! (`--wal-dir`), the new log is made in a subdirectory of it and moved after the two renames.
-//! etcd's log files are kept there as `*.wal.etcd`.
+//! The new files are staged in a separate directory and moved into place with two renames. etcd's
+//! files become `member.etcd`, which finally moves into `member`. With `--wal-dir`, the new WAL is
+//! staged in a subdirectory of it and moved after the two renames. etcd's WAL files are kept there
+//! as `*.wal.etcd`.
 
 use super::etcd_leftovers::{self, Owner};
 use super::import_advice::import_advice;
@@ -23,17 +23,17 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The subdirectory for the new files, in the data directory and in that of the log.
+/// The staging subdirectory, in both the data directory and the WAL directory.
 const STAGING: &str = "from-etcd";
 /// etcd's database, relative to the data directory.
 const DATABASE: &str = "member/snap/db";
 /// The new name of the directory with etcd's files.
 const OLD_MEMBER: &str = "member.etcd";
 
-/// Converts the data directory if it is one of etcd's.
+/// Converts the data directory if it is in etcd's format.
 ///
 /// # Errors
-/// When the etcd directory can't be converted, or when the log directory holds a log of etcd's.
+/// Fails if the etcd directory can't be converted, or the WAL directory holds an etcd WAL.
 pub(crate) async fn adopt(disk: &Arc<dyn Disk>, config: &ServerConfig) -> Result<(), StartError> {
     let root = &config.data_dir;
     let has_database = has_etcd_database(&**disk, root).await?;
@@ -41,7 +41,7 @@ pub(crate) async fn adopt(disk: &Arc<dyn Disk>, config: &ServerConfig) -> Result
 
     if has_database || was_interrupted {
         let _lock = lock(&**disk, root).await?;
-        // An etcd that was started on detcd's directory by mistake leaves an empty database.
+        // Accidentally starting etcd on a detcd directory leaves an empty database behind.
         let is_left_over = has_database
             && is_of_detcd(&**disk, root).await
             && etcd_leftovers::resolve(&**disk, config, &root.join(DATABASE)).await?
@@ -66,7 +66,7 @@ pub(crate) async fn adopt(disk: &Arc<dyn Disk>, config: &ServerConfig) -> Result
 
 async fn has_etcd_database(disk: &dyn Disk, root: &Path) -> Result<bool, StorageError> {
     match disk.exists(&root.join(DATABASE)).await {
-        // In a directory of detcd, `member/snap` is empty. So a bad inode there loses nothing.
+        // `member/snap` is empty in a detcd directory, so a bad inode there loses no data.
         Err(error) if detcd_storage::is_bad_inode(&error) && is_of_detcd(disk, root).await => {
             Ok(false)
         }
@@ -181,7 +181,7 @@ async fn remove_files(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The log that etcd's tools made for this directory: inside it, or in `--wal-dir`.
+/// Reads the WAL that etcd's tools created, either in this directory or in `--wal-dir`.
 async fn fresh_log(
     disk: &dyn Disk,
     config: &ServerConfig,
@@ -199,7 +199,7 @@ async fn fresh_log(
     }
 }
 
-/// Replaces etcd's log by the new one.
+/// Replaces etcd's WAL with the new one.
 async fn move_log(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     let staging = dir.join(STAGING);
     if !disk.exists(&staging).await? {
@@ -231,7 +231,7 @@ async fn make_staging(
         return Err(refuse(has_run_text(&**disk, config, database).await));
     }
 
-    // The members were given to the restore. The flags of this start do not count, as in etcd.
+    // As in etcd, the membership comes from the restore and not from the current flags.
     let initial_members = log.initial_members.into_iter().map(|initial_member| Member {
         id: initial_member.id,
         name: initial_member.name,
@@ -250,8 +250,8 @@ async fn make_staging(
     };
 
     let members = Members::of(initial_members);
-    // etcd computes the cluster id from the members alone, so it shows whether they are all there.
-    // The converted cluster gets another id.
+    // etcd computes the cluster ID from the members alone, so it shows whether they are all there.
+    // The converted cluster gets another ID.
     let of_members = cluster_id(members.iter().map(|member| member.id));
     if of_members != log.cluster_id {
         return Err(refuse(format!(
@@ -320,7 +320,7 @@ mod tests {
     use detcd_storage::{Wal, WalMetadata, WalOptions};
     use futures::executor::block_on;
 
-    /// The first bytes of a segment of etcd's: a record with a checksum of 0.
+    /// The first bytes of an etcd WAL segment: a record with a checksum of 0.
     const ETCDS: [u8; 16] = [4, 0, 0, 0, 0, 0, 0, 0x84, 8, 4, 16, 0, 0, 0, 0, 0];
     const FIRST: &str = "0000000000000000-0000000000000000.wal";
 

@@ -1,11 +1,11 @@
 //! Finds a cluster for a member without data (`--auto-join`).
 //!
-//! If the other members have a leader, this one asks it to remove the member that was at its peer
-//! URLs before, and to add it as a learner. So a member that has lost its votes and its log never
-//! comes back under its old id.
+//! If the cluster has a leader, this member asks it to remove any previous member at the same peer
+//! URLs and to add this one as a learner. A member that has lost its votes and log therefore never
+//! returns under its old ID.
 //!
-//! An empty disk does not tell whether a cluster exists, and a list of members may be outdated. So
-//! this member never bootstraps one, unless it is pod 0 of a StatefulSet whose other volumes are
+//! An empty disk does not show whether a cluster exists, and a member list may be outdated, so this
+//! member never bootstraps a cluster unless it is pod 0 of a StatefulSet whose other volumes are
 //! known to be empty (`other_volumes.rs`).
 
 use super::adopt::adopt;
@@ -32,30 +32,35 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-/// The pause between two attempts to join. A new member's id is derived from the time in seconds,
-/// so each attempt gets another id.
+/// The delay between join attempts. A new member's ID is derived from the time in seconds, so each
+/// attempt gets a different ID.
 const PAUSE: Duration = Duration::from_secs(1);
-/// The time between two log lines that say what this member waits for.
+/// The interval between log lines that say what this member is waiting for.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a name lookup or a membership change may take. The latter includes the leader's call
 /// back to this member.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a member that is to be forced waits for the other pods to say that they are empty.
-/// They are often new, and CoreDNS may deny their names from its cache for 30 seconds.
+/// How long to wait for the other pods to report that they are empty before forcing a new cluster.
+/// They are often new, and CoreDNS may cache negative responses for 30 seconds.
 const FORCE_TIMEOUT: Duration = Duration::from_secs(60);
 const NO_DATA: &str = "has no data, and waits to join a cluster";
 
-/// How this process names itself while it has no data.
+/// The identity that this process reports while it has no data.
 pub fn empty_member(config: &ServerConfig, env: &Env) -> EmptyMember {
     // The seed is hashed, so that other members do not learn it.
     let process = member_id(&config.advertise_peer_urls, &env.seed.to_string(), None);
     EmptyMember { name: config.name.clone(), process: format!("{process:x}") }
 }
 
-/// Waits until this member can start, and returns the settings for that. A member with data can
-/// start at once. While it waits, it polls `say_empty`, which tells other members that this one has
-/// no data. It also keeps the reason in `waits`, as the end of a sentence that begins with "this
-/// member".
+/// Waits until this member can start, and returns the configuration to start with. A member with
+/// data can start immediately.
+///
+/// While waiting, this polls `say_empty`, which tells peers that this member has no data. It stores
+/// the reason for waiting in `waits`, phrased to complete the sentence "this member ...".
+///
+/// # Errors
+/// Fails if the data directory can't be opened, converted or initialized. Failed join attempts are
+/// retried indefinitely.
 pub fn find_cluster<'a>(
     config: ServerConfig,
     env: &'a Env,
@@ -91,7 +96,7 @@ pub fn find_cluster<'a>(
 
         match found {
             Found::Added(metadata) => {
-                // Its whole log comes from the leader, which also tells its own address.
+                // The leader will send the entire log, along with its own address.
                 let dir = data_dir.wal_dir();
                 let options = config.wal_options();
                 Wal::create_with(env.disk.clone(), &dir, metadata, options, &[]).await?;
@@ -101,7 +106,7 @@ pub fn find_cluster<'a>(
                 tracing::info!(
                     "no member has data: bootstrapping a cluster, which the others join"
                 );
-                // A random token gives a new cluster id. So the data of an earlier cluster at these
+                // A random token yields a new cluster ID, so data from an earlier cluster at these
                 // URLs can't be mistaken for this cluster's.
                 let token = format!("{}-{:x}", config.initial_cluster_token, env.seed);
                 Ok(ServerConfig {
@@ -118,9 +123,9 @@ pub fn find_cluster<'a>(
     })
 }
 
-/// Removes the file that `detcdutl force-new-cluster` leaves. Returns true if it was there, and it
-/// turns out within [`FORCE_TIMEOUT`] that no other pod can have data. Then this start forces a new
-/// cluster.
+/// Consumes the marker file left by `detcdutl force-new-cluster`. Returns true, meaning that a new
+/// cluster should be forced, if the file existed and all other pods are confirmed to be empty
+/// within [`FORCE_TIMEOUT`].
 async fn take_force_file(config: &ServerConfig, env: &Env) -> Result<bool, StorageError> {
     let Some(set) = &config.statefulset else { return Ok(false) };
     let path = config.data_dir.join(FORCE_FILE);
@@ -128,7 +133,7 @@ async fn take_force_file(config: &ServerConfig, env: &Env) -> Result<bool, Stora
         return Ok(false);
     }
 
-    // The request holds for one start only. Otherwise it could take effect weeks later.
+    // The request applies only to this startup. Otherwise it could take effect weeks later.
     env.disk.remove(&path).await.map_err(|error| not_removed(&path, error))?;
     env.disk.sync_dir(&config.data_dir).await.map_err(|error| not_removed(&path, error))?;
 
@@ -181,7 +186,7 @@ enum WaitReason {
     Incompatible(#[from] StartError),
 }
 
-/// Why the leader has not made a change of membership.
+/// Why a membership change request failed.
 #[derive(Debug, thiserror::Error)]
 enum ChangeError {
     #[error("{0}")]
@@ -194,20 +199,20 @@ enum ChangeError {
 
 /// The outcome of the search for a cluster.
 enum Found {
-    /// This member is a learner of a cluster now.
+    /// This member was added to a cluster as a learner.
     Added(WalMetadata),
-    /// It is pod 0, and no volume has data.
+    /// This is pod 0, and no volume has data.
     AllEmpty,
 }
 
-/// The search for a cluster to join, over all its attempts.
+/// State carried across attempts to find a cluster.
 struct Search<'a> {
     config: &'a ServerConfig,
     env: &'a Env,
-    /// The id under which this member last asked to be added. That may have worked, although no
+    /// The ID under which this member last asked to be added. That may have worked, although no
     /// response arrived.
     added: Option<u64>,
-    /// How long a member may take to tell its status.
+    /// The timeout for a member's status response.
     timeout: AdaptiveTimeout,
 }
 
@@ -261,8 +266,9 @@ impl Search<'_> {
         }
     }
 
-    /// Asks who runs at these peer URLs. Fails if etcd runs there, or a member runs at this one's
-    /// own URL. After a timeout, the next call waits longer, unless a leader has responded.
+    /// Probes these peer URLs. Fails if etcd is running at any of them, or another member is
+    /// running at this member's URL. After a timeout, the next call waits longer, unless a leader
+    /// responded.
     async fn ask(&self, members: Vec<Vec<String>>) -> Result<Neighbors, WaitReason> {
         let config = self.config;
         let timeout = self.timeout.get();
@@ -308,7 +314,7 @@ impl Search<'_> {
     }
 
     /// Asks the leader to remove any member that has this one's peer URLs, and to add this one as a
-    /// learner with a new id.
+    /// learner with a new ID.
     async fn join(&mut self, url: &str, leader: &InfoResponse) -> Result<WalMetadata, WaitReason> {
         check_feature_version(self.config, leader)?;
         let cluster_id = leader.cluster_id;
@@ -331,7 +337,7 @@ impl Search<'_> {
         }
 
         let id = member_id(&own, "", Some(self.env.clock.wall().as_secs()));
-        // The id depends on the time. If the clock was set back, it may be the one just removed.
+        // The ID depends on the time. If the clock was set back, it may be the one just removed.
         if leader.members.iter().any(|member| member.id == id) {
             return Err(WaitReason::SameId);
         }
@@ -344,7 +350,7 @@ impl Search<'_> {
     }
 
     /// Asks the leader for a change, at each of its addresses until it responds. The change names
-    /// an id, so it takes effect at most once.
+    /// an ID, so it takes effect at most once.
     async fn change(
         &self,
         url: &str,

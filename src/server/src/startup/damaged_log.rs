@@ -1,5 +1,5 @@
-//! Starts a member whose log is damaged. It keeps its id and what is intact, and the Raft core
-//! recovers the rest from the other members (`docs/internals/raft.md`).
+//! Starts a member whose WAL is corrupt. The member keeps its ID and its intact entries, and the
+//! Raft core recovers the rest from peers (`docs/internals/raft.md`).
 
 use super::server_config::ServerConfig;
 use super::start_error::StartError;
@@ -10,7 +10,8 @@ use detcd_storage::{DataDir, Salvage, StorageError, Vote, VoteFiles, Wal, WalBat
 /// Replaces a log that can't be opened because of `damage`.
 ///
 /// # Errors
-/// If entries or a vote are lost and no other voter can make up for that. Nothing is changed then.
+/// Fails without changing anything if entries or a vote are lost and there is no other voter to
+/// recover from.
 pub(crate) async fn repair(
     data_dir: &DataDir,
     votes: &mut VoteFiles,
@@ -19,7 +20,7 @@ pub(crate) async fn repair(
 ) -> Result<(), StartError> {
     let Some(salvage) = Salvage::read(data_dir, votes).await? else { return Err(damage.into()) };
 
-    // Only other voters can bring back what is lost.
+    // Lost data can be recovered only from other voters.
     let me = salvage.metadata.member_id;
     let voters = &salvage.members.voters;
     let has_others = match salvage.is_alone {
@@ -79,8 +80,8 @@ pub(crate) async fn reconcile(
     let is_alone = found.is_some_and(|vote| vote.is_alone);
     let HardState { term, vote, .. } = merged;
     let vote = Vote { metadata: log.metadata, term, vote, loss, is_alone, end: wal.end() };
-    // Only a loss is stored now. The rest waits for the first write of the log, so that a full disk
-    // does not prevent the start.
+    // Write the vote files now only if there is a loss to record. Otherwise wait for the first WAL
+    // write, so that a full disk does not prevent startup.
     if loss != Loss::None {
         votes.store(vote).await?;
     }

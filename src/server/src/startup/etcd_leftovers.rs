@@ -1,8 +1,8 @@
-//! Handles the files that etcd leaves if it is started on a data directory of detcd by mistake.
+//! Handles the files left behind when etcd is accidentally started on a detcd data directory.
 //!
-//! That happens, for example, at a `kubeadm upgrade` without the patch. Usually etcd creates an
-//! empty `member/snap/db`, fails to read our log, and exits. But if our log is in a `--wal-dir`
-//! that etcd was not given, it begins a cluster of its own, and may take writes.
+//! This happens, for example, during a `kubeadm upgrade` without the patch. Usually etcd creates an
+//! empty `member/snap/db`, fails to read our WAL, and exits. However, if our WAL is in a
+//! `--wal-dir` that etcd was not given, it bootstraps its own cluster and may accept writes.
 
 use super::server_config::ServerConfig;
 use super::start_error::StartError;
@@ -12,7 +12,7 @@ use futures::StreamExt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Whose data counts in a directory that has files of both programs.
+/// Whose data to use when a directory has files from both programs.
 #[derive(PartialEq, Eq)]
 pub(super) enum Owner {
     Detcd,
@@ -20,11 +20,11 @@ pub(super) enum Owner {
     Etcd,
 }
 
-/// Decides whose data to use in a directory of detcd that also has etcd's `database`. The caller
-/// must hold the lock of the directory.
+/// Decides whose data to use in a detcd directory that also contains etcd's `database`. The caller
+/// must hold the directory lock.
 ///
 /// # Errors
-/// When both may have data. Only the operator can choose then.
+/// Fails if both may have data, in which case the operator must choose.
 pub(super) async fn resolve(
     disk: &dyn Disk,
     config: &ServerConfig,
@@ -66,7 +66,7 @@ pub(super) async fn resolve(
         )));
     }
 
-    // Recovery scripts for etcd would take a file of this name for the member's data.
+    // etcd recovery scripts would mistake a file with this name for the member's data.
     match rename_to_unused(disk, database).await {
         Ok(path) => tracing::warn!(
             moved_to = %path.display(),

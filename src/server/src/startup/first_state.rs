@@ -1,4 +1,4 @@
-//! The state in which a member begins, by what it has found on its disk.
+//! Derives a member's initial state from what it found on disk.
 
 use super::recovery::Recovery;
 use super::server_config::ServerConfig;
@@ -27,7 +27,7 @@ pub(crate) fn first_state(
         recorder.record(&recorder::Event::Integrity { integrity, index });
     }
 
-    // Before its first checkpoint, only the log of a member says that it was added.
+    // Until the first checkpoint, only the log records that this member was added.
     let has_joined = found.state.members.get(found.member_id).is_some()
         || found.core.entries.iter().any(|entry| changes_member(entry, found.member_id));
     Findings::new(has_joined, integrity)

@@ -1,4 +1,4 @@
-//! Refuses the data directory of a cluster that has used `--follow`, before anything in it changes.
+//! Rejects the data directory of a cluster that has used `--follow`, before modifying it.
 
 use super::start_error::StartError;
 use detcd_env::Disk;
@@ -8,13 +8,13 @@ use detcd_storage::{replay, wal_location};
 use futures::future::BoxFuture;
 use std::path::Path;
 
-/// Checks the data directory at `root`. It only reads, and takes no lock.
+/// Checks the data directory at `root` without modifying or locking it.
 ///
-/// Files that can't be read pass here. Recovery deals with those, and neither loads nor applies
-/// what this function refuses.
+/// Unreadable files are ignored. Recovery handles those, and neither loads nor applies anything
+/// that this function would reject.
 ///
 /// # Errors
-/// `StartError::Followed`.
+/// Returns `StartError::Followed` if the cluster has used `--follow`.
 pub fn check_never_followed<'a>(
     disk: &'a dyn Disk,
     root: &'a Path,

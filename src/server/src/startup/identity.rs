@@ -1,24 +1,24 @@
 //! Checks that a data directory belongs to the member that is started on it.
 //!
-//! The member id is in the log, so the directory decides which member runs, not `--name`. etcd
-//! accepts any name and publishes it, so members can be renamed. But it also starts `m3` on the
-//! data of `m2`. Then `m2` responds at an address where the others expect `m3`. This is refused
-//! here if the settings name both members.
+//! The member ID is stored in the WAL, so the directory, not `--name`, determines which member
+//! runs. etcd accepts and publishes any name, which allows renaming members but also starting `m3`
+//! on the data of `m2`. `m2` then responds at an address where its peers expect `m3`. detcd rejects
+//! this if the configuration lists both members.
 
 use super::server_config::ServerConfig;
 use super::start_error::StartError;
 use detcd_state::membership::{Members, member_id};
 
-/// Checks the name of this member against its data. `me` is the id in the log.
+/// Checks the name of this member against its data. `me` is the ID in the log.
 ///
 /// # Errors
-/// When the data belongs to another member of `--initial-cluster`.
+/// Fails if the data belongs to another member in `--initial-cluster`.
 pub(crate) fn check(config: &ServerConfig, me: u64, members: &Members) -> Result<(), StartError> {
     let recorded = members.get(me).filter(|member| !member.name.is_empty());
     let owner = match recorded {
         Some(member) if member.name == config.name => return Ok(()),
         Some(member) => Some(member.name.as_str()),
-        // The member has not published its name yet. The id of an initial member tells it.
+        // No name has been published yet, but an initial member's name can be found from its ID.
         None => initial_member(config, me).filter(|name| *name != config.name),
     };
     let Some(owner) = owner else { return Ok(()) };
@@ -52,7 +52,7 @@ fn listed_urls<'a>(config: &'a ServerConfig, name: &str) -> Option<&'a [String]>
     Some(urls)
 }
 
-/// The name of the initial member with this id, if the settings still name it.
+/// The name of the initial member with this ID, if the settings still name it.
 fn initial_member(config: &ServerConfig, id: u64) -> Option<&str> {
     let token = &config.initial_cluster_token;
     let mut initial_members = config.initial_cluster.iter();

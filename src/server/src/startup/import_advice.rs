@@ -1,8 +1,9 @@
-//! Tells the operator how to import the data of an etcd that has run.
+//! Tells the operator how to import a data directory that etcd has run on.
 //!
-//! The advice on all machines must add up to one cluster. So the members come from etcd's database
-//! and the token is fixed. The settings say nothing here: kubeadm writes one, two and three members
-//! into the manifests of three nodes, and a member that joined needs no token.
+//! Following the advice on every machine must produce a single cluster, so the membership comes
+//! from etcd's database and the token is fixed. The local configuration is unreliable for this:
+//! kubeadm lists one, two and three members in the manifests of three nodes, and a member that
+//! joined later needs no token.
 
 use super::server_config::ServerConfig;
 use detcd_env::Disk;
@@ -24,8 +25,8 @@ pub(crate) async fn import_advice(
     advice(config, database, &voters)
 }
 
-/// The text with the import command. `voters` are from etcd's database; empty if that is
-/// unreadable.
+/// Formats the advice, including the import command. `voters` comes from etcd's database, and is
+/// empty if the database is unreadable.
 fn advice(config: &ServerConfig, database: &Path, voters: &[InitialMember]) -> String {
     let root = config.data_dir.display();
 

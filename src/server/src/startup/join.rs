@@ -1,8 +1,8 @@
 //! Requests that a member without data sends to the other members. Before it bootstraps a cluster,
 //! it asks whether it has been a member before. Before it joins a cluster, it asks for its member
-//! id.
+//! ID.
 //!
-//! The rules and the error texts are etcd's (`server/etcdserver/bootstrap.go`,
+//! The rules and error messages match etcd's (`server/etcdserver/bootstrap.go`,
 //! `api/membership/cluster.go`).
 
 use super::neighbors::Neighbors;
@@ -17,16 +17,16 @@ use detcd_storage::WalMetadata;
 use futures::FutureExt;
 use std::collections::BTreeSet;
 
-/// The response of the cluster to a joining member.
+/// The cluster's response to a joining member.
 pub(crate) struct Joined {
     pub(crate) metadata: WalMetadata,
     /// The members of the cluster, including this one.
     pub(crate) members: Vec<Member>,
 }
 
-/// Refuses to start a cluster that already knows this member. Without its data this member could
-/// vote twice in a term, and would lack entries that it has acknowledged. Also refuses to bootstrap
-/// one in the place of another cluster.
+/// Refuses to bootstrap if the cluster already knows this member, which without its data could vote
+/// twice in a term and would lack entries that it has acknowledged. Also refuses to bootstrap in
+/// place of another cluster.
 pub(crate) async fn check_bootstrap(
     config: &ServerConfig,
     env: &Env,
@@ -48,7 +48,7 @@ pub(crate) async fn check_bootstrap(
             continue;
         }
         let known = info.members.iter().find(|member| member.id == metadata.member_id);
-        // A member publishes its client URLs at its first start, so this id has run before.
+        // Client URLs are published on first startup, so this member has run before.
         if known.is_some_and(|member| !member.client_urls.is_empty()) {
             return Err(already_bootstrapped(config, metadata.member_id));
         }
@@ -59,7 +59,7 @@ pub(crate) async fn check_bootstrap(
     Ok(())
 }
 
-/// Finds out the id of this member in the cluster that it joins.
+/// Looks up this member's ID in the cluster that it is joining.
 pub(crate) async fn join(config: &ServerConfig, env: &Env) -> Result<Joined, StartError> {
     // Fail early if `--initial-cluster` does not list this member.
     own_urls(config)?;
@@ -73,8 +73,8 @@ pub(crate) async fn join(config: &ServerConfig, env: &Env) -> Result<Joined, Sta
         return Err(StartError::SeveralClusters(ids));
     }
 
-    // The member that has applied the most entries is asked, because this member may have been
-    // added recently. One that is joining itself knows no members yet.
+    // Use the response with the highest applied index, because this member may have been added
+    // recently. A peer that is itself still joining has no member list.
     let responses = responses.into_iter().filter(|info| !info.members.is_empty());
     let Some(info) = responses.max_by_key(|info| info.applied) else {
         return Err(StartError::NoMemberList(neighbors.failures));
@@ -84,7 +84,7 @@ pub(crate) async fn join(config: &ServerConfig, env: &Env) -> Result<Joined, Sta
     let names = match_members(config, &info.members).await?;
     let me = names.iter().position(|name| *name == config.name);
     let me = &info.members[me.expect("each name of the initial cluster has its member")];
-    // A member publishes its client URLs at its first start, so this id has run before.
+    // Client URLs are published on first startup, so this member has run before.
     if !me.client_urls.is_empty() {
         return Err(already_bootstrapped(config, me.id));
     }
@@ -107,11 +107,11 @@ pub(super) fn check_feature_version(
     ))
 }
 
-/// Asks the other members of the initial cluster for the members of this member's cluster. Returns
-/// `None` if no member of that cluster responds.
+/// Fetches this cluster's membership from the peers in `--initial-cluster`. Returns `None` if no
+/// member of this cluster responds.
 ///
 /// # Errors
-/// When this member was removed.
+/// Returns `Removed` if this member was removed.
 pub(crate) async fn ask_about_members(
     config: &ServerConfig,
     env: &Env,
@@ -204,12 +204,12 @@ fn sorted(urls: &[String]) -> Vec<String> {
     urls
 }
 
-/// The id of this member if it is an initial member.
+/// The ID of this member if it is an initial member.
 pub(crate) fn initial_member_id(config: &ServerConfig) -> Result<u64, StartError> {
     Ok(member_id(&own_urls(config)?, &config.initial_cluster_token, None))
 }
 
-/// The error for a member that has run under this id before, and has lost its data.
+/// The error for a member that has run under this ID before, and has lost its data.
 fn already_bootstrapped(config: &ServerConfig, id: u64) -> StartError {
     StartError::Config(format!(
         "member {id:x} has already been bootstrapped: {} has lost the data it had under this id; \

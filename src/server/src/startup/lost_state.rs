@@ -1,10 +1,10 @@
-//! Starts a member whose checkpoints are all corrupt. Its log is whole, so its votes and
-//! acknowledgements still hold. Its state must come from another member.
+//! Starts a member whose checkpoints are all corrupt. Its WAL is intact, so its votes and
+//! acknowledgments remain valid, but its state must come from a peer.
 //!
-//! The member starts with an empty state, placed after an entry that is known to be committed, and
-//! with the log after that entry. It is quarantined, applies no entries and has no Raft
-//! configuration, so it never stands for election. It votes and acknowledges as before.
-//! `integrity/compare` rebuilds it, and the install replaces the empty state for good.
+//! The member starts with an empty state positioned at an entry known to be committed, plus the log
+//! after that entry. It is quarantined, applies no entries and has no Raft configuration, so it
+//! never campaigns, but it still votes and acknowledges entries. `integrity/compare` triggers a
+//! rebuild, which permanently replaces the empty state.
 
 use super::join::ask_about_members;
 use super::server_config::ServerConfig;
@@ -19,7 +19,7 @@ use detcd_storage::{Base, DataDir, StorageError, Wal, WalMetadata, WalOptions, W
 
 /// The result of opening a member without a usable checkpoint.
 pub(crate) struct LostState {
-    /// An empty state, which only waits to be replaced.
+    /// An empty placeholder state.
     pub(crate) state: StateMachine,
     pub(crate) wal: Wal,
     pub(crate) log: WalState,
@@ -28,9 +28,8 @@ pub(crate) struct LostState {
 /// Opens the log of a member whose checkpoints are corrupt, if other members can provide a state.
 ///
 /// # Errors
-/// The corruption, when there are no other members or they are not known. Another error when the
-/// log is corrupt too, or lacks entries that it had: then this member can't know what it has
-/// promised.
+/// Returns `corruption` if there are no known peers. Also fails if the WAL is corrupt or has lost
+/// entries, because this member then can't know what it has promised.
 pub(crate) async fn open(
     data_dir: &DataDir,
     options: WalOptions,
@@ -131,7 +130,7 @@ async fn members(
     };
 
     for entry in log.entries.iter().filter(|entry| entry.kind == EntryKind::ConfChange) {
-        // Apply reports an entry that does not decode.
+        // The applier reports entries that fail to decode.
         let Some(change) = request::try_decode_conf_change(&entry.data) else { continue };
         // `usize::MAX`: no limit on the number of learners.
         if members.validate(&change, usize::MAX).is_ok() {
@@ -141,9 +140,9 @@ async fn members(
     Ok(members)
 }
 
-/// The members of `--initial-cluster`, if they are the ones that began this member's cluster. That
-/// is so if they give its cluster id. A restored cluster has another id, so it is also enough if
-/// one of them has this member's id.
+/// Returns the members in `--initial-cluster` if they bootstrapped this cluster, as shown by a
+/// matching cluster ID. A restored cluster has a different ID, so a matching member ID is also
+/// sufficient.
 fn initial_members(config: &ServerConfig, ours: WalMetadata) -> Members {
     let initial_members =
         Members::bootstrap(&config.initial_cluster, &config.initial_cluster_token);

@@ -1,5 +1,5 @@
-//! Everything that happens before the tasks run: a member reads its disk, bootstraps or joins a
-//! cluster, or converts a directory of etcd's tools.
+//! Everything that happens before the tasks start: recovering from disk, bootstrapping or joining a
+//! cluster, and converting a directory restored by etcd's tools.
 
 pub(crate) mod adopt;
 pub(crate) mod auto_join;

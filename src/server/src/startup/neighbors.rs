@@ -1,7 +1,7 @@
-//! Asks who runs at the peer URLs of the other members, before this member starts. A start that
-//! could destroy or replace a running cluster is refused.
+//! Probes the other members' peer URLs before startup, and refuses to start if doing so could
+//! destroy or replace a running cluster.
 //!
-//! A member that does not respond counts as absent: after a disaster, that is the usual case.
+//! An unresponsive member is treated as absent, which is the usual case after a disaster.
 
 use super::server_config::ServerConfig;
 use super::start_error::StartError;
@@ -19,22 +19,22 @@ use futures::future::{join, join_all};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// How long a start waits for a name lookup. A slow name server must not make a member seem absent.
+/// The DNS lookup timeout at startup. A slow name server must not make a member seem absent.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a start waits for a member's response over TLS, as etcd does. That member may have to
-/// look up the names in this one's certificate.
+/// The timeout for a peer's response over TLS at startup, as in etcd. The peer may have to resolve
+/// the names in this member's certificate.
 const SECURE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What was found at the peer URLs of the other members.
 #[derive(Default)]
 pub struct Neighbors {
-    /// The members that have responded: the peer URL and the response of each.
+    /// The peer URL and response of each member that responded.
     pub members: Vec<(String, InfoResponse)>,
     /// The servers that are etcd and not detcd, with their versions.
     etcds: Vec<(String, String)>,
     /// Why the others have not responded, for the operator.
     pub(crate) failures: Vec<String>,
-    /// One of the others might have responded, if it had been given more time.
+    /// Whether any probe timed out, and so might succeed given more time.
     pub(crate) has_timed_out: bool,
 }
 
@@ -46,7 +46,7 @@ struct UrlFailure {
     etcd_version: Option<String>,
 }
 
-/// Why nobody has responded at one address.
+/// Why there was no response from an address.
 struct NoResponse {
     /// The address, the error and some advice, for the operator.
     text: String,
@@ -60,7 +60,7 @@ impl NoResponse {
 }
 
 impl Neighbors {
-    /// Asks the other members of the initial cluster. `me` is unknown to a member that joins.
+    /// Probes the other members of the initial cluster. `me` is `None` for a joining member.
     pub(crate) async fn of_settings(
         config: &ServerConfig,
         env: &Env,
@@ -70,8 +70,8 @@ impl Neighbors {
         Neighbors::ask(config, env, me, configured_urls(config), timeout).await
     }
 
-    /// Like `of_settings`, for a member that can't start without the list of members. While nobody
-    /// has sent that, slow members are asked again with twice the time.
+    /// Like `of_settings`, for a member that can't start without the member list. Retries slow
+    /// members with a doubled timeout until one sends the list.
     pub(crate) async fn of_settings_with_retries(
         config: &ServerConfig,
         env: &Env,
@@ -92,7 +92,7 @@ impl Neighbors {
         }
     }
 
-    /// Asks all members in parallel, each at all its URLs until it responds at one.
+    /// Probes all members in parallel, using the first response from any of a member's URLs.
     pub async fn ask(
         config: &ServerConfig,
         env: &Env,
@@ -147,7 +147,7 @@ impl Neighbors {
         }
     }
 
-    /// Refuses to start beside members that are etcd.
+    /// Refuses to start if any peer is running etcd.
     pub(crate) fn check_no_etcd(&self) -> Result<(), StartError> {
         if self.etcds.is_empty() {
             return Ok(());
@@ -178,7 +178,7 @@ impl Neighbors {
         })
     }
 
-    /// Refuses to bootstrap an empty cluster in the place of one that has data.
+    /// Refuses to bootstrap an empty cluster in place of one that has data.
     pub(crate) fn check_no_data(
         &self,
         me: WalMetadata,
@@ -203,32 +203,32 @@ impl Neighbors {
 
 /// Whether a member has more than the entries that bootstrapped its cluster, one for each member.
 fn has_data(info: &InfoResponse) -> bool {
-    // The id of a newly bootstrapped cluster is derived from its member ids alone.
+    // The ID of a newly bootstrapped cluster is derived from its member IDs alone.
     let is_restored = info.cluster_id != cluster_id(info.members.iter().map(|member| member.id));
     is_restored || info.applied > info.members.len() as u64
 }
 
-/// Whether the member `id` has ever run. It publishes its client URLs at its first start.
+/// Whether member `id` has ever run. Members publish their client URLs on first startup.
 fn has_run(members: &[Member], id: u64) -> bool {
     members.iter().any(|member| member.id == id && !member.client_urls.is_empty())
 }
 
-/// Refuses the first start of a restored member while the cluster that it replaces still takes
-/// writes. These would be lost, and clients would see two histories.
+/// Refuses to start a newly restored member while the cluster that it replaces still accepts
+/// writes. Those writes would be lost, and clients would see two histories.
 pub(crate) async fn check_restored(
     config: &ServerConfig,
     env: &Env,
     me: WalMetadata,
     members: &Members,
 ) -> Result<(), StartError> {
-    // Members without data that start at the same moment wait for a whole election timeout. This
-    // one waits for half, so that it is up in time to respond to them.
+    // Members without data that start at the same time wait a full election timeout. Wait only half
+    // as long, to be up in time to respond to them.
     let timeout = Duration::from_millis(config.election_ms) / 2;
     let urls = other_urls(config, me, members);
     let neighbors = Neighbors::ask(config, env, Some(me), urls, timeout).await;
     neighbors.check_no_etcd()?;
 
-    // This directory has never run. If its id has, the same backup was restored before.
+    // This directory is unused, so if its member ID has run, the same backup was restored before.
     let mut ours = neighbors.members.iter().filter(|(_, info)| info.cluster_id == me.cluster_id);
     if let Some((url, _)) = ours.find(|(_, info)| has_run(&info.members, me.member_id)) {
         return Err(StartError::Config(format!(
@@ -259,8 +259,8 @@ pub(crate) async fn check_restored(
     )))
 }
 
-/// Refuses `--force-new-cluster` while the cluster works without it. The other members would learn
-/// that they were removed, and stop.
+/// Rejects `--force-new-cluster` if the cluster works without it, because the other members would
+/// learn that they were removed and stop.
 pub(crate) async fn check_forced(
     config: &ServerConfig,
     env: &Env,
@@ -281,7 +281,7 @@ pub(crate) async fn check_forced(
     running_ids.push(me.member_id);
     let running_voters = voters.iter().filter(|id| running_ids.contains(id)).count();
     let has_leader = running.iter().any(|(_, info)| ![0, me.member_id].contains(&info.leader));
-    // A sole voter is a quorum, but it may be forced: its learners can't go on without it anyway.
+    // A sole voter is a quorum but may still be forced, as its learners can't continue without it.
     let is_alone = voters == [me.member_id];
     if !has_leader && (is_alone || running_voters < majority(voters.len())) {
         return Ok(());
@@ -303,7 +303,7 @@ fn configured_urls(config: &ServerConfig) -> Vec<Vec<String>> {
     others.map(|(_, urls)| urls.clone()).collect()
 }
 
-/// The peer URLs of all others that the data or the settings name.
+/// The peer URLs of all other members in the data or the configuration.
 fn other_urls(config: &ServerConfig, me: WalMetadata, members: &Members) -> Vec<Vec<String>> {
     let others = members.iter().filter(|member| member.id != me.member_id);
     let mut all: Vec<_> = others.map(|member| member.peer_urls.clone()).collect();
@@ -317,7 +317,7 @@ fn other_urls(config: &ServerConfig, me: WalMetadata, members: &Members) -> Vec<
     all
 }
 
-/// Asks all addresses of a URL for the status of a member, and for the version of an etcd.
+/// Probes all addresses of a URL for a detcd member's status or an etcd server's version.
 async fn ask_url(
     config: &ServerConfig,
     env: &Env,
@@ -346,7 +346,7 @@ async fn ask_url(
     info.map_err(|errors| UrlFailure { errors, etcd_version: version.ok() })
 }
 
-/// Asks one address for the status of its member. The one error is in a list, as `first_ok` needs.
+/// Requests the member status from one address. The error is wrapped in a list for `first_ok`.
 async fn ask_address(
     config: &ServerConfig,
     env: &Env,

@@ -1,8 +1,8 @@
-//! Keeps a StatefulSet from having two clusters, which would be behind one Service.
+//! Prevents a StatefulSet from running two clusters behind one Service.
 //!
-//! A cluster begins by a bootstrap, by a restore, or by force. Each needs the proof that no other
-//! volume of the set has data: its claim does not exist, or its pod says that it is empty. A pod
-//! that does not respond proves nothing.
+//! Bootstrapping, restoring or forcing a new cluster requires proof that no other volume in the set
+//! has data: either its claim does not exist, or its pod reports that it is empty. An unresponsive
+//! pod proves nothing.
 
 use super::server_config::ServerConfig;
 use super::statefulset::{StatefulSet, StatefulSetError};
@@ -14,7 +14,7 @@ use std::time::Duration;
 /// How long a name lookup or a request may take.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Succeeds if no other pod can have data, apart from the `members` of the cluster that begins.
+/// Succeeds if no other pod can have data, apart from the `members` of the new cluster.
 pub(crate) async fn check_empty(
     set: &StatefulSet,
     members: &Members,
@@ -24,7 +24,7 @@ pub(crate) async fn check_empty(
     let mut others = set.others_with_volumes().await?;
     others.retain(|(_, urls)| !members.iter().any(|member| member.peer_urls == *urls));
 
-    // Ask all pods at once, and collect the claims of those that do not say that they are empty.
+    // Query all pods concurrently, and collect the claims of those not confirmed to be empty.
     let unknown = others.iter().map(|(name, urls)| async move {
         for url in urls {
             let found = config.dialer.empty_members(url, &*env.clock, TIMEOUT).await;

@@ -31,9 +31,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Each start skips a random number of data file ids, less than this, so that an older copy of the
-/// directory is unlikely to reuse an id. A member without a manifest does not know which ids it has
-/// used, and skips this many more.
+/// Each startup skips a random number of data file IDs below this bound, so that an older copy of
+/// the directory is unlikely to reuse an ID. A member without a manifest does not know which IDs it
+/// has used, and skips this many more.
 const FILE_IDS_SKIPPED: u64 = 1 << 16;
 
 /// Everything that a server needs to start.
@@ -45,12 +45,12 @@ pub(crate) struct Recovery {
     pub(crate) cluster_id: u64,
     pub(crate) member_id: u64,
     pub(crate) state: StateMachine,
-    /// The state differs from the one that the checkpoint was taken of, or there is no state.
+    /// Whether the state is missing or differs from the state that was checkpointed.
     pub(crate) is_corrupt: bool,
-    /// This start or an earlier one had `--force-new-cluster`.
+    /// Whether this or any earlier startup used `--force-new-cluster`.
     pub(crate) was_forced: bool,
-    /// What Raft starts from. If the state is lost, it lists no voters, so that this member never
-    /// stands for election.
+    /// The initial Raft state. It lists no voters if the state is lost, so that this member never
+    /// campaigns.
     pub(crate) core: Recovered,
     /// The data files of the checkpoint that the state was loaded from.
     pub(crate) files: Arc<DataFileTable>,
@@ -79,7 +79,7 @@ impl Recovery {
     }
 }
 
-/// Opens the data directory, or creates it at the first start.
+/// Opens the data directory, or creates it on first startup.
 pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery, StartError> {
     let disk = env.disk.clone();
     let wal_dir = config.wal_dir.as_deref();
@@ -92,8 +92,8 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
     let WalMetadata { cluster_id, member_id } = log.metadata;
     identity::check(config, member_id, &state.members)?;
 
-    // The directory may be an older copy, such as a volume snapshot. Then the next ids of data
-    // files were used already, and other members may hold those files. So some ids are skipped.
+    // Skip some data file IDs. If the directory is an older copy, such as a volume snapshot, the
+    // next IDs have already been used and peers may hold those files.
     let mut next =
         next_numbers(&*env.disk, &data_dir.checkpoint_dir(), member_id, manifest.as_ref()).await?;
     next.file += env.seed % FILE_IDS_SKIPPED;
@@ -116,8 +116,8 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
     let is_corrupt = state.is_lost() || is_corrupt(&state, manifest.as_ref(), &data_dir)?;
     check_neighbors(config, env, manifest.as_ref(), &state, &log).await?;
 
-    // This comes after all refusals, or each attempt to start would leave a copy. A member without
-    // any checkpoint sets its files aside when it gets another's state.
+    // Do this after all startup checks, or every failed attempt would leave a copy. A member
+    // without any checkpoint sets its files aside when it receives a peer's state.
     if has_fallen_back && !state.is_lost() {
         let saved = SetAside::new(&data_dir).save("its newest checkpoint was damaged").await;
         saved_copies::log_at_start(&data_dir, &saved).await;
@@ -132,7 +132,7 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
         log.hard_state = batch.hard_state.unwrap_or(log.hard_state);
         log.entries.extend(batch.entries);
 
-        // The operator has declared this log to be the truth.
+        // The operator has declared this log authoritative.
         vote.loss = Loss::None;
         vote.is_alone = true;
         votes.store(vote).await?;
@@ -184,11 +184,11 @@ fn raft_log(log: WalState, applied: Position, keep_entries: u64) -> Recovered {
     }
 }
 
-/// The most repairs of the log in one start.
+/// The maximum number of WAL repairs per startup.
 const REPAIRS_MAX: usize = 3;
 
-/// Creates the log if this is the first start, and repairs it if it is damaged. Returns the members
-/// of the cluster too, if this one joins it.
+/// Opens the WAL, creating it on first startup and repairing it if it is corrupt. For a joining
+/// member, also returns the cluster's members.
 async fn open_or_repair(
     data_dir: &DataDir,
     votes: &mut VoteFiles,
@@ -214,7 +214,7 @@ async fn open_or_repair(
     }
 }
 
-/// Opens the state and the log, after creating the log if this is the first start.
+/// Opens the state and the WAL, creating the WAL on first startup.
 async fn open_or_create(
     data_dir: &DataDir,
     votes: &mut VoteFiles,
@@ -249,7 +249,7 @@ async fn open(data_dir: &DataDir, config: &ServerConfig, env: &Env) -> Result<Fo
     }
 }
 
-/// Creates the log at the first start. Returns the members of the cluster, if this one joins it.
+/// Creates the WAL on first startup. For a joining member, returns the cluster's members.
 async fn create_log(
     config: &ServerConfig,
     env: &Env,
@@ -269,8 +269,8 @@ async fn create_log(
     let wal = Wal::create_with(env.disk.clone(), dir, metadata, config.wal_options(), &batches);
     let wal = wal.await?;
 
-    // The vote files get the ids at once. Otherwise a damaged first sector of the log would leave
-    // this member without its identity.
+    // Store the IDs in the vote files immediately. Otherwise corruption in the WAL's first sector
+    // would leave this member without its identity.
     let term = wal.hard_state().term;
     let is_alone = !config.joins && config.initial_cluster.len() == 1;
     let vote = Vote { metadata, term, vote: 0, loss: Loss::None, is_alone, end: wal.end() };
@@ -278,7 +278,7 @@ async fn create_log(
     Ok(remotes)
 }
 
-/// Refuses to start a member whose log was proved inconsistent, except as a cluster of its own.
+/// Refuses to start a member whose log was proven inconsistent, unless a new cluster is forced.
 async fn check_halted(data_dir: &DataDir, config: &ServerConfig) -> Result<(), StartError> {
     let file = HaltFile::new(&data_dir.beside_wal());
     let text = file.read(&**data_dir.disk()).await;
@@ -291,7 +291,7 @@ async fn check_halted(data_dir: &DataDir, config: &ServerConfig) -> Result<(), S
     }
 }
 
-/// Removes the halt file of a member that is now the only one of its cluster.
+/// Removes the halt file once this is the cluster's only member.
 async fn forget_halt(data_dir: &DataDir) -> Result<(), StorageError> {
     let file = HaltFile::new(&data_dir.beside_wal());
     let disk = &**data_dir.disk();
@@ -303,13 +303,13 @@ async fn forget_halt(data_dir: &DataDir) -> Result<(), StorageError> {
     removed.map_err(|error| StorageError::io(&file.path(), "removing", error))
 }
 
-/// Records a forced start, and returns whether there ever was one. The log does not show that if it
-/// had no other members to remove.
+/// Records a forced startup, and returns whether there has ever been one. The log does not show
+/// this if there were no other members to remove.
 async fn remember_force(data_dir: &DataDir, is_forced: bool) -> Result<bool, StorageError> {
     let disk = data_dir.disk();
     let path = data_dir.beside_wal().join("forced");
-    // If the disk can't tell, assume a forced start. A wrong "no" is worse: a vote request from a
-    // former member could then halt this one.
+    // On a disk error, assume a forced startup. A false negative is worse, because a vote request
+    // from a former member could then halt this one.
     let was_forced = disk.exists(&path).await.unwrap_or(true);
 
     if is_forced && !was_forced {
@@ -320,7 +320,7 @@ async fn remember_force(data_dir: &DataDir, is_forced: bool) -> Result<bool, Sto
     Ok(is_forced || was_forced)
 }
 
-/// Looks for a running cluster if this start could destroy or replace one.
+/// Checks for a running cluster if starting could destroy or replace one.
 async fn check_neighbors(
     config: &ServerConfig,
     env: &Env,
@@ -437,7 +437,7 @@ async fn hint_files(manifest: &Manifest, data_dir: &DataDir) -> Result<HintFiles
     Ok(HintFiles { disk, checkpoint_dir, files })
 }
 
-/// The state machine from a checkpoint.
+/// Loads the state machine from a checkpoint.
 async fn load(
     manifest: &Manifest,
     files: &Arc<DataFileTable>,
@@ -471,7 +471,7 @@ async fn load(
 /// the right state.
 ///
 /// # Errors
-/// When there are no other members.
+/// Fails if the state differs and there are no other voters.
 fn is_corrupt(
     state: &StateMachine,
     manifest: Option<&Manifest>,
@@ -493,7 +493,7 @@ fn is_corrupt(
     Err(StorageError::corrupt(&path, 0, what).into())
 }
 
-/// The first records in the log of an initial member: its ids, and the initial members as committed
+/// The first records in the log of an initial member: its IDs, and the initial members as committed
 /// entries of term 1. They are the same on every initial member, as in etcd
 /// (`etcdserver/bootstrap.go`).
 fn bootstrap(config: &ServerConfig) -> Result<(WalMetadata, WalBatch), StartError> {
@@ -532,7 +532,7 @@ fn bootstrap(config: &ServerConfig) -> Result<(WalMetadata, WalBatch), StartErro
 fn last_members(state: &StateMachine, log: &WalState) -> Members {
     let mut members = state.members.clone();
     for entry in log.entries.iter().filter(|entry| entry.kind == EntryKind::ConfChange) {
-        // Apply reports an entry that does not decode.
+        // The applier reports entries that fail to decode.
         let Some(change) = request::try_decode_conf_change(&entry.data) else { continue };
         // `usize::MAX`: no limit on the number of learners.
         if members.validate(&change, usize::MAX).is_ok() {
@@ -542,7 +542,7 @@ fn last_members(state: &StateMachine, log: &WalState) -> Members {
     members
 }
 
-/// Says what `--force-new-cluster` gives up.
+/// Warns about what `--force-new-cluster` discards.
 fn warn_of_force(state: &StateMachine, log: &WalState, loss: Loss) {
     let last = log.entries.last().map_or(state.applied().index, |entry| entry.index);
     let mut others = Vec::new();
@@ -568,10 +568,10 @@ fn warn_of_force(state: &StateMachine, log: &WalState, loss: Loss) {
     }
 }
 
-/// The log records that make this member the only one of its cluster: committed entries that remove
-/// all other members, learners too. Everything in this member's log becomes committed with them.
-/// The end of the log may hold entries that never reached a quorum. They stay, because they may
-/// also have been acknowledged.
+/// Builds the WAL batch that makes this the cluster's only member: committed entries that remove
+/// all other members, including learners. This commits the entire local log. Its tail may hold
+/// entries that never reached a quorum, but they are kept because they could equally have been
+/// acknowledged.
 fn new_cluster_batch(state: &StateMachine, log: &WalState, me: u64) -> WalBatch {
     let members = last_members(state, log);
     let mut changes = Vec::new();

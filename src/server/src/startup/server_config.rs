@@ -1,4 +1,4 @@
-//! The settings with which a server starts, and their defaults.
+//! The server's startup configuration and its defaults.
 
 use super::statefulset::StatefulSet;
 use crate::node::reconfig_check::MembershipOptions;
@@ -17,11 +17,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The settings with which a server starts.
+/// The server's startup configuration.
 #[derive(Clone, Debug)]
 pub struct ServerConfig {
     /// The flags, which tasks read as `settings.flags`. The other fields have no flag, are derived
-    /// from flags, or may be changed before the start.
+    /// from flags, or may be changed before startup.
     pub flags: Arc<Flags>,
     /// `--name`.
     pub name: String,
@@ -32,37 +32,37 @@ pub struct ServerConfig {
     /// The members of the new cluster, or of the cluster to join: the name and the peer URLs of
     /// each.
     pub initial_cluster: Vec<(String, Vec<String>)>,
-    /// A member without data joins a running cluster instead of bootstrapping a new one.
+    /// Whether a member without data joins a running cluster instead of bootstrapping one.
     pub joins: bool,
-    /// The changes of the members that this one asks for by itself, and permits as the leader.
+    /// The automatic membership changes that this member requests, and permits as leader.
     pub automation: Automation,
     /// The StatefulSet whose pods are the members. Only the daemon acts on it.
     pub statefulset: Option<StatefulSet>,
     /// The version and the commit of this build, as `/version` and `/status` show them.
     pub version: &'static str,
-    /// Make this member the only one of a new cluster, with the data that it has.
+    /// Whether to form a new single-member cluster from this member's data.
     pub force_new_cluster: bool,
-    /// Goes into the ids of a new cluster and its members.
+    /// An input to the IDs of a new cluster and its members.
     pub initial_cluster_token: String,
     /// The addresses at which clients reach this member.
     pub advertise_client_urls: Vec<String>,
     /// The addresses at which the other members reach this one.
     pub advertise_peer_urls: Vec<String>,
-    /// The interval between the heartbeats of a leader.
+    /// The leader's heartbeat interval, in milliseconds.
     pub heartbeat_ms: u64,
-    /// The shortest election timeout.
+    /// The minimum election timeout, in milliseconds.
     pub election_ms: u64,
-    /// The length of a segment of the log; see [`WalOptions`].
+    /// The WAL segment size; see [`WalOptions`].
     pub segment_bytes: u64,
-    /// The length of the first segment.
+    /// The size of the first WAL segment.
     pub first_segment_bytes: u64,
-    /// The size of the database at which the alarm NOSPACE is raised.
+    /// The database size at which the NOSPACE alarm is raised.
     pub quota_bytes: i64,
-    /// When the leader compacts history by itself.
+    /// When the leader automatically compacts history.
     pub auto_compaction: AutoCompaction,
-    /// The most bytes of the disk that are reserved for when it is full (see `space/`).
+    /// The maximum size of the disk reserve (see `space/`).
     pub reserve_bytes: u64,
-    /// The least bytes that are reserved, also while there is little data.
+    /// The minimum size of the disk reserve, even when there is little data.
     pub reserve_bytes_min: u64,
     /// How often idle watchers get a progress notification, if they ask for it.
     pub progress_notify_interval: Duration,
@@ -72,22 +72,22 @@ pub struct ServerConfig {
     pub limits: Limits,
     /// When to take checkpoints, and what to keep in memory.
     pub checkpoints: CheckpointOptions,
-    /// Which changes of membership are refused.
+    /// Options for validating membership changes.
     pub membership: MembershipOptions,
-    /// The newest feature version that this member supports (`apply/operations.rs`). Tests of
-    /// upgrades set a lower one.
+    /// The newest feature version that this member supports (`apply/operations.rs`). Upgrade tests
+    /// set a lower one.
     pub feature_version: u32,
-    /// How long members can go back to their earlier version after the last one was upgraded.
+    /// How long members can still be rolled back after the last one is upgraded.
     pub rollback_time: Duration,
     /// Signs JSON Web Tokens; `None` with simple tokens, which the members keep in memory.
     pub signer: Option<Arc<dyn Signer>>,
-    /// The binary logarithm of the rounds in which a password is hashed.
+    /// The bcrypt cost: the base-2 logarithm of the number of hashing rounds.
     pub bcrypt_cost: u32,
     /// Opens connections to the other members.
     pub dialer: Dialer,
-    /// Knows the unfinished operations of the disk. Without it, no disk is ever found to hang.
+    /// Tracks outstanding disk operations. Without it, disk hangs are not detected.
     pub disk_monitor: Option<Arc<DiskMonitor>>,
-    /// Serve clients only after a majority of the members has confirmed the hash of the state.
+    /// Whether to serve clients only after a majority has confirmed the state hash.
     pub initial_corrupt_check: bool,
 }
 
@@ -138,8 +138,8 @@ impl ServerConfig {
         }
     }
 
-    /// The shortest TTL that a lease can get, in whole seconds. It is long enough for an election
-    /// (etcd, `etcdserver/server.go`, `minTTL`).
+    /// The minimum lease TTL in whole seconds, which is long enough to outlast an election (etcd,
+    /// `etcdserver/server.go`, `minTTL`).
     pub(crate) fn lease_ttl_secs_min(&self) -> i64 {
         let ms = (3 * self.election_ms).div_ceil(2);
         i64::try_from(ms.div_ceil(1000)).unwrap_or(i64::MAX)

@@ -1,27 +1,27 @@
-//! Why a server does not start.
+//! Server startup errors.
 
 use crate::data_files::restore::LoadError;
 use crate::settings::KeysDoNotFit;
 use detcd_state::apply::followed::Followed;
 use detcd_storage::StorageError;
 
-/// Why a server does not start. The text is shown to the operator.
+/// Why a server failed to start. The message is shown to the operator.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The data directory can't be read or written.
     #[error(transparent)]
     Storage(#[from] StorageError),
-    /// The settings contradict the data, or the other members.
+    /// The configuration conflicts with the data or with the other members.
     #[error("{0}")]
     Config(String),
-    /// The member is new, and no other member has sent the list of members. The texts say why.
+    /// A new member could not fetch the member list from any peer, for the given reasons.
     #[error(
         "cannot fetch cluster info from peer urls: could not retrieve cluster information from the \
          given URLs{}",
         .0.iter().flat_map(|cause| ["; ", cause]).collect::<String>()
     )]
     NoMemberList(Vec<String>),
-    /// The member is new, and its `--initial-cluster` differs from the list that it has got.
+    /// A new member's `--initial-cluster` differs from the member list that it received.
     #[error("error validating peerURLs {{{initial_cluster}}}: {reason}")]
     OtherMemberList {
         /// The names and the peer URLs in the flag.
@@ -29,10 +29,10 @@ pub enum StartError {
         /// What differs.
         reason: String,
     },
-    /// The member is new, and the members that have responded are of the clusters with these ids.
+    /// A new member received responses from several clusters, with these IDs.
     #[error("the members of initial-cluster are of several clusters: {}", .0.join(", "))]
     SeveralClusters(Vec<String>),
-    /// The member with this id was removed from its cluster.
+    /// The member with this ID was removed from its cluster.
     #[error(
         "the member has been permanently removed from the cluster: {0:x} can't come back; move its \
          data aside (detcdutl move-aside), and add it again, which gives it another id. If you \
@@ -53,13 +53,13 @@ pub enum StartError {
     Newer {
         /// The feature version of the cluster.
         needed: u32,
-        /// The highest one that this build knows.
+        /// The highest feature version that this build supports.
         known: u32,
     },
     /// The cluster has used `--follow`, which this version lacks.
     #[error(transparent)]
     Followed(#[from] Followed),
-    /// The member has halted earlier, because its log contradicted another member's.
+    /// The member previously halted because its log contradicted a peer's.
     #[error("{0}")]
     Halted(String),
     /// The memory limit is too low for the keys in the data directory.
@@ -68,7 +68,7 @@ pub enum StartError {
 }
 
 impl StartError {
-    /// Whether the directory is sound, although this process can't use it.
+    /// Whether the data directory is intact, even though this process can't use it.
     pub fn spares_data(&self) -> bool {
         use StorageError::{Locked, Newer, NoSpace};
         match self {

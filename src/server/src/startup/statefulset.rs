@@ -1,17 +1,17 @@
-//! The members that a StatefulSet of Kubernetes wants (`--statefulset`).
+//! Derives the desired membership from a Kubernetes StatefulSet (`--statefulset`).
 //!
-//! Its pods are named `SET-0`, `SET-1` and so on, and each has its name as the first label of its
-//! host name. So the number of replicas gives the names and the peer URLs of all members. The
-//! volume of a pod is the claim `data-POD`, which stays when the pod is scaled away.
+//! Pods are named `SET-0`, `SET-1` and so on, and each pod's name is the first label of its host
+//! name, so the replica count determines all member names and peer URLs. A pod's volume is the
+//! claim `data-POD`, which survives a scale-down.
 
 use futures::future::BoxFuture;
 use std::fmt::Debug;
 use std::sync::Arc;
 
-/// The most pods that become members. So a claim with a higher ordinal never holds data.
+/// The maximum number of pods that become members. Claims with higher ordinals never hold data.
 const PODS_MAX: usize = 9;
 
-/// Why a request to the API server of Kubernetes has failed.
+/// An error from a Kubernetes API request.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KubernetesError {
     /// The request got no usable response.
@@ -22,7 +22,7 @@ pub enum KubernetesError {
         /// What failed, for the operator.
         reason: String,
     },
-    /// The response is not the requested object. The text is the API server's, if it gave one.
+    /// The response is not the requested object. Holds the API server's message, if any.
     #[error("{0}")]
     Refused(String),
     /// The StatefulSet has this many replicas, which is implausible for a cluster.
@@ -47,7 +47,7 @@ pub enum StatefulSetError {
         /// Its advertised peer URL.
         url: String,
     },
-    /// Kubernetes did not tell the size of the StatefulSet.
+    /// The StatefulSet's replica count could not be read.
     #[error("cannot read the replicas of StatefulSet {set}: {why}")]
     Replicas {
         /// The name of the StatefulSet.
@@ -55,7 +55,7 @@ pub enum StatefulSetError {
         /// How the request failed.
         why: KubernetesError,
     },
-    /// Kubernetes did not tell the state of a PersistentVolumeClaim.
+    /// A PersistentVolumeClaim could not be read.
     #[error("cannot read the claim {claim}: {why}")]
     Claim {
         /// The name of the claim.
@@ -66,7 +66,7 @@ pub enum StatefulSetError {
     /// This pod's claim does not have the expected name, which is given.
     #[error("--statefulset needs the volume of this pod in {0}")]
     NoOwnClaim(String),
-    /// These claims may belong to an existing cluster, so founding a new one is unsafe.
+    /// These claims may belong to an existing cluster, so bootstrapping a new one is unsafe.
     #[error(
         "these claims may hold the data of a cluster: {}. Scale up to include their pods and let \
          those run, or retain their volumes and delete the claims \
@@ -76,31 +76,38 @@ pub enum StatefulSetError {
     MayHoldData(Vec<String>),
 }
 
-/// The API server. Each call returns within a few seconds.
+/// A Kubernetes API client. Each call returns within a few seconds.
 pub trait Kubernetes: Debug + Send + Sync {
-    /// `spec.replicas` of the StatefulSet `name` at this moment.
+    /// Reads the current `spec.replicas` of the StatefulSet `name`.
+    ///
+    /// # Errors
+    /// Fails if the request fails, the response is not the expected object, or the count is
+    /// implausibly high.
     fn replicas<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<usize, KubernetesError>>;
 
-    /// Whether the PersistentVolumeClaim `name` exists at this moment.
+    /// Checks whether the PersistentVolumeClaim `name` currently exists.
+    ///
+    /// # Errors
+    /// Fails if the request fails or the response is inconclusive.
     fn has_claim<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<bool, KubernetesError>>;
 }
 
-/// The StatefulSet that this member is a pod of.
+/// The StatefulSet that this member's pod belongs to.
 #[derive(Clone, Debug)]
 pub struct StatefulSet {
     name: String,
-    /// The number of this pod.
+    /// This pod's ordinal.
     pub ordinal: usize,
-    /// The peer URLs of this pod: what stands before the ordinal, and after it.
+    /// This pod's peer URLs, each split into the parts before and after the ordinal.
     urls: Vec<(String, String)>,
     api: Arc<dyn Kubernetes>,
 }
 
 impl StatefulSet {
-    /// The set of the pod with this name and these peer URLs.
+    /// Derives the StatefulSet from a pod's name and peer URLs.
     ///
     /// # Errors
-    /// If they are not those of a pod.
+    /// Returns `NotAPodName` or `NotAPodUrl` if they do not follow the StatefulSet naming scheme.
     pub fn new(
         pod: &str,
         peer_urls: &[String],
@@ -124,13 +131,19 @@ impl StatefulSet {
         Ok(StatefulSet { name: name.to_string(), ordinal, urls, api })
     }
 
-    /// How many pods are wanted now.
+    /// Reads the desired replica count.
+    ///
+    /// # Errors
+    /// Returns `Replicas` if the Kubernetes API request fails.
     pub async fn replicas(&self) -> Result<usize, StatefulSetError> {
         let count = self.api.replicas(&self.name).await;
         count.map_err(|why| StatefulSetError::Replicas { set: self.name.clone(), why })
     }
 
-    /// The name and the peer URLs of each pod that is wanted now, from ordinal 0 on.
+    /// Returns the name and peer URLs of each desired pod, starting at ordinal 0.
+    ///
+    /// # Errors
+    /// Returns `Replicas` if the Kubernetes API request fails.
     pub async fn members(&self) -> Result<Vec<(String, Vec<String>)>, StatefulSetError> {
         let count = self.replicas().await?.min(PODS_MAX);
         Ok((0..count).map(|ordinal| self.pod(ordinal)).collect())
@@ -142,7 +155,7 @@ impl StatefulSet {
         (format!("{}-{ordinal}", self.name), urls.collect())
     }
 
-    /// The name and the peer URLs of each other pod that is wanted, or that has left a volume.
+    /// The name and peer URLs of every other pod that is desired or has left a volume behind.
     pub(crate) async fn others_with_volumes(
         &self,
     ) -> Result<Vec<(String, Vec<String>)>, StatefulSetError> {

@@ -1,7 +1,7 @@
-//! The state machine of `detcd-state`, as the tasks of a member share it.
+//! Shares the `detcd-state` state machine among a member's tasks.
 //!
-//! `replicated` has the lock around it, and the rights to change it. The other files have what only
-//! this member knows about it: its recent hashes, its watchers, and the pins of its readers.
+//! `replicated` has the lock and the write capabilities. The other modules hold local, unreplicated
+//! data: recent hashes, watchers and reader pins.
 
 mod hash_history;
 mod naming;

@@ -1,19 +1,19 @@
-//! The names of members in log lines: the name and the peer URL, which an operator knows, and the
-//! id, which metrics and `etcdctl` use.
+//! Formats members for log messages: the name and peer URL, which operators recognize, and the ID,
+//! which metrics and `etcdctl` use.
 
 use crate::metrics::hex;
 use detcd_proto::raftpb::Member;
 use detcd_raft::NodeId;
 use detcd_state::membership::Members;
 
-/// Names a member for the log. `current` is its record in the replicated state, which has no name
-/// before its first start. The settings of this process (`configured`) may know one then.
+/// Describes a member for the log. `current` is its record in the replicated state, which has no
+/// name until the member first starts, so the local configuration (`configured`) is a fallback.
 pub(crate) fn describe(id: NodeId, current: Option<&Member>, configured: &Members) -> String {
     if id == 0 {
         return "nobody".to_string();
     }
 
-    // A member that has joined later has another id than the settings give it, but the same URLs.
+    // A member that joined later has the configured URLs, but not the ID derived from them.
     let known = configured.get(id).or_else(|| {
         let urls = &current?.peer_urls;
         configured.iter().find(|known| known.peer_urls == *urls)

@@ -1,18 +1,18 @@
-//! The removal of compacted records from memory, and the readers that hold it back.
+//! Coordinates the removal of compacted records from memory with readers that still need them.
 //!
-//! The task `compaction/compactor` owns the removal. Other tasks wake it, wait for it, or
-//! hold it back while they read the state as it was at one moment.
+//! The `compaction/compactor` task performs the removal. Other tasks wake it, wait for it, or block
+//! it while they read a consistent view of the state.
 
 use detcd_env::Signal;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// The progress of the removal, and the pins that hold it back.
+/// Removal progress, and the pins that block it.
 pub struct Removal {
     due: Notify,
     /// The compaction revision up to which the records are removed.
     done: Signal<i64>,
-    /// How many tasks hold the removal back.
+    /// The number of pins blocking removal.
     pins: Signal<usize>,
 }
 
@@ -31,40 +31,40 @@ impl Removal {
         self.due.notified().await;
     }
 
-    /// Records that everything is removed that was compacted at `revision`.
+    /// Records that removal is complete for the compaction at `revision`.
     pub(crate) fn done(&self, revision: i64) {
         self.done.set(revision);
     }
 
-    /// Whether everything is removed that was compacted at `revision`.
+    /// Whether removal is complete for the compaction at `revision`.
     pub(crate) fn is_done(&self, revision: i64) -> bool {
         self.done.get() >= revision
     }
 
-    /// Completes when everything is removed that was compacted at `revision`.
+    /// Waits until removal is complete for the compaction at `revision`.
     pub(crate) async fn wait_done(&self, revision: i64) {
         self.done.wait_for(|done| *done >= revision).await;
     }
 
-    /// Stops the removal until the pin is dropped. The caller must hold the state lock, so that
-    /// the pin is set at the moment that it reads.
+    /// Blocks removal until the pin is dropped. The caller must hold the state lock, so that
+    /// pinning is atomic with its read.
     pub(crate) fn pin(self: &Arc<Self>) -> RemovalPin {
         self.pins.update(|pins| *pins += 1);
         RemovalPin(self.clone())
     }
 
-    /// The number of readers that hold the removal back.
+    /// The number of readers blocking removal.
     pub fn pins(&self) -> usize {
         self.pins.get()
     }
 
-    /// Completes when nobody holds the removal back.
+    /// Waits until there are no pins.
     pub(crate) async fn unpinned(&self) {
         self.pins.wait_for(|pins| *pins == 0).await;
     }
 }
 
-/// Holds the removal of compacted records back.
+/// Blocks the removal of compacted records until dropped.
 pub(crate) struct RemovalPin(Arc<Removal>);
 
 impl Drop for RemovalPin {

@@ -1,4 +1,4 @@
-//! The lock around the state machine, and the rights to change it.
+//! The state machine's lock and write capabilities.
 //!
 //! Any task may read through a [`State`]. A change needs a [`Writer`], whose type says which part
 //! it may change. Only the applier has the writer for the replicated part.
@@ -53,8 +53,8 @@ impl State {
         }
     }
 
-    /// The state between two entries, for a checkpoint or a comparison. An entry that touches many
-    /// keys is applied in several steps, and between those steps the state is half changed.
+    /// Locks the state at an entry boundary, for a checkpoint or hash comparison. An entry that
+    /// touches many keys is applied in several steps, between which the state is partially updated.
     pub(crate) async fn between_entries(&self) -> ReadGuard<'_> {
         loop {
             let ended = self.entry_ended.notified();
@@ -86,8 +86,8 @@ impl State {
         self.read().store.revision()
     }
 
-    /// A member as a text, for example `m2 http://10.0.0.2:2380 (8e9e05c52164694d)`. This locks the
-    /// state for reading.
+    /// Describes a member, for example as `m2 http://10.0.0.2:2380 (8e9e05c52164694d)`. Acquires
+    /// the state's read lock.
     pub fn named(&self, id: NodeId) -> String {
         describe(id, self.read().members.get(id), &self.settings.configured)
     }
@@ -99,13 +99,13 @@ impl State {
         })
     }
 
-    /// How often an installed snapshot has replaced the whole state.
+    /// The number of times a snapshot has replaced the state.
     pub(crate) fn swaps(&self) -> u64 {
         self.swaps.get()
     }
 
-    /// Caches the order in which the keys of a range were created, as a read has found it. Locks
-    /// and elections often ask for the oldest or newest key of a range.
+    /// Caches the creation order of a range's keys, as observed by a read. Locks and elections
+    /// often ask for the oldest or newest key in a range.
     pub(crate) fn cache_queues(&self, found: Vec<Creations>) {
         if !found.is_empty() {
             let mut state = self.write::<Everything>();
@@ -118,8 +118,8 @@ impl State {
 
 /// The data of a member that has joined its cluster, locked for reading.
 ///
-/// The placeholder of a member that has no data yet, or has lost it, has no users and no voters.
-/// That must not be taken for "authentication is off" or "nobody agrees".
+/// A member whose data is lost or has not arrived yet holds a placeholder state with no users or
+/// voters. That must not be interpreted as "authentication is disabled" or "no voter agrees".
 pub struct Known<'a>(ReadGuard<'a>);
 
 impl Known<'_> {
@@ -134,8 +134,8 @@ impl Known<'_> {
     }
 }
 
-/// A guard of the lock on the state machine. When it is dropped, it tells the clock how many
-/// records were touched, so that the simulator can account for the work.
+/// A lock guard for the state machine. On drop, it reports the number of records touched to the
+/// clock, so that the simulator can account for the work.
 pub struct Guard<'a, G: Deref<Target = StateMachine>, P> {
     machine: Ordered<G>,
     state: &'a State,
@@ -144,7 +144,7 @@ pub struct Guard<'a, G: Deref<Target = StateMachine>, P> {
 
 /// The state, locked for reading.
 pub(crate) type ReadGuard<'a> = Guard<'a, RwLockReadGuard<'a, StateMachine>, ()>;
-/// The state, locked for changes of the part `P`.
+/// The state, locked for writing to part `P`.
 pub(crate) type WriteGuard<'a, P> = Guard<'a, RwLockWriteGuard<'a, StateMachine>, P>;
 
 impl<G: Deref<Target = StateMachine>, P> Deref for Guard<'_, G, P> {
@@ -164,7 +164,7 @@ impl<G: Deref<Target = StateMachine>, P> Drop for Guard<'_, G, P> {
     }
 }
 
-/// The right to change the part `P` of the state.
+/// The capability to modify part `P` of the state.
 #[derive(Clone)]
 pub struct Writer<P>(Arc<State>, PhantomData<P>);
 
@@ -222,28 +222,32 @@ impl DerefMut for WriteGuard<'_, Everything> {
 }
 
 impl WriteGuard<'_, Everything> {
-    /// Replaces the state machine by a snapshot, and returns the old one.
+    /// Replaces the state machine with a snapshot, and returns the old one.
     pub fn replace(&mut self, new: StateMachine) -> StateMachine {
         self.state.swaps.update(|swaps| *swaps += 1);
         std::mem::replace(&mut self.machine, new)
     }
 }
 
-/// The deadlines of leases, which only a leader has. The methods are those of `Lessor`.
+/// Lease deadlines, which only the leader tracks. The methods delegate to `Lessor`.
 #[derive(Clone)]
 pub struct LeaseDeadlines;
 
 impl WriteGuard<'_, LeaseDeadlines> {
-    /// Begins to track the deadlines of leases, because this member has become the leader.
+    /// Starts tracking lease deadlines when this member becomes the leader.
     pub fn promote(&mut self, now: Duration, options: LeaderOptions) {
         self.machine.lessor.promote(now, options);
     }
 
-    /// Stops tracking deadlines, because another member leads.
+    /// Stops tracking lease deadlines when this member loses leadership.
     pub(crate) fn demote(&mut self) {
         self.machine.lessor.demote();
     }
 
+    /// Renews a lease.
+    ///
+    /// # Errors
+    /// Fails if the lease does not exist or is expiring, or this member is not tracking deadlines.
     pub fn renew(&mut self, id: i64, now: Duration) -> Result<Renewed, RenewError> {
         self.machine.lessor.renew(id, now)
     }
@@ -253,7 +257,7 @@ impl WriteGuard<'_, LeaseDeadlines> {
         self.machine.lessor.expired(now, max)
     }
 
-    /// Makes these leases due again, because the proposal to end them was lost.
+    /// Makes these leases due again, because their expiry proposal was lost.
     pub(crate) fn not_expired(&mut self, grants: &[Grant]) {
         self.machine.lessor.not_expired(grants);
     }
@@ -269,8 +273,8 @@ impl WriteGuard<'_, LeaseDeadlines> {
     }
 }
 
-/// The right to change where values are stored, and to remove compacted records. Clients see
-/// neither. The methods are those of `Store`.
+/// The capability to relocate values and remove compacted records, neither of which is visible to
+/// clients. The methods delegate to `Store`.
 #[derive(Clone)]
 pub struct Records;
 
@@ -292,13 +296,13 @@ impl WriteGuard<'_, Records> {
     }
 }
 
-/// The right to mark and repair corruption in this member's copy. The methods are those of `Store`
-/// and `StateMachine`.
+/// The capability to mark and repair local corruption. The methods delegate to `Store` and
+/// `StateMachine`.
 #[derive(Clone)]
 pub struct Repairs;
 
 impl WriteGuard<'_, Repairs> {
-    /// Replaces a corrupt value by another member's copy. Returns false if that does not match.
+    /// Replaces a corrupt value with a peer's copy. Returns false if the copy does not match.
     pub fn heal(&mut self, revision: Revision, value: &[u8]) -> bool {
         self.machine.store.heal(revision, value)
     }
@@ -313,7 +317,7 @@ impl WriteGuard<'_, Repairs> {
         self.machine.lose();
     }
 
-    /// Flips a bit of a value in memory. The simulator injects corruption with it.
+    /// Flips a bit in an in-memory value. The simulator uses this to inject corruption.
     pub fn flip_bit(&mut self, from: i64, nth: usize) -> Option<Revision> {
         self.machine.store.flip_bit(from, nth)
     }

@@ -1,4 +1,4 @@
-//! The watchers of this member, and the wake-up of the task that feeds those which lag behind.
+//! This member's watchers, and the signal that wakes the catch-up task for lagging ones.
 
 use crate::lock_order::{Lock, Ordered};
 use detcd_env::locks::{Mutex, MutexGuard};

@@ -1,7 +1,7 @@
-//! The checksums and fragments of the batches in which messages travel.
+//! Checksums and fragment reassembly for message batches.
 //!
-//! TCP's own checksum has 16 bits, and proxies compute it anew. So without TLS, a flipped bit could
-//! reach the log, where it would look intact for ever.
+//! TCP's checksum has only 16 bits and proxies recompute it, so without TLS a flipped bit could
+//! reach the log and never be detected.
 
 use super::dialer::MESSAGE_BYTES_MAX;
 use bytes::Bytes;
@@ -18,17 +18,17 @@ pub(super) fn checksum(batch: &PeerBatch) -> u32 {
     sum
 }
 
-/// A batch is not as it was sent. Its stream can't be read any further.
+/// A batch was corrupted in transit, and its stream can't be read any further.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a message was damaged on its way")]
 pub struct DamagedBatch;
 
-/// Takes the messages out of the batches of one stream.
+/// Extracts messages from a stream's batches.
 #[derive(Default)]
 pub struct BatchReader {
-    /// Version 0.4 sends no checksums. A sender that has sent one must go on with that.
+    /// Version 0.4 sends no checksums, so they are required only once the sender has sent one.
     demands_checksums: bool,
-    /// The fragments of a long message so far.
+    /// The fragments received so far of a large message.
     unfinished: Vec<u8>,
 }
 
@@ -36,15 +36,15 @@ impl BatchReader {
     /// Returns each encoded `RaftMessage` that this batch contains or completes.
     ///
     /// # Errors
-    /// If the checksum is wrong, or the fragments make too long a message.
+    /// Fails if the checksum is wrong or the reassembled message would be too large.
     pub fn read(&mut self, batch: PeerBatch) -> Result<Vec<Bytes>, DamagedBatch> {
         self.demands_checksums |= batch.checksum.is_some();
         if self.demands_checksums && batch.checksum != Some(checksum(&batch)) {
             return Err(DamagedBatch);
         }
         if batch.fragment.is_empty() {
-            // An entry stays in the log for long, and keeps its message alive. Without the copy it
-            // would keep the whole receive buffer, which can be twice as large.
+            // Entries stay in the log for a long time and keep their message alive. Without the
+            // copy they would retain the whole receive buffer, which can be twice as large.
             let copies = batch.messages.iter().map(|message| Bytes::copy_from_slice(message));
             return Ok(copies.collect());
         }

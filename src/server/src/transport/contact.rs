@@ -1,12 +1,12 @@
-//! The addresses of one other member, and the search for one that works.
+//! Tracks a peer's addresses and finds one that works.
 //!
-//! A member may have several peer URLs, and each host several addresses. Each pair of the two is a
-//! route. To connect, this member asks for the other's status on all routes at once, and keeps the
-//! first connection on which it gets a response.
+//! A member may have several peer URLs, and each host several addresses. A route is a URL paired
+//! with one of its addresses. To connect, this member requests the peer's status on all routes
+//! concurrently and keeps the first connection that responds.
 //!
-//! `member update` may list a URL on which the member does not listen yet. So the route that worked
-//! last is tried too, until one of the listed URLs has worked. And a member may have moved without
-//! an update. While it pulls its messages, the URLs that it advertises are tried as well.
+//! `member update` may list a URL that the peer is not listening on yet, so the last working route
+//! is also tried until a listed URL works. A peer may also have moved without an update, so the
+//! URLs that it advertises are tried as well while it is pulling its messages.
 
 use super::dialer::{Dialer, cause, first_ok};
 use super::timeout::AdaptiveTimeout;
@@ -21,40 +21,41 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Code, Status};
 
-/// The error with which a member that has lost its state responds to the others.
+/// The error that a member returns to its peers when it has lost its state.
 pub(crate) const NO_STATE: &str = "this member has no state yet";
 
-/// The most status requests sent to one address in one attempt, if its connections keep breaking.
+/// The maximum status requests per address and attempt, if connections keep breaking.
 const REQUESTS_MAX: u32 = 5;
 
-/// The text of a rejection may come from an unknown server, and is recorded every second.
+/// Rejection messages are truncated, because they may come from an unknown server and are recorded
+/// every second.
 const REJECTION_CHARS_MAX: usize = 160;
 
 /// How to reach one member.
 pub(super) struct Contact {
     clock: Arc<dyn Clock>,
     dialer: Dialer,
-    /// Names this member and the other one.
+    /// Identifies this member and the peer.
     header: PeerHeader,
-    /// Limits each lookup and each request of a search. It begins at the election timeout.
+    /// The timeout for each lookup and request in a search, initially the election timeout.
     timeout: AdaptiveTimeout,
-    /// The peer URLs in the list of members.
+    /// The peer URLs in the member list.
     pub(super) urls: Signal<Vec<String>>,
-    /// The peer URLs that the member reports itself. They are set only while this member can't dial
-    /// it, and sends over the connection that the other has opened.
+    /// The URLs that the peer reports for itself. Set only while this member can't dial the peer
+    /// and is sending over a connection that the peer opened.
     pub(super) advertised_urls: Signal<Vec<String>>,
-    /// The route on which the member has responded last.
+    /// The route on which the peer last responded.
     last_route: Signal<Option<Route>>,
-    /// The error of the last attempt to connect, if it reached a server but was rejected.
+    /// The error from the last connection attempt, if it reached a server but was rejected.
     pub(super) rejection: Signal<Option<String>>,
 }
 
-/// Which routes (pairs of a peer URL and one of its addresses) an attempt to connect tries.
+/// The routes (pairs of a peer URL and one of its addresses) to try when connecting.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Candidates {
-    /// Those of the URLs in the list of members.
+    /// Routes for the URLs in the member list.
     Listed,
-    /// Also the route that worked last, whatever its URL is, and those of the advertised URLs.
+    /// Also the last working route, regardless of its URL, and routes for the advertised URLs.
     All,
 }
 
@@ -76,13 +77,13 @@ pub(super) struct RouteFailure {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cause {
-    /// Nobody listens there.
+    /// Nothing is listening at the address.
     Unavailable,
-    /// The server there refuses this member.
+    /// The server rejected this member.
     Refusal,
-    /// The server there accepts connections, but TLS or HTTP/2 can't be agreed on.
+    /// The server accepted the connection, but the TLS or HTTP/2 handshake failed.
     Handshake,
-    /// Nothing is known, except that no response has come in time.
+    /// No response arrived in time, for an unknown reason.
     Timeout,
     Other,
 }
@@ -124,16 +125,16 @@ impl Contact {
         self.urls.get().iter().any(|url| fixed_route(url).as_ref() != Some(route))
     }
 
-    /// A client with a connection of its own, which its first call opens within `timeout`.
+    /// Returns a client with its own connection, which the first RPC opens within `timeout`.
     pub(super) fn dial(&self, timeout: Duration) -> Option<PeerClient<Channel>> {
         self.dialer.dial(&self.route()?, timeout)
     }
 
     /// Opens a connection on which the member responds.
     ///
-    /// A timeout may mean that the member is slow, and then only a longer attempt helps. Or packets
-    /// are dropped, and then a new attempt is the first to notice that the network has healed. So
-    /// the timeout doubles from call to call, and short attempts go on beside the long one.
+    /// A timeout may mean that the peer is slow, which calls for a longer attempt, or that packets
+    /// are being dropped, in which case a fresh attempt detects recovery soonest. The timeout
+    /// therefore doubles from call to call, while short attempts run alongside the long one.
     pub(super) async fn connect(&self, candidates: Candidates) -> SearchResult {
         let result = tokio::select! {
             biased;
@@ -164,7 +165,7 @@ impl Contact {
         }
     }
 
-    /// Tries all candidate routes at once, and returns the first connection that works.
+    /// Tries all candidate routes concurrently, and returns the first connection that works.
     async fn search(&self, candidates: Candidates, timeout: Duration) -> SearchResult {
         let search = Search {
             contact: self,
@@ -194,7 +195,7 @@ impl Contact {
     }
 }
 
-/// One attempt on each route, all at the same time.
+/// A concurrent connection attempt on every route.
 struct Search<'a> {
     contact: &'a Contact,
     timeout: Duration,
@@ -239,7 +240,7 @@ impl Search<'_> {
     /// Connects on one route, and checks that the expected member responds there.
     async fn try_route(&self, route: Route) -> SearchResult {
         let Contact { clock, dialer, header, .. } = self.contact;
-        // The dialer's own timeout would look as if nobody listened, so it must not come first.
+        // The dialer's own timeout looks like a refused connection, so it must not fire first.
         let Some(mut client) = dialer.dial(&route, 2 * self.timeout) else {
             return self.fail(&route, Cause::Other, "the URL is not valid".to_string());
         };
@@ -257,7 +258,7 @@ impl Search<'_> {
             Err(status) => return self.fail(&route, cause_of(&status), cause(&status)),
         };
 
-        // The address may have gone to another member.
+        // The address may have been reassigned to another member.
         let is_same_cluster = info.cluster_id == header.cluster_id;
         let tells_of_removal = is_same_cluster && info.removed.contains(&header.from);
         if tells_of_removal || (is_same_cluster && info.member_id == header.to) {
@@ -266,8 +267,8 @@ impl Search<'_> {
         self.fail(&route, Cause::Other, format!("member {:x} responds here", info.member_id))
     }
 
-    /// Asks the member for its status. A process that is stopping may accept a connection and then
-    /// reset it. The request is repeated then, to find out that nobody listens any more.
+    /// Requests the peer's status. A process that is shutting down may accept a connection and then
+    /// reset it, so retry in that case to detect that it is no longer listening.
     async fn ask(&self, client: &mut PeerClient<Channel>) -> Result<InfoResponse, Status> {
         let Contact { clock, header, timeout, .. } = self.contact;
         let mut requests = 0;
@@ -284,7 +285,7 @@ impl Search<'_> {
 
     fn fail(&self, route: &Route, cause: Cause, error: String) -> SearchResult {
         let at = route.to_string();
-        // The dialer may know more than the call shows, such as a wrong certificate.
+        // The dialer may have a more specific error, such as an invalid certificate.
         if matches!(cause, Cause::Timeout | Cause::Other)
             && let Some(error) = self.contact.dialer.failure(route)
         {

@@ -1,4 +1,4 @@
-//! Opens connections to the peer ports of other members. Nothing else does.
+//! Opens all outgoing connections to other members' peer ports.
 
 use detcd_config::settings::REQUEST_BYTES_MAX;
 use detcd_config::url::{Url, UrlError};
@@ -14,11 +14,11 @@ use std::time::Duration;
 use tonic::Status;
 use tonic::transport::Endpoint;
 
-/// The longest message between members. A batch holds up to 1 MiB and then one more message, which
-/// is at most as long as the longest request, or another 1 MiB.
+/// The maximum size of a peer message. A batch holds up to 1 MiB plus one more message, which is no
+/// larger than the largest request or another 1 MiB.
 pub(crate) const MESSAGE_BYTES_MAX: usize = REQUEST_BYTES_MAX + (4 << 20);
 
-/// Why the routes of a URL are not known.
+/// An error resolving a URL to routes.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RoutesError {
     #[error(transparent)]
@@ -58,8 +58,8 @@ impl Dialer {
         Dialer::new(Arc::new(Plain), resolver)
     }
 
-    /// The routes of a URL. A lookup that takes longer than `timeout` goes on, and serves a later
-    /// call.
+    /// Resolves a URL to routes. A lookup that exceeds `timeout` continues in the background, for
+    /// use by a later call.
     pub(crate) async fn routes(
         &self,
         url: &str,
@@ -86,8 +86,8 @@ impl Dialer {
         self.connect.failure(route)
     }
 
-    /// The version of the server at this address if it is etcd, and not detcd. The caller limits
-    /// the time.
+    /// Returns the server's version if it is etcd rather than detcd. The caller must apply a
+    /// timeout.
     pub(crate) async fn etcd_version(&self, route: &Route) -> Option<String> {
         let page = self.connect.version_page(route).await?;
         let page: serde_json::Value = serde_json::from_slice(&page).ok()?;
@@ -95,7 +95,7 @@ impl Dialer {
             return None;
         }
 
-        // The text comes from an unknown server, and goes into the log.
+        // Sanitize the string, because it comes from an unknown server and will be logged.
         let version = page["etcdserver"].as_str()?;
         Some(version.escape_default().take(32).collect())
     }
@@ -117,12 +117,12 @@ impl Dialer {
     }
 }
 
-/// The page `/version` on the peer port of a server that has no data.
+/// The `/version` response on the peer port of a server that has no data.
 #[derive(Clone, serde::Deserialize, serde::Serialize)]
 pub struct EmptyMember {
     #[serde(rename = "empty_member")]
     pub(crate) name: String,
-    /// A random text, which tells this process from others with the same settings.
+    /// A random string that distinguishes this process from others with the same configuration.
     pub(crate) process: String,
 }
 
@@ -138,7 +138,7 @@ impl fmt::Debug for Dialer {
     }
 }
 
-/// Runs all attempts at once. Returns the first success, or the errors of all.
+/// Runs all attempts concurrently. Returns the first success, or all of the errors.
 pub(crate) async fn first_ok<T, E>(
     mut attempts: Vec<BoxFuture<'_, Result<T, Vec<E>>>>,
 ) -> Result<T, Vec<E>> {
@@ -154,7 +154,7 @@ pub(crate) async fn first_ok<T, E>(
     Err(errors)
 }
 
-/// The innermost error of a call: the others only say that the transport failed.
+/// The root cause of an RPC error. The outer errors say only that the transport failed.
 pub(crate) fn cause(status: &Status) -> String {
     let sources = std::iter::successors(status.source(), |&error| error.source());
     sources.last().map_or_else(|| status.message().to_string(), |error| error.to_string())

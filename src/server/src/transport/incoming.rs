@@ -1,8 +1,8 @@
 //! Receives one stream of messages from a peer.
 //!
-//! The receiver also finds out when the peer's connections must be replaced: a batch is damaged, or
-//! heartbeats arrive while the bulk lane is silent. It then ends the stream with an error, and
-//! whoever has dialed connects anew.
+//! The receiver also detects when the peer's connections must be replaced, because a batch is
+//! corrupt or the bulk lane is silent while heartbeats arrive. It then ends the stream with an
+//! error, and the side that dialed reconnects.
 
 use super::batch::BatchReader;
 use super::peer::{Peer, StreamKind};
@@ -14,7 +14,7 @@ use detcd_proto::raftpb::{Lane, PeerBatch};
 use detcd_raft::Payload;
 use tonic::{Code, Status};
 
-/// The code of the errors after which the connections must be replaced.
+/// The status code for errors that require reconnecting.
 pub(super) const RECONNECT: Code = Code::DataLoss;
 
 /// The state of a stream that is being received.
@@ -33,7 +33,8 @@ impl Incoming {
     /// Passes a batch on to the consensus task, and waits while its inbox is full.
     ///
     /// # Errors
-    /// `RECONNECT`, or `Unavailable` if this member is stopping.
+    /// Returns `RECONNECT` if the connections must be replaced, or `Unavailable` if this member is
+    /// shutting down.
     pub(crate) async fn receive(
         &mut self,
         peer: &Peer,
@@ -69,15 +70,15 @@ impl Incoming {
     }
 }
 
-/// Fails if nothing has arrived in the bulk lane for a read timeout since `opened`. That lane is
-/// never silent for so long while it works: an idle one has pings, and a slow one has fragments.
+/// Fails if the bulk lane has been silent for a read timeout since `opened`. A working lane is
+/// never silent for that long: it carries pings when idle and fragments when slow.
 fn check_bulk_lane(peer: &Peer, opened: Mono, now: Mono) -> Result<(), Status> {
     let timeout = peer.bulk_timeout.get();
     if now < peer.activity().bulk_heard_at.max(opened) + timeout {
         return Ok(());
     }
 
-    // Its handshake may be slow, so the next bulk lane gets longer for its first batch.
+    // The handshake may be slow, so give the next bulk lane more time for its first batch.
     peer.bulk_timeout.double();
     let reason =
         format!("the connection for entries is silent for {timeout:?}, but heartbeats arrive");

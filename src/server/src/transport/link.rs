@@ -1,18 +1,19 @@
 //! The task that keeps messages flowing between this member and one peer.
 //!
-//! Each member opens two connections to each other one. Entries travel in the **bulk lane**, and
-//! heartbeats, votes and short calls in the **control lane**. So a megabyte on a slow link delays
-//! no heartbeat. If either connection fails, both are replaced.
+//! Each member opens two connections to each peer. The **bulk lane** carries entries, and the
+//! **control lane** carries heartbeats, votes and short RPCs, so a megabyte on a slow link does not
+//! delay heartbeats. If either connection fails, both are replaced.
 //!
-//! There are two kinds of long calls on them:
+//! The connections carry two kinds of long-lived RPCs:
 //!
-//! - The **push** (`Messages`) carries its own messages to the peer.
+//! - The **push** (`Messages`) carries this member's messages to the peer.
 //! - The **pull** (`PullMessages`) offers to carry the peer's messages back. It stays idle while
 //!   the peer has a connection of its own.
 //!
-//! So two members talk as long as one of them can dial the other. For example, B restarts at a new
-//! address. A dials the old one in vain, and meanwhile sends its messages through B's pull. The
-//! pull names the new address, so A tries that too: it needs a connection for its other calls.
+//! Two members can therefore communicate as long as either can dial the other. For example, if B
+//! restarts at a new address, A fails to dial the old one but sends its messages through B's pull.
+//! The pull includes the new address, which A also tries because it needs a connection for its
+//! other RPCs.
 //!
 //! Messages arrive in order within one stream, and may be lost when it breaks; Raft needs no more.
 
@@ -34,7 +35,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Code, Status, Streaming};
 
-/// How often an idle bulk lane has a sign of life. `--raft-read-timeout` is at least five seconds.
+/// The ping interval on an idle bulk lane. `--raft-read-timeout` is at least five seconds.
 const BULK_PING_INTERVAL: Duration = Duration::from_millis(1500);
 
 /// The task that connects to one peer, and keeps the streams of Raft messages open.
@@ -42,10 +43,10 @@ pub(super) struct Link {
     peer: Arc<Peer>,
     clock: Arc<dyn Clock>,
     election_timeout: Duration,
-    /// The least time between two attempts to connect, or to pull.
+    /// The minimum interval between attempts to connect or pull.
     retry_pause: Duration,
-    /// How long a message may take to arrive (`--raft-read-timeout`). On a slow network, a long
-    /// message of version 0.4, which has only one lane, looks like silence to its receiver.
+    /// How long a message may take to arrive (`--raft-read-timeout`). Version 0.4 has only one
+    /// lane, so on a slow network a large message looks like silence to the receiver.
     read_timeout: AdaptiveTimeout,
     /// Whether messages are now sent in the response to the peer's `PullMessages` call.
     is_serving_pull: Signal<bool>,
@@ -99,9 +100,9 @@ impl Link {
                 Err(failures) => failures,
             };
 
-            // If nobody listens, the peer has probably stopped, and Raft can react at once. An open
-            // pull proves that it runs, except at the first attempt: the pull of a process that has
-            // just ended may still look open.
+            // A refused connection means that the peer has probably stopped, and Raft can react
+            // immediately. An open pull proves that it is running, except on the first attempt,
+            // when the pull from a process that just exited may still look open.
             let is_refused = failures.iter().all(|failure| failure.cause == Cause::Unavailable);
             if is_refused && (is_first_attempt || !self.is_serving_pull.get()) {
                 self.peer.report_gone();
@@ -250,7 +251,7 @@ impl Link {
         }
     }
 
-    /// Completes when a pull that begins now has named outdated URLs of this member.
+    /// Completes when the URLs that this member currently advertises in a pull become outdated.
     async fn own_urls_changed(&self) {
         let named = self.peer.pull_header().peer_urls;
         while self.peer.pull_header().peer_urls == named {
@@ -323,8 +324,8 @@ impl Link {
         }
     }
 
-    /// Sends signs of life while there are no entries. In the control lane, the reports of this
-    /// member's health serve that purpose.
+    /// Sends keep-alive pings while there are no entries. Health reports serve this purpose on the
+    /// control lane.
     async fn ping(&self, bulk: &OpenStream) -> Infallible {
         loop {
             self.clock.sleep(BULK_PING_INTERVAL).await;
@@ -343,7 +344,7 @@ impl Link {
                 continue;
             }
 
-            // Closing this connection would also cut off a long message that arrives on it.
+            // Closing this connection would also interrupt any large message arriving on it.
             let is_pulling = self.peer.connection.get().is_some()
                 && activity.heard_on == StreamKind::Pull
                 && activity.heard_at >= opened;
@@ -357,8 +358,8 @@ impl Link {
         }
     }
 
-    /// Completes when the peer reports that it has received nothing from this member for a whole
-    /// read timeout since `opened`. The outgoing stream is then taken for broken.
+    /// Completes when the peer reports receiving nothing from this member for a full read timeout
+    /// since `opened`. The outgoing stream is then considered broken.
     async fn push_unheard(&self, opened: Mono) {
         loop {
             self.peer.silence_reported.notified().await;

@@ -1,8 +1,8 @@
-//! The connections to the other members.
+//! Peer connections.
 //!
-//! `streams` has a `peer` for each of them. Messages wait in the peer's `outbox`, and its `link`
-//! task keeps streams open for them, on a route that `contact` has found. `incoming` is the other
-//! end of such a stream.
+//! `streams` holds a `peer` for every other member. Messages are queued in the peer's `outbox`, and
+//! its `link` task keeps streams open for them over a route found by `contact`. `incoming` is the
+//! receiving end of such a stream.
 
 pub(crate) mod batch;
 pub(crate) mod contact;

@@ -1,4 +1,4 @@
-//! The queues of messages for one peer, one for each lane, and the streams that read them.
+//! A peer's outgoing message queues, one per lane, and the streams that drain them.
 
 use super::dialer::MESSAGE_BYTES_MAX;
 use super::{batch, wire};
@@ -17,12 +17,12 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// The most messages that wait in one lane. Raft's in-flight limits keep the queue far shorter.
+/// The maximum queue length per lane. Raft's in-flight limits keep the queue far shorter.
 const QUEUE_MESSAGES: Threshold = Threshold::new("streams/queue-messages", 4096, 32);
-/// The most messages in one batch.
+/// The maximum number of messages per batch.
 const BATCH_MESSAGES: Threshold = Threshold::new("outbox/batch-messages", 256, 4);
-/// A batch is full at this size, and a longer message is sent in fragments. So even a slow link
-/// delivers a batch often, which tells it from a dead one.
+/// The size at which a batch is full and above which a message is fragmented. Even a slow link then
+/// delivers batches frequently, which distinguishes it from a dead one.
 const BATCH_BYTES: Threshold = Threshold::new("outbox/batch-bytes", 32 << 10, 1024);
 
 /// The messages for one peer.
@@ -43,7 +43,7 @@ struct SharedQueue(Arc<Mutex<Queue>>);
 ///
 /// - At most one stream reads them at a time, so they leave in order.
 /// - No message overtakes the fragments of an earlier one.
-/// - No message is longer than the peer accepts. It would break every stream that carries it.
+/// - No message exceeds the peer's size limit, which would break every stream that carried it.
 #[derive(Default)]
 struct Queue {
     messages: VecDeque<Message>,
@@ -52,13 +52,13 @@ struct Queue {
     generation: u64,
     /// An `OpenStream` exists.
     is_open: bool,
-    /// An empty batch is due, as a sign of life.
+    /// Whether an empty batch is due as a keep-alive.
     is_ping_due: bool,
     /// This member's newest report, until it is sent.
     health: Option<HealthReport>,
     /// A message was sent since the last call of `ping_if_idle`.
     has_sent: bool,
-    /// The peer can put fragments together.
+    /// Whether the peer can reassemble fragments.
     allows_fragments: bool,
     /// Wakes the transport when there is something to send.
     transport: Option<Waker>,
@@ -107,8 +107,8 @@ impl Outbox {
         true
     }
 
-    /// Sends this member's report in the control lane, where it is the sign of life too. It
-    /// replaces one that still waits.
+    /// Queues a health report on the control lane, replacing any unsent one. The report doubles as
+    /// a keep-alive.
     pub(super) fn push_health(&self, health: HealthReport) {
         let mut queue = self.control.lock();
         queue.health = Some(health);
@@ -116,7 +116,7 @@ impl Outbox {
         wake_transport(queue);
     }
 
-    /// Drops all messages that wait.
+    /// Drops all queued messages.
     pub(super) fn clear(&self) {
         self.control.lock().messages.clear();
         self.bulk.lock().messages.clear();
@@ -127,8 +127,8 @@ impl Outbox {
         self.bulk.lock().allows_fragments = is_allowed;
     }
 
-    /// Opens the stream of a lane. Its first batch leaves at once, even if no message waits. The
-    /// caller must have closed the previous stream.
+    /// Opens a lane's stream. The first batch is sent immediately, even if it is empty. The caller
+    /// must have closed the previous stream.
     pub(super) fn open(&self, lane: Lane) -> (OpenStream, Batches) {
         let queue = if lane == Lane::Bulk { &self.bulk } else { &self.control };
         let mut locked = queue.lock();

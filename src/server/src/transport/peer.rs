@@ -1,4 +1,4 @@
-//! One other member: the messages to it and from it, calls to it, and when it was last heard.
+//! Per-peer state: message streams, RPC clients and liveness tracking.
 
 use super::contact::Contact;
 use super::dialer::Dialer;
@@ -25,10 +25,10 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tonic::{Response, Status};
 
-/// The version of the peer protocol. A member refuses peers with a newer version.
+/// The peer protocol version. A member rejects peers with a newer version.
 pub(crate) const PROTOCOL_VERSION: u32 = 1;
 
-/// What the connections read and report to.
+/// The transport's dependencies.
 pub(crate) struct PeerHandles {
     pub(crate) context: Arc<Context>,
     pub(crate) state: Arc<State>,
@@ -39,18 +39,18 @@ pub(crate) struct PeerHandles {
 /// The two kinds of streams that carry messages (see `link`).
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StreamKind {
-    /// The sender of the messages has dialed.
+    /// The sender opened the connection.
     Push,
-    /// Their receiver has dialed.
+    /// The receiver opened the connection.
     Pull,
 }
 
-/// A call with which the peer offers to take its messages over a connection that it has opened.
+/// An RPC in which the peer offers to receive messages over a connection that it opened.
 pub(super) struct Pull {
     pub(super) arrived: Mono,
-    /// Where the peer says that it listens.
+    /// The peer's advertised URLs.
     pub(super) peer_urls: Vec<String>,
-    /// Takes the stream with which the call responds.
+    /// Accepts the RPC's response stream.
     pub(super) response: oneshot::Sender<BoxStream<'static, PeerBatch>>,
     /// `Control` if the peer will make another call for the bulk lane, and otherwise `All`.
     pub(super) lane: Lane,
@@ -65,17 +65,17 @@ pub(crate) struct Peer {
     pub(super) outbox: Outbox,
     /// The control connection that this member has opened, while it works.
     pub(super) connection: Signal<Option<PeerClient<Channel>>>,
-    /// Notified when another route may be better than the one of that connection.
+    /// Notified when another route may be better than the current one.
     pub(super) route_in_doubt: Notify,
-    /// Notified when the list of members gives this member a URL that its flag lacks.
+    /// Notified when the member list gives this member a URL that is not in its flag.
     pub(super) own_url_added: Notify,
-    /// Notified when the peer has said for how long it has not heard from this member.
+    /// Notified when the peer reports how long it has received nothing from this member.
     pub(super) silence_reported: Notify,
     /// The peer's newest `PullMessages` call that is not in use. An older one may belong to a dead
     /// connection.
     pull: Mutex<Option<Pull>>,
     pull_arrived: Notify,
-    /// The bulk lane, until the peer pulls it beside the control lane.
+    /// Holds the bulk lane until the peer pulls it in addition to the control lane.
     offered_bulk: Mutex<Option<Batches>>,
     activity: Mutex<Activity>,
     /// The peer's newest report, and when it arrived.
@@ -84,32 +84,32 @@ pub(crate) struct Peer {
     transfer_timeout: AdaptiveTimeout,
     /// How long the bulk lane from the peer may be silent.
     pub(super) bulk_timeout: AdaptiveTimeout,
-    /// Limits the warnings about connections that are replaced.
+    /// Rate-limits warnings about replaced connections.
     pub(super) reconnects: RateLimiter,
     pub(super) received_bytes: IntCounter,
     round_trip: Histogram,
 }
 
-/// What this member has heard from the peer.
+/// Liveness information about a peer.
 #[derive(Clone, Copy)]
 pub(super) struct Activity {
     /// When the last batch arrived outside the bulk lane, and on which kind of stream.
     pub(super) heard_at: Mono,
     pub(super) heard_on: StreamKind,
     pub(super) bulk_heard_at: Mono,
-    /// For how long the peer had not heard from this member, and when it said so.
+    /// How long the peer had received nothing from this member, and when it reported that.
     pub(super) reported_silence: Duration,
     pub(super) reported_at: Mono,
-    /// Since when the peer has been heard without a longer silence; `None` if never.
+    /// When the latest period of continuous contact began, or `None` if there has been none.
     connected_since: Option<Mono>,
     round_trip_timer: RoundTripTimer,
-    /// The last log line about the peer called it active.
+    /// Whether the peer was last logged as active.
     is_active: bool,
     /// Messages to the peer were lost, and it has not been heard from since.
     has_lost_messages: bool,
     /// The peer's address refused the connection, and the peer has not been heard from since.
     pub(super) is_gone: bool,
-    /// It has called with the id of another cluster, and has not been heard from since.
+    /// The peer sent a request with another cluster's ID, and has not been heard from since.
     pub(super) is_foreign: bool,
 }
 
@@ -203,8 +203,8 @@ impl Peer {
         header
     }
 
-    /// A client for short calls. They share the control connection, so they need no handshake and
-    /// wait behind no entries. `None` if no address is known.
+    /// Returns a client for short RPCs, or `None` if no address is known. It shares the control
+    /// connection, so RPCs need no handshake and do not queue behind entries.
     pub(crate) fn client(&self) -> Option<PeerClient<Channel>> {
         self.connection.get().or_else(|| self.contact.dial(self.call_timeout.initial()))
     }
@@ -262,7 +262,7 @@ impl Peer {
         }
     }
 
-    /// Queues a message, and never waits.
+    /// Queues a message without blocking.
     pub(super) fn send(&self, message: Message) {
         if matches!(message.payload, Payload::Heartbeat { .. }) {
             let now = self.handles.context.clock.now();
@@ -324,8 +324,8 @@ impl Peer {
         self.lock_pull().take()
     }
 
-    /// Records for how long the peer has not heard from this member, as it says itself. A stream
-    /// whose packets are dropped looks alive to its sender.
+    /// Records how long the peer reports having received nothing from this member. A stream whose
+    /// packets are being dropped still looks alive to its sender.
     pub(crate) fn record_reported_silence(&self, silence: Duration) {
         let mut activity = self.lock_activity();
         activity.reported_silence = silence;
@@ -342,7 +342,7 @@ impl Peer {
         *self.lock_health() = Some((health, self.handles.context.clock.now()));
     }
 
-    /// What the peer has said about itself within the last election timeout.
+    /// The peer's health report, if one arrived within the last election timeout.
     pub(super) fn health(&self) -> Option<HealthReport> {
         let Context { clock, settings, .. } = &*self.handles.context;
         let (health, arrived_at) = self.lock_health().clone()?;
@@ -357,7 +357,7 @@ impl Peer {
         *self.lock_activity()
     }
 
-    /// How long the peer has been heard without a pause; `None` if it is silent.
+    /// How long the peer has been in continuous contact, or `None` if it is silent.
     pub(super) fn connected_for(&self) -> Option<Duration> {
         let now = self.handles.context.clock.now();
         let activity = self.activity();
@@ -367,7 +367,7 @@ impl Peer {
         Some(now - activity.connected_since?)
     }
 
-    /// Whether the peer was heard from lately, and has not refused a connection since.
+    /// Whether the peer was recently active and has not refused a connection since.
     pub(super) fn is_in_contact(&self) -> bool {
         self.connected_for().is_some() && !self.activity().is_gone
     }
@@ -385,8 +385,8 @@ impl Peer {
         had_time_to_dial && (self.is_only_heard() || is_unlisted)
     }
 
-    /// Drops the queued messages because no stream takes them, and reports the loss. They would be
-    /// stale on the next stream, and Raft repeats those that matter.
+    /// Drops the queued messages when there is no stream for them, and reports the loss. They would
+    /// be stale on the next stream, and Raft resends those that matter.
     pub(super) fn drop_messages(&self) {
         self.outbox.clear();
 
@@ -407,8 +407,8 @@ impl Peer {
         self.report_unreachable();
     }
 
-    /// Reports that nobody listens at the peer's addresses. If the inbox is full, the election
-    /// timeout detects the failure instead.
+    /// Reports that nothing is listening at the peer's addresses. If the inbox is full, the
+    /// election timeout detects the failure instead.
     pub(super) fn report_gone(&self) {
         let was_gone = replace(&mut self.lock_activity().is_gone, true);
         if !was_gone {
@@ -438,7 +438,7 @@ impl Peer {
     /// Records that a batch has arrived from the peer, and logs if it was inactive before.
     pub(super) fn record_heard(&self, stream: StreamKind, lane: Lane, now: Mono) {
         let mut activity = self.lock_activity();
-        // Entries that arrive must not hide a dead control connection.
+        // Bulk lane traffic must not mask a dead control connection.
         if lane == Lane::Bulk {
             activity.bulk_heard_at = now;
             return;

@@ -1,7 +1,7 @@
-//! The log lines about the connections with one other member.
+//! Logs connection events for one peer.
 //!
-//! The texts with `remote-peer-id` or `peer-id` are those of etcd's `rafthttp`, because start
-//! scripts and tools wait for them.
+//! Messages with `remote-peer-id` or `peer-id` match etcd's `rafthttp`, because startup scripts and
+//! tools wait for them.
 
 use super::contact::{Cause, RouteFailure};
 use crate::metrics::hex;
@@ -14,16 +14,16 @@ use detcd_raft::NodeId;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The least time between two log lines about the same failure.
+/// The minimum interval between log lines about the same failure.
 pub const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Begins the refusal of a member of another cluster, which crosses the wire only as text. The
-/// scripts of Bitnami's image search the log for these words of etcd.
+/// The prefix of the error for a member of another cluster, which is sent only as a string. The
+/// scripts in Bitnami's image search the log for this etcd message.
 pub(crate) const CLUSTER_ID_MISMATCH: &str = "cluster ID mismatch";
 /// A failure is logged when it has lasted this many election timeouts. Members rarely start at the
 /// same moment.
 const PATIENCE_ELECTIONS: u32 = 2;
-/// The most routes whose failures are logged at once.
+/// The maximum number of route failures logged at a time.
 const FAILURES_MAX: usize = 8;
 
 /// Logs what happens between this member and another one. Its methods may lock the state.
@@ -38,7 +38,7 @@ pub(crate) struct PeerLog {
     absences: RateLimiter,
 }
 
-/// A series of attempts to connect to the member that have all succeeded, or all failed.
+/// A run of connection attempts that all succeeded or all failed.
 #[derive(Clone, Copy)]
 struct Streak {
     is_found: bool,
@@ -64,7 +64,7 @@ impl PeerLog {
         }
     }
 
-    /// Logs that the member is heard from, for the first time or after a silence.
+    /// Logs that the peer became active, for the first time or after a silence.
     pub(crate) fn active(&self) {
         tracing::info!("peer-id" = hex(self.id), "peer became active");
         tracing::info!(
@@ -92,7 +92,7 @@ impl PeerLog {
         );
     }
 
-    /// Logs that nobody listens at any address of the member.
+    /// Logs that nothing is listening at any of the peer's addresses.
     pub(crate) fn gone(&self, was_connected: bool) {
         if !was_connected {
             tracing::info!(member = self.name(), "another member is not running yet");
@@ -101,7 +101,7 @@ impl PeerLog {
         }
     }
 
-    /// Logs that the member refuses this one.
+    /// Logs that the peer rejected this member.
     pub(crate) fn refuses(&self, reason: &str) {
         if self.refusals.allows(self.clock.now()).is_some() {
             let error =
@@ -110,8 +110,8 @@ impl PeerLog {
         }
     }
 
-    /// Called after connecting to the member. Logs a change of its address, and warns if it accepts
-    /// connections but has sent nothing for long. It was last heard from at `heard`.
+    /// Called after connecting to the peer. Logs an address change, and warns if the peer accepts
+    /// connections but has long been silent. `heard` is the time of its last message.
     pub(crate) fn found(&self, before: Option<&Route>, route: &Route, heard: Mono) {
         if let Some(before) = before.filter(|before| *before != route) {
             tracing::info!(
@@ -133,7 +133,7 @@ impl PeerLog {
         }
     }
 
-    /// Logs why no address of the member works: a refusal at once, other failures if they last.
+    /// Logs why the peer is unreachable: immediately for a rejection, and otherwise if it persists.
     pub(super) fn not_found(&self, failures: &[RouteFailure]) {
         let since = self.record_search(false);
         let (refusals, others): (Vec<&RouteFailure>, _) =
@@ -157,8 +157,7 @@ impl PeerLog {
         }
     }
 
-    /// Records whether an attempt to connect has succeeded. Returns since when the result has been
-    /// the same.
+    /// Records the result of a connection attempt, and returns when the current streak began.
     fn record_search(&self, is_found: bool) -> Mono {
         let mut streak = self.searches.lock().expect("no holder panics and goes on");
         let now = self.clock.now();

@@ -1,5 +1,4 @@
-//! Asks each other member for its status every two seconds. That measures the round-trip time, and
-//! tells this member the versions of the others.
+//! Polls each peer's status every two seconds, to measure round-trip times and learn peer versions.
 
 use super::streams::Peers;
 use crate::context::Context;
@@ -48,7 +47,7 @@ impl Prober {
     async fn ask(&self, id: NodeId, was_connected: bool) -> bool {
         let started = self.context.clock.now();
         let Some(Ok(info)) = self.peers.info(id).await else { return false };
-        // Its address may have gone to another member.
+        // The address may have been reassigned to another member.
         if info.member_id != id {
             return false;
         }

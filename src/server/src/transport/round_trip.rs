@@ -6,9 +6,9 @@ use std::time::Duration;
 
 /// Times the oldest heartbeat without a response.
 ///
-/// The last heartbeat of a term often gets none, because the follower knows the next term by then.
-/// If this member leads again an hour later, the first response must not count as one to that
-/// heartbeat. So a measurement ends with its term.
+/// The last heartbeat of a term often goes unanswered, because the follower has moved to the next
+/// term. If this member becomes leader again an hour later, the first response must not be matched
+/// to that heartbeat, so measurements never span terms.
 #[derive(Clone, Copy, Default)]
 pub(super) struct RoundTripTimer {
     oldest: Option<(Term, Mono)>,

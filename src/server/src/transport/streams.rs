@@ -1,4 +1,4 @@
-//! The table of the other members. Each has a task that keeps a stream to it open (`link`).
+//! The peer table. Each peer has a task that keeps a stream to it open (`link`).
 
 use super::dialer::Dialer;
 use super::link::Link;
@@ -29,15 +29,15 @@ impl Drop for LinkedPeer {
     }
 }
 
-/// What this member knows of its link to another.
+/// The state of the link to a peer.
 pub struct LinkState {
     /// The other member.
     pub peer: NodeId,
     /// The time since its last message, or since this member learned of it.
     pub silence: Duration,
-    /// Whether a connection to it has failed at once during that time.
+    /// Whether a connection attempt has failed immediately during that time.
     pub is_refused: bool,
-    /// Why the last connection to it was rejected by either side, such as for a certificate.
+    /// Why either side rejected the last connection, such as an invalid certificate.
     pub rejection: Option<String>,
 }
 
@@ -90,8 +90,8 @@ impl Peers {
         peers.insert(id, LinkedPeer { peer, link });
     }
 
-    /// Tells the peers of this member's new URLs. One that needs a snapshot from this member can't
-    /// learn them from the log.
+    /// Announces this member's new URLs, because a peer that needs a snapshot from this member
+    /// can't learn them from the log.
     fn announce_own_urls(&self, urls: &[String]) {
         let advertised = &self.handles.context.settings.peer_urls;
         if urls.iter().all(|url| advertised.contains(url)) {
@@ -115,8 +115,8 @@ impl Peers {
         }
     }
 
-    /// The peer that has sent this header. It may have joined while this member was away, so an
-    /// unknown one is added. `None` if it was removed, or names no address.
+    /// Returns the peer that sent this header, adding it if unknown because it may have joined
+    /// while this member was offline. Returns `None` if it was removed or gives no address.
     pub(crate) fn introduce(&self, header: &PeerHeader) -> Option<Arc<Peer>> {
         if self.handles.state.read().members.is_removed(header.from) {
             return None;
@@ -127,7 +127,7 @@ impl Peers {
         self.get(header.from)
     }
 
-    /// Records a call from another cluster, if its sender has the id or a URL of a peer. This
+    /// Records a call from another cluster, if its sender has the ID or a URL of a peer. This
     /// happens if that peer was restored from a backup, and this member was not.
     pub(crate) fn record_foreign(&self, header: &PeerHeader) {
         for LinkedPeer { peer, .. } in self.lock().values() {
@@ -177,7 +177,7 @@ impl Peers {
         drop(removed);
     }
 
-    /// Queues a message, and never waits. A message to an unknown or removed member is dropped.
+    /// Queues a message without blocking. Messages to unknown or removed members are dropped.
     pub(crate) fn send(&self, message: Message) {
         let me = self.handles.context.settings.member_id;
         assert_eq!(message.from, me, "a message is sent in the name of another member");
@@ -193,7 +193,7 @@ impl Peers {
         Some((peer.client()?, peer.header()))
     }
 
-    /// What a member says about itself; `None` if it does not respond in time.
+    /// Requests a peer's status. Returns `None` if it does not respond in time.
     pub(crate) async fn info(&self, id: NodeId) -> Option<Result<InfoResponse, Status>> {
         let peer = self.get(id)?;
         let request = InfoRequest { header: Some(peer.header()) };
@@ -205,7 +205,7 @@ impl Peers {
         self.get(id)?.connected_for()
     }
 
-    /// Whether a peer was heard from lately, and has not refused a connection since.
+    /// Whether a peer was recently active and has not refused a connection since.
     pub fn is_in_contact(&self, id: NodeId) -> bool {
         self.get(id).is_some_and(|peer| peer.is_in_contact())
     }
@@ -215,12 +215,12 @@ impl Peers {
         Some(self.handles.context.clock.now() - self.get(id)?.activity().heard_at)
     }
 
-    /// What a peer has lately said about itself. `None` if it is silent, or runs version 0.5.
+    /// A peer's recent health report, or `None` if it is silent or runs version 0.5.
     pub(crate) fn health(&self, id: NodeId) -> Option<HealthReport> {
         self.get(id)?.health()
     }
 
-    /// The members that this one hears, except those whose disk hangs.
+    /// The peers that this member receives messages from, excluding those with a hung disk.
     pub(crate) fn reached(&self) -> Vec<ReachedMember> {
         let mut reached = Vec::new();
         for LinkedPeer { peer, .. } in self.lock().values() {
@@ -235,14 +235,14 @@ impl Peers {
         reached
     }
 
-    /// Tells all other members of this one's health, and never waits.
+    /// Sends this member's health report to all peers without blocking.
     pub(crate) fn broadcast_health(&self, health: &HealthReport) {
         for LinkedPeer { peer, .. } in self.lock().values() {
             peer.outbox.push_health(health.clone());
         }
     }
 
-    /// What a member has last told the `prober`, such as its version.
+    /// A peer's last response to the `prober`, which includes its version.
     pub(crate) fn last_info(&self, id: NodeId) -> Option<InfoResponse> {
         self.probed.lock().expect("no holder of the responses panics").get(&id).cloned()
     }
@@ -251,7 +251,7 @@ impl Peers {
         self.probed.lock().expect("no holder of the responses panics").insert(info.member_id, info);
     }
 
-    /// What opens the connections to other servers.
+    /// The dialer for peer connections.
     pub(crate) fn dialer(&self) -> &Dialer {
         &self.handles.dialer
     }

@@ -1,4 +1,4 @@
-//! A timeout that grows while attempts run into it, so that a slow machine succeeds in the end.
+//! A timeout that grows each time it expires, so that a slow machine eventually succeeds.
 
 use detcd_env::Signal;
 use std::time::Duration;
@@ -30,12 +30,12 @@ impl AdaptiveTimeout {
         self.get() >= self.cap()
     }
 
-    /// Gives the next attempt twice the time, because the last one has timed out.
+    /// Doubles the timeout after an attempt has timed out.
     pub(crate) fn double(&self) {
         self.current.update(|current| *current = current.saturating_mul(2).min(self.cap()));
     }
 
-    /// Returns to the initial value, because an attempt has succeeded.
+    /// Restores the initial value after a successful attempt.
     pub(crate) fn reset(&self) {
         self.current.set(self.initial);
     }
@@ -44,8 +44,8 @@ impl AdaptiveTimeout {
         self.initial.saturating_mul(GROWTH_MAX)
     }
 
-    /// Called when this timeout has ended a connection. If that was short-lived, the network may
-    /// only be slow, so the timeout doubles.
+    /// Called when this timeout has closed a connection. If the connection was short-lived, the
+    /// network may just be slow, so the timeout doubles.
     pub(crate) fn adapt_to_lifetime(&self, lifetime: Duration) {
         if lifetime < self.get().saturating_mul(10) {
             self.double();

@@ -1,16 +1,15 @@
-//! Tracks the checkpoints in transfer to other members: their files and the log after them are
-//! kept.
+//! Tracks outgoing checkpoint transfers, so that their files and the subsequent log are retained.
 //!
-//! The receiver needs that log once it has loaded the state; without it the whole transfer would be
-//! useless. But the log keeps growing, in memory too, and a receiver may hang or disappear. So a
-//! transfer is given up when its receiver has
+//! The receiver needs that log after loading the state, or the transfer is wasted. However, the log
+//! keeps growing, including in memory, and a receiver may hang or disappear. A transfer is
+//! therefore aborted when its receiver has
 //!
-//! - taken nothing for `TIMEOUT_ELECTIONS`, or
-//! - taken fewer bytes than were written to the log since the transfer began, beyond a margin: such
-//!   a receiver can't catch up.
+//! - read nothing for `TIMEOUT_ELECTIONS`, or
+//! - read fewer bytes than were written to the log since the transfer began, by more than a margin,
+//!   in which case it can't catch up.
 //!
-//! A slow receiver is fine as long as it is faster than the log grows. If its stream breaks, it
-//! resumes the transfer over a new one. A transfer that was given up must start again.
+//! A slow receiver is fine as long as it outpaces log growth. If its stream breaks, it resumes over
+//! a new one. An aborted transfer must restart from the beginning.
 
 use detcd_env::Mono;
 use detcd_env::locks::{Mutex, MutexGuard};
@@ -20,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A receiver must take a chunk within this many election timeouts.
+/// A receiver must read a chunk within this many election timeouts.
 pub(crate) const TIMEOUT_ELECTIONS: u32 = 15;
 /// After the last chunk, the receiver gets this much more time for each record. It has to remove
 /// the compacted ones, and to free its old state.
@@ -61,12 +60,12 @@ struct Transfer {
     taken_at: Mono,
     /// Bytes of all entries that this member had applied when the transfer began.
     applied_bytes: u64,
-    /// The receiver has taken the last chunk.
+    /// Whether the receiver has read the last chunk.
     is_fully_sent: bool,
 }
 
 impl Transfer {
-    /// The time that the receiver may need without taking a chunk, because the state is large.
+    /// The extra time that the receiver may go without reading a chunk, based on the state's size.
     fn extra_time(&self) -> Duration {
         let waiting = self.taken_bytes.min(detcd_net::MEMBER_WINDOW.into());
         let files = u32::try_from(self.checkpoint.manifest.files.len()).unwrap_or(u32::MAX);
@@ -78,7 +77,7 @@ impl Transfer {
         to_write + Duration::from_micros(records * MICROS_PER_RECORD)
     }
 
-    /// Why the transfer is hopeless, as a text for the log; `None` if it may go on.
+    /// The reason to abort the transfer, for logging, or `None` if it may continue.
     fn reason_to_give_up(&self, input: &ReviewInput) -> Option<&'static str> {
         let written = input.applied_bytes.saturating_sub(self.applied_bytes);
         if input.now - self.taken_at >= input.timeout + self.extra_time() {
@@ -93,16 +92,16 @@ impl Transfer {
     }
 }
 
-/// The current values by which `review` checks a transfer.
+/// The values against which `review` checks a transfer.
 pub(crate) struct ReviewInput {
     pub(crate) now: Mono,
     /// Bytes of all entries that this member has applied.
     pub(crate) applied_bytes: u64,
-    /// How long a receiver may go without taking a chunk.
+    /// How long a receiver may go without reading a chunk.
     pub(crate) timeout: Duration,
-    /// By how much the log may grow beyond the bytes that a receiver has taken.
+    /// How far log growth may exceed the bytes that a receiver has read.
     pub(crate) margin_bytes: u64,
-    /// The most bytes of entries that may stay in memory for a transfer.
+    /// The maximum bytes of entries retained in memory for a transfer.
     pub(crate) log_bytes_max: u64,
 }
 
@@ -137,7 +136,7 @@ impl Transfers {
         held.into_iter().chain(sent).min()
     }
 
-    /// The checkpoint at `index` that a member is receiving; `None` if it was given up.
+    /// The checkpoint at `index` that a member is receiving, or `None` if the transfer was aborted.
     pub(crate) fn in_progress(&self, to: NodeId, index: Index) -> Option<Arc<Checkpoint>> {
         let inner = self.lock();
         let transfer = inner.get(&to)?;
@@ -147,8 +146,8 @@ impl Transfers {
         Some(transfer.checkpoint.clone())
     }
 
-    /// Notes that a member starts to receive a checkpoint, or resumes it, over a new stream.
-    /// Returns the number of that stream.
+    /// Records that a member is starting or resuming a transfer over a new stream. Returns the
+    /// stream's number.
     pub(crate) fn enter(
         &self,
         to: NodeId,
@@ -180,7 +179,8 @@ impl Transfers {
         stream
     }
 
-    /// Notes that the receiver takes the chunk at `offset`. `None` if the transfer was given up.
+    /// Records that the receiver is reading the chunk at `offset`. Returns `None` if the transfer
+    /// was aborted.
     pub(crate) fn take(
         &self,
         to: NodeId,
@@ -195,7 +195,7 @@ impl Transfers {
         Some(transfer.checkpoint.clone())
     }
 
-    /// Notes that the receiver has taken the whole checkpoint, and now installs it.
+    /// Records that the receiver has read the whole checkpoint and is now installing it.
     pub(crate) fn finish(&self, to: NodeId, stream: u64) {
         let mut inner = self.lock();
         if let Some(transfer) = inner.get_mut(&to).filter(|transfer| transfer.stream == stream) {
@@ -203,11 +203,11 @@ impl Transfers {
         }
     }
 
-    /// Ends the transfers that are complete, and gives up those whose receivers hang or are too
-    /// slow. Returns the receivers that were given up, each with the reason.
+    /// Removes completed transfers, and aborts those whose receivers are hung or too slow. Returns
+    /// the receiver and reason for each aborted transfer.
     ///
-    /// `has_caught_up(receiver, checkpoint_index)` says whether the receiver has caught up, so that
-    /// no log must be kept for it.
+    /// `has_caught_up(receiver, checkpoint_index)` returns whether the receiver has caught up and
+    /// no longer needs the log to be retained.
     pub(crate) fn review(
         &self,
         input: &ReviewInput,
@@ -337,7 +337,7 @@ mod tests {
         assert!(transfers.take(1, stuck, 10, at(16)).is_none(), "it begins anew");
         transfers.review(&input(15, 151), |_, _| true);
         assert!(transfers.take(2, slow, 60, at(16)).is_none());
-        // A receiver that opens another stream leaves the old one.
+        // Opening a new stream invalidates the receiver's old one.
         let old = transfers.enter(1, checkpoint(11), at(20), 0);
         let new = transfers.enter(1, checkpoint(12), at(21), 0);
         assert!(

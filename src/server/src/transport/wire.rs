@@ -1,4 +1,4 @@
-//! Converts messages of the consensus core to the peer protocol and back.
+//! Converts Raft messages to and from the peer protocol.
 
 use crate::consensus::is_id_of;
 use bytes::Bytes;
@@ -19,7 +19,7 @@ pub(crate) fn size_bytes(message: &Message) -> usize {
         }
 }
 
-/// Whether a message travels in the bulk lane. `docs/internals/raft.md` says which orders matter.
+/// Whether a message uses the bulk lane. See `docs/internals/raft.md` for ordering requirements.
 pub(super) fn is_bulk(payload: &Payload) -> bool {
     match payload {
         // Even an empty append must follow the entries before it, or it would be rejected. A commit
@@ -234,7 +234,7 @@ mod tests {
     use detcd_state::apply::request::{self, Op};
     use detcd_state::auth::Identity;
 
-    /// The first id of a request from member 1.
+    /// The first request ID of member 1.
     const ID: u64 = 1 << 48;
 
     fn is_accepted(op: Op) -> bool {

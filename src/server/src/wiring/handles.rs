@@ -31,8 +31,8 @@ use detcd_storage::DataDir;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
-/// The shared handles of a member. This exists only during the start: each task gets clones of the
-/// ones that it uses.
+/// A member's shared handles. This struct exists only during startup, and each task gets clones of
+/// the handles that it uses.
 pub(super) struct Handles {
     pub(super) context: Arc<Context>,
     pub(super) disk: Arc<dyn Disk>,
@@ -57,7 +57,7 @@ pub(super) struct Handles {
     pub(super) peers: Arc<Peers>,
 }
 
-/// The parts of a member that are about its disk.
+/// A member's storage components.
 pub(super) struct Storage<'a> {
     pub(super) data_dir: &'a DataDir,
     pub(super) space: Space,
@@ -139,7 +139,7 @@ impl Handles {
         }
     }
 
-    /// The state, for those who serve clients from it.
+    /// The state handle for client-facing services.
     pub(super) fn trusted_state(&self) -> TrustedState {
         TrustedState::new(self.state.clone(), self.lifecycle.clone())
     }

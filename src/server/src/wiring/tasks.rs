@@ -33,7 +33,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 impl Handles {
-    /// Spawns the tasks that are not on the path of a write.
+    /// Spawns the tasks that are not on the write path.
     pub(super) fn spawn_background(
         &self,
         shared: &ServiceHandles,
