@@ -1,4 +1,4 @@
-//! What the daemon needs of its machine, beside the `Env` of its server.
+//! The daemon's interface to its machine, in addition to the server's `Env`.
 
 use super::logs::Logs;
 use detcd_config::log::{LogOutput, LogRotation};
@@ -16,15 +16,18 @@ use std::sync::Arc;
 /// Why a host can't run the server. Each host has its own errors; the daemon only prints them.
 pub type HostError = Box<dyn std::error::Error + Send + Sync>;
 
-/// The machine of one daemon: the real one (`system`), or one of the simulator. The methods are
-/// listed in the order of their use.
+/// The machine that a daemon runs on, either real (`system`) or simulated. Methods are listed in
+/// the order in which they are used.
 pub trait Host: Send + Sync {
     /// The version and the commit of this build.
     fn version(&self) -> &'static str {
         env!("CARGO_PKG_VERSION")
     }
 
-    /// Reads a file that the settings name, such as that of `--config-file`.
+    /// Reads a file named in the configuration, such as `--config-file`.
+    ///
+    /// # Errors
+    /// Fails if the file can't be read as UTF-8.
     fn read_file(&self, path: &str) -> io::Result<String>;
 
     /// Fills in the settings that come from the machine, such as its address and memory limit.
@@ -35,17 +38,23 @@ pub trait Host: Send + Sync {
     /// The clock of [`Host::env`].
     fn clock(&self) -> Arc<dyn Clock>;
 
-    /// The disk and the rest of what the server uses. It is called once the logs are open, because
-    /// it panics on a machine without entropy.
+    /// Creates the server's environment, including its disk. Called after the logs are open,
+    /// because it panics on a machine without entropy.
     fn env(&self, config: &Config) -> Env;
 
-    /// Begins to receive the signals of this process.
+    /// Starts listening for process signals.
+    ///
+    /// # Errors
+    /// Fails if the signal handlers can't be installed.
     fn signals(&self) -> io::Result<Box<dyn ProcessSignals>>;
 
-    /// From now on, passes the `tracing` events of this process to `logs`.
+    /// Routes this process's subsequent `tracing` events to `logs`.
     fn take_events(&self, logs: &Logs);
 
-    /// Opens an output of the log, and drains `lines` into it from now on.
+    /// Opens a log output and starts draining `lines` into it.
+    ///
+    /// # Errors
+    /// Fails if the output can't be opened.
     fn open_output(
         &self,
         lines: &Arc<Lines>,
@@ -53,13 +62,23 @@ pub trait Host: Send + Sync {
         rotation: Option<LogRotation>,
     ) -> io::Result<()>;
 
-    /// Opens the audit log, and drains `lines` into it from now on.
+    /// Opens the audit log and starts draining `lines` into it.
+    ///
+    /// # Errors
+    /// Fails if the file can't be opened for writing.
     fn open_audit_log(&self, lines: &Arc<Lines>, path: &str) -> io::Result<()>;
 
-    /// Adds the settings of the server that depend on the machine.
+    /// Adds machine-dependent settings to the server configuration.
+    ///
+    /// # Errors
+    /// Fails if the machine can't support the configuration, for example if a JWT key is unusable
+    /// or `--statefulset` is used outside a pod.
     fn fit(&self, config: &Config, server: ServerConfig) -> Result<ServerConfig, HostError>;
 
-    /// Binds all sockets. No method that is called later may wait for a disk.
+    /// Binds all sockets. Methods called after this one must not block on disk I/O.
+    ///
+    /// # Errors
+    /// Fails if a socket can't be bound or the TLS files can't be loaded.
     fn open_ports<'a>(&'a self, config: &'a Config) -> BoxFuture<'a, Result<Ports, HostError>>;
 
     /// Called if the server does not start. The daemon reports the error, and exits.
@@ -68,12 +87,12 @@ pub trait Host: Send + Sync {
     /// Called once the server has started. Returns the service for its peer port.
     fn started(&self, server: &Server) -> HttpService;
 
-    /// Starts the threads for the connections of clients, if there are any.
+    /// Starts the client connection threads, if any.
     fn connection_threads(&self, _config: &Config) -> Option<Arc<Threads>> {
         None
     }
 
-    /// Tells the supervisor of this process that it has come up.
+    /// Notifies the process supervisor that the daemon is up.
     fn notify_supervisor(&self) {}
 
     /// The command that runs `detcdctl`.
@@ -81,18 +100,21 @@ pub trait Host: Send + Sync {
         "detcdctl".to_string()
     }
 
-    /// Whether the CAs of members accept the certificates of clients; `None` if that is unknown.
+    /// Whether the peer CAs accept client certificates, or `None` if unknown.
     fn shares_ca(&self, _config: &Config) -> Option<bool> {
         Some(false)
     }
 
-    /// Gives the outputs of `logs` a moment for their last lines.
+    /// Waits briefly for the outputs of `logs` to flush.
     fn flush(&self, logs: &Logs);
 
-    /// Writes to the standard output.
+    /// Writes to standard output.
+    ///
+    /// # Errors
+    /// Returns the I/O error if the write fails.
     fn print(&self, text: &str) -> io::Result<()>;
 
-    /// Writes the last line of this process to the standard error, or gives up soon.
+    /// Writes the process's final message to standard error, with a short timeout.
     fn print_last(&self, text: &str);
 }
 
@@ -106,8 +128,8 @@ pub struct Ports {
     pub probes: Vec<Box<dyn Listen>>,
     /// Opens connections to the other members.
     pub dialer: Dialer,
-    /// The most files and sockets that may be open.
+    /// The limit on open file descriptors.
     pub descriptors: u64,
-    /// Whether `/metrics` shows the figures of this process.
+    /// Whether `/metrics` includes process metrics.
     pub observes_process: bool,
 }

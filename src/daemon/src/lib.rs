@@ -1,9 +1,9 @@
-//! The daemon, from its command line to its exit: reads the configuration, starts a server, listens
-//! on its ports, and acts on signals. It reaches its machine only through a [`Host`], so the
-//! simulator runs it too. [`run`] is the whole daemon, and `system` is the real machine.
+//! The detcd daemon, which reads the configuration, starts a server, listens on its ports and
+//! handles signals. It accesses the machine only through a [`Host`], so the simulator can run it
+//! too. [`run`] is the entry point, and `system` is the real host.
 //!
-//! The tasks of the server share one thread, as they do in the simulator. On machines with more
-//! than two cores, further threads serve clients ([`http::Threads`]).
+//! The server's tasks share one thread, as they do in the simulator. On machines with more than two
+//! cores, additional threads serve clients ([`http::Threads`]).
 
 mod host;
 mod log_format;
@@ -39,14 +39,14 @@ use tokio::task::JoinHandle;
 pub use host::{Host, HostError, Ports};
 pub use logs::Logs;
 
-/// How long the flight recorder may take for its last lines.
+/// How long to wait for the flight recorder to flush at shutdown.
 const FLIGHT_STOP: Duration = Duration::from_secs(2);
 
-/// How the daemon has ended.
+/// How the daemon exited.
 pub struct Exit(Ended);
 
 enum Ended {
-    /// The command line only asked for this text: the help or the version.
+    /// The command line requested only this help or version text.
     Printed(String),
     /// The configuration is invalid.
     Refused(ConfigError),
@@ -54,7 +54,7 @@ enum Ended {
     Ran(Logs, Result<(), DaemonError>),
 }
 
-/// Runs the daemon until it stops. `args` lacks the name of the program.
+/// Runs the daemon until it stops. `args` excludes the program name.
 pub fn run<'a>(
     args: &'a [String],
     variables: &'a [(String, String)],
@@ -79,8 +79,8 @@ pub fn run<'a>(
 }
 
 impl Exit {
-    /// Writes the last lines, and returns the exit code: 2 for a wrong command line, and 1 for any
-    /// other failure. It may block, so the runtime should have stopped.
+    /// Writes the final output and returns the exit code: 2 for a usage error and 1 for any other
+    /// failure. This may block, so call it after the runtime has stopped.
     pub fn report(self, host: &dyn Host) -> u8 {
         let (code, reason) = match self.0 {
             Ended::Printed(text) => return u8::from(host.print(&text).is_err()),
@@ -150,7 +150,7 @@ impl Signals<'_> {
                 ProcessSignal::Terminate => break "terminated",
             }
         };
-        // The texts are etcd's.
+        // These strings match etcd's.
         tracing::info!(signal, "received signal; shutting down");
     }
 }
@@ -196,7 +196,7 @@ async fn serve(
     let start = start(server_config, env, say_empty, &waits);
     let started = tokio::select! {
         biased;
-        // A start survives a crash at any point, so it can be given up at any point.
+        // Startup is crash-safe, so it can be canceled at any point.
         () = signals.stop() => None,
         started = start => Some(started),
         () = say_starting => unreachable!("it never completes"),
@@ -237,8 +237,8 @@ async fn serve(
     ended
 }
 
-/// Completes the settings of the server, and refuses a data directory that must not be touched, not
-/// even by the flight recorder. This reads files and blocks, so no port may be open yet.
+/// Completes the server configuration, and rejects a data directory that must not be modified, even
+/// by the flight recorder. This does blocking file I/O, so it must run before the ports open.
 async fn prepare(
     config: &Config,
     env: &Env,
@@ -271,7 +271,7 @@ async fn start(
     Server::start(config, env).await
 }
 
-/// Why the daemon ends, and the level at which the log says so.
+/// Why the daemon is exiting, and the level at which to log it.
 struct DaemonError {
     level: &'static str,
     reason: String,
@@ -284,15 +284,15 @@ impl DaemonError {
 }
 
 impl From<StartError> for DaemonError {
-    /// Bitnami's image deletes the data directory after a `fatal` line. So an error that leaves the
-    /// data intact is logged as `error`.
+    /// Errors that leave the data intact are logged at `error` level, because Bitnami's image
+    /// deletes the data directory after a `fatal` line.
     fn from(error: StartError) -> DaemonError {
         let level = if error.spares_data() { "error" } else { "fatal" };
         DaemonError { level, reason: error.to_string() }
     }
 }
 
-/// Writes down the settings that explain most incidents, with the names of their flags.
+/// Logs the settings most useful for diagnosing incidents, under their flag names.
 fn log_settings(config: &Config, version: &str) {
     let mut initial_members = Vec::new();
     for (name, urls) in &config.initial_cluster {
@@ -323,7 +323,7 @@ fn log_settings(config: &Config, version: &str) {
         "max-request-bytes" = config.max_request_bytes,
         "max-txn-ops" = config.flags.max_txn_ops,
         "auto-compaction" = ?config.auto_compaction,
-        // etcd's value for a member that has no store for version 2 of the API.
+        // etcd's value for a member without a v2 store.
         "v2-deprecation" = "write-only",
         "starting"
     );
@@ -333,7 +333,7 @@ fn join_urls(urls: &[url::Url]) -> String {
     url::texts(urls).join(",")
 }
 
-/// Adds the metrics that only the daemon knows of.
+/// Sets up the daemon-level metrics.
 fn set_up_metrics(config: &Config, logs: &Logs, metrics: &Metrics) {
     logs.show_losses(metrics);
     if config.has_extensive_metrics {
@@ -347,7 +347,7 @@ fn set_up_metrics(config: &Config, logs: &Logs, metrics: &Metrics) {
     }
 }
 
-/// Serves until a signal arrives or the server stops by itself. Then it finishes the open calls,
+/// Serves until a signal arrives or the server stops by itself, then drains in-flight requests
 /// unless a second signal arrives.
 async fn run_until_signal(
     server: Server,
@@ -358,7 +358,7 @@ async fn run_until_signal(
     host: &dyn Host,
 ) -> Result<(), DaemonError> {
     let handle = server.handle();
-    // A pod that was scaled down delays its stop until it is removed, or until a second signal.
+    // A scaled-down pod delays shutdown until it is removed or gets a second signal.
     let signalled = async {
         signals.stop().await;
         let Some(scaling) = &scaling else { return };
@@ -377,7 +377,7 @@ async fn run_until_signal(
         Some(()) = scales => {}
     }
 
-    // Stop gracefully. A second signal skips the rest of that.
+    // Shut down gracefully. A second signal skips the remaining steps.
     tracing::info!("stopping");
     let drained = async {
         server.begin_stop().await;
@@ -394,7 +394,7 @@ async fn run_until_signal(
     server.stop();
     ports.close().await;
 
-    // A removed member whose pod is still wanted joins again at its restart, without its data.
+    // If a removed member's pod is still desired, it rejoins without its data after restarting.
     if reason == Some(StopReason::Removed)
         && let Some(scaling) = &scaling
         && scaling.is_wanted().await
@@ -443,7 +443,7 @@ fn exit_status(reason: StopReason) -> Result<(), DaemonError> {
             Ok(())
         }
         StopReason::Disk(reason) => Err(DaemonError::fatal(reason)),
-        // Its directory may have the only copy of some writes, so no script may delete it.
+        // The data directory may hold the only copy of some writes, so scripts must not delete it.
         StopReason::Failed(reason) => Err(DaemonError { level: "error", reason }),
     }
 }
@@ -489,20 +489,20 @@ impl OpenPorts {
         OpenPorts { clients, is_closed, tasks }
     }
 
-    /// Closes the ports, and waits until the last responses to clients have left.
+    /// Closes the ports and waits until the last client responses have been sent.
     async fn close(self) {
         self.is_closed.set(true);
         futures::future::join_all(self.tasks).await;
     }
 }
 
-/// Tells the log and the supervisor when the member is ready. This never completes.
+/// Logs readiness and notifies the supervisor. Never completes.
 async fn announce(server: &Server, config: &Config, host: &dyn Host) {
     let handle = server.handle();
     let cluster = hex(handle.settings.cluster_id);
     let local = hex(handle.settings.member_id);
 
-    // Tools wait for these texts of etcd's (docs/reference/compatibility.md).
+    // Tools wait for these etcd messages (docs/reference/compatibility.md).
     tracing::info!("cluster-id" = cluster, "local-member-id" = local, "starting local member");
     tracing::info!("local-member-id" = local, "now serving peer/client/metrics");
     tokio::select! {
@@ -540,7 +540,7 @@ async fn announce(server: &Server, config: &Config, host: &dyn Host) {
 
     let endpoints = url::texts(&config.advertise_client_urls).join(",");
     tracing::info!(endpoints, "ready to serve client requests");
-    // With TLS, the command would need the files of a client, which the member does not know.
+    // With TLS, the command would need the client's TLS files, which the member does not know.
     if !config.advertise_client_urls.iter().any(|url| url.is_secure()) {
         tracing::info!("try it: {} --endpoints={endpoints} put hello world", host.client_command());
     }
@@ -548,7 +548,7 @@ async fn announce(server: &Server, config: &Config, host: &dyn Host) {
     std::future::pending().await
 }
 
-/// Says whether permissions are checked, and warns of what is left open to unauthenticated clients.
+/// Logs whether authentication is enabled, and warns about unauthenticated access.
 fn log_security(handle: &Handle, config: &Config, host: &dyn Host) {
     let has_auth = handle.state.read().auth.is_enabled();
     tracing::info!(authentication = if has_auth { "on" } else { "off" }, "users and roles");

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tracing::Event;
 use tracing::field::{Field, Visit};
 
-/// Makes lines, without their line feeds: JSON objects, or columns between tabs for a console.
+/// Formats log lines as JSON or tab-separated console output, without a trailing newline.
 #[derive(Clone)]
 pub(super) struct Format {
     pub(super) is_json: bool,
@@ -32,7 +32,7 @@ impl Format {
         self.text("warn", &caller(file!(), line!()), Line { message, fields })
     }
 
-    /// The line that says why the process ends.
+    /// The line that says why the process is exiting.
     pub(super) fn last_line(&self, level: &str, reason: &str, at: &Location<'_>) -> String {
         let fields = format!(",\"error\":{}", Value::from(reason));
         let line = Line { message: "the member ends".to_string(), fields };
@@ -54,7 +54,7 @@ impl Format {
     }
 }
 
-/// The place in the code, as in `node/reads.rs:120` or `daemon/lib.rs:80`.
+/// The source location, such as `node/reads.rs:120` or `daemon/lib.rs:80`.
 fn caller(file: &str, line: u32) -> String {
     let parts: Vec<&str> = file.split(['/', '\\']).filter(|part| *part != "src").collect();
     format!("{}:{line}", parts[parts.len().saturating_sub(2)..].join("/"))
@@ -80,7 +80,7 @@ impl Visit for Line {
         let text = format!("{value:?}");
         match field.name() {
             "message" => self.message = text,
-            // A list of texts is an array, as in etcd.
+            // Log a list of strings as an array, as etcd does.
             _ => match serde_json::from_str::<Vec<String>>(&text) {
                 Ok(list) => self.add(field, list.into()),
                 Err(_) => self.add(field, text.into()),

@@ -1,4 +1,4 @@
-//! The log and the audit log of the process: their outputs, and the last lines before it ends.
+//! The process log and audit log: their outputs, and the final lines before exit.
 
 use super::log_format::Format;
 use detcd_config::log::{LogLevel, LogOutput};
@@ -33,7 +33,7 @@ pub struct Logs {
 }
 
 impl Logs {
-    /// Makes the queues. Their lines wait until something drains them.
+    /// Creates the queues, which buffer lines until an output drains them.
     pub(super) fn new(config: &Config, clock: Arc<dyn Clock>) -> Logs {
         let format = Format { is_json: config.log.is_json, clock };
         let mut outputs = Vec::new();
@@ -60,12 +60,12 @@ impl Logs {
         Logs { format, level, outputs, audit }
     }
 
-    /// The least important level that is logged.
+    /// The minimum level that is logged.
     pub fn level(&self) -> LevelFilter {
         self.level
     }
 
-    /// Queues the line of an event, whatever its level.
+    /// Queues a line for an event, regardless of its level.
     pub fn push(&self, event: &Event<'_>) {
         let line = self.format.event(event);
         for lines in self.log_queues() {
@@ -92,7 +92,7 @@ impl Logs {
         open_audit_log(audit).map_err(|error| OpenError::AuditLog { path: path.clone(), error })
     }
 
-    /// Lets the metrics count the lost lines.
+    /// Exposes the number of dropped lines in the metrics.
     pub(super) fn show_losses(&self, metrics: &Metrics) {
         metrics.count_losses(&metrics.log_lost_lines_total, self.log_queues().cloned().collect());
         metrics.count_losses(&metrics.audit_lost_lines_total, Vec::from_iter(self.audit.clone()));
@@ -110,7 +110,7 @@ impl Logs {
         self.log_queues().chain(&self.audit).cloned().collect()
     }
 
-    /// Queues the line that says why the process ends. Scripts wait for it.
+    /// Queues the line that says why the process is exiting. Scripts wait for it.
     #[track_caller]
     pub(crate) fn push_last(&self, level: &str, reason: &str) {
         let line = self.format.last_line(level, reason, Location::caller());

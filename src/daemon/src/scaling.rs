@@ -1,8 +1,8 @@
 //! Keeps the membership consistent with the replica count of the StatefulSet (`--statefulset`).
 //!
-//! The leader removes the members that were scaled away, whether they run or not. Those that run
-//! put off their stop until then, because the others may have no quorum without them. Zero replicas
-//! are a pause: nobody is removed.
+//! After a scale-down, the leader removes the surplus members whether or not they are running.
+//! Running ones delay their shutdown until then, because the rest may have no quorum without them.
+//! Scaling to zero only pauses the cluster and removes no members.
 
 use detcd_env::{Env, RateLimiter};
 use detcd_server::{
@@ -12,9 +12,9 @@ use detcd_server::{
 use detcd_storage::{FORCE_FILE, StorageError, move_aside};
 use std::time::Duration;
 
-/// The time between two requests to Kubernetes.
+/// The interval between Kubernetes API requests.
 const INTERVAL: Duration = Duration::from_secs(3);
-/// The time between two log lines about failures.
+/// The interval between log lines about failures.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Why the membership can't be adjusted to the StatefulSet's replica count now.
@@ -47,13 +47,13 @@ impl Scaling {
         Some(Scaling { set: config.statefulset.clone()?, config: config.clone(), env: env.clone() })
     }
 
-    /// Regularly compares the members with the replicas, and never completes. Only the leader, and
-    /// members that do not serve or have no leader, send requests to Kubernetes.
+    /// Periodically reconciles the membership with the replica count, and never completes. Only the
+    /// leader, and members that are not serving or have no leader, query Kubernetes.
     pub(super) async fn run(&self, handle: &Handle) {
         let logged = RateLimiter::every(LOG_INTERVAL);
         loop {
             handle.clock.sleep(INTERVAL).await;
-            // This file requests `--force-new-cluster`, which takes effect only at a start.
+            // This file requests `--force-new-cluster`, which takes effect only at startup.
             if self.env.disk.exists(&self.config.data_dir.join(FORCE_FILE)).await.unwrap_or(false) {
                 tracing::warn!("a new cluster is to be forced: this member stops for its restart");
                 handle.lifecycle.stop(StopReason::Requested);
@@ -87,8 +87,8 @@ impl Scaling {
         });
 
         let mut outcome = Ok(());
-        // Go on after a failure: the quorum may need a running member until one that is down has
-        // been removed.
+        // Continue after a failure, because the quorum may need a running member until one that is
+        // down has been removed.
         for member in members {
             let name = handle.state.named(member.id);
             match handle.cluster.remove(&Caller::server(), member.id).await {
@@ -112,8 +112,8 @@ impl Scaling {
             handle.lifecycle.stop(StopReason::Removed);
         }
 
-        // This pod may belong to an older cluster. Its data may be the last copy of that, so only
-        // the operator may delete it.
+        // This pod may belong to an older cluster and hold the last copy of its data, so only the
+        // operator may delete it.
         let Some(other) = foreign.iter().find(|info| info.leader != 0) else { return Ok(()) };
         Err(ScalingError::OtherCluster {
             own: handle.settings.cluster_id,
@@ -122,8 +122,8 @@ impl Scaling {
         })
     }
 
-    /// Delays a requested stop while this pod is scaled away, so that it stays up until the leader
-    /// has removed it. Otherwise it completes at once.
+    /// Delays shutdown of a scaled-down pod, so that it stays up until the leader has removed it.
+    /// Returns immediately for any other pod.
     pub(super) async fn put_off_stop(&self) {
         match self.is_scaled_away().await {
             Ok(true) => {}
@@ -156,7 +156,7 @@ impl Scaling {
         Ok(())
     }
 
-    /// Whether the StatefulSet certainly wants this pod.
+    /// Whether this pod is known to be within the StatefulSet's replica count.
     pub(super) async fn is_wanted(&self) -> bool {
         self.set.replicas().await.is_ok_and(|replicas| self.set.ordinal < replicas)
     }

@@ -1,4 +1,4 @@
-//! Reports what is stuck while it is stuck, to the log and to the flight recorder.
+//! Reports ongoing stalls to the log and the flight recorder.
 
 use detcd_env::flight::Observe;
 use detcd_env::flight::line::{ListedMember, Membership, Vitals, id_text};
@@ -7,12 +7,12 @@ use detcd_server::{Calls, Handle};
 use std::convert::Infallible;
 use std::time::Duration;
 
-/// How often the disk is checked, and the age from which an operation is logged.
+/// The disk check interval, and the age at which an operation is logged as stalled.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// The time between two warnings about one stall.
+/// The interval between warnings about the same stall.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Logs when the disk stalls, and when it works again.
+/// Logs when the disk stalls and when it recovers.
 pub(crate) async fn log_disk_stalls(disk: &DiskMonitor, clock: &dyn Clock) -> Infallible {
     let mut warned_at = None;
     loop {
@@ -39,7 +39,7 @@ pub(crate) async fn log_disk_stalls(disk: &DiskMonitor, clock: &dyn Clock) -> In
     }
 }
 
-/// Shows a running server to the flight recorder.
+/// Exposes a running server's status to the flight recorder.
 pub(crate) struct ServerObserver(pub(crate) Handle);
 
 impl Observe for ServerObserver {

@@ -1,8 +1,8 @@
-//! Fits a member to a small volume, and stops it if its directories are removed or replaced.
+//! Adapts a member to a small volume, and stops it if its directories are removed or replaced.
 //!
-//! Writes to the open log would still succeed, but the next start would not find them. Noticing the
-//! removal takes up to a second. In that time, a checkpoint may still damage a directory that has
-//! replaced the old one.
+//! Writes to the open WAL would still succeed, but would be missing after a restart. Detecting the
+//! removal takes up to a second, during which a checkpoint may still damage a replacement
+//! directory.
 
 use detcd_env::{Disk, HeldDirectory, RealDisk};
 use detcd_server::{Handle, ServerConfig, StopReason};
@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The time between two checks.
+/// The interval between checks.
 const INTERVAL: Duration = Duration::from_millis(500);
 
 /// On a volume below 1 GiB, shrinks the WAL and the space reserved for a full disk, so that
@@ -24,7 +24,7 @@ pub(super) fn fit_to_volume(mut config: ServerConfig) -> ServerConfig {
         return config;
     };
 
-    // The sizes are capped in sixteenths of the volume; a segment at the power of two below that.
+    // Sizes are capped in sixteenths of the volume, rounded down to a power of two for segments.
     let part = (volume / 16).max(config.first_segment_bytes);
     config.segment_bytes = config.segment_bytes.min(1 << part.ilog2());
     config.reserve_bytes = config.reserve_bytes.min(2 * part).max(config.reserve_bytes_min);
@@ -42,7 +42,7 @@ pub(super) struct Directories {
 }
 
 impl Directories {
-    /// Opens the directories of the log and of the checkpoints.
+    /// Opens the WAL and checkpoint directories.
     pub(super) fn open(dir: &DataDir) -> BoxFuture<'static, io::Result<Directories>> {
         let disk = dir.disk().clone();
         let snap_dir = dir.root().join("member/snap");
@@ -50,8 +50,8 @@ impl Directories {
         let checkpoints = HeldDirectory::open(dir.checkpoint_dir());
 
         Box::pin(async move {
-            // Bitnami's scripts may delete a data directory that lacks etcd's `member/snap`. So it
-            // is created, and stays empty.
+            // Bitnami's scripts may delete a data directory that lacks etcd's `member/snap`, so
+            // create an empty one.
             disk.create_dir_all(&snap_dir).await?;
             Ok(Directories { disk, wal: wal.await?, checkpoints: checkpoints.await? })
         })
@@ -78,10 +78,10 @@ impl Directories {
         }
     }
 
-    /// Writes the WAL again if its segments were deleted. Returns a directory that is lost: it was
-    /// removed or replaced, or that repair has failed.
+    /// Rewrites the WAL if its segments were deleted. Returns the path of a directory that was
+    /// removed, was replaced or could not be repaired.
     async fn check_and_repair(&self, handle: &Handle) -> Option<&Path> {
-        // Asked at once, so that the three answers can share a wake-up of an idle member.
+        // Run the three checks concurrently, so that they can share one wake-up of an idle member.
         let segments = Wal::exists(&*self.disk, self.wal.path());
         let (are_checkpoints_gone, is_wal_gone, has_segments) =
             join3(self.checkpoints.is_gone(), self.wal.is_gone(), segments).await;
@@ -97,8 +97,8 @@ impl Directories {
             return None;
         }
 
-        // Only the segments are gone. Memory has all entries since the checkpoint, so the log can
-        // be written again.
+        // Only the segments are gone. All entries since the checkpoint are in memory, so the WAL
+        // can be rewritten.
         let is_repaired = handle.internals.rewrite_log().await;
         if is_repaired { None } else { Some(self.wal.path()) }
     }

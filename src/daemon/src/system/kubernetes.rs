@@ -1,5 +1,5 @@
-//! Reads the replicas and the claims of a StatefulSet from the API server, with the service account
-//! of this pod.
+//! Reads a StatefulSet's replica count and claims from the API server, using the pod's service
+//! account.
 
 use detcd_client::{Config, Connector};
 use detcd_env::Clock;
@@ -10,19 +10,19 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{env, fmt, fs, io};
 
-/// Where the kubelet puts the files of the service account. It replaces the token regularly.
+/// Where the kubelet mounts the service account files. It rotates the token periodically.
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-/// How long a request may take. Each stop of a member waits for one.
+/// The request timeout. Every member shutdown waits for one request.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The longest response that is read. Real ones are much shorter.
+/// The maximum response size. Real responses are much smaller.
 const BYTES_MAX: usize = 1 << 16;
 
-/// A variable that every pod has is missing.
+/// An environment variable that is set in every pod is missing.
 #[derive(Debug, thiserror::Error)]
 #[error("--statefulset works only in a pod: {0} is unset")]
 pub(super) struct NotInPod(&'static str);
 
-/// Why a request has got no response.
+/// Why a request got no response.
 #[derive(Debug, thiserror::Error)]
 enum RequestError {
     #[error("{path}: {error}")]
@@ -42,7 +42,7 @@ pub(super) struct ApiServer {
 }
 
 impl ApiServer {
-    /// Takes its address from the variables that every pod has.
+    /// Reads the API server's address from the pod's environment variables.
     pub(super) fn new(clock: Arc<dyn Clock>) -> Result<ApiServer, NotInPod> {
         let host = variable("KUBERNETES_SERVICE_HOST")?;
         let host = if host.contains(':') { format!("[{host}]") } else { host };
@@ -107,7 +107,7 @@ fn replicas(object: &Value) -> Result<usize, KubernetesError> {
     u8::try_from(count).map(usize::from).map_err(|_| KubernetesError::TooManyReplicas(count))
 }
 
-/// Whether the claim `name` exists. Only a `NotFound` for this very name counts as "no".
+/// Whether the claim `name` exists. Only a `NotFound` for this exact name counts as absent.
 fn is_claim(object: &Value, name: &str) -> Result<bool, KubernetesError> {
     if object["kind"] == "PersistentVolumeClaim" {
         return Ok(true);

@@ -9,7 +9,7 @@ use std::process::{Child, Command, ExitCode};
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
-/// Prints a line if it can. A panic on a closed pipe would leave the members running.
+/// Prints a line, ignoring errors. A panic on a closed pipe would leave the members running.
 macro_rules! say {
     ($stream:ident, $($text:tt)*) => {
         drop(writeln!(io::$stream(), $($text)*))
@@ -34,7 +34,7 @@ struct Flags {
     data_dir: String,
 }
 
-/// Why the local cluster has ended.
+/// Why the local cluster exited.
 #[derive(Debug, thiserror::Error)]
 enum LocalClusterError {
     #[error("cannot start: {0}")]
@@ -80,8 +80,8 @@ pub(crate) fn main(args: &[String]) -> ExitCode {
     }
 }
 
-/// The settings of the member with this number, from 1. The ports are those of etcd's own example:
-/// 2379, 22379 and 32379 for clients, and the next port for peers.
+/// The settings for a member, numbered from 1. The ports match etcd's example: 2379, 22379 and
+/// 32379 for clients, and the next port for peers.
 fn plan(number: u16, data_dir: &str) -> Plan {
     let port = if number == 1 { 2379 } else { number * 10_000 + 2379 };
     Plan {
@@ -155,7 +155,7 @@ fn start(plan: &Plan, cluster: &str) -> io::Result<Child> {
     command.process_group(0).spawn()
 }
 
-/// Starts the members, and stops them at a signal or a failure.
+/// Starts the members, and stops them on a signal or failure.
 async fn run(plans: &[Plan]) -> Result<(), LocalClusterError> {
     check_ports(plans)?;
     let cluster: Vec<String> =
@@ -210,8 +210,8 @@ async fn run(plans: &[Plan]) -> Result<(), LocalClusterError> {
     outcome
 }
 
-/// Prints a message for each member that ends, with the command to restart it. Completes when no
-/// member is left.
+/// Prints a message and restart command for each member that exits. Completes when no members
+/// remain.
 async fn supervise(
     children: &mut Vec<(&Plan, Child)>,
     cluster: &str,
@@ -238,6 +238,6 @@ async fn supervise(
 
 fn stop(child: &Child) {
     let Ok(pid) = i32::try_from(child.id()) else { return };
-    // SAFETY: kill takes no memory; the child is not waited for yet, so the id is still its own.
+    // SAFETY: `kill` takes no pointers, and the child has not been reaped, so its PID is valid.
     unsafe { libc::kill(pid, libc::SIGTERM) };
 }

@@ -13,8 +13,8 @@ use std::os::unix::fs::PermissionsExt;
 #[error("a setting is not UTF-8: {}", .0.display())]
 pub(super) struct NotUtf8(OsString);
 
-/// Refuses settings that are not UTF-8. etcd accepts any bytes. If such an `ETCD_DATA_DIR` were
-/// ignored, the member would start on the wrong directory.
+/// Rejects settings that are not UTF-8. etcd accepts arbitrary bytes, and ignoring such an
+/// `ETCD_DATA_DIR` would start the member on the wrong directory.
 pub(super) fn check_encoding() -> Result<(), NotUtf8> {
     let names = FLAGS.iter().map(|flag| flag.name).chain(["config-file"]);
     let mut texts = std::env::args_os().chain(names.map(variable).filter_map(std::env::var_os));
@@ -52,8 +52,8 @@ pub(super) fn complete(mut config: Config) -> Config {
     config
 }
 
-/// The source address of the default route, IPv4 first. Connecting a UDP socket sends nothing, and
-/// the addresses for documentation (RFC 5737, RFC 3849) have no route of their own.
+/// The source address of the default route, preferring IPv4. Connecting a UDP socket sends nothing,
+/// and documentation addresses (RFC 5737, RFC 3849) have no specific route.
 fn default_host() -> Option<IpAddr> {
     source_address("0.0.0.0:0", "203.0.113.1:9")
         .or_else(|| source_address("[::]:0", "[2001:db8::1]:9"))

@@ -1,4 +1,4 @@
-//! The global allocator, and the return of freed memory to the operating system.
+//! The global allocator, and the task that returns freed memory to the operating system.
 
 use detcd_env::Clock;
 use libmimalloc_sys::{
@@ -11,12 +11,12 @@ use std::time::Duration;
 
 /// How often the allocator is told to release freed memory.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Up to this memory limit, freed pages are released at once, at the cost of more page faults.
+/// Up to this memory limit, freed pages are released immediately, at the cost of more page faults.
 const SMALL_LIMIT_BYTES: usize = 256 << 20;
 
-/// mimalloc, using its aligned functions only where the default alignment is not enough. The crate
-/// `mimalloc` always uses them. They round a size that is not a power of two up to the next size
-/// class, which wastes up to a quarter of the store's memory.
+/// mimalloc, using its aligned functions only when the default alignment is insufficient. The
+/// `mimalloc` crate always uses them, but they round any size that is not a power of two up to the
+/// next size class, which wastes up to a quarter of the store's memory.
 pub struct Allocator;
 
 /// The alignment that mimalloc gives to every block of at least this many bytes.
@@ -27,8 +27,8 @@ fn is_natural(layout: Layout, size: usize) -> bool {
     layout.align() <= 8 || (layout.align() <= NATURAL && size >= NATURAL)
 }
 
-// SAFETY: mimalloc keeps the contract of an allocator. A block of 8 bytes or less is aligned to 8,
-// a longer one to 16 (`MI_MAX_ALIGN_SIZE`); whatever needs more asks for it.
+// SAFETY: mimalloc upholds the allocator contract. Blocks of up to 8 bytes are 8-byte aligned and
+// larger ones 16-byte aligned (`MI_MAX_ALIGN_SIZE`). Stricter alignment is requested explicitly.
 unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         let size = layout.size();
@@ -62,7 +62,7 @@ unsafe impl GlobalAlloc for Allocator {
     }
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        // SAFETY: the caller got the block from this allocator, under this layout.
+        // SAFETY: the caller got the block from this allocator, with this layout.
         let block = unsafe {
             if is_natural(layout, size) {
                 mi_realloc(block.cast(), size)
@@ -74,10 +74,10 @@ unsafe impl GlobalAlloc for Allocator {
     }
 }
 
-/// Under a small memory limit, makes the allocator release freed pages at once. By default it keeps
-/// them for a second, and a busy member frees enough in that time to exceed the limit.
+/// Makes the allocator release freed pages immediately if the memory limit is small. By default it
+/// keeps them for a second, in which a busy member frees enough to exceed the limit.
 pub(crate) fn fit_to_limit(limit_bytes: usize) {
-    /// `mi_option_purge_delay` of `mimalloc.h`, in milliseconds. The bindings do not name it.
+    /// `mi_option_purge_delay` from `mimalloc.h`, in milliseconds. The bindings do not define it.
     const PURGE_DELAY: mi_option_t = 15;
 
     if limit_bytes <= SMALL_LIMIT_BYTES {
@@ -105,7 +105,7 @@ mod tests {
         for size in (1..300).chain([4_080, 20_480, 65_472, 1 << 20]) {
             for align in [1, 2, 4, 8, 16, 32, 64, 4_096] {
                 let layout = Layout::from_size_align(size, align).expect("a power of two");
-                // SAFETY: the size is not 0, and the block is given back under its own layout.
+                // SAFETY: the size is nonzero, and each block is freed with its own layout.
                 unsafe {
                     let block = Allocator.alloc(layout);
                     let grown = Allocator.realloc(block, layout, size + 24);

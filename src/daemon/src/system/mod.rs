@@ -1,5 +1,5 @@
-//! The real machine of the daemon: its sockets with TLS, its files, signals, threads and allocator.
-//! This is the part of the server that the simulator replaces.
+//! The daemon's real host: sockets, TLS, files, signals, threads and the allocator. The simulator
+//! replaces this part of the server.
 
 mod directories;
 mod kubernetes;
@@ -37,10 +37,10 @@ use std::time::Duration;
 
 pub use memory::Allocator;
 
-/// How long blocking work, mostly fsyncs, may take to end after the server has stopped.
+/// How long to wait for blocking work, mostly fsyncs, after the server has stopped.
 const RUNTIME_STOP: Duration = Duration::from_secs(2);
 
-/// The usual limit on open files, if the system does not tell it.
+/// The open file limit to assume if the system does not report one.
 const DESCRIPTORS_USUAL: u64 = 1024;
 
 /// Runs the daemon with the arguments and variables of this process, until it stops. `version`
@@ -92,7 +92,7 @@ struct System {
     clock: Arc<dyn Clock>,
     /// The certificate files whose expiry is monitored once the server has started.
     certificates: Mutex<Vec<TlsFile>>,
-    /// This and `client_command` come from files, so they are found out before the ports open.
+    /// This and `client_command` need file I/O, so they are computed before the ports open.
     shares_ca: Mutex<Option<bool>>,
     client_command: String,
 }
@@ -117,7 +117,7 @@ impl Host for System {
     }
 
     fn env(&self, config: &Config) -> Env {
-        // All random numbers of the server but its secrets depend on this seed.
+        // This seed determines all of the server's random numbers except secrets.
         #[expect(clippy::disallowed_methods)]
         let seed = rand::random();
         let disk = if config.flags.unsafe_no_fsync {
@@ -155,8 +155,8 @@ impl Host for System {
             let tls = tls::Ports::open(config, self.clock.clone())?;
             *self.certificates.lock().expect("no holder panics") = tls.files;
 
-            // The files were just read, so an error means that one is being replaced. The warning
-            // is then left to the next start.
+            // The files were just read, so an error means that one is being replaced. Defer the
+            // warning to the next startup.
             let shares_ca = tls::shares_ca(&config.tls, self.clock.wall()).unwrap_or(Some(false));
             *self.shares_ca.lock().expect("no holder panics") = shares_ca;
 
@@ -238,7 +238,7 @@ impl Host for System {
         Lines::flush(&logs.queues(), FLUSH);
     }
 
-    /// A closed pipe is no error, as in `detcd --version | head -1`.
+    /// A closed pipe, as in `detcd --version | head -1`, is not an error.
     fn print(&self, text: &str) -> io::Result<()> {
         match io::stdout().write_all(text.as_bytes()) {
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
@@ -296,7 +296,7 @@ fn watch_certificates(server: &Server, files: Vec<TlsFile>) {
     });
 }
 
-/// Starts the threads for the connections of clients.
+/// Starts the client connection threads.
 fn connection_threads(config: &Config, clock: &Arc<dyn Clock>) -> Option<Arc<Threads>> {
     let count = config.connection_threads.unwrap_or_else(Threads::usual);
     if count == 0 {

@@ -1,4 +1,4 @@
-//! Opens the real outputs of the log, and routes `tracing` events and panics to them.
+//! Opens the real log outputs, and routes `tracing` events and panics to them.
 
 use crate::Logs;
 
@@ -13,13 +13,13 @@ use tracing::{Event, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 
-/// How long the end of the process waits for its logs, and again for its last message.
+/// How long to wait at exit for the logs to flush, and again for the final message.
 pub(super) const FLUSH: Duration = Duration::from_secs(1);
 
 /// Passes the events and panics of this process to `logs`.
 ///
-/// A panic aborts the process, because a server must not go on without one of its tasks. The
-/// default hook is not used: it would block forever on a stalled standard error.
+/// A panic aborts the process, because a server must not continue without one of its tasks. The
+/// default hook is not used, because it would block forever on a stalled standard error.
 pub(super) fn take_events(logs: Logs) {
     tracing_subscriber::registry().with(logs.clone()).with(logs.level()).init();
     std::panic::set_hook(Box::new(move |panic| {
@@ -68,7 +68,7 @@ pub(super) fn open(
     }
 }
 
-/// The level of a line of either format, as a priority of syslog.
+/// The syslog priority of a log line in either format.
 fn priority(line: &str) -> u8 {
     // The level is the first value of a JSON line, and the second column of a console line.
     let level =

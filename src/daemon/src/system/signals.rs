@@ -14,7 +14,7 @@ pub(super) struct UnixSignals {
 }
 
 impl UnixSignals {
-    /// Installs the handlers. It must be called in a runtime.
+    /// Installs the handlers. Must be called from within a runtime.
     pub(super) fn new() -> io::Result<UnixSignals> {
         Ok(UnixSignals {
             hangup: signal(SignalKind::hangup())?,
