@@ -567,7 +567,7 @@ mod tests {
     use futures::FutureExt;
 
     #[test]
-    fn a_hangup_reopens_the_logs_and_a_stalled_one_delays_no_stop() {
+    fn sighup_reopens_logs_and_a_stalled_log_does_not_delay_shutdown() {
         let loaded = load(&["--audit-log=a".to_string()], &[], |_| Ok(String::new()));
         let Ok(Start::Run(config)) = loaded else { panic!("{loaded:?}") };
         let logs = Logs::new(&config, Arc::new(ManualClock::new()));

@@ -115,7 +115,7 @@ mod tests {
     use detcd_env::ManualClock;
 
     #[test]
-    fn both_formats_keep_to_one_line() {
+    fn both_formats_produce_a_single_line() {
         let text = |is_json| {
             let line = Line { message: "a \"b\"\nc".to_string(), fields: ",\"n\":3".to_string() };
             Format { is_json, clock: Arc::new(ManualClock::new()) }.text("warn", "d/e.rs:1", line)

@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_is_refused_after_itself_or_a_later_one() {
+    fn reentrant_or_out_of_order_locking_panics() {
         let state = take(Lock::State);
         let hub = take(Lock::Hub);
         catch_unwind(|| drop(take(Lock::State))).expect_err("the state is locked");

@@ -645,7 +645,7 @@ mod tests {
     const PUT: CallLabels = CallLabels { service: "etcdserverpb.KV", method: "Put", kind: "unary" };
 
     #[test]
-    fn all_begin_at_zero_under_the_names_of_etcd() {
+    fn metrics_start_at_zero_and_use_etcd_names() {
         let metrics = Metrics::new();
         metrics.create_series(CallLabels { method: "Range", ..PUT });
         metrics.create_series(CallLabels {
@@ -678,7 +678,7 @@ mod tests {
     }
 
     #[test]
-    fn two_servers_of_one_process_count_apart() {
+    fn servers_in_one_process_have_independent_metrics() {
         let one = Metrics::new();
         let other = Metrics::new();
         one.mvcc_put_total.inc();

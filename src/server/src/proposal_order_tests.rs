@@ -74,7 +74,7 @@ async fn stall_checkpoints(handle: &Handle, clock: &ManualClock, disk: &MemDisk,
 }
 
 #[tokio::test]
-async fn short_writes_pass_long_ones_that_wait_for_a_checkpoint() {
+async fn small_writes_bypass_large_writes_waiting_for_a_checkpoint() {
     let clock = Arc::new(ManualClock::new());
     let disk = Arc::new(MemDisk::new());
     let caller = Caller::anonymous();
@@ -99,7 +99,7 @@ async fn short_writes_pass_long_ones_that_wait_for_a_checkpoint() {
 
 /// A lagging member may identify a caller before it has applied all committed entries.
 #[tokio::test]
-async fn a_token_is_refused_if_authentication_was_turned_off_since_its_caller_was_identified() {
+async fn token_is_rejected_if_auth_was_disabled_after_identification() {
     let clock = Arc::new(ManualClock::new());
     let server = start(&clock, &Arc::new(MemDisk::new())).await;
     let handle = server.handle();
@@ -146,7 +146,7 @@ async fn a_token_is_refused_if_authentication_was_turned_off_since_its_caller_wa
 }
 
 #[tokio::test]
-async fn a_lease_that_is_renewed_during_a_bulk_load_keeps_its_time_under_the_next_leader() {
+async fn lease_renewal_during_bulk_load_survives_a_leader_change() {
     let clock = Arc::new(ManualClock::new());
     let pass = |ms| run(&clock, clock.sleep_until(clock.now() + Duration::from_millis(ms)));
     let disk = Arc::new(MemDisk::new());
@@ -181,7 +181,7 @@ async fn a_lease_that_is_renewed_during_a_bulk_load_keeps_its_time_under_the_nex
 }
 
 #[tokio::test]
-async fn an_untrusted_state_serves_no_client_and_ends_no_lease() {
+async fn untrusted_state_neither_serves_clients_nor_expires_leases() {
     let clock = Arc::new(ManualClock::new());
     let caller = Caller::anonymous();
     let server = start(&clock, &Arc::new(MemDisk::new())).await;
@@ -213,7 +213,7 @@ async fn an_untrusted_state_serves_no_client_and_ends_no_lease() {
 }
 
 #[tokio::test]
-async fn an_expiry_does_not_wait_until_the_remaining_ttls_of_all_other_leases_are_saved() {
+async fn lease_expiry_does_not_wait_for_all_lease_checkpoints() {
     const SHORT_ID: i64 = 1;
     /// Their remaining TTLs take six entries.
     const OTHER_LEASES: i64 = 6_000;

@@ -149,7 +149,7 @@ fn revisions(response: &api::WatchResponse) -> impl Iterator<Item = i64> {
 }
 
 #[test]
-fn a_watcher_gets_each_change_once_wherever_it_begins() {
+fn watcher_gets_each_change_once_from_any_start_revision() {
     const LAST: i64 = 9;
     in_many_orders(|world| {
         for key in ["a", "b"] {
@@ -180,7 +180,7 @@ fn a_watcher_gets_each_change_once_wherever_it_begins() {
 }
 
 #[test]
-fn an_event_is_there_when_its_writer_has_the_response() {
+fn watch_event_is_queued_before_the_write_returns() {
     in_many_orders(|world| {
         for key in ["a", "b"] {
             world.client(move |handle| {
@@ -202,7 +202,7 @@ fn an_event_is_there_when_its_writer_has_the_response() {
 }
 
 #[test]
-fn a_long_read_shows_one_moment() {
+fn chunked_read_sees_a_single_revision() {
     const KEYS: usize = 600;
     let write_all = |handle: &Handle, value: &'static [u8]| {
         let put = |n: usize| api::PutRequest {
@@ -244,7 +244,7 @@ fn a_long_read_shows_one_moment() {
 }
 
 #[test]
-fn a_member_in_quarantine_responds_to_nobody() {
+fn quarantined_member_rejects_reads_and_watches() {
     in_many_orders(|world| {
         let handle = world.handle.clone();
         let known = Arc::new(AtomicBool::new(false));
@@ -306,7 +306,7 @@ fn add_reader(handle: &Handle) {
 }
 
 #[test]
-fn a_user_without_permission_sees_nothing_more() {
+fn watcher_gets_no_events_after_losing_permission() {
     in_many_orders(|world| {
         world.client(|handle| {
             add_reader(&handle);
@@ -334,7 +334,7 @@ fn a_user_without_permission_sees_nothing_more() {
 }
 
 #[test]
-fn every_renewal_gets_a_response_and_none_saves_a_revoked_lease() {
+fn renewals_complete_and_never_revive_a_revoked_lease() {
     in_many_orders(|world| {
         let revoked = Arc::new(AtomicBool::new(false));
         let grant = api::LeaseGrantRequest { id: 7, ttl: 60 };

@@ -138,7 +138,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn only_a_scale_has_a_count() {
+    fn replica_count_requires_a_scale_object() {
         assert_eq!(replicas(&json!({"kind":"Scale","spec":{"replicas":3}})), Ok(3));
         assert_eq!(replicas(&json!({"kind":"Scale","spec":{}})), Ok(0));
         assert_eq!(

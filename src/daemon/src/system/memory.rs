@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_block_is_aligned_as_it_was_asked_for() {
+    fn allocations_have_the_requested_alignment() {
         for size in (1..300).chain([4_080, 20_480, 65_472, 1 << 20]) {
             for align in [1, 2, 4, 8, 16, 32, 64, 4_096] {
                 let layout = Layout::from_size_align(size, align).expect("a power of two");

@@ -85,7 +85,7 @@ fn priority(line: &str) -> u8 {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn both_formats_show_their_priority() {
+    fn syslog_priority_is_parsed_from_both_formats() {
         let lines = [r#"{"level":"warn","ts":"t"}"#, "t\twarn\tcaller\ttext"];
         assert_eq!(lines.map(super::priority), [4, 4]);
     }

@@ -53,7 +53,7 @@ fn watch(connection: &Permit, bytes: usize) -> Option<Permit> {
 }
 
 #[test]
-fn nobody_is_limited_while_memory_is_plentiful() {
+fn no_client_is_limited_while_memory_is_plentiful() {
     for clients in [1, 2000] {
         let admission = admission("");
         let connections = (0..2000).map(|n| user(&admission, &(n % clients).to_string()));
@@ -67,7 +67,7 @@ fn nobody_is_limited_while_memory_is_plentiful() {
 }
 
 #[test]
-fn the_largest_holder_waits_and_leaves_memory_for_short_calls_and_small_clients() {
+fn largest_client_leaves_memory_for_small_rpcs_and_small_clients() {
     let admission = admission("");
     let greedy = user(&admission, "a");
     let held = take_all(&greedy);
@@ -79,7 +79,7 @@ fn the_largest_holder_waits_and_leaves_memory_for_short_calls_and_small_clients(
 }
 
 #[test]
-fn clients_that_make_no_progress_go_before_the_largest_holder() {
+fn stalled_clients_are_evicted_before_the_largest_client() {
     let admission = admission("");
     let [largest, frozen, waiting] = ["a", "b", "c"].map(|name| call(&user(&admission, name)));
     assert!(largest.try_reserve(55 * MIB) && frozen.try_reserve(10 * MIB));
@@ -98,7 +98,7 @@ fn clients_that_make_no_progress_go_before_the_largest_holder() {
 }
 
 #[test]
-fn a_long_wait_evicts_a_far_larger_holder_but_no_equal_one() {
+fn long_wait_evicts_only_a_much_larger_client() {
     for (wanted_mib, evicts) in [(20, true), (60, false)] {
         let admission = admission("");
         let [holder, waiting] = ["a", "b"].map(|name| call(&user(&admission, name)));
@@ -115,7 +115,7 @@ fn a_long_wait_evicts_a_far_larger_holder_but_no_equal_one() {
 }
 
 #[test]
-fn a_call_that_cannot_fit_gets_an_error_and_does_not_wait_for_ever() {
+fn unsatisfiable_reservation_fails_instead_of_hanging() {
     let admission = admission("");
     let connection = user(&admission, "a");
     let read = call(&connection);
@@ -129,7 +129,7 @@ fn a_call_that_cannot_fit_gets_an_error_and_does_not_wait_for_ever() {
 }
 
 #[test]
-fn a_store_that_grows_takes_its_memory_from_the_largest_holder() {
+fn shrinking_the_budget_evicts_from_the_largest_client() {
     let admission = admission("");
     let small = call(&user(&admission, "a"));
     assert!(small.try_reserve(5 * MIB));
@@ -141,7 +141,7 @@ fn a_store_that_grows_takes_its_memory_from_the_largest_holder() {
 }
 
 #[test]
-fn urgent_calls_pass_the_flood_of_their_own_client() {
+fn urgent_rpc_is_admitted_despite_a_flood_from_the_same_client() {
     let greedy = user(&admission(""), "root");
     let _flood: Vec<Permit> =
         std::iter::from_fn(|| greedy.call(Kind::default(), MIB, false)).collect();
@@ -149,7 +149,7 @@ fn urgent_calls_pass_the_flood_of_their_own_client() {
 }
 
 #[test]
-fn unauthenticated_connections_lose_their_place_only_when_it_is_needed() {
+fn unauthenticated_connections_are_evicted_only_under_pressure() {
     let admission = admission("");
     let proven = user(&admission, "a");
     let early = unauthenticated(&admission, 2, 8).expect("room");
@@ -165,7 +165,7 @@ fn unauthenticated_connections_lose_their_place_only_when_it_is_needed() {
 }
 
 #[test]
-fn a_client_that_reads_takes_no_turns_from_one_that_writes() {
+fn reads_do_not_consume_write_capacity() {
     let admission = admission("");
     let [writer, reader] = ["a", "b"].map(|name| call(&user(&admission, name)));
     let _read = reader.queue(Work::Read, 1);
@@ -174,7 +174,7 @@ fn a_client_that_reads_takes_no_turns_from_one_that_writes() {
 }
 
 #[test]
-fn a_stream_gives_back_what_it_keeps_but_for_its_buffer() {
+fn keep_only_releases_everything_except_the_request_buffer() {
     let admission = admission("");
     let stream = call(&user(&admission, "a"));
     let before = admission.held_bytes();
@@ -184,7 +184,7 @@ fn a_stream_gives_back_what_it_keeps_but_for_its_buffer() {
 }
 
 #[test]
-fn a_call_without_a_token_does_not_count_for_the_last_user_of_its_connection() {
+fn rpc_without_token_is_not_charged_to_the_previous_user() {
     let connection = user(&admission("a:requests=1"), "a");
     assert!((0..5).all(|_| call(&connection).identify(None, || false).is_ok()));
     let as_user = || call(&connection).identify(Some(&"a".into()), || false).is_ok();
@@ -192,7 +192,7 @@ fn a_call_without_a_token_does_not_count_for_the_last_user_of_its_connection() {
 }
 
 #[test]
-fn a_client_with_all_connections_gets_no_more_and_gives_one_to_a_newcomer() {
+fn client_at_connection_limit_loses_a_connection_to_a_new_client() {
     let admission = admission("");
     let connect = |name: &str| {
         let connection = unauthenticated(&admission, 1, 100).expect("a newcomer always gets in");
@@ -205,7 +205,7 @@ fn a_client_with_all_connections_gets_no_more_and_gives_one_to_a_newcomer() {
 }
 
 #[test]
-fn a_user_is_refused_while_its_other_calls_have_all_its_bytes() {
+fn user_is_rejected_while_its_byte_limit_is_exhausted() {
     let connection = user(&admission("a:bytes=100000"), "a");
     let first = call(&connection);
     let second = call(&connection);
@@ -217,7 +217,7 @@ fn a_user_is_refused_while_its_other_calls_have_all_its_bytes() {
 }
 
 #[test]
-fn writes_take_turns_by_their_bytes_and_a_quiet_client_needs_none() {
+fn writes_are_scheduled_by_size_and_idle_clients_skip_the_queue() {
     let admission = admission("");
     let large = call(&user(&admission, "a"));
     let small = call(&user(&admission, "b"));
@@ -268,7 +268,7 @@ fn successful_logins(interval_ms: usize) -> usize {
 }
 
 #[test]
-fn overload_with_impatient_logins_lets_about_as_many_succeed() {
+fn login_goodput_is_maintained_under_overload() {
     let at_capacity = successful_logins(40);
     assert!(at_capacity > 2400, "{at_capacity}");
 
@@ -279,7 +279,7 @@ fn overload_with_impatient_logins_lets_about_as_many_succeed() {
 }
 
 #[test]
-fn a_patient_login_is_served_while_others_are_given_up() {
+fn oldest_login_is_not_starved_while_others_are_canceled() {
     let admission = admission("");
     let caller = call(&user(&admission, "a"));
     let login = || caller.queue(Work::Login, 1);
@@ -297,7 +297,7 @@ fn a_patient_login_is_served_while_others_are_given_up() {
 }
 
 #[test]
-fn more_cores_check_more_passwords_at_once() {
+fn login_concurrency_scales_with_cores() {
     for (cores, expected) in [(1, 1), (2, 2), (4, 3), (16, 15)] {
         let limits = Limits { cores, ..Limits::default() };
         let admission = Admission::new(&limits, Arc::new(ManualClock::new()));
@@ -320,7 +320,7 @@ async fn grow(call: Permit, bytes: usize) -> Permit {
 
 proptest! {
     #[test]
-    fn waiting_calls_get_done_and_nothing_stays_counted(
+    fn reservations_neither_deadlock_nor_leak(
         steps in prop::collection::vec((0..4_usize, 0..8_u8, 0..60 * MIB), 1..60),
     ) {
         let admission = admission("");
@@ -354,7 +354,7 @@ proptest! {
 }
 
 #[test]
-fn a_burst_of_lists_refuses_no_watcher_of_an_open_stream() {
+fn range_burst_does_not_reject_watchers_on_an_open_stream() {
     let admission = admission("");
     let connection = user(&admission, "a");
     let stream = watch(&connection, 1000).expect("there is room");

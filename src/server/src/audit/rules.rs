@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_is_recorded_if_one_rule_names_it() {
+    fn request_is_recorded_if_any_rule_matches() {
         let put = Subject::keys(vec![Keys {
             key: "/a/b".into(),
             range_end: Bytes::new(),
@@ -144,7 +144,7 @@ mod tests {
     proptest! {
         /// The model enumerates all keys of up to two letters.
         #[test]
-        fn a_prefix_names_the_ranges_that_hold_one_of_its_keys(
+        fn prefix_rule_matches_overlapping_ranges(
             key in "[a-c]{1,2}", end in "[a-c]{0,2}|\0", prefix in "[a-c]{0,1}",
         ) {
             let request = range(&key, &end);

@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_lists_and_long_names_are_cut() {
+    fn long_lists_and_names_are_truncated() {
         let key = Keys { key: vec![b'x'; 1 << 20].into(), range_end: Bytes::new(), written: true };
         let subject = Subject::keys(vec![key; SHOWN_KEYS_MAX + 7]);
         let shown = subject.writes();

@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_lives_as_long_as_it_is_used_and_its_user_signed_in() {
+    fn token_is_valid_until_idle_timeout_or_revocation() {
         let tokens = Tokens::new(Duration::from_secs(10));
         tokens.add("ann", "a.1".into(), Duration::ZERO, at(0));
         tokens.add("ann", "b.2".into(), Duration::ZERO, at(0));

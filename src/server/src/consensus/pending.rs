@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_that_was_never_sent_is_refused_and_one_that_was_is_unknown() {
+    fn expiry_returns_no_leader_if_unsent_and_timeout_if_sent() {
         let mut pending = Pending::new(7, 10, 1000);
         let (first, mut first_response) = pending.enter(1, at(5), None).expect("space");
         let (_, mut second_response) = pending.enter(1, at(6), None).expect("space");
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn too_many_callers_and_too_many_bytes_are_refused() {
+    fn request_count_and_byte_limits_are_enforced() {
         let mut pending = Pending::new(1, 2, 100);
         let (id, _first) = pending.enter(90, at(1), None).expect("space");
         assert_eq!(pending.enter(20, at(1), None).err(), Some(Error::TooManyRequests));
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_request_whose_caller_is_gone_frees_its_permit_at_once() {
+    fn lost_request_without_caller_releases_its_permit_immediately() {
         let permit = std::sync::Arc::new(());
         let mut pending = Pending::new(1, 8, 100);
         let (id, response) =

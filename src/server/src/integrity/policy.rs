@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn who_knows_itself_to_be_corrupt_does_not_vote() {
+    fn known_corrupt_member_does_not_count_toward_a_majority() {
         assert_eq!(verdict(1, None, &[]), Verdict::NoMajority);
         assert_eq!(verdict(3, None, &[(2, 7)]), Verdict::Open);
         assert_eq!(verdict(3, None, &[(2, 7), (3, 7)]), Verdict::Corrupt(vec![2, 3]));

@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_member_that_serves_drains_and_none_comes_back() {
+    fn only_serving_members_drain_and_shutdown_is_irreversible() {
         let started = Findings::new(true, Integrity::Trusted);
         assert_eq!(states(started, &[Change::Stopping, Change::CaughtUp]), ["stopped"; 2]);
         assert_eq!(states(started, &[Change::Removed, Change::CaughtUp]), ["removed"; 2]);
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_in_the_docs_is_this_one() {
+    fn documented_state_table_matches_the_rules() {
         let page = include_str!("../../../../docs/reference/member-states.md");
         let word = |is: bool, yes, no| if is { yes } else { no };
         for state in MemberState::ALL {

@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cluster_speaks_the_least_version_and_never_less_than_before_unless_told() {
+    fn cluster_version_is_the_minimum_and_decreases_only_on_downgrade() {
         let old = version("3.5");
         let new = version("3.6");
         assert_eq!(wanted(old, None, &[Some(new), Some(new)]), new);

@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn nested_operations_are_counted_and_more_than_one_is_a_transaction() {
+    fn nested_operations_and_multi_operation_txns_are_counted() {
         let metrics = Metrics::new();
         let put = || op(Request::RequestPut(Default::default()));
         let range = RangeRequest { key: "a".into(), ..RangeRequest::default() };

@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_hangs_once_a_long_operation_holds_up_writes() {
+    fn hang_is_detected_when_a_slow_operation_blocks_writes() {
         let mut detector = HangDetector::new(secs(1), at(0));
         assert_eq!(detector.observe(at(1), secs(1), true), None);
         assert_eq!(detector.observe(at(2), secs(2), true), None);
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_of_the_process_is_not_blamed_on_the_disk() {
+    fn process_pause_is_not_a_disk_hang() {
         let mut detector = HangDetector::new(secs(1), at(0));
         assert_eq!(detector.observe(at(60), secs(60), true), None);
         assert_eq!(detector.recent_wait(), secs(0));

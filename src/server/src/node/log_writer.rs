@@ -414,7 +414,7 @@ mod tests {
     use detcd_raft::EntryKind;
 
     #[test]
-    fn no_part_of_a_batch_commits_beyond_itself_or_cuts_a_restart() {
+    fn split_clamps_commit_index_and_keeps_restart_records_whole() {
         let entry =
             |index| Entry { term: 1, index, kind: EntryKind::Normal, data: vec![0; 10].into() };
         let record = |restart, indexes: std::ops::RangeInclusive<u64>| WalBatch {

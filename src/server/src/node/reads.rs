@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_who_comes_during_a_round_waits_for_the_next() {
+    fn read_arriving_mid_round_waits_for_the_next_round() {
         let mut reads = Reads::new(7);
         let mut first = reader(&mut reads);
         let ctx = reads.begin(at(0)).expect("a reader waits");
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_round_is_asked_again_and_its_late_response_serves_only_its_own_readers() {
+    fn lost_round_is_retried_and_late_response_confirms_only_its_own_reads() {
         let mut reads = Reads::new(7);
         let mut early = reader(&mut reads);
         let lost = reads.begin(at(0)).expect("a reader waits");

@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_is_added_only_where_a_quorum_remains_without_it() {
+    fn adding_a_voter_requires_a_quorum_without_it() {
         let add = ConfChangeKind::AddVoter;
         assert_eq!(asked(add, 9, &started(1), &[]), Ok(()));
         assert_eq!(asked(add, 9, &started(3), &[]), Ok(()));
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_connected_a_moment_ago_is_not_healthy_yet() {
+    fn recently_connected_member_is_not_healthy_yet() {
         let fresh = Health { connected: Some(Duration::from_secs(3)), matched: Some(100) };
         let add = change(ConfChangeKind::AddVoter, 9);
         let ask = |options| check(&add, &started(2), LEADER, options, |_| fresh);
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_needs_no_more_than_a_quorum_and_room() {
+    fn adding_a_learner_requires_a_quorum_and_respects_the_limit() {
         let add = ConfChangeKind::AddLearner;
         let mut members = started(3);
         assert_eq!(asked(add, 9, &members, &[2]), Ok(()));
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_that_is_added_again_is_refused_for_its_url() {
+    fn learner_with_duplicate_peer_url_is_rejected() {
         let learner = |id| {
             let member = Member { id, peer_urls: vec!["http://x:1".into()], ..Default::default() };
             ConfChange { id: 0, kind: ConfChangeKind::AddLearner.into(), member: Some(member) }
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_of_an_unknown_member_is_not_proposed() {
+    fn change_to_unknown_member_is_rejected() {
         for id in [0, 7, u64::MAX] {
             for kind in [ConfChangeKind::Remove, ConfChangeKind::Promote] {
                 let refused = Err(Error::MemberNotFound);
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_is_removed_only_where_a_quorum_remains() {
+    fn removing_a_voter_requires_a_remaining_quorum() {
         let remove = ConfChangeKind::Remove;
         assert_eq!(asked(remove, 1, &started(1), &[]), Err(Error::NotEnoughStartedMembers));
         assert_eq!(asked(remove, 2, &started(3), &[]), Ok(()));

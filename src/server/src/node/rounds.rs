@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_waits_after_a_long_round_until_one_was_short_again() {
+    fn slow_round_disables_batching_until_the_next_fast_round() {
         let mut rounds = Rounds::default();
         rounds.update(at(0), 4, 5);
         rounds.update(at(30), 5, 9);

@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_of_the_last_release_replaces_only_a_stalled_log() {
+    fn member_without_health_report_takes_over_only_on_a_wal_stall() {
         let mut situation = cluster(3);
         situation.cut_from_leader(3);
         situation.voter(2).health = None;
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stalled_leader_stays_if_only_it_connects_the_others() {
+    fn stalled_leader_stays_if_followers_cannot_reach_each_other() {
         let mut situation = cluster(3);
         situation.is_log_overtaken = true;
         situation.disk_hang = Some(LONG);
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn the_member_that_reaches_everybody_takes_over_unless_its_disk_is_slow() {
+    fn fully_connected_member_takes_over_unless_its_disk_is_slow() {
         let mut situation = cluster(3);
         situation.cut_from_leader(3);
         assert_eq!(choose(&situation), Some((2, Reason::VoterLost)));
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_has_stepped_aside_for_its_disk_replaces_only_a_leader_that_hangs() {
+    fn previously_stalled_member_replaces_only_a_hung_leader() {
         let mut situation = cluster(3);
         situation.cut_from_leader(3);
         situation.health(2).has_stalled_as_leader = true;
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_voter_or_one_that_has_just_returned_moves_no_leader() {
+    fn dead_or_recently_reconnected_voter_causes_no_transfer() {
         let mut situation = cluster(3);
         situation.cut_from_leader(3);
         situation.forget(3);

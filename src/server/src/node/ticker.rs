@@ -54,7 +54,7 @@ mod tests {
     use detcd_env::ManualClock;
 
     #[test]
-    fn ticks_are_dropped_after_a_pause_but_not_between_two_timers() {
+    fn ticks_are_skipped_after_a_pause_but_not_for_timer_jitter() {
         let period = Duration::from_micros(250);
         let clock = ManualClock::new();
 

@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backlog_that_moves_is_no_stall() {
+    fn draining_backlog_is_not_a_stall() {
         let mut writes = UnsyncedWrites::default();
         writes.push(1, &[empty_entry(1)], at(0));
         writes.push(2, &[empty_entry(2)], at(0));
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_commit_of_a_recent_entry_proves_that_the_others_are_faster() {
+    fn only_a_recent_commit_proves_that_followers_are_faster() {
         let mut writes = UnsyncedWrites::default();
         writes.push(1, &[empty_entry(7)], at(0));
         assert!(!writes.is_overtaken(at(1000), 7), "they may have stalled just after it");

@@ -306,7 +306,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn a_request_for_an_entry_that_is_not_applied_holds_up_no_other() {
+    fn request_for_unapplied_index_does_not_block_other_requests() {
         let checkpoints = Checkpointing::new(CheckpointOptions::default(), PathBuf::new(), 0);
         checkpoints.applied(50, 0);
         let is_due_after = |index| {
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longer_a_write_is_the_earlier_it_waits() {
+    fn larger_writes_hit_backpressure_earlier() {
         let lengths = [0, 1024, 2048, 8192, 1 << 20];
         let limits = |memory| lengths.map(|length| waits_from_mib(length, memory));
 
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_that_are_not_applied_yet_take_room_too() {
+    fn pending_writes_count_toward_backpressure() {
         let memory = MemoryLimit(256 << 20);
         let options = CheckpointOptions::new(&Flags::default(), memory);
         let checkpoints = Checkpointing::new(options, PathBuf::new(), 0);
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn members_take_their_checkpoints_in_turn() {
+    fn checkpoints_are_staggered_across_members() {
         let indexes = |position| {
             let options = CheckpointOptions { entries: 90, ..CheckpointOptions::default() };
             let checkpoints = Checkpointing::new(options, PathBuf::new(), 0);

@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_transfer_pauses_once_a_step_and_only_while_it_is_ahead_of_the_writes() {
+    fn transfer_pauses_once_per_step_and_only_while_ahead_of_writes() {
         let mut throttle =
             Throttle { pause: Pause::Full, applied_bytes: 1 << 30, sent_bytes: 0, step_end: 0 };
         let mut half_step =

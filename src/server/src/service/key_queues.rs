@@ -438,7 +438,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_keys_of_a_queue_are_below_its_name() {
+    fn queue_prefix_appends_a_slash() {
         assert_eq!(queue_prefix(&Bytes::from("lock")), Bytes::from("lock/"));
     }
 }

@@ -597,14 +597,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_applied_write_is_never_reported_as_refused() {
+    fn applied_write_is_never_reported_as_rejected() {
         for error in [Error::Unreadable, Error::Compacted, Error::NotServing] {
             assert_eq!(after_apply(error), Error::Timeout);
         }
     }
 
     #[test]
-    fn compares_alone_are_read_from_the_present() {
+    fn compare_only_txn_is_linearizable() {
         let range = |serializable| api::RangeRequest { serializable, ..Default::default() };
         let op = |request| api::RequestOp { request: Some(request) };
         let read = |serializable| op(request_op::Request::RequestRange(range(serializable)));

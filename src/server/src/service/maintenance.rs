@@ -357,7 +357,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_empty_database_has_the_size_of_a_new_one_of_etcd() {
+    fn empty_database_size_matches_etcd() {
         assert_eq!((db_size(0), db_size(10)), (20_480, 20_490));
         assert_eq!(db_size(u64::MAX), i64::MAX);
     }
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_have_two_numbers_or_three() {
+    fn version_parses_two_or_three_components() {
         assert_eq!(version("3.6"), version("3.6.5"));
         assert!(version("3.10") > version("3.6"));
         for other in ["", "3", "3.", "v3.5", "3.5.0.1", "3.5.0-rc.0"] {
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn a_downgrade_goes_one_minor_down_and_one_at_a_time() {
+    fn downgrade_requires_previous_minor_and_none_in_progress() {
         let now = version("3.6");
         assert_eq!(check_downgrade(now, version("3.5"), false), Ok(()));
         assert_eq!(check_downgrade(now, version("3.5"), true), Err(Error::DowngradeInProcess));

@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limit_that_an_operator_is_told_raises_no_alarm() {
+    fn suggested_memory_limit_raises_no_alarm() {
         for key_bytes in [MIB, 50 * MIB, 30_000 * MIB] {
             let needed = KeysDoNotFit { limit: MemoryLimit(0), key_bytes }.needed_limit();
             assert!(key_bytes < needed.key_quota_bytes() / 10 * 9);

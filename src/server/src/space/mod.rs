@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn an_alarm_is_due_when_a_write_is_refused_or_the_state_outgrows_the_quota() {
+    fn alarm_is_due_when_a_write_is_rejected_or_data_exceeds_the_quota() {
         let space = space(1000);
         assert_eq!(space.admit(700, 299), Ok(()));
         assert!(!space.lock().is_alarm_due);
@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_member_that_is_needed_refuses_writes_and_none_raises_the_alarm() {
+    fn full_disk_rejects_writes_only_if_needed_and_raises_no_alarm() {
         let space = space(-1);
         space.set(Shortage::Checkpoint, true);
         for state in [DiskState::Deciding, DiskState::SteppedAside] {
@@ -393,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn without_checkpoints_entries_have_a_bound() {
+    fn log_memory_is_bounded_while_checkpoints_fail() {
         let space = space(-1);
         assert!(space.admits_entries(176 << 20));
 
@@ -417,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn the_disk_is_full_until_the_reserve_stands_again() {
+    fn disk_stays_full_until_the_reserve_is_restored() {
         let space = space(-1);
         block_on(space.measure());
         assert!(block_on(space.free_reserve_for_log()), "the reserve was spent");

@@ -325,7 +325,7 @@ mod tests {
     const FIRST: &str = "0000000000000000-0000000000000000.wal";
 
     #[test]
-    fn what_a_start_that_was_cut_short_has_made_is_removed() {
+    fn staging_files_from_an_interrupted_startup_are_removed() {
         let disk = MemDisk::new();
         let staging = Path::new("/data/from-etcd");
         block_on(remove_files(&disk, staging)).expect("there is none yet");
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_elsewhere_moves_once_and_as_often_as_it_takes() {
+    fn moving_a_separate_wal_is_idempotent() {
         let mem = MemDisk::new();
         let disk: Arc<dyn Disk> = Arc::new(mem.clone());
         let dir = Path::new("/log");

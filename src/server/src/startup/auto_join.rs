@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_without_a_leader_does_not_hide_it() {
+    fn best_informed_prefers_highest_index_then_known_leader() {
         let idle = [response("connected", 7, 1), response("cut off", 7, 0)];
         assert_eq!(best_informed(&idle), Some(&idle[0]));
 

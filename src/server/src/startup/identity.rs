@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn the_data_of_another_member_is_refused_by_name() {
+    fn data_dir_of_another_member_is_rejected() {
         let three = [("m1", 1), ("m2", 2), ("m3", 3)];
         for published in ["m2", ""] {
             assert_eq!(start("m2", published, &three), Ok(()));

@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn the_place_of_the_state_is_after_an_entry_that_is_known_to_be_committed() {
+    fn empty_state_is_positioned_at_a_committed_entry() {
         let released = Base { index: 40, term: None };
         let at = |index, term| Some(Position { index, term });
         assert_eq!(position(released, &log(41, 43), &[]), at(41, 4));

@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn the_name_and_the_url_of_one_pod_give_those_of_all() {
+    fn member_names_and_urls_are_derived_from_one_pod() {
         let set = StatefulSet::new("db-1-10", &urls("db-1-10.db-1-10.a"), Arc::new(Two));
         let set = set.expect("it is a pod");
         let members = [0, 1].map(|n| (format!("db-1-{n}"), urls(&format!("db-1-{n}.db-1-10.a"))));
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_that_was_scaled_away_may_have_left_data() {
+    fn scaled_down_pod_with_a_claim_may_hold_data() {
         let others = |pod: &str| {
             let set = StatefulSet::new(pod, &urls(&format!("{pod}.a")), Arc::new(Two));
             set.expect("it is a pod").others_with_volumes().now_or_never().expect("no wait")
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_pod_is_refused() {
+    fn invalid_pod_name_or_url_is_rejected() {
         let refusal =
             |pod, host| StatefulSet::new(pod, &urls(host), Arc::new(Two)).unwrap_err().to_string();
         assert!(refusal("db", "db.a").contains("--name"));

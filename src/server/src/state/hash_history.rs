@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_recent_hash_is_there_and_multiples_for_longer() {
+    fn keeps_all_recent_hashes_and_sparse_older_ones() {
         let mut history = HashHistory::default();
         assert_eq!(history.agreed_index(0), None);
         history.note(70, 7);

@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn no_flipped_bit_changes_a_message_unnoticed() {
+    fn every_bit_flip_is_detected() {
         let sent = sealed(two_messages()).encode_to_vec();
         for bit in 0..8 * sent.len() {
             let mut reader = BatchReader::default();
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn fragments_can_not_claim_any_amount_of_memory() {
+    fn oversized_fragmented_message_is_rejected() {
         let endless =
             PeerBatch { fragment: "x".into(), missing_bytes: u64::MAX, ..Default::default() };
         assert_eq!(BatchReader::default().read(sealed(endless)), Err(DamagedBatch));

@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_leaves_as_one_batch_and_silence_as_an_empty_one() {
+    fn queued_messages_are_batched_and_idle_streams_send_pings() {
         let outbox = outbox();
         outbox.push(commit_notice());
         outbox.push(commit_notice());
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_message_keeps_its_place_and_is_split_only_for_a_peer_that_knows_fragments() {
+    fn large_message_stays_in_order_and_is_fragmented_only_if_supported() {
         let entries = vec![Bytes::from(vec![7; 100_000])];
         let long = Message { payload: Payload::Propose { entries }, ..commit_notice() };
         let sent = [commit_notice(), long, commit_notice()];
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a_commit_notice_leaves_at_once() {
+    fn commit_notice_is_sent_immediately() {
         let outbox = outbox();
         let (_stream, mut batches) = outbox.open(Lane::Bulk);
         assert_eq!(next_count(&mut batches), Some(0), "the opening");

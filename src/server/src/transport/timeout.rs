@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_doubles_up_to_its_cap_until_it_is_reset() {
+    fn timeout_doubles_up_to_its_cap_until_reset() {
         let timeout = AdaptiveTimeout::new(Duration::from_secs(1));
         for expected_secs in [2, 4, 8, 16, 16] {
             timeout.double();

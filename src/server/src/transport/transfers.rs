@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_receiver_that_gains_on_the_log_is_never_given_up() {
+    fn slow_transfer_that_outpaces_the_log_is_not_aborted() {
         let transfers = Transfers::default();
         let begun = checkpoint(7);
         let mut stream = transfers.enter(1, begun.clone(), at(0), 1_000);
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn a_receiver_that_is_stuck_or_falls_behind_holds_nothing_back() {
+    fn stalled_or_lagging_transfer_is_aborted_and_releases_the_log() {
         let transfers = Transfers::default();
         let stuck = transfers.enter(1, checkpoint(7), at(0), 0);
         let slow = transfers.enter(2, checkpoint(9), at(0), 0);
