@@ -571,18 +571,18 @@ mod tests {
         let loaded = load(&["--audit-log=a".to_string()], &[], |_| Ok(String::new()));
         let Ok(Start::Run(config)) = loaded else { panic!("{loaded:?}") };
         let logs = Logs::new(&config, Arc::new(ManualClock::new()));
-        let audit = logs.audit.clone().expect("a queue");
+        let audit = logs.audit.clone().unwrap();
         let output = MemOutput::default();
         let mut drain = Box::pin(audit.drain(output.clone()));
         let (send, source) = tokio::sync::mpsc::channel(1);
         let mut signals = Signals { source: Box::new(source), logs: &logs };
         for condition in [Condition::Working, Condition::Stalled] {
             output.set(condition);
-            send.try_send(ProcessSignal::Hangup).expect("there is room");
+            send.try_send(ProcessSignal::Hangup).unwrap();
             assert_eq!(signals.stop().now_or_never(), None);
             assert_eq!(((&mut drain).now_or_never(), output.opens()), (None, 1));
         }
-        send.try_send(ProcessSignal::Terminate).expect("there is room");
+        send.try_send(ProcessSignal::Terminate).unwrap();
         assert_eq!(signals.stop().now_or_never(), Some(()));
     }
 }

@@ -71,7 +71,7 @@ struct Line {
 impl Line {
     fn add(&mut self, field: &Field, value: Value) {
         let name = Value::from(field.name());
-        write!(self.fields, ",{name}:{value}").expect("a string takes every text");
+        write!(self.fields, ",{name}:{value}").expect("writing to a String cannot fail");
     }
 }
 
@@ -122,7 +122,7 @@ mod tests {
         };
         let json = text(true);
         let console = text(false);
-        let object: Value = serde_json::from_str(&json).expect("one object");
+        let object: Value = serde_json::from_str(&json).unwrap();
         assert_eq!((&object["msg"], &object["n"]), (&"a \"b\"\nc".into(), &3.into()));
         assert!(console.ends_with("Z\twarn\td/e.rs:1\ta \"b\" c\t{\"n\":3}"), "{console}");
     }

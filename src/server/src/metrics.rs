@@ -538,7 +538,7 @@ impl Metrics {
 
         let mut text = Vec::new();
         let families = self.registry.gather();
-        TextEncoder::new().encode(&families, &mut text).expect("memory takes every byte");
+        TextEncoder::new().encode(&families, &mut text).expect("metrics should encode");
         String::from_utf8(text).expect("the text format is UTF-8")
     }
 }
@@ -549,7 +549,7 @@ struct Registrar<'a>(&'a Registry);
 impl Registrar<'_> {
     fn add<C: Collector + Clone + 'static>(&self, made: prometheus::Result<C>) -> C {
         let collector = made.expect("names and buckets are well formed");
-        self.0.register(Box::new(collector.clone())).expect("each name occurs once");
+        self.0.register(Box::new(collector.clone())).expect("metric names should be unique");
         collector
     }
 

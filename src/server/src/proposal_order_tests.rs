@@ -40,7 +40,7 @@ async fn start(clock: &Arc<ManualClock>, disk: &Arc<MemDisk>) -> Server {
         recorder: Arc::new(NoRecorder),
     };
 
-    let server = Server::start(config, env).await.expect("a sound disk");
+    let server = Server::start(config, env).await.unwrap();
     run(clock, server.ready()).await;
     server
 }
@@ -121,8 +121,8 @@ async fn token_is_rejected_if_auth_was_disabled_after_identification() {
 
     let old = root_with_token();
     change(&old, add_role("a")).await.expect("the token is valid");
-    change(&old, Op::AuthDisable(Default::default())).await.expect("a new role ends no token");
-    change(&old, enable).await.expect("anybody may do that now");
+    change(&old, Op::AuthDisable(Default::default())).await.expect("token should stay valid");
+    change(&old, enable).await.expect("authentication is disabled");
 
     assert_eq!(change(&old, add_role("b")).await, Err(Error::InvalidAuthToken));
     let checked = run(&clock, handle.auth.permissions.check_admin(&old)).await;
@@ -192,7 +192,7 @@ async fn untrusted_state_neither_serves_clients_nor_expires_leases() {
     // start between two checks and just before the lease expires.
     pass(500).await;
     let grant = handle.lease.grant(&caller, LeaseGrantRequest { id: 1, ttl: 2 });
-    run(&clock, grant).await.expect("the id is new");
+    run(&clock, grant).await.unwrap();
     pass(1_800).await;
 
     handle.internals.quarantine.report(Event::MemoryCorrupt);
@@ -228,7 +228,7 @@ async fn lease_expiry_does_not_wait_for_all_lease_checkpoints() {
         .map(|id| handle.lease.grant(&caller, LeaseGrantRequest { id, ttl: 600 }));
     assert!(run(&clock, join_all(grants)).await.iter().all(Result::is_ok));
     let short = handle.lease.grant(&caller, LeaseGrantRequest { id: SHORT_ID, ttl: 26 });
-    run(&clock, short).await.expect("the id is new");
+    run(&clock, short).await.unwrap();
 
     // All lease checkpoints are due now, and the short lease expires after the first is saved. A
     // separate task observes each entry in time, because it is interleaved with the server's tasks.
@@ -247,6 +247,6 @@ async fn lease_expiry_does_not_wait_for_all_lease_checkpoints() {
         }
     });
 
-    let entries = run(&clock, observer).await.expect("it does not panic") - before;
+    let entries = run(&clock, observer).await.unwrap() - before;
     assert!(entries <= 4, "the lease has ended only after {entries} entries");
 }

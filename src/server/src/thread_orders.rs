@@ -64,7 +64,7 @@ fn in_many_orders(begin: impl Fn(&World) + Send + Sync + 'static) {
     let begin = Arc::new(begin);
     let run = move || {
         let runtime = tokio::runtime::Builder::new_current_thread().build();
-        runtime.expect("it needs nothing").block_on(serve(&*begin));
+        runtime.expect("runtime should build").block_on(serve(&*begin));
     };
     Runner::new(RandomScheduler::new_from_seed(1, ORDERS), config.clone()).run(run.clone());
     // This scheduler often lets one thread run far ahead of another.
@@ -88,7 +88,7 @@ async fn serve(begin: &impl Fn(&World)) {
     let sizes = ServerConfig { segment_bytes, first_segment_bytes, ..ServerConfig::default() };
     let mut config = ServerConfig { reserve_bytes: 0, reserve_bytes_min: 0, ..sizes };
     Arc::make_mut(&mut config.flags).max_txn_ops = 1000;
-    let server = Server::start(config, env).await.expect("a sound disk");
+    let server = Server::start(config, env).await.expect("server should start");
     let turn = async || {
         clock.advance(STEP);
         for _ in 0..12 {
@@ -120,7 +120,7 @@ async fn serve(begin: &impl Fn(&World)) {
 fn put(handle: &Handle, key: &str) -> Result<i64, Error> {
     let request = api::PutRequest { key: key.to_string().into(), ..Default::default() };
     let response = block_on(handle.kv.put(&Caller::anonymous(), request))?;
-    Ok(response.header.expect("filled in").revision)
+    Ok(response.header.expect("header should be set").revision)
 }
 
 /// A request for every key.
@@ -145,7 +145,7 @@ fn next(session: &mut WatchSession) -> Result<api::WatchResponse, Error> {
 }
 
 fn revisions(response: &api::WatchResponse) -> impl Iterator<Item = i64> {
-    response.events.iter().map(|event| event.kv.as_ref().expect("a key").mod_revision)
+    response.events.iter().map(|event| event.kv.as_ref().expect("event has a key").mod_revision)
 }
 
 #[test]
@@ -155,21 +155,21 @@ fn watcher_gets_each_change_once_from_any_start_revision() {
         for key in ["a", "b"] {
             world.client(move |handle| {
                 for _ in 0..(LAST - 1) / 2 {
-                    put(&handle, key).expect("a leader");
+                    put(&handle, key).expect("write failed");
                 }
             });
         }
         // Watch from the first change, and from the time the watcher is created.
         for start in [2, 0] {
             world.client(move |handle| {
-                let mut session = handle.watch.open().expect("it runs");
+                let mut session = handle.watch.open().expect("watch stream should open");
                 watch_everything(&session, &Identity::Anonymous, start);
-                let created = next(&mut session).expect("created");
+                let created = next(&mut session).expect("watcher should be created");
                 assert!(created.created && created.events.is_empty());
-                let now = created.header.expect("filled in").revision;
+                let now = created.header.expect("header should be set").revision;
                 let mut due = if start == 0 { now + 1 } else { start };
                 while due <= LAST {
-                    for revision in revisions(&next(&mut session).expect("it goes on")) {
+                    for revision in revisions(&next(&mut session).expect("stream ended")) {
                         assert_eq!(revision, due);
                         due += 1;
                     }
@@ -184,16 +184,16 @@ fn watch_event_is_queued_before_the_write_returns() {
     in_many_orders(|world| {
         for key in ["a", "b"] {
             world.client(move |handle| {
-                let mut session = handle.watch.open().expect("it runs");
+                let mut session = handle.watch.open().expect("watch stream should open");
                 watch_everything(&session, &Identity::Anonymous, 0);
-                next(&mut session).expect("created");
+                next(&mut session).expect("watcher should be created");
                 for _ in 0..3 {
-                    let written = put(&handle, key).expect("a leader");
+                    let written = put(&handle, key).expect("write failed");
                     let mut seen = 0;
                     while seen < written {
-                        let response = session.next().now_or_never().expect("no need to wait");
-                        let response = response.expect("it goes on").expect("without failure");
-                        seen = revisions(&response).last().expect("events");
+                        let response = session.next().now_or_never().expect("event not queued");
+                        let response = response.expect("stream ended").expect("watch failed");
+                        seen = revisions(&response).last().expect("response should have events");
                     }
                 }
             });
@@ -213,15 +213,16 @@ fn chunked_read_sees_a_single_revision() {
         let put = |n| api::RequestOp { request: Some(Request::RequestPut(put(n))) };
         let request =
             api::TxnRequest { success: (0..KEYS).map(put).collect(), ..Default::default() };
-        let written = block_on(handle.kv.txn(&Caller::anonymous(), request)).expect("a leader");
-        written.header.expect("filled in").revision
+        let written = block_on(handle.kv.txn(&Caller::anonymous(), request)).expect("write failed");
+        written.header.expect("header should be set").revision
     };
     in_many_orders(move |world| {
         world.client(move |handle| {
             for value in [b"1", b"2", b"3"] {
                 let revision = write_all(&handle, value);
                 let compaction = api::CompactionRequest { revision, physical: true };
-                block_on(handle.kv.compact(&Caller::anonymous(), compaction)).expect("a leader");
+                block_on(handle.kv.compact(&Caller::anonymous(), compaction))
+                    .expect("write failed");
             }
         });
         for serializable in [false, true] {
@@ -301,7 +302,7 @@ fn add_reader(handle: &Handle) {
         Op::AuthUserGrantRole(role(name("reader"), name("all"))),
         Op::AuthEnable(api::AuthEnableRequest {}),
     ] {
-        block_on(handle.auth.change_auth(&Caller::server(), op)).expect("a leader");
+        block_on(handle.auth.change_auth(&Caller::server(), op)).expect("write failed");
     }
 }
 
@@ -313,10 +314,10 @@ fn watcher_gets_no_events_after_losing_permission() {
             let reader = Identity::user("reader", handle.state.read().auth.revision());
             let watcher = handle.clone();
             let watcher = thread::spawn(move || {
-                let mut session = watcher.watch.open().expect("it runs");
+                let mut session = watcher.watch.open().expect("watch stream should open");
                 watch_everything(&session, &reader, 0);
                 loop {
-                    let response = next(&mut session).expect("the stream goes on");
+                    let response = next(&mut session).expect("stream should stay open");
                     assert!(response.events.is_empty(), "the reader saw a secret");
                     if response.canceled {
                         return;
@@ -325,10 +326,10 @@ fn watcher_gets_no_events_after_losing_permission() {
             });
             let role = "all".to_string();
             let gone = Op::AuthRoleDelete(api::AuthRoleDeleteRequest { role });
-            block_on(handle.auth.change_auth(&Caller::server(), gone)).expect("a leader");
+            block_on(handle.auth.change_auth(&Caller::server(), gone)).expect("write failed");
             let secret = api::PutRequest { key: "secret".into(), ..Default::default() };
-            block_on(handle.kv.put(&Caller::server(), secret)).expect("a leader");
-            watcher.join().expect("the watcher ends");
+            block_on(handle.kv.put(&Caller::server(), secret)).expect("write failed");
+            watcher.join().expect("watcher should not panic");
         });
     });
 }
@@ -341,9 +342,9 @@ fn renewals_complete_and_never_revive_a_revoked_lease() {
         let tell = revoked.clone();
         let anyone = Caller::anonymous();
         world.client(move |handle| {
-            block_on(handle.lease.grant(&anyone, grant)).expect("a leader");
+            block_on(handle.lease.grant(&anyone, grant)).expect("write failed");
             let revoke = api::LeaseRevokeRequest { id: 7 };
-            block_on(handle.lease.revoke(&anyone, revoke)).expect("a leader");
+            block_on(handle.lease.revoke(&anyone, revoke)).expect("write failed");
             tell.store(true, Ordering::SeqCst);
         });
         for _ in 0..2 {
@@ -372,7 +373,7 @@ fn every_call_gets_a_response_when_the_server_stops() {
             |handle| while block_on(handle.lease.renew(&Caller::anonymous(), 7)).is_ok() {},
         );
         world.client(|handle| {
-            let mut session = handle.watch.open().expect("it runs");
+            let mut session = handle.watch.open().expect("watch stream should open");
             while next(&mut session).is_ok() {}
         });
         let stop = world.stop.clone();

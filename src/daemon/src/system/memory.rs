@@ -104,7 +104,7 @@ mod tests {
     fn allocations_have_the_requested_alignment() {
         for size in (1..300).chain([4_080, 20_480, 65_472, 1 << 20]) {
             for align in [1, 2, 4, 8, 16, 32, 64, 4_096] {
-                let layout = Layout::from_size_align(size, align).expect("a power of two");
+                let layout = Layout::from_size_align(size, align).unwrap();
                 // SAFETY: the size is nonzero, and each block is freed with its own layout.
                 unsafe {
                     let block = Allocator.alloc(layout);
@@ -116,7 +116,7 @@ mod tests {
                         "{layout:?}"
                     );
                     Allocator.dealloc(zeroed, layout);
-                    let layout = Layout::from_size_align(size + 24, align).expect("not too long");
+                    let layout = Layout::from_size_align(size + 24, align).unwrap();
                     Allocator.dealloc(grown, layout);
                 }
             }

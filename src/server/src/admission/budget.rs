@@ -249,7 +249,7 @@ impl Budget {
         let slot = self.ledger.slot_mut(id);
         slot.awaited_bytes = Some(bytes);
         slot.stalled_secs = 0;
-        let place = Place::of(slot).expect("it waits now");
+        let place = Place::of(slot).expect("slot was just marked as waiting");
         let (wakeup, woken) = oneshot::channel();
         self.waiting.insert(place, Waiter { slot: id, waited_secs: 0, wakeup });
         self.serve_waiters();
@@ -384,7 +384,7 @@ impl Budget {
         let Some(place) = Place::of(slot) else { return };
         slot.awaited_bytes = None;
 
-        let waiter = self.waiting.remove(&place).expect("a slot that waits has a place");
+        let waiter = self.waiting.remove(&place).expect("waiting slot should be queued");
         let _cancelled = waiter.wakeup.send(wakeup);
     }
 

@@ -118,11 +118,11 @@ pub(super) struct Ledger {
 
 impl Ledger {
     pub(super) fn slot(&self, id: SlotId) -> &Slot {
-        self.slots[id].as_ref().expect("its permit lives")
+        self.slots[id].as_ref().expect("slot should exist while its permit is alive")
     }
 
     pub(super) fn slot_mut(&mut self, id: SlotId) -> &mut Slot {
-        self.slots[id].as_mut().expect("its permit lives")
+        self.slots[id].as_mut().expect("slot should exist while its permit is alive")
     }
 
     pub(super) fn slots(&self) -> impl Iterator<Item = (SlotId, &Slot)> {

@@ -576,7 +576,7 @@ impl Turn {
     /// Completes when the work may begin. Dropping the future keeps the queue position.
     pub async fn begun(&mut self) {
         if let Some(woken) = &mut self.woken {
-            woken.await.expect("only dropping the turn takes it from the queue");
+            woken.await.expect("turn should stay queued until it is granted");
             self.woken = None;
         }
     }

@@ -10,7 +10,7 @@ const MIB: usize = 1 << 20;
 const BUDGET: usize = 100 * MIB;
 
 fn admission(users: &str) -> Arc<Admission> {
-    let users = UserLimits::parse(users).expect("valid");
+    let users = UserLimits::parse(users).unwrap();
     let limits = Limits { users, ..Limits::default() };
     let admission = Admission::new(&limits, Arc::new(ManualClock::new()));
     admission.with(|state| state.budget.bytes = BUDGET);
@@ -22,13 +22,13 @@ fn unauthenticated(admission: &Arc<Admission>, host: u8, most: usize) -> Option<
 }
 
 fn user(admission: &Arc<Admission>, name: &str) -> Permit {
-    let connection = unauthenticated(admission, 1, 100_000).expect("there is room");
+    let connection = unauthenticated(admission, 1, 100_000).unwrap();
     connection.prove(ClientId::User(name.into()));
     connection
 }
 
 fn call(connection: &Permit) -> Permit {
-    let call = connection.call(Kind::default(), 1000, false).expect("there is room");
+    let call = connection.call(Kind::default(), 1000, false).unwrap();
     call.await_server();
     call
 }
@@ -121,7 +121,7 @@ fn unsatisfiable_reservation_fails_instead_of_hanging() {
     let read = call(&connection);
     assert!(matches!(read.reserve(81 * MIB).now_or_never(), Some(Err(Error::ResponseTooLarge(_)))));
 
-    let _watchers = watch(&connection, 60 * MIB).expect("there is room");
+    let _watchers = watch(&connection, 60 * MIB).unwrap();
     let mut reservation = read.reserve(30 * MIB).boxed();
     assert_eq!((&mut reservation).now_or_never(), None);
     pass(&admission, 10);
@@ -152,8 +152,8 @@ fn urgent_rpc_is_admitted_despite_a_flood_from_the_same_client() {
 fn unauthenticated_connections_are_evicted_only_under_pressure() {
     let admission = admission("");
     let proven = user(&admission, "a");
-    let early = unauthenticated(&admission, 2, 8).expect("room");
-    let unfinished = early.call(Kind::default(), 1000, false).expect("room");
+    let early = unauthenticated(&admission, 2, 8).unwrap();
+    let unfinished = early.call(Kind::default(), 1000, false).unwrap();
     pass(&admission, 100);
 
     let silent: Vec<Permit> = (0..9).filter_map(|_| unauthenticated(&admission, 3, 8)).collect();
@@ -195,7 +195,7 @@ fn rpc_without_token_is_not_charged_to_the_previous_user() {
 fn client_at_connection_limit_loses_a_connection_to_a_new_client() {
     let admission = admission("");
     let connect = |name: &str| {
-        let connection = unauthenticated(&admission, 1, 100).expect("a newcomer always gets in");
+        let connection = unauthenticated(&admission, 1, 100).expect("new client should connect");
         connection.prove(ClientId::User(name.into()));
         connection
     };
@@ -291,7 +291,7 @@ fn oldest_login_is_not_starved_while_others_are_canceled() {
         others.push(login());
         drop(login());
         let done = others.iter_mut().position(|other| other.begun().now_or_never().is_some());
-        others.remove(done.expect("some run"));
+        others.remove(done.unwrap());
     }
     assert!(patient.begun().now_or_never().is_some());
 }
@@ -324,7 +324,7 @@ proptest! {
         steps in prop::collection::vec((0..4_usize, 0..8_u8, 0..60 * MIB), 1..60),
     ) {
         let admission = admission("");
-        let mut connections = vec![unauthenticated(&admission, 9, 1000).expect("there is room")];
+        let mut connections = vec![unauthenticated(&admission, 9, 1000).unwrap()];
         connections.extend(["a", "b", "c"].map(|name| user(&admission, name)));
         let mut calls = Vec::new();
         for (client, step, bytes) in steps {
@@ -357,7 +357,7 @@ proptest! {
 fn range_burst_does_not_reject_watchers_on_an_open_stream() {
     let admission = admission("");
     let connection = user(&admission, "a");
-    let stream = watch(&connection, 1000).expect("there is room");
+    let stream = watch(&connection, 1000).unwrap();
 
     let lists = take_all(&connection);
     assert!(stream.keep(2 * MIB).is_ok());

@@ -163,7 +163,7 @@ impl Turns {
 
     /// Removes a running or queued work item.
     pub(super) fn leave(&mut self, ticket: &Ticket) {
-        let usage = self.flows.get_mut(&ticket.flow).expect("it has a ticket");
+        let usage = self.flows.get_mut(&ticket.flow).expect("flow should exist");
         if ticket.is_extra {
             self.extra -= ticket.cost;
         } else if let Some(place) = usage.places.remove(&ticket.number) {
@@ -192,7 +192,8 @@ impl Turns {
         while let Some((_, next)) = self.waiting.first_key_value()
             && self.fits(next.cost)
         {
-            let (Place { start, .. }, first) = self.waiting.pop_first().expect("it was just seen");
+            let (Place { start, .. }, first) =
+                self.waiting.pop_first().expect("queue is not empty");
             self.virtual_time = start;
 
             let next = self.choose_for_turn_of(first);
@@ -206,17 +207,17 @@ impl Turns {
     /// same client's oldest or newest item. If that is not `first`, `first` inherits the chosen
     /// item's position.
     fn choose_for_turn_of(&mut self, first: Waiter) -> Waiter {
-        let usage = self.flows.get_mut(&first.flow).expect("it has a ticket");
+        let usage = self.flows.get_mut(&first.flow).expect("flow should exist");
         let wants_newest = usage.series_turns > 1;
         usage.series_turns = usage.series_turns.saturating_sub(1);
 
         let chosen = if wants_newest { usage.places.pop_last() } else { usage.places.pop_first() };
-        let (number, place) = chosen.expect("`first` has a place");
+        let (number, place) = chosen.expect("`first` should have a queue position");
         if number == first.number {
             return first;
         }
 
         usage.places.insert(first.number, place);
-        self.waiting.insert(place, first).expect("each place has a waiter")
+        self.waiting.insert(place, first).expect("queue position should have a waiter")
     }
 }

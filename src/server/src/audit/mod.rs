@@ -219,7 +219,7 @@ impl Record {
             error: outcome.message(),
             took_ms: u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
         };
-        file.push(serde_json::to_string(&line).expect("a line consists of what JSON has"));
+        file.push(serde_json::to_string(&line).expect("audit line should serialize to JSON"));
     }
 }
 

@@ -120,7 +120,7 @@ mod tests {
     }
 
     fn names(rules: &str, subject: &Subject, is_denied: bool) -> bool {
-        Rules::parse(rules).expect("they are rules").matches(subject, is_denied)
+        Rules::parse(rules).unwrap().matches(subject, is_denied)
     }
 
     #[test]
@@ -135,7 +135,7 @@ mod tests {
         assert!(names("denied", &put, true) && !names("denied", &put, false));
         assert!(names("users", &Subject::of(Area::Users, []), false));
         assert!(!names("users,cluster,leases,reads,writes", &Subject::empty(), false));
-        assert!(!names("writes", &Subject::keys(Vec::new()), false), "it touches nothing");
+        assert!(!names("writes", &Subject::keys(Vec::new()), false), "no keys are touched");
         for wrong in ["", "user", "users:/a", "reads;writes"] {
             Rules::parse(wrong).expect_err(wrong);
         }

@@ -46,7 +46,7 @@ impl Tokens {
         }
         if held.len() >= TOKENS_MAX {
             let first = held.iter().min_by_key(|(_, token)| token.expires_at);
-            let first = first.map(|(token, _)| token.clone()).expect("there are many");
+            let first = first.map(|(token, _)| token.clone()).expect("token table is full");
             held.remove(&first);
         }
 
@@ -99,7 +99,7 @@ mod tests {
         tokens.add("bob", "c.3".into(), Duration::ZERO, at(0));
         assert_eq!(tokens.user("a.1", at(9)).as_deref(), Some("ann"));
         assert_eq!(tokens.user("a.1", at(18)).as_deref(), Some("ann"));
-        assert_eq!(tokens.user("b.2", at(10)), None, "it was not used");
+        assert_eq!(tokens.user("b.2", at(10)), None, "unused token should expire");
         tokens.end("ann");
         assert_eq!(tokens.user("a.1", at(18)), None);
         assert_eq!(tokens.user("c.3", at(9)).as_deref(), Some("bob"));

@@ -212,14 +212,14 @@ mod tests {
     #[test]
     fn expiry_returns_no_leader_if_unsent_and_timeout_if_sent() {
         let mut pending = Pending::new(7, 10, 1000);
-        let (first, mut first_response) = pending.enter(1, at(5), None).expect("space");
-        let (_, mut second_response) = pending.enter(1, at(6), None).expect("space");
+        let (first, mut first_response) = pending.enter(1, at(5), None).unwrap();
+        let (_, mut second_response) = pending.enter(1, at(6), None).unwrap();
         pending.sent(first, 1, None);
         pending.expire(at(4));
         assert_eq!(pending.len(), 2);
         pending.expire(at(6));
-        assert_eq!(first_response.try_recv().expect("a response").unwrap_err(), Error::Timeout);
-        let second = second_response.try_recv().expect("a response");
+        assert_eq!(first_response.try_recv().unwrap().unwrap_err(), Error::Timeout);
+        let second = second_response.try_recv().unwrap();
         assert_eq!(second.unwrap_err(), Error::NoLeader);
         assert!(pending.is_empty());
     }
@@ -228,7 +228,7 @@ mod tests {
     fn a_request_is_lost_once_a_later_term_has_an_entry() {
         let mut pending = Pending::new(1, 10, 1000);
         let request = || Some(Bytes::from_static(b"request"));
-        let enter = |pending: &mut Pending| pending.enter(1, at(5), None).expect("space");
+        let enter = |pending: &mut Pending| pending.enter(1, at(5), None).unwrap();
         let [(first, _a), (second, mut b), (third, _c), (gone, d)] =
             [(); 4].map(|()| enter(&mut pending));
         drop(d);
@@ -237,20 +237,20 @@ mod tests {
         pending.sent(third, 1, None);
         pending.sent(gone, 1, request());
         assert_eq!(pending.take_lost(1), []);
-        assert_eq!(pending.take_lost(2), [(first, request().expect("it"))]);
+        assert_eq!(pending.take_lost(2), [(first, request().unwrap())]);
         assert_eq!(pending.take_lost(2), []);
         pending.lose_track();
         assert_eq!(pending.take_lost(3), []);
         pending.expire(at(5));
-        assert_eq!(b.try_recv().expect("a response").unwrap_err(), Error::Timeout);
+        assert_eq!(b.try_recv().unwrap().unwrap_err(), Error::Timeout);
     }
 
     #[test]
     fn request_count_and_byte_limits_are_enforced() {
         let mut pending = Pending::new(1, 2, 100);
-        let (id, _first) = pending.enter(90, at(1), None).expect("space");
+        let (id, _first) = pending.enter(90, at(1), None).unwrap();
         assert_eq!(pending.enter(20, at(1), None).err(), Some(Error::TooManyRequests));
-        let _second = pending.enter(10, at(1), None).expect("space");
+        let _second = pending.enter(10, at(1), None).unwrap();
         assert_eq!(pending.enter(0, at(1), None).err(), Some(Error::TooManyRequests));
         pending.respond(id, Ok(Response::Done));
         assert_eq!(pending.len(), 1);

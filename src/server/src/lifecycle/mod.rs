@@ -138,7 +138,7 @@ impl Lifecycle {
     /// Completes once the server has stopped.
     pub async fn stopped(&self) -> StopReason {
         let stopped = self.stopped.wait_for(Option::is_some).await;
-        stopped.expect("waited for a reason")
+        stopped.expect("stop reason should be set")
     }
 
     /// Checks that the server is still running.

@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     fn version(text: &str) -> Version {
-        Version::parse(text).expect("a version")
+        Version::parse(text).unwrap()
     }
 
     #[test]

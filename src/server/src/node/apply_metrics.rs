@@ -84,7 +84,7 @@ mod tests {
         let txn = TxnRequest { success, ..TxnRequest::default() };
         let mut store = Store::new();
         let written = store.write_on(&mut Transaction::new(txn), &|_| false, &mut 100);
-        let response = written.expect("a sound request").expect("it is short").response;
+        let response = written.unwrap().unwrap().response;
         Outcome { op: "Txn", result: Ok(Response::Written(Box::new(response))), ..Outcome::of(1) }
     }
 

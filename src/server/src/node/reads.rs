@@ -184,18 +184,18 @@ mod tests {
     fn read_arriving_mid_round_waits_for_the_next_round() {
         let mut reads = Reads::new(7);
         let mut first = reader(&mut reads);
-        let ctx = reads.begin(at(0)).expect("a reader waits");
+        let ctx = reads.begin(at(0)).unwrap();
         let mut second = reader(&mut reads);
         assert_eq!(reads.begin(at(1)), None);
         reads.confirmed(ctx, 5, 5);
-        assert_eq!(first.try_recv().expect("a response"), Ok(5));
+        assert_eq!(first.try_recv().unwrap(), Ok(5));
         assert!(second.try_recv().is_err());
-        let next = reads.begin(at(2)).expect("the second waits");
+        let next = reads.begin(at(2)).unwrap();
         assert_ne!(next, ctx);
         reads.confirmed(next, 9, 5);
         assert!(second.try_recv().is_err());
         reads.applied(9);
-        assert_eq!(second.try_recv().expect("a response"), Ok(9));
+        assert_eq!(second.try_recv().unwrap(), Ok(9));
         assert_eq!(reads.count(), 0);
     }
 
@@ -203,9 +203,9 @@ mod tests {
     fn lost_round_is_retried_and_late_response_confirms_only_its_own_reads() {
         let mut reads = Reads::new(7);
         let mut early = reader(&mut reads);
-        let lost = reads.begin(at(0)).expect("a reader waits");
+        let lost = reads.begin(at(0)).unwrap();
         let mut response = reader(&mut reads);
-        let again = reads.begin(at(500)).expect("the round was lost");
+        let again = reads.begin(at(500)).unwrap();
         assert_ne!(lost, again);
         assert_eq!((reads.take_lost(), reads.take_lost()), (1, 0));
         for foreign in [lost - 1, again + 1] {
@@ -213,10 +213,10 @@ mod tests {
             assert!(early.try_recv().is_err());
         }
         reads.confirmed(lost, 1, 1);
-        assert_eq!(early.try_recv().expect("a response"), Ok(1));
+        assert_eq!(early.try_recv().unwrap(), Ok(1));
         assert!(response.try_recv().is_err());
         reads.refused(again);
         assert_eq!(reads.expire(at(7000), &Error::NoLeader), 1);
-        assert_eq!(response.try_recv().expect("a response"), Err(Error::NoLeader));
+        assert_eq!(response.try_recv().unwrap(), Err(Error::NoLeader));
     }
 }

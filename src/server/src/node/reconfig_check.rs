@@ -293,7 +293,7 @@ mod tests {
         let remove = ConfChangeKind::Remove;
         assert_eq!(asked(remove, 1, &started(1), &[]), Err(Error::NotEnoughStartedMembers));
         assert_eq!(asked(remove, 2, &started(3), &[]), Ok(()));
-        assert_eq!(asked(remove, 2, &started(3), &[2]), Ok(()), "it is down already");
+        assert_eq!(asked(remove, 2, &started(3), &[2]), Ok(()), "member 2 is already down");
         assert_eq!(asked(remove, 2, &started(3), &[2, 3]), Err(Error::UnhealthyCluster));
         assert_eq!(asked(remove, 1, &started(3), &[2]), Err(Error::UnhealthyCluster));
         assert_eq!(asked(remove, 1, &started(5), &[2]), Ok(()));

@@ -231,11 +231,11 @@ mod tests {
 
     impl Situation {
         fn voter(&mut self, id: NodeId) -> &mut Voter {
-            self.others.iter_mut().find(|voter| voter.id == id).expect("it is a follower")
+            self.others.iter_mut().find(|voter| voter.id == id).unwrap()
         }
 
         fn health(&mut self, id: NodeId) -> &mut HealthReport {
-            self.voter(id).health.as_mut().expect("the leader hears it")
+            self.voter(id).health.as_mut().unwrap()
         }
 
         fn cut_from_leader(&mut self, id: NodeId) {
@@ -363,7 +363,7 @@ mod tests {
         situation.cut_from_leader(5);
         situation.health(2).disk_wait_ms = 900;
         situation.health(3).can_lead = false;
-        assert_eq!(choose(&situation), None, "it commits with 2 and 3");
+        assert_eq!(choose(&situation), None, "the leader can still commit with 2 and 3");
 
         situation.health(3).is_disk_hanging = true;
         situation.forget(3);

@@ -108,12 +108,12 @@ mod tests {
     fn only_a_recent_commit_proves_that_followers_are_faster() {
         let mut writes = UnsyncedWrites::default();
         writes.push(1, &[empty_entry(7)], at(0));
-        assert!(!writes.is_overtaken(at(1000), 7), "they may have stalled just after it");
+        assert!(!writes.is_overtaken(at(1000), 7), "followers may have stalled after entry 7");
 
         writes.push(2, &[], at(1000));
         writes.push(3, &[empty_entry(8)], at(1000));
         assert!(!writes.is_overtaken(at(1025), 7));
         assert!(writes.is_overtaken(at(1025), 8));
-        assert!(!writes.is_overtaken(at(1900), 8), "they have needed 0.9 s for it");
+        assert!(!writes.is_overtaken(at(1900), 8), "followers took 0.9 s to commit entry 8");
     }
 }

@@ -363,7 +363,7 @@ mod tests {
     }
 
     fn version(text: &str) -> Version {
-        Version::parse(text).expect("a version")
+        Version::parse(text).unwrap()
     }
 
     #[test]

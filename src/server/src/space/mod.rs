@@ -332,7 +332,7 @@ mod tests {
 
     fn volume(dir: &str) -> Volume {
         let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
-        block_on(disk.create_dir_all(Path::new(dir))).expect("memory has space");
+        block_on(disk.create_dir_all(Path::new(dir))).unwrap();
         Volume::new(&disk, dir.into(), Path::new(dir).join("reserve"))
     }
 

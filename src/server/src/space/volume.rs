@@ -33,7 +33,7 @@ impl Volume {
     /// the log writer needed it in between, it would find no reserve and then lose the free space
     /// to the new one.
     pub(super) async fn lock_reserve(&self) -> SemaphorePermit<'_> {
-        self.reserve_lock.acquire().await.expect("nobody closes it")
+        self.reserve_lock.acquire().await.expect("semaphore is never closed")
     }
 
     pub(super) async fn free_bytes(&self) -> u64 {

@@ -328,15 +328,15 @@ mod tests {
     fn staging_files_from_an_interrupted_startup_are_removed() {
         let disk = MemDisk::new();
         let staging = Path::new("/data/from-etcd");
-        block_on(remove_files(&disk, staging)).expect("there is none yet");
-        block_on(disk.create_dir_all(&staging.join("member/runs"))).expect("in memory");
+        block_on(remove_files(&disk, staging)).unwrap();
+        block_on(disk.create_dir_all(&staging.join("member/runs"))).unwrap();
         for name in ["lock", "member/reserve", "member/runs/1.run.tmp"] {
-            block_on(disk.create(&staging.join(name))).expect("in memory");
+            block_on(disk.create(&staging.join(name))).unwrap();
         }
-        block_on(remove_files(&disk, staging)).expect("in memory");
-        assert_eq!(block_on(disk.list(staging)).expect("it stays"), ["member"]);
-        assert_eq!(block_on(disk.list(&staging.join("member"))).expect("it stays"), ["runs"]);
-        assert!(block_on(disk.list(&staging.join("member/runs"))).expect("it stays").is_empty());
+        block_on(remove_files(&disk, staging)).unwrap();
+        assert_eq!(block_on(disk.list(staging)).unwrap(), ["member"]);
+        assert_eq!(block_on(disk.list(&staging.join("member"))).unwrap(), ["runs"]);
+        assert!(block_on(disk.list(&staging.join("member/runs"))).unwrap().is_empty());
     }
 
     #[test]
@@ -347,19 +347,19 @@ mod tests {
         let staging = Path::new("/log/from-etcd");
         let metadata = WalMetadata { cluster_id: 1, member_id: 2 };
         let made = Wal::create(disk.clone(), staging, metadata, WalOptions::default());
-        block_on(made).map(drop).expect("in memory");
-        block_on(disk.create(&dir.join(FIRST))).expect("etcd made it");
+        block_on(made).map(drop).unwrap();
+        block_on(disk.create(&dir.join(FIRST))).unwrap();
         mem.set_contents(&dir.join(FIRST), ETCDS.to_vec());
-        assert_eq!(block_on(etcd_wal::segments(&*disk, dir)).expect("in memory"), [FIRST]);
+        assert_eq!(block_on(etcd_wal::segments(&*disk, dir)).unwrap(), [FIRST]);
         for _ in 0..2 {
-            block_on(move_log(&*disk, dir)).expect("in memory");
+            block_on(move_log(&*disk, dir)).unwrap();
             let logs = |name: &String| name.contains(".wal");
-            let names: Vec<String> = block_on(disk.list(dir)).expect("it is there");
+            let names: Vec<String> = block_on(disk.list(dir)).unwrap();
             let names: Vec<String> = names.into_iter().filter(logs).collect();
             assert_eq!(names, [&format!("{FIRST}.etcd"), "0000000000000000-0000000000000001.wal"]);
-            assert!(block_on(etcd_wal::segments(&*disk, dir)).expect("in memory").is_empty());
+            assert!(block_on(etcd_wal::segments(&*disk, dir)).unwrap().is_empty());
         }
         let opened = block_on(Wal::open(disk, dir, 0, WalOptions::default()));
-        assert_eq!(opened.expect("it is whole").1.metadata, metadata);
+        assert_eq!(opened.unwrap().1.metadata, metadata);
     }
 }

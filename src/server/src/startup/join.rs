@@ -83,7 +83,7 @@ pub(crate) async fn join(config: &ServerConfig, env: &Env) -> Result<Joined, Sta
 
     let names = match_members(config, &info.members).await?;
     let me = names.iter().position(|name| *name == config.name);
-    let me = &info.members[me.expect("each name of the initial cluster has its member")];
+    let me = &info.members[me.expect("every initial cluster name should match a member")];
     // Client URLs are published on first startup, so this member has run before.
     if !me.client_urls.is_empty() {
         return Err(already_bootstrapped(config, me.id));

@@ -178,7 +178,7 @@ mod tests {
         let at = |index, term| Some(Position { index, term });
         assert_eq!(position(released, &log(41, 43), &[]), at(41, 4));
         assert_eq!(position(released, &log(41, 41), &[]), at(41, 4));
-        assert_eq!(position(released, &log(41, 40), &[]), None, "another may come in its place");
+        assert_eq!(position(released, &log(41, 40), &[]), None, "entry 41 is not committed");
         assert_eq!(position(Base { index: 40, term: Some(3) }, &log(41, 40), &[]), at(40, 3));
         let own = |index| [Position { index, term: 3 }];
         assert_eq!(position(released, &log(41, 40), &own(40)), at(40, 3));

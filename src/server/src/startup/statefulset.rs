@@ -214,7 +214,7 @@ mod tests {
     #[test]
     fn member_names_and_urls_are_derived_from_one_pod() {
         let set = StatefulSet::new("db-1-10", &urls("db-1-10.db-1-10.a"), Arc::new(Two));
-        let set = set.expect("it is a pod");
+        let set = set.unwrap();
         let members = [0, 1].map(|n| (format!("db-1-{n}"), urls(&format!("db-1-{n}.db-1-10.a"))));
         assert_eq!(set.members().now_or_never(), Some(Ok(members.to_vec())));
         assert_eq!((set.ordinal, set.ordinal_at(&urls("db-1-12.db-1-10.a"))), (10, Some(12)));
@@ -227,7 +227,7 @@ mod tests {
     fn scaled_down_pod_with_a_claim_may_hold_data() {
         let others = |pod: &str| {
             let set = StatefulSet::new(pod, &urls(&format!("{pod}.a")), Arc::new(Two));
-            set.expect("it is a pod").others_with_volumes().now_or_never().expect("no wait")
+            set.unwrap().others_with_volumes().now_or_never().unwrap()
         };
         let names: Vec<_> = others("db-1-0").unwrap().into_iter().map(|(name, _)| name).collect();
         assert_eq!(names, ["db-1-1", "db-1-8"]);

@@ -38,7 +38,7 @@ mod tests {
     fn a_member_has_its_published_name_or_else_the_configured_one() {
         let url = |n: u64| vec![format!("http://10.0.0.{n}:2380")];
         let configured = Members::bootstrap(&[("m1".into(), url(1)), ("m2".into(), url(2))], "t");
-        let id = configured.by_name("m2").expect("it is configured").id;
+        let id = configured.by_name("m2").unwrap().id;
         let unnamed = Member { id, peer_urls: url(2), ..Member::default() };
         let expected = format!("m2 http://10.0.0.2:2380 ({id:x})");
         assert_eq!(describe(id, Some(&unnamed), &configured), expected);

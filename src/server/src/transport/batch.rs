@@ -82,7 +82,7 @@ mod tests {
         let sent = sealed(two_messages()).encode_to_vec();
         for bit in 0..8 * sent.len() {
             let mut reader = BatchReader::default();
-            reader.read(sealed(PeerBatch::default())).expect("the opening is intact");
+            reader.read(sealed(PeerBatch::default())).unwrap();
 
             let mut received = sent.clone();
             received[bit / 8] ^= 1 << (bit % 8);

@@ -264,10 +264,7 @@ mod tests {
     use futures::{FutureExt, StreamExt};
 
     fn outbox() -> Outbox {
-        Outbox::new(
-            IntCounter::new("sent", "for this test").expect("a good name"),
-            Duration::from_secs(1),
-        )
+        Outbox::new(IntCounter::new("sent", "for this test").unwrap(), Duration::from_secs(1))
     }
 
     fn commit_notice() -> Message {
@@ -290,7 +287,7 @@ mod tests {
         assert!(outbox.sent_bytes.get() > 0);
 
         stream.ping_if_idle();
-        assert_eq!(next_count(&mut batches), None, "it has just sent messages");
+        assert_eq!(next_count(&mut batches), None, "no ping right after messages");
         stream.ping_if_idle();
         assert_eq!(next_count(&mut batches), Some(0));
         assert_eq!(next_count(&mut batches), None);
@@ -313,7 +310,7 @@ mod tests {
             let mut reader = batch::BatchReader::default();
             let mut received = Vec::new();
             while let Some(Some(batch)) = batches.next().now_or_never() {
-                received.push(reader.read(batch).expect("it is intact"));
+                received.push(reader.read(batch).unwrap());
             }
             assert_eq!(received.len(), expected_batches);
             assert_eq!(received.concat(), sent.clone().map(wire::encode));

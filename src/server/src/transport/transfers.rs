@@ -48,7 +48,7 @@ impl Drop for LogHold<'_> {
     fn drop(&mut self) {
         let mut holds = self.transfers.holds();
         let position = holds.iter().position(|index| *index == self.index);
-        holds.swap_remove(position.expect("each hold has entered its index"));
+        holds.swap_remove(position.expect("hold should be registered"));
     }
 }
 
@@ -269,7 +269,7 @@ mod tests {
             let secs = 14 * step;
             // Every other chunk comes over a new stream.
             if step % 2 == 0 {
-                let kept = transfers.in_progress(1, 7).expect("it goes on");
+                let kept = transfers.in_progress(1, 7).unwrap();
                 stream = transfers.enter(1, kept, at(secs), 1_000 + 9 * step);
             }
             assert!(transfers.take(1, stream, 10 * step, at(secs)).is_some());
@@ -278,7 +278,7 @@ mod tests {
         }
         transfers.finish(1, stream);
         transfers.review(&input(14_000, 9_900), |_, _| false);
-        assert_eq!(transfers.oldest_index(), Some(7), "it has to load it yet");
+        assert_eq!(transfers.oldest_index(), Some(7), "receiver has not loaded it yet");
         transfers.review(&input(14_000, 9_900), |to, index| (to, index) == (1, 7));
         assert_eq!(transfers.oldest_index(), None);
     }
@@ -334,7 +334,7 @@ mod tests {
         assert!(transfers.take(2, slow, 50, at(14)).is_some());
         transfers.review(&input(15, 150), |_, _| true);
         assert_eq!((transfers.count(), transfers.oldest_index()), (1, Some(9)));
-        assert!(transfers.take(1, stuck, 10, at(16)).is_none(), "it begins anew");
+        assert!(transfers.take(1, stuck, 10, at(16)).is_none(), "transfer should be aborted");
         transfers.review(&input(15, 151), |_, _| true);
         assert!(transfers.take(2, slow, 60, at(16)).is_none());
         // Opening a new stream invalidates the receiver's old one.
