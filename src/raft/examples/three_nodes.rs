@@ -8,7 +8,7 @@ struct Node {
     core: RaftCore,
     /// Stands in for stable storage.
     disk: Vec<Write>,
-    /// The state machine: all commands that were applied.
+    /// The state machine: the commands applied so far.
     commands: Vec<String>,
 }
 
@@ -33,18 +33,18 @@ impl Node {
         Node { core, disk: Vec::new(), commands: Vec::new() }
     }
 
-    /// The Ready loop: does everything that the core asks for, in the required order.
+    /// Runs the Ready loop, handling the parts of each `Ready` in the required order.
     fn drive(&mut self, network: &mut VecDeque<Message>) {
         while self.core.has_ready() {
             let ready = self.core.ready();
             assert_eq!(ready.violations, []);
             network.extend(ready.messages);
 
-            // Votes and acknowledgements may be sent only after their write is durable.
+            // Votes and acknowledgments may be sent only after their write is durable.
             if let Some(mut write) = ready.write {
                 let seq = write.seq;
                 let promises = std::mem::take(&mut write.messages);
-                self.disk.push(write); // A real driver writes and syncs here.
+                self.disk.push(write); // A real driver writes and fsyncs here.
                 network.extend(promises);
                 self.core.persisted(seq);
             }
@@ -60,7 +60,7 @@ impl Node {
     }
 }
 
-/// Lets one tick pass, and delivers messages until none is left.
+/// Ticks every node once, then delivers messages until the network is idle.
 fn tick(nodes: &mut [Node]) {
     let mut network = VecDeque::new();
     for node in nodes.iter_mut() {
@@ -83,7 +83,7 @@ fn main() {
     assert!(leader != 0 && nodes.iter().all(|node| node.core.leader() == leader));
     println!("node {leader} leads term {}", nodes[0].core.term());
 
-    // Any node takes proposals: a follower forwards them.
+    // Any node accepts proposals; a follower forwards them to the leader.
     nodes[0].core.propose(vec!["x = 1".into()]).expect("there is a leader");
     tick(&mut nodes);
     for node in &nodes {

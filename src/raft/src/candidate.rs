@@ -1,18 +1,19 @@
-//! Elections, from both sides: asking for votes and giving them (paper, section 5.2; thesis,
-//! section 9.6 for the pre-vote).
+//! Leader election: requesting and granting votes (Raft paper, section 5.2; thesis, section 9.6 for
+//! pre-vote).
 //!
-//! An election takes two syncs in a row: the candidate's vote, and then those of the voters. On
-//! slow disks that is longer than an election timeout, and each new campaign would end the previous
-//! one just before it is won. Four rules let an election take as long as its syncs do:
+//! An election needs two consecutive fsyncs: first the candidate's vote, then the voters'. On slow
+//! disks this exceeds the election timeout, so each new campaign would preempt the previous one
+//! just before it succeeds. Four rules let an election last as long as its fsyncs:
 //!
-//! 1. While a member waits for its own term or vote to become durable, its election timer stands
-//!    still.
-//! 2. Meanwhile it also ignores requests for a pre-vote. So the next election can begin only when a
-//!    quorum has done its part in this one. A voter goes on ignoring other members than its
-//!    candidate for half an election timeout, while its vote and the winner's first message travel.
-//! 3. A candidate that has timed out, and asks for pre-votes again, still counts late votes.
-//! 4. Among five members, that quorum may include a rival that has lost, while the deciding vote is
-//!    still being synced. So a voter also waits for as long as its own sync has taken.
+//! 1. A member pauses its election timer while waiting for its term or vote to become durable.
+//! 2. It also ignores pre-vote requests during that time, so the next election cannot start until a
+//!    quorum has finished voting in this one. A voter keeps ignoring all members but its candidate
+//!    for another half election timeout, while its vote and the winner's first message are in
+//!    flight.
+//! 3. A candidate that has timed out and returned to the pre-vote phase still counts late votes.
+//! 4. With five members, the quorum of rule 2 may include a losing candidate while the deciding
+//!    vote is still being fsynced. A voter therefore extends its wait by the duration of its own
+//!    fsync.
 
 use std::collections::BTreeMap;
 
@@ -20,13 +21,13 @@ use crate::message::{EntryId, Index, Loss, NodeId, Payload, Term};
 use crate::quorum::{Tally, tally};
 use crate::state::{PreVoteRequest, Role, State};
 
-/// The longest wait of a voter for the winner, in election timeouts. A disk that has hung for
-/// minutes says nothing about the others.
+/// The maximum time a voter waits for the winner, in election timeouts. A local disk stall of
+/// several minutes says nothing about the other members' disks.
 const AWAITED_TIMEOUTS_MAX: u32 = 4;
 
 impl State {
-    /// Starts an election, if this member is eligible. `transfer` means that the leader has asked
-    /// it to take over, which skips the pre-vote.
+    /// Starts an election if this member is eligible. `transfer` marks a leadership transfer, which
+    /// skips the pre-vote.
     pub(super) fn campaign(&mut self, transfer: bool) {
         if matches!(self.role, Role::Leader(_)) || !self.is_promotable() || self.halted {
             return;
@@ -35,7 +36,7 @@ impl State {
         if self.loss != Loss::None || self.installing {
             return;
         }
-        // Until a committed change of membership is applied, the set of voters is out of date.
+        // The voter set is stale until all committed membership changes are applied.
         if self.log.has_unapplied_conf_change() {
             return;
         }
@@ -56,7 +57,7 @@ impl State {
         };
         self.leave_role();
 
-        // A pre-vote changes neither term nor vote, so this member's own counts without a sync.
+        // A pre-vote changes neither term nor vote, so our own counts without an fsync.
         let votes = BTreeMap::from([(self.id(), true)]);
         self.role = Role::PreCandidate { votes, real_votes };
         self.reset_election_timer();
@@ -64,9 +65,9 @@ impl State {
         self.count_votes();
     }
 
-    /// Starts an election. The requests for votes wait until the term and this member's own vote
-    /// are durable: they name a term and a last entry that a crash must not take back. Its own vote
-    /// also counts only then.
+    /// Starts an election. Vote requests are held until the term and this member's own vote are
+    /// durable, because the term and last entry they carry must survive a crash. The member's own
+    /// vote is not counted until then either.
     fn become_candidate(&mut self, transfer: bool) {
         assert!(!self.halted, "a halted member campaigns after term {}", self.term);
         assert!(self.leader() != self.id(), "the leader of term {} campaigns", self.term);
@@ -78,8 +79,8 @@ impl State {
         self.ask_for_votes();
     }
 
-    /// Asks all other voters that have not responded yet. A request or its response may have been
-    /// lost, so a candidate repeats this until its campaign ends.
+    /// Requests votes from the voters that have not responded yet. Messages may be lost, so a
+    /// candidate retries until its campaign ends.
     pub(super) fn ask_for_votes(&mut self) {
         let (Role::PreCandidate { votes, .. } | Role::Candidate { votes, .. }) = &self.role else {
             return;
@@ -122,8 +123,8 @@ impl State {
         self.durable_vote != (self.term, self.vote)
     }
 
-    /// Notes that this member's vote for another has waited for the disk for one more tick. The
-    /// votes of the others may take that long too.
+    /// Extends the wait for the winner by one tick while this member's vote is being fsynced, since
+    /// other voters' fsyncs may take just as long.
     pub(super) fn prolong_wait_for_winner(&mut self) {
         if self.awaits_winner_ticks > 0 {
             let ticks_max = self.config.election_ticks.saturating_mul(AWAITED_TIMEOUTS_MAX);
@@ -131,8 +132,8 @@ impl State {
         }
     }
 
-    /// Whether this member's sync was so slow that those of other voters may still be under way. It
-    /// then helps nobody to begin the next election, not even its own candidate.
+    /// Whether this member's fsync was so slow that other voters' fsyncs may still be in progress.
+    /// If so, it grants no pre-votes, even to the candidate it voted for.
     pub(super) fn awaits_slow_voters(&self) -> bool {
         self.awaits_winner_ticks > self.config.election_ticks
     }
@@ -144,8 +145,7 @@ impl State {
                 votes.entry(from).or_insert(granted);
                 self.count_votes();
             }
-            // The pre-vote has changed neither term nor log, so the vote is as good as a timely
-            // one.
+            // The pre-vote changed neither the term nor the log, so a late vote is still valid.
             Role::PreCandidate { real_votes, .. } if real_votes.contains_key(&id) => {
                 real_votes.entry(from).or_insert(granted);
                 if matches!(tally(&self.conf.voters, real_votes), Tally::Won) {
@@ -158,7 +158,7 @@ impl State {
         }
     }
 
-    /// Handles the response to a pre-vote. A granted one carries the term of the planned campaign.
+    /// Handles a pre-vote response. A grant carries the term of the planned campaign.
     pub(super) fn handle_pre_vote_response(&mut self, from: NodeId, term: Term, granted: bool) {
         let expected_term = if granted { self.term + 1 } else { self.term };
         if let Role::PreCandidate { votes, .. } = &mut self.role
@@ -170,7 +170,7 @@ impl State {
     }
 
     /// Acts on the votes so far: winning the pre-vote starts the election, winning the election
-    /// makes this member leader, and losing either makes it a follower without a leader (id 0).
+    /// makes this member leader, and losing either makes it a follower without a leader (ID 0).
     fn count_votes(&mut self) {
         match &self.role {
             Role::PreCandidate { votes, .. } => match tally(&self.conf.voters, votes) {
@@ -189,9 +189,9 @@ impl State {
         }
     }
 
-    /// Whether this member ignores `candidate` because the current leader is alive: it is this
-    /// member, or was heard from recently (thesis, section 4.2.3). If the leader itself is the
-    /// candidate, it has stepped down, and is not ignored.
+    /// Whether to ignore `candidate` because the leader is alive: either this member is the leader,
+    /// or it has heard from the leader recently (thesis, section 4.2.3). A leader that campaigns
+    /// must have stepped down, so it is not ignored.
     pub(super) fn has_lease_against(&self, candidate: NodeId) -> bool {
         let leader = self.leader();
         self.config.check_quorum
@@ -202,7 +202,7 @@ impl State {
 
     /// Tells the sender whether this member would vote for it, without changing term or vote.
     pub(super) fn handle_pre_vote(&mut self, request: PreVoteRequest) {
-        // The sender repeats its request. If this disk never syncs, no vote could follow anyway.
+        // The sender will retry. If the fsync never completes, we could not vote anyway.
         if self.is_vote_unsynced() {
             return;
         }
@@ -221,14 +221,14 @@ impl State {
             return;
         }
 
-        // A refusal carries this member's own term, so that a candidate with an older term adopts
-        // it instead of asking forever.
+        // The rejection carries our term, so that a candidate with a stale term adopts it instead
+        // of retrying forever.
         self.tell_committed(from, last.index);
         self.send(from, Payload::PreVoteResponse { granted: false });
 
-        // If the sender was refused only for its outdated log, and neither of the two has a leader,
-        // this member is the better candidate. Even a pre-candidate tries again: the sender may
-        // have ignored its last request while it still had a leader.
+        // If the sender was rejected only for its stale log and neither of us has a leader, we are
+        // the better candidate. Retry even as a pre-candidate, because the sender may have ignored
+        // our last request while it still had a leader.
         let is_waiting = matches!(self.role, Role::Follower { .. } | Role::PreCandidate { .. });
         if can_vote && is_waiting && self.leader() == 0 {
             let delay = self.campaign_delay(from, self.config.heartbeat_ticks);
@@ -236,13 +236,13 @@ impl State {
         }
     }
 
-    /// Handles a vote request of the current term, from a candidate whose log ends with `last`.
+    /// Handles a vote request for the current term from a candidate whose log ends with `last`.
     pub(super) fn handle_vote(&mut self, from: NodeId, last: EntryId) {
         // A learner responds too: it may have been promoted without knowing yet. If not, the
         // candidate does not count its vote.
         if self.is_up_to_date(last) && self.could_vote_for(from) {
             self.vote = from;
-            // A candidate repeats its request while this vote is being synced.
+            // The candidate resends its request while this vote is being fsynced.
             self.awaits_winner_ticks = self.awaits_winner_ticks.max(self.config.election_ticks / 2);
             self.election_elapsed = 0;
             self.send_after_write(from, Payload::VoteResponse { granted: true });
@@ -252,8 +252,7 @@ impl State {
         }
     }
 
-    /// Tells a candidate which entry of the candidate's log is committed, as far as this member
-    /// knows.
+    /// Sends the candidate this member's commit index, capped at the candidate's last index.
     fn tell_committed(&mut self, candidate: NodeId, last_index: Index) {
         let index = self.log.commit().min(last_index);
         if let Some(term) = self.log.term(index)

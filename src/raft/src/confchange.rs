@@ -1,14 +1,14 @@
-//! How membership changes, one server at a time.
+//! Single-server membership changes.
 //!
 //! A change takes effect when its entry is applied. Three rules make that safe:
 //!
-//! 1. A leader proposes a change only after it has applied every earlier change in its log, and
-//!    after an entry of its own term is committed (Ongaro, raft-dev 2015).
-//! 2. A member does not campaign while it has a committed change that it has not applied.
-//! 3. By rule 1, a second change in a log proves that the first one is committed. When `Log` sees
-//!    the second, it therefore raises the commit index to the first, and rule 2 applies. So a
-//!    candidate's configuration is at most one change behind its log, and majorities of successive
-//!    configurations share a member.
+//! 1. A leader proposes a change only after it has applied every earlier change in its log and
+//!    committed an entry from its own term (Ongaro, raft-dev 2015).
+//! 2. A member does not campaign while it has a committed but unapplied change.
+//! 3. By rule 1, a second change in a log proves that the first is committed. When `Log` sees the
+//!    second, it advances the commit index to the first, and rule 2 applies. A candidate's
+//!    configuration is therefore at most one change behind its log, and majorities of successive
+//!    configurations overlap.
 
 use crate::message::{ConfChange, ConfState};
 

@@ -1,4 +1,4 @@
-//! `RaftCore`: one member of a Raft group, with the methods that the driver calls.
+//! `RaftCore`, the driver's interface to one member of a Raft group.
 
 use std::collections::BTreeMap;
 
@@ -14,20 +14,20 @@ use crate::state::{Config, Recovered, Role, State, VoteInFlight};
 use crate::step::{is_sane, is_term_neutral, is_wellformed};
 use crate::violation::Violation;
 
-/// One member of a Raft group, without input or output: the driver calls its methods and carries
-/// out the `Ready`s that it returns.
+/// One member of a Raft group. The core is sans-I/O: the driver calls its methods and processes the
+/// `Ready`s it returns.
 ///
-/// The same configuration, recovered state and sequence of calls give the same `Ready`s. No content
-/// of a message causes a panic; a call that breaks the driver's side of the contract does.
+/// It is deterministic: the same configuration, recovered state and call sequence produce the same
+/// `Ready`s. No message can cause a panic, but a call that violates the driver's contract does.
 pub struct RaftCore {
     state: State,
 }
 
 impl RaftCore {
-    /// Creates a member from what its disk holds. It starts as a follower in its last known term.
+    /// Creates a member from its recovered state. It starts as a follower in its last known term.
     ///
     /// # Panics
-    /// If `config` or `recovered` breaks a rule that is documented on its fields.
+    /// Panics if `config` or `recovered` violates a constraint documented on its fields.
     pub fn new(config: Config, recovered: Recovered) -> RaftCore {
         RaftCore { state: State::new(config, recovered) }
     }
@@ -43,8 +43,8 @@ impl RaftCore {
         }
     }
 
-    /// Handles a message from another member. Stale and misdirected messages are ignored. One that
-    /// no correct member sends is reported in `Ready::violations`.
+    /// Handles a message from a peer. Stale and misaddressed messages are ignored, and messages
+    /// that no correct member could send are reported in `Ready::violations`.
     pub fn step(&mut self, message: Message) {
         let state = &mut self.state;
         if message.to != state.id() || message.from == state.id() || message.from == 0 {
@@ -54,7 +54,7 @@ impl RaftCore {
             return state.violated(Violation::Malformed { from: message.from });
         }
 
-        // A halted member takes no part, but tells the leader so, which reports it.
+        // A halted member no longer participates. It only notifies the leader, which reports it.
         if state.halted {
             if matches!(message.payload, Payload::Heartbeat { .. }) {
                 state.send(message.from, Payload::Halted { last_index: state.log.last_index() });
@@ -83,20 +83,21 @@ impl RaftCore {
     }
 
     /// Proposes a batch of entries. A leader appends them; a follower forwards them to the leader.
-    /// `Ok` does not promise that they will be committed.
+    /// `Ok` does not guarantee that they will be committed.
     ///
     /// # Errors
-    /// No leader is known, or this member leads and is overloaded or transferring leadership.
+    /// Fails if no leader is known, or if this member is the leader and is overloaded or
+    /// transferring leadership.
     pub fn propose(&mut self, entries: Vec<Bytes>) -> Result<(), ProposeRefused> {
         self.state.propose_or_forward(entries)
     }
 
-    /// Proposes a change of membership. `data` becomes the data of the entry. When the entry is
-    /// applied, the driver decodes the change from it and calls `apply_conf_change`.
+    /// Proposes a membership change, with `data` as the entry's payload. When the entry is applied,
+    /// the driver decodes the change from it and calls `apply_conf_change`.
     ///
     /// # Errors
-    /// Those of [`RaftCore::propose`], and [`ProposeRefused::ConfChangePending`]. It is not
-    /// forwarded, so a follower returns `NoLeader`.
+    /// Fails like [`RaftCore::propose`], or with [`ProposeRefused::ConfChangePending`]. Membership
+    /// changes are not forwarded, so a follower returns `NoLeader`.
     pub fn propose_conf_change(
         &mut self,
         data: Bytes,
@@ -106,14 +107,14 @@ impl RaftCore {
         self.state.propose_conf_change_here(data)
     }
 
-    /// Whether this member would accept a change of membership at this moment: it leads, it has
-    /// applied every earlier change, and an entry of its term is committed.
+    /// Whether a membership change would currently be accepted: this member is the leader, has
+    /// applied every earlier change, and has committed an entry in its term.
     pub fn may_change_conf(&self) -> bool {
         self.state.may_change_conf()
     }
 
-    /// Changes the configuration, and returns the new one. The driver calls this while it applies a
-    /// ConfChange entry that it found valid, before it calls `applied` with the entry's index.
+    /// Applies a membership change and returns the new configuration. The driver calls this for
+    /// each valid ConfChange entry, before calling `applied` with the entry's index.
     pub fn apply_conf_change(&mut self, change: &ConfChange) -> ConfState {
         self.state.conf = self.state.conf.changed(change);
         self.persist_commit();
@@ -121,18 +122,18 @@ impl RaftCore {
         self.state.conf.clone()
     }
 
-    /// Makes the commit index durable without waiting for the next entry. This is for entries that
-    /// a restarted member must apply before it can find a leader, such as a change of addresses.
+    /// Persists the commit index without waiting for the next entry. Use this for entries that a
+    /// restarted member must apply before it can find a leader, such as an address change.
     pub fn persist_commit(&mut self) {
         self.state.conf_commit = self.state.log.commit();
     }
 
-    /// Asks for an index at which a read is linearizable; the response comes in
-    /// `Ready::read_states`. A member must never use a `ctx` twice, not even after a restart: a
-    /// late response to the first use would be taken for a response to the second.
+    /// Requests a read index for a linearizable read. The result arrives in `Ready::read_states`. A
+    /// member must never reuse a `ctx`, even across restarts, or a late response could be matched
+    /// to the wrong request.
     ///
     /// # Errors
-    /// [`ProposeRefused::NoLeader`].
+    /// Returns [`ProposeRefused::NoLeader`] if no leader is known.
     pub fn read_index(&mut self, ctx: u64) -> Result<(), ProposeRefused> {
         let state = &mut self.state;
         if matches!(state.role, Role::Leader(_)) {
@@ -142,25 +143,26 @@ impl RaftCore {
         if state.forward_read(ctx) { Ok(()) } else { Err(ProposeRefused::NoLeader) }
     }
 
-    /// Hands leadership to `target`. The leader refuses proposals during the transfer, and aborts
-    /// it after an election timeout.
+    /// Transfers leadership to `target`. The leader rejects proposals during the transfer and
+    /// aborts it after an election timeout.
     ///
     /// # Errors
-    /// This member does not lead, or `target` is not a voter.
+    /// Fails if this member is not the leader or `target` is not a voter.
     pub fn transfer_leader(&mut self, target: NodeId) -> Result<(), TransferRefused> {
         self.state.transfer_here(target)
     }
 
-    /// Hands leadership to the voter that is best able to take over. If that voter does not do so
-    /// soon, or its process is gone, the next one is asked.
+    /// Transfers leadership to the most suitable voter, falling back to the next one if that voter
+    /// is down or does not take over promptly.
     ///
     /// # Errors
-    /// This member does not lead, or has not heard from another voter for an election timeout.
+    /// Fails if this member is not the leader or has not heard from another voter within an
+    /// election timeout.
     pub fn hand_over(&mut self) -> Result<(), TransferRefused> {
         self.state.hand_over()
     }
 
-    /// Whether this member leads, and refuses proposals because it is handing over leadership.
+    /// Whether this member is transferring leadership, and is therefore rejecting proposals.
     pub fn is_transferring(&self) -> bool {
         matches!(&self.state.role, Role::Leader(leader) if leader.transfer_to != 0)
     }
@@ -171,7 +173,7 @@ impl RaftCore {
         self.state.campaign(false);
     }
 
-    /// Whether `ready` may return anything to do.
+    /// Whether `ready` may return any work.
     pub fn has_ready(&self) -> bool {
         let state = &self.state;
         state.wants_flush()
@@ -186,7 +188,7 @@ impl RaftCore {
             || state.soft_state() != state.soft_state_reported
     }
 
-    /// Takes everything that the driver must do now. [`Ready`] says in which order.
+    /// Returns the driver's pending work. See [`Ready`] for the required processing order.
     pub fn ready(&mut self) -> Ready {
         let state = &mut self.state;
         state.flush();
@@ -236,83 +238,82 @@ impl RaftCore {
         self.state.finish_recovery();
     }
 
-    /// A connection to `peer` broke, or messages to it were dropped.
+    /// Reports that a connection to `peer` failed or that messages to it were dropped.
     pub fn report_unreachable(&mut self, peer: NodeId) {
         self.state.peer_unreachable(peer);
     }
 
-    /// The process of `peer` is gone: nothing listens at its address. If `peer` led, this member
-    /// campaigns before its election timeout ends. If `peer` was to take over leadership, another
-    /// voter is asked.
+    /// Reports that `peer` is down: nothing is listening at its address. If it was the leader, this
+    /// member campaigns before its election timeout expires. If it was chosen as the leader's
+    /// successor, another voter is tried.
     pub fn suspect(&mut self, peer: NodeId) {
         self.state.suspect(peer);
     }
 
-    /// Records the election timeout of a member, which may be this one. Those with longer timeouts
-    /// are the last to replace a leader. A member whose timeout is unknown counts like this one.
+    /// Records the election timeout of a peer or of this member. Members with longer timeouts are
+    /// the last to replace a leader. An unknown timeout is assumed to equal this member's.
     pub fn report_election_timeout(&mut self, member: NodeId, timeout_ms: u64) {
         self.state.timeouts_ms.insert(member, timeout_ms.max(1));
     }
 
-    /// The election timeout of a member, in milliseconds, as it was last reported.
+    /// Returns the last reported election timeout of `member`, in milliseconds.
     pub fn election_timeout_ms(&self, member: NodeId) -> u64 {
         self.state.timeout_ms_of(member)
     }
 
-    /// Reports that the transfer of a snapshot to `peer` has ended; `ok` if it succeeded.
+    /// Reports that a snapshot transfer to `peer` has finished, and whether it succeeded.
     pub fn report_snapshot(&mut self, peer: NodeId, ok: bool) {
         self.state.snapshot_ended(peer, ok);
     }
 
-    /// The highest index to pass to `compact` after a checkpoint at `index`. It keeps at most
-    /// `entries` entries, of at most `bytes` in total, for followers that are a little behind.
+    /// Returns the index to pass to `compact` after a checkpoint at `index`, retaining up to
+    /// `entries` entries and `bytes` bytes for slightly lagging followers.
     pub fn compaction_point(&self, index: Index, entries: u64, bytes: u64) -> Index {
         let index = index.min(self.state.log.applied());
         self.state.log.compaction_point(index, entries, bytes)
     }
 
-    /// Removes log entries up to `index` from memory. They must be applied.
+    /// Removes log entries up to `index` from memory. They must already have been applied.
     pub fn compact(&mut self, index: Index) {
         self.state.log.compact(index);
     }
 
-    /// Asks whether to install a verified snapshot at `index`.
+    /// Returns whether the driver should install a verified snapshot at `index`.
     ///
-    /// On true, no more entries are handed out for applying. The driver waits until those that it
-    /// has are applied, swaps the state machine and calls `install_snapshot`; or it calls
-    /// `abort_install`. On false, the log has reached `index` by itself, and the driver drops the
-    /// snapshot.
+    /// If `true`, the core stops handing out entries to apply. The driver finishes applying those
+    /// it has, swaps the state machine and calls `install_snapshot`, or else calls `abort_install`.
+    /// If `false`, the log has already caught up to `index` and the driver discards the snapshot.
     pub fn prepare_install(&mut self, index: Index) -> bool {
         self.state.installing = index > self.state.log.commit();
         self.state.installing
     }
 
-    /// Stops handing out entries, because the state machine is corrupt and must be replaced by a
-    /// snapshot. Returns the lowest index that the snapshot must reach.
+    /// Stops handing out entries because the state machine is corrupt and must be replaced by a
+    /// snapshot. Returns the minimum acceptable snapshot index.
     ///
-    /// Unlike with `prepare_install`, the log may already contain the snapshot's index. The entries
-    /// after it stay, and are handed out once the snapshot is installed.
+    /// Unlike with `prepare_install`, the log may already contain the snapshot's index. Later
+    /// entries are kept and handed out once the snapshot is installed.
     pub fn hold_apply(&mut self) -> Index {
         self.state.installing = true;
         self.state.log.handed_out()
     }
 
-    /// Gives up an install that `prepare_install` or `hold_apply` began.
+    /// Aborts a snapshot installation started by `prepare_install` or `hold_apply`.
     pub fn abort_install(&mut self) {
         self.state.installing = false;
     }
 
-    /// The driver has replaced the state machine by a durable snapshot at `index`. The next write
-    /// brings the durable log in line with it.
+    /// Reports that the driver has replaced the state machine with a durable snapshot at `index`.
+    /// The next write updates the on-disk log to match.
     pub fn install_snapshot(&mut self, index: Index, term: Term, conf_state: ConfState) {
         let state = &mut self.state;
         if state.log.contradicts(index, term) {
             return state.diverged(state.leader());
         }
 
-        // The sender may have reached a later term since it offered the snapshot. This member
-        // adopts that term, as it does with the term of a message (Raft paper, section 5.1): no
-        // leader may have a log that ends in a term after its own.
+        // The sender's term may have advanced since it offered the snapshot. Adopt that term, as
+        // for any message (Raft paper, section 5.1), because a leader's log must never end in a
+        // term later than its own.
         if term > state.term {
             state.become_follower(term, 0);
         }
@@ -325,7 +326,7 @@ impl RaftCore {
         state.finish_recovery();
     }
 
-    /// This member's id.
+    /// This member's ID.
     pub fn id(&self) -> NodeId {
         self.state.id()
     }
@@ -335,7 +336,7 @@ impl RaftCore {
         self.state.role_kind()
     }
 
-    /// Whether this member believes that it leads. That does not make a read linearizable.
+    /// Whether this member believes it is the leader. Not sufficient for a linearizable read.
     pub fn is_leader(&self) -> bool {
         self.role() == RoleKind::Leader
     }
@@ -345,7 +346,7 @@ impl RaftCore {
         self.state.term
     }
 
-    /// The leader's id, or 0 if no leader is known.
+    /// The leader's ID, or 0 if no leader is known.
     pub fn leader(&self) -> NodeId {
         self.state.leader()
     }
@@ -355,7 +356,7 @@ impl RaftCore {
         self.state.hard_state()
     }
 
-    /// What this member has lost through disk damage, and not recovered yet.
+    /// The data this member has lost to disk corruption and not yet recovered.
     pub fn loss(&self) -> Loss {
         self.state.loss
     }
@@ -375,7 +376,7 @@ impl RaftCore {
         self.state.log.applied()
     }
 
-    /// The last index up to which the log, as it is now, is durable on this member.
+    /// The highest index up to which the current log is durable on this member.
     pub fn persisted_index(&self) -> Index {
         self.state.log.persisted()
     }
@@ -395,7 +396,7 @@ impl RaftCore {
         self.state.log.last_term()
     }
 
-    /// The term at an index; None if it is compacted away or not there yet.
+    /// The term at `index`, or `None` if the entry is compacted or beyond the end of the log.
     pub fn term_at(&self, index: Index) -> Option<Term> {
         self.state.log.term(index)
     }
@@ -405,22 +406,22 @@ impl RaftCore {
         self.state.log.size_bytes()
     }
 
-    /// The entries in memory from `low` to `high`, both included.
+    /// The in-memory entries from `low` to `high`, inclusive.
     pub fn entries(&self, low: Index, high: Index) -> Vec<Entry> {
         self.state.log.slice(low, high, usize::MAX)
     }
 
-    /// Whether this leader has committed an entry of its own term.
+    /// Whether this leader has committed an entry in its own term.
     pub fn has_committed_in_term(&self) -> bool {
         self.first_of_term().is_some_and(|first| self.commit_index() >= first)
     }
 
-    /// Whether this leader has applied all that was committed in earlier terms.
+    /// Whether this leader has applied every entry committed in earlier terms.
     pub fn has_applied_in_term(&self) -> bool {
         self.first_of_term().is_some_and(|first| self.applied_index() >= first)
     }
 
-    /// The entry with which this leader began its term; None if this member does not lead.
+    /// The index of the first entry in this leader's term, or `None` if not the leader.
     fn first_of_term(&self) -> Option<Index> {
         match &self.state.role {
             Role::Leader(leader) => Some(leader.first_of_term),
@@ -441,17 +442,17 @@ impl RaftCore {
 }
 
 impl State {
-    /// Whether a term, a vote, a loss or a new configuration must become durable. A member that
-    /// restarts without knowing that the new configuration is committed would ask the members of
-    /// the old one for votes, and they may be gone.
+    /// Whether a new term, vote, loss or configuration needs to be persisted. A member that
+    /// restarted without knowing that the new configuration is committed would request votes from
+    /// the old voters, which may no longer exist.
     fn hard_state_due(&self) -> bool {
         (self.term, self.vote) != (self.written.term, self.written.vote)
             || self.written.commit < self.conf_commit
             || self.loss != self.written_loss
     }
 
-    /// Builds the next write. It contains the commit index, but a new commit index alone causes a
-    /// write only after a change of the configuration.
+    /// Builds the next write. The commit index is piggybacked on other writes, and triggers one by
+    /// itself only after a configuration change.
     fn take_write(&mut self) -> Option<Write> {
         let due = self.hard_state_due();
         if !due && !self.log.has_unwritten() {
@@ -468,12 +469,13 @@ impl State {
             }
         }
 
-        // The write may be empty. Then it only makes its messages wait for the writes in flight.
+        // The write may be empty, in which case it only queues its messages behind in-flight
+        // writes.
         self.write_seq += 1;
         let seq = self.write_seq;
         let (restart, entries) = self.log.start_write(seq);
 
-        // The hard state is added only to a write that needs a sync anyway.
+        // Include the hard state only if the write needs an fsync anyway.
         let hard = self.hard_state();
         assert!(hard.term >= self.written.term, "writing {hard:?} after {:?}", self.written);
         let needs_sync = due || restart.is_some() || !entries.is_empty();
@@ -592,8 +594,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever a peer sends, the core does not panic and does not break its promises about the
-        /// disk.
+        /// No peer message can make the core panic or violate its durability guarantees.
         #[test]
         fn no_message_causes_a_panic(
             inputs in prop::collection::vec((1u64..4, small(), any_payload(), 0..6), 1..80),

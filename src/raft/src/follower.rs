@@ -1,4 +1,4 @@
-//! The follower's rules: append the leader's entries, and never acknowledge what is not durable.
+//! Follower logic: appends the leader's entries and acknowledges them only once durable.
 
 use std::collections::VecDeque;
 
@@ -12,11 +12,11 @@ use crate::violation::Violation;
 const STAGGER_FACTOR_MAX: u64 = 10;
 
 impl State {
-    /// Becomes a follower of `leader` in `term`; 0 if no leader is known.
+    /// Becomes a follower in `term`. `leader` is 0 if unknown.
     ///
-    /// Only a message from a leader, or the end of this member's own leadership, restarts the
-    /// election timer. Otherwise a candidate that can't win could keep the others from campaigning
-    /// by raising the term again and again.
+    /// The election timer is reset only on a message from a leader or when stepping down.
+    /// Otherwise, a candidate that cannot win could keep the others from campaigning by repeatedly
+    /// incrementing the term.
     pub(super) fn become_follower(&mut self, term: Term, leader: NodeId) {
         assert!(term >= self.term, "back from term {} to {term}", self.term);
         assert!(leader != self.id(), "{leader} follows itself in term {term}");
@@ -35,14 +35,14 @@ impl State {
         }
     }
 
-    /// Records that `from` leads this term. Returns false if another member already leads it.
+    /// Records `from` as this term's leader. Returns false if the term has a different leader.
     fn follow(&mut self, from: NodeId) -> bool {
         match &self.role {
             Role::Follower { leader, .. } if *leader == from => {
                 self.election_elapsed = 0;
                 true
             }
-            // A term has one leader only, unless a member has voted twice.
+            // A term can have two leaders only if some member voted twice.
             Role::Leader(_) | Role::Follower { leader: 1.., .. } => {
                 self.violated(Violation::TwoLeaders { other: from, term: self.term });
                 false
@@ -54,8 +54,8 @@ impl State {
         }
     }
 
-    /// Handles AppendEntries: appends `entries` if the log contains `prev`. Otherwise rejects them,
-    /// with a hint where the two logs may agree.
+    /// Handles AppendEntries: appends `entries` if the log contains `prev`, and otherwise rejects
+    /// them with a hint at where the two logs may match.
     pub(super) fn handle_append(
         &mut self,
         from: NodeId,
@@ -84,7 +84,7 @@ impl State {
         }
     }
 
-    /// Halts, because the log of `other` contradicts what is committed here.
+    /// Halts because `other`'s log conflicts with locally committed entries.
     pub(super) fn diverged(&mut self, other: NodeId) {
         self.violated(Violation::Diverged { other, commit: self.log.commit() });
     }
@@ -106,9 +106,9 @@ impl State {
             return self.diverged(from);
         }
 
-        // If the log lacks an entry that this member has acknowledged, the disk has lost data: it
-        // may have been restored from an older copy. `commit` counts too, because a leader sends
-        // none beyond what was acknowledged.
+        // If the log is missing an entry we acknowledged, the disk has lost data, perhaps by being
+        // restored from an older copy. `commit` is evidence too, because the leader caps it at the
+        // acknowledged index.
         let acknowledged = matched.index.max(commit);
         let is_replaced =
             is_term_known && self.log.term(matched.index).is_some_and(|own| own != matched.term);
@@ -119,14 +119,14 @@ impl State {
             self.log.commit_to(commit);
         }
 
-        // A response would count for the leader's quorum. A member that does not know what its disk
-        // has lost must not be counted.
+        // A response would count toward the leader's quorum, which must exclude members with
+        // unknown data loss.
         if self.loss != Loss::Unknown {
             self.send(from, Payload::HeartbeatResponse { read_seq });
         }
     }
 
-    /// Passes the leader's offer of a snapshot to the driver, unless the log already covers it.
+    /// Passes the leader's snapshot offer to the driver, unless the log already covers it.
     pub(super) fn handle_snapshot(&mut self, from: NodeId, index: Index, term: Term) {
         if !self.follow(from) {
             return;
@@ -145,10 +145,10 @@ impl State {
         }
     }
 
-    /// The leader wants this member to take over leadership.
+    /// Handles the leader's request to take over leadership.
     pub(super) fn handle_timeout_now(&mut self, from: NodeId) {
         if self.leader() == from {
-            // Skip the pre-vote: the other members still hear the leader, so it would fail.
+            // Skip the pre-vote, which would fail while the others still hear from the leader.
             self.campaign(true);
         }
     }
@@ -174,7 +174,7 @@ impl State {
         true
     }
 
-    /// The leader responded to a read. Only the first response to a read that still waits counts.
+    /// Handles a ReadIndex response. Only the first response to a pending read is used.
     pub(super) fn handle_read_index_response(&mut self, ctx: u64, index: Index) {
         let Role::Follower { reads, .. } = &mut self.role else { return };
         let Some(position) = reads.iter().position(|read| read.ctx == ctx) else { return };
@@ -183,10 +183,9 @@ impl State {
         self.read_states.push(ReadState { ctx, index });
     }
 
-    /// Handles a report that the process of `peer` is gone. If `peer` is the leader, this member
-    /// stops ignoring candidates, and campaigns soon. A wrong report is harmless: the pre-vote
-    /// fails while a quorum hears the leader, and the next heartbeat makes this member follow it
-    /// again.
+    /// Handles a report that `peer` is down. If it is the leader, this member stops ignoring
+    /// candidates and campaigns soon. A false report is harmless: the pre-vote fails as long as a
+    /// quorum hears from the leader, and the next heartbeat makes this member a follower again.
     pub(super) fn suspect(&mut self, peer: NodeId) {
         self.follower_gone(peer);
         if self.leader() != peer || peer == self.id() {
@@ -198,7 +197,7 @@ impl State {
         }
     }
 
-    /// Prepares to replace a leader that seems to be gone.
+    /// Prepares to replace a leader that appears to be down.
     fn prepare_to_replace_leader(&mut self, stagger_ticks: u32) {
         self.election_timeout =
             self.election_elapsed + self.campaign_delay(self.leader(), stagger_ticks);
@@ -211,12 +210,12 @@ impl State {
         }
     }
 
-    /// The ticks until this member campaigns in place of `excluded`, which can't lead. To avoid a
-    /// split vote, the other voters campaign one after the other, `stagger_ticks` apart.
+    /// Returns the ticks to wait before campaigning in place of `excluded`, which cannot lead. To
+    /// avoid a split vote, the other voters campaign in turn, `stagger_ticks` apart.
     ///
-    /// Operators give a member a long election timeout to keep it from leading. So the voters go in
-    /// the order of their timeouts and then of their ids, and a member with five times the timeout
-    /// of another gives that one five times as long to win.
+    /// Operators give a member a long election timeout to keep it from becoming leader, so voters
+    /// are ordered by timeout, then by ID. A member with five times another's timeout gives that
+    /// member five times as long to win.
     pub(super) fn campaign_delay(&self, excluded: NodeId, stagger_ticks: u32) -> u32 {
         let own_ms = self.timeout_ms_of(self.id());
 
@@ -232,7 +231,7 @@ impl State {
 
     /// Advances the timers of a follower, pre-candidate or candidate.
     pub(super) fn tick_follower(&mut self) {
-        // Refuse the forwarded reads to which the leader has not responded in time.
+        // Fail forwarded reads that have timed out.
         let ticks = self.ticks;
         if let Role::Follower { reads, .. } = &mut self.role {
             while let Some(read) = reads.pop_front_if(|read| read.deadline <= ticks) {
@@ -242,7 +241,7 @@ impl State {
 
         self.tick_recovery();
 
-        // An election may be waiting for this member's disk; see the module `candidate`.
+        // An election may be waiting for this member's disk; see the `candidate` module.
         if self.leader() == 0 && self.is_vote_unsynced() {
             self.prolong_wait_for_winner();
             return;
@@ -255,17 +254,17 @@ impl State {
         self.election_elapsed += 1;
         if self.election_elapsed == self.config.election_ticks && self.leader() != 0 {
             // If the last heartbeat reached only some members, their timers differ by one heartbeat
-            // interval. A stagger of exactly that interval would make two of them campaign at once.
+            // interval. Staggering by exactly that interval would make two campaigns collide.
             self.prepare_to_replace_leader(self.config.heartbeat_ticks * 3 / 2);
         }
 
-        // The only voter campaigns at once, unless it is already waiting for its vote to be synced.
+        // A sole voter campaigns immediately, unless its vote is already being fsynced.
         let is_sole_voter_waiting = self.is_alone() && matches!(self.role, Role::Follower { .. });
         if self.election_elapsed >= self.election_timeout || is_sole_voter_waiting {
             self.reset_election_timer();
             self.campaign(false);
-            // A learner or a new member may not campaign. It still has to forget a leader that is
-            // gone: its vote may be the one that a candidate needs.
+            // A learner or new member cannot campaign, but it must still forget a dead leader
+            // because a candidate may need its vote.
             if self.leader() != 0 && matches!(self.role, Role::Follower { .. }) {
                 self.become_follower(self.term, 0);
             }

@@ -1,5 +1,5 @@
-//! Runs the goldenscripts in `testdata/`. A script tells a small group of cores step by step what
-//! arrives, what is synced and what is lost. `UPDATE_GOLDENFILES=1` accepts new output.
+//! Runs the goldenscripts in `testdata/`. Each script steps a small Raft group through message
+//! deliveries, fsyncs and losses. Set `UPDATE_GOLDENFILES=1` to accept new output.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::error::Error;
@@ -16,7 +16,7 @@ use crate::{Config, RaftCore, Recovered};
 
 #[derive(goldenscript::Command)]
 enum Command {
-    /// Defines the nodes. Ids begin at 1: voters, then learners, then nodes that join later.
+    /// Defines the nodes. IDs begin at 1: voters, then learners, then nodes that join later.
     Group {
         voters: u64,
         #[arg(key, optional)]
@@ -29,26 +29,26 @@ enum Command {
         #[arg(optional)]
         flags: Vec<String>,
     },
-    /// Sets the durable term and log of a node that is down: one term for each entry.
+    /// Sets a stopped node's durable term and log. The log is given as one term per entry.
     Log(NodeId, #[arg(key = "term")] Term, Vec<Term>),
-    /// Cuts the log of a node that is down after this index. It remembers its last entry, unless
-    /// `unknown`: then it loses its vote too.
+    /// Truncates a stopped node's log after this index. The node remembers its last entry's ID,
+    /// unless `unknown` is set, in which case it also loses its vote.
     Lose(NodeId, Index, #[arg(key = "unknown", optional)] bool),
-    /// Empties the log, the term and the vote of a node that is down, without a trace.
+    /// Silently erases a stopped node's log, term and vote.
     Wipe(NodeId),
     /// Prints one line for each node.
     State,
-    /// The oldest write of a node becomes durable, and its messages leave.
+    /// Completes a node's oldest pending write and sends its messages.
     Sync(NodeId),
-    /// All messages in flight from one node to another arrive.
+    /// Delivers all in-flight messages from one node to another.
     Deliver(NodeId, NodeId),
-    /// All messages in flight from one node to another are lost.
+    /// Drops all in-flight messages from one node to another.
     Drop(NodeId, NodeId),
-    /// Syncs and delivers among these nodes (default: all) until nothing moves.
+    /// Completes writes and delivers messages among these nodes (default: all) until they are idle.
     Settle(#[arg(optional)] Vec<NodeId>),
     Crash(NodeId),
     Start(NodeId),
-    // The rest call the method of this name on the first node.
+    // The remaining commands call the corresponding method on the first node.
     Campaign(NodeId),
     Tick(NodeId, u32),
     Propose(NodeId, Vec<String>),
@@ -106,7 +106,7 @@ fn message_text(message: &Message) -> String {
         Payload::Heartbeat { commit, read_seq, matched: _ } => {
             format!("Heartbeat {{ commit: {commit}, read_seq: {read_seq} }}")
         }
-        // A nonce is random.
+        // Omit the nonce, which is random.
         Payload::Recover { loss, .. } => format!("Recover from loss {loss:?}"),
         Payload::RecoverResponse { index, loss, .. } => {
             format!("RecoverResponse target {index} loss {loss:?}")
@@ -148,7 +148,7 @@ impl Group {
         }
     }
 
-    /// The core of a node. Starts the node if it is down.
+    /// Returns a node's core, starting the node if it is down.
     fn core(&mut self, id: NodeId) -> &mut RaftCore {
         let flag = |name: &str| self.flags.iter().any(|flag| flag == name);
         let config = Config {
@@ -169,7 +169,7 @@ impl Group {
         node.core.get_or_insert_with(|| RaftCore::new(config, node.durable.clone()))
     }
 
-    /// Carries out what the core wants done, prints it, and applies committed entries at once.
+    /// Processes and prints the core's `Ready`s, applying committed entries immediately.
     fn drain(&mut self, id: NodeId) {
         while self.core(id).has_ready() {
             let ready = self.core(id).ready();
@@ -340,7 +340,7 @@ impl Group {
         }
     }
 
-    /// Calls a method of a core that may refuse, and carries out the result.
+    /// Calls a fallible method on a core and processes the resulting `Ready`s.
     fn try_call<E: Debug>(
         &mut self,
         id: NodeId,
@@ -428,7 +428,7 @@ fn scripts() {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/testdata");
     let paths: Vec<_> = std::fs::read_dir(folder).unwrap().map(|f| f.unwrap().path()).collect();
     assert!(paths.len() >= 12, "only {} scripts in {folder}", paths.len());
-    // Twice, because the same inputs must give the same output.
+    // Run each script twice to check for determinism.
     for path in paths.iter().chain(&paths) {
         let script = std::fs::read_to_string(path).unwrap();
         assert!(script.starts_with("# "), "{path:?} does not say why it exists");

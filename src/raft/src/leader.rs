@@ -1,4 +1,4 @@
-//! The leader's rules: append, replicate, commit by quorum, confirm reads, hand over leadership.
+//! Leader logic: log replication, commit, read confirmation and leadership transfer.
 
 use std::collections::BTreeMap;
 
@@ -14,36 +14,38 @@ use crate::read_index::{ReadQueue, Waiting};
 use crate::state::{Config, Leader, Role, State};
 use crate::violation::Violation;
 
-/// Number of heartbeat intervals that a member has to take over leadership before the leader asks
-/// the next one. Taking over costs a round trip and two syncs.
+/// The number of heartbeat intervals a successor has to take over before the leader tries the next
+/// one. Taking over costs a round trip and two fsyncs.
 const TAKEOVER_HEARTBEATS: u32 = 3;
 
-/// Why a proposal or a read was refused.
+/// The reason a proposal or read was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ProposeRefused {
     /// No leader is known.
     NoLeader,
-    /// Too much data is proposed and not yet committed.
+    /// The limit on uncommitted data would be exceeded.
     Overloaded,
-    /// The leader is handing over leadership.
+    /// A leadership transfer is in progress.
     Transferring,
-    /// An earlier change of membership is not applied, or no entry of this term is committed.
+    /// An earlier membership change is still unapplied, or the leader has not yet committed an
+    /// entry in its term.
     ConfChangePending,
 }
 
-/// Why leadership can't be handed over.
+/// The reason a leadership transfer was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TransferRefused {
-    /// No leader is known, or only the leader can do this.
+    /// No leader is known, or this member is not the leader.
     NoLeader,
-    /// The target does not vote.
+    /// The target is not a voter.
     NotAVoter,
-    /// The leader has not heard from any other voter lately.
+    /// The leader has not heard from any other voter recently.
     NoSuccessor,
 }
 
 impl State {
-    /// Takes over after a won election: tracks each follower, and appends the term's first entry.
+    /// Becomes leader after winning an election: initializes follower progress and appends the
+    /// term's first entry.
     pub(super) fn become_leader(&mut self) {
         assert!(matches!(self.role, Role::Candidate { .. }), "{:?} wins", self.soft_state());
         assert!(self.durable_vote == (self.term, self.id()), "a leader's vote is durable");
@@ -60,7 +62,7 @@ impl State {
             progress,
             heartbeat_elapsed: 0,
             first_of_term: last + 1,
-            // Any entry at the end of the log may be a change of membership.
+            // Any entry in the log's tail could be a membership change.
             last_conf_change: last,
             uncommitted_bytes: 0,
             transfer_to: 0,
@@ -72,11 +74,11 @@ impl State {
         }));
         self.election_elapsed = 0;
 
-        // Entries of earlier terms are committed together with this empty one (section 5.4.2).
+        // Committing this empty entry also commits entries from earlier terms (section 5.4.2).
         self.push_own(EntryKind::Normal, Bytes::new());
     }
 
-    /// Appends a new entry of this leader's term to its log.
+    /// Appends an entry to the leader's log in the current term.
     fn push_own(&mut self, kind: EntryKind, data: Bytes) {
         let index = self.log.last_index() + 1;
         let Role::Leader(leader) = &mut self.role else {
@@ -86,7 +88,7 @@ impl State {
         self.log.push(Entry { term: self.term, index, kind, data });
     }
 
-    /// Counts `bytes` of new proposals against the limit, or refuses them.
+    /// Charges `bytes` of new proposals against the uncommitted size limit, or rejects them.
     fn admit(&mut self, bytes: usize) -> Result<(), ProposeRefused> {
         let limit = self.config.max_uncommitted_bytes;
         let Role::Leader(leader) = &mut self.role else { return Err(ProposeRefused::NoLeader) };
@@ -101,7 +103,7 @@ impl State {
         Ok(())
     }
 
-    /// Appends all entries of a batch, or none.
+    /// Appends a batch of entries atomically.
     pub(super) fn propose_here(&mut self, entries: Vec<Bytes>) -> Result<(), ProposeRefused> {
         self.admit(entries.iter().map(Bytes::len).sum())?;
         for data in entries {
@@ -110,8 +112,8 @@ impl State {
         Ok(())
     }
 
-    /// Appends a change of membership, if no other change is under way and an entry of this
-    /// leader's term is committed: otherwise two leaders could each change the same configuration.
+    /// Appends a membership change, provided that no other is pending and an entry from this term
+    /// is committed. Otherwise, two leaders could each change the same configuration.
     pub(super) fn propose_conf_change_here(&mut self, data: Bytes) -> Result<(), ProposeRefused> {
         if !matches!(self.role, Role::Leader(_)) {
             return Err(ProposeRefused::NoLeader);
@@ -129,16 +131,16 @@ impl State {
         Ok(())
     }
 
-    /// Whether this member leads, has applied every earlier change of membership, and has committed
-    /// an entry of its term. The module `confchange` explains why all three are needed.
+    /// Whether this member is the leader, has applied every earlier membership change, and has
+    /// committed an entry in its term. The `confchange` module explains why all three are needed.
     pub(super) fn may_change_conf(&self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let pending = leader.last_conf_change > self.log.applied();
         !pending && self.log.commit() >= leader.first_of_term
     }
 
-    /// Raises the commit index to the highest entry that a quorum has made durable, if that entry
-    /// is of this term: an older one could still be overwritten (paper, figure 8).
+    /// Advances the commit index to the highest entry that is durable on a quorum, if that entry is
+    /// from the current term. An older entry could still be overwritten (paper, figure 8).
     pub(super) fn advance_commit(&mut self) {
         let id = self.id();
         let State { role: Role::Leader(leader), log, conf, term, .. } = self else { return };
@@ -167,9 +169,9 @@ impl State {
         leader.dirty = true;
     }
 
-    /// Updates a follower's progress, and commits what a quorum now has. `index` is the last entry
-    /// that it accepted, or with `reject` the one that did not match. `is_recovering` means that
-    /// the follower's disk has lost an unknown amount of data.
+    /// Updates a follower's progress and advances the commit index. `index` is the last accepted
+    /// entry or, if `reject` is set, the entry that did not match. `is_recovering` means that the
+    /// follower's disk has lost an unknown amount of data.
     pub(super) fn handle_append_response(
         &mut self,
         from: NodeId,
@@ -184,7 +186,7 @@ impl State {
         progress.heard_at = Some(*ticks);
         leader.dirty = true;
 
-        // On a rejection, go back to the last entry at which the two logs may still agree.
+        // On rejection, back up to the last entry at which the logs may still match.
         if let Some(hint) = reject {
             let agreement =
                 if hint.index > 0 { log.last_not_above(hint.index, hint.term).0 } else { 0 };
@@ -192,13 +194,13 @@ impl State {
             return;
         }
         if index > log.last_index() {
-            // Only a follower's commit index can exceed what was sent to it. But a leader has all
-            // committed entries (paper, section 5.4), so the two logs have diverged.
+            // The only index a follower reports beyond what we sent is its commit index. Since a
+            // leader has all committed entries (paper, section 5.4), the logs have diverged.
             self.send(from, Payload::BeyondLog { index });
             return self.violated(Violation::FollowerAhead { follower: from, index });
         }
 
-        // A recovering follower is sent entries as usual, but does not count for the quorum.
+        // A recovering follower receives entries as usual but does not count toward the quorum.
         progress.accepted(index);
         let advanced = index > progress.counted && !is_recovering;
         if advanced {
@@ -211,7 +213,7 @@ impl State {
             ProgressState::Snapshot { .. } if progress.matched >= log.snapshot_index() => {
                 progress.become_replicate();
             }
-            // The follower has the snapshot, but the log was compacted beyond it meanwhile.
+            // The follower has the snapshot, but the log has since been compacted past it.
             ProgressState::Snapshot { pending } if progress.matched >= pending => {
                 progress.become_probe();
             }
@@ -241,8 +243,9 @@ impl State {
         }
     }
 
-    /// A follower has lost entries. For each of its attempts to recover, the leader forgets its
-    /// acknowledgements and appends an empty entry. Returns the index of that entry.
+    /// Handles a `Recover` request from a follower that lost entries. For each new recovery
+    /// attempt, the leader resets the follower's progress and appends an empty entry. Returns that
+    /// entry's index.
     pub(super) fn follower_recovers(
         &mut self,
         from: NodeId,
@@ -274,7 +277,7 @@ impl State {
         index
     }
 
-    /// Queues a read of this member or of a follower.
+    /// Queues a local or forwarded read.
     pub(super) fn queue_read(&mut self, from: NodeId, ctx: u64) {
         let since = self.ticks;
         let Role::Leader(leader) = &mut self.role else { return };
@@ -282,8 +285,8 @@ impl State {
         leader.dirty = true;
     }
 
-    /// Starts a round for the waiting reads, if an entry of this term is committed. Before that,
-    /// this leader's commit index may be behind an index at which an earlier leader served reads.
+    /// Starts a ReadIndex round for the pending reads, once an entry from this term is committed.
+    /// Until then, the commit index may trail an index at which an earlier leader served reads.
     fn start_reads(&mut self) {
         let State { role: Role::Leader(leader), log, .. } = self else { return };
         if !leader.reads.has_waiting() || log.commit() < leader.first_of_term {
@@ -340,7 +343,7 @@ impl State {
             }
         }
 
-        // Refuse the reads that no quorum has confirmed within an election timeout.
+        // Fail reads that a quorum has not confirmed within an election timeout.
         let timeout = u64::from(self.config.election_ticks);
         if let Some(cutoff) = self.ticks.checked_sub(timeout)
             && !leader.reads.is_empty()
@@ -354,7 +357,8 @@ impl State {
         if self.election_elapsed >= self.config.election_ticks {
             self.election_elapsed = 0;
 
-            // A removed leader has had an election timeout to hand over, and now just steps down.
+            // A removed leader has had an election timeout to transfer leadership, and now steps
+            // down regardless.
             let has_lost_quorum = self.config.check_quorum && !self.hears_a_quorum();
             let is_removed = !self.is_promotable();
             if has_lost_quorum || is_removed {
@@ -380,7 +384,7 @@ impl State {
         }
     }
 
-    /// Whether a quorum was heard from since the last call of this function.
+    /// Whether a quorum has been active since the previous call.
     fn hears_a_quorum(&mut self) -> bool {
         let id = self.id();
         let State { role: Role::Leader(leader), conf, .. } = self else { return false };
@@ -398,7 +402,7 @@ impl State {
         active >= majority(conf.voters.len())
     }
 
-    /// Starts to hand over leadership: the target gets the whole log first, then it campaigns.
+    /// Starts a leadership transfer. The target first catches up on the log, then campaigns.
     pub(super) fn transfer_here(&mut self, target: NodeId) -> Result<(), TransferRefused> {
         let id = self.id();
         let State { role: Role::Leader(leader), conf, .. } = self else {
@@ -408,7 +412,7 @@ impl State {
             return Err(TransferRefused::NotAVoter);
         }
 
-        // An explicit target ends the search for a successor that `hand_over` may have begun.
+        // An explicit target cancels any successor search started by `hand_over`.
         leader.asked.clear();
         if target == id || target == leader.transfer_to {
             return Ok(());
@@ -416,13 +420,13 @@ impl State {
 
         leader.transfer_to = target;
         leader.dirty = true;
-        // The target has a full election timeout from now on.
+        // Give the target a full election timeout.
         self.election_elapsed = 0;
         self.send_timeout_now_if_caught_up(target);
         Ok(())
     }
 
-    /// Starts to hand over leadership to the voter that is best able to take over.
+    /// Starts a leadership transfer to the most suitable voter.
     pub(super) fn hand_over(&mut self) -> Result<(), TransferRefused> {
         let Role::Leader(leader) = &self.role else { return Err(TransferRefused::NoLeader) };
         if !leader.asked.is_empty() {
@@ -445,8 +449,8 @@ impl State {
         self.send_timeout_now_if_caught_up(successor);
     }
 
-    /// Asks the next voter to take over, if the last one that was asked has not done so in time or
-    /// is gone. After all voters were asked, it begins again with the best one.
+    /// Tries the next successor if the current one is down or has timed out. Once all voters have
+    /// been tried, starts over with the best one.
     fn check_handover_timeout(&mut self) {
         let timeout = u64::from(TAKEOVER_HEARTBEATS * self.config.heartbeat_ticks);
         let Role::Leader(leader) = &self.role else { return };
@@ -470,14 +474,14 @@ impl State {
             return self.ask_to_lead(next);
         }
 
-        // No voter is available, as happens just after an election. Restore the list, so that the
-        // handover stays under way and is retried at the next tick.
+        // No voter is available, as happens just after an election. Restore the list so that the
+        // transfer stays pending and is retried on the next tick.
         if let Role::Leader(leader) = &mut self.role {
             leader.asked = asked;
         }
     }
 
-    /// The process of a follower is gone, so the follower can't take over leadership.
+    /// Records that a follower is down and cannot take over leadership.
     pub(super) fn follower_gone(&mut self, peer: NodeId) {
         let Role::Leader(leader) = &mut self.role else { return };
         if let Some(progress) = leader.progress.get_mut(&peer) {
@@ -497,10 +501,9 @@ impl State {
         }
     }
 
-    /// The voter that is best able to take over, among those that were not asked yet and were heard
-    /// from within an election timeout. Voters that responded within two heartbeat intervals come
-    /// first, then those with the shortest election timeout, with the longest log, and heard from
-    /// last.
+    /// Picks a successor from the untried voters that were active within the last election timeout.
+    /// Prefers, in order: a response within two heartbeat intervals, the shortest election timeout,
+    /// the longest log, and the most recent response.
     fn best_successor(&self) -> Option<NodeId> {
         let Role::Leader(leader) = &self.role else { return None };
         let Config { election_ticks, heartbeat_ticks, .. } = self.config;
@@ -521,7 +524,7 @@ impl State {
             .map(|(peer, _)| *peer)
     }
 
-    /// Adapts the leader's data to a changed configuration.
+    /// Updates the leader's state after a configuration change.
     pub(super) fn conf_changed(&mut self) {
         if !matches!(self.role, Role::Leader(_)) {
             return;
@@ -534,7 +537,7 @@ impl State {
         for &peer in conf.voters.iter().chain(&conf.learners).filter(|peer| **peer != id) {
             leader.progress.entry(peer).or_insert_with(|| {
                 let mut progress = fresh_progress(log.last_index() + 1, config);
-                // A new member gets the time to respond before it counts as silent.
+                // Give a new member time to respond before treating it as inactive.
                 progress.recent_active = true;
                 progress
             });
@@ -552,9 +555,9 @@ impl State {
         }
     }
 
-    /// Ends the leadership of a member that was removed. It no longer counts itself and takes no
-    /// proposals, but it hands over first: the other members may not know of the removal yet, and
-    /// could still need its vote, or entries that only it has.
+    /// Gives up leadership after this member was removed. It no longer counts itself toward quorums
+    /// or accepts proposals, but it attempts a transfer before stepping down: the others may not
+    /// know of the removal yet and could still need its vote, or entries that only it has.
     fn resign(&mut self) {
         if self.hand_over().is_err() {
             self.become_follower(self.term, 0);
@@ -565,7 +568,7 @@ impl State {
         let Role::Leader(leader) = &mut self.role else { return };
         let Some(progress) = leader.progress.get_mut(&peer) else { return };
         if progress.state == ProgressState::Replicate {
-            // The messages sent without waiting for responses are probably lost.
+            // The pipelined messages were probably lost.
             progress.become_probe();
             leader.dirty = true;
         }
@@ -584,8 +587,8 @@ impl State {
         matches!(&self.role, Role::Leader(leader) if leader.dirty)
     }
 
-    /// Starts a round for the waiting reads, and sends each follower as much as flow control
-    /// allows.
+    /// Starts a ReadIndex round for the pending reads and sends each follower as much as flow
+    /// control allows.
     pub(super) fn flush(&mut self) {
         if !self.wants_flush() {
             return;
@@ -610,8 +613,8 @@ fn fresh_progress(next: Index, config: &Config) -> Progress {
     Progress::new(next, config.max_inflight_messages, config.max_inflight_bytes)
 }
 
-/// The next message for one follower, which `progress` then counts as sent. None if there is
-/// nothing to send, or flow control forbids it.
+/// Returns the next message for a follower and records it in `progress` as sent. Returns `None` if
+/// there is nothing to send or flow control does not allow it.
 fn next_message(
     progress: &mut Progress,
     log: &Log,
@@ -622,7 +625,7 @@ fn next_message(
     let last = log.last_index();
     let commit = log.commit();
 
-    // A probe and a new commit index are sent even without entries.
+    // Probes and commit index updates are sent even if there are no entries.
     let send_if_empty = match progress.state {
         ProgressState::Snapshot { .. } if progress.send_empty => {
             return offer_snapshot(progress, log, conf);
@@ -643,7 +646,7 @@ fn next_message(
         return offer_snapshot(progress, log, conf);
     };
 
-    // The first probe may only be slow, so its entries are not sent again.
+    // The first probe may just be slow, so do not resend its entries.
     let is_repeated_probe = progress.send_empty && progress.state != ProgressState::Replicate;
     let entries = if paused || is_repeated_probe {
         Vec::new()
@@ -662,22 +665,21 @@ fn next_message(
     Some(Payload::Append { prev_index, prev_term, commit, entries })
 }
 
-/// Tells a follower that has all entries what is committed. The follower does not respond: if
-/// the message is lost, the next heartbeat carries the commit index again.
+/// Sends the commit index to a caught-up follower. There is no response: if the message is lost,
+/// the next heartbeat carries the commit index again.
 fn commit_notice(progress: &mut Progress, log: &Log, index: Index) -> Option<Payload> {
     progress.sent(0, 0, index);
     log.term(index).map(|term| Payload::Committed { index, term })
 }
 
-/// Offers the leader's state, because the log no longer has the follower's next entry. A silent
-/// follower gets no offer.
+/// Offers a snapshot to a follower whose next entry has been compacted, unless it is inactive.
 fn offer_snapshot(progress: &mut Progress, log: &Log, conf: &ConfState) -> Option<Payload> {
     if !progress.recent_active {
         return None;
     }
 
-    // Ask for no more than the log needs. Offers are repeated, so one may arrive just after a long
-    // install. If it named a recent entry, the follower would fetch the whole state again.
+    // Require only the compaction point. Offers are repeated, so one may arrive just after a slow
+    // install, and a more recent index would make the follower fetch the whole state again.
     let index = log.snapshot_index();
     let term = log.term(index).expect("the log keeps the term of its compaction point");
     progress.become_snapshot(index);

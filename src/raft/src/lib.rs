@@ -1,18 +1,20 @@
-//! Raft consensus without input or output; its only randomness comes from a seed.
+//! A deterministic, sans-I/O implementation of Raft. All randomness derives from a seed.
 //!
-//! The driver creates a [`RaftCore`] from a [`Config`] and the [`Recovered`] content of its disk,
-//! and feeds it ticks, [`Message`]s and proposals. Each [`Ready`] then says what to write, send and
-//! apply, and in which order. Time is counted in ticks, sizes in bytes.
+//! The driver creates a [`RaftCore`] from a [`Config`] and the state [`Recovered`] from disk, and
+//! feeds it ticks, [`Message`]s and proposals. Each [`Ready`] specifies what to write, send and
+//! apply, and in which order. Time is measured in ticks and sizes in bytes.
 //!
-//! A request that can't be served now returns [`ProposeRefused`] or [`TransferRefused`]. Proof of a
-//! broken guarantee is a [`Violation`]. A driver that breaks its contract causes a panic.
+//! Requests that cannot currently be served fail with [`ProposeRefused`] or [`TransferRefused`]. A
+//! broken Raft guarantee is reported as a [`Violation`]. The core panics if the driver violates its
+//! contract.
 //!
-//! The sources are the Raft paper, Ongaro's thesis and etcd/raft. `README.md` has the driver's
-//! contract and an example; `docs/internals/raft.md` gives the rules and their reasons.
+//! The design follows the Raft paper, Ongaro's thesis and etcd/raft. See `README.md` for the
+//! driver's contract and an example, and `docs/internals/raft.md` for the rules and their
+//! rationale.
 //!
 //! # Example
 //!
-//! A group of one elects itself and commits a command. `examples/three_nodes.rs` adds a network.
+//! A single node elects itself and commits a command. `examples/three_nodes.rs` adds a network.
 //!
 //! ```
 //! use detcd_raft::{ConfState, Config, Entry, RaftCore, Recovered};

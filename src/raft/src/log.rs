@@ -1,5 +1,5 @@
-//! The Raft log in memory, and the indexes up to which it is written, durable, committed, handed to
-//! the driver for applying, and applied.
+//! The in-memory Raft log, with cursors for the entries that are written, durable, committed,
+//! handed out to the driver to apply, and applied.
 //!
 //! For example, this follower has compacted its log up to index 3:
 //!
@@ -18,9 +18,9 @@
 //! The next `Ready` hands out entry 6, which is both committed and persisted, and asks the driver
 //! to write entry 10. When the write in flight completes, `persisted` becomes 9.
 //!
-//! Suppose that a leader of term 3 first sends another entry for index 9. It replaces 9 and 10,
-//! which is allowed because they are not committed. The write in flight still carries the old entry
-//! 9, so it now raises `persisted` only to 8.
+//! Suppose that a term 3 leader first sends a different entry for index 9. It replaces 9 and 10,
+//! which is allowed because they are uncommitted. The in-flight write still carries the old entry
+//! 9, so it now advances `persisted` only to 8.
 
 use std::collections::VecDeque;
 use std::ops::RangeBounds;
@@ -30,11 +30,11 @@ use crate::message::{Entry, EntryKind, Index, Term};
 /// The result of an append from a leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Appended {
-    /// The log agrees with the leader's up to this index.
+    /// The log matches the leader's up to this index.
     Matched(Index),
     /// This log has no entry with the leader's `prev_term` at the leader's `prev_index`.
     Rejected,
-    /// The message contradicts what is committed here. No correct leader sends it.
+    /// The message conflicts with locally committed entries. A correct leader never causes this.
     Diverged,
 }
 
@@ -48,7 +48,7 @@ struct InFlight {
 /// The log: all entries after the compaction point, in memory.
 ///
 /// Invariants:
-/// - entries are contiguous from `snapshot_index + 1`, and their terms never fall;
+/// - entries are contiguous from `snapshot_index + 1`, and their terms never decrease;
 /// - `snapshot_index <= applied <= handed_out <= commit <= last_index`;
 /// - `handed_out <= persisted < unwritten <= last_index + 1`. The entries between `persisted` and
 ///   `unwritten` are in the writes in flight;
@@ -60,17 +60,17 @@ pub(crate) struct Log {
     /// The sum of the sizes of `entries`.
     size_bytes: usize,
     commit: Index,
-    /// The last entry that was given to the driver for applying.
+    /// The last entry handed to the driver to apply.
     handed_out: Index,
     applied: Index,
-    /// The log up to this index is durable as it stands in memory.
+    /// The in-memory log is durable up to this index.
     persisted: Index,
     /// The first entry that is not yet part of any write.
     unwritten: Index,
     in_flight: VecDeque<InFlight>,
-    /// The next write must tell the durable log to start over after `snapshot_index`.
+    /// Whether the next write must reset the on-disk log to start after `snapshot_index`.
     restart_due: bool,
-    /// Indexes of the ConfChange entries after `applied`, rising.
+    /// Indexes of the ConfChange entries after `applied`, in ascending order.
     conf_changes: VecDeque<Index>,
 }
 
@@ -78,10 +78,10 @@ impl Log {
     /// Builds the log from recovered data. `entries` may begin before the snapshot; those that the
     /// snapshot covers are dropped.
     ///
-    /// After a crash that follows the installation of a snapshot, older entries may still be on
-    /// disk. If the entry at the snapshot's index has another term, the entries after it belong to
-    /// another history and are dropped too. In that case, and if the durable log ends before the
-    /// snapshot, the first write makes the durable log start over.
+    /// A crash just after installing a snapshot can leave older entries on disk. If the entry at
+    /// the snapshot index has a different term, the entries after it belong to a conflicting
+    /// history and are dropped too. In that case, or if the on-disk log ends before the snapshot,
+    /// the first write resets the on-disk log.
     pub(crate) fn new(
         snapshot_index: Index,
         snapshot_term: Term,
@@ -133,7 +133,7 @@ impl Log {
         log
     }
 
-    /// Asserts that the indexes are in the order that [`Log`] documents. No input can break it.
+    /// Asserts the index ordering documented on [`Log`], which holds for any input.
     pub(crate) fn assert_invariants(&self) {
         let Log { snapshot_index, applied, handed_out, commit, unwritten, .. } = *self;
         let last = self.last_index();
@@ -177,7 +177,7 @@ impl Log {
         self.persisted
     }
 
-    /// The term at `index`. None if the entry is compacted away or not there yet.
+    /// The term at `index`, or `None` if the entry is compacted or beyond the end of the log.
     pub(crate) fn term(&self, index: Index) -> Option<Term> {
         if index == self.snapshot_index {
             return Some(self.snapshot_term);
@@ -190,8 +190,8 @@ impl Log {
         self.entries.get(usize::try_from(offset).ok()?)
     }
 
-    /// Entries from `low` to `high`, both included, as far as they are in memory. Returns as many
-    /// as fit in `bytes_max`, but at least one.
+    /// Returns the in-memory entries from `low` to `high`, inclusive. The result is limited to
+    /// `bytes_max`, except that the first entry is always included.
     pub(crate) fn slice(&self, low: Index, high: Index, bytes_max: usize) -> Vec<Entry> {
         let low = low.max(self.first_index());
         let high = high.min(self.last_index());
@@ -213,7 +213,7 @@ impl Log {
         self.entries.range(first..first + fitting_count.max(1)).cloned().collect()
     }
 
-    /// The last index not after `index` whose term is at most `term`, with its term if known.
+    /// The last index at or before `index` whose term is at most `term`, with its term if known.
     ///
     /// All entries between that index and `index` have a higher term, so they can't match a log
     /// that has `term` at `index`. Both sides may skip them (paper, end of section 5.3).
@@ -223,21 +223,21 @@ impl Log {
             return (index, self.term(index));
         }
 
-        // Terms never fall, so a binary search finds the last entry with at most this term.
+        // Terms never decrease, so a binary search finds the last entry with at most this term.
         let not_above =
             self.entries.partition_point(|entry| entry.index <= index && entry.term <= term);
         let found = self.snapshot_index + not_above as u64;
         (found, self.term(found))
     }
 
-    /// Whether a log with an entry of `term` at `index` differs from what is committed here.
+    /// Whether an entry with `term` at `index` conflicts with the committed log.
     pub(crate) fn contradicts(&self, index: Index, term: Term) -> bool {
         if index > self.commit {
             return false;
         }
         match self.term(index) {
             Some(own) => own != term,
-            // The entry is compacted. Terms never fall, so its term was at most the snapshot's.
+            // The entry is compacted. Terms never decrease, so its term was at most the snapshot's.
             None => term > self.snapshot_term,
         }
     }
@@ -257,8 +257,8 @@ impl Log {
 
     /// Appends entries from a leader whose log has `prev_term` at `prev_index`.
     ///
-    /// Expects contiguous entries from `prev_index + 1`. Entries that are already here stay: only a
-    /// real conflict truncates the log, so a late or repeated message removes nothing.
+    /// `entries` must be contiguous from `prev_index + 1`. Only a conflict truncates the log, so a
+    /// delayed or duplicate message removes nothing.
     pub(crate) fn try_append(
         &mut self,
         prev_index: Index,
@@ -279,7 +279,7 @@ impl Log {
             return Appended::Rejected;
         }
 
-        // Skip the entries that this log already has, and replace its end from the first conflict.
+        // Skip the entries we already have, and replace the tail from the first conflict.
         let skipped = self.commit.saturating_sub(prev_index) as usize;
         for entry in entries.into_iter().skip(skipped) {
             match self.term(entry.index) {
@@ -292,9 +292,9 @@ impl Log {
         Appended::Matched(last_sent)
     }
 
-    /// Drops the entries from `index` on. Their writes no longer count as persisted, even if the
-    /// same entries should come back: by then other entries may have overwritten them on disk (the
-    /// ABA race of asynchronous writes).
+    /// Drops the entries from `index` onward. Their writes no longer count as persisted even if the
+    /// same entries are appended again, because other entries may have overwritten them on disk in
+    /// between (the ABA problem of asynchronous writes).
     fn truncate_from(&mut self, index: Index) {
         assert!(index > self.commit, "truncate {index} at or below commit {}", self.commit);
         assert!(index <= self.last_index(), "truncate {index} after {}", self.last_index());
@@ -319,7 +319,7 @@ impl Log {
         self.size_bytes
     }
 
-    /// Stops counting entries after `index` as durable, now and when the writes in flight finish.
+    /// Stops treating entries after `index` as durable, even once in-flight writes complete.
     fn void_writes_after(&mut self, index: Index) {
         self.persisted = self.persisted.min(index);
         for write in &mut self.in_flight {
@@ -327,8 +327,8 @@ impl Log {
         }
     }
 
-    /// Records a new entry if it changes the membership. That proves the previous change to be
-    /// committed, because a leader proposes a change only after it has applied the one before.
+    /// Tracks a new entry if it is a membership change. Such an entry proves that the previous
+    /// change is committed, because a leader applies one change before proposing the next.
     fn track_conf_change(&mut self, index: Index, kind: EntryKind) {
         if kind != EntryKind::ConfChange || index <= self.applied {
             return;
@@ -339,17 +339,17 @@ impl Log {
         self.conf_changes.push_back(index);
     }
 
-    /// Whether the log has a change of membership that is not applied, committed or not.
+    /// Whether the log has an unapplied membership change, committed or not.
     pub(crate) fn has_conf_change(&self) -> bool {
         !self.conf_changes.is_empty()
     }
 
-    /// Whether a committed change of membership waits to be applied here.
+    /// Whether the log has a committed but unapplied membership change.
     pub(crate) fn has_unapplied_conf_change(&self) -> bool {
         self.conf_changes.front().is_some_and(|change| *change <= self.commit)
     }
 
-    /// Raises the commit index. Returns whether it moved.
+    /// Advances the commit index. Returns whether it changed.
     pub(crate) fn commit_to(&mut self, index: Index) -> bool {
         if index <= self.commit {
             return false;
@@ -368,8 +368,8 @@ impl Log {
         !self.in_flight.is_empty()
     }
 
-    /// Starts write `seq`. Returns the entries that are not yet part of any write, and the snapshot
-    /// after which the durable log must start over, if it must.
+    /// Starts write `seq`. Returns the snapshot position to reset the on-disk log to, if any, and
+    /// the unwritten entries.
     pub(crate) fn start_write(&mut self, seq: u64) -> (Option<(Index, Term)>, Vec<Entry>) {
         let is_in_order = self.in_flight.back().is_none_or(|previous| previous.seq < seq);
         assert!(is_in_order, "write {seq} out of order");
@@ -384,14 +384,14 @@ impl Log {
         (restart, entries)
     }
 
-    /// Write `seq` and all before it are durable.
+    /// Marks write `seq` and all earlier writes as durable.
     pub(crate) fn finish_writes(&mut self, seq: u64) {
         while let Some(write) = self.in_flight.pop_front_if(|write| write.seq <= seq) {
             self.persisted = self.persisted.max(write.last);
         }
     }
 
-    /// The last entry that may be handed out: it must be committed, and durable here.
+    /// The last entry that may be handed out: it must be both committed and locally durable.
     fn applicable(&self) -> Index {
         self.commit.min(self.persisted)
     }
@@ -400,7 +400,7 @@ impl Log {
         self.handed_out < self.applicable()
     }
 
-    /// Hands out committed entries for applying, each exactly once.
+    /// Hands out committed entries to apply, each exactly once.
     pub(crate) fn take_applicable(&mut self, bytes_max: usize) -> Vec<Entry> {
         let entries = self.slice(self.handed_out + 1, self.applicable(), bytes_max);
         if let Some(last) = entries.last() {
@@ -409,7 +409,7 @@ impl Log {
         entries
     }
 
-    /// The state machine has applied everything up to `index`.
+    /// Records that the state machine has applied everything up to `index`.
     pub(crate) fn applied_to(&mut self, index: Index) {
         if index <= self.applied {
             return;
@@ -426,8 +426,8 @@ impl Log {
         }
     }
 
-    /// The highest index to compact after a checkpoint at `index`. It keeps at most `entries`
-    /// entries, of at most `bytes` in total, for followers that are a little behind.
+    /// Returns the index to compact to after a checkpoint at `index`, retaining up to `entries`
+    /// entries and `bytes` bytes for slightly lagging followers.
     pub(crate) fn compaction_point(&self, index: Index, entries: u64, bytes: u64) -> Index {
         let lowest = index.saturating_sub(entries).max(self.snapshot_index);
         let mut point = index;
@@ -454,7 +454,7 @@ impl Log {
         self.snapshot_term = term;
     }
 
-    /// Continues the log after a durable snapshot at `index`, which the state machine holds.
+    /// Moves the log's start to a durable snapshot at `index` that the state machine has loaded.
     pub(crate) fn install(&mut self, index: Index, term: Term) {
         let handed_out = self.handed_out;
         assert!(index >= handed_out, "snapshot {index} behind {handed_out}, handed out");
@@ -465,7 +465,7 @@ impl Log {
             self.commit
         );
 
-        // In memory, the entries after the snapshot stay only if the log matches it.
+        // Keep the in-memory entries after the snapshot only if the log matches it.
         if matches {
             self.remove(..(index - self.snapshot_index) as usize);
         } else {
@@ -474,8 +474,8 @@ impl Log {
         self.snapshot_index = index;
         self.snapshot_term = term;
 
-        // The log on disk stays only if it matches and reaches the snapshot. Otherwise it starts
-        // over, and the remaining entries are written again.
+        // Keep the on-disk log only if it matches and reaches the snapshot. Otherwise, reset it and
+        // rewrite the remaining entries.
         if matches && self.unwritten > index {
             self.persisted = self.persisted.max(index);
         } else {
@@ -504,12 +504,12 @@ mod tests {
         Entry { term, index, kind: EntryKind::Normal, data: Bytes::new() }
     }
 
-    /// A simple model to compare with: a list of terms, and a disk that stores whole writes.
+    /// A reference model: a list of terms, and a disk with atomic writes.
     #[derive(Default)]
     struct Model {
         terms: Vec<Term>,
         disk: Vec<Term>,
-        /// Writes in flight: where each begins, and its terms.
+        /// The start position and terms of each in-flight write.
         writes: VecDeque<(usize, Vec<Term>)>,
         unwritten: usize,
     }
@@ -540,7 +540,7 @@ mod tests {
             }
         }
 
-        /// The number of entries, from the start, that are the same on disk and in memory.
+        /// The length of the common prefix of the on-disk and in-memory logs.
         fn agreed(&self) -> u64 {
             self.terms.iter().zip(&self.disk).take_while(|(a, b)| a == b).count() as u64
         }

@@ -1,10 +1,10 @@
-//! The basic types of consensus, and the messages between members.
+//! Basic Raft types and the messages exchanged between members.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-/// The id of a member. 0 means no member.
+/// A member ID. 0 means no member.
 pub type NodeId = u64;
 
 /// A period with at most one leader (Raft paper, section 5.1). 0 is before the first election.
@@ -13,7 +13,7 @@ pub type Term = u64;
 /// A position in the log. The first entry has index 1; 0 is before the first entry.
 pub type Index = u64;
 
-/// Identifies an entry. Of two logs, the one whose last entry has the greater id is more up to date
+/// Identifies an entry. Of two logs, the one whose last entry has the greater ID is more up to date
 /// (paper, section 5.4.1), so `term` must stay the first field.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct EntryId {
@@ -24,69 +24,69 @@ pub(crate) struct EntryId {
 /// The kind of an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub enum EntryKind {
-    /// Bytes for the state machine. Empty data is the leader's first entry of its term.
+    /// A state machine command. The first entry of a leader's term has empty data.
     Normal,
-    /// A change of membership, which takes effect when it is applied.
+    /// A membership change, which takes effect when applied.
     ConfChange,
 }
 
-/// One position of the log with its content.
+/// A Raft log entry.
 ///
 /// Invariant: two entries with the same index and term have the same kind and data, and all
 /// entries before them are the same too (Log Matching, paper section 5.3).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {
-    /// The term of the leader that appended it.
+    /// The term in which the leader appended the entry.
     pub term: Term,
-    /// Its position in the log.
+    /// The entry's position in the log.
     pub index: Index,
-    /// How it is applied.
+    /// Determines how the entry is applied.
     pub kind: EntryKind,
     /// Opaque to the core.
     pub data: Bytes,
 }
 
 impl Entry {
-    /// The size of an entry in a message or a write, apart from its data.
+    /// The per-entry overhead in a message or write.
     pub(crate) const OVERHEAD_BYTES: usize = 24;
 
-    /// The size that counts against the limits of messages and of a `Ready`.
+    /// The size counted against the message and `Ready` size limits.
     pub fn size_bytes(&self) -> usize {
         self.data.len() + Self::OVERHEAD_BYTES
     }
 }
 
-/// The data that a member must remember after a crash, besides its log.
+/// The state, besides the log, that must survive a crash.
 ///
-/// Term and vote are written together: a crash between the two could let a member vote twice.
-/// `commit` only speeds up recovery; losing its last advances is harmless.
+/// Term and vote are written atomically, because a crash between the two could let a member vote
+/// twice. `commit` only speeds up recovery, so losing its latest updates is harmless.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct HardState {
     /// The latest term that this member has seen.
     pub term: Term,
-    /// Its vote in that term, or 0.
+    /// The candidate it voted for in that term, or 0.
     pub vote: NodeId,
     /// The last entry that is known to be committed.
     pub commit: Index,
 }
 
-/// Data that a member has lost through disk damage, and has not recovered yet. The driver must
-/// store this as durably as the vote. A greater value is a worse loss.
+/// Data that a member has lost to disk corruption and not yet recovered. The driver must store this
+/// as durably as the vote. Values are ordered by increasing severity.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum Loss {
     /// Nothing is known to be lost.
     #[default]
     None,
-    /// Entries are lost, but term, vote and the position of the last entry are certain. The member
-    /// does not campaign, and votes as if it still had that entry.
+    /// Entries are lost, but the term, vote and last entry ID are known. The member does not
+    /// campaign, and votes as if it still had that entry.
     Entries {
         /// The term of the last entry before the loss.
         term: Term,
-        /// Its index.
+        /// The index of that entry.
         index: Index,
     },
-    /// The end of the log or the vote is lost, so the member does not know what it has promised. It
-    /// does not campaign or vote, and counts for no quorum.
+    /// The log's tail or the vote is lost, so the member does not know what it has promised. It
+    /// does not campaign, vote or count toward any quorum.
     Unknown,
 }
 
@@ -95,9 +95,9 @@ pub enum Loss {
 /// Invariant: no member is both a voter and a learner.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ConfState {
-    /// The members that vote and count for quorums.
+    /// The members that vote and count toward quorums.
     pub voters: BTreeSet<NodeId>,
-    /// The members that receive the log, but count for no quorum.
+    /// The members that replicate the log but do not count toward quorums.
     pub learners: BTreeSet<NodeId>,
 }
 
@@ -108,17 +108,17 @@ impl ConfState {
     }
 }
 
-/// One change of membership. Only single-server changes exist, so that the majorities of two
-/// successive configurations always share a member (Ongaro's thesis, section 4.1).
+/// A membership change. Only single-server changes are supported, so the majorities of successive
+/// configurations always overlap (Ongaro's thesis, section 4.1).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ConfChange {
-    /// The member votes from then on. A learner is promoted.
+    /// Adds a voter, or promotes the member if it is a learner.
     AddVoter(NodeId),
-    /// The member receives the log without voting. A voter remains a voter.
+    /// Adds a non-voting learner. Has no effect on an existing voter.
     AddLearner(NodeId),
-    /// A learner becomes a voter. Any other node remains what it is.
+    /// Promotes a learner to voter. Has no effect on any other node.
     Promote(NodeId),
-    /// The member leaves. The last voter can't leave.
+    /// Removes a member. The last voter cannot be removed.
     Remove(NodeId),
 }
 
@@ -132,14 +132,14 @@ pub struct Message {
     /// The sender's term. A pre-vote and its granted response carry the term of the planned
     /// campaign.
     pub term: Term,
-    /// The content.
+    /// The message body.
     pub payload: Payload,
 }
 
-/// A hint in a refused append. It helps the leader to find the last entry that both logs share.
+/// A hint sent with an append rejection to help the leader find the last matching entry.
 ///
-/// It is the follower's last entry, not after the refused `prev_index`, whose term is at most the
-/// refused `prev_term`.
+/// It identifies the follower's last entry whose index is at most the rejected `prev_index` and
+/// whose term is at most the rejected `prev_term`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RejectHint {
     /// The last entry that may match; 0 for an empty log.
@@ -148,7 +148,7 @@ pub struct RejectHint {
     pub term: Term,
 }
 
-/// The content of a message.
+/// A message body.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[allow(missing_docs)] // The variants and figure 2 of the paper explain the fields.
 pub enum Payload {
@@ -157,27 +157,26 @@ pub enum Payload {
     PreVote { last_index: Index, last_term: Term },
     /// The response to `PreVote`.
     PreVoteResponse { granted: bool },
-    /// RequestVote. `transfer` marks a campaign that the leader asked for: the receiver grants its
-    /// vote even if it still hears from that leader.
+    /// RequestVote. `transfer` marks a leadership transfer, in which the receiver may grant its
+    /// vote even though the current leader is still active.
     Vote { last_index: Index, last_term: Term, transfer: bool },
     /// The response to `Vote`.
     VoteResponse { granted: bool },
-    /// The sender knows that this entry is committed. That holds in any term, and there is no
-    /// response. A leader sends it to followers that already have all entries. A member that
-    /// refuses its vote sends it to the candidate, for an entry of the candidate's log: a candidate
-    /// that has not applied the last change of membership could otherwise ask a removed member
-    /// forever.
+    /// Announces that this entry is committed. It is valid in any term and has no response.
+    ///
+    /// A leader sends it to caught-up followers. A member that rejects a vote request also sends
+    /// it, for an entry in the candidate's log; otherwise, a candidate that has not applied the
+    /// latest membership change could wait forever for a removed member's vote.
     Committed { index: Index, term: Term },
-    /// AppendEntries. An append without `entries` carries a commit index, or probes where the logs
-    /// agree.
+    /// AppendEntries. An empty append carries a commit index or probes for a matching entry.
     Append { prev_index: Index, prev_term: Term, commit: Index, entries: Vec<Entry> },
     /// `index` is the last entry that matches the leader's log and is durable at the sender. With
     /// `reject`, it is the `prev_index` that did not match.
     AppendResponse { index: Index, reject: Option<RejectHint> },
-    /// `AppendResponse` from a member with `Loss::Unknown`. It counts for no quorum.
+    /// `AppendResponse` from a member with `Loss::Unknown`. It does not count toward a quorum.
     RecoveringAppendResponse { index: Index, reject: Option<RejectHint> },
-    /// Sent by a member that recovers from `loss`. Each voter responds with its term, and the
-    /// leader forgets what the sender had acknowledged. `nonce` identifies the attempt to recover.
+    /// Sent by a member recovering from `loss`. Each voter responds with its term, and the leader
+    /// discards the sender's acknowledgments. `nonce` identifies the recovery attempt.
     Recover { nonce: u64, loss: Loss },
     /// The response to `Recover`. A leader appends an empty entry for each `nonce`, and returns its
     /// `index`; other members return 0. `loss`, `last` (entry) and `voters` are the sender's own,
@@ -193,24 +192,24 @@ pub enum Payload {
     /// ReadIndex round. `matched` is the last entry that the receiver has acknowledged, with its
     /// term; the term is 0 if the leader has compacted that entry.
     Heartbeat { commit: Index, read_seq: u64, matched: (Index, Term) },
-    /// The response to a heartbeat from a member that has halted (`Violation::halts`). It counts
-    /// for no quorum.
+    /// The heartbeat response of a halted member (`Violation::halts`). It does not count toward a
+    /// quorum.
     Halted { last_index: Index },
     /// Tells a follower that the `index` it acknowledged is beyond the end of the leader's log, so
     /// their logs have diverged. An `Append` can't show that, because it may be partial or late.
     BeyondLog { index: Index },
     /// Echoes the heartbeat's ReadIndex round, so that a late response never confirms a newer read.
     HeartbeatResponse { read_seq: u64 },
-    /// A follower forwards proposals to the leader. There is no response.
+    /// Proposals forwarded from a follower to the leader. There is no response.
     Propose { entries: Vec<Bytes> },
-    /// A follower asks for an index that makes a read linearizable.
+    /// A follower's request for the read index of a linearizable read.
     ReadIndex { ctx: u64 },
-    /// `index` 0 means refused: the receiver of the request does not lead, or no entry of its term
-    /// was committed in time.
+    /// The response to `ReadIndex`. An `index` of 0 is a rejection: the responder is not the
+    /// leader, or did not commit an entry in its term in time.
     ReadIndexResponse { ctx: u64, index: Index },
-    /// The leader asks the receiver to campaign at once.
+    /// The leader's request that the receiver campaign immediately.
     TimeoutNow,
-    /// The receiver needs entries that the leader's log no longer has, so it needs the leader's
-    /// state. This message is metadata only: the driver transfers any snapshot at `index` or later.
+    /// Offers a snapshot to a follower that needs entries the leader has compacted. The message
+    /// carries only metadata; the driver transfers any snapshot at `index` or later.
     Snapshot { index: Index, term: Term, conf_state: ConfState },
 }

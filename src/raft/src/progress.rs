@@ -1,23 +1,22 @@
-//! `Progress`: how far one follower is, as the leader knows, and the appends in flight to it.
+//! The leader's view of each follower's replication progress and in-flight appends.
 
 use std::collections::VecDeque;
 
 use crate::message::Index;
 
-/// How the leader sends to a follower.
+/// A follower's replication mode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ProgressState {
-    /// The leader does not know yet where the logs agree. It sends one message at a time, until the
+    /// The leader does not yet know where the logs match, and sends one message at a time until the
     /// follower accepts one.
     Probe {
-        /// A message was sent; the next waits for its response, or for the response to a heartbeat.
+        /// Whether a probe is outstanding. The next one waits for an append or heartbeat response.
         sent: bool,
     },
-    /// The logs agree: the leader sends messages without waiting for responses.
+    /// The logs match, and the leader pipelines appends without waiting for responses.
     Replicate,
-    /// The follower first needs the leader's state up to `pending`. The leader sends nothing until
-    /// the driver reports the end of the transfer, or the follower's response shows that the log
-    /// reaches it.
+    /// The follower needs a snapshot up to `pending`. Replication is paused until the driver
+    /// reports that the transfer has finished, or a response shows that the follower has caught up.
     Snapshot {
         /// The index of the offered snapshot.
         pending: Index,
@@ -26,7 +25,7 @@ pub enum ProgressState {
 
 /// Messages that were sent and are not yet acknowledged.
 ///
-/// Invariant: `bytes` is the sum over `messages`, whose last indexes never fall.
+/// Invariant: `bytes` is the sum over `messages`, whose last indexes never decrease.
 #[derive(Clone, Debug, Default)]
 struct Inflights {
     messages: VecDeque<Inflight>,
@@ -49,7 +48,7 @@ impl Inflights {
         self.bytes += bytes;
     }
 
-    /// Removes every message that ends at or before `index`: the follower has acknowledged it.
+    /// Frees the messages that end at or before the acknowledged `index`.
     fn free_to(&mut self, index: Index) {
         while let Some(message) = self.messages.pop_front_if(|message| message.last <= index) {
             self.bytes -= message.bytes;
@@ -73,25 +72,23 @@ pub(crate) struct RecoveryEntry {
 ///
 /// Invariants:
 /// - `matched < next`;
-/// - everything up to `matched` is durable at the follower and equal to the leader's log, and
-///   `matched` falls during a term only if the follower reports a loss;
+/// - everything up to `matched` is durable on the follower and matches the leader's log, and
+///   `matched` decreases within a term only if the follower reports a loss;
 /// - appends in flight are counted only in `Replicate`.
 #[derive(Clone, Debug)]
 pub(crate) struct Progress {
     pub(crate) matched: Index,
-    /// The last index that counts for commit. It stays behind `matched` while the follower
-    /// recovers.
+    /// The last index that counts toward commit. Trails `matched` while the follower is recovering.
     pub(crate) counted: Index,
-    /// The follower's last message said that it has `Loss::Unknown`.
+    /// Whether the follower's last message reported `Loss::Unknown`.
     pub(crate) is_recovering: bool,
     /// The nonce of the follower's last `Recover`, and the entry that was appended for it.
     pub(crate) recovery: Option<RecoveryEntry>,
     pub(crate) next: Index,
     pub(crate) state: ProgressState,
-    /// The leader has heard from it since the last check of the quorum.
+    /// Whether the follower has responded since the last quorum check.
     pub(crate) recent_active: bool,
-    /// The leader's tick when it last heard from the follower. None if it never did, or if the
-    /// follower's process is gone.
+    /// The tick of the follower's last response, or `None` if it has never responded or is down.
     pub(crate) heard_at: Option<u64>,
     /// The newest ReadIndex round that the follower has confirmed.
     pub(crate) read_seq: u64,
@@ -156,8 +153,8 @@ impl Progress {
         self.enter(ProgressState::Snapshot { pending });
     }
 
-    /// The transfer of a snapshot ended. The next append waits until the follower responds to
-    /// something.
+    /// Records the end of a snapshot transfer. Appends stay paused until the follower next
+    /// responds.
     pub(crate) fn snapshot_ended(&mut self, ok: bool) {
         if let ProgressState::Snapshot { pending } = &mut self.state {
             if !ok {
@@ -169,7 +166,7 @@ impl Progress {
         }
     }
 
-    /// Whether no append with entries may be sent at the moment.
+    /// Whether flow control currently blocks non-empty appends.
     pub(crate) fn is_paused(&self) -> bool {
         match self.state {
             ProgressState::Probe { sent } => sent,
@@ -178,7 +175,7 @@ impl Progress {
         }
     }
 
-    /// Whether the follower counts as alive when the leader checks that it still has a quorum.
+    /// Whether the follower counts as active in the leader's quorum check.
     pub(crate) fn is_active(&self) -> bool {
         self.recent_active && !self.is_recovering
     }
@@ -193,7 +190,7 @@ impl Progress {
             || self.inflights.bytes >= self.inflight_bytes_max
     }
 
-    /// Records that an append was sent, with `count` entries of `bytes` in all, and a commit index.
+    /// Records a sent append with `count` entries totaling `bytes`, and its commit index.
     pub(crate) fn sent(&mut self, count: usize, bytes: usize, commit: Index) {
         assert!(self.matched < self.next, "sending what is acknowledged: {self:?}");
         assert!(count == 0 || !self.is_paused(), "{count} entries while paused: {self:?}");
@@ -212,7 +209,7 @@ impl Progress {
         }
     }
 
-    /// The follower has everything up to `index`.
+    /// Records that the follower has all entries up to `index`.
     pub(crate) fn accepted(&mut self, index: Index) {
         self.inflights.free_to(index);
         self.matched = self.matched.max(index);
@@ -242,9 +239,10 @@ impl Progress {
         }
     }
 
-    /// Handles a heartbeat response. The follower is reachable, so if it is behind, it gets another
-    /// append, in case an earlier one was lost. That happens once in a heartbeat interval: reads
-    /// cause thousands of heartbeats a second, while appends may wait for a slow link.
+    /// Handles a heartbeat response. The follower is reachable, so if it is behind, send another
+    /// append in case an earlier one was lost. This is limited to once per heartbeat interval,
+    /// because reads can trigger thousands of heartbeats per second while appends are queued on a
+    /// slow link.
     pub(crate) fn acked_heartbeat(&mut self, last_index: Index) {
         self.recent_active = true;
         if self.has_checked_for_loss {
@@ -262,8 +260,7 @@ impl Progress {
         self.has_checked_for_loss = self.send_empty;
     }
 
-    /// An election timeout has passed. The offer of a snapshot or its response may be lost, so the
-    /// leader repeats the offer.
+    /// Resends the snapshot offer after an election timeout, in case it or its response was lost.
     pub(crate) fn renew_offer(&mut self) {
         if let ProgressState::Snapshot { .. } = self.state {
             self.send_empty = true;
@@ -271,24 +268,24 @@ impl Progress {
     }
 }
 
-/// A follower's progress as the driver and the metrics see it.
+/// A follower's progress, as exposed to the driver and to metrics.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ProgressView {
     /// The last entry that is durable at the follower.
     pub matched: Index,
     /// The next entry to send.
     pub next: Index,
-    /// How the leader sends to it.
+    /// The replication mode.
     pub state: ProgressState,
-    /// It was heard from since the last check of the quorum.
+    /// Whether the follower has responded since the last quorum check.
     pub recent_active: bool,
-    /// It has `Loss::Unknown`, and so counts for no quorum.
+    /// Whether the follower has `Loss::Unknown`, which excludes it from quorums.
     pub is_recovering: bool,
-    /// It does not vote.
+    /// Whether the follower is a learner.
     pub is_learner: bool,
-    /// Appends that are not acknowledged yet.
+    /// The number of unacknowledged appends.
     pub inflight_messages: usize,
-    /// The size of their entries.
+    /// The total size of the entries in those appends.
     pub inflight_bytes: usize,
 }
 
@@ -337,7 +334,7 @@ mod tests {
     }
 
     proptest! {
-        /// The model keeps every message that was sent, and counts again what is in flight.
+        /// The model records every sent message and recomputes the in-flight totals.
         #[test]
         fn what_is_in_flight_is_what_was_sent_and_not_acknowledged(
             ops in prop::collection::vec(any_op(), 1..60),

@@ -1,17 +1,17 @@
-//! Majorities: the value that a quorum has reached, and the result of a vote.
+//! Majority quorums: computing the value a quorum has reached, and tallying votes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::message::NodeId;
 
-/// The number of members that make a quorum of `voters`. Any two quorums share a member.
+/// Returns the quorum size for `voters` voters. Any two quorums overlap.
 pub fn majority(voters: usize) -> usize {
     voters / 2 + 1
 }
 
 /// The highest value that a majority has reached, given one value for each voter.
 ///
-/// Sorts `values` in place. Without voters the result is 0.
+/// Sorts `values` in place. Returns 0 if there are no voters.
 pub(crate) fn agreed(values: &mut [u64]) -> u64 {
     if values.is_empty() {
         return 0;
@@ -23,14 +23,14 @@ pub(crate) fn agreed(values: &mut [u64]) -> u64 {
 /// The result of a vote so far.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Tally {
-    /// Neither side has a majority, and the missing responses could still decide.
+    /// The outcome depends on outstanding responses.
     Pending,
     Won,
-    /// A majority can't be reached any more.
+    /// A majority is no longer possible.
     Lost,
 }
 
-/// Counts the responses of voters. Responses of other members don't count.
+/// Tallies the votes, ignoring responses from non-voters.
 pub(crate) fn tally(voters: &BTreeSet<NodeId>, votes: &BTreeMap<NodeId, bool>) -> Tally {
     if voters.is_empty() {
         return Tally::Lost;
@@ -53,7 +53,7 @@ mod tests {
 
     use super::*;
 
-    /// A simple model to compare with: try every value, and count how many voters have reached it.
+    /// A brute-force reference: for each value, counts the voters that have reached it.
     fn agreed_by_counting(values: &[u64]) -> u64 {
         let reached = |value: u64| values.iter().filter(|v| **v >= value).count();
         let quorum = values.len() / 2 + 1;

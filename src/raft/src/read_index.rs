@@ -1,16 +1,15 @@
 //! Linearizable reads without a log entry (thesis, section 6.4).
 //!
-//! The leader notes its commit index and starts a round of heartbeats. Once a quorum has responded
-//! to that round or a later one, no newer leader can have committed anything before the round
-//! began. Every read of that round may then be served at the noted index. All reads that wait when
-//! a round starts share it.
+//! The leader records its commit index and starts a heartbeat round. Once a quorum has responded to
+//! that round or a later one, no newer leader can have committed anything before the round began,
+//! so its reads can be served at the recorded index. All reads pending at the start of a round are
+//! batched into it.
 
 use std::collections::VecDeque;
 
 use crate::message::{Index, NodeId};
 
-/// A waiting read: the member that asked (the leader itself or a follower), and that member's
-/// number for the read.
+/// A pending read, identified by the requesting member (leader or follower) and its `ctx`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Waiting {
     pub(crate) from: NodeId,
@@ -25,10 +24,10 @@ struct Round {
     reads: Vec<Waiting>,
 }
 
-/// The reads of one leader in one term.
+/// A leader's pending reads for one term.
 ///
-/// Invariant: round numbers rise by one and are never used twice in a term. Responses of another
-/// term are dropped before they come here, so a response can't confirm a later read.
+/// Invariant: round numbers are sequential and never reused within a term. Responses from other
+/// terms are dropped before they get here, so a stale response cannot confirm a later read.
 #[derive(Default)]
 pub(crate) struct ReadQueue {
     waiting: Vec<Waiting>,
@@ -65,8 +64,8 @@ impl ReadQueue {
         self.seq
     }
 
-    /// A quorum has responded to round `seq`. Returns the reads that may be served, each with its
-    /// index.
+    /// Records that a quorum has confirmed round `seq`. Returns the reads that can now be served,
+    /// each with its read index.
     pub(crate) fn confirm(&mut self, seq: u64) -> Vec<(Waiting, Index)> {
         assert!(seq <= self.seq, "round {seq} confirmed, but the newest is {}", self.seq);
         let mut served = Vec::new();
@@ -76,7 +75,7 @@ impl ReadQueue {
         served
     }
 
-    /// Removes the reads that arrived at or before `tick`, so that the leader can refuse them.
+    /// Removes and returns the reads that arrived at or before `tick`, for the leader to reject.
     pub(crate) fn expire(&mut self, tick: u64) -> Vec<Waiting> {
         let mut expired = Vec::new();
         for round in &mut self.rounds {

@@ -1,8 +1,8 @@
-//! The rules for a member whose disk has lost a part of its log, or its vote.
+//! Recovery of a member whose disk has lost part of its log or its vote.
 //!
-//! The sources are Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage" (FAST
-//! 2018), and the recovery protocol of Liskov and Cowling, "Viewstamped Replication Revisited"
-//! (2012), section 4.3. `docs/internals/raft.md` argues why the rules are safe.
+//! Based on Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage" (FAST 2018),
+//! and the recovery protocol in Liskov and Cowling, "Viewstamped Replication Revisited" (2012),
+//! section 4.3. See `docs/internals/raft.md` for the safety argument.
 
 use std::collections::BTreeSet;
 
@@ -15,8 +15,8 @@ use crate::violation::Violation;
 const UNELECTABLE_TIMEOUTS: u32 = 3;
 
 impl Voter {
-    /// Whether a candidate's log is at least as new as all that this member may have acknowledged
-    /// (paper, section 5.4.1).
+    /// Whether a candidate's log is at least as up to date as anything this member may have
+    /// acknowledged (paper, section 5.4.1).
     fn accepts(self, candidate: EntryId) -> bool {
         match self.loss {
             Loss::None => candidate >= self.last,
@@ -27,7 +27,7 @@ impl Voter {
 }
 
 /// Whether a quorum could vote for a candidate whose log ends with `last`. A voter whose state is
-/// unknown (None) counts as a vote.
+/// unknown (`None`) counts as a vote.
 fn could_win(last: EntryId, voters: &[Option<Voter>]) -> bool {
     let votes = voters.iter().filter(|voter| voter.is_none_or(|voter| voter.accepts(last)));
     votes.count() >= majority(voters.len())
@@ -44,17 +44,16 @@ impl State {
         self.as_voter().accepts(last)
     }
 
-    /// Begins a new attempt to recover from `loss`, or from the loss already known if that is
-    /// worse.
+    /// Starts a new recovery attempt for `loss` or the already known loss, whichever is worse.
     pub(super) fn begin_recovery(&mut self, loss: Loss) {
         self.loss = self.loss.max(loss);
         self.recovery = Recovery { nonce: self.rng.next(), ..Recovery::default() };
-        // Drop unsent votes and acknowledgements: they were decided before the loss was known.
+        // Drop unsent votes and acknowledgments, which predate the discovery of the loss.
         self.outbox_after_write.clear();
     }
 
-    /// The leader has an acknowledgement of the entry at `index`, which this log lacks. `term` is 0
-    /// if the leader has compacted that entry.
+    /// Handles the discovery that the entry at `index` was acknowledged to the leader but is
+    /// missing from the log. `term` is 0 if the leader has compacted that entry.
     pub(super) fn handle_lost_entry(&mut self, leader: NodeId, index: Index, term: Term) {
         let is_known = match self.loss {
             Loss::None => false,
@@ -66,12 +65,12 @@ impl State {
             self.violated(Violation::LostEntries { leader, acknowledged: index, last_index });
         }
 
-        // Start a new attempt even if the loss was known. A delayed acknowledgement may have
-        // reached the leader after the last `Recover`, and only a new nonce makes it forget that.
+        // Start a new attempt even if the loss was known. A delayed acknowledgment may have reached
+        // the leader after the last `Recover`, and only a new nonce makes the leader discard it.
         self.begin_recovery(if is_known { self.loss } else { Loss::Unknown });
     }
 
-    /// Responds to an append. With `Loss::Unknown`, the response is marked to count for no quorum.
+    /// Responds to an append. With `Loss::Unknown`, the response is excluded from quorums.
     pub(super) fn respond_to_append(
         &mut self,
         to: NodeId,
@@ -82,12 +81,11 @@ impl State {
             Loss::None | Loss::Entries { .. } => Payload::AppendResponse { index, reject },
             Loss::Unknown => Payload::RecoveringAppendResponse { index, reject },
         };
-        // An acknowledgement promises durability, so it waits for the disk. A rejection does not.
+        // An acknowledgment implies durability, so it waits for the disk. A rejection does not.
         if reject.is_none() { self.send_after_write(to, response) } else { self.send(to, response) }
     }
 
-    /// While this member has a loss, repeats its `Recover` requests, and checks that the cluster
-    /// can still elect a leader.
+    /// During recovery, resends `Recover` and checks that the cluster can still elect a leader.
     pub(super) fn tick_recovery(&mut self) {
         if self.loss == Loss::None || self.halted {
             return;
@@ -104,27 +102,28 @@ impl State {
         }
     }
 
-    /// Sends `Recover` to the other voters, and to the leader, which an old configuration may lack.
+    /// Sends `Recover` to the other voters and to the leader, which may be missing from a stale
+    /// configuration.
     fn broadcast_recover(&mut self) {
         let mut members: BTreeSet<NodeId> = self.conf.voters.clone();
         members.insert(self.leader());
         members.retain(|&member| member != 0 && member != self.id());
 
-        // The request makes the leader forget this member's acknowledgements, which may be the only
-        // evidence of the loss. So it waits until the loss is durable here.
+        // The request makes the leader discard our acknowledgments, which may be the only evidence
+        // of the loss, so hold it until the loss is durably recorded.
         for member in members {
             let request = Payload::Recover { nonce: self.recovery.nonce, loss: self.loss };
             self.send_after_write(member, request);
         }
     }
 
-    /// Whether some voter could win an election. A voter whose state is unknown is assumed to have
-    /// the best possible log, and to vote for anybody.
+    /// Whether any voter could win an election. A voter whose state is unknown is assumed to have
+    /// the best possible log and to vote for any candidate.
     fn is_any_voter_electable(&self) -> bool {
         let voters: Vec<Option<Voter>> =
             self.conf.voters.iter().map(|&id| self.voter_state(id)).collect();
 
-        // This member's configuration may be outdated. Conclude nothing until another confirms it.
+        // Our configuration may be stale, so draw no conclusions until a peer confirms it.
         let known_count = voters.iter().flatten().count();
         if known_count < 2 {
             return true;
@@ -136,8 +135,8 @@ impl State {
         })
     }
 
-    /// The state of a voter. None if it has not responded within an election timeout, or has
-    /// another configuration.
+    /// Returns a voter's state, or `None` if it has not responded within an election timeout or has
+    /// a different configuration.
     fn voter_state(&self, id: NodeId) -> Option<Voter> {
         if id == self.id() {
             return Some(self.as_voter());
@@ -147,7 +146,7 @@ impl State {
         if is_recent { response.voter } else { None }
     }
 
-    /// Tells a recovering member this member's term and state. A leader also appends an entry.
+    /// Responds to a recovering peer with our term and state. A leader also appends an entry.
     pub(super) fn handle_recover(&mut self, from: NodeId, nonce: u64, loss: Loss) {
         let index = self.follower_recovers(from, nonce, loss).unwrap_or(0);
         let response = Payload::RecoverResponse {
@@ -160,9 +159,9 @@ impl State {
         self.send(from, response);
     }
 
-    /// Records another member's response to the recovery attempt `nonce`. `index` is the entry that
-    /// a leader has appended for the attempt, or 0. `voter` is the sender's state, if it knows the
-    /// same voters as this member.
+    /// Records a peer's response to recovery attempt `nonce`. `index` is the entry that a leader
+    /// appended for the attempt, or 0. `voter` is the sender's state, if its voter set matches
+    /// ours.
     pub(super) fn handle_recover_response(
         &mut self,
         from: NodeId,
@@ -175,14 +174,14 @@ impl State {
             return;
         }
 
-        // Adopt the highest term of any response: this member may have voted in it, and forgotten.
+        // Adopt the highest term in any response, since we may have lost a vote cast in it.
         if term > self.term {
             self.become_follower(term, 0);
         }
 
         self.recovery.responses.insert(from, RecoverResponse { received_at: self.ticks, voter });
 
-        // Only a leader sends an index. Keep that of the newest leader.
+        // Only leaders send an index. Keep the one from the newest leader.
         if index != 0 && self.recovery.target.is_none_or(|target| target.term < term) {
             self.recovery.target = Some(Target { leader: from, term, index });
         }
@@ -217,7 +216,7 @@ impl State {
 
                 if is_caught_up && all_responded && !self.halted {
                     assert!(matches!(self.role, Role::Follower { .. }), "{:?}", self.soft_state());
-                    // A vote of this term may be lost. Record one, so that no second is granted.
+                    // We may have lost a vote in this term. Record one to avoid voting twice.
                     if self.vote == 0 {
                         self.vote = target.leader;
                     }

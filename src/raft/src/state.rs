@@ -1,4 +1,4 @@
-//! `State`: the fields of one member, and what its roles share (terms, timers, outboxes).
+//! A member's state, and the logic shared by all roles: terms, timers and outboxes.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,45 +11,45 @@ use crate::read_index::ReadQueue;
 use crate::ready::{ReadState, RoleKind, SnapshotOffer, SoftState};
 use crate::violation::Violation;
 
-/// The settings of one member. Ticks are the driver's unit of time.
+/// A member's configuration. Ticks are the driver's unit of time.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// This member's id. It must not be 0.
+    /// This member's ID. It must not be 0.
     pub id: NodeId,
-    /// A follower that hears from no leader campaigns after one to two times this many ticks, or
-    /// earlier if the leader's process is reported as gone.
+    /// The election timeout. A follower campaigns after one to two times this many ticks without
+    /// hearing from a leader, or sooner if the leader is reported to be down.
     pub election_ticks: u32,
     /// The interval between heartbeats: at least 1, and less than `election_ticks`.
     pub heartbeat_ticks: u32,
-    /// Limit for the entries in one append. A single larger entry is still sent.
+    /// The maximum total size of the entries in one append. A single larger entry is still sent.
     pub max_append_bytes: usize,
-    /// Limit for the appends in flight to one follower.
+    /// The maximum number of in-flight appends per follower.
     pub max_inflight_messages: usize,
-    /// The same limit in bytes.
+    /// The limit on in-flight bytes per follower.
     pub max_inflight_bytes: usize,
-    /// Before a campaign, ask whether the election could be won. Otherwise a member that can't win
-    /// would disturb the others with a higher term.
+    /// Enables the pre-vote phase, which keeps a member that cannot win an election from disrupting
+    /// the others with a higher term.
     pub pre_vote: bool,
-    /// Shortens the first election timeout after a start. The member then waits only long enough to
-    /// receive a heartbeat, in case there is a leader.
+    /// Shortens the first election timeout after startup to just long enough to receive a heartbeat
+    /// from an existing leader.
     pub initial_tick_advance: bool,
-    /// A leader that hears from no quorum for an election timeout steps down. A member that hears
-    /// from a leader refuses to vote for another one.
+    /// Makes a leader step down if it has not heard from a quorum within an election timeout, and
+    /// makes members with an active leader ignore other candidates.
     pub check_quorum: bool,
-    /// Decides the election timeouts and nothing else. It differs from member to member.
+    /// Seeds election timeouts and recovery nonces. It should differ between members.
     pub seed: u64,
-    /// The leader refuses proposals beyond this much uncommitted data.
+    /// The maximum size of uncommitted entry data, beyond which the leader rejects proposals.
     pub max_uncommitted_bytes: usize,
     /// The maximum bytes of committed entries in one `Ready`. A single entry may exceed it.
     pub max_ready_bytes: usize,
 }
 
-/// The content of stable storage when the member started.
+/// The state recovered from stable storage at startup.
 ///
-/// An initial member starts with the initial members in `conf_state`. A member that joins later
-/// starts empty. If the initial members start at `snapshot_index` 1 and `applied` 1, a joining
-/// member always begins with a snapshot, and so gets the configuration, which the log does not
-/// contain.
+/// When bootstrapping a cluster, each member lists the initial members in `conf_state`; members
+/// that join later start empty. The log does not contain the initial configuration, so bootstrap
+/// with `snapshot_index` and `applied` set to 1 to ensure that joining members receive it in a
+/// snapshot.
 #[derive(Clone, Debug, Default)]
 pub struct Recovered {
     /// The last `Write::hard_state` that became durable.
@@ -91,38 +91,38 @@ impl SplitMix {
     }
 }
 
-/// A read that a follower forwarded to the leader, with the tick at which it gives up.
+/// A read forwarded to the leader, with the tick at which it times out.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ForwardedRead {
     pub(super) ctx: u64,
     pub(super) deadline: u64,
 }
 
-/// The data that a leader keeps for the length of its term.
+/// Leader-specific state, kept for the duration of the term.
 pub(super) struct Leader {
     /// Every member of the configuration except the leader itself.
     pub(super) progress: BTreeMap<NodeId, Progress>,
     pub(super) heartbeat_elapsed: u32,
     /// The first entry of the term, which is empty.
     pub(super) first_of_term: Index,
-    /// No change of membership is proposed before this index is applied.
+    /// No membership change may be proposed until this index is applied.
     pub(super) last_conf_change: Index,
     pub(super) uncommitted_bytes: usize,
-    /// The member that is to take over leadership, or 0.
+    /// The leadership transfer target, or 0.
     pub(super) transfer_to: NodeId,
-    /// The members that `hand_over` has asked to take over. Empty if no handover is under way.
+    /// The successors that `hand_over` has tried. Empty if no `hand_over` is in progress.
     pub(super) asked: Vec<NodeId>,
-    /// The tick at which the last member of `asked` was asked.
+    /// The tick at which the latest successor was asked to take over.
     pub(super) asked_at: u64,
     pub(super) reads: ReadQueue,
-    /// There may be messages to send. They are built only when the driver takes the next `Ready`,
-    /// so that all proposals and reads since the last one are batched.
+    /// Whether there may be messages to send. They are built lazily when the driver takes the next
+    /// `Ready`, which batches all proposals and reads since the previous one.
     pub(super) dirty: bool,
-    /// A buffer for counting quorums, kept to save an allocation for each response.
+    /// Scratch space for quorum calculations, reused to avoid an allocation per response.
     pub(super) scratch: Vec<u64>,
 }
 
-/// The role of a member, with the data of that role.
+/// A member's role and role-specific state.
 pub(super) enum Role {
     /// `leader` is 0 if no leader is known.
     Follower {
@@ -132,12 +132,12 @@ pub(super) enum Role {
     PreCandidate {
         /// The responses to the pre-vote for the next term.
         votes: BTreeMap<NodeId, bool>,
-        /// The votes of this term, if this member was a candidate in it until it timed out.
+        /// The votes received in the current term, if this member's campaign in it timed out.
         real_votes: BTreeMap<NodeId, bool>,
     },
     Candidate {
         votes: BTreeMap<NodeId, bool>,
-        /// The leader asked this member to take over.
+        /// Whether this campaign is part of a leadership transfer.
         transfer: bool,
     },
     Leader(Box<Leader>),
@@ -146,7 +146,7 @@ pub(super) enum Role {
 /// The state of one member.
 ///
 /// Invariants:
-/// - `term` never falls; `vote` changes only from 0 within a term;
+/// - `term` never decreases, and within a term `vote` changes only from 0;
 /// - a leader or candidate has voted for itself in `term`;
 /// - a leader's vote and term are durable.
 pub(super) struct State {
@@ -160,29 +160,28 @@ pub(super) struct State {
     pub(super) election_elapsed: u32,
     pub(super) election_timeout: u32,
     pub(super) rng: SplitMix,
-    /// Messages that may leave at once.
+    /// Messages that can be sent immediately.
     pub(super) outbox: Vec<Message>,
-    /// Messages that leave once everything decided so far is durable.
+    /// Messages to send once all state changes so far are durable.
     pub(super) outbox_after_write: Vec<Message>,
     pub(super) read_states: Vec<ReadState>,
     pub(super) snapshot_offer: Option<SnapshotOffer>,
-    /// Set between `prepare_install` and `install_snapshot`: no entries are handed out for
-    /// applying.
+    /// Set between `prepare_install` and `install_snapshot` to stop handing out committed entries.
     pub(super) installing: bool,
     pub(super) violations: Vec<Violation>,
-    /// This member has proof that its log can't be trusted, and takes no part any more.
+    /// Whether this member has stopped participating because its log has proven untrustworthy.
     pub(super) halted: bool,
     pub(super) loss: Loss,
     /// The last loss that was handed to the driver in a `Write`.
     pub(super) written_loss: Loss,
     /// The progress of recovering from `loss`. Unused while that is `Loss::None`.
     pub(super) recovery: Recovery,
-    /// The last pre-vote request that this member ignored because it still heard from its leader.
+    /// The last pre-vote request that was ignored because the leader was still active.
     pub(super) ignored_pre_vote: Option<PreVoteRequest>,
-    /// For how many more ticks this member waits for the candidate that has its vote to win. They
-    /// grow while the vote is being synced, and count down from when it is durable.
+    /// The ticks left to wait for the candidate we voted for to win. Counts up while the vote is
+    /// being fsynced, and down once it is durable.
     pub(super) awaits_winner_ticks: u32,
-    /// The election timeouts of the members in milliseconds, as far as the driver knows them.
+    /// The members' election timeouts in milliseconds, where the driver has reported them.
     pub(super) timeouts_ms: BTreeMap<NodeId, u64>,
     /// The last hard state that was handed to the driver in a `Write`.
     pub(super) written: HardState,
@@ -190,13 +189,13 @@ pub(super) struct State {
     pub(super) conf_commit: Index,
     /// Terms and votes in the writes that are in flight, by sequence number.
     pub(super) votes_in_flight: VecDeque<VoteInFlight>,
-    /// The term and the vote that are durable.
+    /// The durable term and vote.
     pub(super) durable_vote: (Term, NodeId),
     pub(super) write_seq: u64,
     pub(super) soft_state_reported: SoftState,
 }
 
-/// A request for a pre-vote.
+/// A pre-vote request.
 pub(super) struct PreVoteRequest {
     pub(super) from: NodeId,
     /// The term in which the sender plans to campaign.
@@ -221,15 +220,15 @@ pub(super) struct Recovery {
     pub(super) responses: BTreeMap<NodeId, RecoverResponse>,
     /// The entry that the newest leader has appended for this attempt.
     pub(super) target: Option<Target>,
-    /// For how many ticks in a row no voter could have won an election.
+    /// The number of consecutive ticks during which no voter could have won an election.
     pub(super) unelectable_ticks: u32,
 }
 
-/// What another member has responded to `Payload::Recover`.
+/// A peer's response to `Payload::Recover`.
 pub(super) struct RecoverResponse {
     /// The tick at which the response arrived.
     pub(super) received_at: u64,
-    /// None if the sender has a different set of voters than this member.
+    /// `None` if the sender has a different set of voters than this member.
     pub(super) voter: Option<Voter>,
 }
 
@@ -266,8 +265,8 @@ impl State {
             recovered.applied,
         );
 
-        // A torn write can store the entries of a new term without its hard state. The member has
-        // then seen that term, but can't have sent a vote in it, because votes wait for the sync.
+        // A torn write can store a new term's entries without its hard state. The member has then
+        // seen that term but cannot have sent a vote in it, because votes wait for the fsync.
         let mut term = hard.term;
         let mut vote = hard.vote;
         if term < log.last_term() {
@@ -346,8 +345,8 @@ impl State {
         }
     }
 
-    /// The leader as far as this member knows, or 0. Candidates and pre-candidates know no leader:
-    /// otherwise they would refuse each other their votes because of a leader that is gone.
+    /// The known leader, or 0. Always 0 for candidates and pre-candidates, which would otherwise
+    /// deny each other votes on account of a dead leader.
     pub(super) fn leader(&self) -> NodeId {
         match self.role {
             Role::Follower { leader, .. } => leader,
@@ -366,8 +365,7 @@ impl State {
         self.conf.voters.iter().eq([&self.id()]) && self.loss == Loss::None
     }
 
-    /// The election timeout of a member, for comparing it with others. An unknown one counts like
-    /// that of this member.
+    /// Returns a member's election timeout, used to rank members. Defaults to our own if unknown.
     pub(super) fn timeout_ms_of(&self, member: NodeId) -> u64 {
         let known = self.timeouts_ms.get(&member).or(self.timeouts_ms.get(&self.id()));
         known.copied().unwrap_or(1)
@@ -393,7 +391,7 @@ impl State {
         self.outbox.push(Message { from: self.id(), to, term, payload });
     }
 
-    /// Sends a message once everything decided so far is durable.
+    /// Sends a message once all state changes so far are durable.
     pub(super) fn send_after_write(&mut self, to: NodeId, payload: Payload) {
         assert!(to != self.id() && to != 0, "a message from {} to {to}", self.id());
         assert!(is_promise(&payload), "{payload:?} to {to} need not wait for the disk");
@@ -401,7 +399,7 @@ impl State {
         self.outbox_after_write.push(message);
     }
 
-    /// Reports a broken guarantee to the driver, and halts if it demands that.
+    /// Reports a violation to the driver, and halts if the violation is fatal.
     pub(super) fn violated(&mut self, violation: Violation) {
         self.violations.push(violation);
         if violation.halts() {
@@ -410,7 +408,7 @@ impl State {
         }
     }
 
-    /// Ends the present role, and refuses the reads that can't be served any more.
+    /// Leaves the current role and fails its pending reads.
     pub(super) fn leave_role(&mut self) {
         let nobody = Role::Follower { leader: 0, reads: VecDeque::new() };
         match std::mem::replace(&mut self.role, nobody) {
@@ -427,7 +425,7 @@ impl State {
         }
     }
 
-    /// Responds to a read, on this member or at the follower that asked. Index 0 refuses it.
+    /// Responds to a local or forwarded read. An `index` of 0 rejects it.
     pub(super) fn respond_to_read(&mut self, from: NodeId, ctx: u64, index: Index) {
         if from == self.id() {
             let index = (index != 0).then_some(index);
@@ -438,7 +436,7 @@ impl State {
     }
 }
 
-/// Whether a message promises something that a crash must not take back (etcd/raft, `send`).
+/// Whether a message makes a promise that must survive a crash (see `send` in etcd/raft).
 fn is_promise(payload: &Payload) -> bool {
     matches!(
         payload,

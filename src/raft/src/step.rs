@@ -1,5 +1,4 @@
-//! How an incoming message is handled: whether it is valid, how its term compares, which rule
-//! applies.
+//! Validation, term checks and dispatch for incoming messages.
 
 use bytes::Bytes;
 
@@ -48,7 +47,7 @@ pub(super) fn is_sane(message: &Message) -> bool {
     }
 }
 
-/// Whether `entries` follow `prev` without a gap, with terms that never fall or exceed `term_max`.
+/// Whether `entries` follow `prev` without a gap, with non-decreasing terms up to `term_max`.
 fn are_consecutive(mut prev: EntryId, entries: &[Entry], term_max: Term) -> bool {
     for entry in entries {
         if entry.index != prev.index + 1 || entry.term < prev.term || entry.term > term_max {
@@ -86,7 +85,7 @@ pub(super) fn is_term_neutral(payload: &Payload) -> bool {
 }
 
 impl State {
-    /// Appends a proposal if this member leads, and otherwise forwards it to the leader.
+    /// Appends a proposal if this member is the leader, and otherwise forwards it to the leader.
     pub(super) fn propose_or_forward(&mut self, entries: Vec<Bytes>) -> Result<(), ProposeRefused> {
         let leader = self.leader();
         if leader == 0 {
@@ -132,8 +131,8 @@ impl State {
                 let (last_index, last_term) = last;
                 let last = EntryId { term: last_term, index: last_index };
 
-                // A damaged disk may have an outdated configuration, so the sender's state is used
-                // only if both members know the same voters.
+                // A corrupted disk may hold a stale configuration, so use the sender's state only
+                // if its voter set matches ours.
                 let voter = (voters == self.conf.voters).then_some(Voter { loss, last });
                 self.handle_recover_response(from, term, nonce, index, voter);
             }
@@ -142,7 +141,7 @@ impl State {
         }
     }
 
-    /// Handles a message of an election or of replication, after comparing its term with ours.
+    /// Handles an election or replication message after comparing its term with ours.
     pub(super) fn step_in_term(&mut self, message: Message) {
         if message.term > self.term && !self.handle_higher_term(&message) {
             return;
@@ -208,7 +207,7 @@ impl State {
                 }
                 !is_leader_alive
             }
-            // It carries the term of the planned campaign, which no member has entered yet.
+            // A grant carries the term of the planned campaign, which no member has entered yet.
             Payload::PreVoteResponse { granted: true } => true,
             Payload::Vote { transfer, .. } => {
                 if !transfer && self.has_lease_against(message.from) {
@@ -241,9 +240,9 @@ impl State {
         }
     }
 
-    /// Tells the sender of a message with a lower term the present term. Otherwise a member with a
-    /// higher term but an older log would stay isolated: it ignores the leader, and no member
-    /// elects it.
+    /// Responds to a message from an older term with the current term. Otherwise, a member with a
+    /// higher term but a stale log would stay isolated, ignoring the leader yet unable to win an
+    /// election.
     fn respond_to_stale(&mut self, message: &Message) {
         match message.payload {
             Payload::Append { .. } | Payload::Heartbeat { .. } | Payload::Snapshot { .. } => {
@@ -275,7 +274,7 @@ impl State {
     }
 }
 
-/// Whether a proposed change names a member.
+/// Whether a proposed change has a nonzero member ID.
 pub(super) fn is_wellformed(change: &ConfChange) -> bool {
     match *change {
         ConfChange::AddVoter(node)

@@ -1,35 +1,35 @@
-//! Proofs that a guarantee of Raft is broken. Late, repeated and lost messages never cause one.
+//! Violations of Raft's guarantees. Delayed, duplicated or lost messages never cause one.
 //!
-//! Raft assumes that stable storage keeps what was written to it. A disk that goes back to an
-//! earlier copy breaks this assumption, and a member that goes on with such a disk can make the
+//! Raft assumes that stable storage retains what was written to it. A disk that is rolled back to
+//! an earlier copy breaks this assumption, and a member that keeps running on it can make the
 //! cluster lose committed entries. etcd/raft panics in these cases (`raftLog.commitTo`).
 
 use crate::message::{Index, NodeId, Term};
 
-/// A broken guarantee, as one member has found it.
+/// A violation of Raft's guarantees, detected by this member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[allow(missing_docs)] // Each variant explains its fields.
 pub enum Violation {
-    /// This member has acknowledged the entries up to `acknowledged` to `leader`, and its log no
-    /// longer has them. It may have lost a vote too, so it has `Loss::Unknown` from now on.
+    /// The log is missing entries up to `acknowledged`, which this member had acknowledged to
+    /// `leader`. It may have lost a vote too, so it enters `Loss::Unknown`.
     LostEntries { leader: NodeId, acknowledged: Index, last_index: Index },
-    /// The entries that this member has committed, up to `commit`, are not those of the member
-    /// `other`. So the cluster has two histories.
+    /// This member's committed entries, up to `commit`, conflict with those of `other`: the
+    /// cluster's history has forked.
     Diverged { other: NodeId, commit: Index },
-    /// This member's log says that it is the only voter, but `leader` leads or campaigns in the
-    /// same cluster. An only voter must itself commit the addition of another, so its log has lost
+    /// This member's log lists it as the sole voter, yet `leader` is leading or campaigning in the
+    /// same cluster. A sole voter must itself commit the addition of another, so its log has lost
     /// that entry.
     UnknownLeader { leader: NodeId },
-    /// So many voters have a `Loss` that none can be elected. Only an operator can decide what to
-    /// give up.
+    /// So many voters have a `Loss` that none can be elected. Only an operator can decide which
+    /// data to give up.
     MajorityDamaged,
-    /// `follower` has halted, and takes no part any more.
+    /// `follower` has halted and no longer participates.
     FollowerHalted { follower: NodeId, last_index: Index },
-    /// `follower` has committed entries up to `index`, and the log of this leader ends before.
+    /// `follower` has committed entries up to `index`, beyond the end of this leader's log.
     FollowerAhead { follower: NodeId, index: Index },
-    /// `other` is a second leader of `term`.
+    /// `other` is a second leader in `term`.
     TwoLeaders { other: NodeId, term: Term },
-    /// A message of `from` contradicts itself. It is ignored.
+    /// `from` sent an internally inconsistent message, which was ignored.
     Malformed { from: NodeId },
 }
 
