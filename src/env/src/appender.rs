@@ -1,13 +1,13 @@
-//! Appends to a preallocated file, so that the sync after it has little to do.
+//! Appends to a preallocated file in a way that minimizes the cost of the following fsync.
 //!
-//! - Writes bypass the page cache (`O_DIRECT`), because the log is read only at a start. Such a
-//!   write covers whole blocks, so it repeats the earlier bytes of its first block. The page cache
-//!   does the same.
-//! - A short write also writes zeros to the blocks after it. The file system must record the first
-//!   write to each preallocated block, and the sync waits for that. With the zeros, it records many
-//!   blocks at once.
+//! - Writes bypass the page cache (`O_DIRECT`), because the WAL is read only at startup. Direct
+//!   writes cover whole blocks, so they rewrite the existing bytes of their first block, as the
+//!   page cache would.
+//! - A small write also zeroes the blocks after it. The first write to a preallocated block
+//!   requires a metadata update that the fsync must wait for, and zeroing ahead amortizes that
+//!   update over many blocks.
 //!
-//! Where the platform or the file system refuses direct writes, they go through the page cache.
+//! Falls back to buffered writes if the platform or file system does not support direct I/O.
 
 use crate::platform;
 use std::fs::{File, OpenOptions};
@@ -15,18 +15,18 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
-/// Offset, length and memory address of a direct write are multiples of this.
+/// The required alignment of a direct write's offset, length and memory address.
 const BLOCK_BYTES: usize = 4096;
-/// The most bytes of one direct write.
+/// The maximum size of a direct write.
 const BUFFER_BYTES: usize = 256 << 10;
-/// Only appends up to this size also zero the following blocks. Longer ones mean a heavy load,
-/// under which the disk must not write everything twice.
+/// Only appends up to this size zero the following blocks. Larger ones indicate heavy load, under
+/// which writing everything twice is too expensive.
 const SHORT_BYTES: usize = 16 << 10;
 
-/// Turns appends to one file into writes of whole blocks. The simulated disk uses it too.
+/// Converts appends to a file into block-aligned writes. Also used by the simulated disk.
 ///
-/// Invariant: nobody else writes the file, and from the offset of an append on it holds only zeros,
-/// or the remains of a failed attempt at the same append.
+/// Invariant: the file has no other writer, and past an append's offset it contains only zeros or
+/// the remains of a failed attempt at the same append.
 pub struct WholeBlocks {
     file_bytes: u64,
     /// The offset at which the last append ended. Its partial last block is at the buffer's start.
@@ -49,12 +49,12 @@ impl WholeBlocks {
         }
     }
 
-    /// Appends `data` at `offset` with one call of `write`. `read` fetches the earlier bytes of the
-    /// first block, unless they are known. Returns false, and writes nothing, if the data does not
-    /// fit into the buffer or into whole blocks of the file.
+    /// Appends `data` at `offset` with a single call to `write`. `read` fetches the first block's
+    /// existing bytes if they are not buffered. Returns false without writing if the data does not
+    /// fit in the buffer or in the file's remaining whole blocks.
     ///
     /// # Errors
-    /// Those of `read` and `write`.
+    /// Propagates errors from `read` and `write`.
     pub fn append(
         &mut self,
         (offset, data): (u64, &[u8]),
@@ -63,7 +63,7 @@ impl WholeBlocks {
     ) -> io::Result<bool> {
         let is_head_buffered = self.end.take() == Some(offset);
 
-        // The write starts at a block boundary, so it repeats a head of bytes before `offset`.
+        // The write starts at a block boundary, so it includes the "head" bytes before `offset`.
         let head_bytes = (offset % BLOCK_BYTES as u64) as usize;
         let start = offset - head_bytes as u64;
         let used = head_bytes + data.len();
@@ -94,7 +94,7 @@ impl WholeBlocks {
     }
 }
 
-/// Writes one file from front to back.
+/// Writes a file sequentially.
 pub(crate) struct Appender {
     file: Arc<File>,
     /// The same file, opened for direct writes.
@@ -111,7 +111,7 @@ impl Appender {
         Appender { file, direct, blocks: WholeBlocks::new(file_bytes) }
     }
 
-    /// Writes `data` at `offset`. It is durable only after a sync of the file.
+    /// Writes `data` at `offset`. The data is not durable until the file is fsynced.
     pub(crate) fn write(&mut self, offset: u64, data: &[u8]) -> io::Result<()> {
         if let Some(direct) = &self.direct {
             let appended = self.blocks.append(

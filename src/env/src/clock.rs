@@ -1,4 +1,4 @@
-//! The time on one node: a monotonic clock for timers, and a wall clock for timestamps.
+//! A node's clocks: monotonic time for timers, and wall-clock time for timestamps.
 
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// A moment on the monotonic clock of ONE node.
+/// An instant on a single node's monotonic clock.
 ///
 /// It has no meaning on another node, or after a restart of the same node, so it is never sent or
 /// stored.
@@ -20,7 +20,7 @@ impl Mono {
     /// The clock's origin.
     pub const ZERO: Mono = Mono(Duration::ZERO);
 
-    /// The moment `since_start` after the origin of this clock.
+    /// Returns the instant `since_start` after the clock's origin.
     pub const fn new(since_start: Duration) -> Mono {
         Mono(since_start)
     }
@@ -30,7 +30,7 @@ impl Mono {
         self.0
     }
 
-    /// The first moment from `self` on that is a whole number of periods after the origin.
+    /// Rounds up to a whole number of periods since the origin.
     fn next_multiple_of(self, period: Duration) -> Mono {
         let past_nanos = self.0.as_nanos() % period.as_nanos();
         if past_nanos == 0 {
@@ -43,7 +43,7 @@ impl Mono {
 impl Add<Duration> for Mono {
     type Output = Mono;
 
-    /// Saturates, so that adding a very long time still gives a valid moment.
+    /// Saturates instead of overflowing.
     fn add(self, later: Duration) -> Mono {
         Mono(self.0.saturating_add(later))
     }
@@ -58,9 +58,9 @@ impl Sub<Mono> for Mono {
     }
 }
 
-/// The time and the timers of a server.
+/// A server's source of time and timers.
 pub trait Clock: Send + Sync {
-    /// The monotonic time of this node. It never goes back while the process lives.
+    /// The current monotonic time, which never decreases during the life of the process.
     fn now(&self) -> Mono;
 
     /// The time since the Unix epoch. It may jump in both directions, so it must not be used for
@@ -70,12 +70,13 @@ pub trait Clock: Send + Sync {
     /// Completes once `now()` has reached `at`.
     fn sleep_until(&self, at: Mono) -> BoxFuture<'static, ()>;
 
-    /// Reports that `records` records of the state were processed while nothing else ran on this
-    /// node. Only a simulated clock uses this, to let time pass for the work.
+    /// Reports that `records` records were processed without yielding. Only the simulated clock
+    /// uses this, to account for the time the work would take.
     fn worked(&self, _records: u64) {}
 
-    /// When a task that runs every `period`, and is due at `at`, should wake. The real clock delays
-    /// it by less than a period, to a moment that other timers share. `period` must not be zero.
+    /// Returns the wakeup time for a task that runs every `period` and is due at `at`. The real
+    /// clock delays it by less than one period to coalesce it with other timers. `period` must be
+    /// nonzero.
     fn align(&self, at: Mono, _period: Duration) -> Mono {
         at
     }
@@ -87,7 +88,7 @@ pub trait Clock: Send + Sync {
 }
 
 impl dyn Clock + '_ {
-    /// The output of `work`; `None` if it takes longer than `limit`.
+    /// Runs `work` with a timeout, returning `None` if it takes longer than `limit`.
     pub async fn within<T>(&self, limit: Duration, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
@@ -97,22 +98,22 @@ impl dyn Clock + '_ {
     }
 }
 
-/// A real timer of at least this length may end late by up to [`TIMER_SLACK`].
+/// Real timers of at least this duration may fire up to [`TIMER_SLACK`] late.
 const LONG_TIMER: Duration = Duration::from_millis(250);
-/// Long timers end at a multiple of this. It is Raft's default tick, at which a member wakes
-/// anyway.
+/// Long timers fire at a multiple of this. It equals the default Raft tick, on which a member wakes
+/// up anyway.
 const TIMER_SLACK: Duration = Duration::from_millis(25);
 
-/// The clock of the machine, with the timers of the runtime.
+/// The system clock, backed by the runtime's timers.
 ///
-/// Most of an idle member's CPU time goes into waking up. So its periodic tasks share their
-/// wake-ups: long timers are rounded up to common moments, as with the timer slack of Linux.
+/// Wakeups account for most of an idle member's CPU time, so long timers are rounded up to coalesce
+/// them, similar to Linux's timer slack.
 pub struct RealClock {
     origin: tokio::time::Instant,
 }
 
 impl RealClock {
-    /// A clock whose monotonic time begins now.
+    /// Creates a clock whose monotonic time starts now.
     pub fn new() -> RealClock {
         RealClock { origin: tokio::time::Instant::now() }
     }
@@ -130,7 +131,7 @@ impl Clock for RealClock {
     }
 
     fn wall(&self) -> Duration {
-        // A clock before 1970 counts as 1970.
+        // Clamp times before the Unix epoch to the epoch.
         SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
     }
 
@@ -147,12 +148,12 @@ impl Clock for RealClock {
     }
 }
 
-/// When a real timer ends that is set at `now` for the moment `at`.
+/// Returns when a timer set at `now` with deadline `at` actually fires.
 fn with_slack(now: Mono, at: Mono) -> Mono {
     if at - now < LONG_TIMER { at } else { at.next_multiple_of(TIMER_SLACK) }
 }
 
-/// A clock that a unit test advances by hand. Clones share the time.
+/// A manually advanced clock for unit tests. Clones share the same time.
 #[derive(Clone, Default)]
 pub struct ManualClock {
     time: Arc<Mutex<ManualTime>>,
@@ -163,12 +164,12 @@ struct ManualTime {
     now: Duration,
     wall: Duration,
     next_sleeper: u64,
-    /// The sleeping tasks by their wake-up time. The number separates those with the same time.
+    /// Sleeping tasks, keyed by wakeup time and a tie-breaking sequence number.
     sleepers: BTreeMap<(Mono, u64), Waker>,
 }
 
 impl ManualClock {
-    /// A clock that stands still until it is advanced.
+    /// Creates a clock that moves only when advanced.
     pub fn new() -> ManualClock {
         ManualClock::default()
     }
@@ -213,7 +214,7 @@ impl Clock for ManualClock {
     }
 }
 
-/// A task that sleeps on a [`ManualClock`].
+/// A future that sleeps on a [`ManualClock`].
 struct ManualSleep {
     clock: ManualClock,
     at: Mono,

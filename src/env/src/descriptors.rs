@@ -1,15 +1,15 @@
-//! The limit on open files and sockets of this process.
+//! The process's file descriptor limit.
 
 use crate::platform;
 use std::io;
 
-/// Raises the limit as far as an ordinary process may, and returns it.
+/// Raises the limit as far as an unprivileged process can, and returns the resulting limit.
 ///
-/// Shells and service managers start processes with a low limit, because of programs that call
-/// `select`. Other programs are expected to raise it.
+/// Shells and service managers set a low default for the sake of programs that use `select`. Other
+/// programs are expected to raise it.
 ///
 /// # Errors
-/// When the limit can't be read.
+/// Fails if the current limit cannot be read.
 pub fn raise_limit() -> io::Result<u64> {
     let limit = platform::descriptor_limits()?;
     let wanted = platform::current().descriptors_max(limit.rlim_max).max(limit.rlim_cur);

@@ -1,22 +1,22 @@
-//! The disk as a server uses it: files, directory entries, and the calls that make them durable.
+//! The disk interface: files, directory entries, and the calls that make them durable.
 //!
-//! The contract is that of a POSIX file system on a device that writes sectors whole:
+//! The contract is that of a POSIX file system on a device with atomic sector writes:
 //!
-//! - A write goes to the page cache. It survives the death of the process, but it is durable only
-//!   after [`File::sync`]. Until then a power failure may keep any subset of its 512-byte sectors.
-//! - A new, renamed or removed directory entry is durable only after [`Disk::sync_dir`] of its
-//!   directory. A rename replaces its target in one step.
-//! - A failed sync leaves the contents of the disk unknown and must never be repeated. The kernel
-//!   may have marked the lost pages clean, and then the second call would succeed.
+//! - A write goes to the page cache. It survives a process crash, but is durable only after
+//!   [`File::sync`]. Until then, any subset of its 512-byte sectors may survive a power failure.
+//! - A created, renamed or removed directory entry is durable only after [`Disk::sync_dir`] on its
+//!   directory. A rename replaces its target atomically.
+//! - A failed fsync leaves the disk contents unknown and must never be retried. The kernel may have
+//!   marked the lost pages clean, in which case the retry would succeed.
 //!
-//! The tasks of a member share one thread. If a call waits for the disk there, everything stops,
-//! heartbeats and probes too. And any call may wait: on a frozen file system, even one that creates
-//! or closes a file. So each method returns a future, except for [`File::read_at_now`] and
-//! [`Disk::remove_later`], which never wait. Neither does dropping a file or a lock.
+//! A member's tasks share one thread, so blocking on the disk would stall everything, including
+//! heartbeats and health probes. Any call can block: on a frozen file system, even creating or
+//! closing a file does. Every method therefore returns a future, except [`File::read_at_now`] and
+//! [`Disk::remove_later`], which never block. Neither does dropping a file or a lock.
 //!
-//! An operation may still happen after its future was dropped. But operations on names happen in
-//! the order in which they began, so an abandoned removal never hits a newer file of the same name.
-//! Only [`Disk::remove_long`] may be overtaken.
+//! An operation may still take effect after its future is dropped. However, directory operations
+//! run in the order they were started, so an abandoned removal never deletes a newer file with the
+//! same name. Only [`Disk::remove_long`] may be reordered.
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -24,13 +24,13 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-/// The unit that a device writes either completely or not at all.
+/// The unit that a device writes atomically.
 pub const SECTOR_BYTES: u64 = 512;
 
-/// An operation on a disk. It must be awaited; other tasks run while it waits.
+/// An asynchronous disk operation, which must be awaited.
 pub type DiskFuture<'a, T> = BoxFuture<'a, io::Result<T>>;
 
-/// A file system, or the part of it that a server uses.
+/// The file system operations that the server uses.
 pub trait Disk: Send + Sync {
     /// Creates an empty file; fails if the name exists.
     fn create<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, Arc<dyn File>>;
@@ -38,7 +38,7 @@ pub trait Disk: Send + Sync {
     /// Opens a file for reading and writing; fails if it does not exist.
     fn open<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, Arc<dyn File>>;
 
-    /// Opens a file only for reading, so it need not be writable.
+    /// Opens a file read-only, so it need not be writable.
     fn open_to_read<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, Arc<dyn File>> {
         self.open(path)
     }
@@ -51,10 +51,11 @@ pub trait Disk: Send + Sync {
         Box::pin(async move { Err(io::ErrorKind::Unsupported.into()) })
     }
 
-    /// Removes a file. It stays readable where it is still open.
+    /// Removes a file. It remains readable through existing handles.
     fn remove<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, ()>;
 
-    /// Begins to remove a temporary file, for a destructor, which can't await. Errors are ignored.
+    /// Removes a temporary file in the background, ignoring errors. For use in destructors, which
+    /// cannot await.
     fn remove_later(&self, path: &Path);
 
     /// Removes a file that may be large, without stalling other I/O. Its space may become free only
@@ -63,7 +64,7 @@ pub trait Disk: Send + Sync {
         self.remove(path)
     }
 
-    /// Completes once the space of the files that were removed so far counts as free.
+    /// Completes once the space used by previously removed files is reported as free.
     fn await_freed<'a>(&'a self, _dir: &'a Path) -> DiskFuture<'a, ()> {
         Box::pin(async { Ok(()) })
     }
@@ -85,16 +86,15 @@ pub trait Disk: Send + Sync {
     /// Makes the entries of a directory durable.
     fn sync_dir(&self, dir: &Path) -> DiskFuture<'_, ()>;
 
-    /// Locks a file exclusively, and creates it if needed. The lock ends with the guard, or with
-    /// the process. Returns `WouldBlock` if the file is already locked.
+    /// Takes an exclusive lock on a file, creating it if needed. The lock is released when the
+    /// guard is dropped or the process exits. Returns `WouldBlock` if the file is already locked.
     fn lock<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, Box<dyn Send + Sync>>;
 
     /// The number of bytes that can still be written in this directory; `u64::MAX` if the file
     /// system has no size.
     fn free_bytes<'a>(&'a self, dir: &'a Path) -> DiskFuture<'a, u64>;
 
-    /// The bytes beyond `free_bytes` that this process may be able to write, because the file
-    /// system keeps them for root.
+    /// The space reserved for root that this process may be able to use beyond `free_bytes`.
     fn privileged_bytes(&self, _dir: &Path) -> BoxFuture<'_, u64> {
         Box::pin(async { 0 })
     }
@@ -120,15 +120,18 @@ pub trait File: Send + Sync {
         })
     }
 
-    /// Like `read_at`, but returns `WouldBlock` instead of waiting for the device. `buf` may then
-    /// be partly filled.
+    /// Like `read_at`, but never waits for the device.
+    ///
+    /// # Errors
+    /// Returns `WouldBlock` if the data is not immediately available, or the underlying I/O error.
+    /// `buf` may then be partially filled.
     fn read_at_now(&self, offset: u64, buf: &mut [u8]) -> io::Result<()>;
 
-    /// Reads `length` bytes from `offset` on; `UnexpectedEof` if the file is too short.
+    /// Reads `length` bytes at `offset`. Fails with `UnexpectedEof` if the file is too short.
     fn read(&self, offset: u64, length: usize) -> DiskFuture<'_, Bytes>;
 
-    /// Like `read`, for work that passes through a whole file. If the system allows it, the read
-    /// adds nothing to the page cache, where it would displace the data that clients ask for.
+    /// Like `read`, but for whole-file scans. Where supported, it avoids filling the page cache and
+    /// evicting data that clients need.
     fn read_once(&self, offset: u64, length: usize) -> DiskFuture<'_, Bytes> {
         self.read(offset, length)
     }
@@ -141,18 +144,19 @@ pub trait File: Send + Sync {
     /// Writes to the page cache, and extends the file if needed.
     fn write(&self, offset: u64, data: Bytes) -> DiskFuture<'_, ()>;
 
-    /// Extends a shorter file to `len` with zeros, and reserves the space for them. Where the file
-    /// system copies on write, a write there may still find the disk full. On btrfs, an empty file
-    /// gets at least 4 KiB.
+    /// Extends a shorter file to `len` with zeros and preallocates the space. On a copy-on-write
+    /// file system, later writes can still run out of space. On btrfs, an empty file is extended to
+    /// at least 4 KiB.
     fn allocate(&self, len: u64) -> DiskFuture<'_, ()>;
 
-    /// Shortens the file, or extends it with zeros.
+    /// Truncates the file, or extends it with zeros.
     fn set_len(&self, len: u64) -> DiskFuture<'_, ()>;
 
     /// Makes the contents and the length durable.
     fn sync(&self) -> DiskFuture<'_, ()>;
 
-    /// Does `write` and `sync` in one step, which costs less than two. It is for a log: the file
-    /// must have only zeros from `offset` on, and nothing else may write it between two such calls.
+    /// Combines `write` and `sync`, which is cheaper than calling them separately. Intended for the
+    /// WAL: the file must contain only zeros from `offset` onward, and nothing else may write to it
+    /// between calls.
     fn write_and_sync(&self, offset: u64, data: Bytes) -> DiskFuture<'_, ()>;
 }

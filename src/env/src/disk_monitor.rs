@@ -1,6 +1,6 @@
-//! Knows which operation has waited longest for the disk.
+//! Tracks the oldest pending disk operation.
 //!
-//! A histogram learns of an operation only when it ends, so it shows nothing while a disk hangs.
+//! A latency histogram records operations only on completion, so it cannot reveal a hung disk.
 
 use crate::clock::{Clock, Mono};
 use crate::disk::{Disk, DiskFuture, File};
@@ -16,19 +16,19 @@ use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
-/// Tracks the unfinished operations of the disks that it has wrapped.
+/// Tracks the pending operations of the disks it wraps.
 pub struct DiskMonitor {
     clock: Arc<dyn Clock>,
     /// Oldest first. Each is owned by its future.
     operations: Mutex<Vec<Weak<Operation>>>,
 }
 
-/// An operation that the disk has not finished.
+/// A pending disk operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Unfinished {
-    /// What it does, such as `sync` or `read`.
+    /// The operation's name, such as `sync` or `read`.
     pub operation: &'static str,
-    /// The time since it began.
+    /// How long the operation has been pending.
     pub age: Duration,
 }
 
@@ -38,8 +38,8 @@ struct Operation {
     wakeup: Arc<Wakeup>,
 }
 
-/// Notes that the disk has responded. A task may take the result much later, for example a backup
-/// whose client reads slowly, and that delay is not the disk's.
+/// Records that the disk has responded. The task may poll for the result much later, as in a backup
+/// to a slow client, and that delay must not be attributed to the disk.
 #[derive(Default)]
 struct Wakeup {
     is_woken: AtomicBool,
@@ -59,12 +59,12 @@ impl DiskMonitor {
         Arc::new(DiskMonitor { clock, operations: Mutex::default() })
     }
 
-    /// Returns a disk that behaves like `disk`, and whose operations are tracked.
+    /// Wraps `disk` so that its operations are tracked.
     pub fn wrap(self: &Arc<Self>, disk: Arc<dyn Disk>) -> Arc<dyn Disk> {
         Arc::new(MonitoredDisk { disk, monitor: self.clone() })
     }
 
-    /// The oldest operation for which a task waits; `None` if there is none.
+    /// Returns the oldest operation that a task is waiting for, if any.
     pub fn oldest(&self) -> Option<Unfinished> {
         let oldest = self
             .operations()
@@ -133,7 +133,7 @@ impl MonitoredDisk {
     }
 }
 
-// A default method would bypass the wrapped disk's own version of it.
+// A default method would bypass the wrapped disk's override.
 #[deny(clippy::missing_trait_methods)]
 impl Disk for MonitoredDisk {
     fn create<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, Arc<dyn File>> {
@@ -284,7 +284,7 @@ mod tests {
         clock.advance(second);
         assert_eq!(monitor.oldest(), Some(Unfinished { operation: "sync", age: 2 * second }));
 
-        // Nobody takes the result.
+        // Complete the operation without polling for its result.
         finish_sync.send(()).unwrap();
         assert_eq!(monitor.oldest(), Some(Unfinished { operation: "read", age: second }));
 

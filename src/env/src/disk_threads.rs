@@ -1,36 +1,36 @@
-//! The threads that wait for a real disk, so that the thread of the tasks never does.
+//! Threads that perform blocking disk I/O on behalf of async tasks.
 //!
-//! One thread opens, closes, renames and removes files, in the order of the requests. Reads, writes
-//! and syncs run side by side on the blocking pool.
+//! A single thread opens, closes, renames and removes files in request order. Reads, writes and
+//! fsyncs run concurrently on the blocking pool.
 
 use std::ops::Deref;
 use std::sync::mpsc;
 use std::thread;
 use tokio::sync::{Semaphore, oneshot};
 
-/// The most unfinished calls of each kind in this process. Further callers wait. The blocking pool
-/// has 512 threads, so a dead disk leaves half of them to other work, such as `/metrics`.
+/// The process-wide limit on pending calls of each kind; further callers wait. The blocking pool
+/// has 512 threads, so a hung disk leaves half of them for other work, such as `/metrics`.
 const CALLS_MAX: usize = 128;
 
-// A call keeps its permit until it returns, even if its caller has given up. Reads have their own
-// permits, so that clients can't make a sync wait.
+// A call holds its permit until it returns, even if the caller is canceled. Reads have separate
+// permits so that clients cannot starve fsyncs.
 static READS: Semaphore = Semaphore::const_new(CALLS_MAX);
 static WRITES: Semaphore = Semaphore::const_new(CALLS_MAX);
 static IN_ORDER: Semaphore = Semaphore::const_new(CALLS_MAX);
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// Where the system calls of one disk are made.
+/// Where a disk's system calls run.
 #[derive(Clone)]
 pub(crate) enum DiskThreads {
-    /// On other threads. This is the queue of the one that keeps the order.
+    /// On background threads. Holds the queue of the thread that runs ordered operations.
     Background(mpsc::Sender<Job>),
-    /// On the thread of the caller.
+    /// On the calling thread.
     Inline,
 }
 
 impl DiskThreads {
-    /// Starts the thread that keeps the order. It ends after the last clone was dropped.
+    /// Starts the thread for ordered operations, which exits when the last clone is dropped.
     pub(crate) fn start() -> DiskThreads {
         let (queue, jobs) = mpsc::channel::<Job>();
         let started = thread::Builder::new().name("disk".to_string()).spawn(move || {
@@ -42,7 +42,7 @@ impl DiskThreads {
         DiskThreads::Background(queue)
     }
 
-    /// Runs `work` after all earlier work of `in_order` and `clean_up`.
+    /// Runs `work` after everything previously submitted through `in_order` or `clean_up`.
     pub(crate) async fn in_order<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -60,8 +60,8 @@ impl DiskThreads {
         result.await.expect("the work does not panic")
     }
 
-    /// Like `in_order`, but returns at once. Each such job ends the use of a file, so the number of
-    /// open files bounds them.
+    /// Like `in_order`, but returns immediately. Each job releases a file, so the backlog is
+    /// bounded by the number of open files.
     pub(crate) fn clean_up(&self, work: impl FnOnce() + Send + 'static) {
         match self {
             DiskThreads::Background(queue) => {
@@ -71,12 +71,12 @@ impl DiskThreads {
         }
     }
 
-    /// Waits until the files that were dropped so far are closed.
+    /// Waits until all previously dropped files are closed.
     pub(crate) async fn await_clean_up(&self) {
         self.in_order(|| ()).await;
     }
 
-    /// Runs `work`, which changes nothing, beside other work.
+    /// Runs read-only `work` concurrently with other work.
     pub(crate) async fn read<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -87,7 +87,7 @@ impl DiskThreads {
         }
     }
 
-    /// Runs `work`, which writes or syncs, beside other work.
+    /// Runs a write or fsync concurrently with other work.
     pub(crate) async fn write<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -99,13 +99,13 @@ impl DiskThreads {
     }
 }
 
-/// The cores that this process may use, at least 1. The standard library reads the cgroup's limit.
+/// The number of cores available to this process, at least 1. Respects the cgroup's CPU limit.
 pub fn cores() -> usize {
     thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// Runs `work` on the blocking pool. It is for reading files that no [`Disk`](crate::Disk) holds,
-/// such as certificates. However many such reads hang, they never fill the pool.
+/// Runs `work` on the blocking pool. Use it to read files outside any [`Disk`](crate::Disk), such
+/// as certificates. Concurrency is limited, so hung reads cannot exhaust the pool.
 pub async fn read_in_pool<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     in_pool(&READS, work).await
 }
@@ -123,20 +123,21 @@ async fn in_pool<T: Send + 'static>(
 
     match result.await {
         Ok(output) => output,
-        // The pool has dropped the work because the runtime is stopping, which ends this task too.
+        // The pool dropped the work because the runtime is shutting down, which also ends this
+        // task.
         Err(_) => std::future::pending().await,
     }
 }
 
-/// This is not generic, so that the runtime's code for a task is compiled only once.
+/// Not generic, so that the runtime's task machinery is instantiated only once.
 fn spawn(job: Job) {
     drop(crate::spawn_blocking(job));
 }
 
-/// Holds an open file, and closes it on the disk's thread. Closing may wait for the disk, because
-/// it frees the blocks of a file that was removed.
+/// An open file that is closed on the disk thread. Closing can block, because it frees the blocks
+/// of an unlinked file.
 pub(crate) struct ClosedLater<T: Send + 'static> {
-    /// `None` only during the drop.
+    /// `None` only while being dropped.
     file: Option<T>,
     threads: DiskThreads,
 }

@@ -1,4 +1,4 @@
-//! A real directory that is held open, to tell whether its path still leads to it.
+//! Holds a directory open to detect whether its path still refers to it.
 
 use crate::disk_threads::read_in_pool;
 use crate::real_disk::is_same_file;
@@ -17,7 +17,7 @@ impl HeldDirectory {
     /// Opens the directory at `path`.
     ///
     /// # Errors
-    /// When the directory can't be opened.
+    /// Fails if the directory cannot be opened.
     pub async fn open(path: PathBuf) -> io::Result<HeldDirectory> {
         read_in_pool(|| Ok(HeldDirectory { dir: Arc::new(File::open(&path)?), path })).await
     }
@@ -27,7 +27,7 @@ impl HeldDirectory {
         &self.path
     }
 
-    /// Whether the directory was removed, moved or replaced. False if an I/O error hides that.
+    /// Whether the directory was removed, moved or replaced. Returns false on other I/O errors.
     pub async fn is_gone(&self) -> bool {
         let path = self.path.clone();
         let dir = self.dir.clone();

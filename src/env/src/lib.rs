@@ -7,15 +7,16 @@
 //! |---|---|---|
 //! | [`Clock`] | [`RealClock`] | [`ManualClock`] |
 //! | [`Disk`], [`File`] | [`RealDisk`] | [`MemDisk`] |
-//! | [`names::Names`] | [`names::SystemNames`] | those of the simulator |
+//! | [`names::Names`] | [`names::SystemNames`] | simulated DNS |
 //! | [`Secrets`] | [`SystemSecrets`] | [`SeededSecrets`] |
 //! | [`Recorder`] | [`flight`] | [`recorder::NoRecorder`] |
 //! | [`log::Output`] | files, streams, the journal | [`log::MemOutput`] |
-//! | [`ProcessSignals`] | those of Unix | a channel |
+//! | [`ProcessSignals`] | Unix signals | a channel |
 //!
-//! What only Linux has is behind [`platform`], which has a fallback for other systems.
+//! Linux-specific code is behind [`platform`], which has a fallback for other systems.
 //!
-//! Offsets and lengths are bytes, and failures are `io::Error`s. Only synced data survives a crash.
+//! Offsets and lengths are in bytes, and failures are `io::Error`s. Only fsynced data is guaranteed
+//! to survive a crash.
 
 mod appender;
 mod clock;
@@ -69,17 +70,17 @@ pub use threshold::Threshold;
 use crate::recorder::Recorder;
 use std::sync::Arc;
 
-/// The outside world of one server.
+/// A server's interfaces to the outside world.
 #[derive(Clone)]
 pub struct Env {
     /// Monotonic time, wall time and timers.
     pub clock: Arc<dyn Clock>,
     /// Files and directories.
     pub disk: Arc<dyn Disk>,
-    /// The seed of the random numbers that are no secret: election timeouts, ids and sampling.
+    /// The seed for non-cryptographic randomness: election timeouts, IDs and sampling.
     pub seed: u64,
     /// The source of tokens and salts.
     pub secrets: Arc<dyn Secrets>,
-    /// Receives the events of this server, without keys and values.
+    /// Receives the server's events, which contain no keys or values.
     pub recorder: Arc<dyn Recorder>,
 }

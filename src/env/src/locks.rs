@@ -1,7 +1,7 @@
-//! The locks of data that several threads use: those of the standard library.
+//! Locks for data shared between threads, re-exported from the standard library.
 //!
-//! The server's `thread_orders` tests replace them by locks of `shuttle`. These decide which
-//! thread runs next, so that a test can try many orders.
+//! The server's `thread_orders` tests replace them with `shuttle`'s locks, which control scheduling
+//! so that a test can explore many interleavings.
 
 #[cfg(feature = "shuttle")]
 pub use shuttle::{

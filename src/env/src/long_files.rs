@@ -1,8 +1,8 @@
 //! Removes large files without stalling the disk.
 //!
-//! A file system mounted with `discard` tells the device about all blocks of a removed file at
-//! once. That was measured to delay every sync by 34 ms for a segment of the log, and by 1.3 s for
-//! the data files of one large compaction. So a file is unlinked but kept open, and a background
+//! A file system mounted with `discard` trims all of a removed file's blocks in one go. In our
+//! measurements, this delayed every fsync by 34 ms for a WAL segment, and by 1.3 s for the data
+//! files of one large compaction. Instead, the file is unlinked but kept open, and a background
 //! thread truncates it in small steps.
 
 use crate::platform;
@@ -19,12 +19,12 @@ const STEP_BYTES: u64 = 1 << 20;
 /// The step size doubles each time a file has waited this long, so that slow devices keep up.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const DOUBLINGS_MAX: u64 = 10;
-/// The pause after a step is as long as the step, but not longer than this.
+/// The cap on the pause after each step, which otherwise lasts as long as the step took.
 const PAUSE_MAX: Duration = Duration::from_millis(10);
 /// The maximum number of files queued for truncation. Each holds a file descriptor.
 const WAITING_MAX: usize = 64;
 
-/// An unlinked file that is still open. Dropping it frees its remaining blocks at once.
+/// An unlinked file that is still open. Dropping it immediately frees its remaining blocks.
 struct Removed {
     file: File,
     length: u64,
@@ -32,7 +32,7 @@ struct Removed {
     _counted: Arc<()>,
 }
 
-/// Removes files. A thread frees their space; it starts with the first long file.
+/// Removes files, freeing the space of large ones on a lazily started thread.
 #[derive(Default)]
 pub(crate) struct Remover {
     queue: Mutex<Option<SyncSender<Removed>>>,
@@ -50,7 +50,7 @@ impl Remover {
         let dir = path.parent().map(File::open);
         let (Ok(file), Some(Ok(dir))) = (file, dir) else { return Ok(false) };
         let metadata = file.metadata()?;
-        // Never truncate a file that somebody else, such as a backup, has linked or is reading.
+        // Never truncate a file that is hard-linked or open elsewhere, for example by a backup.
         if metadata.len() <= STEP_BYTES
             || metadata.nlink() > 0
             || !platform::current().is_open_only_here(&file)
@@ -79,7 +79,7 @@ impl Remover {
         }
     }
 
-    /// The queue of the thread. `None` if the thread can't be started now.
+    /// Returns the thread's queue, starting the thread if needed, or `None` if that fails.
     fn queue(&self) -> Option<SyncSender<Removed>> {
         let mut queue = self.queue.lock().expect("nobody panics with the lock");
         if queue.is_none() {
@@ -97,7 +97,7 @@ impl Remover {
     }
 }
 
-/// Frees the blocks of a file, and pauses between the steps so that syncs get through.
+/// Frees a file's blocks, pausing between steps to let fsyncs through.
 fn truncate_in_steps(Removed { file, mut length, at, _counted }: Removed) {
     while length > 0 {
         let started_at = Instant::now();
@@ -109,8 +109,8 @@ fn truncate_in_steps(Removed { file, mut length, at, _counted }: Removed) {
     }
 }
 
-/// How many bytes to truncate at once. It doubles for each `TIMEOUT` that the file has `waited`, so
-/// that a slow device keeps up.
+/// The number of bytes to truncate per step. It doubles for each `TIMEOUT` that the file has
+/// `waited`, so that a slow device keeps up.
 fn step_bytes(waited: Duration) -> u64 {
     STEP_BYTES << (waited.as_secs() / TIMEOUT.as_secs()).min(DOUBLINGS_MAX)
 }
@@ -154,15 +154,15 @@ mod tests {
         let path = dir.join("file");
         File::create(&path)?.set_len(LENGTH)?;
         let probe = File::options().write(true).open(&path)?;
-        // SAFETY: the descriptor is open, and the command takes only a number.
+        // SAFETY: the descriptor is open, and the command takes only an integer argument.
         let code = unsafe { libc::fcntl(probe.as_raw_fd(), libc::F_SETLEASE, libc::F_WRLCK) };
         let grants_leases = code == 0 && !platform::is_portable();
         drop(probe);
-        // The queue can't hold all these files at once. Each must still be shortened to its end.
+        // Remove more files than the queue can hold. Each must still be fully truncated.
         let mut observers = Vec::new();
         for _ in 0..2 * WAITING_MAX {
             File::create(&path)?.set_len(LENGTH)?;
-            // Such a descriptor can't read, so it does not count as open.
+            // An `O_PATH` descriptor cannot read, so it does not count as open.
             let observer = File::options().read(true).custom_flags(libc::O_PATH).open(&path)?;
             observers.extend(remover.remove(&path)?.then_some(observer));
         }

@@ -1,5 +1,5 @@
-//! A disk in memory for tests. All writes are durable at once. Errors and delays happen only when a
-//! test asks for them.
+//! An in-memory disk for tests. Writes are immediately durable, and errors and delays occur only
+//! when injected.
 
 use crate::disk::{Disk, DiskFuture, File};
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 type Contents = Arc<Mutex<Vec<u8>>>;
 
-/// Files in memory. Clones share them, so a test can close and reopen everything.
+/// An in-memory file system. Clones share the files, so a test can close and reopen everything.
 #[derive(Clone, Default)]
 pub struct MemDisk {
     state: Arc<Mutex<MemState>>,
@@ -22,7 +22,7 @@ struct MemState {
     files: BTreeMap<PathBuf, Contents>,
     dirs: BTreeSet<PathBuf>,
     locked: BTreeSet<PathBuf>,
-    /// How many more changes succeed before all changes fail, and the error.
+    /// The number of mutations left before they start failing, and the error to return.
     fail_after: Option<(u64, io::ErrorKind)>,
     /// How long each read takes.
     read_delay: Duration,
@@ -37,17 +37,17 @@ fn not_found(path: &Path) -> io::Error {
 }
 
 impl MemDisk {
-    /// An empty disk.
+    /// Creates an empty disk.
     pub fn new() -> MemDisk {
         MemDisk::default()
     }
 
-    /// After `operations` more changes, every change fails with `kind`, until `heal` is called.
+    /// Lets `operations` more mutations succeed, then fails all with `kind` until `heal` is called.
     pub fn fail_after(&self, operations: u64, kind: io::ErrorKind) {
         lock(&self.state).fail_after = Some((operations, kind));
     }
 
-    /// Ends injected failures.
+    /// Stops injecting failures.
     pub fn heal(&self) {
         lock(&self.state).fail_after = None;
     }
@@ -61,7 +61,7 @@ impl MemDisk {
         lock(&self.state).read_delay
     }
 
-    /// The contents of a file, for checks in a test.
+    /// Returns a file's contents, for test assertions.
     pub fn contents(&self, path: &Path) -> Option<Vec<u8>> {
         let contents = lock(&self.state).files.get(path).cloned()?;
         let bytes = lock(&contents).clone();
@@ -74,7 +74,7 @@ impl MemDisk {
         *lock(state.files.entry(path.to_path_buf()).or_default()) = bytes;
     }
 
-    /// Counts one change. Returns an error if changes must fail now.
+    /// Counts a mutation, returning the injected error if one is due.
     fn change(&self) -> io::Result<MutexGuard<'_, MemState>> {
         let mut state = lock(&self.state);
         match &mut state.fail_after {

@@ -1,4 +1,4 @@
-//! Host names and addresses, as the system's resolver knows them.
+//! Forward and reverse name lookups through the system resolver.
 
 use crate::search_domains;
 use futures::future::BoxFuture;
@@ -8,28 +8,29 @@ use std::net::{IpAddr, SocketAddr, SocketAddrV6, ToSocketAddrs};
 use std::sync::Arc;
 use tokio::sync::{Semaphore, oneshot};
 
-/// The size of the longest host name, including its terminating zero (`NI_MAXHOST` in `netdb.h`).
+/// The maximum host name size, including the NUL terminator (`NI_MAXHOST` in `netdb.h`).
 const HOST_BYTES: usize = 1025;
 /// The error codes which mean that a name does not exist, rather than that the lookup failed.
 const NO_SUCH_NAME: [libc::c_int; 2] = [libc::EAI_NONAME, libc::EAI_NODATA];
 /// The maximum number of concurrent lookups, each on its own thread. Further ones wait.
 const THREADS_MAX: usize = 64;
 
-/// Name lookups. Each may take any time; [`Resolver`](crate::Resolver) hides that from callers.
+/// Name lookups, which may take arbitrarily long. [`Resolver`](crate::Resolver) hides that latency
+/// from callers.
 ///
-/// The error is `NotFound` if a name server has said that there is no such name.
+/// A lookup fails with `NotFound` if a name server reports that the name does not exist.
 pub trait Names: Send + Sync {
-    /// The addresses of a host name in the order of preference, with port 0.
+    /// Resolves a host name to its addresses, in order of preference and with port 0.
     fn addresses(&self, host: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>>;
 
-    /// The host names of an address, without a dot at their end.
+    /// Resolves an address to its host names, without trailing dots.
     fn hosts(&self, address: IpAddr) -> BoxFuture<'static, io::Result<Vec<String>>>;
 }
 
-/// The resolver of the C library.
+/// The C library's resolver.
 ///
-/// Its calls block and can't be cancelled, so each gets a thread that nobody joins. In the blocking
-/// pool they would keep the disk waiting, and delay the end of the process.
+/// Its calls block and cannot be canceled, so each runs on a detached thread. On the blocking pool
+/// they would starve disk I/O and delay process exit.
 pub struct SystemNames(Arc<Semaphore>);
 
 impl Default for SystemNames {
@@ -48,7 +49,7 @@ impl Names for SystemNames {
         self.on_thread(move || {
             let mut names = crate::ptr::names_of(address);
             if names.is_empty() {
-                // The C library returns only one name, but knows more sources.
+                // The C library returns only one name, but consults more sources.
                 names.push(name_of(address)?);
             }
             Ok(names)
@@ -85,12 +86,12 @@ pub fn literal(host: &str) -> Option<SocketAddr> {
 
     // The zone is the index or the name of a network interface.
     let name = CString::new(zone).ok()?;
-    // SAFETY: the name ends with a zero.
+    // SAFETY: the name is NUL-terminated.
     let index = zone.parse().unwrap_or_else(|_| unsafe { libc::if_nametoindex(name.as_ptr()) });
     Some(SocketAddrV6::new(address.parse().ok()?, 0, 0, index).into())
 }
 
-/// The addresses of a host name, with the search domains applied as by Go's resolver. Blocks.
+/// Resolves a host name, applying search domains as Go's resolver does. Blocks.
 fn search(host: &str) -> io::Result<Vec<SocketAddr>> {
     let mut found = addresses_of(host);
     if found.is_ok() || !cfg!(target_env = "musl") {
@@ -114,7 +115,7 @@ fn addresses_of(host: &str) -> io::Result<Vec<SocketAddr>> {
     Ok(found.collect())
 }
 
-/// The error for a code of `getaddrinfo` or `getnameinfo`.
+/// Converts a `getaddrinfo` or `getnameinfo` error code to an `io::Error`.
 fn lookup_error(code: libc::c_int) -> io::Error {
     // SAFETY: `gai_strerror` returns a static string for any code.
     let text = unsafe { CStr::from_ptr(libc::gai_strerror(code)) }.to_string_lossy();
@@ -125,8 +126,8 @@ fn lookup_error(code: libc::c_int) -> io::Error {
     }
 }
 
-/// Gives an error of `to_socket_addrs` the kind `NotFound` if the name does not exist. The standard
-/// library drops the code of `getaddrinfo`, so only the message can tell.
+/// Maps a `to_socket_addrs` error to `NotFound` if the name does not exist. The standard library
+/// discards the `getaddrinfo` error code, so this has to match on the message.
 fn detect_not_found(error: io::Error) -> io::Error {
     let message = error.to_string();
     for code in NO_SUCH_NAME {
@@ -138,19 +139,19 @@ fn detect_not_found(error: io::Error) -> io::Error {
     error
 }
 
-/// The first name of an address, from any source that the system knows.
+/// Returns the first host name for an address, from any source the system is configured to use.
 fn name_of(address: IpAddr) -> io::Result<String> {
     let mut name = [0_u8; HOST_BYTES];
     let code = match SocketAddr::new(address, 0) {
         SocketAddr::V4(v4) => {
-            // SAFETY: all zeros are a valid address of this type.
+            // SAFETY: the all-zero bit pattern is valid for this type.
             let mut raw: libc::sockaddr_in = unsafe { std::mem::zeroed() };
             raw.sin_family = libc::AF_INET as libc::sa_family_t;
             raw.sin_addr.s_addr = u32::from_ne_bytes(v4.ip().octets());
             look_up(&raw, &mut name)
         }
         SocketAddr::V6(v6) => {
-            // SAFETY: all zeros are a valid address of this type.
+            // SAFETY: the all-zero bit pattern is valid for this type.
             let mut raw: libc::sockaddr_in6 = unsafe { std::mem::zeroed() };
             raw.sin6_family = libc::AF_INET6 as libc::sa_family_t;
             raw.sin6_addr.s6_addr = v6.ip().octets();
@@ -169,7 +170,7 @@ fn name_of(address: IpAddr) -> io::Result<String> {
 fn look_up<T>(address: &T, name: &mut [u8; HOST_BYTES]) -> libc::c_int {
     let bytes = libc::socklen_t::try_from(size_of::<T>()).expect("addresses are short");
     let name_bytes = libc::socklen_t::try_from(HOST_BYTES).expect("a small constant");
-    // SAFETY: both pointers are valid for the lengths beside them. No service name is asked for.
+    // SAFETY: both pointers are valid for the given lengths. No service name is requested.
     unsafe {
         libc::getnameinfo(
             std::ptr::from_ref(address).cast(),

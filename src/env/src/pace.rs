@@ -1,4 +1,4 @@
-//! Slows background work down, so that it does not delay requests of clients.
+//! Throttles background work so that it does not delay client requests.
 
 use super::clock::{Clock, Mono};
 use super::yield_now;
@@ -10,13 +10,13 @@ use std::time::Duration;
 /// The pause is a real sleep, not a yield. The kernel often puts a thread that this one has woken,
 /// such as the fsync thread, on the same core, where it can't run until this thread sleeps.
 pub const BURST: Duration = Duration::from_micros(300);
-/// The shortest pause. Timers are not more precise.
+/// The minimum pause, limited by timer resolution.
 const REST_MIN: Duration = Duration::from_millis(1);
-/// The longest pause. A stall of the disk also counts as work, but must not cause a long pause.
+/// The maximum pause. A disk stall counts as work, but must not cause a long pause.
 const REST_MAX: Duration = Duration::from_millis(50);
 
-/// Pauses for at least as long as the work before took, so that background work uses at most half
-/// of the disk and of the CPU.
+/// Pauses for as long as the preceding work took, within fixed bounds, so that background work uses
+/// at most about half of the disk and CPU time.
 pub struct Pace {
     clock: Arc<dyn Clock>,
     burst: Duration,
@@ -27,12 +27,12 @@ pub struct Pace {
 }
 
 impl Pace {
-    /// Creates a pacer that sleeps whenever the work has run for the time `BURST`.
+    /// Creates a pacer that sleeps after every `BURST` of work.
     pub fn new(clock: Arc<dyn Clock>) -> Pace {
         Pace::with_bursts(clock, BURST)
     }
 
-    /// For more urgent work, which may run for `burst` before a pause.
+    /// Creates a pacer for more urgent work, which may run for `burst` before pausing.
     pub fn with_bursts(clock: Arc<dyn Clock>, burst: Duration) -> Pace {
         let started_at = clock.now();
         Pace { clock, burst, started_at, worked: Duration::ZERO }
@@ -69,7 +69,7 @@ mod tests {
         assert!(rest.as_mut().now_or_never().is_none());
         clock.advance(Duration::from_millis(1));
         assert!(rest.now_or_never().is_some());
-        // No work was done since.
+        // No work has been done since the pause.
         assert_eq!((pace.started_at, pace.worked), (clock.now(), Duration::ZERO));
     }
 

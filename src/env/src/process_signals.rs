@@ -8,17 +8,17 @@ use tokio::sync::mpsc;
 /// A signal that a member acts on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProcessSignal {
-    /// SIGHUP: open the logs again.
+    /// SIGHUP: reopen the logs.
     Hangup,
-    /// SIGINT: stop.
+    /// SIGINT: shut down.
     Interrupt,
-    /// SIGTERM: stop.
+    /// SIGTERM: shut down.
     Terminate,
 }
 
-/// A source of signals. The daemon has the real one. A test sends them through a channel.
+/// A source of signals: the operating system in the daemon, or a channel in tests.
 pub trait ProcessSignals: Send {
-    /// Completes with the next signal. Dropping the future loses none.
+    /// Waits for the next signal. Cancel safe: dropping the future does not lose a signal.
     fn next(&mut self) -> BoxFuture<'_, ProcessSignal>;
 }
 
@@ -33,9 +33,9 @@ impl ProcessSignals for mpsc::Receiver<ProcessSignal> {
     }
 }
 
-/// Handles signals other than SIGINT and SIGTERM like Go's runtime, and so like etcd
-/// (`runtime/sigtab_linux_generic.go`). Most are ignored, and SIGQUIT exits at once with status 2.
-/// SIGHUP is ignored until a handler is installed for it.
+/// Handles signals other than SIGINT and SIGTERM as Go's runtime, and therefore etcd, does
+/// (`runtime/sigtab_linux_generic.go`). Most are ignored, and SIGQUIT exits immediately with
+/// status 2. SIGHUP is ignored until a handler is installed for it.
 pub fn set_signal_defaults() {
     extern "C" fn quit(_: c_int) {
         // SAFETY: `_exit` may be called in a signal handler.

@@ -1,13 +1,14 @@
-//! All names of an address, from `/etc/hosts` or from its PTR records. The C library's lookups
-//! return only the first, but a pod has one for each Service that selects it.
+//! Reverse lookup of all names for an address, from `/etc/hosts` or PTR records. The C library
+//! returns only the first, but a pod has one for each Service that selects it.
 
 use std::ffi::{CString, c_char, c_int};
 use std::net::IpAddr;
 
-/// The class IN and the type PTR of RFC 1035, section 3.2.
+/// Class IN and type PTR (RFC 1035, section 3.2).
 const CLASS: u8 = 1;
 const TYPE: u8 = 12;
-/// The most labels and compression pointers that are followed in one name, so that a loop ends.
+/// The maximum number of labels and compression pointers to follow per name, to guard against
+/// loops.
 const STEPS_MAX: usize = 255;
 
 /// The size of a DNS header, and the offsets of two counts in it (RFC 1035, section 4.1.1).
@@ -37,7 +38,7 @@ fn in_hosts(file: &str, address: IpAddr) -> Vec<String> {
     names
 }
 
-/// The name that has the PTR records of an address (RFC 1035, section 3.5; RFC 3596, section 2.5).
+/// The reverse DNS name for an address (RFC 1035, section 3.5; RFC 3596, section 2.5).
 fn reversed(address: IpAddr) -> String {
     match address {
         IpAddr::V4(v4) => {
@@ -51,13 +52,13 @@ fn reversed(address: IpAddr) -> String {
     }
 }
 
-/// Asks the system's name servers.
+/// Sends a PTR query to the system's name servers.
 fn query(name: &str) -> Option<Vec<u8>> {
     let query = find_res_query()?;
     let name = CString::new(name).ok()?;
     let mut reply = vec![0; usize::from(u16::MAX)];
 
-    // SAFETY: the name ends with a zero, and `reply` is as long as the length that is passed.
+    // SAFETY: the name is NUL-terminated, and `reply` is valid for the given length.
     let bytes = unsafe {
         query(name.as_ptr(), CLASS.into(), TYPE.into(), reply.as_mut_ptr(), u16::MAX.into())
     };
@@ -68,7 +69,7 @@ fn query(name: &str) -> Option<Vec<u8>> {
 /// The signature of `res_query` in `resolv.h`.
 type ResQuery = unsafe extern "C" fn(*const c_char, c_int, c_int, *mut u8, c_int) -> c_int;
 
-/// The releases are linked statically with musl, so they could find nothing at run time.
+/// Links `res_query` directly, because a static musl release cannot look it up at run time.
 #[cfg(target_env = "musl")]
 fn find_res_query() -> Option<ResQuery> {
     unsafe extern "C" {
@@ -77,10 +78,10 @@ fn find_res_query() -> Option<ResQuery> {
     Some(res_query)
 }
 
-/// Looks for it at run time, because glibc has had it only since 2.34.
+/// Looks up `res_query` at run time, because glibc has provided it only since 2.34.
 #[cfg(not(target_env = "musl"))]
 fn find_res_query() -> Option<ResQuery> {
-    // SAFETY: the name ends with a zero, the function has that signature, and a null pointer
+    // SAFETY: the name is NUL-terminated, the function has this signature, and a null pointer
     // becomes `None`.
     unsafe {
         let found = libc::dlsym(libc::RTLD_DEFAULT, c"res_query".as_ptr());

@@ -1,4 +1,4 @@
-//! Keeps a log short: of many lines about the same thing, one a second is written.
+//! Rate limiting for repetitive log lines, by default to one per second.
 
 use super::clock::Mono;
 use std::sync::Mutex;
@@ -22,7 +22,7 @@ impl Default for RateLimiter {
 #[derive(Default)]
 struct Last {
     at: Option<Mono>,
-    /// Lines since then that were not written.
+    /// The number of lines suppressed since `at`.
     suppressed: u64,
 }
 
@@ -32,7 +32,8 @@ impl RateLimiter {
         RateLimiter { last: Mutex::default(), pause }
     }
 
-    /// `None` if the line must be suppressed. Otherwise, how many were suppressed since the last.
+    /// Returns `None` if the line should be suppressed, or else the number of lines suppressed
+    /// since the last one was allowed.
     pub fn allows(&self, now: Mono) -> Option<u64> {
         let mut last = self.last.lock().expect("no holder panics and goes on");
         if last.at.is_some_and(|at| now - at < self.pause) {

@@ -1,4 +1,4 @@
-//! The real disk of the machine.
+//! The production implementation of `Disk`.
 
 use crate::descriptors;
 use crate::disk::{Disk, DiskFuture, File};
@@ -18,11 +18,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// Files and directories of the operating system.
+/// A disk backed by the operating system's file system.
 ///
-/// Data in the page cache is read on the calling thread, because that is faster than a switch to
-/// another one. All other calls are made on other threads. A file that is written and synced in one
-/// step (the log) has its own thread for that.
+/// Data in the page cache is read on the calling thread, which is faster than switching threads.
+/// All other calls run on background threads. A file that uses `write_and_sync` (the WAL) gets a
+/// dedicated thread.
 pub struct RealDisk {
     threads: DiskThreads,
     remover: Arc<Remover>,
@@ -33,11 +33,11 @@ pub struct RealDisk {
 const FILE_MODE: u32 = 0o600;
 const DIR_MODE: u32 = 0o700;
 
-/// The pause before a directory is opened again, if too many files are open.
+/// The delay before retrying to open a directory after running out of file descriptors.
 const DESCRIPTORS_PAUSE: Duration = Duration::from_millis(50);
 
 impl Default for RealDisk {
-    /// A disk that never blocks its caller. It needs a runtime.
+    /// Creates a disk that never blocks its caller. Requires an async runtime.
     fn default() -> RealDisk {
         RealDisk { threads: DiskThreads::start(), remover: Arc::default(), skips_syncs: false }
     }
@@ -119,8 +119,8 @@ impl Disk for RealDisk {
         self.in_order(path, |path| Ok(fs::metadata(path)?.len()))
     }
 
-    /// Retries while too many files are open. The caller has already changed the directory, and
-    /// would have to treat an error as a failed sync.
+    /// Retries while file descriptors are exhausted. The caller has already modified the directory
+    /// and would have to treat an error as a failed fsync.
     fn sync_dir(&self, dir: &Path) -> DiskFuture<'_, ()> {
         if self.skips_syncs {
             return Box::pin(async { Ok(()) });
@@ -136,7 +136,7 @@ impl Disk for RealDisk {
                     return synced;
                 }
 
-                // To everybody else, this wait looks like a disk that hangs.
+                // Warn, because this wait is otherwise indistinguishable from a hung disk.
                 if !has_warned {
                     has_warned = true;
                     tracing::warn!(
@@ -185,14 +185,14 @@ impl Disk for RealDisk {
 }
 
 impl RealDisk {
-    /// Like the default, but its syncs do nothing (`--unsafe-no-fsync`). Each write still reaches
-    /// the kernel before it returns, so only a crash of the machine loses data.
+    /// Like the default, but skips fsyncs (`--unsafe-no-fsync`). Each write still reaches the
+    /// kernel before it returns, so data is lost only if the machine crashes.
     pub fn without_syncs() -> RealDisk {
         RealDisk { skips_syncs: true, ..RealDisk::default() }
     }
 
-    /// A disk that blocks the thread of its caller, which is faster. It is for tools that have
-    /// nothing else to do meanwhile; `tests/tidy.rs` keeps it out of the server.
+    /// Creates a disk that blocks the calling thread, which is faster. Intended for tools with no
+    /// concurrent work; `tests/tidy.rs` bans it from the server.
     pub fn blocking() -> RealDisk {
         RealDisk { threads: DiskThreads::Inline, remover: Arc::default(), skips_syncs: false }
     }
@@ -205,7 +205,7 @@ impl RealDisk {
         if bytes > 0 { Some(bytes) } else { None }
     }
 
-    /// Makes a call for `path`, after all earlier ones.
+    /// Runs `call` on `path`, after all earlier ordered operations.
     fn in_order<T: Send + 'static>(
         &self,
         path: &Path,
@@ -225,7 +225,7 @@ impl RealDisk {
     }
 }
 
-/// The sorted names in a directory. It blocks.
+/// Returns the sorted entry names in a directory. Blocks.
 fn list(dir: &Path) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(dir)? {
@@ -251,11 +251,11 @@ fn privileged_bytes(dir: &Path) -> u64 {
     space.free_bytes.saturating_sub(space.available_bytes)
 }
 
-/// The sizes of a file system.
+/// A file system's capacity and free space.
 struct Space {
     total_bytes: u64,
     free_bytes: u64,
-    /// The part of the free bytes that any user may take.
+    /// The free space available to unprivileged users.
     available_bytes: u64,
 }
 
@@ -264,7 +264,7 @@ fn file_system(dir: &Path) -> io::Result<Space> {
     let mut name = dir.as_os_str().as_bytes().to_vec();
     name.push(0);
     let mut stat = std::mem::MaybeUninit::<libc::statvfs>::uninit();
-    // SAFETY: the name ends with a zero byte, and `stat` has space for what is written.
+    // SAFETY: the name is NUL-terminated, and `stat` is valid for writes.
     let code = unsafe { libc::statvfs(name.as_ptr().cast(), stat.as_mut_ptr()) };
     if code != 0 {
         return Err(io::Error::last_os_error());
@@ -287,9 +287,9 @@ pub(crate) fn is_same_file(one: &fs::Metadata, other: &fs::Metadata) -> bool {
 struct RealFile {
     file: ClosedLater<Arc<fs::File>>,
     threads: DiskThreads,
-    /// Started by the first write that must be synced in the same step.
+    /// Started on the first call to `write_and_sync`.
     sync_thread: Mutex<Option<SyncThread>>,
-    /// The file system can't say whether a read would wait, so every read is assumed to wait.
+    /// Set if the file system lacks non-blocking reads, so that every read is assumed to block.
     always_waits: AtomicBool,
     skips_syncs: bool,
 }
@@ -339,7 +339,7 @@ impl File for RealFile {
     fn read(&self, offset: u64, length: usize) -> DiskFuture<'_, Bytes> {
         let mut bytes = BytesMut::zeroed(length);
         Box::pin(async move {
-            // Try the page cache first, which saves the switch to another thread.
+            // Try the page cache first to avoid a thread switch.
             match self.read_at_now(offset, &mut bytes) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(error) => return Err(error),

@@ -1,7 +1,7 @@
 //! The events that a member reports about itself: states, counts and durations.
 //!
-//! The simulator's checkers and the flight recorder of the real server receive them. They contain
-//! no keys and no values.
+//! They feed the simulator's checkers and the production flight recorder, and contain no keys or
+//! values.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,25 +19,24 @@ pub enum RoleName {
 /// Whether a member's state is trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Integrity {
-    /// Clients are served from it.
+    /// The state may be used to serve clients.
     Trusted,
-    /// No corruption is known, but it must be compared with other members before clients are
-    /// served.
+    /// No corruption is known, but the state must be compared with peers before serving clients.
     Unverified,
-    /// It is corrupt.
+    /// The state is corrupt.
     Quarantined,
 }
 
-/// A step in the transfer of another member's state to this one, before it is installed.
+/// A step in receiving a Raft snapshot, before it is installed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Transfer {
-    /// A leader offers its state.
+    /// A leader offered a snapshot.
     Offered,
-    /// This member will fetch the state because of an offer.
+    /// This member accepted an offer and will fetch the snapshot.
     Accepted,
-    /// The transfer of a checkpoint starts.
+    /// The checkpoint transfer started.
     Begun,
-    /// The stream had broken, and the transfer continues where it stopped.
+    /// The transfer resumed where it left off after a stream failure.
     Resumed,
     /// The transfer has ended, whether or not the state was installed.
     Ended,
@@ -47,8 +46,8 @@ pub enum Transfer {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)] // Each variant explains its fields.
 pub enum Event {
-    /// The member `member` has started from its disk: with this log, and with the state after entry
-    /// `applied`. If that state is lost, `revision` and `state_hash` mean nothing.
+    /// `member` has recovered this log from disk, along with the state as of entry `applied`. If
+    /// that state is lost, `revision` and `state_hash` are meaningless.
     Recovered {
         member: u64,
         term: u64,
@@ -59,15 +58,15 @@ pub enum Event {
         revision: i64,
         state_hash: u64,
         is_lost: bool,
-        /// Its disk has lost a part of the log, or the vote.
+        /// Whether the disk has lost part of the log or the vote.
         is_recovering: bool,
     },
     /// The role, the term or the known leader has changed; `leader` is 0 if there is none.
     RoleChanged { role: RoleName, term: u64, leader: u64 },
-    /// The log was damaged, and has been replaced by what was intact.
+    /// The WAL was corrupt and has been replaced by its intact portion.
     LogRepaired,
-    /// This member has started to recover from data loss on its disk, or has finished (`is_over`).
-    /// `counts` says whether it still votes and counts for quorums.
+    /// This member has started or finished (`is_over`) recovering from data loss on its disk.
+    /// `counts` is whether it still votes and counts toward quorums.
     Recovering { is_over: bool, counts: bool },
     /// A new HardState is durable.
     HardState { term: u64, vote: u64, commit: u64 },
@@ -78,24 +77,24 @@ pub enum Event {
 
     /// The state machine has applied an entry.
     Applied { index: u64, term: u64, revision: i64, state_hash: u64 },
-    /// The members after this entry: the id of each, whether it votes, and its peer URLs, separated
-    /// by commas.
+    /// The membership as of this entry: each member's ID, voter status and comma-separated peer
+    /// URLs.
     MembersChanged { index: u64, members: Vec<(u64, bool, String)>, removed: Vec<u64> },
     /// A leader has appended a membership change to its log. `commit` and `applied` are its indexes
     /// at that time.
     ChangeProposed { index: u64, term: u64, commit: u64, applied: u64 },
     /// A lease was granted at this revision.
     LeaseGranted { index: u64, id: i64, ttl: i64, revision: i64 },
-    /// A lease ended in an entry of this term, and `keys` keys were deleted with it, at `revision`.
+    /// A lease expired or was revoked by an entry in this term, deleting `keys` keys at `revision`.
     LeaseEnded { index: u64, term: u64, id: i64, keys: usize, revision: i64, expired: bool },
     /// A checkpoint with the state after entry `index` is durable. It consists of `files` data
     /// files.
     Checkpointed { index: u64, revision: i64, state_hash: u64, files: usize, took: Duration },
     /// `files` data files of `bytes` bytes were merged into one, which kept `kept` bytes.
     Rewritten { files: usize, bytes: u64, kept: u64 },
-    /// A step in the transfer of another member's state.
+    /// A step in receiving a Raft snapshot.
     Transfer(Transfer),
-    /// Another member's state has replaced this one's.
+    /// A peer's snapshot has replaced the local state.
     Installed { index: u64, term: u64, revision: i64, state_hash: u64 },
     /// The integrity of the state has changed. `index` is the last applied entry.
     Integrity { integrity: Integrity, index: u64 },
@@ -105,42 +104,42 @@ pub enum Event {
     Corrupt { file: u64 },
     /// The scrub has found corruption.
     ScrubFound,
-    /// Other members have sent `values` values of a corrupt data file.
+    /// Peers have supplied `values` values from a corrupt data file.
     ValuesRepaired { file: u64, values: usize },
     /// An intact data file has replaced a corrupt one.
     FileRepaired { file: u64 },
-    /// A write to the log has not completed for longer than an election timeout.
+    /// A WAL write has been pending for longer than an election timeout.
     SyncStalled { outstanding: Duration },
     /// `count` requests were proposed, on this member or through the leader.
     Proposed { count: usize },
-    /// A client's write has timed out, or its client has left after waiting for half a second.
+    /// A client write timed out, or its client gave up after waiting at least half a second.
     WriteFailed,
-    /// This leader has found that the member `to` would be a better one, and transfers leadership.
+    /// This leader is transferring leadership to the healthier member `to`.
     HandsOver { to: u64, why: String },
-    /// A peer has responded to a heartbeat, or to a request for its status.
+    /// A peer has responded to a heartbeat or status request.
     RoundTrip { peer: u64, took: Duration },
-    /// The stream of messages to a peer broke, or it has been silent for too long.
+    /// The message stream to a peer failed, or the peer has been silent for too long.
     PeerLost { peer: u64 },
-    /// The address of a peer whose stream broke refuses connections, so its process has ended.
+    /// A peer's stream failed and new connections are refused, so its process has exited.
     PeerGone { peer: u64 },
-    /// A lost peer was heard from again.
+    /// A lost peer is reachable again.
     PeerBack { peer: u64 },
-    /// An alarm of a member was raised or disarmed.
+    /// A member's alarm was raised or disarmed.
     Alarm { member: u64, alarm: &'static str, raised: bool },
     /// This member has raised or disarmed its own NOSPACE alarm.
     OwnAlarm { raised: bool },
     /// The leader starts an automatic compaction up to this revision.
     AutoCompaction { revision: i64 },
-    /// The disk has become too full for the log, or has space again.
+    /// The disk has become too full for the WAL, or has space again.
     DiskFull { full: bool },
-    /// The member stops.
+    /// The member is shutting down.
     Stopped { reason: String },
 }
 
 /// Receives the events of one member. It is called on the member's own tasks, so it must be fast
 /// and must not block.
 pub trait Recorder: Send + Sync {
-    /// Takes one event.
+    /// Records an event.
     fn record(&self, event: &Event);
 
     /// Called with the data of each entry before it is applied, except for membership changes.
@@ -148,7 +147,7 @@ pub trait Recorder: Send + Sync {
     fn applying(&self, _index: u64, _data: &[u8]) {}
 }
 
-/// Passes everything on to two recorders.
+/// Forwards all calls to two recorders.
 pub struct Both(pub Arc<dyn Recorder>, pub Arc<dyn Recorder>);
 
 impl Recorder for Both {

@@ -1,10 +1,11 @@
-//! A cache of name lookups, so that a slow or dead name server delays only the first connection.
+//! A DNS cache, so that a slow or dead name server delays only the first connection.
 //!
-//! A lookup runs in a task of its own, and goes on when its caller gives up. A known result is
-//! returned at once while the next lookup runs, and is kept if that fails (as in RFC 8767).
+//! Each lookup runs in its own task and continues even if the caller is canceled. A cached result
+//! is returned immediately while it is being refreshed, and is kept if the refresh fails (as in RFC
+//! 8767).
 //!
-//! Kubernetes deletes the DNS name of a pod that is not ready, so the last addresses of a deleted
-//! name are still used for dialling. They are no longer used to authenticate incoming connections.
+//! Kubernetes deletes the DNS name of a pod that is not ready, so a deleted name's last addresses
+//! are still used for dialing, but no longer for authenticating incoming connections.
 
 use crate::clock::{Clock, Mono, RealClock};
 use crate::names::{Names, SystemNames};
@@ -18,23 +19,23 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// The least time between two lookups of a name. A lookup that takes longer is logged as slow.
+/// The minimum interval between lookups of a name. Lookups that take longer are logged as slow.
 const PAUSE: Duration = Duration::from_secs(1);
 /// How long [`Resolver::belong_to`] waits for a fresh lookup before it uses the cached result.
 const CONFIRMATION: Duration = Duration::from_millis(100);
-/// If a lookup hangs for this long, another is started. The time doubles with each that hangs.
+/// If a lookup hangs for this long, another is started. The delay doubles with each hung lookup.
 const HANGING: Duration = Duration::from_secs(5);
-/// The least time between two log lines about a name.
+/// The minimum interval between log lines about a name.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The capacity of a cache. When it is full, the entry with the oldest lookup is evicted.
 const ENTRIES_MAX: usize = 1024;
 
-/// The lookup of a host name failed, and no earlier result is cached.
+/// A host name lookup failed, and no earlier result is cached.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("lookup {host}: {reason}")]
 pub struct LookupError {
     host: String,
-    /// The message of the system's resolver.
+    /// The system resolver's error message.
     reason: String,
 }
 
@@ -55,14 +56,14 @@ struct Entry<T> {
     logged: RateLimiter,
 }
 
-/// The state of the lookups of one name or address.
+/// The lookup state for one name or address.
 #[derive(Clone, Default)]
 struct Lookups<T> {
-    /// The result of the newest lookup that succeeded.
+    /// The result of the most recent successful lookup.
     cached: Option<Cached<T>>,
-    /// Since `cached` was found, a name server has said that the name does not exist.
+    /// Whether a name server has reported the name as nonexistent since `cached` was resolved.
     is_deleted: bool,
-    /// The error of the last lookup that failed.
+    /// The error from the last failed lookup.
     error: String,
     last_started_at: Option<Mono>,
     running: u32,
@@ -79,17 +80,17 @@ struct Cached<T> {
 /// One caller's use of a cache entry.
 struct Query<T> {
     entry: Arc<Entry<T>>,
-    /// How many lookups had ended when the caller asked.
+    /// The number of lookups that had finished when the query started.
     ended_before: u64,
 }
 
 impl Resolver {
-    /// A resolver that knows no name yet.
+    /// Creates a resolver with an empty cache.
     pub fn new(names: Arc<dyn Names>, clock: Arc<dyn Clock>) -> Resolver {
         Resolver { names, clock, addresses: Arc::default(), hosts: Arc::default() }
     }
 
-    /// The clock by which lookups are timed.
+    /// The clock used to time lookups.
     pub fn clock(&self) -> &dyn Clock {
         &*self.clock
     }
@@ -98,7 +99,7 @@ impl Resolver {
     /// caller must set a timeout.
     ///
     /// # Errors
-    /// No lookup of this name has succeeded yet, and the last one failed.
+    /// Fails if the latest lookup failed and no result is cached.
     pub async fn addresses(&self, host: &str) -> Result<Vec<SocketAddr>, LookupError> {
         let Query { entry, ended_before } =
             self.query(&self.addresses, host, || self.names.addresses(host));
@@ -139,7 +140,7 @@ impl Resolver {
         }
         checks.push(reverse.boxed());
 
-        // The first match decides, so a lookup that hangs does not delay the others.
+        // Return on the first match, so that a hung lookup does not delay the others.
         select_ok(checks).await.is_ok()
     }
 
@@ -155,7 +156,7 @@ impl Resolver {
         let refreshed = entry.lookups.wait_for(|lookups| lookups.is_fresh(ended_before));
         self.clock.within(CONFIRMATION, refreshed).await;
 
-        // A cached result is enough to accept, but only a fresh one can refuse.
+        // A cached result is enough to accept, but rejecting requires a fresh one.
         let lookups = entry
             .lookups
             .wait_for(|lookups| lookups.passes(&check) || lookups.is_fresh(ended_before))
@@ -196,7 +197,7 @@ fn matches_host(pattern: &str, name: &str) -> bool {
 }
 
 impl Default for Resolver {
-    /// With the resolver and the clock of this machine.
+    /// Uses the system resolver and clock.
     fn default() -> Resolver {
         Resolver::new(Arc::new(SystemNames::default()), Arc::new(RealClock::new()))
     }
@@ -304,7 +305,7 @@ mod tests {
     use crate::clock::ManualClock;
     use tokio::sync::oneshot;
 
-    /// Lookups that end when the test says so. Every address has two names.
+    /// Lookups that the test completes manually. Every address has two names.
     #[derive(Default)]
     struct Scripted(Mutex<Vec<oneshot::Sender<Vec<SocketAddr>>>>);
 
@@ -329,7 +330,7 @@ mod tests {
             self.0.lock().unwrap().len()
         }
 
-        /// Ends the newest lookup. The address 0 says that there is no such name.
+        /// Completes the newest lookup. Address 0 means that the name does not exist.
         async fn end(&self, found: Option<u8>) {
             let sender = self.0.lock().unwrap().pop().unwrap();
             match found {

@@ -1,8 +1,8 @@
-//! The search domains of `/etc/resolv.conf`, for the names to which musl does not apply them.
+//! Applies the search domains in `/etc/resolv.conf` where musl does not.
 //!
-//! Take a pod with `options ndots:2` that looks up `db.shop.svc`. The name has two dots, so every
-//! resolver first tries it as it is, which fails. Go's resolver and glibc then append the search
-//! domains, and find `db.shop.svc.cluster.local`. musl, the C library of our releases, gives up.
+//! Suppose a pod with `options ndots:2` looks up `db.shop.svc`. The name has two dots, so every
+//! resolver first tries it as is, which fails. Go's resolver and glibc then append the search
+//! domains and find `db.shop.svc.cluster.local`, but musl, which our releases use, gives up.
 
 /// The names to try if musl has not found `host`, in order. `conf` is the text of `resolv.conf`.
 ///
@@ -13,7 +13,7 @@ pub(crate) fn further_names(host: &str, conf: &str) -> Vec<String> {
     for line in conf.lines() {
         let mut words = line.split_whitespace();
         match words.next() {
-            // The last such line counts (resolv.conf(5)).
+            // The last such line wins (resolv.conf(5)).
             Some("search" | "domain") => domains = words.collect(),
             Some("options") => dots_min = words.rev().find_map(ndots).unwrap_or(dots_min),
             _ => {}

@@ -1,7 +1,7 @@
-//! The random bytes that nobody may guess: those of tokens and of the salts of passwords.
+//! Cryptographically secure randomness for tokens and password salts.
 //!
-//! They do not come from `Env::seed`. It has only 64 bits, and clients see other numbers that are
-//! drawn from it, such as the ids of leases.
+//! These bytes are not derived from `Env::seed`, which has only 64 bits and also generates values
+//! that clients can see, such as lease IDs.
 
 use rand::rngs::{OsRng, StdRng};
 use rand::{RngCore, SeedableRng, TryRngCore};
@@ -9,11 +9,11 @@ use std::sync::Mutex;
 
 /// A source of secret bytes.
 pub trait Secrets: Send + Sync {
-    /// Overwrites all of `bytes`.
+    /// Fills `bytes` with random data.
     fn fill(&self, bytes: &mut [u8]);
 }
 
-/// The generator of the operating system.
+/// The operating system's random number generator.
 pub struct SystemSecrets;
 
 impl Secrets for SystemSecrets {
@@ -22,11 +22,11 @@ impl Secrets for SystemSecrets {
     }
 }
 
-/// The same bytes in every run, for the simulator and for tests.
+/// A deterministic generator for the simulator and tests.
 pub struct SeededSecrets(Mutex<StdRng>);
 
 impl SeededSecrets {
-    /// The same seed gives the same bytes.
+    /// Creates a generator whose output is determined by `seed`.
     pub fn new(seed: u64) -> SeededSecrets {
         SeededSecrets(Mutex::new(StdRng::seed_from_u64(seed)))
     }

@@ -1,8 +1,7 @@
-//! A value on which tasks can wait. Changes wake the waiting tasks in the order in which they came.
+//! A value that tasks can wait on. Changes wake the waiters in FIFO order.
 //!
-//! It replaces tokio's watch channel. That one wakes its waiting tasks in a random order, which
-//! depends on a counter of the whole process, so the same simulator seed could give two different
-//! runs.
+//! This replaces tokio's watch channel, whose wakeup order is random and depends on a process-wide
+//! counter, so the same simulator seed could produce different runs.
 
 use crate::locks::{Mutex, MutexGuard};
 use tokio::sync::Notify;
@@ -15,7 +14,7 @@ pub struct Signal<T> {
 }
 
 impl<T: Clone> Signal<T> {
-    /// A signal with its first value.
+    /// Creates a signal with an initial value.
     pub fn new(value: T) -> Signal<T> {
         Signal { value: Mutex::new(value), changed: Notify::new() }
     }
@@ -40,11 +39,11 @@ impl<T: Clone> Signal<T> {
         self.changed.notify_waiters();
     }
 
-    /// Completes with the value once `done` holds for it.
+    /// Waits until the value satisfies `done`, and returns it.
     pub async fn wait_for(&self, done: impl Fn(&T) -> bool) -> T {
         loop {
             let mut changed = std::pin::pin!(self.changed.notified());
-            // Registers before the check, so that a change between the check and the wait is not
+            // Register before checking, so that a change between the check and the wait is not
             // missed.
             changed.as_mut().enable();
             let value = self.get();

@@ -1,31 +1,31 @@
-//! The places between two steps of a task, at which other tasks may run.
+//! Preemption points between the steps of a task, at which other tasks may run.
 //!
-//! On a busy machine, much can happen there: a read yields, and a compaction is over before the
-//! read goes on. In the simulator a yield takes 100 ns, so it would never see that. Therefore it
-//! may delay a task at these places, as FoundationDB's `BUGGIFY` does. The daemon never does.
+//! On a busy machine, a lot can happen at such a point: an entire compaction may finish while a
+//! read has yielded. A simulated yield takes 100 ns and would never expose this, so the simulator
+//! may inject delays at these points, like FoundationDB's `BUGGIFY`. The daemon never does.
 
 use futures::future::BoxFuture;
 use std::cell::RefCell;
 use std::panic::Location;
 
-/// The place in the source at which a task lets others run.
+/// The source location of a preemption point.
 pub type Place = &'static Location<'static>;
 
-/// Returns what a task must await before it goes on from a place, if anything.
+/// Returns the delay to inject at a preemption point, if any.
 pub type Delays = Box<dyn FnMut(Place) -> Option<BoxFuture<'static, ()>>>;
 
 thread_local! {
-    /// Each simulated run has a thread of its own.
+    /// Thread-local, because each simulation runs on its own thread.
     static DELAYS: RefCell<Option<Delays>> = const { RefCell::new(None) };
 }
 
-/// In the simulated build, sets the delays of all tasks on this thread. `None` ends them.
+/// In simulation builds, sets the delays for all tasks on this thread. `None` disables them.
 pub fn set_delays(delays: Option<Delays>) {
     DELAYS.set(delays);
 }
 
-/// Marks a place at which a task may be interrupted, for example because it runs on another thread
-/// than consensus. In the daemon, this does nothing.
+/// Marks a point at which a task may be preempted, for example because it runs on a different
+/// thread from consensus. A no-op in the daemon.
 #[track_caller]
 #[inline]
 pub fn preemption_point() -> impl Future<Output = ()> {
@@ -40,7 +40,7 @@ pub fn preemption_point() -> impl Future<Output = ()> {
     }
 }
 
-/// Lets other tasks run. For loops over much data that never wait for anything else.
+/// Yields to other tasks. Use this in long loops that do not otherwise await.
 #[track_caller]
 pub fn yield_now() -> impl Future<Output = ()> {
     let preemption = preemption_point();
@@ -50,7 +50,7 @@ pub fn yield_now() -> impl Future<Output = ()> {
     }
 }
 
-/// Starts slow work on a thread of the blocking pool, at once. The future yields its result.
+/// Starts `work` on the blocking pool immediately, and returns a future for its result.
 ///
 /// The simulator has no such pool and blocks instead, which is why its runtime marks the call as
 /// deprecated.

@@ -1,4 +1,4 @@
-//! A thread that writes and syncs one file.
+//! A dedicated thread that writes and fsyncs one file.
 
 use crate::appender::Appender;
 use crate::locks::{Condvar, Mutex};
@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::thread;
 use tokio::sync::oneshot;
 
-/// A thread that writes and syncs one open file. It ends when this handle is dropped.
+/// A thread that writes and fsyncs one open file. It exits when this handle is dropped.
 ///
-/// The log syncs after every batch, and at a low load the switch to another thread is a large part
-/// of a write's cost. A dedicated thread is faster than the blocking pool, which wakes a thread
-/// while holding a lock that the thread then has to wait for.
+/// The WAL is fsynced after every batch, and under light load the thread switch is a large part of
+/// a write's cost. A dedicated thread is faster than the blocking pool, which wakes a thread while
+/// holding a lock that the thread then has to wait for.
 pub(crate) struct SyncThread {
     queue: Arc<Queue>,
 }
@@ -48,7 +48,7 @@ impl SyncThread {
                 let written = appender.write(offset, &data);
                 // The caller can reuse the buffer once no other reference to it is left.
                 drop(data);
-                // The caller may be gone; then the result is dropped.
+                // If the caller is gone, discard the result.
                 let _gone = done.send(written.and_then(|()| file.sync_data()));
             }
         })?;
@@ -67,7 +67,7 @@ impl SyncThread {
 pub(crate) struct PendingSync(oneshot::Receiver<io::Result<()>>);
 
 impl PendingSync {
-    /// Waits until it is durable.
+    /// Waits until the write is durable.
     pub(crate) async fn done(self) -> io::Result<()> {
         self.0.await.unwrap_or_else(|_| Err(io::Error::other("the thread that syncs has ended")))
     }

@@ -1,14 +1,14 @@
-//! Size limits, such as those of batches and buffers, that the simulator may lower.
+//! Size limits, such as batch and buffer sizes, that the simulator may lower.
 
 use std::cell::RefCell;
 
-/// A size that is constant in the daemon. A simulated world is too small to reach it, so the
-/// simulator may lower it for a whole run. The server must be correct with any such value.
+/// A size limit that is constant in production. Simulated workloads are too small to reach it, so
+/// the simulator may lower it for a whole run. The server must be correct with any such value.
 #[derive(Clone, Copy, Debug)]
 pub struct Threshold {
-    /// Unique in the whole server.
+    /// A name that is unique across the server.
     pub name: &'static str,
-    /// The value in the daemon.
+    /// The value used in production.
     pub shipped: usize,
     /// The lowest value that the simulator uses.
     pub least: usize,
@@ -17,7 +17,7 @@ pub struct Threshold {
 type Choice = Box<dyn FnMut(&Threshold) -> usize>;
 
 thread_local! {
-    /// Each simulated run has a thread of its own.
+    /// Thread-local, because each simulation runs on its own thread.
     static CHOICE: RefCell<Option<Choice>> = const { RefCell::new(None) };
 }
 
@@ -39,8 +39,8 @@ impl Threshold {
         })
     }
 
-    /// In the simulated build, lets `choose` decide all values on this thread. It must always give
-    /// a threshold the same value.
+    /// In simulation builds, lets `choose` pick every threshold's value on this thread. It must
+    /// always return the same value for a given threshold.
     pub fn choose_with(choose: impl FnMut(&Threshold) -> usize + 'static) {
         CHOICE.set(Some(Box::new(choose)));
     }

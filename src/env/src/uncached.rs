@@ -1,8 +1,8 @@
-//! Reads that leave the page cache as it is.
+//! Reads that bypass the page cache.
 //!
-//! A backup reads every data file once. Through the page cache, these gigabytes would displace the
-//! data that clients ask for. The kernel would also read ahead in long requests, and a sync of the
-//! log would wait behind each of them.
+//! A backup reads every data file once. Buffered reads of that many gigabytes would evict data that
+//! clients need. The kernel would also issue large read-ahead requests, and WAL fsyncs would queue
+//! behind them.
 
 use crate::platform;
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 
-/// Offset, length and memory address of a direct read are multiples of this.
+/// The required alignment of a direct read's offset, length and memory address.
 const BLOCK_BYTES: usize = 4096;
 /// A multiple of every page size.
 const PAGE_BYTES_MAX: u64 = 64 << 10;
@@ -34,7 +34,7 @@ fn has_page(file: &File, offset: u64) -> bool {
     let fd = file.as_raw_fd();
     let mut state = 0;
 
-    // SAFETY: the mapping has one page, which nothing touches, and `state` has space for its state.
+    // SAFETY: the one-page mapping is never accessed, and `state` has room for one page's status.
     unsafe {
         let page = libc::mmap(anywhere, 1, libc::PROT_NONE, libc::MAP_SHARED, fd, start);
         if page != libc::MAP_FAILED {
@@ -47,10 +47,10 @@ fn has_page(file: &File, offset: u64) -> bool {
     state & 1 == 1
 }
 
-/// Reads from the device, and waits for it.
+/// Performs a blocking direct read from the device.
 ///
 /// # Errors
-/// Those of any read. Also when the file system refuses direct reads, or too many files are open.
+/// Fails if the read fails, direct I/O is unsupported, or too many files are open.
 pub(crate) fn read(file: &File, offset: u64, length: usize) -> io::Result<Bytes> {
     let direct = platform::current().reopen_direct(file, OpenOptions::new().read(true))?;
 
@@ -85,13 +85,13 @@ mod tests {
         let file = File::open(&path)?;
         assert!(seems_cached(&file, 5) || platform::is_portable());
         file.sync_all()?;
-        // SAFETY: the descriptor is open, and the other arguments are numbers.
+        // SAFETY: the descriptor is open, and the other arguments are integers.
         #[cfg(target_os = "linux")]
         unsafe {
             libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED)
         };
         let is_evicted = || (0..data.len() as u64).step_by(4096).all(|at| !has_page(&file, at));
-        // Some file systems keep all files in memory, or refuse direct reads.
+        // Some file systems keep all files in memory, or do not support direct reads.
         let direct = platform::current().reopen_direct(&file, OpenOptions::new().read(true));
         let can_bypass = is_evicted() && direct.is_ok();
 

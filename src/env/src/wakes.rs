@@ -1,13 +1,13 @@
 //! Wakes tasks on other threads in batches.
 //!
-//! The runtime makes a system call for each task that another thread wakes. Here a thread first
-//! runs its tasks that are ready, and collects the tasks that they wake. Then it passes these to
-//! their threads. So the consensus thread is woken once for the requests of many calls, and a
-//! thread for connections once for many responses.
+//! The runtime makes a system call for every cross-thread wakeup. With this module, a thread first
+//! runs its ready tasks and collects their wakeups, then delivers one batch to each target thread.
+//! The consensus thread is thus woken once for many requests, and a connection thread once for many
+//! responses.
 //!
 //! Only threads that run `relay` take part. With a single thread, nothing here has any effect.
 //!
-//! Invariant: while a list of a `Mailbox` is not empty, its `relay` is running or has been woken.
+//! Invariant: if either list in a `Mailbox` is non-empty, its `relay` is running or has been woken.
 
 use crate::locks::{Mutex, MutexGuard, thread_local};
 use std::cell::RefCell;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 
 thread_local! {
-    /// The mailbox of this thread. A waker has no other way to learn which thread calls it.
+    /// This thread's mailbox. A waker has no other way to find out which thread is calling it.
     static HERE: RefCell<Option<Arc<Mailbox>>> = const { RefCell::new(None) };
 }
 
@@ -27,15 +27,15 @@ struct Mailbox(Mutex<Lists>);
 
 #[derive(Default)]
 struct Lists {
-    /// Tasks of other threads that this thread wants to wake.
+    /// Outgoing wakeups, for tasks on other threads.
     leaving: Vec<Arc<Sleeper>>,
-    /// Tasks of this thread that other threads want to wake.
+    /// Incoming wakeups, for tasks on this thread.
     arrived: Vec<Arc<Sleeper>>,
     /// `None` once the relay has been woken.
     relay: Option<Waker>,
 }
 
-/// A task, and the mailbox of its thread.
+/// A task and its thread's mailbox.
 struct Sleeper {
     task: Waker,
     home: Arc<Mailbox>,
@@ -122,7 +122,7 @@ mod thread_orders {
     use std::pin::pin;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    /// Runs the tasks beside a relay. At the end, it passes on the last wakes.
+    /// Runs the tasks alongside a relay, and flushes the remaining wakeups at the end.
     fn run<F: Future<Output = ()>>(tasks: impl Iterator<Item = F>) {
         let tasks = join_all(tasks.map(|task| batched(Box::pin(task))));
         let mut relay = pin!(relay());
@@ -130,7 +130,7 @@ mod thread_orders {
         assert!(relay.now_or_never().is_none());
     }
 
-    /// A lost wake leaves a thread asleep, and `shuttle` reports that.
+    /// A lost wakeup leaves a thread blocked, which `shuttle` reports.
     #[test]
     fn no_wake_is_lost() {
         let order = || {

@@ -1,13 +1,13 @@
-//! The lines of a flight recording. Each is a JSON object.
+//! The flight recording format: one JSON object per line.
 //!
-//! A line contains states, counts and durations, but no keys or values. Ids are hexadecimal
+//! A line contains states, counts and durations, but no keys or values. IDs are hexadecimal
 //! strings, as everywhere else in detcd, because JSON numbers lose digits beyond 2^53.
 
 use crate::recorder::{Integrity, RoleName};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The version of the format. A reader refuses newer versions.
+/// The format version. Readers reject newer versions.
 pub const FORMAT: u32 = 1;
 
 /// One line of a recording.
@@ -22,14 +22,14 @@ pub struct Line {
     pub what: What,
 }
 
-/// The event of a line. Durations (`_us`) are microseconds.
+/// The event recorded in a line. Durations (`_us`) are in microseconds.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
 #[allow(missing_docs)] // The fields are the JSON keys, and mirror `recorder::Event`.
 pub enum What {
-    /// The start of a file, with a description of the member that writes it.
+    /// The file header, which describes the recording member.
     Segment(Writer),
-    /// The list of members. It follows each `Segment` line, and each change.
+    /// The member list, written after each `Segment` line and whenever it changes.
     Members(Membership),
     /// The member has recovered its state from the disk.
     Start {
@@ -45,7 +45,7 @@ pub enum What {
         term: u64,
         leader: String,
     },
-    /// This leader transfers leadership, because it is less fit than the member `to`.
+    /// This leader is transferring leadership to the healthier member `to`.
     HandOver {
         to: String,
         why: String,
@@ -55,10 +55,10 @@ pub enum What {
         term: u64,
         vote: String,
     },
-    /// The counts since the last summary, about a second ago. It is written even if nothing has
-    /// happened, and so shows that the member was running.
+    /// Counters since the previous summary, about a second earlier. Written even when idle, to show
+    /// that the member was running.
     Summary(Summary),
-    /// An fsync took long.
+    /// An fsync was slow.
     SlowSync {
         took_us: u64,
     },
@@ -66,15 +66,15 @@ pub enum What {
     SyncOutstanding {
         for_us: u64,
     },
-    /// Messages to this peer are lost, or it does not respond.
+    /// Messages to this peer are being lost, or it is not responding.
     PeerLost {
         peer: String,
     },
-    /// The address of this peer refuses connections, so its process has ended.
+    /// Connections to this peer are refused, so its process has exited.
     PeerGone {
         peer: String,
     },
-    /// This peer was heard from again.
+    /// This peer is reachable again.
     PeerBack {
         peer: String,
     },
@@ -83,7 +83,7 @@ pub enum What {
         alarm: String,
         raised: bool,
     },
-    /// The disk has become too full for the log, or has space again.
+    /// The disk has become too full for the WAL, or has space again.
     DiskFull {
         full: bool,
     },
@@ -103,7 +103,7 @@ pub enum What {
         index: u64,
         term: u64,
     },
-    /// The new integrity of the state: trusted, unverified or quarantined.
+    /// The state's integrity status has changed to trusted, unverified or quarantined.
     #[serde(rename = "standing")]
     Integrity {
         #[serde(rename = "standing")]
@@ -135,89 +135,89 @@ pub enum What {
 /// The member that writes a recording.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Writer {
-    /// The version of the format; see `FORMAT`.
+    /// The format version; see `FORMAT`.
     pub format: u32,
-    /// Its `--name`.
+    /// The member's `--name`.
     pub name: String,
     /// The number of members in its initial cluster.
     pub members: usize,
-    /// Its `--heartbeat-interval`.
+    /// The member's `--heartbeat-interval`.
     pub heartbeat_ms: u64,
-    /// Its `--election-timeout`.
+    /// The member's `--election-timeout`.
     pub election_ms: u64,
-    /// The wall clock at the start of its process, which identifies that. 0 up to detcd 0.4.
+    /// The wall-clock start time, which identifies the process. 0 in detcd 0.4 and earlier.
     #[serde(default)]
     pub started_us: u64,
 }
 
-/// The cluster, as one member knows it.
+/// One member's view of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
-    /// The id of the cluster.
+    /// The cluster ID.
     pub cluster: String,
-    /// The id of the member that writes the recording.
+    /// The recording member's ID.
     pub member: String,
-    /// All members. It is empty while this one has no state.
+    /// All members. Empty while the recording member has no state.
     pub members: Vec<ListedMember>,
 }
 
-/// One entry in the list of members.
+/// An entry in the member list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListedMember {
-    /// Its id.
+    /// The member ID.
     pub id: String,
-    /// Its name, which is empty until its first start.
+    /// The member's name, which is empty until it first starts.
     pub name: String,
-    /// Whether it has no vote.
+    /// Whether the member is a learner.
     pub is_learner: bool,
-    /// Where it serves clients, and so its recording.
+    /// The member's client URLs, which also serve its recording.
     pub client_urls: Vec<String>,
 }
 
-/// The state of a running server at one moment. It does not rely on earlier lines, so any part of a
-/// recording shows the faults that last through it.
+/// A snapshot of a running server's status. It is independent of earlier lines, so any excerpt of a
+/// recording shows ongoing faults.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Vitals {
-    /// Its Raft term.
+    /// The current Raft term.
     pub term: u64,
-    /// The id of its leader; empty if it has none.
+    /// The leader's ID, or empty if there is none.
     pub leader: String,
-    /// For the id of each other member: the time since its last message, or since this server
-    /// learned of it. Even idle members send each other one within every election timeout.
+    /// The time since each peer's last message, or since this server learned of the peer, by peer
+    /// ID. Even idle members exchange at least one message per election timeout.
     pub silent_ms: BTreeMap<String, u64>,
-    /// The members to which a connection has failed at once, and that have been silent since.
+    /// Peers to which a connection attempt failed immediately, and that have been silent since.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub refused: Vec<String>,
-    /// For each member that was reached, but where one side rejected the other: the error, such as
-    /// one about a certificate. Missing up to detcd 0.5.
+    /// The error for each reachable peer where either side rejected the connection, such as a
+    /// certificate error. Absent in detcd 0.5 and earlier.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub rejections: BTreeMap<String, String>,
-    /// Whether its disk is too full for the log.
+    /// Whether the disk is too full for the WAL.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub disk_full: bool,
-    /// If it serves no clients, the reason, such as `waits to catch up with a leader`. Missing up
-    /// to detcd 0.5.
+    /// Why the member is not serving clients, if it is not, such as `waits to catch up with a
+    /// leader`. Absent in detcd 0.5 and earlier.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub not_serving: Option<String>,
 }
 
-/// The oldest operation that the disk has not finished.
+/// The oldest pending disk operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskWait {
-    /// What it does, such as `sync` or `read`.
+    /// The operation's name, such as `sync` or `read`.
     pub operation: String,
-    /// Its age.
+    /// How long the operation has been pending.
     pub for_us: u64,
 }
 
-/// The counts and durations of about one second.
+/// Counters and latencies over an interval of about one second.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Summary {
-    /// Requests that this member has proposed, itself or through the leader.
+    /// Requests proposed by this member, directly or through the leader.
     pub proposals: u64,
-    /// Writes of its clients that have timed out, at the member or at the client. Missing up to
-    /// detcd 0.5.
+    /// Client writes that timed out on either the member or the client. Absent in detcd 0.5 and
+    /// earlier.
     #[serde(default)]
     pub failed_writes: u64,
     /// The commit index at the end of this second.
@@ -226,27 +226,27 @@ pub struct Summary {
     pub applied: u64,
     /// The store's revision at the end of this second.
     pub revision: i64,
-    /// Syncs of the WAL.
+    /// The number of WAL fsyncs.
     pub syncs: u64,
-    /// The mean duration of a sync.
+    /// The mean fsync latency.
     pub sync_mean_us: u64,
-    /// The duration of the slowest sync.
+    /// The maximum fsync latency.
     pub sync_max_us: u64,
-    /// The round trips to other members, by their ids.
+    /// Round-trip statistics by peer ID.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub round_trips: BTreeMap<String, RoundTrips>,
     /// Present if an operation has waited for the disk for 100 ms or more.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk_wait: Option<DiskWait>,
-    /// Missing while the member loads its data, and up to detcd 0.4.
+    /// Absent while the member is loading its data, and in detcd 0.4 and earlier.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub vitals: Option<Box<Vitals>>,
 }
 
-/// The round trips of heartbeats and status requests to one peer.
+/// Round-trip times of heartbeats and status requests to one peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoundTrips {
-    /// How many were measured.
+    /// The number of samples.
     pub count: u64,
     /// The mean round-trip time.
     pub mean_us: u64,
@@ -254,17 +254,17 @@ pub struct RoundTrips {
     pub max_us: u64,
 }
 
-/// An id as text. The id 0 means none, and its text is empty.
+/// Formats an ID in hexadecimal. ID 0 means none and yields an empty string.
 pub fn id_text(id: u64) -> String {
     if id == 0 { String::new() } else { format!("{id:x}") }
 }
 
-/// The inverse of [`id_text`]; 0 for a text that is not an id.
+/// The inverse of [`id_text`]. Returns 0 for an invalid ID.
 pub fn id_of(text: &str) -> u64 {
     u64::from_str_radix(text, 16).unwrap_or(0)
 }
 
-/// A role as text.
+/// Returns the name of a role.
 pub(crate) fn role_text(role: RoleName) -> &'static str {
     match role {
         RoleName::Follower => "follower",
@@ -274,7 +274,7 @@ pub(crate) fn role_text(role: RoleName) -> &'static str {
     }
 }
 
-/// An integrity as text.
+/// Returns the name of an integrity status.
 pub fn integrity_text(integrity: Integrity) -> &'static str {
     match integrity {
         Integrity::Trusted => "trusted",
@@ -296,7 +296,7 @@ pub fn role_of(text: &str) -> Option<RoleName> {
 }
 
 impl Line {
-    /// The line as text, with a newline.
+    /// Serializes the line as JSON, with a trailing newline.
     pub fn to_text(&self) -> String {
         let mut text = serde_json::to_string(self).expect("a line consists of what JSON has");
         text.push('\n');

@@ -1,16 +1,16 @@
-//! The flight recorder of the server: a small ring of files with the recent events of a member. It
-//! can be read while the server runs and after it was killed.
+//! The flight recorder: a small ring of files holding a member's recent events. It can be read both
+//! while the server is running and after it has been killed.
 //!
 //! ```text
 //! the server's tasks -- record() --> a bounded queue -- write() --> <data-dir>/flight/*.jsonl
 //! ```
 //!
-//! `record` counts an event or queues one line, and never waits. `write` is a task that wakes when
-//! a line is queued, and once a second. It writes the lines to the ring of files. If the disk does
-//! not accept them, the lines wait in the queue, and further ones are counted and dropped. Once the
-//! disk works again, the recording says how long it could not write and how many lines were lost.
+//! `record` counts an event or queues a line, and never blocks. The `write` task wakes once per
+//! second and whenever a line is queued, and appends the lines to the ring. If the disk cannot
+//! accept them, the queue fills up and further lines are counted and dropped. Once the disk
+//! recovers, the recording notes how long writes failed and how many lines were lost.
 //!
-//! The last minutes also stay in memory, so that [`FlightReader`] has them while the disk hangs.
+//! The last few minutes are also kept in memory, so [`FlightReader`] works even if the disk hangs.
 
 pub mod line;
 mod reader;
@@ -38,32 +38,32 @@ use tokio::task::JoinHandle;
 
 /// The maximum number of lines that are queued for the disk.
 const QUEUE_LINES: usize = 4096;
-/// The size of the lines that stay in memory: about ten minutes with three members.
+/// The size of the in-memory history: about ten minutes for a three-member cluster.
 const RECENT_BYTES: usize = 256 << 10;
 /// How often a summary is written.
 const PERIOD: Duration = Duration::from_secs(1);
 /// An fsync that takes longer than this gets its own line.
 const SLOW_SYNC: Duration = Duration::from_millis(100);
-/// The wall clock counts as having jumped if it gains or loses this much against the monotonic
-/// clock within one `PERIOD`.
+/// The minimum drift between the wall and monotonic clocks within one `PERIOD` that is reported as
+/// a clock jump.
 const JUMP_MIN: Duration = Duration::from_millis(100);
-/// If the task wakes later than planned by this much, the process was not running.
+/// A wakeup at least this late indicates that the process was not running.
 const LATE_MIN: Duration = Duration::from_millis(500);
 /// A write that takes longer than this is reported.
 const SLOW_WRITE: Duration = Duration::from_millis(500);
 
-/// What the recorder asks a running server, once a second and for each client that reads it.
+/// Server status that the recorder samples once per second and whenever a client reads it.
 pub trait Observe: Send + Sync {
-    /// Its present state.
+    /// Returns the server's current status.
     fn vitals(&self) -> Vitals;
 
-    /// Its list of members.
+    /// Returns the server's member list.
     fn membership(&self) -> Membership;
 }
 
 /// A recorder and the task that writes its lines.
 pub struct Recording {
-    /// Takes the member's events.
+    /// Receives the member's events.
     pub recorder: Arc<FlightRecorder>,
     /// Serves the recording to clients.
     pub reader: Arc<FlightReader>,
@@ -87,8 +87,7 @@ impl Recording {
         Recording { recorder, reader, writing }
     }
 
-    /// Waits until the last lines are written, but not longer than `limit`, because the disk may
-    /// not accept them.
+    /// Waits for the remaining lines to be written, for at most `limit` in case the disk is stuck.
     pub async fn finish(self, failure: Option<&String>, limit: Duration) {
         if let Some(reason) = failure {
             self.recorder.record(&Event::Stopped { reason: reason.clone() });
@@ -115,30 +114,30 @@ pub struct FlightRecorder {
 struct RecorderState {
     /// Weak, because the server holds this recorder.
     server: Option<Weak<dyn Observe>>,
-    /// The lines that wait for the disk.
+    /// Lines waiting to be written to disk.
     queue: VecDeque<String>,
-    /// The newest lines as clients may see them, each with its monotonic time in microseconds.
+    /// The most recent lines, redacted for clients, each with its monotonic time in microseconds.
     recent: VecDeque<(u64, String)>,
     recent_bytes: usize,
-    /// All of `recent` as one text, which the responses to clients share. `None` until a client
-    /// asks, and again after each new line.
+    /// The concatenation of `recent`, shared between responses. Built on demand and invalidated by
+    /// each new line.
     recent_text: Option<Bytes>,
-    /// The last recorded list of members.
+    /// The last recorded member list.
     membership: Option<Membership>,
-    /// Lines that were dropped because the queue was full or the disk refused them.
+    /// The number of lines dropped because the queue was full or a write failed.
     lost: u64,
     counts: Counts,
     /// The last recorded term and vote.
     vote: (u64, u64),
-    /// A line about the outstanding fsync was already written.
+    /// Whether the outstanding fsync has already been reported.
     stalled: bool,
-    /// The recording ends after the queued lines.
+    /// Whether to stop after writing the queued lines.
     finishing: bool,
 }
 
 impl RecorderState {
-    /// The lines in memory from a monotonic time on. Only the first call after a new line copies
-    /// them, so that clients can't keep this state locked.
+    /// Returns the in-memory lines since a monotonic time. Only the first call after a new line
+    /// copies them, so clients cannot monopolize the lock.
     fn lines_since(&mut self, since_us: u64) -> Bytes {
         let older = self.recent.iter().take_while(|(at_us, _)| *at_us < since_us);
         let older_bytes: usize = older.map(|(_, line)| line.len()).sum();
@@ -157,7 +156,7 @@ impl RecorderState {
 struct Counts {
     summary: Summary,
     sync_us: u64,
-    /// The round trips to each peer, by its id.
+    /// Round-trip totals by peer ID.
     round_trips: BTreeMap<u64, RoundTripTotals>,
 }
 
@@ -189,7 +188,7 @@ impl FlightRecorder {
         })
     }
 
-    /// Records the state of `server` in each summary, for as long as the caller keeps it.
+    /// Includes the status of `server` in each summary for as long as the caller keeps it alive.
     pub fn observe(&self, server: &Arc<dyn Observe>) {
         self.state().server = Some(Arc::downgrade(server));
     }
@@ -204,7 +203,7 @@ impl FlightRecorder {
         [header.into(), lines, present.to_text().into()]
     }
 
-    /// The first lines of a file.
+    /// Returns the header lines for a new file.
     fn header(&self) -> String {
         let mut text = self.line(What::Segment(self.writer.clone())).to_text();
         if let Some(membership) = self.state().membership.clone() {
@@ -213,8 +212,8 @@ impl FlightRecorder {
         text
     }
 
-    /// Returns a summary of the present moment, without counts. Records the members if they have
-    /// changed.
+    /// Returns a summary of the current status, without counters. Also records the member list if
+    /// it has changed.
     fn sample(&self) -> Summary {
         let Summary { commit, applied, revision, .. } = self.state().counts.summary;
         let mut summary = Summary { commit, applied, revision, ..Summary::default() };
@@ -224,7 +223,7 @@ impl FlightRecorder {
             summary.disk_wait = Some(DiskWait { operation: operation.into(), for_us: micros(age) });
         }
 
-        // The server records events while it holds its own locks, so ask it without ours.
+        // The server records events while holding its own locks, so call it without holding ours.
         let server = self.state().server.as_ref().and_then(Weak::upgrade);
         if let Some(server) = server {
             summary.vitals = Some(Box::new(server.vitals()));
@@ -274,7 +273,7 @@ impl FlightRecorder {
         self.queued.notify_one();
     }
 
-    /// Lets `write` end once it has written the queued lines.
+    /// Tells `write` to return once it has written the queued lines.
     pub fn finish(&self) {
         self.state().finishing = true;
         self.queued.notify_one();
@@ -282,7 +281,7 @@ impl FlightRecorder {
 
     /// Writes the recorded lines into a ring of about `bytes` in `dir`, until `finish` is called.
     pub async fn write(self: Arc<Self>, disk: Arc<dyn Disk>, dir: &Path, bytes: u64) {
-        // Summaries go on while a write hangs, which is when they matter most.
+        // Keep producing summaries while a write hangs, which is when they matter most.
         let output = Output { ring: Ring::new(disk, dir, bytes), failed: None };
         tokio::select! {
             biased;
@@ -326,7 +325,7 @@ impl FlightRecorder {
         }
     }
 
-    /// Queues the summary of the period that has ended, and resets the counts.
+    /// Queues a summary of the elapsed period and resets the counters.
     fn summarise(&self) {
         let Summary { disk_wait, vitals, .. } = self.sample();
         let mut state = self.state();
@@ -344,13 +343,13 @@ impl FlightRecorder {
     }
 }
 
-/// Writes the lines, and remembers since when the disk has refused them.
+/// Writes lines to the ring and tracks write failures.
 struct Output {
     ring: Ring,
     failed: Option<WriteFailure>,
 }
 
-/// The first of the writes that have failed in a row.
+/// The first in a series of consecutive write failures.
 struct WriteFailure {
     since: Mono,
     why: String,
@@ -370,7 +369,7 @@ impl Output {
         }
     }
 
-    /// Writes the queued lines. Afterwards it reports if the disk was too slow or refused them.
+    /// Writes the queued lines. Slow or failed writes are reported in a later line.
     async fn write(&mut self, recorder: &FlightRecorder) {
         let (lines, lost) = {
             let mut state = recorder.state();
@@ -418,7 +417,7 @@ impl Recorder for FlightRecorder {
         let mut state = self.state();
         let counts = &mut state.counts;
 
-        // Frequent events only count towards the next summary. Rare ones get a line of their own.
+        // Frequent events are aggregated into the next summary, while rare ones get their own line.
         match event {
             Event::Proposed { count } => counts.summary.proposals += *count as u64,
             Event::WriteFailed => counts.summary.failed_writes += 1,
@@ -466,7 +465,7 @@ impl Recorder for FlightRecorder {
     }
 }
 
-/// The line for an event that is written at once.
+/// Converts an event to a line, if it is recorded individually.
 fn to_line(event: &Event) -> Option<What> {
     Some(match event {
         Event::Recovered { member, term, last_index, commit, applied, .. } => What::Start {
@@ -512,7 +511,7 @@ fn to_line(event: &Event) -> Option<What> {
         | Event::Recovering { .. }
         | Event::ScrubFound
         | Event::ValuesRepaired { .. }
-        // Only the resulting alarm of the cluster is recorded.
+        // Only the resulting cluster-wide alarm is recorded.
         | Event::OwnAlarm { .. }
         | Event::AutoCompaction { .. }
         | Event::MembersChanged { .. }

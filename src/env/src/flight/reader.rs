@@ -1,8 +1,8 @@
-//! Reads a member's own recording for clients, who need not log in for that.
+//! Serves a member's recording to clients, without requiring authentication.
 //!
-//! So the cost of all requests together is bounded: the disk is read at a limited pace, and
-//! responses that nobody reads share their texts. The only free text that could quote data, the
-//! reason of a failure, is left out.
+//! The total cost of all requests must therefore be bounded: disk reads are rate limited, and
+//! unread responses share their buffers. The failure reason, the only free-form text that could
+//! contain user data, is redacted.
 
 use super::FlightRecorder;
 use super::line::{Line, What};
@@ -22,7 +22,7 @@ const PIECE_BYTES: u64 = 256 << 10;
 const LINE_BYTES_MAX: u64 = 16 << 10;
 /// How long a request may wait for other requests and for the disk.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// The pause before each access to the disk. It limits all clients together to 25 MiB a second.
+/// The delay before each disk access, which limits total throughput to 25 MiB/s.
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// Serves one recording.
@@ -30,7 +30,7 @@ pub struct FlightReader {
     recorder: Arc<FlightRecorder>,
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    /// The texts from the disk that responses may still hold. Locked during each access to it.
+    /// Buffers read from disk that responses may still reference. Locked during each disk access.
     served: Arc<Mutex<Vec<Bytes>>>,
 }
 
@@ -39,18 +39,19 @@ impl FlightReader {
         FlightReader { recorder, disk, dir, served: Arc::default() }
     }
 
-    /// The lines of the last `period` that are still in memory, in the format of a file. The last
-    /// one describes the present moment. This does not touch the disk.
+    /// Returns the in-memory lines from the last `period` in the file format, followed by a line
+    /// with the current status. Does not access the disk.
     ///
-    /// The text comes in three parts. The second is the long one, which all callers share.
+    /// The result has three parts. The second holds the bulk of the data and is shared by all
+    /// callers.
     pub fn recent(&self, period: Duration) -> [Bytes; 3] {
         self.recorder.recent(period)
     }
 
-    /// The numbers of the files, oldest first, one on each line.
+    /// Lists the file numbers, oldest first, one per line.
     ///
     /// # Errors
-    /// That of the disk, or `TimedOut`.
+    /// Returns the underlying I/O error, or `TimedOut`.
     pub async fn files(&self) -> io::Result<Bytes> {
         let disk = self.disk.clone();
         let dir = self.dir.clone();
@@ -61,11 +62,11 @@ impl FlightReader {
         .await
     }
 
-    /// The lines that begin in one piece of a file. Pieces count from 0, and are empty beyond the
-    /// end of the file.
+    /// Returns the lines that start within one piece of a file. Pieces are numbered from 0, and
+    /// those past the end of the file are empty.
     ///
     /// # Errors
-    /// That of the disk, or `TimedOut`.
+    /// Returns the underlying I/O error, or `TimedOut`.
     pub async fn piece(&self, number: u64, piece: u32) -> io::Result<Bytes> {
         let disk = self.disk.clone();
         let path = segment_path(&self.dir, number);
@@ -96,8 +97,8 @@ impl FlightReader {
         .await
     }
 
-    /// Runs one access at a time. It has a task of its own, which keeps the lock even if the client
-    /// leaves. So clients can't pile up calls on a disk that hangs.
+    /// Serializes disk accesses. Each runs in its own task, which holds the lock even if the client
+    /// disconnects, so clients cannot pile up calls on a hung disk.
     async fn exclusively(&self, work: BoxFuture<'static, io::Result<String>>) -> io::Result<Bytes> {
         let clock = &self.recorder.clock;
         let result = clock.within(TIMEOUT, async {
@@ -110,8 +111,8 @@ impl FlightReader {
     }
 }
 
-/// Returns `text`, or an equal one that another response holds already. So unread responses
-/// together take about as much memory as the recording has on the disk.
+/// Deduplicates `text` against the buffers held by other responses. This bounds the total memory of
+/// unread responses to roughly the recording's size on disk.
 fn share(served: &mut Vec<Bytes>, text: String) -> Bytes {
     served.retain(|held| !held.is_unique());
     if let Some(equal) = served.iter().find(|held| **held == text) {
@@ -123,7 +124,7 @@ fn share(served: &mut Vec<Bytes>, text: String) -> Bytes {
     text
 }
 
-/// Appends what anybody may see of a line. After a power failure, a file may hold other data too.
+/// Appends a redacted copy of `line`, skipping any unrelated data left by a power failure.
 pub(super) fn push_public(text: &mut String, line: &str) {
     if !line.starts_with(r#"{"wall_us":"#) || !line.ends_with("}\n") {
         return;

@@ -1,8 +1,8 @@
 //! The files of a flight recording: a ring of segments, in which a new segment replaces the oldest
 //! one.
 //!
-//! The files are never synced. Data in the page cache survives the death of the process, and the
-//! recording must not compete with the log for the device.
+//! The files are never fsynced: the page cache survives a process crash, and the recording must not
+//! compete with the WAL for the device.
 
 use crate::disk::{Disk, File};
 use std::io;
@@ -23,7 +23,7 @@ pub(crate) struct Ring {
     segment_bytes: u64,
     /// The number in the name of the newest segment.
     number: u64,
-    /// The newest segment. None before the first write, and after an error.
+    /// The newest segment. `None` before the first write, and after an error.
     open: Option<Segment>,
 }
 
@@ -42,7 +42,7 @@ impl Ring {
     /// Appends lines. A new segment starts with the result of `header`.
     ///
     /// # Errors
-    /// When the file system returns an error. The next call then starts a new segment.
+    /// Returns any file system error, after which the next call starts a new segment.
     pub(crate) async fn append(
         &mut self,
         lines: &[u8],
@@ -86,7 +86,7 @@ pub(super) fn segment_path(dir: &Path, number: u64) -> PathBuf {
 pub(super) async fn segment_numbers(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<u64>> {
     let names = disk.list(dir).await?;
 
-    // A file with a higher number is not ours, and counting on from it could overflow.
+    // A file with a number beyond `u32` is not ours, and incrementing that number could overflow.
     let parsed = names.iter().filter_map(|name| name.strip_suffix(SUFFIX)?.parse::<u32>().ok());
     let mut numbers: Vec<u64> = parsed.map(u64::from).collect();
     numbers.sort_unstable();

@@ -180,7 +180,7 @@ fn a_queue_that_nobody_empties_is_bounded() {
     assert_eq!((state.queue.len(), state.lost), (QUEUE_LINES, QUEUE_LINES as u64));
     assert!(state.recent.iter().map(|(_, line)| line.len()).sum::<usize>() <= RECENT_BYTES);
 
-    // What the disk has missed is still in memory.
+    // Lines dropped from the disk queue are still in memory.
     let (_, newest) = state.recent.back().unwrap();
     assert!(newest.contains(&format!(r#""term":{}"#, 2 * QUEUE_LINES - 1)), "{newest}");
 }

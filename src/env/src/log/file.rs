@@ -1,7 +1,7 @@
-//! A file as an output of lines.
+//! Log output to a file.
 //!
-//! It may be renamed, truncated or removed at any time, for example by `logrotate`. The next lines
-//! go into the file that has its name then.
+//! The file may be renamed, truncated or removed at any time, for example by `logrotate`.
+//! Subsequent lines go to whichever file is then at the path.
 
 use super::Output;
 use super::rotation::{Backups, Rotation};
@@ -25,15 +25,17 @@ pub struct FileOutput {
 }
 
 impl FileOutput {
-    /// A file that grows without limit. A new one gets the permissions `mode`, less the umask.
+    /// Creates an output without rotation. A new file gets permissions `mode`, subject to the
+    /// umask.
     pub fn new(path: &Path, mode: u32) -> FileOutput {
         FileOutput { path: path.to_path_buf(), mode, backups: None, file: None, is_torn: false }
     }
 
-    /// A file that is rotated. As in etcd, its directory is created, and only its owner reads it.
+    /// Creates an output with rotation. As in etcd, the directory is created if needed and the file
+    /// is readable only by its owner.
     ///
     /// # Errors
-    /// When no thread can be started for the backups.
+    /// Fails if the path cannot be made absolute or the pruning thread cannot be spawned.
     pub fn rotated(path: &Path, rotation: Rotation) -> io::Result<FileOutput> {
         let path = std::path::absolute(path)?;
         let backups = Some(Backups::start(&path, rotation)?);
@@ -50,7 +52,7 @@ impl FileOutput {
         // Open the new file before closing the old one, or the reader of a named pipe would see
         // EOF.
         let file = OpenOptions::new().append(true).create(true).mode(self.mode).open(&self.path)?;
-        // An empty file has no partial line that the next write would have to end.
+        // An empty file has no partial line for the next write to terminate.
         if file.metadata()?.len() == 0 {
             self.is_torn = false;
         }
@@ -86,7 +88,7 @@ impl Output for FileOutput {
     }
 }
 
-/// Whether the file still has this name.
+/// Whether `path` still refers to `file`.
 fn is_at(file: &File, path: &Path) -> bool {
     match (file.metadata(), fs::metadata(path)) {
         (Ok(open), Ok(named)) => is_same_file(&open, &named),

@@ -1,4 +1,4 @@
-//! systemd's journal as an output of lines (<https://systemd.io/JOURNAL_NATIVE_PROTOCOL/>).
+//! Log output to the systemd journal (<https://systemd.io/JOURNAL_NATIVE_PROTOCOL/>).
 
 use super::{Output, StreamOutput};
 use crate::platform;
@@ -16,10 +16,11 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// `fields` makes the other fields of a line's entry, each as `NAME=value` and a line feed.
+    /// Creates a journal output. `fields` returns a line's additional journal fields, each
+    /// formatted as `NAME=value` followed by a newline.
     ///
     /// # Errors
-    /// When the platform has no journal, or no socket can be made.
+    /// Fails if the platform has no journal or the socket cannot be created.
     pub fn new(fields: impl Fn(&str) -> String + Send + 'static) -> io::Result<Journal> {
         let path = platform::current().journal_socket()?;
         let socket = UnixDatagram::unbound()?;

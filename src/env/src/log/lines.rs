@@ -1,4 +1,4 @@
-//! The bounded queue of lines in front of one output.
+//! A bounded queue of log lines for one output.
 
 use super::{Output, StreamOutput};
 use futures::executor::block_on;
@@ -13,18 +13,18 @@ use tokio::sync::Notify;
 /// The capacity of the queue, in lines and in bytes. Further lines are dropped.
 const QUEUE_LINES: usize = 16_384;
 const QUEUE_BYTES: usize = 16 << 20;
-/// The size limit of a batch. A write of this size to a pipe is atomic, so the lines of other
-/// writers can't end up inside it.
+/// The maximum batch size. Pipe writes up to this size are atomic, so they cannot interleave with
+/// other writers' lines.
 const BATCH_BYTES: usize = libc::PIPE_BUF;
-/// How long a start waits to learn whether the output can be opened.
+/// How long startup waits for the output to open.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Lines that wait for an output. If it fails or is too slow, they are lost and counted.
+/// Log lines queued for an output. If it fails or falls behind, lines are dropped and counted.
 pub struct Lines {
-    /// Names the output in messages.
+    /// The output's name, for error messages.
     name: String,
     format_lost: Box<dyn Fn(u64) -> String + Send + Sync>,
-    /// Never locked during a call of the output.
+    /// Never held while calling the output.
     queue: Mutex<Queue>,
     queued: Notify,
     emptied: Condvar,
@@ -42,14 +42,14 @@ struct Queue {
 
 /// Lines for one write.
 struct Batch {
-    /// The lines, each with its line feed.
+    /// The newline-terminated lines.
     text: String,
     /// How many lines had been lost in total when the batch was taken.
     lost: u64,
 }
 
 impl Lines {
-    /// An empty queue. `format_lost` makes the line that says how many were lost.
+    /// Creates an empty queue. `format_lost` formats the notice of how many lines were dropped.
     pub fn new(
         name: &str,
         format_lost: impl Fn(u64) -> String + Send + Sync + 'static,
@@ -66,8 +66,8 @@ impl Lines {
     /// Starts a thread that opens the output and writes the lines to it until the process ends.
     ///
     /// # Errors
-    /// When the output can't be opened. A full disk or a hanging output is not an error, because it
-    /// may be temporary.
+    /// Fails if the thread cannot be spawned or the output cannot be opened. A full disk or a hung
+    /// output is not an error, because it may be temporary.
     pub fn start(self: &Arc<Self>, mut output: impl Output + 'static) -> io::Result<()> {
         let lines = self.clone();
         let (sender, opened) = sync_channel(1);
@@ -89,7 +89,7 @@ impl Lines {
         Ok(())
     }
 
-    /// Writes the lines to the output as they come. This never completes.
+    /// Writes lines to the output as they arrive. Never completes.
     pub async fn drain(&self, mut output: impl Output) {
         let mut lost_reported = 0;
         let mut is_failing = false;
@@ -109,7 +109,8 @@ impl Lines {
                 text.insert_str(0, &notice);
             }
 
-            // Log only the first error in a row: that line may go to the failing output too.
+            // Log only the first consecutive error, since that line may go to the failing output
+            // too.
             let written = output.write(&text).await;
             match &written {
                 Ok(()) => lost_reported = lost,
@@ -129,7 +130,7 @@ impl Lines {
         }
     }
 
-    /// Queues a line, which has no line feed. This never waits for the output.
+    /// Queues a line, given without a trailing newline. Never blocks on the output.
     pub fn push(&self, line: String) {
         let mut queue = self.queue();
         if queue.lines.len() >= QUEUE_LINES || queue.bytes + line.len() > QUEUE_BYTES {
@@ -142,18 +143,18 @@ impl Lines {
         self.queued.notify_one();
     }
 
-    /// Makes the writer reopen the output before its next write, as SIGHUP demands.
+    /// Makes the writer reopen the output before its next write. Used on SIGHUP.
     pub fn reopen(&self) {
         self.queue().must_reopen = true;
         self.queued.notify_one();
     }
 
-    /// How many lines were lost so far.
+    /// The total number of dropped lines.
     pub fn lost(&self) -> u64 {
         self.queue().lost
     }
 
-    /// Blocks the thread until all these queues are drained, but not longer than `limit`.
+    /// Blocks until all the queues are drained or `limit` has elapsed.
     pub fn flush(all: &[Arc<Lines>], limit: Duration) {
         let started_at = Instant::now();
         for lines in all {
@@ -189,7 +190,7 @@ impl Lines {
     }
 }
 
-/// Writes the last message of the process to its standard error, and gives up after `limit`.
+/// Writes the process's final message to standard error, timing out after `limit`.
 pub fn print_last(text: &str, limit: Duration) {
     // Standard error may block forever, so another thread writes it.
     let (sender, written) = sync_channel(1);
@@ -199,7 +200,7 @@ pub fn print_last(text: &str, limit: Duration) {
     // There is nowhere left to report an error.
     match spawned {
         Ok(_) => drop(written.recv_timeout(limit)),
-        // The process may be ending because it can't start threads, and must still say so.
+        // The process may be exiting because it cannot spawn threads, and must still report that.
         Err(_) => drop(print_line(text)),
     }
 }

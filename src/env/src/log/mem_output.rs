@@ -1,4 +1,4 @@
-//! An output in memory, which a test or a simulation makes fail or stall.
+//! An in-memory log output with fault injection, for tests and simulation.
 
 use super::Output;
 use crate::Signal;
@@ -6,7 +6,7 @@ use futures::future::BoxFuture;
 use std::io;
 use std::sync::Arc;
 
-/// What a [`MemOutput`] does with calls.
+/// How a [`MemOutput`] responds to calls.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Condition {
     /// Calls succeed.
@@ -27,17 +27,17 @@ pub struct MemOutput {
 }
 
 impl MemOutput {
-    /// Changes the condition, also for a call that waits.
+    /// Sets the condition, which also applies to any stalled call.
     pub fn set(&self, condition: Condition) {
         self.condition.set(condition);
     }
 
-    /// All that was written.
+    /// Returns everything written so far.
     pub fn text(&self) -> String {
         self.text.get()
     }
 
-    /// How often it was opened.
+    /// Returns the number of times the output was opened.
     pub fn opens(&self) -> u64 {
         self.opens.get()
     }

@@ -1,4 +1,4 @@
-//! Writes the log and the audit log to their outputs, so that a slow output never delays a member.
+//! Non-blocking output for the server and audit logs, so that a slow output never stalls a member.
 //!
 //! ```text
 //! any task -- push() --> a bounded queue (Lines) -- drain() --> Output
@@ -24,13 +24,13 @@ pub use stream::StreamOutput;
 use futures::future::BoxFuture;
 use std::io;
 
-/// A destination of lines. Any call may fail, or never complete.
+/// A destination for log lines. Any call may fail or hang.
 pub trait Output: Send {
-    /// Opens the destination, or opens it again.
+    /// Opens or reopens the destination.
     fn open(&mut self) -> BoxFuture<'_, io::Result<()>> {
         Box::pin(async { Ok(()) })
     }
 
-    /// Appends whole lines, each with its line feed. After an error they count as lost.
+    /// Appends complete, newline-terminated lines. On error, they are counted as lost.
     fn write<'a>(&'a mut self, lines: &'a str) -> BoxFuture<'a, io::Result<()>>;
 }

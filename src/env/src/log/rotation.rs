@@ -1,6 +1,6 @@
-//! The rotation of a log file, with the rules and file names of etcd's library, lumberjack.
+//! Log rotation, with the same rules and file names as lumberjack, the library etcd uses.
 //!
-//! A full `etcd.log` becomes `etcd-2026-12-17T19-34-23.012.log`, and then perhaps `....log.gz`.
+//! A full `etcd.log` becomes `etcd-2026-12-17T19-34-23.012.log`, and optionally `....log.gz`.
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -13,26 +13,26 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// The shape of the time in a backup's name. Such texts sort by time.
+/// The timestamp format in backup file names, which sorts chronologically.
 const STAMP: &str = "0000-00-00T00-00-00.000";
 
-/// When a file is rotated, and what becomes of its backups.
+/// The rotation and retention policy for a log file.
 #[derive(Clone, Copy, Debug)]
 pub struct Rotation {
     /// The file is rotated before a write would make it larger than this.
     pub size_bytes_max: u64,
-    /// Backups whose names show an older time are removed.
+    /// The maximum age of a backup, based on the timestamp in its name.
     pub age_max: Option<Duration>,
-    /// Only so many of the newest backups are kept.
+    /// The maximum number of backups to keep. The oldest are removed first.
     pub backups_max: Option<usize>,
-    /// The names of backups show the local time instead of UTC.
+    /// Whether backup names use local time instead of UTC.
     pub is_local_time: bool,
-    /// Backups are compressed with gzip.
+    /// Whether backups are compressed with gzip.
     pub compresses: bool,
 }
 
-/// Rotates one log file. A background thread removes and compresses the backups, at startup and
-/// after each rotation, so that logging never waits for that.
+/// Rotates a log file. Backups are pruned and compressed at startup and after each rotation, on a
+/// background thread so that logging is never blocked.
 pub(super) struct Backups {
     files: BackupFiles,
     /// Tells the thread that there is a new backup.
@@ -95,7 +95,7 @@ impl BackupFiles {
         self.path.with_file_name(format!("{}{stamp}{}{suffix}", self.prefix, self.extension))
     }
 
-    /// The timestamp in a file name. None if the file is not a backup of this log.
+    /// The timestamp in a file name. `None` if the file is not a backup of this log.
     fn stamp_in<'a>(&self, name: &'a str) -> Option<&'a str> {
         let (stamp, rest) = name.strip_prefix(&self.prefix)?.split_at_checked(STAMP.len())?;
         let suffix = rest.strip_prefix(&self.extension)?;
@@ -104,7 +104,7 @@ impl BackupFiles {
         if is_timestamp && matches!(suffix, "" | ".gz") { Some(stamp) } else { None }
     }
 
-    /// The timestamp of the moment `age` ago, in the format of `STAMP`.
+    /// Formats the time `age` ago in the `STAMP` format.
     fn stamp(&self, age: Duration) -> String {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let time = now.saturating_sub(age);
@@ -131,7 +131,7 @@ impl BackupFiles {
         }
     }
 
-    /// Removes the backups that are too many or too old, and then compresses the others.
+    /// Removes excess and expired backups, then compresses the rest.
     fn prune(&self) -> io::Result<()> {
         let Rotation { age_max, backups_max, compresses, .. } = self.rotation;
         let mut stamps = BTreeSet::new();
@@ -161,7 +161,7 @@ impl BackupFiles {
         Ok(())
     }
 
-    /// Replaces a backup by its gzip form, unless that has been done.
+    /// Compresses a backup with gzip, unless it is already compressed.
     fn compress_backup(&self, stamp: &str) -> io::Result<()> {
         let plain = self.backup(stamp, "");
         if !plain.is_file() {
@@ -185,7 +185,7 @@ fn compress(from: &Path, to: &Path) -> io::Result<()> {
     packed.finish()?.sync_all()
 }
 
-/// Creates an empty file with the permissions of another, and with its owner if that is allowed.
+/// Creates an empty file with the same permissions as `other` and, if permitted, the same owner.
 fn create_like(path: &Path, other: &Metadata) -> io::Result<File> {
     let mut options = OpenOptions::new();
     let file = options.write(true).create(true).truncate(true).mode(other.mode()).open(path)?;

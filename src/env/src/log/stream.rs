@@ -1,4 +1,4 @@
-//! The standard output or the standard error, as an output of lines.
+//! Log output to standard output or standard error.
 
 use super::Output;
 use futures::future::BoxFuture;
@@ -8,28 +8,28 @@ use std::mem::ManuallyDrop;
 use std::os::fd::{FromRawFd, RawFd};
 use std::time::Duration;
 
-/// The pause before another write to a full pipe whose owner has made it non-blocking.
+/// The delay before retrying a write to a full non-blocking pipe.
 const RETRY: Duration = Duration::from_millis(5);
 
-/// A standard stream. It bypasses the lock of `std::io`, which a blocked write would keep.
+/// A standard stream. Bypasses the `std::io` lock, which a blocked write would otherwise hold.
 pub struct StreamOutput {
     file: ManuallyDrop<File>,
     is_torn: bool,
 }
 
 impl StreamOutput {
-    /// The standard output.
+    /// Returns an output that writes to stdout.
     pub fn stdout() -> StreamOutput {
         StreamOutput::new(libc::STDOUT_FILENO)
     }
 
-    /// The standard error.
+    /// Returns an output that writes to stderr.
     pub fn stderr() -> StreamOutput {
         StreamOutput::new(libc::STDERR_FILENO)
     }
 
     fn new(descriptor: RawFd) -> StreamOutput {
-        // SAFETY: Rust opens /dev/null for a standard stream that is closed at the start, and this
+        // SAFETY: Rust opens /dev/null for any standard stream that is closed at startup, and this
         // file is never dropped.
         let file = ManuallyDrop::new(unsafe { File::from_raw_fd(descriptor) });
         StreamOutput { file, is_torn: false }
@@ -42,8 +42,8 @@ impl Output for StreamOutput {
     }
 }
 
-/// Writes all lines. `is_torn` tracks whether the file ends in the middle of a line, as it may
-/// after a failed write. Such a line is ended first, so that the next one stays readable.
+/// Writes all lines. `is_torn` tracks whether a failed write left a partial line, which is
+/// terminated first so that the next line stays readable.
 pub(super) fn write_lines(file: &File, lines: &str, is_torn: &mut bool) -> io::Result<()> {
     if *is_torn {
         write_all(file, b"\n", is_torn)?;

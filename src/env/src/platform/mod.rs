@@ -1,13 +1,13 @@
-//! What differs between Linux and other Unix systems, such as macOS.
+//! Abstracts over the differences between Linux and other Unix systems, such as macOS.
 //!
-//! All other shipped code uses only what both have; `tests/tidy.rs` checks that. For the rest it
-//! asks the [`Platform`] that [`current`] returns. There are two: one for Linux, and a portable
-//! fallback. With `DETCD_PORTABLE=1` in its environment, a process uses the fallback on Linux too,
-//! so that tests can run it there.
+//! All other production code uses only portable APIs, as enforced by `tests/tidy.rs`, and goes
+//! through the [`Platform`] returned by [`current`] for the rest. There is a Linux implementation
+//! and a portable fallback. Setting `DETCD_PORTABLE=1` selects the fallback on Linux so that it can
+//! be tested there.
 //!
-//! Durability does not depend on the platform. Every sync is `sync_data` or `sync_all` of the
-//! standard library. On macOS both are `fcntl(F_FULLFSYNC)`, which also flushes the cache of the
-//! drive. A plain `fsync` would not, so never call that.
+//! Durability does not depend on the platform, because all code uses the standard library's
+//! `sync_data` or `sync_all`. On macOS both call `fcntl(F_FULLFSYNC)`, which also flushes the
+//! drive's cache. A plain `fsync` does not, so never call it directly.
 
 #[cfg(target_os = "linux")]
 mod linux;
@@ -23,85 +23,107 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-/// The error numbers with which a file system reports that its own metadata is corrupt.
+/// The errno values that indicate corrupt file system metadata.
 pub const BAD_METADATA_ERRORS: &[c_int] = &[
     libc::EBADMSG,
     #[cfg(target_os = "linux")]
     libc::EUCLEAN,
 ];
 
-/// The services of an operating system for which there is no portable call.
+/// Operating system services that have no portable API.
 ///
 /// A method fails with [`io::ErrorKind::Unsupported`] if the platform lacks the service.
 pub trait Platform: Send + Sync {
     /// Extends a shorter file to at least `length` bytes of zeros, and reserves their space.
+    ///
+    /// # Errors
+    /// Returns the underlying I/O error, for example if the disk is full.
     fn allocate(&self, file: &File, length: u64) -> io::Result<()>;
 
     /// Opens `file` a second time, for reads or writes that bypass the page cache.
+    ///
+    /// # Errors
+    /// Fails if direct I/O is unsupported or the file cannot be reopened.
     fn reopen_direct(&self, file: &File, options: &mut OpenOptions) -> io::Result<File>;
 
-    /// Fills `buf` from the page cache. Fails with `WouldBlock` if that lacks some of the bytes.
+    /// Fills `buf` from the page cache.
+    ///
+    /// # Errors
+    /// Returns `WouldBlock` if not all bytes are cached, `Unsupported` if the platform or file
+    /// system lacks non-blocking reads, or the underlying I/O error.
     fn read_cached(&self, file: &File, offset: u64, buf: &mut [u8]) -> io::Result<()>;
 
-    /// Whether it is certain that nobody else has `file` open.
+    /// Returns `true` only if `file` is definitely not open anywhere else.
     fn is_open_only_here(&self, file: &File) -> bool;
 
-    /// Makes the file system of `dir` count the space of removed files as free. It may block.
+    /// Makes the file system containing `dir` report removed files' space as free. May block.
     fn commit_removals(&self, dir: &File);
 
-    /// Whether root may use the blocks that the file system of `dir` keeps from other users.
+    /// Whether root can use the reserved blocks of the file system containing `dir`.
     fn has_root_reserve(&self, dir: &File) -> bool;
 
-    /// Ends a TCP connection when sent data stays unacknowledged for `timeout`. The fallback does
-    /// nothing, which leaves the system's own, longer limit.
+    /// Makes a TCP connection fail if sent data stays unacknowledged for `timeout`. The fallback is
+    /// a no-op, leaving the system's longer default.
+    ///
+    /// # Errors
+    /// Fails if the socket option cannot be set.
     fn set_write_timeout(&self, socket: BorrowedFd<'_>, timeout: Duration) -> io::Result<()>;
 
-    /// Makes writes to a TCP socket wait while it has `bytes` that are not sent yet. The fallback
-    /// does nothing, which leaves the size of the socket buffer as the bound. So does a sandbox
-    /// that lacks the option.
+    /// Blocks writes to a TCP socket while it has `bytes` of unsent data. This is a no-op in the
+    /// fallback and in sandboxes that lack the option, leaving the socket buffer size as the limit.
     fn limit_unsent(&self, socket: BorrowedFd<'_>, bytes: usize);
 
-    /// How many bytes of memory this process may use, if the system tells.
+    /// The process's memory limit in bytes, if known.
     fn memory_limit_bytes(&self) -> Option<usize>;
 
-    /// Turns transparent huge pages off for this process. With them, the first use of a page stops
-    /// its thread while the kernel clears 2 MiB, and a small member takes a third more memory.
+    /// Disables transparent huge pages for this process. With them, the first access to a page
+    /// stalls the thread while the kernel zeroes 2 MiB, and a small member uses a third more
+    /// memory.
     fn use_small_pages(&self);
 
-    /// The highest limit on open files to ask for, given the hard limit of this process.
+    /// The highest file descriptor limit to request, given the process's hard limit.
     fn descriptors_max(&self, hard_limit: u64) -> u64;
 
-    /// The signals that only this system has, and that a member ignores.
+    /// The platform-specific signals that a member ignores.
     fn ignored_signals(&self) -> Vec<c_int>;
 
-    /// What this process uses now. It may block.
+    /// Returns the process's current resource usage. May block.
     fn usage(&self) -> Usage;
 
-    /// A path that starts this program again. On Linux it leads to the same version even after an
-    /// upgrade has replaced the program's file.
+    /// Returns a path for re-executing this program. On Linux it refers to the running version even
+    /// after an upgrade has replaced the executable.
+    ///
+    /// # Errors
+    /// Fails if the executable's path cannot be determined.
     fn own_program(&self) -> io::Result<PathBuf>;
 
-    /// The directory with `cmdline`, `environ` and `cwd` of another process; see proc(5).
+    /// The directory with another process's `cmdline`, `environ` and `cwd`; see proc(5).
+    ///
+    /// # Errors
+    /// The portable fallback returns `Unsupported`.
     fn process_dir(&self, pid: &str) -> io::Result<PathBuf>;
 
-    /// The socket of systemd's journal.
+    /// The path of the systemd journal socket.
+    ///
+    /// # Errors
+    /// The portable fallback returns `Unsupported`.
     fn journal_socket(&self) -> io::Result<&'static Path>;
 }
 
-/// The resources that this process uses. A figure that the system does not tell is `None` or 0.
+/// The process's resource usage. Values that the system does not report are `None` or 0.
 #[derive(Debug)]
 pub struct Usage {
-    /// The CPU time of all threads, in user mode and in the kernel.
+    /// Total user and system CPU time across all threads.
     pub cpu_seconds: Option<f64>,
-    /// The start of the process, in Unix time.
+    /// The process start time, as a Unix timestamp.
     pub started_at_seconds: Option<f64>,
-    /// The memory that is in RAM.
+    /// The resident set size (RSS).
     pub resident_bytes: u64,
     /// The size of the address space.
     pub virtual_bytes: u64,
     /// The number of open files and sockets.
     pub descriptors: u64,
-    /// The limit on that number.
+    /// The file descriptor limit.
     pub descriptors_max: u64,
 }
 
@@ -111,7 +133,7 @@ pub fn is_portable() -> bool {
     is_forced || !cfg!(target_os = "linux")
 }
 
-/// The platform of this process. The first call chooses it.
+/// Returns the process's platform, which is selected on first use.
 pub fn current() -> &'static dyn Platform {
     static CURRENT: OnceLock<Box<dyn Platform>> = OnceLock::new();
     CURRENT.get_or_init(choose).as_ref()
@@ -125,10 +147,10 @@ fn choose() -> Box<dyn Platform> {
     Box::new(portable::Portable::new())
 }
 
-/// The soft and the hard limit on the open files of this process.
+/// Returns the process's soft and hard file descriptor limits.
 pub(crate) fn descriptor_limits() -> io::Result<libc::rlimit> {
     let mut limits = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: the call fills the structure, which lives as long as the call.
+    // SAFETY: the pointer is valid for writes for the duration of the call.
     if unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &mut limits) } != 0 {
         return Err(io::Error::last_os_error());
     }

@@ -1,4 +1,4 @@
-//! The fallback for systems other than Linux. It gives up speed, but not durability.
+//! The fallback for systems other than Linux. It is slower, but equally durable.
 
 use super::{Platform, Usage, descriptor_limits};
 use std::ffi::c_int;
@@ -9,13 +9,14 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// The size of each write that fills a file with zeros.
+/// The write size used when zero-filling a file.
 const ZEROS_BYTES: usize = 1 << 20;
-/// macOS calls its hard limit on open files infinite, but its setrlimit(2) promises only this many.
+/// macOS reports an unlimited hard limit on open files, but its setrlimit(2) guarantees only this
+/// many.
 const OPEN_MAX: u64 = 10_240;
 
 pub(super) struct Portable {
-    /// Stands for the start of the process, because a member asks for its platform at once.
+    /// Approximates the process start time, since a member initializes its platform right away.
     created_at: SystemTime,
 }
 
@@ -34,7 +35,7 @@ impl Platform for Portable {
         for offset in (old_length..length).step_by(ZEROS_BYTES) {
             let count = (length - offset).min(ZEROS_BYTES as u64) as usize;
             if let Err(error) = file.write_all_at(&zeros[..count], offset) {
-                // A failed attempt must not keep the last free space of the disk.
+                // Release the partial allocation, which may have used up the disk's free space.
                 file.set_len(old_length)?;
                 return Err(error);
             }
@@ -66,7 +67,7 @@ impl Platform for Portable {
 
     fn limit_unsent(&self, _: BorrowedFd<'_>, _: usize) {}
 
-    /// The memory of the machine.
+    /// Returns the machine's physical memory.
     fn memory_limit_bytes(&self) -> Option<usize> {
         system_value(libc::_SC_PHYS_PAGES)?.checked_mul(system_value(libc::_SC_PAGESIZE)?)
     }
@@ -106,15 +107,15 @@ impl Platform for Portable {
     }
 }
 
-/// A value of sysconf(3), if the system knows it.
+/// Returns a sysconf(3) value, if available.
 fn system_value(name: c_int) -> Option<usize> {
-    // SAFETY: the call takes only a number.
+    // SAFETY: the call takes only an integer.
     usize::try_from(unsafe { libc::sysconf(name) }).ok()
 }
 
 fn cpu_seconds() -> Option<f64> {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
-    // SAFETY: the call fills the structure, which lives as long as the call.
+    // SAFETY: the pointer is valid for writes for the duration of the call.
     if unsafe { libc::clock_gettime(libc::CLOCK_PROCESS_CPUTIME_ID, &mut time) } != 0 {
         return None;
     }
@@ -124,7 +125,8 @@ fn cpu_seconds() -> Option<f64> {
 #[cfg(target_os = "macos")]
 fn resident_bytes() -> u64 {
     let size = size_of::<libc::proc_taskinfo>() as c_int;
-    // SAFETY: zeros are a valid value, which a failed call leaves. It writes at most `size` bytes.
+    // SAFETY: a zeroed struct is valid even if the call fails, and at most `size` bytes are
+    // written.
     unsafe {
         let mut task: libc::proc_taskinfo = std::mem::zeroed();
         libc::proc_pidinfo(libc::getpid(), libc::PROC_PIDTASKINFO, 0, (&raw mut task).cast(), size);
@@ -132,7 +134,7 @@ fn resident_bytes() -> u64 {
     }
 }
 
-/// There is a portable call only for the peak, which would be misread as the present use.
+/// Returns 0, because only peak RSS is portably available and would be mistaken for current usage.
 #[cfg(not(target_os = "macos"))]
 fn resident_bytes() -> u64 {
     0

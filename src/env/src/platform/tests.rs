@@ -1,4 +1,4 @@
-//! Tests that the fallback keeps the same contracts as the platform of this machine.
+//! Tests that the fallback honors the same contracts as the native platform.
 
 use super::portable::Portable;
 use super::{Platform, choose};
@@ -67,7 +67,7 @@ fn a_cached_read_is_complete_or_refused() -> io::Result<()> {
     fs::remove_dir_all(dir)
 }
 
-/// Otherwise a removed file would be truncated under a backup that reads it.
+/// Missing a reader would let a removed file be truncated while a backup is reading it.
 #[test]
 fn another_reader_is_never_overlooked() -> io::Result<()> {
     let dir = harness::scratch_dir("readers")?;

@@ -1,9 +1,9 @@
-//! Finds out how much memory this process may use (cgroups(7), versions 1 and 2).
+//! Determines the process's memory limit (cgroups(7), versions 1 and 2).
 
 use std::path::Path;
 
-/// The lowest of the machine's memory and the limits of this process's cgroup and those above it.
-/// `read` returns the text of a file.
+/// Returns the minimum of physical memory and the limits of this process's cgroup and its
+/// ancestors. `read` returns a file's contents.
 pub(super) fn memory_bytes(read: impl Fn(&Path) -> Option<String>) -> Option<usize> {
     let machine = read(Path::new("/proc/meminfo")).and_then(|text| {
         let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
@@ -21,7 +21,7 @@ pub(super) fn memory_bytes(read: impl Fn(&Path) -> Option<String>) -> Option<usi
             _ => continue,
         };
 
-        // The groups above count too. In a container, the own group may be mounted as the root.
+        // Ancestor limits apply too. In a container, our own cgroup may be mounted as the root.
         for group in Path::new(group.trim_start_matches('/')).ancestors() {
             for file in files {
                 if let Some(text) = read(&Path::new(root).join(group).join(file))

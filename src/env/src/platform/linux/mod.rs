@@ -1,4 +1,4 @@
-//! The platform of Linux: its own system calls, `/proc` and cgroups.
+//! The Linux platform: Linux-specific system calls, `/proc` and cgroups.
 
 mod cgroup;
 mod usage;
@@ -12,11 +12,11 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The magic numbers of file systems, from statfs(2). ext2 and ext3 share ext4's number.
+/// File system magic numbers, from statfs(2). ext2 and ext3 share ext4's number.
 const BTRFS: u32 = 0x9123_683e;
 const EXT4: u32 = 0xef53;
 
-/// The command of Linux's `fcntl` that chooses a file's signal. The crate `libc` lacks it.
+/// The `fcntl` command that sets a file's notification signal. Missing from the `libc` crate.
 const F_SETSIG: c_int = 10;
 
 pub(super) struct Linux;
@@ -31,7 +31,7 @@ impl Platform for Linux {
         let length = libc::off_t::try_from(len)
             .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "file too long"))?;
 
-        // Allocate only the new part: XFS demands free space for the whole range that it is given.
+        // Allocate only the new part, because XFS requires free space for the entire given range.
         let begin = file.metadata()?.len().min(len) as libc::off_t;
         if begin == length {
             return Ok(());
@@ -62,10 +62,10 @@ impl Platform for Linux {
             .map_err(|_| io::Error::new(io::ErrorKind::InvalidInput, "offset too large"))?;
         let part = libc::iovec { iov_base: buf.as_mut_ptr().cast(), iov_len: buf.len() };
         let fd = file.as_raw_fd();
-        // SAFETY: the descriptor is open as long as `file` lives, and `part` is `buf`.
+        // SAFETY: the descriptor is open as long as `file` lives, and `part` points to `buf`.
         let read = unsafe { libc::preadv2(fd, &part, 1, at, libc::RWF_NOWAIT) };
         if let Ok(read) = usize::try_from(read) {
-            // After a short read, the rest is not in the page cache, or the file ends.
+            // A short read means that the rest is not in the page cache, or that we hit EOF.
             return if read == buf.len() { Ok(()) } else { Err(io::ErrorKind::WouldBlock.into()) };
         }
 
@@ -80,10 +80,10 @@ impl Platform for Linux {
         }
     }
 
-    /// Asks the kernel for a write lease, which it grants only if nobody else has the file open.
+    /// Requests a write lease, which the kernel grants only if the file is not open elsewhere.
     fn is_open_only_here(&self, file: &File) -> bool {
         // The kernel sends a signal if the file is opened during the lease. SIGURG is harmless.
-        // SAFETY: the descriptor is open, and these commands take only a number.
+        // SAFETY: the descriptor is open, and these commands take only integer arguments.
         unsafe {
             libc::fcntl(file.as_raw_fd(), F_SETSIG, libc::SIGURG) == 0
                 && libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, libc::F_WRLCK) == 0
@@ -100,13 +100,13 @@ impl Platform for Linux {
     }
 
     fn has_root_reserve(&self, dir: &File) -> bool {
-        // On ext4, root may use the blocks that are free but not available. Elsewhere nobody may:
-        // btrfs, for example, keeps them for metadata.
+        // On ext4, root can use the blocks that are free but not available. Other file systems do
+        // not allow this: btrfs, for example, reserves them for metadata.
         is_on(dir, EXT4)
     }
 
     fn set_write_timeout(&self, socket: BorrowedFd<'_>, timeout: Duration) -> io::Result<()> {
-        // The kernel takes 31 bits of milliseconds.
+        // The kernel accepts a 31-bit millisecond value.
         let timeout_ms = c_int::try_from(timeout.as_millis()).unwrap_or(c_int::MAX);
         set_tcp_option(socket, libc::TCP_USER_TIMEOUT, timeout_ms)
     }
@@ -123,7 +123,7 @@ impl Platform for Linux {
     fn use_small_pages(&self) {
         let disable: libc::c_ulong = 1;
         let unused: libc::c_ulong = 0;
-        // SAFETY: the call takes only numbers. If the kernel refuses it, nothing changes.
+        // SAFETY: the call takes only integers. If the kernel rejects it, nothing changes.
         unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, disable, unused, unused, unused) };
     }
 
@@ -176,11 +176,11 @@ fn overwrite_in_place(file: &File) {
     }
 }
 
-/// Sets an option of tcp(7) that takes an integer.
+/// Sets an integer-valued tcp(7) option.
 fn set_tcp_option(socket: BorrowedFd<'_>, option: c_int, value: c_int) -> io::Result<()> {
     let pointer = (&raw const value).cast();
     let length = size_of::<c_int>() as libc::socklen_t;
-    // SAFETY: the descriptor is open, and the pointer is valid for the length beside it.
+    // SAFETY: the descriptor is open, and the pointer is valid for the given length.
     let code =
         unsafe { libc::setsockopt(socket.as_raw_fd(), libc::IPPROTO_TCP, option, pointer, length) };
     if code == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }

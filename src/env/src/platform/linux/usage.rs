@@ -1,4 +1,4 @@
-//! Reads from `/proc` what this process uses.
+//! Reads the process's resource usage from `/proc`.
 
 use crate::platform::Usage;
 use std::fs;
@@ -28,7 +28,7 @@ pub(super) fn read() -> Usage {
 
 struct Times {
     cpu_seconds: f64,
-    /// Seconds from the start of the system to that of the process.
+    /// The process start time, in seconds since boot.
     started_seconds: f64,
 }
 
@@ -47,7 +47,7 @@ fn times(stat: &str) -> Option<Times> {
     })
 }
 
-/// The number in the line `name` of `/proc/self/status`; 0 if it is missing.
+/// Returns the value of field `name` in `/proc/self/status`, or 0 if it is missing.
 fn kilobytes(status: &str, name: &str) -> u64 {
     let line = status.lines().find_map(|line| line.strip_prefix(name));
     let number = line.and_then(|rest| rest.split_whitespace().next());
