@@ -1,4 +1,4 @@
-//! The ports of a member: they turn the bytes of a connection into calls of the services of
+//! A member's network front end, which decodes requests and dispatches them to the services in
 //! `detcd-server`.
 //!
 //! | module | contents |

@@ -1,7 +1,7 @@
-//! The handlers of the Auth service: users, roles, permissions and tokens.
+//! Handlers for the Auth service: users, roles, permissions and tokens.
 //!
-//! Each change has the check `Root` in the table. So an unauthorized client can't make this member
-//! hash a password, which takes long.
+//! Every mutating RPC has the `Root` check in the RPC table, so an unauthorized client cannot use
+//! one to trigger an expensive password hash.
 
 use crate::api::handler::UnaryCall;
 use base64::Engine;
@@ -25,7 +25,7 @@ pub(super) async fn disable(
     Ok(pb::AuthDisableResponse { header: Some(header) })
 }
 
-/// Reports whether authentication is enabled, and the auth revision. It needs no permission.
+/// Reports whether authentication is enabled, and the auth revision. Requires no permissions.
 pub(super) async fn status(
     call: UnaryCall<'_>,
     _request: pb::AuthStatusRequest,
@@ -61,7 +61,7 @@ pub(super) async fn add_user(
         call.api.auth.hash_password(password).await?
     };
 
-    // The log gets only the hash, never the password.
+    // Only the hash is written to the Raft log, never the password.
     let request =
         pb::AuthUserAddRequest { name, password: String::new(), options, hashed_password };
     let header = call.api.auth.change_auth(call.caller, Op::AuthUserAdd(request)).await?;
@@ -198,7 +198,7 @@ pub(super) async fn revoke_permission(
 /// Decodes a bcrypt hash that a client has sent in base64. If it is not ASCII, no password could
 /// match it, so it is stored as the empty hash.
 fn decode_hash(encoded: &str) -> Result<String, Error> {
-    // Go's decoder skips the line breaks that the command `base64` inserts.
+    // Go's decoder skips the line breaks that the `base64` command inserts.
     let encoded = encoded.replace(['\r', '\n'], "");
     let decoded = base64::engine::general_purpose::STANDARD
         .decode(encoded)

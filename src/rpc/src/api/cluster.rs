@@ -1,4 +1,4 @@
-//! The handlers of the Cluster service: they list, add, remove, update and promote members.
+//! Handlers for the Cluster service: listing, adding, removing, updating and promoting members.
 
 use crate::api::handler::UnaryCall;
 use detcd_config::url::Url;
@@ -41,14 +41,14 @@ pub(super) async fn remove(
     })
 }
 
-/// Changes the peer URLs of a member. The response header has revision 0.
+/// Updates a member's peer URLs. The response header has revision 0.
 pub(super) async fn update(
     call: UnaryCall<'_>,
     request: pb::MemberUpdateRequest,
 ) -> Result<pb::MemberUpdateResponse, Error> {
     let cluster = &call.api.cluster;
     let urls = check_urls(&request.peer_ur_ls);
-    // If both the id and the URLs are wrong, etcd reports the id.
+    // If both the ID and the URLs are wrong, etcd reports the ID.
     if urls.is_err() && !cluster.has_member(request.id) {
         return Err(Error::MemberNotFound);
     }
@@ -60,7 +60,7 @@ pub(super) async fn update(
     })
 }
 
-/// Makes a learner a voter. The response header has revision 0.
+/// Promotes a learner to voter. The response header has revision 0.
 pub(super) async fn promote(
     call: UnaryCall<'_>,
     request: pb::MemberPromoteRequest,
@@ -72,7 +72,7 @@ pub(super) async fn promote(
     })
 }
 
-/// Converts a member from its form in the log to the form that clients get.
+/// Converts a member from its Raft log representation to its API representation.
 fn to_api(member: &raftpb::Member) -> pb::Member {
     pb::Member {
         id: member.id,
@@ -83,7 +83,7 @@ fn to_api(member: &raftpb::Member) -> pb::Member {
     }
 }
 
-/// Checks the addresses of a member and trims them. There must be at least one.
+/// Validates and trims a member's URLs. At least one is required.
 fn check_urls(urls: &[String]) -> Result<Vec<String>, Error> {
     let parsed = urls.iter().map(|url| Url::parse(url).map(|url| url.text));
     let urls: Vec<String> = parsed.collect::<Result<_, _>>().map_err(|_| Error::MemberBadUrls)?;

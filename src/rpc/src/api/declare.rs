@@ -1,6 +1,6 @@
-//! The macros that turn the rows of `table.rs` into code. They use the imports of that file.
+//! Macros that expand the rows of `table.rs` into code. They rely on that file's imports.
 //!
-//! What they generate exists once for each RPC, so it only decodes a request and calls its handler.
+//! The generated code is duplicated per RPC, so it only decodes the request and calls the handler.
 
 /// Generates the lists `RPCS` and `HANDLERS`, and implements `UnaryRequest` for each unary row.
 macro_rules! rpcs {
@@ -16,7 +16,7 @@ macro_rules! rpcs {
             }
         )*}
     )*) => {
-        /// All RPCs of the client port.
+        /// All RPCs served on the client port.
         pub(crate) static RPCS: &[Rpc] = &[$($(
             Rpc {
                 service: $service,
@@ -40,7 +40,7 @@ macro_rules! rpcs {
     };
 }
 
-/// The `Handler` of one row.
+/// Generates the `Handler` for a row.
 macro_rules! handler {
     (Unary, $request:ty, $handler:path, $subject:path) => {
         Handler::Unary(|message| Ok(Box::new(detcd_proto::decode::<$request>(message)?)))

@@ -1,4 +1,4 @@
-//! Reads the messages of a request from its body. tonic decides which bodies are malformed.
+//! Decodes messages from a request body, leaving validation to tonic.
 
 use bytes::{Buf, Bytes};
 use prost::Message;
@@ -8,21 +8,21 @@ use tonic_prost::ProstDecoder;
 use wire_tonic::Streaming;
 use wire_tonic::codec::{DecodeBuf, Decoder};
 
-/// The body of a request, which is not compressed.
+/// An uncompressed request body.
 pub(crate) struct Messages {
     pub(crate) body: Body,
-    /// A longer message is refused.
+    /// The maximum message size. Larger messages are rejected.
     pub(crate) bytes_max: usize,
 }
 
 impl Messages {
-    /// The requests of a call whose client sends a stream.
+    /// Decodes the requests of a client-streaming RPC.
     pub(super) fn stream<M: Message + Default + 'static>(self) -> Streaming<M> {
         Streaming::new_request(ProstDecoder::default(), self.body, None, Some(self.bytes_max))
     }
 }
 
-/// Reads the body of a call with a single request, and returns its encoded message.
+/// Reads a body that holds a single request, and returns the encoded message.
 pub(crate) async fn single(request: Request<Messages>) -> Result<Request<Bytes>, Status> {
     let (metadata, extensions, Messages { body, bytes_max }) = request.into_parts();
     let mut messages = Streaming::new_request(Undecoded, body, None, Some(bytes_max));
@@ -30,7 +30,7 @@ pub(crate) async fn single(request: Request<Messages>) -> Result<Request<Bytes>,
         return Err(Status::internal("Missing request message."));
     };
 
-    // The body of a unary call has been cut after its first message. The text is that of grpc-go.
+    // A unary body has already been truncated after its first message. The error matches grpc-go.
     if messages.message().await?.is_some() {
         return Err(Status::internal(
             "cardinality violation: received multiple request messages for \
@@ -40,7 +40,7 @@ pub(crate) async fn single(request: Request<Messages>) -> Result<Request<Bytes>,
     Ok(Request::from_parts(metadata, extensions, message))
 }
 
-/// Like [`single`], and decodes the message.
+/// Like [`single`], but also decodes the message.
 pub(super) async fn decoded<M: Message + Default>(
     request: Request<Messages>,
 ) -> Result<Request<M>, Status> {
@@ -48,7 +48,7 @@ pub(super) async fn decoded<M: Message + Default>(
     Ok(Request::from_parts(metadata, extensions, detcd_proto::decode(message)?))
 }
 
-/// Returns the bytes of each message.
+/// A decoder that returns each message's raw bytes.
 struct Undecoded;
 
 impl Decoder for Undecoded {

@@ -1,4 +1,4 @@
-//! The handlers of the Election service: elections for clients that have no library for them.
+//! Handlers for the Election service, for clients without a client-side election library.
 
 use crate::api::handler::{Responses, StreamCall, UnaryCall};
 use crate::api::interceptor::permit;
@@ -13,13 +13,13 @@ use detcd_state::mvcc::ResponseSize;
 use futures::StreamExt;
 use tonic::{Request, Status};
 
-// etcd's texts for errors that have no code in its table (`concurrency/election.go` and
+// etcd's messages for errors that have no code in its error table (`concurrency/election.go` and
 // `v3election/election.go`).
 const NOT_LEADER: &str = "election: not leader";
 const NO_LEADER: &str = "election: no leader";
 const MISSING_LEADER_KEY: &str = "\"leader\" field must be provided";
 
-/// Waits until the caller leads the election. The audit log records it if the caller must queue.
+/// Waits until the caller wins the election. If it has to queue, that is recorded in the audit log.
 pub(super) async fn campaign(
     call: UnaryCall<'_>,
     request: CampaignRequest,
@@ -56,7 +56,7 @@ pub(super) async fn resign(
     Ok(ResignResponse { header: Some(header) })
 }
 
-/// Sends each new leader of an election, and each value that a leader proclaims.
+/// Streams an election's leader changes and proclaimed values.
 pub(super) async fn observe(
     call: StreamCall<'_, LeaderRequest>,
     request: Request<LeaderRequest>,
@@ -65,8 +65,8 @@ pub(super) async fn observe(
     let permit = permit(request.extensions());
     let (observer, accepted) = call
         .open(request, |caller, request| async move {
-            // The observer is not polled while its client reads nothing. So its reads bypass
-            // admission control, where a suspended read would block those of other calls.
+            // The observer is not polled while its client is not reading, so its reads bypass
+            // admission control, where a suspended read would block other requests.
             let caller = Caller { permit: Default::default(), ..caller };
             service.observe(&caller, &request.name).await.map_err(to_status)
         })
@@ -84,7 +84,7 @@ pub(super) async fn observe(
     Ok(accepted.respond(leaders))
 }
 
-/// Passes a response on once there is memory to encode it.
+/// Returns the response once there is memory to encode it.
 async fn with_memory(
     permit: Permit,
     response: Result<LeaderResponse, Status>,

@@ -1,8 +1,8 @@
 //! Encodes responses.
 //!
-//! tonic would keep a buffer of the size of the longest message until a stream ends. Here each
-//! frame has its own buffer, which is freed once it is sent. If the messages of a stream may be
-//! long, its handler reserves that memory before it yields one.
+//! tonic would retain a buffer as large as the largest message until the stream ends. Here each
+//! frame has its own buffer, which is freed once sent. A handler that can produce large messages
+//! reserves the memory before yielding each one.
 
 use crate::api::framing::{self, PREFIX_BYTES};
 use bytes::Bytes;
@@ -23,7 +23,7 @@ const FRAME_BYTES: Threshold = Threshold::new("encoder/frame-bytes", 32 << 10, 1
 
 type Messages<M> = BoxStream<'static, Result<M, Status>>;
 
-/// A message of any type. prost's own trait can't encode behind `dyn`.
+/// A type-erased message. prost's own trait cannot encode through `dyn`.
 pub(crate) trait AnyMessage: Message {
     fn encode_into(&self, data: &mut Vec<u8>);
 }
@@ -34,7 +34,7 @@ impl<M: Message> AnyMessage for M {
     }
 }
 
-/// The body of a stream of responses. Its trailers have the first error, or else OK.
+/// Encodes a response stream as a body whose trailers carry the first error, or OK.
 pub(super) fn body<M: Message + 'static>(messages: Messages<M>) -> Body {
     Body::new(StreamBody::new(Encoder { messages: Some(messages), end: None }))
 }
@@ -49,7 +49,7 @@ pub(crate) fn encode(message: &dyn AnyMessage, bytes: usize) -> Result<Vec<u8>, 
 struct Encoder<M> {
     /// `None` after the last message.
     messages: Option<Messages<M>>,
-    /// The status of the ended stream, until it is sent in the trailers.
+    /// The stream's final status, held until it is sent in the trailers.
     end: Option<Status>,
 }
 
@@ -98,7 +98,7 @@ impl<M: Message> Stream for Encoder<M> {
             return Poll::Pending;
         }
 
-        // The last frame has the status.
+        // The last frame carries the status.
         Poll::Ready(self.end.take().map(|status| {
             let mut trailers = HeaderMap::new();
             status.add_header(&mut trailers).map(|()| Frame::trailers(trailers))

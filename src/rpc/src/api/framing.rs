@@ -1,11 +1,10 @@
-//! The prefix of gRPC messages. It has one byte that says whether the message is compressed, and
-//! four for its length.
+//! The gRPC message prefix: a one-byte compression flag followed by a four-byte length.
 
 use bytes::Buf;
 
 pub(crate) const PREFIX_BYTES: usize = 5;
 
-/// The prefix of a message that is not compressed. `None` if the message is too long for one.
+/// Returns the prefix for an uncompressed message, or `None` if the length does not fit.
 pub(crate) fn prefix(length: usize) -> Option<[u8; PREFIX_BYTES]> {
     let length = u32::try_from(length).ok()?;
     let mut prefix = [0; PREFIX_BYTES];
@@ -13,12 +12,12 @@ pub(crate) fn prefix(length: usize) -> Option<[u8; PREFIX_BYTES]> {
     Some(prefix)
 }
 
-/// The length of the message that `data` begins with. `None` if the prefix is not complete.
+/// Returns the length of the message at the start of `data`, or `None` if its prefix is incomplete.
 pub(crate) fn length(data: &[u8]) -> Option<usize> {
     Some(data.get(1..PREFIX_BYTES)?.get_u32() as usize)
 }
 
-/// Tracks how much of the current message of a body has arrived, without buffering the message.
+/// Tracks how much of a body's current message has arrived, without buffering it.
 #[derive(Default)]
 pub(crate) struct Unfinished {
     prefix: [u8; PREFIX_BYTES],
@@ -26,13 +25,13 @@ pub(crate) struct Unfinished {
 }
 
 impl Unfinished {
-    /// The bytes of the unfinished message so far, with those of its prefix.
+    /// The number of bytes received so far for the current message, including its prefix.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Takes bytes from `data` up to the end of the present message. Returns its length, once that
-    /// is known. If the message is complete, `bytes` is 0 afterwards.
+    /// Consumes `data` up to the end of the current message, and returns the message length once
+    /// known. If the message is complete, `bytes` is reset to 0.
     pub(crate) fn take(&mut self, data: &mut &[u8]) -> Option<usize> {
         while self.bytes < PREFIX_BYTES {
             self.prefix[self.bytes] = *data.split_off_first()?;

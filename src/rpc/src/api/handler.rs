@@ -1,8 +1,9 @@
-//! What the handler of an RPC is given, and how it is called.
+//! The calling convention for RPC handlers.
 //!
-//! A unary handler gets a [`UnaryCall`] and the request, after the interceptor has identified the
-//! caller. It returns the response, or fails with an `Error` or a `Status`. The handler of a stream
-//! gets a [`StreamCall`] and tonic's request, and passes the interceptor when it opens the stream.
+//! A unary handler receives a [`UnaryCall`] and the request after the interceptor has identified
+//! the caller. It returns the response, or fails with an `Error` or a `Status`. A streaming handler
+//! receives a [`StreamCall`] and tonic's request, and runs the interceptor when it opens the
+//! stream.
 
 use crate::api::decoder::Messages;
 use crate::api::encoder::{AnyMessage, encode};
@@ -27,13 +28,13 @@ use std::sync::Arc;
 use tonic::body::Body;
 use tonic::{Extensions, Request, Status};
 
-/// Longer responses take so long to encode that another thread does it.
+/// Responses larger than this are slow to encode, and are offloaded to another thread.
 const LARGE_RESPONSE_BYTES: Threshold = Threshold::new("handler/large-response-bytes", 1 << 20, 64);
 
-/// The responses of a streaming call. An error ends the stream.
+/// The responses of a streaming RPC. An error ends the stream.
 pub(crate) type Responses<M> = BoxStream<'static, Result<M, Status>>;
 
-/// The parts of a server that handlers use.
+/// The server components that handlers use.
 pub(crate) struct Api {
     pub(crate) interceptor: Arc<Interceptor>,
     pub(super) status: Arc<RaftStatus>,
@@ -48,7 +49,7 @@ pub(crate) struct Api {
 }
 
 impl Api {
-    /// Calls are recorded in `audit`, if there is an audit log.
+    /// Creates the API, recording requests in `audit` if given.
     pub(crate) fn new(handle: &Handle, audit: Option<Arc<Audit>>) -> Api {
         let interceptor = Interceptor::new(handle, audit);
         Api {
@@ -65,8 +66,8 @@ impl Api {
         }
     }
 
-    /// Serves a unary call, and returns its response with the gRPC prefix. The future does not
-    /// borrow the headers: a call may wait for long, and should not hold them meanwhile.
+    /// Serves a unary RPC and returns the encoded response with its gRPC prefix. The future does
+    /// not borrow the headers, so that a long-running request does not keep them in memory.
     pub(crate) fn serve_unary<'a>(
         &'a self,
         method: &'a Method,
@@ -105,14 +106,14 @@ impl Api {
     }
 }
 
-/// Encodes a response on the blocking pool. A million keys take a tenth of a second or more, and
-/// this thread must send heartbeats meanwhile.
+/// Encodes a response on the blocking pool. A million keys take 100 ms or more, during which this
+/// thread must keep sending heartbeats.
 async fn encode_large(
     response: Box<dyn AnyMessage>,
     bytes: usize,
     permit: &Permit,
 ) -> Result<Vec<u8>, Status> {
-    // Wait in the fair queue of costly reads, and hold that slot until the encoding is done.
+    // Wait in the fair queue for expensive reads, and hold the slot until encoding is done.
     let slot = permit.turn(Work::Read).await;
     let encoding = spawn_blocking(move || {
         let _slot = slot;
@@ -121,8 +122,8 @@ async fn encode_large(
     encoding.await
 }
 
-/// The way into the handler of an RPC. It hides the types of the messages, so that the steps which
-/// all RPCs share are compiled only once.
+/// An RPC handler's entry point. The message types are erased so that the code shared by all RPCs
+/// is compiled only once.
 #[derive(Clone, Copy)]
 pub(crate) enum Handler {
     /// Decodes the request, for [`Api::serve_unary`].
@@ -130,12 +131,12 @@ pub(crate) enum Handler {
     Stream(for<'a> fn(&'a Api, &'a Method, Request<Messages>) -> Opening<'a>),
 }
 
-/// Completes with the response of a unary call.
+/// A future that resolves to a unary response.
 pub(crate) type Handling<'a> = BoxFuture<'a, Result<Box<dyn AnyMessage>, Status>>;
-/// Completes with the body of a stream of responses.
+/// A future that resolves to a streaming response body.
 type Opening<'a> = BoxFuture<'a, Result<Body, Status>>;
 
-/// The request of a unary RPC. The macro in `table.rs` implements this.
+/// A unary request. Implemented by the macro in `table.rs`.
 pub(crate) trait UnaryRequest: Message {
     /// Describes the request for the audit log.
     fn subject(&self) -> Subject;
@@ -144,17 +145,17 @@ pub(crate) trait UnaryRequest: Message {
     fn handle(self: Box<Self>, call: UnaryCall<'_>) -> Handling<'_>;
 }
 
-/// A unary call that has passed the interceptor.
+/// A unary RPC that has passed the interceptor.
 #[derive(Clone, Copy)]
 pub(crate) struct UnaryCall<'a> {
     pub(super) api: &'a Api,
     pub(super) caller: &'a Caller,
-    /// `None` without an audit log.
+    /// `None` if audit logging is disabled.
     record: Option<&'a Record>,
 }
 
 impl UnaryCall<'_> {
-    /// Tells the audit log that the caller now waits in the queue of a lock or an election.
+    /// Records in the audit log that the caller is queued for a lock or election.
     pub(super) fn record_wait(&self) {
         if let Some(record) = self.record {
             record.write_queue_entry(&self.caller.who);
@@ -162,7 +163,7 @@ impl UnaryCall<'_> {
     }
 }
 
-/// A streaming call that has not passed the interceptor yet. `T` is its audited request type.
+/// A streaming RPC that has not passed the interceptor yet. `T` is its audited request type.
 pub(super) struct StreamCall<'a, T> {
     pub(super) api: &'a Api,
     pub(super) method: &'a Method,
@@ -171,7 +172,7 @@ pub(super) struct StreamCall<'a, T> {
 }
 
 impl<T: Message> StreamCall<'_, T> {
-    /// Passes a call with a single request through the interceptor, and then to `open`.
+    /// Runs the interceptor for a server-streaming RPC, then calls `open`.
     pub(super) async fn open<S, F: Future<Output = Result<S, Status>>>(
         &self,
         request: Request<T>,
@@ -181,7 +182,8 @@ impl<T: Message> StreamCall<'_, T> {
         self.api.interceptor.open_stream(self.method, request, self.subject, open).await
     }
 
-    /// Like `open`, for a call whose requests come later. Its handler counts and audits them.
+    /// Like `open`, for a bidirectional stream. The handler counts and audits requests as they
+    /// arrive.
     pub(super) async fn open_bidi<S, F: Future<Output = Result<S, Status>>>(
         &self,
         headers: Request<()>,
@@ -194,7 +196,7 @@ impl<T: Message> StreamCall<'_, T> {
     }
 }
 
-/// The error of a unary handler.
+/// An error type that a unary handler may return.
 pub(super) trait IntoStatus {
     fn into_status(self) -> Status;
 }

@@ -1,4 +1,4 @@
-//! The handlers of the gRPC health service: whether this server accepts requests.
+//! Handlers for the gRPC health service, which reports whether this server accepts requests.
 
 use crate::api::handler::{Responses, StreamCall, UnaryCall};
 use crate::api::interceptor::permit;
@@ -20,8 +20,8 @@ pub(super) async fn check(
     Ok(to_response(status_of(&call.api.interceptor.lifecycle)))
 }
 
-/// Sends the current status, and `NotServing` when the member goes out of service. It must work in
-/// every state of the member, so it skips the interceptor's checks and the audit log.
+/// Sends the current status, then `NotServing` when the member stops serving. This must work in
+/// every member state, so it skips the interceptor's checks and the audit log.
 pub(super) async fn watch(
     call: StreamCall<'_, HealthCheckRequest>,
     request: Request<HealthCheckRequest>,
@@ -48,7 +48,7 @@ pub(super) async fn watch(
     Ok(accepted.respond(stream::iter([Ok(first)]).chain(stopped)))
 }
 
-/// As in etcd, only the empty name is known. It stands for the whole server.
+/// As in etcd, the only known service name is the empty one, which refers to the whole server.
 fn is_known(request: &HealthCheckRequest) -> bool {
     request.service.is_empty()
 }

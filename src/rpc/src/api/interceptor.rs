@@ -1,5 +1,5 @@
-//! The steps that all calls share: the interceptor reads their metadata, identifies the caller,
-//! makes the checks that the table asks for, and feeds the metrics and the audit log.
+//! The steps shared by all RPCs: reading metadata, identifying the caller, running the checks
+//! listed in the RPC table, and updating the metrics and audit log.
 
 use crate::api::metadata::Metadata;
 use crate::api::open_stream::{OpenStream, leader_lost};
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Extensions, Request, Status};
 
-/// Sees each call to one server before and after its handler.
+/// Runs before and after every RPC handler.
 pub(crate) struct Interceptor {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) settings: Arc<Settings>,
@@ -26,11 +26,11 @@ pub(crate) struct Interceptor {
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) auth: Arc<AuthService>,
     audit: Option<Arc<Audit>>,
-    /// Limits the warnings about slow requests. After an outage, thousands may end together.
+    /// Rate-limits slow request warnings, since thousands may finish together after an outage.
     slow_warnings: RateLimiter,
 }
 
-/// A unary call between `Interceptor::begin` and `Interceptor::end`.
+/// A unary RPC between `Interceptor::begin` and `Interceptor::end`.
 pub(crate) struct StartedCall<'a> {
     method: &'a Method,
     counted: OpenCall,
@@ -38,19 +38,19 @@ pub(crate) struct StartedCall<'a> {
     record: Option<Box<Record>>,
     credentials: Credentials,
     permit: Permit,
-    /// Whether the caller requires a leader, or why the call is refused.
+    /// Whether the caller requires a leader, or the error to reject the request with.
     require_leader: Result<bool, Status>,
 }
 
 impl StartedCall<'_> {
-    /// Its record in the audit log, if there is such a log.
+    /// The request's audit record, if audit logging is enabled.
     pub(crate) fn record(&self) -> Option<&Record> {
         self.record.as_deref()
     }
 }
 
 impl Interceptor {
-    /// Calls are recorded in `audit`, if there is an audit log.
+    /// Creates the interceptor, recording requests in `audit` if given.
     pub(super) fn new(handle: &Handle, audit: Option<Arc<Audit>>) -> Arc<Interceptor> {
         Arc::new(Interceptor {
             clock: handle.clock.clone(),
@@ -64,13 +64,13 @@ impl Interceptor {
         })
     }
 
-    /// Prepares the calls of an RPC, so that they need not look up their metrics.
+    /// Resolves an RPC's metrics up front, to avoid a lookup per request.
     pub(crate) fn method(&self, rpc: &Rpc) -> Method {
         let counters = self.metrics.call_counters(rpc.labels(), self.clock.clone());
         Method { counters, checks: rpc.checks }
     }
 
-    /// The first step of a unary call: counts it, and reads its metadata.
+    /// The first step of a unary RPC: counts the request and reads its metadata.
     pub(crate) fn begin<'a>(
         &self,
         method: &'a Method,
@@ -94,7 +94,7 @@ impl Interceptor {
         }
     }
 
-    /// The second step of a unary call: identifies the caller, and makes the checks of the RPC.
+    /// The second step of a unary RPC: identifies the caller and runs the RPC's checks.
     pub(crate) async fn admit_unary(&self, call: &mut StartedCall<'_>) -> Result<Caller, Status> {
         let require_leader = call.require_leader.clone()?;
 
@@ -112,7 +112,7 @@ impl Interceptor {
         Ok(caller)
     }
 
-    /// The last step of a unary call: records and counts the response, of this encoded length.
+    /// The last step of a unary RPC: audits and counts the response, given its encoded length.
     pub(crate) fn end(&self, mut call: StartedCall<'_>, response: Result<usize, &Status>) {
         if let Some(record) = call.record {
             record.end(response.err());
@@ -124,7 +124,7 @@ impl Interceptor {
         if took > self.settings.flags.warning_unary_request_duration
             && let Some(others) = self.slow_warnings.allows(now)
         {
-            // The text is etcd's.
+            // The message matches etcd's.
             tracing::warn!(
                 call = call.method.counters.path(),
                 took = format!("{took:?}"),
@@ -140,8 +140,8 @@ impl Interceptor {
         call.counted.code = response.map_or_else(Status::code, |_| Code::Ok);
     }
 
-    /// Identifies and checks the caller of a stream, and then calls `open`. The audit log gets a
-    /// line for the opening, whether it succeeds or not.
+    /// Identifies and checks a stream's caller, then calls `open`. The attempt is audited whether
+    /// or not it succeeds.
     pub(super) async fn open_stream<T, S, F: Future<Output = Result<S, Status>>>(
         &self,
         method: &Method,
@@ -189,7 +189,7 @@ impl Interceptor {
         OpenStream { call, leader_lost: Some(lost.boxed()) }
     }
 
-    /// Begins the audit record of a request. Without an audit log, neither function is called.
+    /// Starts a request's audit record. Neither closure is called if audit logging is disabled.
     pub(super) fn record(
         &self,
         method: &Method,
@@ -210,7 +210,7 @@ impl Interceptor {
         permit.identify(user, || !self.auth.is_enabled())
     }
 
-    /// Checks the metadata of a stream, and identifies its caller.
+    /// Validates a stream's metadata and identifies its caller.
     async fn stream_caller(
         &self,
         metadata: &MetadataMap,
@@ -225,8 +225,8 @@ impl Interceptor {
         Ok(Caller { who, require_leader, permit })
     }
 
-    /// Counts a call by the API version of its client, and returns whether it requires a leader.
-    /// Refuses it if this member serves no clients, or if a required leader is missing.
+    /// Counts a request by client API version and returns whether it requires a leader. Rejects it
+    /// if this member is not serving clients, or if it requires a leader and there is none.
     fn check_metadata(&self, kind: &str, metadata: &Metadata<'_>) -> Result<bool, Status> {
         let Some(version) = metadata.version() else {
             return Err(Status::invalid_argument("etcdserver: invalid client api version"));
@@ -241,7 +241,7 @@ impl Interceptor {
         Ok(require_leader)
     }
 
-    /// Makes the checks that the table lists for an RPC.
+    /// Runs the checks that the table lists for an RPC.
     async fn run_checks(&self, method: &Method, caller: &Caller) -> Result<(), Error> {
         for check in method.checks {
             match check {
@@ -253,18 +253,17 @@ impl Interceptor {
     }
 }
 
-/// The admission permit of a call. A call that did not come through `http/` gets one without
-/// limits.
+/// Returns a request's admission permit, which is unlimited if the request bypassed `http/`.
 pub(crate) fn permit(extensions: &Extensions) -> Permit {
     extensions.get().cloned().unwrap_or_default()
 }
 
-/// The token and the client certificate of a request.
+/// Returns a request's token and client certificate.
 pub(crate) fn credentials<T>(request: &Request<T>) -> Credentials {
     Metadata::of(request.metadata()).credentials(request.extensions())
 }
 
-/// Separates the requests of a stream from its headers, which `Interceptor::open_stream` takes.
+/// Splits a streaming request into its headers, for `Interceptor::open_stream`, and its messages.
 pub(crate) fn split<T>(request: Request<T>) -> (Request<()>, T) {
     let (metadata, extensions, requests) = request.into_parts();
     (Request::from_parts(metadata, extensions, ()), requests)

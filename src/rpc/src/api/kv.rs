@@ -1,4 +1,4 @@
-//! The handlers of the KV service: reads, writes, transactions and compaction.
+//! Handlers for the KV service: reads, writes, transactions and compaction.
 
 use crate::api::handler::{Responses, StreamCall, UnaryCall};
 use detcd_env::Threshold;
@@ -18,9 +18,9 @@ use futures::stream::{self, StreamExt};
 use std::sync::Arc;
 use tonic::{Request, Status};
 
-/// Keys in the first chunk of a stream. It is small, so that the first keys arrive soon.
+/// The number of keys in a stream's first chunk, kept small so that it arrives quickly.
 const FIRST_CHUNK_KEYS: Threshold = Threshold::new("kv/first-chunk-keys", 10, 1);
-/// The most keys in one chunk, so that a chunk does not delay writes for long.
+/// The maximum number of keys per chunk, which bounds how long a chunk can delay writes.
 const CHUNK_KEYS_MAX: Threshold = Threshold::new("kv/chunk-keys-max", 10_000, 10);
 
 pub(super) async fn range(
@@ -61,7 +61,7 @@ pub(super) async fn compact(
     call.api.kv.compact(call.caller, request).await
 }
 
-/// Sends the keys of a range as a stream of chunks, all read at one revision.
+/// Streams a key range in chunks, all read at the same revision.
 pub(super) async fn range_stream(
     call: StreamCall<'_, RangeRequest>,
     request: Request<RangeRequest>,
@@ -72,7 +72,7 @@ pub(super) async fn range_stream(
     Ok(accepted.respond(chunks))
 }
 
-/// Validates the request of a RangeStream call, and fixes the revision that it reads.
+/// Validates a RangeStream request and pins the revision to read.
 async fn open_chunks(
     service: &Arc<KvService>,
     caller: Caller,
@@ -105,8 +105,8 @@ async fn open_chunks(
     Ok(chunks.into_stream())
 }
 
-/// A range that is sent to a client in chunks, at one revision. Together the chunks contain the
-/// same as the response to a Range call.
+/// A range being streamed in chunks at a fixed revision. Together, the chunks are equivalent to a
+/// Range response.
 struct Chunks {
     service: Arc<KvService>,
     caller: Caller,
@@ -117,7 +117,7 @@ struct Chunks {
     /// The chunk that was read but not sent yet. Only the last chunk has a header, and a chunk is
     /// known to be the last one only when no other follows.
     waiting: Option<Vec<KeyValue>>,
-    /// The most keys of the next chunk. It doubles with each chunk.
+    /// The key limit for the next chunk, which doubles with each chunk.
     keys_max: usize,
     ended: bool,
 }

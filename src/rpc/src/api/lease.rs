@@ -1,4 +1,4 @@
-//! The handlers of the Lease service.
+//! Handlers for the Lease service.
 
 use crate::api::handler::{Responses, StreamCall, UnaryCall};
 use crate::api::interceptor::{Interceptor, credentials, split};
@@ -19,10 +19,9 @@ use std::sync::Arc;
 use tonic::{Request, Status};
 use wire_tonic::Streaming;
 
-/// The maximum number of concurrent keep-alives on one stream. The responses keep the order of the
-/// requests.
+/// The maximum number of concurrent keep-alives per stream. Responses are sent in request order.
 const ALIVES_UNDER_WAY: Threshold = Threshold::new("lease/alives-under-way", 256, 1);
-/// The memory that is charged for each keep-alive in progress.
+/// The memory charged for each in-flight keep-alive.
 const ALIVE_BYTES: usize = 1 << 10;
 
 pub(super) async fn grant(
@@ -53,7 +52,7 @@ pub(super) async fn list(
     call.api.lease.list(call.caller).await
 }
 
-/// Renews a lease for each request of a stream, several at a time.
+/// Renews a lease for each request on the stream, processing several concurrently.
 pub(super) async fn keep_alive(
     call: StreamCall<'_, LeaseKeepAliveRequest>,
     request: Request<Streaming<LeaseKeepAliveRequest>>,
@@ -93,7 +92,7 @@ pub(super) async fn keep_alive(
     Ok(accepted.respond(responses))
 }
 
-/// The requests of a stream, and an error in place of the rest once the member goes out of service.
+/// Yields the stream's requests until the member stops serving, then ends with an error.
 fn until_closing(
     requests: Streaming<LeaseKeepAliveRequest>,
     lifecycle: Arc<Lifecycle>,
@@ -109,7 +108,7 @@ fn until_closing(
     })
 }
 
-/// What the keep-alives of one stream share.
+/// State shared by the keep-alives on one stream.
 struct KeepAliveStream {
     service: Arc<LeaseService>,
     interceptor: Arc<Interceptor>,
@@ -140,7 +139,7 @@ async fn renew(
     };
     let renewed = stream.service.renew(&caller, id).await.map_err(to_status);
 
-    // Renewals are too frequent to be recorded, unless they fail.
+    // Renewals are too frequent to audit, so only failures are recorded.
     if let Err(refusal) = &renewed
         && let Some(mut record) = stream.interceptor.record(
             &stream.method,

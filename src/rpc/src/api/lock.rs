@@ -1,14 +1,14 @@
-//! The handlers of the Lock service: locks for clients that have no library for them.
+//! Handlers for the Lock service, for clients without a client-side locking library.
 
 use crate::api::handler::UnaryCall;
 use detcd_proto::to_codeless_status as to_status;
 use detcd_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use tonic::Status;
 
-/// etcd's text for a caller whose lease expired while it waited. etcd's table has no code for it.
+/// etcd's message for a waiter whose lease expired. It has no code in etcd's error table.
 const SESSION_EXPIRED: &str = "mutex: session is expired";
 
-/// Waits until the caller holds the lock. Fails if its lease expires meanwhile.
+/// Waits until the caller holds the lock. Fails if its lease expires first.
 pub(super) async fn lock(
     call: UnaryCall<'_>,
     request: LockRequest,

@@ -1,5 +1,5 @@
-//! The handlers of the Maintenance service: status, alarms, hashes, backups, leadership transfers
-//! and downgrades.
+//! Handlers for the Maintenance service: status, alarms, hashes, backups, leadership transfers and
+//! downgrades.
 
 use crate::api::handler::{Responses, StreamCall, UnaryCall};
 use detcd_env::Mono;
@@ -95,8 +95,7 @@ pub(super) async fn snapshot(
 struct SnapshotSession {
     service: Arc<MaintenanceService>,
     started_at: Mono,
-    /// The caller is authorized again for each chunk, because it may lose the role `root`
-    /// meanwhile.
+    /// Reauthorized for each chunk, since the caller may lose the `root` role during the transfer.
     caller: Caller,
     chunks: BackupChunks,
     has_failed: bool,
@@ -112,7 +111,7 @@ impl SnapshotSession {
 
         let authorized = self.service.authorize_backup_chunk(&self.caller);
         let response = authorized.and(chunk).map(|BackupChunk { remaining, bytes }| {
-            // Without a header, as in etcd.
+            // As in etcd, the response has no header.
             SnapshotResponse {
                 header: None,
                 remaining_bytes: remaining,

@@ -1,10 +1,10 @@
-//! The headers of a call that this server looks at.
+//! The request headers that the server uses.
 
 use detcd_state::auth::{CertificateName, Credentials};
 use tonic::Extensions;
 use tonic::metadata::MetadataMap;
 
-/// The first value of each header that matters.
+/// The first value of each relevant header.
 #[derive(Default)]
 pub(crate) struct Metadata<'a> {
     version: Option<&'a [u8]>,
@@ -14,7 +14,7 @@ pub(crate) struct Metadata<'a> {
 }
 
 impl<'a> Metadata<'a> {
-    /// Looks through the names and values of all headers.
+    /// Extracts the relevant headers from a list of name-value pairs.
     pub(crate) fn new(headers: impl Iterator<Item = (&'a str, &'a [u8])>) -> Metadata<'a> {
         let mut metadata = Metadata::default();
         for (name, value) in headers {
@@ -34,13 +34,13 @@ impl<'a> Metadata<'a> {
         Metadata::new(map.as_ref().iter().map(|(name, value)| (name.as_str(), value.as_bytes())))
     }
 
-    /// Whether the client wants an error at once when there is no leader.
+    /// Whether the client wants to fail fast when there is no leader.
     pub(crate) fn requires_leader(&self) -> bool {
         self.hasleader == Some(b"true")
     }
 
-    /// The client's API version as a metric label; `None` if it is not ASCII. Each label stays in
-    /// memory for ever, so anything but a version 3.x becomes `unknown`.
+    /// Returns the client's API version as a metric label, or `None` if it is not ASCII. Labels are
+    /// never freed, so anything other than 3.x is mapped to `unknown`.
     pub(crate) fn version(&self) -> Option<&'a str> {
         let version = ascii(self.version.unwrap_or_default())?;
         let minor = version.strip_prefix("3.").unwrap_or("");
@@ -48,8 +48,8 @@ impl<'a> Metadata<'a> {
         Some(if is_number { version } else { "unknown" })
     }
 
-    /// The caller's proofs of identity. The token comes from a gRPC client or from the header of a
-    /// JSON call.
+    /// Returns the caller's credentials. The token comes from gRPC metadata or from a JSON
+    /// request's header.
     pub(crate) fn credentials(&self, extensions: &Extensions) -> Credentials {
         // A token that is not ASCII must count as invalid, not as missing. No valid token is "?".
         let token = self.token.or(self.authorization).map(|token| ascii(token).unwrap_or("?"));

@@ -1,8 +1,8 @@
-//! The gRPC services of the client port.
+//! The gRPC services on the client port.
 //!
-//! `table` declares each RPC. A call first passes the `interceptor`, and then goes to its handler,
-//! in the file named after its service. The handler lets a server's service do the work. The
-//! daemon serves these RPCs with `http/`.
+//! `table` declares the RPCs. A request passes through the `interceptor` to its handler, in the
+//! file named after its service, which delegates to the corresponding server component. The daemon
+//! serves these RPCs through `http/`.
 
 mod auth;
 mod cluster;
@@ -27,10 +27,10 @@ mod watch;
 
 use detcd_server::Handle;
 
-/// How much longer a message may be than the request in it (etcd, `v3rpc/grpc.go`).
+/// The message overhead allowed on top of the request size limit (etcd, `v3rpc/grpc.go`).
 const MESSAGE_OVERHEAD_BYTES: usize = 512 * 1024;
 
-/// The longest message that the client port accepts.
+/// The maximum message size on the client port.
 pub(crate) fn max_message_bytes(handle: &Handle) -> usize {
     handle.settings.limits.max_request_bytes + MESSAGE_OVERHEAD_BYTES
 }

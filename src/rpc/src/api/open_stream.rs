@@ -1,9 +1,9 @@
-//! What all streams of responses share: they are counted, and they end without a leader if their
-//! client has asked for that.
+//! Behavior shared by all response streams: metrics, and termination on leader loss if the client
+//! requested it.
 //!
-//! A member that is cut off from its peers may still reach its clients. A client that stayed there
-//! would miss events and lose its leases. So it sends the metadata `hasleader`, and moves to
-//! another member when its stream ends with `no leader`.
+//! A member that is partitioned from its peers may still be reachable by clients, which would miss
+//! events and lose their leases if they stayed. To avoid this, a client sends the `hasleader`
+//! metadata and fails over when its stream ends with `no leader`.
 
 use detcd_env::Clock;
 use detcd_proto::{Error, to_status};
@@ -18,11 +18,11 @@ use std::task::{Poll, ready};
 use std::time::Duration;
 use tonic::Status;
 
-/// The leader counts as lost after this many checks in a row without one, so that an ordinary
-/// election ends no stream (etcd, `v3rpc/interceptor.go`, `maxNoLeaderCnt`).
+/// The number of consecutive leaderless checks after which the leader is considered lost, so that a
+/// normal election does not terminate streams (etcd, `v3rpc/interceptor.go`, `maxNoLeaderCnt`).
 const LEADERLESS_CHECKS_MAX: u32 = 3;
 
-/// A streaming call that was accepted.
+/// An accepted streaming RPC.
 pub(crate) struct OpenStream {
     pub(super) call: OpenCall,
     /// See [`leader_lost`]. `None` if the client does not require a leader.
@@ -53,7 +53,7 @@ impl OpenStream {
     }
 }
 
-/// Checks for a leader after each election timeout, and completes when it counts as lost.
+/// Checks for a leader once per election timeout, and completes when it is considered lost.
 pub(super) async fn leader_lost(
     clock: Arc<dyn Clock>,
     status: Arc<RaftStatus>,

@@ -1,11 +1,11 @@
-//! The description of one RPC. `table.rs` has one for each RPC of the client port.
+//! RPC descriptors. `table.rs` defines one for each RPC on the client port.
 
 use detcd_server::admission::Kind;
 use detcd_server::metrics::{CallCounters, CallLabels};
 
-/// The parts of a row of the table that do not depend on the types of its messages.
+/// The parts of an RPC table row that do not depend on its message types.
 pub(crate) struct Rpc {
-    /// The service with its package, such as `etcdserverpb.KV`.
+    /// The fully qualified service name, such as `etcdserverpb.KV`.
     pub(crate) service: &'static str,
     /// The name in the `.proto` file, such as `DeleteRange`.
     pub(crate) name: &'static str,
@@ -14,13 +14,13 @@ pub(crate) struct Rpc {
     pub(crate) shape: Shape,
     pub(crate) admission: Kind,
     pub(crate) checks: &'static [Check],
-    /// Its paths in the JSON gateway, after `/v3/`. Any but the first is an older alias.
+    /// The JSON gateway paths, relative to `/v3/`. All but the first are legacy aliases.
     pub(crate) json_paths: &'static [&'static str],
     #[cfg(test)]
     pub(crate) request_type: &'static str,
 }
 
-/// Which sides of a call send a stream of messages.
+/// Which sides of an RPC stream their messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Shape {
     Unary,
@@ -28,16 +28,17 @@ pub(crate) enum Shape {
     BidiStream,
 }
 
-/// A condition that the interceptor checks before it passes a call to its handler.
+/// A condition that the interceptor checks before calling the handler.
 #[derive(Clone, Copy)]
 pub(crate) enum Check {
     /// This member is not a learner.
     Voter,
-    /// The caller has the role `root` in the cluster's current state, or authentication is off.
+    /// The caller has the `root` role in the cluster's current state, or authentication is
+    /// disabled.
     Root,
 }
 
-/// What the interceptor of one server needs for each call of one RPC.
+/// The interceptor's per-method state.
 #[derive(Clone)]
 pub(crate) struct Method {
     pub(crate) counters: CallCounters,
@@ -45,14 +46,14 @@ pub(crate) struct Method {
 }
 
 impl Rpc {
-    /// Its labels in the metrics `grpc_server_*`.
+    /// The RPC's labels for the `grpc_server_*` metrics.
     pub(crate) fn labels(&self) -> CallLabels {
         CallLabels { service: self.service, method: self.name, kind: self.shape.label() }
     }
 }
 
 impl Shape {
-    /// The value of the label `grpc_type`.
+    /// The value of the `grpc_type` label.
     pub(crate) fn label(self) -> &'static str {
         match self {
             Shape::Unary => "unary",

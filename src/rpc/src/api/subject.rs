@@ -1,5 +1,5 @@
-//! The keys, users and members that each request touches, for the audit log; never a value or a
-//! password.
+//! Audit subjects: the keys, users and members that each request touches. They never include values
+//! or passwords.
 
 use bytes::Bytes;
 use detcd_proto::authpb::permission::Type;
@@ -11,13 +11,13 @@ use detcd_proto::{
 use detcd_server::audit::{Area, Keys, LeaseKeys, Shown, Subject};
 use detcd_server::queue_prefix;
 
-/// A request about one lease.
+/// The audit subject of a request for a single lease.
 fn of_lease(area: Area, id: i64) -> Subject {
     Subject::of(area, [("lease", lease_hex(id))])
 }
 
-/// The audit subject of a Lock or Election call on `keys`. With lease 0 the call grants a lease, so
-/// it is audited as a lease operation.
+/// The audit subject of a Lock or Election request on `keys`. With lease 0, the request grants a
+/// lease and is audited as a lease operation.
 fn of_session(keys: Vec<Keys>, lease: i64) -> Subject {
     Subject { area: if lease == 0 { Area::Leases } else { Area::Keys }, ..Subject::keys(keys) }
 }
@@ -39,7 +39,7 @@ fn change(key: &Bytes, range_end: &Bytes, prev_kv: bool) -> Vec<Keys> {
     keys
 }
 
-/// The keys of a lock or an election.
+/// The key range used by a lock or election.
 fn queue(name: &Bytes) -> Keys {
     let prefix = queue_prefix(name);
     read(&prefix, &prefix_end(&prefix))
@@ -51,7 +51,7 @@ fn enter_queue(name: &Bytes, lease: i64) -> Subject {
     of_session(vec![Keys { written: true, ..queue(name) }, queue(name)], lease)
 }
 
-/// Adds the keys of a transaction and of its nested transactions to `keys`.
+/// Adds a transaction's keys to `keys`, including those of nested transactions.
 fn collect(txn: &TxnRequest, keys: &mut Vec<Keys>) {
     keys.extend(txn.compare.iter().map(|compare| read(&compare.key, &compare.range_end)));
     for RequestOp { request } in txn.success.iter().chain(&txn.failure) {
@@ -69,12 +69,12 @@ fn collect(txn: &TxnRequest, keys: &mut Vec<Keys>) {
     }
 }
 
-/// The key of an election's leader, recorded as both read and written: it is compared first.
+/// An election's leader key, recorded as both read and written because it is compared first.
 fn leader_key(leader: &Option<election::LeaderKey>) -> Vec<Keys> {
     leader.iter().flat_map(|leader| change(&leader.key, &Bytes::new(), true)).collect()
 }
 
-/// A permission as text, such as `READ "/a"`.
+/// Formats a permission, for example as `READ "/a"`.
 fn permission(kind: i32, key: &Bytes, range_end: &Bytes) -> String {
     let kind = Type::try_from(kind).map_or("unknown", |kind| kind.as_str_name());
     let range = serde_json::to_string(&Shown::of(&read(key, range_end)));
@@ -89,9 +89,9 @@ fn hex(id: u64) -> String {
     format!("{id:x}")
 }
 
-// The functions from here on fill the column `audit` of the table of RPCs.
+// The remaining functions are used in the RPC table's `audit` column.
 
-/// The audit subject of a request that changes nothing and names no keys, such as Status.
+/// The audit subject of a read-only request that involves no keys, such as Status.
 pub(crate) fn inspection<T>(_request: &T) -> Subject {
     Subject::empty()
 }

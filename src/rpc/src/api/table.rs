@@ -1,16 +1,16 @@
-//! The table of all RPCs of the client port. gRPC with its fast path, the JSON gateway, the
-//! metrics, admission control and the audit log all get their RPCs from here.
+//! The table of all RPCs on the client port. It drives gRPC and its fast path, the JSON gateway,
+//! metrics, admission control and the audit log.
 //!
-//! A row begins with the [`Shape`] of an RPC and its name in the `.proto` file. All of its parts
-//! are required:
+//! Each row starts with the RPC's [`Shape`] and its name in the `.proto` file. All fields are
+//! required:
 //!
-//! - `request`: the type of the messages that the client sends.
-//! - `handler`: the function that does the work; see `handler.rs`.
-//! - `admission`: the constant of [`Kind`] that says how the call is treated under overload.
-//! - `checks`: each [`Check`] that comes before the handler, in this order. Without `Root`, the
-//!   handler or its service must authorize the caller. `Proposer::propose` does so for each write.
+//! - `request`: the request message type.
+//! - `handler`: the function that serves the RPC; see `handler.rs`.
+//! - `admission`: the [`Kind`] constant that determines how the RPC is treated under overload.
+//! - `checks`: each [`Check`] to run before the handler, in order. Without `Root`, the handler or
+//!   its service must authorize the caller. `Proposer::propose` does so for every write.
 //! - `audit`: the function that describes a request for the audit log.
-//! - `json`: its paths in the gateway (in etcd's `.proto` files, the option `google.api.http`).
+//! - `json`: the gateway paths (the `google.api.http` option in etcd's `.proto` files).
 
 use crate::api::declare::{handler, rpcs, unary_request};
 use crate::api::handler::{Handler, Handling, IntoStatus, StreamCall, UnaryCall, UnaryRequest};
@@ -460,17 +460,17 @@ rpcs! {
     }
 }
 
-/// The RPC `name` of a service such as `etcdserverpb.KV`.
+/// Looks up the RPC `name` in a service such as `etcdserverpb.KV`.
 pub(crate) fn find(service: &str, name: &str) -> Option<&'static Rpc> {
     RPCS.iter().find(|rpc| rpc.name == name && rpc.service == service)
 }
 
-/// Whether `/package.Service/Method` is a known RPC with one request and one response.
+/// Whether `/package.Service/Method` is a known unary RPC.
 pub(crate) fn is_unary(path: &str) -> bool {
     RPCS.iter().any(|rpc| rpc.path == path && rpc.shape == Shape::Unary)
 }
 
-/// How admission control treats the call `package.Service/Method`.
+/// Returns the admission class of `package.Service/Method`.
 pub(crate) fn kind_of(call: &str) -> Kind {
     RPCS.iter().find(|rpc| rpc.path[1..] == *call).map_or(Kind::NORMAL, |rpc| rpc.admission)
 }
@@ -480,7 +480,8 @@ mod tests {
     use super::*;
     use prost_reflect::DescriptorPool;
 
-    /// The compiler checks that a handler fits its request, but not that both fit their row.
+    /// The compiler checks that a handler matches its request type, but not that both match their
+    /// row.
     #[test]
     fn rows_have_the_names_and_shapes_of_the_proto_files() {
         let pool = DescriptorPool::decode(detcd_proto::DESCRIPTORS).expect("valid descriptors");

@@ -1,4 +1,4 @@
-//! The handler of the Watch service: a stream of requests in, and a stream of responses out.
+//! The handler for the Watch service's bidirectional stream.
 
 use crate::api::handler::{Responses, StreamCall};
 use crate::api::interceptor::{Interceptor, credentials, split};
@@ -23,9 +23,9 @@ use std::task::{Context, Poll, ready};
 use tonic::{Request, Status};
 use wire_tonic::Streaming;
 
-/// The number of copies in memory of the key and the range end of a watcher.
+/// The number of in-memory copies of a watcher's key and range end.
 const KEY_COPIES: usize = 2;
-/// A stream handles at most this many requests before it lets other tasks run.
+/// The maximum number of requests a stream handles before yielding to other tasks.
 const REQUESTS_AT_ONCE: Threshold = Threshold::new("watch/requests-at-once", 128, 1);
 /// After this many responses, a stream waits in a fair queue, so that other clients can send too.
 const RESPONSES_IN_TURN: Threshold = Threshold::new("watch/responses-in-turn", 64, 1);
@@ -67,25 +67,25 @@ pub(super) async fn watch(
     Ok(accepted.respond(responses))
 }
 
-/// The responses of one stream. Requests are read only when a response is polled. So a single task
-/// does both, and the server stops reading requests from a client that does not read responses.
+/// A watch response stream. Requests are read only when a response is polled, so a single task does
+/// both, and a client that stops reading responses gets backpressure on its requests.
 struct WatchStream {
     interceptor: Arc<Interceptor>,
-    /// Who has opened the stream.
+    /// The identity that opened the stream.
     opener: Identity,
-    /// Kept so that each new watcher is authorized by the permissions at its creation.
+    /// Kept so that each new watcher is authorized against the permissions in effect at the time.
     credentials: Credentials,
     origin: Origin,
     session: WatchSession,
     permit: Permit,
-    /// Requests since this task last let others run.
+    /// The number of requests handled since this task last yielded.
     requests_taken: usize,
     responses_sent: usize,
     /// Completes when this stream may send again; see `RESPONSES_IN_TURN`.
     turn: Option<BoxFuture<'static, ()>>,
-    /// The events that are next in line, while they wait for memory.
+    /// The next batch of events and its pending memory reservation.
     reservation: Option<(Batch, BoxFuture<'static, Result<(), Error>>)>,
-    /// The memory that is charged to this call for events still queued in the watch hub.
+    /// The memory charged to this stream for events still queued in the watch hub.
     buffered_bytes: usize,
     /// `None` once the client has closed its sending side.
     requests: Option<Streaming<WatchRequest>>,
@@ -96,7 +96,7 @@ struct WatchStream {
 }
 
 impl WatchStream {
-    /// Handles the requests that have arrived, unless the client must read responses first.
+    /// Handles pending requests, unless the client needs to read responses first.
     fn read_requests(&mut self, cx: &mut Context<'_>) -> Result<(), Status> {
         while let Some(requests) = &mut self.requests {
             if self.session.is_congested() || self.requests_taken >= REQUESTS_AT_ONCE.get() {
@@ -115,7 +115,7 @@ impl WatchStream {
     }
 
     /// The next response. Large events stay queued in the watch hub until there is memory to encode
-    /// them. If that reservation fails, their watcher is cancelled.
+    /// them. If that reservation fails, their watcher is canceled.
     fn poll_response(
         &mut self,
         cx: &mut Context<'_>,
@@ -158,7 +158,7 @@ impl WatchStream {
         }
     }
 
-    /// Charges the client for events that wait in the hub. Small amounts are free.
+    /// Charges the client for events queued in the hub. Small amounts are free.
     fn charge_buffered(&mut self, bytes: usize) {
         let bytes = if bytes > FREE_BYTES.get() { bytes } else { 0 };
         if bytes != self.buffered_bytes {
@@ -167,7 +167,7 @@ impl WatchStream {
         }
     }
 
-    /// Checks that the client may have one more watcher, and reserves its memory.
+    /// Checks the client's watcher limit and reserves memory for a new watcher.
     fn admit_watcher(&self, create: &WatchCreateRequest) -> Result<(), Error> {
         let charged_bytes = self.update_watcher_charge();
         self.permit.may_watch()?;
@@ -176,8 +176,8 @@ impl WatchStream {
         self.permit.keep(charged_bytes + WATCHER_BYTES + KEY_COPIES * key_bytes)
     }
 
-    /// Sets this call's watcher count and memory charge to match its current watchers, which
-    /// releases the share of those that have ended. Returns their memory in bytes.
+    /// Updates the permit's watcher count and memory charge to match the current watchers,
+    /// releasing the share of any that have ended. Returns the memory charged, in bytes.
     fn update_watcher_charge(&self) -> usize {
         let (count, key_bytes) = self.session.watchers();
         let bytes = count * WATCHER_BYTES + KEY_COPIES * key_bytes;
@@ -194,12 +194,12 @@ impl WatchStream {
             Some(RequestUnion::CreateRequest(create)) => self.create_watcher(&create),
             Some(RequestUnion::CancelRequest(cancel)) => self.session.cancel(cancel.watch_id),
             Some(RequestUnion::ProgressRequest(_)) => self.session.request_progress(),
-            // A request of a later API version. etcd ignores it too.
+            // A request from a newer API version. etcd ignores it too.
             None => {}
         }
     }
 
-    /// Creates a watcher or refuses it. The client learns which from a response in the stream.
+    /// Creates or rejects a watcher. The outcome is sent as a response on the stream.
     fn create_watcher(&self, create: &WatchCreateRequest) {
         let record = self.interceptor.record(
             &self.method,
@@ -233,7 +233,7 @@ fn encoding_bytes(permit: &Permit, batch: Batch) -> usize {
 impl Stream for WatchStream {
     type Item = Result<WatchResponse, Status>;
 
-    /// Handles the requests that have arrived, and then returns the next response.
+    /// Handles pending requests, then returns the next response.
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let this = &mut *self;
 

@@ -1,4 +1,4 @@
-//! Responds to the requests of one connection. In HTTP/2 each call is a task.
+//! Serves the requests on a connection. With HTTP/2, each request runs in its own task.
 
 use crate::http::deadline;
 use crate::http::listener::{HttpListener, Role, counted, is_grpc, is_grpc_type};
@@ -20,25 +20,24 @@ use std::time::{Duration, UNIX_EPOCH};
 use tonic::Status;
 use tonic::body::Body;
 
-/// The buffer sizes that are charged to a connection's memory are rounded down to a multiple of
-/// this. So the charge, whose update takes a lock, rarely changes.
+/// The granularity to which a connection's buffer sizes are rounded down for memory accounting.
+/// Updating the charge takes a lock, so it should change rarely.
 const BUFFER_STEP_BYTES: Threshold = Threshold::new("calls/buffer-step-bytes", 16 << 10, 16);
-/// The error of a call that admission control ends to free memory. If the call was a write, it may
-/// still be applied.
+/// The error for a request evicted by admission control. An evicted write may still be applied.
 const EVICTED: &str = "detcd: the call was ended because the member is short of memory";
 /// Decoded headers take up to this many times their length in memory.
 const HEAD_FACTOR: usize = 4;
-/// A shorter timeout is over before the call can start. Clients send `1n` for one that has passed.
+/// Shorter timeouts expire before the request can start. Clients send `1n` for an expired deadline.
 const TIMEOUT_MIN: Duration = Duration::from_micros(1);
 
-/// The other end of one connection.
+/// The remote end of a connection.
 pub(crate) struct Client {
     pub(crate) listener: Arc<HttpListener>,
     pub(crate) permit: Permit,
     /// The client's certificate and address. Each request gets a copy.
     pub(crate) extensions: Extensions,
     pub(crate) is_secure: bool,
-    /// When the client last sent something in HTTP/2.
+    /// When data was last received over HTTP/2.
     pub(crate) heard: Signal<Mono>,
 }
 
@@ -54,8 +53,8 @@ impl Client {
         self.listener.respond(request, self.is_secure).await
     }
 
-    /// Serves a call on the fast path (`unary.rs`), which bypasses tonic. Unusual requests, errors
-    /// and long responses continue in `serve_rest`.
+    /// Serves a request on the fast path (`unary.rs`), which bypasses tonic. Unusual requests,
+    /// errors and large responses fall back to `serve_rest`.
     async fn serve_fast(&self, head: &mut Head, call: &Call, permit: &Permit) {
         let rest = match &self.listener.role {
             Role::Clients(services, _) => {
@@ -64,7 +63,7 @@ impl Client {
             _ => Rest::Request(Body::new(call.body())),
         };
         if !matches!(rest, Rest::Nothing) {
-            // The box keeps the task of a fast call small.
+            // Boxing keeps the fast path's task small.
             Box::pin(self.serve_rest(head, call, permit, rest)).await;
         }
     }
@@ -104,18 +103,18 @@ impl Client {
     }
 }
 
-/// Starts the calls of one connection.
+/// Starts the requests that arrive on a connection.
 pub(crate) struct ClientCalls {
     client: Arc<Client>,
     /// The buffered input and output that the connection is currently charged for.
     unread_bytes: usize,
     output_bytes: usize,
-    /// This connection's place in the fair queue for reading input. Only a connection that sends
-    /// much has to queue.
+    /// This connection's place in the fair queue for reading input. Only busy connections queue.
     turn: Option<Turn>,
-    /// Input has piled up while memory is scarce, so the flow-control window was narrowed.
+    /// Whether the flow-control window was shrunk because input piled up under memory pressure.
     is_throttled: bool,
-    /// The connection is throttled and no call reads its input, so it stops reading the socket.
+    /// Whether socket reads are paused because the connection is throttled and no request is
+    /// consuming its input.
     is_paused: bool,
 }
 
@@ -140,7 +139,7 @@ impl ClientCalls {
         let output_bytes = output - output % BUFFER_STEP_BYTES.get();
 
         if unread_bytes != self.unread_bytes || output_bytes != self.output_bytes {
-            // The buffer of the output grows by doubling.
+            // The output buffer grows by doubling.
             permit.set(Charge::Buffered, unread_bytes + 2 * output_bytes);
         }
 
@@ -201,8 +200,8 @@ impl Calls for ClientCalls {
         }
     }
 
-    /// Spawns the task of a new call. Refuses the call if there is no memory for it, or if
-    /// `deadline_of` rejects it.
+    /// Spawns a task for a new request. Rejects the request if there is no memory for it or
+    /// `deadline_of` fails.
     fn start(&mut self, head: &mut Head, call: Call) {
         let is_grpc = head.header("content-type").is_some_and(is_grpc_type);
         let is_fast = is_grpc && unary::is_fast(head.path());
@@ -210,7 +209,7 @@ impl Calls for ClientCalls {
         let kind = if is_fast { Kind::default() } else { self.client.listener.kind(head.path()) };
         let bytes = if is_fast { FAST_CALL_BYTES } else { CALL_BYTES };
         let bytes = bytes + HEAD_FACTOR * head.bytes();
-        // `false`: this is not the connection's only call, so it can be evicted separately.
+        // `false`: this is not the connection's only request, so it can be evicted separately.
         let Some(permit) = self.client.permit.call(kind, bytes, false) else {
             return call.refuse();
         };
@@ -231,8 +230,8 @@ impl Calls for ClientCalls {
     }
 }
 
-/// The deadline of a gRPC call. If the HTTP method or the timeout is invalid, or the timeout has
-/// passed, it fails with the HTTP and gRPC status that grpc-go sends.
+/// Returns a gRPC request's deadline. If the HTTP method or timeout is invalid, or the timeout has
+/// expired, returns the same HTTP and gRPC statuses as grpc-go.
 fn deadline_of(head: &Head, clock: &dyn Clock) -> Result<Option<Mono>, (StatusCode, Status)> {
     if head.method() != b"POST" {
         let method = head.method().escape_ascii();
@@ -248,7 +247,7 @@ fn deadline_of(head: &Head, clock: &dyn Clock) -> Result<Option<Mono>, (StatusCo
     }
 }
 
-/// An admitted call, as its task owns it.
+/// An admitted request, owned by its task.
 struct Started {
     client: Arc<Client>,
     call: Call,
@@ -258,8 +257,8 @@ struct Started {
 }
 
 impl Started {
-    /// Runs `work` until it completes, the call is cancelled or evicted, or its deadline passes. If
-    /// it completes at the first poll, no timer is set.
+    /// Runs `work` until it completes or the request is canceled, evicted or times out. No timer is
+    /// set if it completes on the first poll.
     async fn until_ended(&self, work: Pin<&mut impl Future<Output = ()>>) {
         tokio::select! {
             biased;
@@ -280,7 +279,7 @@ impl Started {
     }
 }
 
-/// Spawns the task of a call on the fast path.
+/// Spawns a request's task on the fast path.
 fn start_fast(started: Started, mut head: Head) {
     tokio::spawn(wakes::batched(Box::pin(async move {
         let Started { client, call, permit, .. } = &started;
@@ -288,7 +287,7 @@ fn start_fast(started: Started, mut head: Head) {
     })));
 }
 
-/// Spawns the task of a call on the general path.
+/// Spawns a request's task on the general path.
 fn start_other(started: Started, mut head: Head) {
     tokio::spawn(wakes::batched(Box::pin(async move {
         let Started { client, call, permit, .. } = &started;

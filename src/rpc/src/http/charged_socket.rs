@@ -1,9 +1,8 @@
-//! Charges a connection for the output that waits because its client does not read.
+//! Charges a connection for output that is backed up because its client is not reading.
 //!
-//! That output is in the kernel's socket buffer, and in the buffers of the libraries for TLS and
-//! HTTP/1. Under cgroups v2 all of it counts against the member's memory limit. None of these
-//! buffers tells its size, but each has a bound, and a write that must wait shows that they are
-//! full.
+//! That output sits in the kernel's socket buffer and in the TLS and HTTP/1 libraries' buffers, all
+//! of which count against the member's memory limit under cgroups v2. None of them exposes its
+//! size, but each is bounded, and a blocked write shows that they are full.
 
 use detcd_net::Socket;
 use detcd_server::admission::{Charge, Permit};
@@ -13,15 +12,15 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// A socket whose connection is charged for full buffers, from a write that must wait until the
+/// A socket whose connection is charged for full buffers from the time a write blocks until the
 /// next complete flush.
 pub(super) struct ChargedSocket {
     socket: Box<dyn Socket>,
     permit: Permit,
-    /// The memory that the buffers take when they are full.
+    /// The memory that the buffers use when full.
     full_bytes: usize,
     is_full: bool,
-    /// Completes when the member begins to stop; `None` once a write has noticed that.
+    /// Completes when shutdown starts. Set to `None` once a write has observed that.
     stopping: Option<BoxFuture<'static, ()>>,
 }
 
@@ -35,7 +34,7 @@ impl ChargedSocket {
         ChargedSocket { socket, permit, full_bytes, is_full: false, stopping: Some(stopping) }
     }
 
-    /// Records that a write or a flush must wait for the client.
+    /// Records that a write or flush is blocked on the client.
     fn wait_for_client(&mut self, cx: &mut Context<'_>) {
         self.permit.await_client();
         if !self.is_full {
@@ -43,8 +42,8 @@ impl ChargedSocket {
             self.permit.set(Charge::Unsent, self.full_bytes);
         }
 
-        // A member that stops hands the rest of a response to the kernel, which goes on sending it
-        // to a slow client after the process has ended.
+        // During shutdown, hand the rest of the response to the kernel, which keeps sending it to a
+        // slow client after the process has exited.
         if let Some(stopping) = &mut self.stopping
             && stopping.as_mut().poll(cx).is_ready()
         {
@@ -55,8 +54,8 @@ impl ChargedSocket {
 }
 
 impl Drop for ChargedSocket {
-    /// The kernel would go on offering a stalled client its output for minutes, so an eviction
-    /// would not free that memory.
+    /// Discards a stalled client's output. The kernel would otherwise keep trying to send it for
+    /// minutes, and eviction would not free that memory.
     fn drop(&mut self) {
         if self.is_full && self.stopping.is_some() {
             self.socket.discard_output_on_close();

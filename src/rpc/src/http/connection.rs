@@ -1,4 +1,4 @@
-//! Serves one connection from its first byte to its end.
+//! The lifecycle of a single connection.
 
 use crate::http::calls::{Client, ClientCalls};
 use crate::http::charged_socket::ChargedSocket;
@@ -34,14 +34,14 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::task::JoinHandle;
 use tonic::body::Body;
 
-/// How long the last responses may take to leave after the server has stopped, and how long a
-/// client may take to notice that its connection is closing.
+/// The grace period for sending final responses after shutdown, and for a client to notice that its
+/// connection is closing.
 pub(crate) const DRAIN: Duration = Duration::from_secs(1);
 
 /// The first bytes of a TLS handshake.
 const TLS_RECORD: [u8; 2] = [22, 3];
 
-/// Serves one connection to its end. Errors concern only its client.
+/// Serves a connection until it closes. Errors affect only that client.
 pub(crate) async fn serve(
     accepted: Accepted,
     listener: Arc<HttpListener>,
@@ -50,7 +50,7 @@ pub(crate) async fn serve(
 ) {
     let from = accepted.from;
 
-    // Make the TLS handshake, if there is one. A member that serves no clients prefers HTTP/1, in
+    // Perform the TLS handshake, if any. A member that is not serving clients prefers HTTP/1, over
     // which it still responds to probes.
     let prefers_http2 = listener.calls() == Calls::Served;
     if accepted.may_have_tls {
@@ -69,7 +69,7 @@ pub(crate) async fn serve(
         identify_by_certificate(&listener.role, names, permit);
     }
 
-    // The first bytes tell the HTTP version.
+    // Detect the HTTP version from the first bytes.
     let clock = listener.clock.clone();
     let first = tokio::select! {
         biased;
@@ -106,8 +106,8 @@ pub(crate) async fn serve(
             admitted = client.listener.admit() => admitted,
             () = until_stopped(&ending.stopped) => None,
         };
-        // A connection that is not admitted is closed before the HTTP/2 settings are sent. A gRPC
-        // client then counts it as failed, and tries another member.
+        // A connection that is not admitted is closed before the HTTP/2 settings are sent, so a
+        // gRPC client treats it as failed and tries another member.
         if admitted.is_some() {
             serve_http2(stream, client.clone(), &ending).await;
         }
@@ -119,7 +119,7 @@ pub(crate) async fn serve(
     Box::pin(serve_http1(first.as_slice().chain(reading), writing, &client, &ending)).await;
 }
 
-/// Tells admission control who has connected, as far as a verified certificate says so.
+/// Identifies the client to admission control by its verified certificate, where possible.
 fn identify_by_certificate(role: &Role, names: &SubjectNames, permit: &Permit) {
     match role {
         Role::Peers(_) => permit.prove(ClientId::Member),
@@ -130,7 +130,7 @@ fn identify_by_certificate(role: &Role, names: &SubjectNames, permit: &Permit) {
     }
 }
 
-/// Reads until the client has sent the preface of HTTP/2, or something else. Returns what was read.
+/// Reads until the input matches or diverges from the HTTP/2 preface. Returns the bytes read.
 async fn first_bytes(stream: &mut Box<dyn Socket>) -> Vec<u8> {
     // The buffer is prefilled with the preface, so the loop ends at the first byte that differs.
     let mut first = *PREFACE;
@@ -194,8 +194,8 @@ async fn serve_http1(
         return;
     }
 
-    // After the response to a WebSocket handshake, the library leaves the socket open. The call
-    // stays in this task, so that an eviction of the connection ends it.
+    // hyper leaves the socket open after a WebSocket handshake. Serve the request in this task, so
+    // that evicting the connection also ends the request.
     let upgrade = upgrade.lock().expect("no holder panics").take();
     if let Some(upgrade) = upgrade {
         let parts = serving.into_parts();
@@ -211,7 +211,7 @@ async fn respond_http1(
     request: Request<Incoming>,
 ) -> (Response<Body>, Option<Upgrade>) {
     let kind = client.listener.kind(request.uri().path().as_bytes());
-    // `true`: HTTP/1 has one call at a time, so evicting the call also ends the connection.
+    // `true`: HTTP/1 serves one request at a time, so evicting it also closes the connection.
     let Some(permit) = client.permit.call(kind, CALL_BYTES, true) else {
         return (gateway::refusal_of(&to_status(Error::OverLimit)), None);
     };
@@ -222,9 +222,9 @@ async fn respond_http1(
     (client.respond(request.map(Body::new), &permit).await, None)
 }
 
-/// A reader that follows the socket, and delays the end of the input while a plain HTTP request is
-/// served. `nc` closes its sending side right after asking for `/health`, and hyper would take that
-/// for a disconnect and drop the request.
+/// A reader chained after the socket that withholds EOF while a plain HTTP request is being served.
+/// `nc` half-closes the connection right after requesting `/health`, which hyper would treat as a
+/// disconnect, dropping the request.
 #[derive(Default)]
 struct OpenPage {
     is_open: AtomicBool,
@@ -239,7 +239,7 @@ impl OpenPage {
 }
 
 impl AsyncRead for &OpenPage {
-    /// Reports the end of the input, but only while no plain HTTP request is being served.
+    /// Reports EOF, unless a plain HTTP request is being served.
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -279,7 +279,7 @@ async fn serve_http2(stream: ChargedSocket, client: Arc<Client>, ending: &Ending
     }
 }
 
-/// A task that ends with its owner.
+/// A task that is aborted when its handle is dropped.
 struct AbortOnDrop<T>(JoinHandle<T>);
 
 impl<T> Drop for AbortOnDrop<T> {
@@ -288,8 +288,8 @@ impl<T> Drop for AbortOnDrop<T> {
     }
 }
 
-/// Sends GOAWAY once the member goes out of service. In case the client keeps the connection open,
-/// this completes when its calls have ended or timed out.
+/// Sends GOAWAY once the member stops serving. If the client keeps the connection open, this
+/// completes when its requests have finished or timed out.
 async fn drain(listener: &HttpListener, session: &Mutex<Session>, clock: &dyn Clock) {
     match listener.closing().await {
         Calls::Drained => lock(session).begin_close(),
@@ -298,7 +298,7 @@ async fn drain(listener: &HttpListener, session: &Mutex<Session>, clock: &dyn Cl
     clock.sleep(DRAIN).await;
     lock(session).close();
 
-    // After the request timeout, every accepted call has a response or a timeout error.
+    // After the request timeout, every accepted request has completed or timed out.
     let until = clock.now() + listener.settings.request_timeout() + DRAIN / 2;
     while clock.now() < until && lock(session).open_streams() > 0 {
         clock.sleep(DRAIN / 10).await;
@@ -308,7 +308,7 @@ async fn drain(listener: &HttpListener, session: &Mutex<Session>, clock: &dyn Cl
     clock.sleep(DRAIN / 10).await;
 }
 
-/// Pings a silent client, and completes if it still sends nothing.
+/// Pings an idle client, and completes if it does not respond.
 async fn ignores_ping(client: &Client, session: &Mutex<Session>, clock: &dyn Clock) {
     loop {
         let heard = client.heard.get();
@@ -341,7 +341,7 @@ impl Ending<'_> {
     }
 }
 
-/// Completes when the member begins to stop, or closes this port for another reason.
+/// Completes when the member starts shutting down, or closes this port for another reason.
 async fn until_stopping(listener: Arc<HttpListener>, stopped: Arc<Signal<bool>>) {
     tokio::select! {
         biased;

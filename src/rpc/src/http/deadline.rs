@@ -1,7 +1,7 @@
-//! The deadline of a call, from its header `grpc-timeout`.
+//! Request deadlines, from the `grpc-timeout` header.
 //!
-//! A client that is cut off can't cancel its call. Without the deadline, it could be granted a lock
-//! long after it has given up.
+//! A partitioned client cannot cancel its request. Without the deadline, it could be granted a lock
+//! long after it has timed out.
 
 use detcd_env::{Clock, Mono};
 use std::future::pending;
@@ -10,7 +10,7 @@ use tonic::Status;
 
 pub(crate) const HEADER: &str = "grpc-timeout";
 
-/// Reads up to eight digits and a unit (gRPC, `PROTOCOL-HTTP2.md`). The error is grpc-go's.
+/// Parses up to eight digits and a unit (gRPC, `PROTOCOL-HTTP2.md`). The error matches grpc-go's.
 pub(crate) fn parse(value: &[u8]) -> Result<Duration, Status> {
     match duration(value) {
         Some(timeout) if value.len() <= 9 => Ok(timeout),
@@ -18,7 +18,7 @@ pub(crate) fn parse(value: &[u8]) -> Result<Duration, Status> {
     }
 }
 
-/// Reads the header of a JSON call. There the number may be longer, and 0 means no deadline
+/// Parses the header of a JSON request, where the number may be longer and 0 means no deadline
 /// (grpc-gateway, `runtime/context.go`).
 pub(crate) fn parse_for_gateway(value: &[u8]) -> Result<Option<Duration>, Status> {
     match duration(value) {
@@ -52,12 +52,12 @@ fn duration(value: &[u8]) -> Option<Duration> {
     Some(Duration::from_nanos(count.saturating_mul(nanos).unsigned_abs()))
 }
 
-/// The status of a call whose deadline has passed.
+/// The status for a request whose deadline has expired.
 pub(crate) fn exceeded() -> Status {
     Status::deadline_exceeded("context deadline exceeded")
 }
 
-/// Completes at the deadline, or never. It sets no timer before it is polled.
+/// Completes at the deadline, if there is one. No timer is set until the first poll.
 pub(crate) async fn passed(clock: &dyn Clock, deadline: Option<Mono>) {
     match deadline {
         Some(deadline) => clock.sleep_until(deadline).await,

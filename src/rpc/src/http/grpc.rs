@@ -1,4 +1,4 @@
-//! Passes gRPC requests to their handler, and replaces some of tonic's errors by etcd's texts.
+//! Dispatches gRPC requests to their handlers, and rewrites some tonic errors to match etcd's.
 
 use crate::api::decoder::{self, Messages};
 use crate::api::handler::{Api, Handler};
@@ -20,10 +20,10 @@ use tonic::body::Body;
 use tonic::metadata::GRPC_CONTENT_TYPE;
 use tonic::{Code, Status};
 
-/// The end of the decoder's error for a message that is nested too deeply.
+/// The suffix of the decoder's error for a message that is nested too deeply.
 const TOO_DEEP: &str = "recursion limit reached";
 
-/// The services of the client port.
+/// The gRPC services on the client port.
 pub struct Services {
     pub(crate) api: Api,
     routes: Vec<Route>,
@@ -38,11 +38,11 @@ pub(crate) struct Route {
 }
 
 impl Services {
-    /// The services of this server. With `audit`, their calls are recorded.
+    /// Creates the server's services, recording requests in `audit` if given.
     pub fn new(handle: &Handle, audit: Option<Arc<Audit>>) -> Services {
         let bytes_max = max_message_bytes(handle);
-        // Twice what validation accepts. So a transaction that is only somewhat too large is still
-        // decoded, and gets its error from validation.
+        // Twice the validation limit, so that a moderately oversized transaction is still decoded
+        // and rejected by validation.
         let operations_max = handle.settings.flags.max_txn_ops.max(128).saturating_mul(8);
 
         let api = Api::new(handle, audit);
@@ -53,7 +53,7 @@ impl Services {
         Services { api, routes, bounds: Bounds { bytes_max, operations_max } }
     }
 
-    /// The RPC at `/package.Service/Method`. The frequent ones come first in the table.
+    /// Looks up `/package.Service/Method`. The most frequent RPCs come first in the table.
     pub(crate) fn route(&self, path: &[u8]) -> Option<&Route> {
         self.routes.iter().find(|route| route.rpc.path.as_bytes() == path)
     }
@@ -85,7 +85,7 @@ async fn serve(services: &Services, route: &Route, request: Request<Body>) -> Re
     match route.handler {
         Handler::Stream(open) => open(api, &route.method, request).await,
         Handler::Unary(decode) => {
-            // The headers are freed at the end of this block, before the call begins to wait.
+            // This block frees the headers before the request starts waiting.
             let serving = {
                 let (headers, extensions, message) = decoder::single(request).await?.into_parts();
                 let metadata = Metadata::of(&headers);
@@ -96,7 +96,7 @@ async fn serve(services: &Services, route: &Route, request: Request<Body>) -> Re
     }
 }
 
-/// The body of a unary call that has succeeded with this encoded message.
+/// Builds the body of a successful unary response from its encoded message.
 pub(crate) fn unary_body(data: Vec<u8>) -> Body {
     let trailers = HeaderMap::from_iter([(Status::GRPC_STATUS, HeaderValue::from_static("0"))]);
     let frames = [Some(Ok(Frame::data(data.into()))), Some(Ok(Frame::trailers(trailers)))];
@@ -115,7 +115,7 @@ fn service_of(path: &str) -> &str {
     path.strip_prefix('/').and_then(|path| path.split('/').next()).unwrap_or("")
 }
 
-/// grpc-go's error for a path at which there is no RPC.
+/// Returns grpc-go's error for an unknown service or method.
 fn unknown(path: &str, has_service: bool) -> Status {
     let service = service_of(path);
     if !has_service {
@@ -125,10 +125,10 @@ fn unknown(path: &str, has_service: bool) -> Status {
     Status::unimplemented(format!("unknown method {method} for service {service}"))
 }
 
-/// The error that etcd sends in place of this error of tonic; `None` if it needs no change.
+/// Returns etcd's equivalent of a tonic error, or `None` if it needs no change.
 fn reworded(path: &str, status: &Status) -> Option<Status> {
     match status.code() {
-        // Only a transaction can be nested this deeply. The original text would list all hundred
+        // Only a transaction can be nested this deeply. The original message would list all 100
         // levels.
         Code::Internal if path.ends_with("/Txn") && status.message().ends_with(TOO_DEEP) => {
             Some(to_status(Error::TooManyOps))
@@ -142,7 +142,7 @@ fn reworded(path: &str, status: &Status) -> Option<Status> {
     }
 }
 
-/// The length and the limit in tonic's error for a message that is too long.
+/// Extracts the size and the limit from tonic's error for an oversized message.
 fn too_long(message: &str) -> Option<(u64, u64)> {
     let numbers = message.strip_prefix("Error, decoded message length too large: found ")?;
     let (found, limit) = numbers.split_once(" bytes, the limit is: ")?;

@@ -1,9 +1,9 @@
-//! Decompresses the messages of a gRPC request. Responses are never compressed.
+//! Decompresses gRPC request messages. Responses are never compressed.
 //!
-//! tonic could do this, but in one step, and before admission control has reserved memory for the
-//! result. Here the uncompressed length, which gzip stores at its end (RFC 1952), is checked first.
-//! Once `request_body` has that memory, the message is decompressed in short steps, between which
-//! other tasks run.
+//! tonic could do this, but in a single step and before admission control has reserved memory for
+//! the result. Instead, we first check the uncompressed length in the gzip trailer (RFC 1952). Once
+//! `request_body` has reserved that much memory, the message is decompressed incrementally,
+//! yielding to other tasks between steps.
 
 use crate::api::framing::{self, PREFIX_BYTES};
 use crate::http::request_body::{self, Bounds};
@@ -22,14 +22,13 @@ use tonic::body::Body;
 
 pub(crate) const HEADER: &str = "grpc-encoding";
 const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
-/// The number of compressed bytes that are decoded between two yields to other tasks. flate2 limits
-/// their output to 32 KiB.
+/// The number of compressed bytes to decode between yields. flate2 limits their output to 32 KiB.
 const STEP_BYTES: Threshold = Threshold::new("gzip/step-bytes", 1 << 10, 16);
 
-/// The same request without compression. `bounds` apply to both forms of a message.
+/// Wraps a request to decompress its body. `bounds` applies both before and after decompression.
 ///
 /// # Errors
-/// When the encoding is unknown. All texts are those of grpc-go.
+/// Fails if the encoding is unknown. All error messages match grpc-go's.
 pub(crate) fn expanded(
     mut request: Request<Body>,
     permit: &Permit,
@@ -57,7 +56,7 @@ pub(crate) fn expanded(
     }
 }
 
-/// The messages of a request, of which each may be compressed or not.
+/// A request's messages, each of which may or may not be compressed.
 struct Messages {
     body: Body,
     input: BytesMut,
@@ -87,7 +86,7 @@ impl Messages {
                 continue;
             }
 
-            // No whole message is buffered, so read on.
+            // No complete message is buffered, so keep reading.
             match self.body.frame().await.transpose()? {
                 Some(frame) => self.input.extend_from_slice(&frame.into_data().unwrap_or_default()),
                 None if self.input.is_empty() => return Ok(None),
@@ -96,7 +95,7 @@ impl Messages {
         }
     }
 
-    /// The first message with its prefix, if it has arrived.
+    /// Takes the first message, including its prefix, if it is complete.
     fn split_message(&mut self) -> Result<Option<Bytes>, Status> {
         let Some(length) = framing::length(&self.input) else { return Ok(None) };
         if length > self.bytes_max {
@@ -122,8 +121,8 @@ struct Expanding {
 }
 
 impl Expanding {
-    /// Starts on a compressed gRPC message with its prefix. Fails if the uncompressed length, which
-    /// gzip stores in its last four bytes, exceeds `bytes_max`.
+    /// Starts decompressing a prefixed gRPC message. Fails if the uncompressed length, which gzip
+    /// stores in its last four bytes, exceeds `bytes_max`.
     fn new(mut input: Bytes, bytes_max: usize) -> Result<Expanding, Status> {
         input.advance(PREFIX_BYTES);
         let length = match input.last_chunk() {
@@ -191,7 +190,7 @@ mod tests {
         encoder.finish().expect("it is in memory")
     }
 
-    /// The bytes that are passed on, and the code of the end.
+    /// Returns the decompressed output and the final status code.
     fn expand(body: &[u8], frame_bytes: usize) -> (Vec<u8>, Code) {
         let frame = |data| Ok::<_, Status>(Frame::data(Bytes::copy_from_slice(data)));
         let frames: Vec<_> = body.chunks(frame_bytes).map(frame).collect();

@@ -1,8 +1,8 @@
-//! Opens new connections: makes their TLS handshakes, within bounds.
+//! Performs TLS handshakes for new connections, with bounded time and memory.
 //!
-//! Each handshake runs in the task of its connection, so a slow one delays no others. It has a
-//! timeout, and is charged to the unauthenticated clients. Failures are counted, and some are
-//! logged.
+//! Each handshake runs in its connection's task, so a slow one does not delay others. It has a
+//! timeout and is charged to the budget for unauthenticated clients. Failures are counted, and
+//! logged with rate limiting.
 
 use detcd_env::{Clock, RateLimiter};
 use detcd_net::{Accepted, Opened, Refusal, Socket};
@@ -15,15 +15,15 @@ use tokio::io::AsyncReadExt;
 
 /// The time limit for a TLS handshake, as in etcd.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a refused client may take to close its connection.
+/// How long to wait for a rejected client to close its connection.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Opens the connections of one port.
+/// Performs the handshakes for one port.
 pub(crate) struct TlsAcceptor {
     clock: Arc<dyn Clock>,
     metrics: Arc<Metrics>,
     port: &'static str,
-    /// The log message about a failure. It is etcd's.
+    /// The log message for a failed handshake, which matches etcd's.
     refusal: &'static str,
     logged: RateLimiter,
 }
@@ -34,7 +34,7 @@ impl TlsAcceptor {
             "members" => "rejected connection on peer endpoint",
             _ => "rejected connection on client endpoint",
         };
-        // A misconfigured member retries for ever, so its failures are logged less often.
+        // A misconfigured member retries forever, so its failures are logged less often.
         let logged = match port {
             "members" => RateLimiter::every(PEER_LOG_INTERVAL),
             _ => RateLimiter::default(),
@@ -48,8 +48,8 @@ impl TlsAcceptor {
         }
     }
 
-    /// Makes a connection ready for requests; `None` if it must be closed. Without
-    /// `prefers_http2`, a client that offers both versions of HTTP gets HTTP/1.
+    /// Prepares a connection for requests, or returns `None` if it must be closed. Unless
+    /// `prefers_http2` is set, a client that offers both HTTP versions gets HTTP/1.
     pub(crate) async fn open(&self, accepted: Accepted, prefers_http2: bool) -> Option<Opened> {
         // Without TLS there is no handshake, so no timeout is needed.
         if !accepted.may_have_tls {
@@ -74,7 +74,8 @@ impl TlsAcceptor {
             Err(Refusal { reason, held }) => {
                 self.count_failure(from, &reason);
 
-                // Closing at once could reset the connection before the client has read why.
+                // Closing immediately could reset the connection before the client reads the
+                // reason.
                 if let Some(socket) = held {
                     tokio::select! {
                         biased;
@@ -87,7 +88,7 @@ impl TlsAcceptor {
         }
     }
 
-    /// Counts a connection that failed at TLS, and logs some of them.
+    /// Counts a TLS failure and logs it, subject to rate limiting.
     pub(crate) fn count_failure(&self, from: Option<IpAddr>, reason: &str) {
         self.metrics.failed_handshakes_total.with_label_values(&[self.port]).inc();
 
@@ -105,12 +106,12 @@ impl TlsAcceptor {
     }
 }
 
-/// The address of a client, for the log.
+/// Formats a client address for logging.
 fn shown(from: Option<IpAddr>) -> String {
     from.map_or("a unix socket".to_string(), |from| from.to_string())
 }
 
-/// Reads on until the other side closes the connection.
+/// Discards input until the remote end closes the connection.
 async fn until_closed(mut socket: Box<dyn Socket>) {
     let mut bytes = [0; 1024];
     while socket.read(&mut bytes).await.is_ok_and(|read| read > 0) {}

@@ -1,4 +1,4 @@
-//! The health checks. Their names are those of etcd's probes.
+//! Health checks, named after those in etcd's probes.
 
 use detcd_env::{Clock, DiskMonitor};
 use detcd_proto::etcdserverpb::{AlarmType, RangeRequest};
@@ -12,11 +12,11 @@ use detcd_server::{
 use std::sync::Arc;
 use std::time::Duration;
 
-/// `/health` fails once the log has been stalled for this long, or for a request timeout if that is
-/// longer. etcd's fails after a request timeout, because its reads wait for its log.
+/// `/health` fails once the WAL has been stalled for this long, or for the request timeout if that
+/// is longer. etcd's fails after the request timeout, because its reads wait for its WAL.
 const WAL_STALL_MAX: Duration = Duration::from_secs(10);
 
-/// What the probes and the other plain HTTP pages read.
+/// The server state used by probes and other plain HTTP endpoints.
 pub(crate) struct Pages {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) settings: Arc<Settings>,
@@ -74,7 +74,7 @@ impl Check {
     }
 }
 
-/// Why a member in this state takes no new clients; `None` if it does.
+/// Returns why a member in this state does not accept new clients, or `None` if it does.
 pub(crate) fn not_serving(state: MemberState) -> Option<String> {
     match state.rules().calls {
         Calls::Served => None,
@@ -84,7 +84,7 @@ pub(crate) fn not_serving(state: MemberState) -> Option<String> {
     }
 }
 
-/// Makes a small read. Returns the reason if it fails.
+/// Performs a small read. Returns the reason if it fails.
 async fn read(pages: &Pages, serializable: bool) -> Option<String> {
     let key = bytes::Bytes::from_static(b"health");
     let request =
@@ -116,7 +116,7 @@ pub(crate) async fn unhealthy(
         return Some("NOSPACE: the disk of this member is full".to_string());
     }
 
-    // Liveness probes ask with `serializable`, and a restart does not cure a disk.
+    // Liveness probes set `serializable`, and a restart would not fix a stalled disk.
     if !serializable && let Some(reason) = wal_stall(pages) {
         return Some(reason);
     }
@@ -126,8 +126,8 @@ pub(crate) async fn unhealthy(
     read(pages, serializable).await.map(|error| format!("RANGE ERROR:{error}"))
 }
 
-/// The reason of `/health` if the log is stalled. Other disk operations do not count: a frozen disk
-/// holds up the flight recorder even in an idle member, where etcd would write nothing.
+/// Returns the `/health` failure reason if the WAL is stalled. Other disk operations do not count:
+/// a frozen disk blocks the flight recorder even on an idle member, where etcd would write nothing.
 fn wal_stall(pages: &Pages) -> Option<String> {
     let seconds = pages.metrics.wal_stall_seconds.get().unsigned_abs();
     let limit = WAL_STALL_MAX.max(pages.settings.request_timeout());
@@ -137,7 +137,7 @@ fn wal_stall(pages: &Pages) -> Option<String> {
     Some(format!("DISK STALLED: a write to the log has not finished for {seconds} s"))
 }
 
-/// Counts the result of one check.
+/// Records a check's result in the metrics.
 pub(crate) fn record(metrics: &Metrics, kind: &str, name: &str, healthy: bool) {
     metrics.healthcheck.with_label_values(&[kind, name]).set(i64::from(healthy));
     let status = if healthy { "success" } else { "error" };

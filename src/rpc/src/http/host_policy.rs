@@ -1,5 +1,5 @@
-//! Controls which web pages may use plain HTTP and JSON calls, and under which host names
-//! (`--cors`, `--host-whitelist`; etcd, `embed/serve.go`).
+//! Controls which origins and host names may be used for plain HTTP and JSON requests (`--cors`,
+//! `--host-whitelist`; etcd, `embed/serve.go`).
 
 use detcd_config::url::Url;
 use hyper::Request;
@@ -15,20 +15,20 @@ const METHODS: HeaderValue = HeaderValue::from_static("POST, GET, OPTIONS, PUT, 
 /// The allowed origins and host names.
 #[derive(Clone, Debug, Default)]
 pub struct HostPolicy {
-    /// The origins of allowed pages; empty allows all.
+    /// The allowed origins; empty allows all.
     origins: Vec<String>,
     /// The host names of this server; empty allows all.
     hosts: Vec<String>,
 }
 
 impl HostPolicy {
-    /// Allows pages of these origins, and requests to these host names. An empty list allows all.
+    /// Creates a policy that allows the given origins and host names. An empty list allows all.
     pub fn new(origins: &[Url], hosts: &[String]) -> HostPolicy {
         HostPolicy { origins: origins.iter().map(origin).collect(), hosts: hosts.to_vec() }
     }
 
-    /// Why a request must be refused, if its host name is not allowed. The name may belong to an
-    /// attacker's page that currently resolves to this server ("DNS rebinding", CVE-2018-5702).
+    /// Returns an error message if the request's host name is not allowed. The name could belong to
+    /// an attacker's site and currently resolve to this server (DNS rebinding, CVE-2018-5702).
     pub(crate) fn refusal<B>(&self, request: &Request<B>) -> Option<String> {
         let host = host(request);
         if self.hosts.is_empty() || self.hosts.iter().any(|known| known == host) {
@@ -51,13 +51,13 @@ impl HostPolicy {
         self.refusal(request)
     }
 
-    /// Whether `--cors` is `*`, as by default.
+    /// Whether `--cors` is `*`, the default.
     pub(crate) fn allows_all_origins(&self) -> bool {
         self.origins.is_empty()
     }
 
-    /// Whether a request comes from no page at all, from a page with the host and port of this
-    /// server, or from one that `--cors` lists by name.
+    /// Whether a request has no origin, an origin with this server's host and port, or one
+    /// explicitly listed in `--cors`.
     pub(crate) fn knows_origin(&self, headers: &HeaderMap) -> bool {
         let Some(origin) = headers.get(ORIGIN) else { return true };
         let origin = origin.to_str().unwrap_or_default();
@@ -67,7 +67,7 @@ impl HostPolicy {
         is_own || self.origins.iter().any(|known| known == origin)
     }
 
-    /// Adds the CORS headers to a response, if a page of the origin `from` may read it.
+    /// Adds CORS headers to a response if the origin `from` is allowed to read it.
     pub(crate) fn add_cors_headers(&self, from: Option<&HeaderValue>, headers: &mut HeaderMap) {
         let allowed = if self.allows_all_origins() {
             HeaderValue::from_static("*")

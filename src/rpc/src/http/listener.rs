@@ -1,4 +1,4 @@
-//! What each port serves, and the settings of its connections.
+//! Per-port request routing and connection settings.
 
 use crate::api::interceptor::permit;
 use crate::api::table::kind_of;
@@ -30,32 +30,32 @@ use std::time::Duration;
 use tonic::Status;
 use tonic::body::Body;
 
-/// How much longer than the request timeout a stopping member waits for its calls.
+/// How long shutdown waits for in-flight requests beyond the request timeout.
 const DRAIN_MARGIN: Duration = Duration::from_secs(2);
 
-/// The settings of connections.
+/// Connection settings.
 #[derive(Clone)]
 pub struct Options {
-    /// The most files and sockets that the process may open.
+    /// The process's file descriptor limit.
     pub descriptors: u64,
-    /// The most open calls on one connection.
+    /// The maximum number of concurrent streams per connection.
     pub max_concurrent_streams: u32,
-    /// Whether clients may make JSON calls.
+    /// Whether the JSON gateway is enabled.
     pub gateway: bool,
-    /// The web pages that may make requests, and the allowed host names.
+    /// The allowed origins and host names.
     pub policy: HostPolicy,
-    /// Records what clients do.
+    /// The audit log, if enabled.
     pub audit: Option<Arc<Audit>>,
     /// The threads that serve client connections. With `None`, the accepting thread serves them.
     pub threads: Option<Arc<Threads>>,
-    /// How long a connection may be silent before it gets a ping.
+    /// How long a connection may be idle before it is pinged.
     pub keepalive_interval: Duration,
-    /// How long the reply to that ping may take.
+    /// How long to wait for the ping response.
     pub keepalive_timeout: Duration,
-    /// The time until which calls are held back, instead of refused, while the member is about to
-    /// serve (`--wait-cluster-ready-timeout`).
+    /// Until this deadline, a member that is about to start serving delays requests instead of
+    /// rejecting them (`--wait-cluster-ready-timeout`).
     pub waits_until: Mono,
-    /// Whether `/metrics` shows the figures of this process.
+    /// Whether `/metrics` includes process metrics.
     pub observes_process: bool,
     /// Tells `/metrics` how long the disk has been stalled.
     pub disk_monitor: Option<Arc<DiskMonitor>>,
@@ -63,7 +63,7 @@ pub struct Options {
     pub flight: Option<Arc<FlightReader>>,
 }
 
-/// One port: what it serves, and its settings.
+/// A port's services and settings.
 pub struct HttpListener {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) settings: Arc<Settings>,
@@ -75,13 +75,13 @@ pub struct HttpListener {
     pages: Pages,
     pub(crate) role: Role,
     pub(crate) options: Options,
-    /// Opens the connections of this port.
+    /// Performs the handshakes for this port.
     pub(crate) acceptor: TlsAcceptor,
-    /// The number of admitted gRPC connections and JSON calls. A stopping member waits for zero.
+    /// The number of admitted gRPC connections and JSON requests. Shutdown waits for it to reach 0.
     busy: Signal<usize>,
 }
 
-/// A guard for one admitted connection or call. A graceful stop waits until it is dropped.
+/// A guard for an admitted connection or request. Graceful shutdown waits until it is dropped.
 pub struct Busy<'a>(&'a Signal<usize>);
 
 impl Drop for Busy<'_> {
@@ -90,7 +90,7 @@ impl Drop for Busy<'_> {
     }
 }
 
-/// Whom a port serves.
+/// The kind of traffic a port serves.
 pub(crate) enum Role {
     Clients(Box<Services>, Option<Gateway>),
     Peers(HttpService),
@@ -143,7 +143,7 @@ impl HttpListener {
         })
     }
 
-    /// A port of `--listen-client-urls`.
+    /// Creates the listener for `--listen-client-urls`.
     pub fn clients(handle: &Handle, options: Options) -> Arc<HttpListener> {
         let gateway = if options.gateway { Some(Gateway::new(handle)) } else { None };
         let services = Services::new(handle, options.audit.clone());
@@ -151,17 +151,17 @@ impl HttpListener {
         HttpListener::new(handle, role, options)
     }
 
-    /// A port of `--listen-peer-urls`.
+    /// Creates the listener for `--listen-peer-urls`.
     pub fn peers(handle: &Handle, service: HttpService, options: Options) -> Arc<HttpListener> {
         HttpListener::new(handle, Role::Peers(service), options)
     }
 
-    /// A port of `--listen-metrics-urls`.
+    /// Creates the listener for `--listen-metrics-urls`.
     pub fn probes(handle: &Handle, options: Options) -> Arc<HttpListener> {
         HttpListener::new(handle, Role::Probes, options)
     }
 
-    /// What the member does with calls on this port. Members and probes are served in every state.
+    /// How requests on this port are currently handled. Peers and probes are served in every state.
     pub fn calls(&self) -> Calls {
         match self.role {
             Role::Clients(..) => self.lifecycle.member_state().rules().calls,
@@ -169,9 +169,9 @@ impl HttpListener {
         }
     }
 
-    /// Admits a gRPC connection or a JSON call; `None` if the member serves no clients. Such a
-    /// connection must be closed without a response: clients then try another member, which many do
-    /// not after an error.
+    /// Admits a gRPC connection or JSON request, or returns `None` if the member is not serving
+    /// clients. In that case, close the connection without responding: clients fail over on a
+    /// closed connection, but many do not on an error response.
     pub async fn admit(&self) -> Option<Busy<'_>> {
         if self.calls() == Calls::Delayed {
             tokio::select! {
@@ -181,15 +181,15 @@ impl HttpListener {
             }
         }
 
-        // Count before checking the state, so that a member that begins to stop in between waits
-        // for this call.
+        // Increment before checking the state, so that a shutdown starting in between waits for
+        // this request.
         self.busy.update(|busy| *busy += 1);
         let busy = Busy(&self.busy);
         if self.calls() == Calls::Served { Some(busy) } else { None }
     }
 
-    /// Completes when the member stops serving clients, and returns what happens to their calls. On
-    /// the other ports it never completes.
+    /// Completes when the member stops serving clients, and returns how their requests are now
+    /// handled. Never completes on other ports.
     pub(crate) async fn closing(&self) -> Calls {
         if !matches!(self.role, Role::Clients(..)) {
             return std::future::pending().await;
@@ -198,7 +198,7 @@ impl HttpListener {
         state.await.rules().calls
     }
 
-    /// Completes when no admitted connection or call is left, or at a timeout.
+    /// Completes when all admitted connections and requests have finished, or after a timeout.
     pub async fn drained(&self) {
         tokio::select! {
             biased;
@@ -228,7 +228,7 @@ impl HttpListener {
 
     /// Classifies a gRPC, JSON or plain request for admission control, by its path.
     pub(crate) fn kind(&self, path: &[u8]) -> Kind {
-        // Parse the path as routing does, so that both agree on which call it is.
+        // Parse the path as routing does, so that both identify the same RPC.
         let Ok(uri) = hyper::Uri::try_from(path) else { return Kind::default() };
         let path = uri.path();
         match &self.role {
@@ -236,29 +236,29 @@ impl HttpListener {
                 Kind { is_json: true, ..kind_of(&call) }
             }
             Role::Clients(..) if path.starts_with("/flight") => Kind::default(),
-            // Only gRPC paths have a dot. A probe or a scrape is urgent, because it may share the
-            // connection of a busy client.
+            // Only gRPC paths contain a dot. Probes and scrapes are urgent, because they may share
+            // a connection with a busy client.
             Role::Clients(..) if !path.contains('.') => Kind::URGENT,
             Role::Clients(..) => kind_of(path.trim_start_matches('/')),
             Role::Peers(_) | Role::Probes => Kind::default(),
         }
     }
 
-    /// Routes a request to gRPC, the JSON gateway or the plain pages. `is_secure` says whether its
-    /// connection has TLS.
+    /// Routes a request to gRPC, the JSON gateway or a plain HTTP endpoint. `is_secure` is whether
+    /// the connection uses TLS.
     pub async fn respond(&self, request: Request<Body>, is_secure: bool) -> Response<Body> {
         // gRPC skips the host policy, so it must be HTTP/2. A web page can send any content type in
         // HTTP/1, but cannot speak HTTP/2 without TLS.
         let is_call = is_grpc(request.headers()) && request.version() == Version::HTTP_2;
         let permit = permit(request.extensions());
 
-        // One read of a socket can bring a thousand requests for pages, which need no login. They
-        // take turns, so that consensus runs between them.
+        // A single socket read can yield a thousand unauthenticated HTTP requests. Pace them so
+        // that consensus can run in between.
         if !is_call && page_table::find(self.role.port(), request.uri().path()).is_some() {
             permit.pace(Work::Input).await;
         }
 
-        // The boxes keep the future of a gRPC call small.
+        // Boxing the other branches keeps the future small for gRPC requests.
         let response = match &self.role {
             Role::Clients(services, _) if is_call => {
                 match gzip::expanded(request, &permit, services.bounds) {
@@ -290,8 +290,8 @@ impl HttpListener {
         counted(response, permit)
     }
 
-    /// Responds to a request that may come from a web page: a JSON call if `json_api` is given, or
-    /// a plain HTTP request.
+    /// Serves a request that may come from a browser: either a JSON request, if `json_api` is
+    /// given, or a plain HTTP request.
     async fn serve_page(
         &self,
         json_api: Option<(&Services, &Gateway)>,
@@ -319,14 +319,14 @@ impl HttpListener {
             return plain::certificate_refusal();
         }
 
-        // This has no CORS headers, so the scripts of foreign web pages can't read it.
+        // No CORS headers are added here, so cross-origin scripts cannot read the recording.
         if let Some(flight) = &self.options.flight
             && let Some(Page::Flight(part)) = page_table::find(Port::Clients, request.uri().path())
         {
             return plain::serve_flight(flight, part, &request.map(drop)).await;
         }
 
-        // The gateway hands back a request that is not a JSON call.
+        // The gateway hands back any request it does not handle.
         let origin = request.headers().get(ORIGIN).cloned();
         let json_response = match json_api {
             Some((services, gateway)) => gateway.respond(services, request).await,
@@ -340,9 +340,9 @@ impl HttpListener {
         response
     }
 
-    /// Whether a JSON call has only a client certificate to authenticate it. Such a call is
-    /// refused, because the certificate may belong to a proxy. etcd is stricter: it also refuses a
-    /// login or a token that comes with a certificate.
+    /// Whether a JSON request is authenticated only by a client certificate. Such requests are
+    /// rejected because the certificate may belong to a proxy. etcd is stricter: it also rejects a
+    /// login or token that comes with a certificate.
     fn relies_on_certificate(&self, request: &Request<Body>) -> bool {
         let name = request.extensions().get::<CertificateName>();
         let path = request.uri().path();
@@ -354,7 +354,7 @@ impl HttpListener {
     }
 }
 
-/// Charges the memory of a response to `permit` until its client has read it.
+/// Charges a response's memory to `permit` until the client has read it.
 pub(crate) fn counted(response: Response<Body>, permit: Permit) -> Response<Body> {
     response.map(|body| Body::new(ResponseBody::new(body, permit)))
 }
@@ -364,6 +364,6 @@ pub(crate) fn is_grpc(headers: &HeaderMap) -> bool {
 }
 
 pub(crate) fn is_grpc_type(content_type: &[u8]) -> bool {
-    // `application/grpc-web` is another protocol.
+    // `application/grpc-web` is a different protocol.
     matches!(content_type.strip_prefix(b"application/grpc"), Some([] | [b'+' | b';', ..]))
 }

@@ -1,10 +1,10 @@
-//! The ports of the server: gRPC and plain HTTP, in versions 1 and 2, on the same socket.
+//! The server's listeners, which serve gRPC, HTTP/1 and HTTP/2 on the same socket.
 //!
-//! After a TLS handshake, if the port has TLS, the first bytes show the HTTP version. HTTP/1 is
-//! served by a library, HTTP/2 by `http2`. A request of type `application/grpc` goes to the gRPC
-//! services (`grpc`), which the simulator uses too. A request below `/v3/` is a JSON call
-//! (`gateway`), also over a `websocket`. Any other is plain HTTP (`plain`), such as `/health`.
-//! There is no router and no middleware, because every request would pay for them.
+//! After the TLS handshake, if any, the HTTP version is detected from the first bytes. hyper serves
+//! HTTP/1, and `http2` serves HTTP/2. Requests with content type `application/grpc` go to the gRPC
+//! services (`grpc`), which the simulator also uses. Requests under `/v3/` go to the JSON
+//! `gateway`, optionally over a `websocket`. Everything else, such as `/health`, is plain HTTP
+//! (`plain`). There is no router or middleware, to avoid their per-request overhead.
 
 mod calls;
 mod charged_socket;
@@ -47,7 +47,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// The pause after accepting a connection failed, usually because no file descriptor was free.
+/// The backoff after a failed accept, which usually means that file descriptors ran out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Serves connections until `shutdown` completes, then gives open requests a moment to finish.
@@ -58,7 +58,7 @@ pub fn serve(
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let stopped = Arc::new(Signal::new(false));
-        // Nothing is sent. Every connection holds a sender, so the channel closes with the last.
+        // Nothing is sent. Each connection holds a sender, so the channel closes when all are gone.
         let (open, mut all_closed) = mpsc::channel::<()>(1);
         let failures = detcd_env::RateLimiter::default();
 
@@ -70,8 +70,8 @@ pub fn serve(
             };
             match accepted {
                 Ok(accepted) => {
-                    // A connection without a permit is closed at once, so that its client can try
-                    // another member.
+                    // A connection without a permit is closed immediately, so that its client can
+                    // try another member.
                     let (permit, was_full) = port.permit(accepted.from);
                     if let Some(permit) = permit {
                         spawn_connection(accepted, permit, &port, stopped.clone(), open.clone());
@@ -99,8 +99,8 @@ pub fn serve(
     })
 }
 
-/// Serves a connection in a task of its own, on a connection thread if there are any. The task
-/// holds `open` until the connection ends or is evicted.
+/// Serves a connection in its own task, on a connection thread if there are any. The task holds
+/// `open` until the connection closes or is evicted.
 fn spawn_connection(
     accepted: Accepted,
     permit: Permit,

@@ -1,7 +1,7 @@
-//! The table of all plain HTTP pages, and of the ports that serve each.
+//! The table of plain HTTP endpoints and the ports that serve them.
 //!
-//! No page needs a login, so many requests for one must cost little, even if nobody reads the
-//! responses. A page that is long shares its text among them. A test floods each row.
+//! All endpoints are unauthenticated, so a flood of requests must be cheap even if the responses
+//! are never read. Large responses share their buffers. A test floods every endpoint.
 
 use crate::api::table::RPCS;
 use crate::http::health::Check::{
@@ -9,7 +9,7 @@ use crate::http::health::Check::{
 };
 use detcd_server::admission::Port;
 
-/// What a plain HTTP request asks for.
+/// A plain HTTP endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Page {
     Welcome,
@@ -18,7 +18,7 @@ pub(crate) enum Page {
     Status,
     Variables,
     Health,
-    /// The name of a probe, and those of its checks that are to run.
+    /// A probe's name and the checks to run.
     Probe(&'static str, &'static [Check]),
     Members,
     DowngradeEnabled,
@@ -39,7 +39,7 @@ const CLIENTS_AND_PROBES: &[Port] = &[Port::Clients, Port::Probes];
 
 const READYZ: &[Check] = &[DataCorruption, SerializableRead, LinearizableRead, NonLearner];
 
-/// In a path, `*` stands for any one segment.
+/// In a path, `*` matches any single segment.
 const PAGES: &[(&str, &[Port], Page)] = &[
     ("/", CLIENTS_AND_PROBES, Page::Welcome),
     ("/version", &Port::ALL, Page::Version),
@@ -61,7 +61,7 @@ const PAGES: &[(&str, &[Port], Page)] = &[
     ("/flight/files/*/*", CLIENTS, Page::Flight(Flight::Piece)),
 ];
 
-/// The page that a port has at this path.
+/// Returns the endpoint that `port` serves at `path`.
 pub(crate) fn find(port: Port, path: &str) -> Option<Page> {
     let row = PAGES.iter().find(|(known, ports, _)| ports.contains(&port) && matches(known, path));
     row.map(|(_, _, page)| *page)
@@ -75,12 +75,12 @@ fn matches(pattern: &str, path: &str) -> bool {
     begins_alike && segments.next().is_none()
 }
 
-/// The paths of a port's plain pages, such as `/metrics` or `/flight/files/*/*`.
+/// The paths of a port's plain HTTP endpoints, such as `/metrics` or `/flight/files/*/*`.
 pub fn page_paths(port: Port) -> impl Iterator<Item = &'static str> {
     PAGES.iter().filter(move |(_, ports, _)| ports.contains(&port)).map(|(path, _, _)| *path)
 }
 
-/// The gRPC path of each RPC of the client port, with its paths in the JSON gateway after `/v3/`.
+/// Returns each client RPC's gRPC path and its JSON gateway paths relative to `/v3/`.
 pub fn rpc_paths() -> impl Iterator<Item = (&'static str, &'static [&'static str])> {
     RPCS.iter().map(|rpc| (rpc.path, rpc.json_paths))
 }

@@ -1,10 +1,9 @@
-//! Limits the start of a call from another member.
+//! Limits the size of the first message in a peer RPC.
 //!
-//! Anyone can reach the peer port, and a batch of entries may be long. So the first message of a
-//! call, which identifies the caller, must be short. Until it has arrived, the call and its
-//! connection count as unauthenticated. The service checks that message before it reads the rest.
-//! That protects against misconfiguration; only client certificates keep out an attacker
-//! (`SECURITY.md`).
+//! Anyone can reach the peer port, and entry batches can be large, so the first message, which
+//! identifies the caller, must be small. Until it arrives, the request and its connection are
+//! treated as unauthenticated. The service validates that message before reading the rest. This
+//! guards against misconfiguration; only client certificates keep out an attacker (`SECURITY.md`).
 
 use crate::api::framing::Unfinished;
 use bytes::Bytes;
@@ -16,10 +15,11 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::StdError;
 
-/// The longest first message: a header and a few thousand numbers, such as lease ids.
+/// The first message's size limit: enough for a header and a few thousand numbers, such as lease
+/// IDs.
 const FIRST_BYTES_MAX: usize = 64 << 10;
 
-/// The body of a call from another member.
+/// The request body of a peer RPC.
 pub(crate) struct PeerCallBody {
     body: Body,
     /// `None` once the first message is complete.
@@ -56,8 +56,8 @@ impl HttpBody for PeerCallBody {
     type Data = Bytes;
     type Error = StdError;
 
-    /// Passes frames through. Once the first message is complete, admission control counts the
-    /// connection as that of a member.
+    /// Passes frames through. Once the first message is complete, admission control treats the
+    /// connection as a member's.
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

@@ -1,14 +1,13 @@
-//! How many connections each port may have, so that file descriptors are always left for the disk
-//! and for the other ports.
+//! Per-port connection limits, which leave file descriptors for the disk and the other ports.
 
 use detcd_server::admission::Port;
 
 /// The number of file descriptors kept free for files and for connections to members, as in etcd.
 const RESERVED: usize = 150;
-/// Each port may have at least this many connections, however few descriptors the process has.
+/// The minimum connection limit per port, regardless of the file descriptor limit.
 const CONNECTIONS_MIN: usize = 16;
 
-/// The most connections of a port, given the descriptors of the process and its open data files.
+/// Returns a port's connection limit, given the descriptor limit and the number of open data files.
 pub(crate) fn connections_max(port: Port, descriptors: u64, files: usize) -> usize {
     let descriptors = usize::try_from(descriptors).unwrap_or(usize::MAX);
     // Each member needs only a few connections, but those of a crashed process linger for a while.

@@ -27,12 +27,12 @@ const TEXT: &str = "text/plain; charset=utf-8";
 const PLAIN: &str = "text/plain; charset=UTF-8";
 const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
 const JSON: &str = "application/json";
-/// Any client may request the metrics and never read the response, which keeps that text in memory.
-/// While this many texts are unread, a new one is rendered only once per `THROTTLED_PERIOD`.
+/// A client can request the metrics and never read the response, pinning it in memory. While this
+/// many responses are unread, the metrics are rendered at most once per `THROTTLED_PERIOD`.
 const UNREAD_TEXTS: usize = 64;
 const THROTTLED_PERIOD: Duration = Duration::from_secs(10);
 
-/// What a browser gets at `/`. Other clients get 404, as from etcd.
+/// The page that browsers see at `/`. Other clients get a 404, as in etcd.
 const WELCOME: &str = "\
 This is a member of a detcd cluster. It serves the etcd v3 API, and no web pages.
 
@@ -102,7 +102,7 @@ pub(crate) async fn serve_flight(
     }
 }
 
-/// The two numbers in `/flight/files/NUMBER/PIECE`.
+/// Parses the two numbers in `/flight/files/NUMBER/PIECE`.
 fn piece_at(path: &str) -> Option<(u64, u32)> {
     let (number, piece) = path.strip_prefix("/flight/files/")?.split_once('/')?;
     Some((number.parse().ok()?, piece.parse().ok()?))
@@ -127,8 +127,8 @@ pub(crate) fn recent_flight<B>(flight: &FlightReader, request: &Request<B>) -> R
     })
 }
 
-/// Responds for the member `name` before its server runs. If it has no data and waits to join a
-/// cluster, `waits` has the reason. Otherwise it is loading its data.
+/// Responds on behalf of member `name` before its server has started. `waits` holds the reason if
+/// it has no data and is waiting to join a cluster; otherwise, it is loading its data.
 pub(crate) fn serve_starting<B>(
     name: &str,
     waits: Option<String>,
@@ -153,7 +153,7 @@ pub(crate) fn serve_starting<B>(
     })
 }
 
-/// Responds on the peer port of a member while it has no data and looks for a cluster.
+/// Responds on the peer port while the member has no data and is looking for a cluster.
 pub(crate) fn serve_empty<B>(member: &EmptyMember, request: &Request<B>) -> Response<Body> {
     let page = serde_json::json!(member);
     match request.uri().path() {
@@ -162,7 +162,7 @@ pub(crate) fn serve_empty<B>(member: &EmptyMember, request: &Request<B>) -> Resp
     }
 }
 
-/// Redirects a path with empty segments, as Go does. It comes from an endpoint that ends with `/`.
+/// Redirects a path with empty segments, as Go does. These come from endpoints with a trailing `/`.
 pub(crate) fn without_double_slashes(uri: &hyper::Uri) -> Option<Response<Body>> {
     // A browser would read `/\name` as another host.
     if !uri.path().contains("//") || uri.path().contains('\\') {
@@ -175,17 +175,17 @@ pub(crate) fn without_double_slashes(uri: &hyper::Uri) -> Option<Response<Body>>
     response.header("location", format!("/{}{query}", segments.join("/"))).body(Body::empty()).ok()
 }
 
-/// Refuses a request whose host name is not allowed.
+/// Rejects a request whose host name is not allowed.
 pub(crate) fn misdirected(text: String) -> Response<Body> {
     reply(StatusCode::MISDIRECTED_REQUEST, TEXT, text)
 }
 
-/// Refuses a JSON call that has only a certificate to authenticate it. The text is etcd's.
+/// Rejects a JSON request that is authenticated only by a certificate.
 pub(crate) fn certificate_refusal() -> Response<Body> {
     reply(StatusCode::BAD_REQUEST, TEXT, format!("{CERTIFICATE_REFUSAL}\n"))
 }
 
-/// The text of `certificate_refusal`, which is etcd's.
+/// The message for `certificate_refusal`, which matches etcd's.
 pub(crate) const CERTIFICATE_REFUSAL: &str = "CommonName of client sending a request against \
     gateway will be ignored and not used as expected";
 
@@ -193,7 +193,7 @@ fn not_found() -> Response<Body> {
     reply(StatusCode::NOT_FOUND, TEXT, "404 page not found\n".to_string())
 }
 
-/// Calls `response` for the methods GET and HEAD, and refuses all others.
+/// Calls `response` for GET and HEAD requests, and rejects all other methods.
 fn get<B>(request: &Request<B>, response: impl FnOnce() -> Response<Body>) -> Response<Body> {
     let allowed = [Method::GET, Method::HEAD].contains(request.method());
     if allowed { response() } else { not_allowed() }
@@ -217,8 +217,8 @@ fn reply(status: StatusCode, kind: &'static str, text: impl Into<Bytes>) -> Resp
     response
 }
 
-/// The JSON of `/version`. Clients parse the first three versions as numbers, so detcd's own
-/// version has a separate field.
+/// Renders `/version`. Clients parse the first three versions numerically, so detcd's own version
+/// has a separate field.
 fn version(pages: &Pages) -> String {
     let cluster = pages.state.read().members.cluster_version().to_string();
     let cluster = if cluster.is_empty() { "not_decided" } else { &cluster };
@@ -234,8 +234,8 @@ fn state_json(state: MemberState, name: &str) -> serde_json::Value {
     serde_json::json!({ "state": state.name(), "reason": state.reason(), "name": name })
 }
 
-/// The state of this member and its view of consensus. It needs no login, so it has nothing that
-/// the metrics and `/debug/vars` do not show too, except the name and the version.
+/// Renders the member's state and its view of consensus. The endpoint is unauthenticated, so apart
+/// from the name and version, it exposes nothing beyond the metrics and `/debug/vars`.
 fn status(pages: &Pages) -> String {
     let view = pages.status.view();
     let voters = pages.state.known().map(|known| known.voters()).unwrap_or_default();
@@ -261,7 +261,7 @@ fn status(pages: &Pages) -> String {
     format!("{status}\n")
 }
 
-/// The page `/members` of the peer port, in etcd's format.
+/// Renders the peer port's `/members` endpoint in etcd's format.
 fn members(pages: &Pages) -> String {
     let state = pages.state.read();
     let members = state.members.iter().map(|member| {
@@ -278,7 +278,7 @@ fn members(pages: &Pages) -> String {
     format!("{}\n", members.collect::<serde_json::Value>())
 }
 
-/// The page `/debug/vars`, with etcd's Raft status. The variables of the Go runtime are left out.
+/// Renders `/debug/vars` with etcd's Raft status, omitting the Go runtime variables.
 fn variables(pages: &Pages) -> String {
     let view = pages.status.view();
     let status = serde_json::json!({
@@ -292,15 +292,14 @@ fn variables(pages: &Pages) -> String {
     serde_json::json!({ "raft.status": status }).to_string()
 }
 
-/// The text of `/metrics`. Rendering takes milliseconds, and longer with many open files. So it
-/// runs on the blocking pool, one rendering at a time, and the requests that wait share the next
-/// one.
+/// Renders `/metrics`. This takes milliseconds, or longer with many open files, so it runs on the
+/// blocking pool, one rendering at a time. Waiting requests share the next result.
 async fn metrics(pages: &Pages) -> Bytes {
     let page = &pages.metrics.page;
     let renderings_before = page.renderings.load(Ordering::SeqCst);
     let mut texts = page.texts.clone().lock_owned().await;
 
-    // A text is fresh enough if its rendering started after this request arrived.
+    // A result is fresh enough if its rendering started after this request arrived.
     let now = pages.clock.now();
     let is_throttled =
         texts.unread.len() >= UNREAD_TEXTS && now - texts.rendered_at < THROTTLED_PERIOD;
@@ -316,13 +315,13 @@ async fn metrics(pages: &Pages) -> Bytes {
         if observes_process {
             process::observe(&metrics);
         }
-        // The series of all RPCs are created here instead of at startup, because most simulated
-        // servers never need them.
+        // Create the per-RPC series here rather than at startup, because most simulated servers
+        // never need them.
         for rpc in RPCS {
             metrics.create_series(rpc.labels());
         }
 
-        // Track the older texts that a response still references; see `UNREAD_TEXTS`.
+        // Track older results that responses still reference; see `UNREAD_TEXTS`.
         let older = std::mem::replace(&mut texts.newest, metrics.render().into());
         texts.unread.push(older);
         texts.unread.retain(|text| !text.is_empty() && !text.is_unique());
@@ -333,7 +332,7 @@ async fn metrics(pages: &Pages) -> Bytes {
     .await
 }
 
-/// Updates the metrics that are only set when they are requested.
+/// Updates the metrics that are computed at scrape time.
 fn observe(pages: &Pages) {
     pages.watch.update_gauges();
 
@@ -362,7 +361,7 @@ fn observe(pages: &Pages) {
     metrics.is_learner.set(i64::from(pages.status.view().is_learner));
 }
 
-/// Updates the metrics of the store, the data files, the members and the alarms, under one lock.
+/// Updates the store, data file, membership and alarm metrics under a single lock.
 fn observe_state(pages: &Pages) {
     let metrics = &pages.metrics;
     let state = pages.state.read();
@@ -417,7 +416,7 @@ fn unhealthy(reason: &str) -> Response<Body> {
     reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, text)
 }
 
-/// Responds to `/livez`, `/readyz` and their single checks.
+/// Responds to `/livez`, `/readyz` and their individual checks.
 async fn probe(
     pages: &Pages,
     kind: &'static str,
@@ -452,7 +451,7 @@ async fn probe(
     reply(StatusCode::OK, TEXT, report + "ok\n")
 }
 
-/// The query string of a request.
+/// A request's query string.
 struct Query<'a>(&'a str);
 
 impl Query<'_> {
@@ -472,7 +471,7 @@ impl Query<'_> {
     }
 }
 
-/// Decodes `%XX` and `+`. Malformed escapes stay as they are, and then match no name.
+/// Decodes `%XX` and `+`. Malformed escapes are left as is, so they match no name.
 fn unescape(value: &str) -> String {
     let mut bytes = Vec::with_capacity(value.len());
     let mut rest = value.as_bytes();

@@ -1,4 +1,4 @@
-//! The metrics of the process: its CPU time, memory and open files.
+//! Process metrics: CPU time, memory and open files.
 
 use detcd_env::platform;
 use detcd_server::metrics::Metrics;

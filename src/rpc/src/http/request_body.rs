@@ -14,22 +14,22 @@ use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_f
 use tonic::Status;
 use tonic::body::Body;
 
-/// A request is in memory four times: as it arrived, as an entry, in the buffer of the WAL, and in
-/// the store.
+/// The number of in-memory copies of a request: as received, as a Raft entry, in the WAL buffer,
+/// and in the store.
 const COPIES: usize = 4;
 /// Replaces `COPIES` for requests with a list of URLs, where two encoded bytes can be decoded into
 /// a whole `String`.
 const URL_COPIES: usize = 32;
-/// The maximum nesting of transactions whose operations are counted. The protobuf decoder refuses
-/// anything deeper: it allows 100 levels of messages, and each transaction takes two.
+/// The maximum transaction nesting depth at which operations are counted. The protobuf decoder
+/// rejects anything deeper: it allows 100 message levels, and each transaction uses two.
 const TXN_DEPTH_MAX: usize = 51;
 
-/// The limits on the size of one request.
+/// Request size limits.
 #[derive(Clone, Copy)]
 pub(crate) struct Bounds {
-    /// The longest message. tonic refuses a longer one.
+    /// The maximum message size, which tonic enforces.
     pub(crate) bytes_max: usize,
-    /// A transaction with more operations is not even decoded.
+    /// Transactions with more operations than this are rejected before decoding.
     pub(crate) operations_max: usize,
 }
 
@@ -58,7 +58,7 @@ struct Request {
     /// A message takes this many times its length in memory.
     copies: usize,
     message: Unfinished,
-    /// The unfinished message, if the request is a transaction.
+    /// The partially received message, if the request is a transaction.
     txn: Option<Vec<u8>>,
     reserved_bytes: usize,
     is_unary: bool,
@@ -72,7 +72,7 @@ impl Request {
         self.permit.await_client();
 
         while !rest.is_empty() {
-            // A message that is too long needs no memory, because tonic refuses it.
+            // An oversized message needs no reservation, because tonic rejects it.
             let before = rest;
             let length =
                 self.message.take(&mut rest).filter(|length| *length <= self.bounds.bytes_max);
@@ -108,8 +108,8 @@ impl Request {
     }
 }
 
-/// Reserves memory for a request until its call ends, because tonic keeps its buffer that long. A
-/// long-lived call, such as Watch, fails instead of waiting for the memory.
+/// Reserves memory for a request until its RPC finishes, because tonic keeps the buffer that long.
+/// A long-lived RPC, such as Watch, fails instead of waiting for memory.
 pub(crate) async fn hold(permit: &Permit, bytes: usize) -> Result<(), Status> {
     let held = if permit.kind().is_long {
         permit.keep_request(bytes)

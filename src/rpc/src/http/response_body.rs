@@ -1,4 +1,4 @@
-//! Charges the memory of a response to its call until the client has read it.
+//! Charges a response's memory to its request until the client has read it.
 
 use bytes::Bytes;
 use detcd_env::Threshold;
@@ -9,14 +9,14 @@ use std::task::{Context, Poll, ready};
 use tonic::Status;
 use tonic::body::Body;
 
-/// The maximum size of a chunk that is passed to the connection, which buffers it until it is sent.
+/// The maximum chunk size passed to the connection, which buffers each chunk until it is sent.
 const CHUNK_BYTES: Threshold = Threshold::new("response-body/chunk-bytes", 64 << 10, 256);
 
-/// The body of a response.
+/// A response body with memory accounting.
 pub(crate) struct ResponseBody {
     body: Body,
     permit: Permit,
-    /// What the service has produced and the connection has not taken.
+    /// Data produced by the service but not yet consumed by the connection.
     rest: Bytes,
     /// Whether the permit is charged for the current frame.
     is_counted: bool,
@@ -27,8 +27,8 @@ impl ResponseBody {
         ResponseBody { body, permit, rest: Bytes::new(), is_counted: false }
     }
 
-    /// Gets the next frame from the service, and charges the call for it instead of the previous
-    /// one. The call's fixed charge covers frames of up to `FREE_BYTES`.
+    /// Polls the service for the next frame, whose charge replaces the previous frame's. The
+    /// request's fixed charge covers frames of up to `FREE_BYTES`.
     fn poll_body(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         if std::mem::take(&mut self.is_counted) {
             self.permit.shrink_to(0);
@@ -36,13 +36,13 @@ impl ResponseBody {
 
         let polled = Pin::new(&mut self.body).poll_frame(cx);
         let Poll::Ready(Some(Ok(frame))) = &polled else {
-            // There is nothing to send, so the client is not to blame for any delay from here on.
+            // There is nothing to send, so any further delay is not attributed to the client.
             self.permit.await_server();
             return polled;
         };
 
-        // The call had reserved memory to build and encode the response. From now on it is charged
-        // only for the encoded frame.
+        // The request reserved memory to build and encode the response. From now on, charge it only
+        // for the encoded frame.
         let bytes = frame.data_ref().map_or(0, Bytes::len);
         self.is_counted = bytes > FREE_BYTES.get();
         if self.is_counted {

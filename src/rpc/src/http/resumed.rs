@@ -1,4 +1,4 @@
-//! A body whose first frames are already at hand.
+//! A body whose first frames are already buffered.
 
 use bytes::Bytes;
 use hyper::body::{Body as HttpBody, Frame};
@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use tonic::Status;
 use tonic::body::Body;
 
-/// A frame of a body; `None` at its end.
+/// The next body frame, or `None` at the end.
 pub(crate) type Next = Option<Result<Frame<Bytes>, Status>>;
 
 struct Resumed {
@@ -15,7 +15,7 @@ struct Resumed {
     rest: Body,
 }
 
-/// A body that has up to two frames before those of `rest`.
+/// Prepends up to two frames to `rest`.
 pub(crate) fn resumed(first: [Next; 2], rest: Body) -> Body {
     Body::new(Resumed { first, rest })
 }

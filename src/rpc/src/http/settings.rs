@@ -1,4 +1,4 @@
-//! The settings of HTTP/1 and HTTP/2, with their reasons.
+//! HTTP/1 and HTTP/2 settings, and their rationale.
 
 use crate::http::listener::{HttpListener, Role};
 use detcd_env::Clock;
@@ -19,21 +19,21 @@ const CLIENTS: Settings = Settings {
     connection_window: 4 << 20,
     connection_window_max: 32 << 20,
 };
-/// The HTTP/2 limits of the peer port. A member has one long stream and makes few other calls.
+/// The HTTP/2 limits for peers. A peer has one long-lived stream and makes few other requests.
 const MEMBERS: Settings = Settings {
     streams_max: 1000,
     stream_window: 4 << 20,
     connection_window: 8 << 20,
     connection_window_max: 64 << 20,
 };
-/// The time between pings to a member. They detect a lost process and free its connections.
+/// The ping interval for peers. Pings detect a dead process so that its connections can be freed.
 const MEMBER_PING: Duration = Duration::from_secs(30);
-/// The buffer of an HTTP/1 connection for request headers, or for a body in either direction.
+/// The HTTP/1 buffer size, for request headers and for bodies in either direction.
 const BUFFER_BYTES: usize = 64 << 10;
-/// The time for the headers of an HTTP/1 request, counted from the end of the previous request.
+/// The timeout for reading HTTP/1 request headers, measured from the end of the previous request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The settings of the HTTP/1 library. They are all named, because defaults may change.
+/// Configures hyper's HTTP/1 server. All settings are explicit because the defaults may change.
 pub(crate) fn http1(clock: &Arc<dyn Clock>) -> http1::Builder {
     let mut builder = http1::Builder::new();
     builder
@@ -42,14 +42,14 @@ pub(crate) fn http1(clock: &Arc<dyn Clock>) -> http1::Builder {
         .max_buf_size(BUFFER_BYTES)
         // `curl` and browsers reuse a connection.
         .keep_alive(true)
-        // A client that has closed its sending side has given up its call (but see `OpenPage`).
+        // Treat a half-close as canceling the request (but see `OpenPage`).
         .half_close(false)
         .pipeline_flush(false)
         .auto_date_header(true);
     builder
 }
 
-/// The HTTP/2 session for a new connection of this port.
+/// Creates the HTTP/2 session for a new connection on this port.
 pub(crate) fn http2_session(listener: &HttpListener) -> Session {
     if matches!(listener.role, Role::Peers(_)) {
         return Session::new(MEMBERS);
@@ -65,7 +65,8 @@ pub(crate) fn http2_session(listener: &HttpListener) -> Session {
         ..CLIENTS
     };
 
-    // So must the first windows of all connections together. Further ones begin as small as etcd's.
+    // The initial windows of all connections must also fit in total. Beyond that, connections start
+    // with windows as small as etcd's.
     let full_windows_max = queue_bytes / CLIENTS.connection_window as usize;
     if listener.has_more_connections_than(full_windows_max) {
         return Session::with_small_windows(settings);
@@ -73,7 +74,7 @@ pub(crate) fn http2_session(listener: &HttpListener) -> Session {
     Session::new(settings)
 }
 
-/// How long an HTTP/2 connection may be silent before it gets a ping.
+/// How long an HTTP/2 connection may be idle before it is pinged.
 pub(crate) fn ping_interval(listener: &HttpListener) -> Duration {
     match listener.role {
         Role::Clients(..) | Role::Probes => listener.options.keepalive_interval,
@@ -81,7 +82,7 @@ pub(crate) fn ping_interval(listener: &HttpListener) -> Duration {
     }
 }
 
-/// The timers of the HTTP/1 library, on the clock of this member.
+/// Implements hyper's timers on the member's clock.
 struct ClockTimer(Arc<dyn Clock>);
 
 /// A sleep for hyper's timers. The mutex only makes it `Sync`, which hyper requires.

@@ -1,4 +1,4 @@
-//! Responds to probes while a member loads its data, before there is a server to ask.
+//! Responds to probes while a member is loading its data, before the server has started.
 
 use crate::http::gateway::paths::behind_prefix;
 use crate::http::host_policy::HostPolicy;
@@ -19,18 +19,18 @@ use std::sync::Arc;
 use std::time::Duration;
 use tonic::body::Body;
 
-/// How long a starting member accepts no connections. Most starts take less, so their early clients
-/// wait in the listen queue and are then served normally.
+/// How long a starting member delays accepting connections. Startup usually takes less, so early
+/// clients wait in the listen backlog and are then served normally.
 const DELAY: Duration = Duration::from_secs(1);
-/// The time for the handshake and the one request of a connection.
+/// The timeout for a connection's handshake and its single request.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(2);
 /// A connection is closed once this many newer ones were accepted, so that idle connections cannot
 /// lock out a probe.
 const CONNECTIONS_MAX: usize = 128;
 
-/// Responds to plain HTTP/1 requests for the member `name`, and closes the connections of all
-/// calls. It never completes; the caller drops it when the server has started. `waits` has the
-/// reason while the member has no data.
+/// Serves plain HTTP/1 requests for member `name`, and closes any connection that attempts an RPC.
+/// Never completes; the caller drops the future once the server has started. `waits` holds the
+/// reason for waiting while the member has no data.
 pub fn serve<'a>(
     clients: &'a [Box<dyn Listen>],
     probes: &'a [Box<dyn Listen>],
@@ -57,7 +57,7 @@ pub fn serve<'a>(
     })
 }
 
-/// Tells the other members that this one has no data (`startup/auto_join.rs`). It never completes.
+/// Tells peers that this member has no data (`startup/auto_join.rs`). Never completes.
 pub fn serve_empty<'a>(
     peers: &'a [Box<dyn Listen>],
     member: &'a EmptyMember,
@@ -70,7 +70,7 @@ pub fn serve_empty<'a>(
     })
 }
 
-/// Makes the response to a request.
+/// Builds the response to a request.
 type Page<'a> = dyn Fn(&Request<Incoming>, Port) -> Response<Body> + Sync + 'a;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -97,7 +97,7 @@ async fn serve_ports(
     pending().await
 }
 
-/// Serves the connections of one listener concurrently, and closes the oldest beyond the limit.
+/// Serves a listener's connections concurrently, closing the oldest when over the limit.
 async fn serve_listener(
     listener: &dyn Listen,
     page: &Page<'_>,
@@ -164,7 +164,7 @@ async fn respond(
         };
         ready(match refusal {
             Some(refusal) => Ok(plain::misdirected(refusal)),
-            // A JSON call. After an error, hyper closes the connection without a response.
+            // A JSON request. On error, hyper closes the connection without a response.
             None if behind_prefix(request.uri().path()).is_some() => Err("no calls are served yet"),
             None => Ok(page(&request, port)),
         })

@@ -1,10 +1,10 @@
-//! The threads that serve the connections of clients: their sockets, TLS, HTTP and calls.
+//! Threads that serve client connections, including socket I/O, TLS, HTTP and request handling.
 //!
-//! Each thread has a runtime of its own, and a call runs where its connection is. It reads the
-//! state under a lock, and reaches the tasks of the node through their queues. So reads,
-//! permissions, and the encoding of responses and events do not delay consensus.
+//! Each thread has its own runtime, and requests run on their connection's thread. They read the
+//! state under a lock and reach the node's tasks through queues, so reads, permission checks and
+//! the encoding of responses and events do not delay consensus.
 //!
-//! The section "Threads" in `server.rs` says what calls and tasks may rely on.
+//! See "Threads" in `server.rs` for the guarantees that requests and tasks can rely on.
 
 use detcd_env::wakes;
 use std::io;
@@ -13,13 +13,13 @@ use std::thread;
 use tokio::runtime::Builder;
 use tokio::sync::mpsc;
 
-/// The upper limit of the default number of threads, however many cores there are.
+/// The cap on the default number of threads.
 const USUAL_MAX: usize = 16;
 
 /// The usual stack size of a main thread. Nested transactions need a deep stack.
 const STACK_BYTES: usize = 8 << 20;
 
-/// Starts to serve a connection.
+/// A closure that starts serving a connection.
 type Begin = Box<dyn FnOnce() + Send>;
 
 /// The threads that serve connections.
@@ -29,31 +29,31 @@ pub struct Threads {
 }
 
 impl Threads {
-    /// Starts `count` threads. They end when this is dropped.
+    /// Starts `count` threads, which exit when the returned value is dropped.
     ///
     /// # Errors
-    /// When the system allows no more threads.
+    /// Fails if a thread or its runtime cannot be created.
     pub fn start(count: usize) -> io::Result<Threads> {
         let connections = (0..count).map(start_thread).collect::<io::Result<Vec<_>>>()?;
         Ok(Threads { connections, next: AtomicUsize::new(0) })
     }
 
-    /// The number of threads for this machine. With two cores, one thread does everything faster
-    /// than two that wake each other.
+    /// The default number of threads for this machine. On two cores, a single thread that does
+    /// everything is faster than two that keep waking each other.
     pub fn usual() -> usize {
         let cores = detcd_env::cores();
         if cores > 2 { (cores - 1).min(USUAL_MAX) } else { 0 }
     }
 
-    /// Runs `begin` on the next thread, within its runtime.
+    /// Runs `begin` within the runtime of the next thread, in round-robin order.
     pub fn run(&self, begin: impl FnOnce() + Send + 'static) {
         let next = self.next.fetch_add(1, Ordering::Relaxed) % self.connections.len();
-        // Sending fails only if the thread has ended, and then the server is stopping.
+        // Sending fails only if the thread has exited, which means the server is shutting down.
         drop(self.connections[next].send(Box::new(begin)));
     }
 }
 
-/// Starts a thread with its own runtime. It runs what is sent to it, until the sender is dropped.
+/// Starts a thread with its own runtime, which runs submitted closures until the sender is dropped.
 fn start_thread(number: usize) -> io::Result<mpsc::UnboundedSender<Begin>> {
     let (sender, mut inbox) = mpsc::unbounded_channel::<Begin>();
     let runtime = Builder::new_current_thread().enable_all().build()?;

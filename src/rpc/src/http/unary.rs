@@ -1,9 +1,9 @@
 //! The fast path for Range, Put, Txn and LeaseGrant: serves a short, valid request that arrives in
 //! one frame.
 //!
-//! The general path builds maps of the headers, and tonic reads the request into a buffer of 8 KiB.
-//! That costs more than the read or write itself. A request that is unusual in any way still takes
-//! that path, so it alone decides what is malformed.
+//! The general path builds header maps, and tonic copies the request into an 8 KiB buffer, which
+//! costs more than the read or write itself. Any unusual request falls back to the general path, so
+//! that is the only place that decides what is malformed.
 
 use crate::api::framing::{self, PREFIX_BYTES};
 use crate::api::handler::Handler;
@@ -25,10 +25,10 @@ use hyper::http::Extensions;
 use tonic::Status;
 use tonic::body::Body;
 
-/// The longest request of the fast path. Any configured limit is higher, and needs no check here.
+/// The fast path's request size limit. Any configured limit is higher, so it needs no check here.
 const REQUEST_BYTES_MAX: Threshold = Threshold::new("unary/request-bytes-max", 16 << 10, 16);
-/// The maximum number of operations in a transaction on the fast path. More would take more memory
-/// than such a call is charged for.
+/// The maximum number of transaction operations on the fast path. More would exceed the memory
+/// charged for the request.
 const OPERATIONS_MAX: Threshold = Threshold::new("unary/operations-max", 128, 1);
 /// `:status: 200` and `content-type: application/grpc`, in HPACK.
 const HEADERS: &[u8] = b"\x88\x0f\x10\x10application/grpc";
@@ -40,17 +40,17 @@ pub(crate) enum Rest {
     Nothing,
     /// The request takes the general path. This is its whole body; its headers are unchanged.
     Request(Body),
-    /// An error or a long response must still be sent.
+    /// An error or a large response must still be sent.
     Response(Box<Response<Body>>),
 }
 
-/// Whether a gRPC call to `path` may take the fast path.
+/// Whether a gRPC request to `path` is eligible for the fast path.
 pub(crate) fn is_fast(path: &[u8]) -> bool {
     let paths = [RangeRequest::PATH, PutRequest::PATH, TxnRequest::PATH, LeaseGrantRequest::PATH];
     paths.map(str::as_bytes).contains(&path)
 }
 
-/// Responds to a call whose path [`is_fast`]. `from` has the client's certificate and address.
+/// Serves a request whose path [`is_fast`]. `from` holds the client's certificate and address.
 pub(crate) async fn respond(
     services: &Services,
     from: &Extensions,
@@ -75,12 +75,12 @@ pub(crate) async fn respond(
 
     let serving =
         services.api.serve_unary(method, &Metadata::new(head.headers()), from, request, permit);
-    // A call may wait for long, and should not hold its headers meanwhile.
+    // Free the headers, since the request may wait a long time.
     *head = Head::default();
     let encoded = serving.await;
 
-    // The call's fixed memory charge covers up to `FREE_BYTES`. A longer response goes to the
-    // caller, which charges for it until the client has read it.
+    // The request's fixed memory charge covers up to `FREE_BYTES`. A larger response is returned to
+    // the caller, which charges for it until the client has read it.
     let data = match encoded {
         Ok(data) if data.len() < FREE_BYTES.get() => data,
         Ok(data) => return Rest::Response(Box::new(grpc::response(grpc::unary_body(data)))),
@@ -97,7 +97,7 @@ async fn first_message<T>(
     is_txn: bool,
     decode: fn(Bytes) -> Result<T, Status>,
 ) -> Result<T, Body> {
-    // An error can be dropped here, because the body returns it again when tonic reads on.
+    // Errors can be ignored here, because the body returns them again when tonic resumes reading.
     let first = body.frame().await.and_then(|frame| frame.ok()?.into_data().ok());
     if let Some(data) = &first
         && is_one_short_message(data, is_txn)
@@ -123,7 +123,7 @@ mod tests {
     use futures::stream;
     use http_body_util::StreamBody;
 
-    /// A put of the key `k`.
+    /// An encoded put request for key `k`.
     const PUT: &[u8] = b"\0\0\0\0\x03\x0a\x01k";
 
     async fn put(frames: &'static [&'static [u8]]) -> Result<PutRequest, Body> {

@@ -1,4 +1,4 @@
-//! Converts messages between JSON, as protobuf defines it, and gRPC frames.
+//! Converts messages between the protobuf JSON mapping and gRPC frames.
 
 use crate::api::framing::{self, PREFIX_BYTES};
 use crate::http::deadline;
@@ -18,15 +18,15 @@ use tokio::sync::{Semaphore, oneshot};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-/// Longer messages are converted on a separate thread. A million keys take seconds, and the current
-/// thread must send heartbeats meanwhile.
+/// Larger messages are converted on a separate thread. A million keys take seconds, during which
+/// the current thread must keep sending heartbeats.
 const INLINE_BYTES_MAX: Threshold = Threshold::new("messages/here-bytes-max", 64 << 10, 16);
 
 /// The number of JSON values that a request may have for each allowed transaction operation.
 const VALUES_PER_OPERATION: usize = 16;
 
-/// Converts long messages one at a time, because a conversion takes some thirty times the length of
-/// the message in memory.
+/// Converts large messages one at a time, because a conversion uses about 30 times the message size
+/// in memory.
 #[derive(Clone)]
 pub(crate) struct Translator(Arc<Semaphore>);
 
@@ -43,14 +43,14 @@ pub(crate) struct Codec {
 }
 
 impl Codec {
-    /// Converts JSON to a gRPC message, as in [`frame`]. A long one does not block this thread.
+    /// Converts JSON to a gRPC message with [`frame`], offloading large messages to another thread.
     pub(crate) async fn to_frame(&self, json: Bytes) -> Result<Bytes, Status> {
         let descriptor = self.message.clone();
         let is_long = json.len() > INLINE_BYTES_MAX.get();
         self.translate(is_long, move || frame(&descriptor, &json)).await
     }
 
-    /// Converts a gRPC message to JSON, as in [`json`]. A long one does not block this thread.
+    /// Converts a gRPC message to JSON with [`json`], offloading large messages to another thread.
     pub(crate) async fn to_json(&self, message: Bytes) -> Result<Vec<u8>, Status> {
         let descriptor = self.message.clone();
         let is_long = message.len() > INLINE_BYTES_MAX.get();
@@ -67,8 +67,8 @@ impl Codec {
             return work();
         }
 
-        // A separate task waits for the permit. A stream may stop polling this future, and would
-        // then keep the permit from all other calls.
+        // Acquire the permit in a separate task. A stream may stop polling this future, and would
+        // then hold the permit and starve all other requests.
         let permits = self.translator.0.clone();
         let (mut done, result) = oneshot::channel();
         tokio::spawn(async move {
@@ -106,7 +106,7 @@ fn frame(descriptor: &MessageDescriptor, json: &[u8]) -> Result<Bytes, Status> {
 /// Converts a message to JSON: protobuf field names, no zero values, 64-bit numbers as strings,
 /// bytes as base64.
 fn json(descriptor: &MessageDescriptor, message: Bytes) -> Result<Vec<u8>, Status> {
-    // Base64 takes a third more. A buffer that had to grow would be in memory twice.
+    // Base64 adds a third. Preallocate, because growing the buffer would hold two copies in memory.
     let mut text = Vec::with_capacity(message.len() + message.len() / 2);
     let message = DynamicMessage::decode(descriptor.clone(), message);
     let message = message.map_err(|error| Status::internal(error.to_string()))?;
@@ -122,12 +122,12 @@ fn invalid_argument(error: impl std::fmt::Display) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-/// Finds the ends of JSON objects in a text that arrives in pieces. It reads each byte only once.
-/// Errors inside an object are left to the JSON parser.
+/// Incrementally splits input into JSON objects, scanning each byte once. Errors inside an object
+/// are left to the JSON parser.
 #[derive(Default)]
 struct Objects {
     text: BytesMut,
-    /// The number of bytes that were already read.
+    /// The number of bytes scanned so far.
     seen: usize,
     /// The number of open brackets.
     depth: usize,
@@ -168,7 +168,7 @@ impl Objects {
     }
 }
 
-/// The JSON objects that a client sends one after the other.
+/// The sequence of JSON objects in a request body.
 pub(crate) struct Values<B> {
     body: B,
     has_ended: bool,
@@ -209,7 +209,7 @@ where
                 continue;
             }
 
-            // The body has ended. Only white space may be left over.
+            // The body has ended, so only whitespace may remain.
             if self.objects.text.trim_ascii().is_empty() {
                 return Ok(None);
             }
@@ -222,7 +222,7 @@ where
         self.has_ended || self.body.is_end_stream()
     }
 
-    /// Everything that is left, as one text.
+    /// Reads the rest of the body into one buffer.
     pub(crate) async fn rest(&mut self) -> Result<Bytes, Status> {
         while self.read().await? {}
         let text = std::mem::take(&mut self.objects.text).freeze();
@@ -244,7 +244,7 @@ where
         let Some(piece) = piece else { return Ok(false) };
 
         if let Ok(data) = piece.into_data() {
-            // If the request has a `Content-Length`, the memory for all of it is reserved at once.
+            // If the request has a `Content-Length`, reserve memory for all of it up front.
             let rest = usize::try_from(self.body.size_hint().lower()).unwrap_or(usize::MAX);
             let bytes = (self.objects.text.len() + data.len()).saturating_add(rest);
             hold(&self.permit, 2 * bytes.min(self.bytes_max)).await?;
@@ -262,13 +262,13 @@ where
     }
 }
 
-/// The messages with which a call responds, and its status.
+/// An RPC's response messages and final status.
 pub(crate) struct Responses {
     body: Body,
     bytes: BytesMut,
     /// The status from the headers, if the response has no messages, or from the trailers.
     status: Option<Status>,
-    /// Completes at the deadline of the call.
+    /// Completes at the request's deadline.
     passed: BoxFuture<'static, ()>,
 }
 
@@ -278,7 +278,7 @@ impl Responses {
         Responses { body: response.into_body(), bytes: BytesMut::new(), status, passed }
     }
 
-    /// The next message; `None` after the last one of a successful call.
+    /// Returns the next message, or `None` once the RPC has completed successfully.
     pub(crate) async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         loop {
             if let Some(message) = self.split_message() {
@@ -318,7 +318,7 @@ impl Responses {
         self.bytes.advance(PREFIX_BYTES);
         let message = self.bytes.split_to(length).freeze();
         if self.bytes.is_empty() {
-            // Otherwise an idle stream would keep the buffer of its longest message.
+            // Otherwise an idle stream would retain a buffer sized for its largest message.
             self.bytes = BytesMut::new();
         }
         Some(message)
@@ -329,7 +329,7 @@ impl Responses {
 mod tests {
     use super::*;
 
-    /// Splits a text that arrives byte by byte. Also returns whether an error was found.
+    /// Splits `text`, feeding it in one byte at a time. Also returns whether an error occurred.
     fn split(text: &str) -> (Vec<String>, bool) {
         let mut objects = Objects::default();
         let mut found = Vec::new();

@@ -1,13 +1,13 @@
-//! The JSON gateway: turns a POST request with JSON into the gRPC call that its path names, and the
-//! response back into JSON (`etcd/server/embed/serve.go`, grpc-gateway).
+//! The JSON gateway, which translates a JSON POST request into the RPC identified by its path, and
+//! the response back into JSON (`etcd/server/embed/serve.go`, grpc-gateway).
 //!
-//! It passes gRPC frames to the same service objects within this process. So limits, metrics and
-//! errors are the same as for gRPC. The message types of each call come from the descriptors that
-//! `build.rs` generates from `proto/`.
+//! It passes gRPC frames to the same in-process services, so limits, metrics and errors are
+//! identical to gRPC's. Message types come from the descriptors that `build.rs` generates from
+//! `proto/`.
 //!
-//! A call with a single response returns one JSON object. A streaming call returns one line
-//! `{"result":...}` per message. If the client streams too, it sends one object after the other,
-//! and the call continues after the last one.
+//! A unary RPC returns one JSON object, and a streaming RPC returns one `{"result":...}` line per
+//! message. A streaming client sends a sequence of objects, and the RPC stays open after the last
+//! one.
 
 mod messages;
 pub(crate) mod paths;
@@ -43,11 +43,11 @@ const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 /// The prefix of headers that become gRPC metadata: `Grpc-Metadata-Hasleader: true` becomes
 /// `hasleader`.
 const METADATA_PREFIX: &str = "grpc-metadata-";
-/// The longest JSON request, as a multiple of the longest message. Base64 and field names make JSON
-/// longer.
+/// The JSON request size limit as a multiple of the message size limit, to allow for base64 and
+/// field names.
 const JSON_PER_BYTE: usize = 2;
 
-/// The calls that can be made in JSON.
+/// The RPCs available through the JSON gateway.
 pub(crate) struct Gateway {
     methods: BTreeMap<&'static str, MethodDescriptor>,
     /// The maximum length of a JSON request.
@@ -82,12 +82,12 @@ impl Gateway {
         self.bytes_max
     }
 
-    /// The call that has this path.
+    /// Returns the method served at `path`.
     pub(crate) fn method_at(&self, path: &str) -> Option<&MethodDescriptor> {
         self.methods.get(paths::behind_prefix(path)?)
     }
 
-    /// The name in gRPC of the call that has this path, such as `etcdserverpb.KV/Put`.
+    /// Returns the gRPC name of the method at `path`, such as `etcdserverpb.KV/Put`.
     pub(crate) fn call_at(&self, path: &str) -> Option<String> {
         let method = self.method_at(path)?;
         Some(format!("{}/{}", method.parent_service().full_name(), method.name()))
@@ -118,7 +118,7 @@ impl Gateway {
         Ok(responded.unwrap_or_else(|status| refusal_of(&status)))
     }
 
-    /// Makes the gRPC call for a JSON request, and converts its response.
+    /// Invokes the RPC for a JSON request and converts its response.
     async fn call(
         &self,
         services: &Services,
@@ -132,7 +132,7 @@ impl Gateway {
         let clock = self.clock.clone();
         let mut passed = Box::pin(async move { deadline::passed(&*clock, expires_at).await });
 
-        // Convert the request. A stream of requests is converted while the call reads it.
+        // Convert the request. Streamed requests are converted lazily as the handler reads them.
         let input = Codec { message: method.input(), translator: self.translator.clone() };
         let output = Codec { message: method.output(), translator: self.translator.clone() };
         let permit = permit(&head.extensions);
@@ -177,15 +177,15 @@ impl Gateway {
     }
 }
 
-/// The messages of a client that streams: the first one, and those after it.
+/// The state of a client's request stream: before or after its first message.
 enum Requests {
     First(Bytes, Values<Body>, Codec),
     Further(Values<Body>, Codec),
 }
 
-/// The next request of a client that streams. As in etcd, malformed JSON is ignored if the body has
-/// ended. Any other error must end the call: the connection is no longer read afterwards, so a
-/// disconnect of the client would go unnoticed.
+/// Returns the next request from a streaming client. As in etcd, malformed JSON is ignored if the
+/// body has ended. Any other error must end the RPC, because the connection is no longer read
+/// afterward and a client disconnect would go unnoticed.
 async fn next_request(requests: Requests) -> Option<(Result<Frame<Bytes>, Status>, Requests)> {
     let (message, values, codec) = match requests {
         Requests::First(first, values, codec) => (Ok(first), values, codec),
@@ -203,8 +203,8 @@ async fn next_request(requests: Requests) -> Option<(Result<Frame<Bytes>, Status
     Some((message.map(Frame::data), Requests::Further(values, codec)))
 }
 
-/// Returns one line per message. An error is the last line. If the call is refused at once, the
-/// HTTP status shows the error too.
+/// Returns one line per message, with any error as the last line. If the RPC fails immediately, the
+/// HTTP status reflects the error too.
 async fn lines(mut responses: Responses, codec: Codec) -> Response<Body> {
     let first = responses.next().await;
     let code = match &first {
@@ -229,7 +229,7 @@ struct Lines {
     codec: Codec,
 }
 
-/// The next line and the rest, for `stream::unfold`. After an error there is no rest.
+/// Returns the next line and the remaining state, for `stream::unfold`. An error ends the stream.
 async fn next_line(lines: Option<Lines>) -> Option<(Vec<u8>, Option<Lines>)> {
     let mut lines = lines?;
     let message = match lines.first.take() {
@@ -248,7 +248,7 @@ async fn next_line(lines: Option<Lines>) -> Option<(Vec<u8>, Option<Lines>)> {
     }
 }
 
-/// The request headers that are passed on to the call.
+/// Returns the request headers to forward as gRPC metadata.
 fn metadata(headers: &HeaderMap) -> HeaderMap {
     let mut metadata = HeaderMap::new();
     for (name, value) in headers {
@@ -273,7 +273,7 @@ fn respond(code: StatusCode, body: Body) -> Response<Body> {
     response
 }
 
-/// The response to a call that has failed. A hint when to try again becomes `Retry-After`.
+/// Builds the response for a failed RPC, converting any retry hint to `Retry-After`.
 pub(crate) fn refusal_of(status: &Status) -> Response<Body> {
     let mut response = refusal(status_code(status.code()), status);
     let retry = status.metadata().get(pb::RETRY_HEADER);
@@ -283,7 +283,7 @@ pub(crate) fn refusal_of(status: &Status) -> Response<Body> {
     response
 }
 
-/// An error response. Older releases of etcd call the text `error`, later ones `message`.
+/// Builds an error response. Older etcd releases name the field `error`, and newer ones `message`.
 fn refusal(code: StatusCode, status: &Status) -> Response<Body> {
     let error = status.message();
     let number = status.code() as i32;
@@ -291,7 +291,7 @@ fn refusal(code: StatusCode, status: &Status) -> Response<Body> {
     respond(code, Body::new(Full::new(Bytes::from(body.to_string()))))
 }
 
-/// The last line of a failed stream, with the field names of both versions of the gateway.
+/// Builds the last line of a failed stream, with the field names of both gateway versions.
 fn error_line(status: &Status) -> Vec<u8> {
     let http = status_code(status.code());
     let number = status.code() as i32;

@@ -1,7 +1,7 @@
-//! Counts a WebSocket message against its client's share of memory while it arrives.
+//! Charges a WebSocket message to its client's memory budget as it arrives.
 //!
-//! The library shows a message only when it is complete. Without this count, a client could leave
-//! megabytes unfinished on each of many connections, and admission control would see none of them.
+//! The library exposes only complete messages. Without metering, a client could leave megabytes of
+//! partial messages on each of many connections, invisible to admission control.
 
 use detcd_server::admission::Permit;
 use std::io;
@@ -13,13 +13,13 @@ use tokio::io::{AsyncRead, ReadBuf};
 /// The number of copies of a message in memory: in the library's buffer, the queue, the gateway's
 /// buffer, and a gRPC frame.
 const COPIES: usize = 4;
-/// The header of a client's ping or pong, with its mask.
+/// The header size of a client's ping or pong frame, including the mask.
 const CONTROL_HEADER_BYTES: usize = 6;
 
-/// The bytes that were read since the last complete message.
+/// Counts the bytes read since the last complete message.
 pub(super) struct Meter {
     permit: Permit,
-    /// Only one task uses it. It is atomic so that this task is `Send`.
+    /// Used by only one task, but atomic so that the task is `Send`.
     unfinished_bytes: AtomicUsize,
 }
 
@@ -28,7 +28,7 @@ impl Meter {
         Meter { permit, unfinished_bytes: AtomicUsize::new(0) }
     }
 
-    /// Starts the count again. The permit keeps its memory, because the buffers never shrink.
+    /// Resets the count. The permit keeps its memory, because the buffers never shrink.
     pub(super) fn finish_message(&self) {
         self.unfinished_bytes.store(0, Ordering::Relaxed);
     }

@@ -1,9 +1,9 @@
-//! Calls of the JSON gateway over WebSocket (in etcd, `grpc-websocket-proxy`).
+//! The JSON gateway over WebSocket (`grpc-websocket-proxy` in etcd).
 //!
-//! A browser can't stream the body of a request, and a proxy may hold it back until it ends. So a
-//! client may open a WebSocket at the path of a call instead. The connection then carries one call,
-//! which the port serves as an ordinary POST request: the client's messages are its body, and each
-//! line of the response is a text message. So authentication, limits and errors are the gateway's.
+//! Browsers cannot stream request bodies, and proxies may buffer them, so a client can open a
+//! WebSocket at an RPC's path instead. The connection carries a single RPC, served as an ordinary
+//! POST request: the client's messages form the body, and each response line is sent as a text
+//! message. Authentication, limits and errors are therefore the same as in the gateway.
 
 mod metered;
 mod upgrade;
@@ -33,10 +33,10 @@ use tonic::body::Body;
 /// never shrinks.
 const FRAGMENT_BYTES: usize = 16 << 10;
 const READ_BUFFER_BYTES: usize = 4 << 10;
-/// How long a client may take to close its side after the call has ended.
+/// How long to wait for the client to close its side after the RPC has finished.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Serves the call of a connection whose handshake is complete, and closes the connection.
+/// Serves the RPC on an upgraded connection, then closes the connection.
 pub(crate) async fn serve(
     mut reading: impl AsyncRead + Unpin,
     mut writing: impl AsyncWrite + Unpin,
@@ -59,7 +59,7 @@ pub(crate) async fn serve(
     };
     let code = ended.unwrap_or_else(|error| close_code(&error));
 
-    // These fail if the client has left first, and then there is nobody to tell.
+    // These fail if the client has already disconnected, which can be ignored.
     let clock = &client.listener.clock;
     let close = Message::Close(Some(CloseFrame { code, reason: "".into() }));
     let _sent = clock.within(CLOSE_TIMEOUT, outgoing.send(close)).await;
@@ -67,8 +67,8 @@ pub(crate) async fn serve(
     let _closed = clock.within(CLOSE_TIMEOUT, linger(reading, writing)).await;
 }
 
-/// The settings of the library. Its defaults are two buffers of 128 KiB for each connection,
-/// messages of 64 MiB, and no bound on the pongs for a client that pings and never reads.
+/// Overrides the library's defaults: two 128 KiB buffers per connection, 64 MiB messages, and an
+/// unbounded pong queue for a client that pings but never reads.
 fn config(message_bytes_max: usize) -> WebSocketConfig {
     WebSocketConfig::default()
         .read_buffer_size(READ_BUFFER_BYTES)
@@ -79,14 +79,14 @@ fn config(message_bytes_max: usize) -> WebSocketConfig {
         .accept_unmasked_frames(false)
 }
 
-/// Completes when the member has turned its clients away, and their calls have had time to end.
+/// Completes once the member has stopped serving and in-flight requests have had time to finish.
 async fn out_of_service(listener: &HttpListener) {
     listener.closing().await;
     listener.clock.sleep(listener.settings.request_timeout() + CLOSE_TIMEOUT).await;
 }
 
-/// Passes the client's messages to the call, until the client leaves. The library replies to pings
-/// and to a close frame while it reads.
+/// Forwards the client's messages to the RPC until the client disconnects. The library responds to
+/// pings and close frames as it reads.
 async fn receive(
     mut incoming: impl Stream<Item = Result<Message, Error>> + Unpin,
     requests: mpsc::Sender<Bytes>,
@@ -96,8 +96,8 @@ async fn receive(
         let message = message?;
         if message.is_text() || message.is_binary() {
             meter.finish_message();
-            // Sending fails if the call takes only one request. Its response must continue, so the
-            // error is ignored.
+            // Sending fails if the RPC takes only one request. Ignore the error so that the
+            // response can continue.
             let _ignored = requests.send(message.into_data()).await;
         } else {
             meter.finish_control_frame(message.len());
@@ -106,14 +106,14 @@ async fn receive(
     Ok(CloseCode::Normal)
 }
 
-/// Makes the call, and sends its response.
+/// Invokes the RPC and sends its response.
 async fn call(
     client: &Client,
     upgrade: Upgrade,
     mut requests: mpsc::Receiver<Bytes>,
     outgoing: impl Sink<Message, Error = Error> + Unpin,
 ) -> Result<CloseCode, Error> {
-    // A stopping member does not wait for a client that has asked for nothing yet.
+    // Shutdown does not wait for a client that has not sent a request yet.
     let first = tokio::select! {
         biased;
         _ = client.listener.closing() => return Ok(CloseCode::Away),
@@ -158,7 +158,7 @@ async fn send_lines(
                 fragment.truncate(fragment.len() - 1);
             }
 
-            // A single response has no newline.
+            // A unary response has no trailing newline.
             let is_final = ends_line || (chunk.is_empty() && body.is_end_stream());
             let frame = Frame::message(fragment, OpCode::Data(opcode), is_final);
             outgoing.send(Message::Frame(frame)).await?;
@@ -168,7 +168,7 @@ async fn send_lines(
     Ok(CloseCode::Normal)
 }
 
-/// Tells the client why its connection has failed (RFC 6455, section 7.4).
+/// Maps an error to a WebSocket close code (RFC 6455, section 7.4).
 fn close_code(error: &Error) -> CloseCode {
     match error {
         Error::Capacity(_) => CloseCode::Size,
@@ -179,8 +179,8 @@ fn close_code(error: &Error) -> CloseCode {
     }
 }
 
-/// Discards what the client still sends. Closing a socket with unread bytes resets the connection,
-/// and the client might lose the last response.
+/// Discards any remaining input. Closing a socket with unread data resets the connection, which
+/// could make the client lose the last response.
 async fn linger(
     mut reading: impl AsyncRead + Unpin,
     mut writing: impl AsyncWrite + Unpin,

@@ -15,26 +15,26 @@ use tokio_tungstenite::tungstenite::handshake::server::create_response_with_body
 use tonic::Status;
 use tonic::body::Body;
 
-/// A browser can't set headers on a WebSocket. It offers two subprotocols: this, and its token.
+/// Browsers cannot set WebSocket headers, so they offer two subprotocols: this one and the token.
 const BEARER: &str = "Bearer";
 
-/// The reply to a request for a WebSocket.
+/// The outcome of a WebSocket upgrade request.
 pub(crate) struct Handshake {
     pub(crate) response: Response<Body>,
-    /// `None` if the response is a refusal.
+    /// `None` if the upgrade was rejected.
     pub(crate) upgrade: Option<Upgrade>,
 }
 
-/// The call that a WebSocket will carry.
+/// The RPC that a WebSocket will carry.
 pub(crate) struct Upgrade {
-    /// The POST request that makes the same call.
+    /// The equivalent POST request.
     pub(super) request: Request<()>,
     pub(super) permit: Permit,
     pub(super) is_client_streaming: bool,
     pub(super) message_bytes_max: usize,
 }
 
-/// Replies to a request for a WebSocket at a path of the gateway; `None` for any other request.
+/// Handles a WebSocket upgrade request on a gateway path. Returns `None` for any other request.
 pub(crate) fn handshake<B>(
     client: &Client,
     request: &Request<B>,
@@ -81,7 +81,7 @@ fn refusal<B>(client: &Client, request: &Request<B>) -> Option<Response<Body>> {
         return Some(plain::misdirected(text));
     }
 
-    // A browser hides a POST's response from a foreign page, but lets any page read a WebSocket.
+    // Browsers hide cross-origin POST responses, but let any page read from a WebSocket.
     if !policy.allows_all_origins() && !policy.knows_origin(request.headers()) {
         let status = Status::permission_denied("detcd: the origin of this page is not in --cors");
         return Some(refusal_of(&status));
@@ -89,7 +89,7 @@ fn refusal<B>(client: &Client, request: &Request<B>) -> Option<Response<Body>> {
     None
 }
 
-/// The POST request that makes the same call as this handshake, with its token as a header.
+/// Converts the handshake to the equivalent POST request, with its token in a header.
 fn as_post<B>(request: &Request<B>, policy: &HostPolicy) -> Request<()> {
     let mut post = Request::new(());
     *post.method_mut() = Method::POST;
@@ -104,9 +104,9 @@ fn as_post<B>(request: &Request<B>, policy: &HostPolicy) -> Request<()> {
     post
 }
 
-/// The token in the cookie `token`, or else in the subprotocols. That is etcd's order.
+/// Returns the token from the `token` cookie or, failing that, from the subprotocols, as in etcd.
 fn token<'a>(headers: &'a HeaderMap, policy: &HostPolicy) -> Option<&'a str> {
-    // A browser also adds the cookie for a foreign page, which would then act as its user.
+    // Browsers also send the cookie cross-origin, which would let another site act as the user.
     if policy.knows_origin(headers) {
         let lines = headers.get_all(COOKIE).iter().flat_map(HeaderValue::to_str);
         let mut cookies = lines.flat_map(|line| line.split(';'));
