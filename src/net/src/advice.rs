@@ -1,13 +1,13 @@
-//! What the operator can do about a connection between members that fails.
+//! Troubleshooting hints for failed peer connections.
 //!
-//! The errors come from the resolver, the kernel, TLS, HTTP/2 and the other member, and have no
-//! type in common. So this table matches texts. It only adds a sentence to a message: never let a
-//! decision depend on it.
+//! The errors come from the resolver, the kernel, TLS, HTTP/2 and the peer, and have no common
+//! type, so this table matches on their messages. It is only for adding a hint to a message: never
+//! base a decision on it.
 
 /// Substrings of error messages, each with its advice. The first match wins.
 const ADVICE: [(&[&str], &str); 10] = [
     (
-        // The texts of glibc and of musl.
+        // The glibc and musl messages.
         &["Too many open files", "No file descriptors"],
         "raise this member's limit on open files (ulimit -n, LimitNOFILE)",
     ),
@@ -44,7 +44,7 @@ const ADVICE: [(&[&str], &str); 10] = [
     (&["responds here"], "correct the name, or the peer URL (detcdctl member update)"),
 ];
 
-/// The advice for the text of an error.
+/// Returns the hint for an error message.
 pub fn advice(error: &str) -> &'static str {
     for (substrings, advice) in ADVICE {
         if substrings.iter().any(|substring| error.contains(substring)) {

@@ -1,9 +1,9 @@
-//! HTTP/2, TLS, listeners and dialers. The simulated build lacks `tls`, and with it real sockets.
+//! HTTP/2, TLS, listeners and dialers. Simulation builds omit `tls`, and with it real sockets.
 //!
-//! [`Listen`] accepts connections, `tls::Ports` holds the TLS settings of the real ones, and
-//! [`Connect`] opens a channel to another member. `http2::Driver` serves one connection (RFC 9113)
-//! and hands each request to `http2::Calls`. Unusable certificates and keys are reported as
-//! `tls::TlsError`, and failures of sockets as `io::Error`.
+//! [`Listen`] accepts connections, `tls::Ports` holds the TLS settings for real listeners, and
+//! [`Connect`] opens a channel to a peer. `http2::Driver` serves one connection (RFC 9113) and
+//! passes each request to `http2::Calls`. Unusable certificates and keys are reported as
+//! `tls::TlsError`, and socket failures as `io::Error`.
 
 mod advice;
 mod connect;

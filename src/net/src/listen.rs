@@ -1,13 +1,13 @@
-//! The interface for the sockets that connections arrive on.
+//! The interface for accepting connections.
 
 use futures::future::BoxFuture;
 use std::io;
 use std::net::IpAddr;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-/// A listening socket. The daemon's is `tls::Listener`.
+/// A listening socket. The production implementation is `tls::Listener`.
 pub trait Listen: Send + Sync {
-    /// Waits for the next connection. Dropping the future loses none.
+    /// Waits for the next connection. Cancel safe: dropping the future does not lose a connection.
     fn accept(&self) -> BoxFuture<'_, io::Result<Accepted>>;
 
     /// Like `accept`, but does not terminate TLS: the caller gets the bytes as they arrive.
@@ -16,24 +16,24 @@ pub trait Listen: Send + Sync {
     }
 }
 
-/// The bytes of a connection.
+/// A connection's byte stream.
 pub trait Socket: AsyncRead + AsyncWrite + Send + Unpin {
-    /// Makes closing the socket discard the output that it has not sent, and reset the connection.
-    /// It does nothing where no kernel would keep that output.
+    /// Makes closing the socket discard unsent output and reset the connection. A no-op for sockets
+    /// whose output the kernel would not retain.
     fn discard_output_on_close(&self) {}
 
-    /// Lets the kernel take as much output as its buffer holds, whatever bound the port has set.
+    /// Removes the port's limit on unsent output, letting the kernel fill its socket buffer.
     fn lift_output_limit(&self) {}
 }
 
-/// A new connection, before its first byte is read. It may move to the runtime of another thread.
+/// A newly accepted connection that has not been read yet. It can move to another thread's runtime.
 pub struct Accepted {
     /// The client's address; `None` on a Unix socket.
     pub from: Option<IpAddr>,
     /// Whether its port accepts TLS.
     pub may_have_tls: bool,
-    /// Makes the TLS handshake, if the connection has one, without a time limit. Its argument says
-    /// whether a client that offers both versions of HTTP gets HTTP/2.
+    /// Performs the TLS handshake, if any, without a timeout. The argument is whether to prefer
+    /// HTTP/2 when the client offers both HTTP versions.
     pub open: Box<dyn FnOnce(bool) -> Opening + Send>,
 }
 
@@ -41,29 +41,29 @@ type Opening = BoxFuture<'static, Result<Opened, Refusal>>;
 
 /// A connection that is ready for requests.
 pub struct Opened {
-    /// Its bytes, without TLS.
+    /// The plaintext byte stream.
     pub socket: Box<dyn Socket>,
-    /// Whether it has TLS.
+    /// Whether the connection uses TLS.
     pub is_secure: bool,
     /// The names in the client's certificate, if the port authenticates clients by certificate.
     pub names: Option<SubjectNames>,
 }
 
-/// The names that a certificate gives to its owner.
+/// The names that identify a certificate's subject.
 #[derive(Debug, PartialEq, Eq)]
 pub struct SubjectNames {
-    /// Empty if there is none.
+    /// The common name (CN), or empty if there is none.
     pub common_name: String,
-    /// The URIs among the alternative names.
+    /// The URI subject alternative names (SANs).
     pub uris: Vec<String>,
 }
 
-/// Why a connection is refused.
+/// A rejected connection.
 pub struct Refusal {
-    /// A text for the log.
+    /// The reason to log.
     pub reason: String,
-    /// The socket, which the caller must keep open for a while. Closing it with an unread request
-    /// would send a TCP reset, so the other side would miss the reason and retry at once.
+    /// The socket, which the caller must keep open for a while. Closing it with unread data would
+    /// send a TCP reset, so the remote end would miss the reason and retry immediately.
     pub held: Option<Box<dyn Socket>>,
 }
 

@@ -1,4 +1,4 @@
-//! The addresses behind a URL, and the comparison of URLs by their addresses.
+//! Resolves URLs to addresses, and compares URLs by their resolved addresses.
 
 use detcd_config::url::{Scheme, Url, UrlError};
 use detcd_env::{LookupError, Resolver, names};
@@ -8,22 +8,22 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// How long a comparison waits for names that do not resolve yet, and the pause between its
-/// attempts. Both are etcd's (`pkg/netutil`).
+/// How long a comparison waits for names to resolve, and the delay between attempts. Both match
+/// etcd (`pkg/netutil`).
 const COMPARISON_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// One way to a server: a URL, and one address of its host.
+/// A route to a server: a URL and one of its host's addresses.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Route {
-    /// Says whether TLS is used, and which name the certificate must have.
+    /// Determines whether TLS is used, and which name the certificate must have.
     pub url: Url,
     /// `None` for a Unix socket.
     pub address: Option<SocketAddr>,
 }
 
 impl Route {
-    /// The only route of a URL; `None` if it has a host name.
+    /// Returns the route for an IP address or Unix socket URL, or `None` if it has a host name.
     pub fn fixed(url: &Url) -> Option<Route> {
         match url.socket_path() {
             Some(_) => Some(Route { url: url.clone(), address: None }),
@@ -31,10 +31,10 @@ impl Route {
         }
     }
 
-    /// One route for each address of the URL's host. It has no timeout.
+    /// Returns one route for each address of the URL's host. Does not apply a timeout.
     ///
     /// # Errors
-    /// When the host name does not resolve.
+    /// Fails if the host name does not resolve.
     pub async fn all(url: &Url, resolver: &Resolver) -> Result<Vec<Route>, LookupError> {
         if let Some(route) = Route::fixed(url) {
             return Ok(vec![route]);
@@ -62,10 +62,10 @@ impl fmt::Display for Route {
     }
 }
 
-/// One URL, written once with each IP address of its host.
+/// A URL expanded into one copy for each of its host's IP addresses.
 type ResolvedUrl = BTreeSet<String>;
 
-/// Why two lists of peer URLs do not count as equal.
+/// The reason two lists of peer URLs do not match.
 #[derive(Debug, thiserror::Error)]
 pub enum UrlMismatch {
     /// One of the URLs can't be parsed.
@@ -95,7 +95,7 @@ pub enum UrlMismatch {
         /// The second list.
         other: Vec<ResolvedUrl>,
     },
-    /// A member advertises other peer URLs than the initial cluster lists for it.
+    /// A member's advertised peer URLs differ from its entry in the initial cluster.
     #[error(
         "--initial-cluster has {name}={listed} but missing from \
          --initial-advertise-peer-urls={advertised} ({error})"
@@ -112,8 +112,12 @@ pub enum UrlMismatch {
     },
 }
 
-/// Checks that two lists name the same peer URLs (etcd, `netutil.URLStringsEqual`). Only names that
-/// differ are looked up, for up to 30 seconds.
+/// Checks that two lists of peer URLs are equivalent (etcd, `netutil.URLStringsEqual`). Only URLs
+/// that differ are resolved, with retries for up to 30 seconds.
+///
+/// # Errors
+/// Fails if the lists are not equivalent, or if a differing URL is invalid or does not resolve in
+/// time.
 pub async fn check_same_urls(
     one: &[String],
     other: &[String],
@@ -138,8 +142,11 @@ pub async fn check_same_urls(
     Ok(())
 }
 
-/// Checks that the URLs of the member `name` in the initial cluster are those that it advertises
-/// (etcd, `advertiseMatchesCluster`).
+/// Checks that member `name` advertises the same URLs that the initial cluster lists for it (etcd,
+/// `advertiseMatchesCluster`).
+///
+/// # Errors
+/// Returns `UrlMismatch::NotAdvertised`, wrapping the error from `check_same_urls`.
 pub async fn check_advertised(
     name: &str,
     listed: &[String],
@@ -155,7 +162,7 @@ pub async fn check_advertised(
     })
 }
 
-/// Parses those of `urls` that are not in `others`.
+/// Parses the entries of `urls` that are not in `others`.
 fn parse_difference(urls: &[String], others: &[String]) -> Result<Vec<Url>, UrlError> {
     urls.iter().filter(|url| !others.contains(url)).map(|url| Url::parse(url)).collect()
 }
@@ -171,7 +178,7 @@ fn each_has_match(urls: &[ResolvedUrl], others: &[ResolvedUrl]) -> bool {
     urls.iter().all(|url| others.iter().any(|other| !url.is_disjoint(other)))
 }
 
-/// Looks up the host of a URL, with retries. As in etcd, `localhost` is not resolved.
+/// Resolves a URL's host, with retries. As in etcd, `localhost` is not resolved.
 async fn resolve(url: &Url, resolver: &Resolver) -> Result<ResolvedUrl, UrlMismatch> {
     if url.host == "localhost" || url.socket_path().is_some() {
         return Ok(BTreeSet::from([url.text.clone()]));

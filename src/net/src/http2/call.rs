@@ -1,4 +1,4 @@
-//! One call on a connection: reads the body of its request, and writes its response.
+//! A single request on a connection: reading its body and writing its response.
 
 use super::frame::Code;
 use super::hpack;
@@ -15,8 +15,8 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 use tonic::Status;
 
-/// One open stream. All methods must be called by the same task. If it is dropped before its
-/// response is complete, the stream is reset.
+/// A handle to an open stream. All methods must be called from the same task. Dropping it before
+/// the response is complete resets the stream.
 pub struct Call {
     session: Arc<Mutex<Session>>,
     id: u32,
@@ -27,7 +27,7 @@ impl Call {
         Call { session, id }
     }
 
-    /// The body of the request. Any task may read it, but only one at a time.
+    /// Returns the request body. Any task may read it, but only one at a time.
     pub fn body(&self) -> RequestBody {
         RequestBody { session: self.session.clone(), id: self.id, must_yield: false }
     }
@@ -37,18 +37,19 @@ impl Call {
         lock(&self.session).is_open(self.id)
     }
 
-    /// Ends the call, and tells the client that nothing was done and it may try again.
+    /// Refuses the stream, telling the client that the request was not processed and can be
+    /// retried.
     pub fn refuse(self) {
         lock(&self.session).reset(self.id, Code::RefusedStream);
     }
 
-    /// Ends the call with a response that has no body. If another response has begun, the stream is
-    /// reset with `code`.
+    /// Ends the stream with a headers-only response, or resets it with `code` if a response has
+    /// already started.
     pub fn abort(&self, response: Response<()>, code: Code) {
         lock(&self.session).abort(self.id, &encode_head(&response.into_parts().0), code);
     }
 
-    /// Completes when the client has cancelled the call, or the connection has ended.
+    /// Completes when the client cancels the request or the connection closes.
     pub fn ended(&self) -> impl Future<Output = ()> {
         poll_fn(|cx| lock(&self.session).poll_ended(self.id, cx))
     }
@@ -67,8 +68,8 @@ impl Call {
         lock(&self.session).send_headers(self.id, trailers, true);
     }
 
-    /// Streams a response. The next frame of its body is polled only after the previous one is
-    /// written, so a slow client slows the producer down.
+    /// Streams a response. Each body frame is polled only after the previous one has been written,
+    /// so a slow client applies backpressure to the producer.
     pub async fn respond(&self, response: Response<impl Body<Data = Bytes> + Unpin>) {
         let (head, mut body) = response.into_parts();
         let is_last = body.is_end_stream();
@@ -81,13 +82,13 @@ impl Call {
         loop {
             let frame = tokio::select! {
                 biased;
-                // This comes first, so that the body does not report a cancelled call as its error.
+                // Check this first, so that the body does not report cancellation as its own error.
                 () = self.ended() => return,
                 frame = body.frame() => frame.map(Result::ok),
             };
             let frame = match frame {
                 Some(Some(frame)) => frame,
-                // The body has failed. Dropping this call resets the stream.
+                // The body failed. Dropping this `Call` resets the stream.
                 Some(None) => return,
                 // The body has ended without trailers.
                 None => return lock(&self.session).send_end(self.id),
@@ -132,13 +133,13 @@ fn encode(mut block: Vec<u8>, headers: &HeaderMap) -> Vec<u8> {
     block
 }
 
-/// The body of a request. Each frame has the data that has arrived, up to 64 KiB, in memory of its
-/// own. The trailers of a request are left out.
+/// A request body. Each frame holds up to 64 KiB of received data in its own allocation. Request
+/// trailers are discarded.
 pub struct RequestBody {
     session: Arc<Mutex<Session>>,
     id: u32,
-    /// The last frame had the maximum size, so much more data may be buffered. The next poll
-    /// yields, so that reading it does not starve other tasks.
+    /// Set if the last frame was full, meaning that a lot more data may be buffered. The next poll
+    /// yields so that reading it does not starve other tasks.
     must_yield: bool,
 }
 

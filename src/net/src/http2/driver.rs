@@ -1,7 +1,8 @@
-//! The task of one connection: moves bytes between the socket and the session, and starts calls.
+//! The per-connection task, which moves bytes between the socket and the session and starts request
+//! handlers.
 //!
-//! It works in turns. In each turn it reads a limited amount, and sends all responses that are
-//! ready with one system call. Between two turns the calls run.
+//! It works in turns: each turn reads a bounded amount of input and sends all ready responses in
+//! one system call. Request handlers run between turns.
 
 use super::call::Call;
 use super::head::Head;
@@ -21,31 +22,31 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 /// The maximum number of bytes that a connection reads before it yields to other tasks.
 const TURN_BYTES: Threshold = Threshold::new("driver/turn-bytes", 32 << 10, 256);
 
-/// A connection counts as busy if one round of I/O reads this many bytes, or starts `BUSY_CALLS`
-/// calls. The server may then delay its next read.
+/// A connection is busy if one round of I/O reads this many bytes or starts `BUSY_CALLS` requests.
+/// The server may then delay its next read.
 ///
-/// A connection that is not busy yet reads no more than this. Nothing delays that read, so if
-/// hundreds of connections begin a flood at once, all other tasks wait for the sum of these reads.
+/// This also limits reads on a connection that is not yet busy. Those reads are never delayed, so
+/// if hundreds of connections start flooding simultaneously, other tasks wait for all of them.
 const BUSY_BYTES: Threshold = Threshold::new("driver/busy-bytes", 8 << 10, 128);
 const BUSY_CALLS: Threshold = Threshold::new("driver/busy-calls", 32, 1);
 
-/// The server's side of a connection: it runs the calls, and may throttle the client.
+/// The server's per-connection hooks, which run requests and may throttle the client.
 pub trait Calls {
     /// Called whenever bytes arrive from the client.
     fn heard(&mut self);
-    /// Completes when the connection may read. `was_busy` says whether its last read brought many
-    /// bytes or calls.
+    /// Completes when the connection may read. `was_busy` is whether its last read yielded many
+    /// bytes or requests.
     fn poll_turn(&mut self, _was_busy: bool, _cx: &mut Context<'_>) -> Poll<()> {
         Poll::Ready(())
     }
     /// Called after each turn (one round of reading and writing the socket). It may account for
     /// buffered bytes (`Session::buffered`), and throttle the client (`Session::narrow`).
     fn end_turn(&mut self, _session: &mut Session, _is_busy: bool, _cx: &Context<'_>) {}
-    /// Starts a call. It may move the contents out of `head`.
+    /// Starts handling a request. The implementation may take the contents of `head`.
     fn start(&mut self, head: &mut Head, call: Call);
 }
 
-/// Serves a connection whose preface was read. When it is dropped, all its calls end.
+/// Serves a connection whose preface has been read. Dropping it ends all of its streams.
 pub struct Driver<S, C> {
     socket: S,
     calls: C,
@@ -57,7 +58,7 @@ pub struct Driver<S, C> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin, C: Calls> Driver<S, C> {
-    /// A driver that hands each new request on `socket` to `calls`.
+    /// Creates a driver that passes each new request on `socket` to `calls`.
     pub fn new(socket: S, session: Arc<Mutex<Session>>, calls: C) -> Driver<S, C> {
         Driver {
             socket,
@@ -69,20 +70,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: Calls> Driver<S, C> {
         }
     }
 
-    /// Runs until the connection ends.
+    /// Runs until the connection closes.
     ///
     /// # Errors
-    /// Those of the socket.
+    /// Returns any I/O error from the socket.
     pub async fn run(mut self) -> io::Result<()> {
         let ended = poll_fn(|cx| self.poll_turn(cx)).await;
 
-        // Dropping the driver ends all streams. Let the calls first read the last data.
+        // Dropping the driver ends all streams, so let the handlers read the remaining data first.
         yield_now().await;
         ended
     }
 
-    /// Runs one turn: reads a limited amount, starts the new calls, and sends the pending output.
-    /// Completes when the connection has ended.
+    /// Runs one turn: reads a bounded amount, starts new requests and sends pending output.
+    /// Completes when the connection has closed.
     fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let accepted_input = {
             let mut session = lock(&self.session);
@@ -127,7 +128,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: Calls> Driver<S, C> {
         pending
     }
 
-    /// Reads up to `limit` bytes, which is at most the shipped `TURN_BYTES`, and processes the
+    /// Reads up to `limit` bytes, at most the production value of `TURN_BYTES`, and processes the
     /// complete frames. Completes when the client has closed the connection.
     fn poll_read(&mut self, limit: usize, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut memory = [MaybeUninit::uninit(); TURN_BYTES.shipped];
@@ -149,7 +150,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: Calls> Driver<S, C> {
         }
         self.calls.heard();
 
-        // Continue the incomplete frame of the previous read, if there is one.
+        // Prepend any partial frame from the previous read.
         let mut joined = std::mem::take(&mut self.partial);
         let mut rest = buffer.filled();
         if !joined.is_empty() {
@@ -163,10 +164,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: Calls> Driver<S, C> {
         ended
     }
 
-    /// Processes all complete frames. Returns the number of streams that they have opened.
+    /// Processes all complete frames. Returns the number of streams opened.
     ///
-    /// A call is started only after the frames up to the next new stream are processed. So a
-    /// stream that the client resets at once (a "rapid reset" attack) costs no task.
+    /// A request is started only after all frames up to the next new stream have been processed, so
+    /// a stream that the client resets immediately (a rapid reset attack) never spawns a task.
     fn take_frames(&mut self, bytes: &mut &[u8]) -> usize {
         let mut unstarted = None;
         let mut count = 0;

@@ -1,16 +1,16 @@
-//! The frames of HTTP/2, and its error codes (RFC 9113, sections 4, 6 and 7).
+//! HTTP/2 frames and error codes (RFC 9113, sections 4, 6 and 7).
 
 use bytes::BytesMut;
 
-/// The first bytes that a client sends.
+/// The client connection preface.
 pub const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const HEADER_BYTES: usize = 9;
-/// The longest payload in both directions. Longer frames would delay those of other streams.
+/// The maximum payload size in both directions. Larger frames would delay other streams.
 pub(crate) const PAYLOAD_BYTES_MAX: usize = 16 << 10;
-/// The highest stream id, and the largest window.
+/// The maximum stream ID and window size.
 pub(crate) const NUMBER_MAX: u32 = (1 << 31) - 1;
 
-// The kinds of frames.
+// Frame types.
 pub(crate) const DATA: u8 = 0;
 pub(crate) const HEADERS: u8 = 1;
 pub(crate) const PRIORITY: u8 = 2;
@@ -23,21 +23,21 @@ pub(crate) const GOAWAY: u8 = 7;
 pub(crate) const WINDOW_UPDATE: u8 = 8;
 pub(crate) const CONTINUATION: u8 = 9;
 
-// The flags.
+// Frame flags.
 pub(crate) const ACK: u8 = 0x01;
 pub(crate) const END_STREAM: u8 = 0x01;
 pub(crate) const END_HEADERS: u8 = 0x04;
 pub(crate) const PADDED: u8 = 0x08;
 pub(crate) const HAS_PRIORITY: u8 = 0x20;
 
-// The settings.
+// Setting identifiers.
 pub(crate) const ENABLE_PUSH: u16 = 2;
 pub(crate) const MAX_CONCURRENT_STREAMS: u16 = 3;
 pub(crate) const INITIAL_WINDOW_SIZE: u16 = 4;
 pub(crate) const MAX_FRAME_SIZE: u16 = 5;
 pub(crate) const MAX_HEADER_LIST_SIZE: u16 = 6;
 
-/// Why a stream or a connection ends.
+/// An error code for a stream or connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)] // The error codes of RFC 9113, section 7.
 pub enum Code {
@@ -53,20 +53,20 @@ pub enum Code {
     EnhanceYourCalm = 11,
 }
 
-/// A connection error (RFC 9113, section 5.4.1). The client gets its code and its text in GOAWAY.
+/// A connection error (RFC 9113, section 5.4.1), whose code and message are sent in GOAWAY.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Violation(pub Code, pub &'static str);
 
-/// One frame.
+/// An HTTP/2 frame.
 #[derive(Clone, Copy, Debug)]
 pub struct Frame<'a> {
     /// The frame type (RFC 9113, section 6).
     pub kind: u8,
     /// The flag bits, whose meaning depends on the frame type.
     pub flags: u8,
-    /// 0 for frames that concern the whole connection.
+    /// The stream ID, or 0 for connection-level frames.
     pub stream: u32,
-    /// The bytes after the header of 9 bytes.
+    /// The bytes after the 9-byte header.
     pub payload: &'a [u8],
 }
 
@@ -74,7 +74,7 @@ impl<'a> Frame<'a> {
     /// Takes the first frame from `bytes`, if it is complete.
     ///
     /// # Errors
-    /// When the frame is too long.
+    /// Returns a `FrameSize` violation if the payload exceeds 16 KiB.
     pub fn take(bytes: &mut &'a [u8]) -> Result<Option<Frame<'a>>, Violation> {
         let Some((header, rest)) = bytes.split_first_chunk::<HEADER_BYTES>() else {
             return Ok(None);
@@ -106,20 +106,20 @@ impl<'a> Frame<'a> {
         self.flags & flag != 0
     }
 
-    /// The payload of a frame whose kind has a fixed length.
+    /// Returns the payload of a fixed-length frame.
     ///
     /// # Errors
-    /// When it has another length.
+    /// Fails if the payload has the wrong length.
     pub(crate) fn fixed<const BYTES: usize>(&self) -> Result<[u8; BYTES], Violation> {
         let wrong = Violation(Code::FrameSize, "a frame has the wrong length for its type");
         self.payload.try_into().map_err(|_| wrong)
     }
 
-    /// Whether the frame gives its stream a priority that depends on the same stream.
+    /// Whether the frame's priority makes its stream depend on itself.
     pub(crate) fn depends_on_itself(&self) -> bool {
         let start = match self.kind {
             PRIORITY => 0,
-            // With padding, one byte for its length comes first.
+            // A padded frame starts with a one-byte pad length.
             HEADERS if self.has(HAS_PRIORITY) => self.has(PADDED).into(),
             _ => return false,
         };
@@ -130,12 +130,12 @@ impl<'a> Frame<'a> {
     /// The payload of DATA or HEADERS without padding and priority.
     ///
     /// # Errors
-    /// When the frame is too short for them.
+    /// Fails if the frame is too short for its padding and priority fields.
     pub(crate) fn content(&self) -> Result<&'a [u8], Violation> {
         let short = Violation(Code::Protocol, "a frame is shorter than its padding or priority");
         let mut rest = self.payload;
         let padding = if self.has(PADDED) { *rest.split_off_first().ok_or(short)? } else { 0 };
-        // A priority takes 5 bytes: a stream id and a weight.
+        // A priority takes 5 bytes: a stream ID and a weight.
         let start = if self.kind == HEADERS && self.has(HAS_PRIORITY) { 5 } else { 0 };
         let end = rest.len().checked_sub(padding.into()).ok_or(short)?;
         rest.get(start..end).ok_or(short)

@@ -1,16 +1,16 @@
-//! The head of a request: its method, its path and its headers (RFC 9113, section 8).
+//! A request head: the method, path and headers (RFC 9113, section 8).
 
 use super::hpack::{Field, Name};
 use hyper::header::{HOST, HeaderName, HeaderValue};
 use hyper::{Method, Request, Version};
 use std::borrow::Cow;
 
-/// The most bytes of the decoded fields of a request. Proxies and tracing add metadata, so it is
-/// far more than a call needs. The limit of HTTP/1 is the same.
+/// The maximum decoded size of a request's header fields, the same as for HTTP/1. This is far more
+/// than an RPC needs, to allow for metadata added by proxies and tracing.
 pub(crate) const HEAD_BYTES_MAX: usize = 64 << 10;
 
-/// The method, path and headers of a request. The fast path reads them here; only other calls pay
-/// for building a `Request`.
+/// A request's method, path and headers. The fast path reads them directly, avoiding the cost of
+/// building a `Request`.
 #[derive(Debug, Default)]
 pub struct Head {
     headers: Vec<(HeaderName, HeaderValue)>,
@@ -32,7 +32,7 @@ impl Head {
         self.method.as_ref().map_or(b"", HeaderValue::as_bytes)
     }
 
-    /// The path with the query.
+    /// The path, including the query string.
     pub fn path(&self) -> &[u8] {
         self.path.as_ref().map_or(b"", HeaderValue::as_bytes)
     }
@@ -42,7 +42,7 @@ impl Head {
         self.bytes
     }
 
-    /// The names and values of the headers, in their order.
+    /// Iterates over the header names and values in order.
     pub fn headers(&self) -> impl Iterator<Item = (&str, &[u8])> {
         self.headers.iter().map(|(name, value)| (name.as_str(), value.as_bytes()))
     }
@@ -52,7 +52,7 @@ impl Head {
         self.headers().find(|(other, _)| *other == name).map(|(_, value)| value)
     }
 
-    /// Takes everything out to make a request; `None` if the method or the path is not valid.
+    /// Moves the contents into a `Request`. Returns `None` if the method or path is invalid.
     pub fn take_request<B>(&mut self, body: B) -> Option<Request<B>> {
         let mut request = Request::new(body);
         *request.version_mut() = Version::HTTP_2;
@@ -73,7 +73,7 @@ impl Head {
         }
 
         let Field { name, value, .. } = field.into_owned();
-        // Each pseudo-header may occur once, before all headers.
+        // Each pseudo-header may appear once, before any regular header.
         let is_valid = match (name, value) {
             (Name::Invalid, _) | (_, None) => false,
             (Name::Header(name), Some(value)) => self.add_header(name, value),

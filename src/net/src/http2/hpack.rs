@@ -1,13 +1,13 @@
-//! HPACK, the compression of headers (RFC 7541).
+//! HPACK header compression (RFC 7541).
 
 use super::huffman;
 use hyper::header::{HeaderName, HeaderValue};
 use std::borrow::Cow;
 use std::collections::VecDeque;
 
-/// The size of the dynamic table that every client may use.
+/// The maximum dynamic table size that a client may use.
 const TABLE_BYTES_MAX: usize = 4096;
-/// The overhead that is added to the lengths of name and value in a field's size (section 4.1).
+/// The per-field overhead added to the name and value lengths (section 4.1).
 const FIELD_BYTES: usize = 32;
 
 /// The names in the static table, from index 1 on (appendix A).
@@ -35,7 +35,7 @@ const STATIC_VALUES: [&str; 16] = [
 /// encoder never uses that table, and after this it can ignore `SETTINGS_HEADER_TABLE_SIZE`.
 pub(crate) const NO_TABLE: u8 = 0x20;
 
-/// The name of a field.
+/// A header field name.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Name {
     Method,
@@ -43,19 +43,19 @@ pub(crate) enum Name {
     Authority,
     Path,
     Header(HeaderName),
-    /// No request may have this name.
+    /// A name that is not allowed in a request.
     Invalid,
 }
 
-/// A header field. Invalid fields enter the dynamic table too, to keep it in step with the
+/// A header field. Invalid fields are also added to the dynamic table, to keep it in sync with the
 /// client's.
 #[derive(Clone, Debug)]
 pub(crate) struct Field {
     pub(crate) name: Name,
-    /// `None` if it has bytes that are not allowed.
+    /// `None` if the value contains invalid bytes.
     pub(crate) value: Option<HeaderValue>,
     name_bytes: usize,
-    /// The size of the whole field, as limits count it.
+    /// The field's size as counted against limits.
     pub(crate) bytes: usize,
 }
 
@@ -66,7 +66,7 @@ impl Field {
     }
 }
 
-/// Tells the pseudo-headers of a request from ordinary headers.
+/// Parses a name, distinguishing request pseudo-headers from regular headers.
 fn parse_name(text: &[u8]) -> Name {
     match text {
         b":method" => Name::Method,
@@ -77,9 +77,9 @@ fn parse_name(text: &[u8]) -> Name {
     }
 }
 
-/// Decodes the header blocks of one connection, in their order.
+/// Decodes a connection's header blocks, which must be passed in order.
 ///
-/// Invariant: `bytes` is the size of all fields in `table`, and not above `bytes_max`.
+/// Invariant: `bytes` is the total size of the fields in `table`, and at most `bytes_max`.
 pub(crate) struct Decoder {
     /// The dynamic table, with the newest field first.
     table: VecDeque<Field>,
@@ -94,8 +94,8 @@ impl Default for Decoder {
 }
 
 impl Decoder {
-    /// Passes each field of a block to `take`. Returns `None` if the block is not valid. The
-    /// decoder is then useless.
+    /// Passes each field in a block to `take`. Returns `None` if the block is invalid, after which
+    /// the decoder must not be used.
     pub(crate) fn decode(
         &mut self,
         mut block: &[u8],
@@ -103,13 +103,13 @@ impl Decoder {
     ) -> Option<()> {
         let rest = &mut block;
 
-        // A block may begin with updates of the table's size (section 6.3).
+        // A block may start with table size updates (section 6.3).
         while let Some(0x20..0x40) = rest.first() {
             self.bytes_max = integer(rest, 5).filter(|bytes| *bytes <= TABLE_BYTES_MAX)?;
             self.evict();
         }
 
-        // The first bits say how a field is sent (section 6).
+        // The leading bits determine the field's representation (section 6).
         while let Some(first) = rest.first() {
             match first {
                 // An index into the tables.
@@ -173,7 +173,7 @@ fn integer(rest: &mut &[u8], prefix_bits: u32) -> Option<usize> {
     if value < full {
         return Some(value);
     }
-    // Each further byte adds 7 bits. More than four such bytes are refused.
+    // Each continuation byte adds 7 bits. More than four are rejected.
     for shift in [0, 7, 14, 21] {
         let byte = usize::from(*rest.split_off_first()?);
         value += (byte & 0x7f) << shift;
@@ -196,7 +196,7 @@ fn string<'a>(rest: &mut &'a [u8]) -> Option<Cow<'a, [u8]>> {
 pub(crate) fn encode(block: &mut Vec<u8>, name: &str, value: &[u8]) {
     block.push(0);
     for text in [name.as_bytes(), value] {
-        // The length is an integer with a prefix of 7 bits (section 5.1).
+        // The length is an integer with a 7-bit prefix (section 5.1).
         block.push(text.len().min(0x7f) as u8);
         if let Some(mut more) = text.len().checked_sub(0x7f) {
             while more >= 0x80 {
@@ -222,7 +222,7 @@ mod tests {
         vec![high | full as u8, more as u8 | 0x80, (more >> 7) as u8]
     }
 
-    /// A field in any representation. Some name an index behind the table.
+    /// Generates a field in any representation, sometimes with an out-of-range index.
     fn field() -> impl Strategy<Value = Vec<u8>> {
         let index = || prop_oneof![10 => 1..62_usize, 10 => 62..64_usize, 1 => 0..90_usize];
         let text = |bytes: Vec<u8>| [number(0, 7, bytes.len()), bytes].concat();
@@ -302,7 +302,7 @@ mod tests {
         let mut decoder = Decoder::default();
         assert_eq!(values(&mut decoder, b"\x40\x01a\x01x\x40\x01B\x01\n"), Some(vec!["x".into()]));
         assert_eq!(values(&mut decoder, b"\xbf"), Some(vec!["x".into()]), "the older one");
-        // 34 bytes have space for the newer one only.
+        // A 34-byte table has room for only the newer field.
         assert_eq!(values(&mut decoder, b"\x3f\x03\xbe"), Some(vec![]));
         assert_eq!(values(&mut decoder, b"\xbf"), None);
     }
@@ -310,7 +310,7 @@ mod tests {
     #[test]
     fn a_new_field_displaces_the_oldest_one_from_a_full_table() {
         let mut decoder = Decoder::default();
-        // 68 bytes have space for two of these.
+        // A 68-byte table has room for two of these.
         values(&mut decoder, b"\x3f\x25\x40\x01a\x01x\x40\x01a\x01y\x40\x01a\x01z");
         assert_eq!(values(&mut decoder, b"\xbe\xbf"), Some(vec!["z".into(), "y".into()]));
         assert_eq!(values(&mut decoder, b"\xc0"), None);

@@ -1,7 +1,7 @@
-//! Decodes the Huffman code of HPACK (RFC 7541, appendix B).
+//! HPACK Huffman decoding (RFC 7541, appendix B).
 
-/// The bytes with codes of each length. The code is canonical: each code is the one before plus
-/// one, with zeros appended up to its length. The very last code (EOS) must not occur in a text.
+/// The symbols for each code length. The code is canonical: each code is the previous one plus one,
+/// padded with zeros to its length. The final code (EOS) must not appear in a string.
 const CODES: [(u32, &[u8]); 21] = [
     (5, b"012aceiost"),
     (6, b" %-./3456789=A_bdfghlmnpru"),
@@ -38,7 +38,7 @@ const CODES: [(u32, &[u8]); 21] = [
     (30, b"\n\r\x16"),
 ];
 
-/// Decodes a text; `None` if it is not valid.
+/// Decodes a string, returning `None` if it is invalid.
 pub(crate) fn decode(coded: &[u8]) -> Option<Vec<u8>> {
     let mut text = Vec::with_capacity(coded.len() * 8 / 5);
     let mut rest = coded.iter();
@@ -69,7 +69,7 @@ pub(crate) fn decode(coded: &[u8]) -> Option<Vec<u8>> {
     if is_padding { Some(text) } else { None }
 }
 
-/// The byte whose code the bits begin with, and the length of that code.
+/// Returns the symbol whose code is at the start of `bits`, and that code's length.
 fn first_symbol(bits: u64) -> Option<(u8, u32)> {
     // The codes of one length are consecutive numbers, beginning with `lowest_code`.
     let mut lowest_code = 0;

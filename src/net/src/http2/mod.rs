@@ -1,9 +1,9 @@
-//! The server side of HTTP/2 (RFC 9113), made for many short calls.
+//! An HTTP/2 server (RFC 9113), optimized for many small requests.
 //!
-//! This is our own code, because the crate h2 refuses some clients that etcd accepts, and takes
-//! more memory for each connection (`ARCHITECTURE.md`, decision 8). It has no server push, ignores
-//! priorities, and does not compress the headers that it sends. It knows nothing about gRPC or the
-//! server.
+//! We use our own implementation because the h2 crate rejects some clients that etcd accepts, and
+//! uses more memory per connection (`ARCHITECTURE.md`, decision 8). It does not support server
+//! push, ignores priorities, and does not compress outgoing headers. It is independent of gRPC and
+//! the server.
 //!
 //! ```text
 //! socket --> reader --> session <--> call   (one task for each call)
@@ -11,19 +11,19 @@
 //!    +------ driver <------+
 //! ```
 //!
-//! - `driver` is the task of a connection. It alone touches the socket.
-//! - `reader` takes the client's frames apart (`frame`, `hpack`, `huffman`, `head`).
-//! - `session` has the open streams, flow control (`window`), and the bytes for the socket.
-//! - `call` reads one request from the session, and writes its response there.
+//! - `driver` is the per-connection task, and the only code that touches the socket.
+//! - `reader` parses the client's frames (`frame`, `hpack`, `huffman`, `head`).
+//! - `session` holds the open streams, flow-control state (`window`) and output buffer.
+//! - `call` reads one request from the session and writes its response.
 //!
-//! | a client that | meets this limit |
+//! | Client behavior | Limit |
 //! |---|---|
-//! | sends long headers | 64 KiB when decoded, then status 431 |
-//! | splits headers into many frames | 6 frames, then the connection ends |
-//! | sends more than its calls read | the window of each stream, and `Calls::end_turn` |
-//! | opens many calls | `Settings::streams_max` or `Calls::start`, then `REFUSED_STREAM` |
-//! | sends pings or requests, and reads nothing | 640 KiB of output, then it is not read |
-//! | sends any frames without a pause | 32 KiB in a turn, then `Calls::poll_turn` |
+//! | sends large headers | 64 KiB decoded, then status 431 |
+//! | splits headers into many frames | 6 frames, then the connection is closed |
+//! | sends faster than handlers read | the stream window, and `Calls::end_turn` |
+//! | opens many streams | `Settings::streams_max` or `Calls::start`, then `REFUSED_STREAM` |
+//! | sends pings or requests without reading | 640 KiB of output, then reading stops |
+//! | sends frames continuously | 32 KiB per turn, then `Calls::poll_turn` |
 
 pub(crate) mod call;
 pub(crate) mod driver;

@@ -1,11 +1,11 @@
-//! Reads the frames of a client, checks them, and applies them to the session.
+//! Parses and validates a client's frames, and applies them to the session.
 
 use super::frame::{self, Code, Frame, NUMBER_MAX, PAYLOAD_BYTES_MAX, Violation};
 use super::head::Head;
 use super::hpack::{self, Decoder};
 use super::session::{Session, TOO_WIDE};
 
-/// The most CONTINUATION frames of one header block.
+/// The maximum number of CONTINUATION frames per header block.
 const CONTINUATIONS_MAX: usize = 5;
 
 type Result<T> = std::result::Result<T, Violation>;
@@ -15,12 +15,12 @@ type Result<T> = std::result::Result<T, Violation>;
 pub(crate) struct Reader {
     decoder: Decoder,
     has_settings: bool,
-    /// The highest id of a stream that the client has begun.
+    /// The highest stream ID that the client has used.
     highest_stream: u32,
-    /// A header block that is not complete. No other frame may come before its end.
+    /// A partially received header block. No other frames may be interleaved with it.
     block: Option<Block>,
-    /// The client has set `INITIAL_WINDOW_SIZE`, so the windows of all streams must be checked.
-    /// That is done once for each read, so that a flood of SETTINGS frames stays cheap.
+    /// Set when the client changes `INITIAL_WINDOW_SIZE`, which requires checking every stream's
+    /// window. The check runs once per read, so that a SETTINGS flood stays cheap.
     has_new_window: bool,
 }
 
@@ -32,11 +32,11 @@ struct Block {
 }
 
 impl Reader {
-    /// Takes frames from `bytes` until one opens a stream, and returns its id. The request is then
+    /// Takes frames from `bytes` until one opens a stream, and returns its ID. The request is then
     /// in `head`. Returns `None` when no complete frame is left.
     ///
     /// # Errors
-    /// When the client violates the protocol. The connection must end then.
+    /// Fails on a protocol violation, after which the connection must be closed.
     pub(crate) fn read(
         &mut self,
         bytes: &mut &[u8],
@@ -57,7 +57,7 @@ impl Reader {
         Ok(None)
     }
 
-    /// Checks that a frame of this kind may come now, and on this stream.
+    /// Checks that this frame type is allowed in the current state and on this stream.
     fn check_allowed(&self, frame: &Frame<'_>) -> Result<()> {
         let Frame { kind, stream: id, .. } = *frame;
         if !self.has_settings && kind != frame::SETTINGS {
@@ -117,13 +117,14 @@ impl Reader {
             }
             // Priorities are ignored, so only the length is checked.
             frame::PRIORITY => frame.fixed::<5>().map(drop)?,
-            // After GOAWAY the client closes the socket by itself. Unknown kinds must be ignored.
+            // After GOAWAY, the client closes the socket itself. Unknown frame types must be
+            // ignored.
             _ => {}
         }
         Ok(())
     }
 
-    /// Validates a SETTINGS frame, whose entries have a 2-byte id and a 4-byte value. Only the
+    /// Validates a SETTINGS frame, whose entries have a 2-byte ID and a 4-byte value. Only the
     /// initial window size has an effect here.
     fn settings(&mut self, payload: &[u8], session: &mut Session) -> Result<()> {
         let (settings, []) = payload.as_chunks::<6>() else {
@@ -150,7 +151,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Takes a part of a header block. Returns whether it has opened a stream.
+    /// Handles a header block fragment. Returns whether it opened a stream.
     fn headers(
         &mut self,
         frame: &Frame<'_>,
@@ -161,7 +162,7 @@ impl Reader {
         let is_complete = frame.has(frame::END_HEADERS);
 
         let Some(mut block) = self.block.take() else {
-            // A HEADERS frame. It usually has the whole block, which then needs no copy.
+            // A HEADERS frame usually holds the whole block, which then need not be copied.
             let bytes = frame.content()?;
             let ends_stream = frame.has(frame::END_STREAM);
             if is_complete {
@@ -193,7 +194,7 @@ impl Reader {
         decoded.ok_or(Violation(Code::Compression, "headers can't be decoded"))
     }
 
-    /// Headers begin a request, and trailers end one. Returns whether a stream was opened.
+    /// Handles a complete block of request headers or trailers. Returns whether it opened a stream.
     fn on_header_block(
         &mut self,
         id: u32,
@@ -229,7 +230,7 @@ impl Reader {
         Ok(is_accepted)
     }
 
-    /// Handles a header block on a stream that is not new. Only trailers are valid there.
+    /// Handles a header block on a previously used stream ID, where only trailers are valid.
     fn on_trailers(id: u32, ends_stream: bool, session: &mut Session, head: &Head) -> Result<()> {
         let is_valid = head.is_trailers() && ends_stream;
         if !is_valid && !session.is_open(id) {

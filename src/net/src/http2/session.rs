@@ -1,4 +1,4 @@
-//! The state of one connection: its open streams, flow control, and the bytes for the socket.
+//! Per-connection state: open streams, flow control and the output buffer.
 
 use super::frame::{self, Code, Frame, NUMBER_MAX, PAYLOAD_BYTES_MAX, Violation};
 use super::head::HEAD_BYTES_MAX;
@@ -10,61 +10,61 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 
-/// The size of all windows before any setting or update.
+/// The default window size, before any SETTINGS or WINDOW_UPDATE frame.
 const FIRST_WINDOW: u32 = 65_535;
-/// Response data stays in its stream while the output buffer is longer than this. So it also
-/// roughly limits one write to the socket. A limit of 128 KiB proved too small for a thousand
+/// Response data stays queued in its stream while the output buffer exceeds this size, which
+/// therefore also roughly limits each socket write. 128 KiB proved too small for a thousand
 /// watchers on one connection.
 const OUTPUT_DATA_BYTES: Threshold = Threshold::new("session/output-data-bytes", 512 << 10, 256);
-/// The socket is not read while the output buffer is longer than this. Response data alone stays
-/// below it (`OUTPUT_DATA_BYTES`), so a client that reads slowly can still cancel its calls.
+/// The socket is not read while the output buffer exceeds this size. Response data alone stays
+/// below it (`OUTPUT_DATA_BYTES`), so a slow reader can still cancel its requests.
 const OUTPUT_BYTES_MAX: usize = 640 << 10;
 /// The minimum capacity of a new output buffer. An idle connection frees its buffer.
 const OUTPUT_FIRST_BYTES: usize = 2 << 10;
-/// The most bytes that a call gets at once, so that its own buffers stay short.
+/// The maximum number of bytes per body read, which keeps the handler's own buffers small.
 pub(super) const READ_BYTES_MAX: Threshold = Threshold::new("session/read-bytes-max", 64 << 10, 16);
-/// The initial flow-control window of each stream of a throttled client (`Session::narrow`).
+/// The initial stream window for a throttled client (`Session::narrow`).
 const NARROW_WINDOW: u32 = 8 << 10;
-/// The size of a gRPC message's length prefix. On a throttled connection, a stream gets its full
-/// window back only after its call has read this much, and so can reserve memory for the message.
+/// The size of a gRPC message's length prefix. On a throttled connection, a stream's full window is
+/// restored only after its handler has read this much and can reserve memory for the message.
 const PREFIX_BYTES: usize = 5;
 /// The payload of the ping between the two GOAWAY frames of a graceful shutdown.
 const CLOSING_PING: [u8; 8] = *b"closing?";
 
-/// The limits that are announced to a client.
+/// The limits advertised to a client.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
-    /// `SETTINGS_MAX_CONCURRENT_STREAMS`. From 2^31 on it is not announced.
+    /// `SETTINGS_MAX_CONCURRENT_STREAMS`. Values of 2^31 or more are not advertised.
     pub streams_max: u32,
     /// The initial receive window of each stream, in bytes.
     pub stream_window: u32,
     /// The initial receive window of the whole connection, in bytes.
     pub connection_window: u32,
-    /// The window of the connection may grow up to this, and that of a stream to half of it.
+    /// The maximum connection window. Stream windows can grow to half this size.
     pub connection_window_max: u32,
 }
 
-/// The state that the driver and the calls of a connection share.
+/// Connection state shared between the driver and the request handlers.
 ///
 /// Invariants:
 /// - A stream is in `streams` from its request until its response is written or it is reset.
-/// - A stream has `is_queued` set exactly if its id is in `queue`. It is queued if it has unsent
-///   data and its own window is open.
-/// - `unread` is the total length of all `received`. Unread data uses up only its stream's window,
-///   not the connection's, so a call that does not read never blocks another.
+/// - A stream has `is_queued` set if and only if its ID is in `queue`. It is queued if it has
+///   unsent data and its own window is open.
+/// - `unread` is the total length of all `received`. Unread data consumes only its stream's window,
+///   not the connection's, so a handler that does not read never blocks another.
 pub struct Session {
     /// The current limits. `grow_windows` raises the windows.
     settings: Settings,
-    /// The stream window of the settings that were given, even if the session has begun smaller.
+    /// The configured stream window, even if the session started with a smaller one.
     full_stream_window: u32,
     streams: BTreeMap<u32, Stream>,
-    /// The highest id that was accepted.
+    /// The highest accepted stream ID.
     accepted: u32,
-    /// Streams up to this id may have been reset without the client knowing it yet.
+    /// Streams up to this ID may have been reset without the client knowing it yet.
     last_reset: u32,
     /// No further streams are accepted.
     is_closed: bool,
-    /// The connection has ended, and all streams with it.
+    /// The connection has closed, ending all streams.
     is_lost: bool,
     /// The client is throttled by small stream windows; see `narrow`.
     is_narrow: bool,
@@ -88,23 +88,23 @@ pub struct Session {
 }
 
 struct Stream {
-    /// The part of the request's body that the call has not read.
+    /// Request body data that the handler has not read yet.
     received: VecDeque<u8>,
     /// The client has sent the whole request.
     is_request_complete: bool,
-    /// Bytes of the body that are still to come, if the client has declared its length.
+    /// The number of body bytes still expected, if the client declared a length.
     expected: Option<u64>,
     window: Window,
-    /// The bytes of the body that the call has read.
+    /// The number of body bytes that the handler has read.
     read_bytes: usize,
-    /// The connection is throttled, but this stream has got its full receive window back.
+    /// Whether this stream's full receive window has been restored on a throttled connection.
     is_widened: bool,
     /// The sum of the client's window updates, minus the bytes sent. The stream's send window is
     /// this plus `Session::stream_send_window`.
     send_credit: i64,
     unsent: Bytes,
     is_queued: bool,
-    /// The headers of the response are written.
+    /// Whether the response headers have been written.
     has_responded: bool,
     /// Woken when the body has more data, or the stream ends.
     reader: Option<Waker>,
@@ -168,7 +168,7 @@ impl Session {
             (frame::MAX_HEADER_LIST_SIZE, HEAD_BYTES_MAX as u32),
             (frame::MAX_CONCURRENT_STREAMS, settings.streams_max),
         ];
-        // OkHttp reads a limit of 2^31 or more as negative, and hangs. So it is left out.
+        // Omit limits of 2^31 or more, which OkHttp reads as negative, causing it to hang.
         let has_limit = settings.streams_max <= NUMBER_MAX;
         session.announce(if has_limit { &announced } else { &announced[..2] });
 
@@ -177,8 +177,8 @@ impl Session {
         session
     }
 
-    /// Like `new`, but begins with the windows that HTTP/2 has by default. They grow if the client
-    /// needs that, so it can't send much before the server has had a chance to `narrow` them.
+    /// Like `new`, but starts with HTTP/2's default windows, which grow on demand. This keeps the
+    /// client from sending much before the server has had a chance to `narrow` them.
     pub fn with_small_windows(settings: Settings) -> Session {
         let stream_window = FIRST_WINDOW + 1;
         let small = Settings { stream_window, connection_window: 2 * stream_window, ..settings };
@@ -211,8 +211,8 @@ impl Session {
         self.settings.stream_window <= self.settings.connection_window_max / 4
     }
 
-    /// Accepts twice as much on each stream. The window of the connection grows to at least twice
-    /// that, and the client is told only of this one.
+    /// Doubles each stream's receive window, and grows the connection window to at least twice
+    /// that. Only the connection window update is sent to the client.
     fn double_windows(&mut self) {
         let Settings { stream_window, connection_window, .. } = self.settings;
         self.settings.stream_window = 2 * stream_window;
@@ -234,8 +234,8 @@ impl Session {
         self.output_data_bytes = self.output_data_bytes.min(bytes);
     }
 
-    /// Throttles the client for the rest of the connection. It may then send only the first 8 KiB
-    /// of each request, until the call asks for more. Data that is in flight is still accepted.
+    /// Throttles the client for the rest of the connection. It can then send only the first 8 KiB
+    /// of each request until the handler asks for more. Data already in flight is still accepted.
     pub fn narrow(&mut self) {
         if self.is_narrow {
             return;
@@ -243,20 +243,20 @@ impl Session {
         self.is_narrow = true;
         self.announce(&[(frame::INITIAL_WINDOW_SIZE, NARROW_WINDOW)]);
 
-        // Windows grow no more from here on, and a call that asks for more must get a full one.
+        // Windows stop growing after this, and a handler that asks for more must get a full one.
         while self.settings.stream_window < self.full_stream_window && self.can_double_windows() {
             self.double_windows();
         }
 
-        // Calls that already wait for data must poll again, to reopen their windows.
+        // Handlers already waiting for data must poll again to reopen their windows.
         for stream in self.streams.values_mut() {
             wake(&mut stream.reader);
         }
     }
 
-    /// Whether there are calls, and each has unread data and has not begun its response. Then no
-    /// call waits for the client, so the server can stop reading the socket without a deadlock.
-    /// On a narrowed connection, the driver is woken as soon as a call reads.
+    /// Whether there are open streams, all of which have unread data and no response yet. In that
+    /// case no handler is waiting for the client, so the server can stop reading the socket without
+    /// deadlocking. On a narrowed connection, the driver is woken as soon as a handler reads.
     pub fn is_all_unread(&self) -> bool {
         !self.streams.is_empty()
             && self
@@ -265,7 +265,7 @@ impl Session {
                 .all(|stream| !stream.received.is_empty() && !stream.has_responded)
     }
 
-    /// The bytes of requests that calls have not read, and the bytes of output not yet sent.
+    /// Returns the number of unread request bytes and unsent output bytes.
     pub fn buffered(&self) -> (usize, usize) {
         (self.unread, self.output.len())
     }
@@ -288,8 +288,8 @@ impl Session {
         self.write(frame::PING, 0, 0, &[0; 8]);
     }
 
-    /// Begins a graceful shutdown. Requests that are on their way are still accepted: they arrive
-    /// before the response to a ping (RFC 9113, section 6.8).
+    /// Starts a graceful shutdown. Requests already in flight are still accepted, since they arrive
+    /// before the ping acknowledgment (RFC 9113, section 6.8).
     pub fn begin_close(&mut self) {
         if !self.is_closed {
             self.go_away(NUMBER_MAX, Violation(Code::NoError, ""));
@@ -305,7 +305,7 @@ impl Session {
         }
     }
 
-    /// Sends GOAWAY, and accepts no further request. The client may retry those in flight.
+    /// Sends GOAWAY and stops accepting requests. The client may retry any that were not accepted.
     pub fn close(&mut self) {
         if !self.is_closed {
             self.is_closed = true;
@@ -324,7 +324,7 @@ impl Session {
         self.lose();
     }
 
-    /// Marks the connection as ended, drops all streams, and wakes their calls.
+    /// Marks the connection as closed, drops all streams and wakes their handlers.
     pub(super) fn lose(&mut self) {
         self.is_closed = true;
         self.is_lost = true;
@@ -339,7 +339,7 @@ impl Session {
         self.is_lost
     }
 
-    /// Whether the client has made a request that was accepted.
+    /// Whether any request has been accepted on this connection.
     pub fn was_asked(&self) -> bool {
         self.accepted > 0
     }
@@ -349,7 +349,7 @@ impl Session {
         !self.is_lost && self.output.len() <= OUTPUT_BYTES_MAX
     }
 
-    /// Whether nothing will be added to the output any more.
+    /// Whether the session will produce no more output.
     pub(super) fn is_done(&self) -> bool {
         self.is_closed && self.streams.is_empty()
     }
@@ -397,8 +397,8 @@ impl Session {
         true
     }
 
-    /// Adds data to the body of a request. `payload_bytes` is the frame's length with its padding,
-    /// which is what flow control counts.
+    /// Appends data to a request body. `payload_bytes` is the frame length including padding, which
+    /// is what flow control counts.
     pub(super) fn receive(
         &mut self,
         id: u32,
@@ -418,7 +418,7 @@ impl Session {
         let stream = self.streams.get_mut(&id);
         let added =
             stream.map(|stream| stream.add(data, payload_bytes, is_last, id, &mut self.output));
-        // The window of the connection (stream 0) is freed at once, so that a call that does not
+        // Release the connection window (stream 0) immediately, so that a handler that does not
         // read never blocks another.
         self.window.free(payload_bytes, 0, &mut self.output);
 
@@ -426,25 +426,25 @@ impl Session {
             Some(Ok(())) => self.unread += data.len(),
             Some(Err(code)) => self.reset(id, code),
             None if id > self.last_reset => self.reset(id, Code::StreamClosed),
-            // This side may have reset the stream while the data was in flight.
+            // We may have reset the stream while the data was in flight.
             None => {}
         }
         Ok(())
     }
 
-    /// Ends the body of a request, like an empty DATA frame with `END_STREAM`.
+    /// Ends a request body, like an empty DATA frame with `END_STREAM`.
     pub(super) fn end_request(&mut self, id: u32) -> Result<(), Violation> {
         self.receive(id, &[], 0, true)
     }
 
-    /// Takes data of a request that has arrived. It is empty at the end of the body, and `None`
-    /// if the stream has ended.
+    /// Takes buffered request data. Returns an empty buffer at the end of the body, and `None` if
+    /// the stream is closed.
     pub(super) fn poll_body(&mut self, id: u32, cx: &Context<'_>) -> Poll<Option<Vec<u8>>> {
         let Some(stream) = self.streams.get_mut(&id) else { return Poll::Ready(None) };
         let before = self.output.len();
 
-        // On a throttled connection, restore this stream's full window once its call reads past the
-        // length prefix: the call is then ready for the whole message.
+        // On a throttled connection, restore this stream's full window once its handler reads past
+        // the length prefix, which means that it is ready for the whole message.
         let knows_length = stream.read_bytes >= PREFIX_BYTES;
         if self.is_narrow && knows_length && !stream.is_widened && !stream.is_request_complete {
             stream.is_widened = true;
@@ -477,7 +477,7 @@ impl Session {
         self.streams.get_mut(&id).map_or(Poll::Ready(()), |stream| wait(&mut stream.writer, cx))
     }
 
-    /// Ends a stream, and tells the client why.
+    /// Resets a stream with the given error code.
     pub(super) fn reset(&mut self, id: u32, code: Code) {
         self.last_reset = self.last_reset.max(id);
         self.write(frame::RST_STREAM, 0, id, &(code as u32).to_be_bytes());
@@ -494,7 +494,7 @@ impl Session {
         self.cancel(id);
     }
 
-    /// Ends a stream, and wakes its call.
+    /// Closes a stream and wakes its handler.
     fn cancel(&mut self, id: u32) {
         if let Some(mut stream) = self.remove(id) {
             wake(&mut stream.writer);
@@ -507,8 +507,8 @@ impl Session {
         wake(&mut stream.reader);
         self.unread -= stream.received.len();
 
-        // Drop the ids of ended streams now and then. While the client keeps the connection's
-        // window closed, nothing else removes them from the queue.
+        // Periodically prune closed streams from the queue. Nothing else removes them while the
+        // client keeps the connection window closed.
         if self.queue.len() > 2 * self.streams.len() {
             self.queue.retain(|id| self.streams.contains_key(id));
         }
@@ -534,7 +534,7 @@ impl Stream {
         data
     }
 
-    /// Buffers data of the request. After an error, the stream must be reset with that code.
+    /// Buffers request data. On error, the stream must be reset with the returned code.
     fn add(
         &mut self,
         data: &[u8],
@@ -561,7 +561,7 @@ impl Stream {
         self.received.extend(data);
         self.is_request_complete = is_last;
         if !is_last {
-            // No call will read the padding, so its share of the window is freed at once.
+            // Padding is never read, so release its share of the window immediately.
             self.window.free(payload_bytes - data.len(), id, output);
         }
         wake(&mut self.reader);
@@ -595,7 +595,7 @@ impl Session {
 
     /// Queues a header block, split into as many frames as it needs.
     pub(super) fn write_headers(&mut self, id: u32, block: &[u8], is_last: bool) {
-        // The first block of a connection turns HPACK's dynamic table off.
+        // The first header block on a connection disables HPACK's dynamic table.
         if !self.has_sent_headers {
             self.has_sent_headers = true;
             return self.write_headers(id, &[&[hpack::NO_TABLE], block].concat(), is_last);
@@ -629,7 +629,7 @@ impl Session {
         }
     }
 
-    /// Writes the data if it fits into one frame and need not wait. Returns whether it did.
+    /// Writes the data if it fits in one frame and can be sent immediately. Returns whether it did.
     pub(super) fn send_at_once(&mut self, id: u32, data: &[u8]) -> bool {
         let Some(stream) = self.streams.get_mut(&id) else { return false };
         let window = self.send_window.min(self.stream_send_window + stream.send_credit);
@@ -650,12 +650,12 @@ impl Session {
             assert!(stream.unsent.is_empty(), "stream {id} has unsent data");
             stream.unsent = data;
             stream.enqueue(id, self.stream_send_window, &mut self.queue);
-            // Fill the output now, so that the call need not wait for the driver task to run.
+            // Fill the output now, so that the handler need not wait for the driver task to run.
             self.fill_output();
         }
     }
 
-    /// Completes when the data of a stream is written, or the stream has ended.
+    /// Completes when the stream's data has been written or the stream has closed.
     pub(super) fn poll_sent(&mut self, id: u32, cx: &Context<'_>) -> Poll<()> {
         match self.streams.get_mut(&id) {
             Some(stream) if !stream.unsent.is_empty() => wait(&mut stream.writer, cx),
@@ -668,7 +668,7 @@ impl Session {
         !self.queue.is_empty() && self.send_window > 0 && self.output.len() < self.output_data_bytes
     }
 
-    /// Moves unsent data to the output, one frame of each stream in turn.
+    /// Moves unsent data to the output, one frame per stream in round-robin order.
     pub(super) fn fill_output(&mut self) {
         while self.can_fill() {
             let id = self.queue.pop_front().expect("it is not empty");
@@ -691,7 +691,7 @@ impl Session {
         }
     }
 
-    /// The client accepts more data on a stream, or with id 0 on the connection.
+    /// Handles a WINDOW_UPDATE for a stream, or for the connection if `id` is 0.
     pub(super) fn on_window_update(&mut self, id: u32, bytes: u32) -> Result<(), Violation> {
         if id == 0 {
             self.send_window += i64::from(bytes);
@@ -724,7 +724,7 @@ impl Session {
     }
 }
 
-/// Checks a WINDOW_UPDATE of `increment` bytes, and the window after it (RFC 9113, section 6.9).
+/// Validates a WINDOW_UPDATE's `increment` and the resulting window (RFC 9113, section 6.9).
 fn check_window_update(increment: u32, window: i64) -> Result<(), Violation> {
     if increment == 0 {
         return Err(Violation(Code::Protocol, "a window update of 0 bytes"));

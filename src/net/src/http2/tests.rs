@@ -1,5 +1,5 @@
-//! Tests of whole connections: with a client library that shares no code with this server, and with
-//! frames that no library would send.
+//! End-to-end connection tests, using both an independent client library and raw frames that no
+//! library would send.
 
 use super::call::Call;
 use super::driver::{Calls, Driver};
@@ -28,9 +28,9 @@ pub(super) const LIMITS: Settings = Settings {
 };
 /// The head of a POST to `/`.
 const POST: &[u8] = b"\x83\x86\x84";
-/// The head of a GET, which `Echo` neither reads nor responds.
+/// The head of a GET, which `Echo` neither reads nor responds to.
 const GET: &[u8] = b"\x82\x86\x84";
-/// The head of a PUT, which `Echo` responds without reading it.
+/// The head of a PUT, which `Echo` responds to without reading.
 const PUT: &[u8] = b"\x02\x03PUT\x86\x84";
 const WHOLE: u8 = END_HEADERS | END_STREAM;
 
@@ -56,7 +56,7 @@ impl Calls for Echo {
     }
 }
 
-/// A server, and the client's end of its socket. The socket holds `buffer_bytes`.
+/// Starts a server and returns the client's end of a socket that buffers `buffer_bytes`.
 fn connect(buffer_bytes: usize, limits: Settings) -> (DuplexStream, Arc<Mutex<Session>>) {
     let (client, mut socket) = duplex(buffer_bytes);
     let session = Arc::new(Mutex::new(Session::new(limits)));
@@ -104,7 +104,7 @@ proptest! {
     }
 }
 
-/// Counts the calls of a connection that never gets another turn once it is busy.
+/// Counts the requests on a connection that never gets another turn once it is busy.
 struct FirstTurn(Arc<AtomicUsize>);
 
 impl Calls for FirstTurn {
@@ -153,12 +153,12 @@ fn reset(stream: u32, code: Code) -> Vec<u8> {
     frame(RST_STREAM, 0, stream, &(code as u32).to_be_bytes())
 }
 
-/// So many DATA frames of the greatest length.
+/// Builds `frames` maximum-size DATA frames.
 fn data(stream: u32, frames: usize) -> Vec<u8> {
     frame(DATA, 0, stream, &[7; PAYLOAD_BYTES_MAX]).repeat(frames)
 }
 
-/// A client that sends frames as they are.
+/// A client that sends raw frames.
 struct Raw {
     socket: DuplexStream,
     session: Arc<Mutex<Session>>,
@@ -173,8 +173,8 @@ impl Raw {
         raw
     }
 
-    /// Returns all frames that the server sends because of these. All tasks share this thread and
-    /// use no timer, so enough turns always finish their work.
+    /// Sends `frames` and returns all frames received in response. All tasks share this thread and
+    /// use no timers, so yielding enough times always lets them finish.
     async fn send(&mut self, frames: &[Vec<u8>]) -> Vec<Vec<u8>> {
         self.socket.write_all(&frames.concat()).await.expect("the socket is open");
         let mut bytes = BytesMut::new();
@@ -192,7 +192,7 @@ impl Raw {
     }
 }
 
-/// The stream and the length of each DATA frame.
+/// Returns the stream ID and length of each DATA frame.
 fn data_frames(frames: &[Vec<u8>]) -> Vec<(u8, usize)> {
     frames
         .iter()
@@ -388,7 +388,7 @@ async fn the_first_frame_must_be_settings() {
     assert_eq!(frames.last().map(|last| (last[3], last[16])), Some((GOAWAY, Code::Protocol as u8)));
 }
 
-/// Otherwise a call could take a part of a request for the whole.
+/// A handler must not mistake a truncated request for a complete one.
 #[tokio::test]
 async fn a_request_that_is_cut_off_ends_with_an_error() {
     let mut raw = Raw::new().await;

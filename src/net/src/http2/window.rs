@@ -1,8 +1,8 @@
-//! The flow-control windows for request data, and how they grow.
+//! Receive-side flow-control windows and their automatic tuning.
 //!
-//! A client sends at most one window in a round trip. So the server sends a ping while much data
-//! arrives, and counts the bytes until the response: the bandwidth-delay product, as grpc-go
-//! estimates it. If that is half of a stream's window or more, the window doubles.
+//! A client can send at most one window per round trip. Under heavy input, the server estimates the
+//! bandwidth-delay product as grpc-go does, by sending a ping and counting the bytes received until
+//! the acknowledgment. If the result is at least half the stream window, the window doubles.
 
 use super::frame::{self, Frame};
 use bytes::BytesMut;
@@ -10,8 +10,8 @@ use bytes::BytesMut;
 /// The payload of the ping that measures a round trip.
 pub(super) const MEASURING_PING: [u8; 8] = *b"how far?";
 
-/// A receive window of flow control. The client may still send `open` bytes. The `freed` bytes were
-/// consumed, and are granted again by the next WINDOW_UPDATE.
+/// A flow-control receive window. The client may still send `open` bytes. `freed` bytes have been
+/// consumed and will be granted again by the next WINDOW_UPDATE.
 pub(super) struct Window {
     pub(super) open: u32,
     freed: u32,
@@ -44,7 +44,7 @@ impl Window {
 /// Measures how many bytes arrive in one round trip.
 #[derive(Default)]
 pub(super) struct Estimator {
-    /// Bytes since the ping was sent, or since its response.
+    /// Bytes received since the last ping was sent or acknowledged.
     bytes: u32,
     has_pinged: bool,
     /// The bytes received during the last measured round trip. `Session::grow_windows` resets it.

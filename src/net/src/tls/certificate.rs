@@ -1,5 +1,5 @@
-//! Reads what rustls does not show: the names, the serial number and the dates of certificates, and
-//! revocation lists.
+//! Parses what rustls does not expose: certificate names, serial numbers and validity periods, and
+//! certificate revocation lists (CRLs).
 
 use crate::listen::SubjectNames;
 use crate::tls::error::ContentError;
@@ -15,10 +15,10 @@ use x509_parser::prelude::FromDer;
 use x509_parser::revocation_list::CertificateRevocationList;
 use x509_parser::utils::format_serial;
 
-/// The longest object identifier that a message spells out. Real ones are much shorter.
+/// The maximum OID length to print in a message. Real OIDs are much shorter.
 const SHOWN_OID_BYTES_MAX: usize = 64;
 
-/// The DER tag with which a revocation list begins.
+/// The DER tag at the start of a CRL.
 const SEQUENCE: u8 = 0x30;
 
 /// What a certificate may be used for.
@@ -30,14 +30,14 @@ pub enum Usage {
     Server,
 }
 
-/// The validity period of a certificate, in seconds since 1970. Both ends are inclusive.
+/// A certificate's validity period, as inclusive Unix timestamps in seconds.
 #[derive(Clone, Copy)]
 pub(crate) struct Validity {
     pub(crate) not_before: i64,
     pub(crate) not_after: i64,
 }
 
-/// The IP addresses and DNS names among the alternative names of a certificate.
+/// A certificate's IP address and DNS subject alternative names (SANs).
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Hosts {
     pub(crate) addresses: Vec<IpAddr>,
@@ -48,7 +48,10 @@ pub(crate) struct Hosts {
 pub struct Certificate<'a>(X509Certificate<'a>);
 
 impl<'a> Certificate<'a> {
-    /// Parses exactly one X.509 certificate in DER.
+    /// Parses exactly one DER-encoded X.509 certificate.
+    ///
+    /// # Errors
+    /// Fails if the certificate is malformed or followed by trailing bytes.
     pub fn parse(der: &'a CertificateDer<'_>) -> Result<Certificate<'a>, ContentError> {
         let (rest, parsed) =
             X509Certificate::from_der(der.as_ref()).map_err(ContentError::Certificate)?;
@@ -63,7 +66,7 @@ impl<'a> Certificate<'a> {
         &self.0
     }
 
-    /// The public key with its algorithm: a `SubjectPublicKeyInfo` in DER.
+    /// The public key and its algorithm, as a DER-encoded `SubjectPublicKeyInfo`.
     pub fn key(&self) -> &[u8] {
         self.0.public_key().raw
     }
@@ -73,7 +76,7 @@ impl<'a> Certificate<'a> {
         self.0.serial.to_bytes_be()
     }
 
-    /// The first and the last second of its validity, since 1970.
+    /// The certificate's validity period.
     pub(crate) fn validity(&self) -> Validity {
         let validity = self.0.validity();
         Validity {
@@ -82,13 +85,13 @@ impl<'a> Certificate<'a> {
         }
     }
 
-    /// Whether it is valid at this time.
+    /// Whether the certificate is valid at the given time.
     pub(crate) fn is_current(&self, unix_seconds: u64) -> bool {
         let Validity { not_before, not_after } = self.validity();
         i64::try_from(unix_seconds).is_ok_and(|now| (not_before..=not_after).contains(&now))
     }
 
-    /// Whether it may be used for `usage`. Without an extended key usage, any usage is allowed.
+    /// Whether the certificate permits `usage`. Without an extended key usage, it permits any.
     pub fn allows(&self, usage: Usage) -> bool {
         match (self.0.extended_key_usage(), usage) {
             (Ok(None), _) => true,
@@ -100,8 +103,8 @@ impl<'a> Certificate<'a> {
         }
     }
 
-    /// Whether its alternative names include a host (Go, `VerifyHostname`). A wildcard matches
-    /// only the first label, and the common name is ignored.
+    /// Whether the certificate's SANs match `host` (Go, `VerifyHostname`). A wildcard matches only
+    /// the first label, and the common name is ignored.
     pub(crate) fn is_valid_for(&self, host: &str) -> bool {
         let Hosts { addresses, names } = self.hosts();
         if let Ok(address) = host.parse::<IpAddr>() {
@@ -112,8 +115,8 @@ impl<'a> Certificate<'a> {
         names.iter().any(|pattern| matches_host(pattern, host))
     }
 
-    /// The common name of the subject, and the URIs among the alternative names. Of several common
-    /// names the last one counts, as in Go.
+    /// Returns the subject's common name and URI SANs. If there are several common names, the last
+    /// one wins, as in Go.
     pub fn name(&self) -> SubjectNames {
         let common = self.0.subject().iter_common_name().last();
         let uris = self.alternative_names().filter_map(|name| match name {
@@ -128,24 +131,24 @@ impl<'a> Certificate<'a> {
         }
     }
 
-    /// Whether all attributes of its subject and issuer are strings that Go can decode.
+    /// Whether all subject and issuer attributes are strings that Go can decode.
     pub(crate) fn has_readable_names(&self) -> bool {
         let subject = self.0.subject().iter_attributes();
         let issuer = self.0.issuer().iter_attributes();
         subject.chain(issuer).all(|attribute| decode_string(attribute.attr_value()).is_some())
     }
 
-    /// Whether it names itself as its issuer, as a root does.
+    /// Whether the issuer equals the subject, as in a root certificate.
     pub fn is_self_issued(&self) -> bool {
         self.names_as_issuer(self)
     }
 
-    /// Whether its issuer has the name of `other`. No signature is checked.
+    /// Whether this certificate's issuer is `other`'s subject. Does not verify the signature.
     pub fn names_as_issuer(&self, other: &Certificate<'_>) -> bool {
         self.0.issuer().as_raw() == other.0.subject().as_raw()
     }
 
-    /// The addresses and host names for which it is valid.
+    /// The addresses and host names for which the certificate is valid.
     pub(crate) fn hosts(&self) -> Hosts {
         let mut hosts = Hosts::default();
         for name in self.alternative_names() {
@@ -171,7 +174,7 @@ impl<'a> Certificate<'a> {
 }
 
 impl fmt::Display for Certificate<'_> {
-    /// Names it for the log. The fields are truncated, because an untrusted peer may choose them.
+    /// Identifies the certificate in logs. Fields are truncated because they may be untrusted.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name: String = self.name().common_name.chars().take(64).collect();
         let serial = self.0.raw_serial();
@@ -180,7 +183,7 @@ impl fmt::Display for Certificate<'_> {
     }
 }
 
-/// An object identifier for the log, such as `2.5.29.17`. An untrusted peer may choose its length.
+/// Formats an OID, such as `2.5.29.17`, for logging. An untrusted peer may control its length.
 pub(crate) fn oid_text(oid: &Oid<'_>) -> String {
     let length = oid.as_bytes().len();
     if length > SHOWN_OID_BYTES_MAX {
@@ -194,7 +197,7 @@ fn is_empty_usage_list(extension: &X509Extension<'_>) -> bool {
     extension.oid.as_bytes() == [85, 29, 37] && extension.value == [0x30, 0]
 }
 
-/// Whether a DNS name of a certificate, such as `*.example.org`, matches `host`.
+/// Whether a DNS SAN, such as `*.example.org`, matches `host`.
 fn matches_host(pattern: &str, host: &str) -> bool {
     if let Some(parent) = pattern.strip_prefix("*.")
         && let Some((_, host_parent)) = host.split_once('.')
@@ -232,7 +235,7 @@ fn decode_string(value: &Any<'_>) -> Option<String> {
     }
 }
 
-/// The contents of one element of a sequence in DER, counted from 0.
+/// Returns the contents of the element at zero-based `position` in a DER sequence.
 pub(crate) fn der_contents(sequence: &[u8], position: usize) -> Option<&[u8]> {
     let (_, sequence) = Any::from_der(sequence).ok()?;
     let mut rest = sequence.data;
@@ -243,7 +246,10 @@ pub(crate) fn der_contents(sequence: &[u8], position: usize) -> Option<&[u8]> {
     Some(element.data)
 }
 
-/// The certificates in a PEM file. There must be at least one.
+/// Returns the certificates in a PEM file.
+///
+/// # Errors
+/// Fails if the PEM is malformed or contains no certificates.
 pub fn read_all(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, ContentError> {
     let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     let certificates = certificates.map_err(ContentError::Pem)?;
@@ -253,8 +259,11 @@ pub fn read_all(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, ContentError
     Ok(certificates)
 }
 
-/// The serial numbers in a revocation list. etcd accepts only the binary form; PEM is accepted
-/// here too. In both forms, a file may hold several lists.
+/// Returns the revoked serial numbers in a CRL file. Unlike etcd, which accepts only DER, this also
+/// accepts PEM. A file in either format may hold several CRLs.
+///
+/// # Errors
+/// Fails if the file is malformed or contains no CRL.
 pub fn revoked(file: &[u8]) -> Result<BTreeSet<Vec<u8>>, ContentError> {
     let lists = if file.trim_ascii_start().starts_with(b"-----BEGIN") {
         let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(file).collect();

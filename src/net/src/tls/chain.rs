@@ -1,10 +1,11 @@
-//! Finds a chain from a certificate to a trusted CA, by the rules of Go (`crypto/x509/verify.go`),
-//! which are etcd's.
+//! Builds and verifies a certificate chain to a trusted CA, following the same rules as Go
+//! (`crypto/x509/verify.go`) and therefore etcd.
 //!
-//! The verifier of rustls has other rules. It trusts the key of a root whatever its certificate
-//! says: expired, for servers only, or no CA at all. And it refuses what etcd's clients have, such
-//! as version 1, or a client's certificate that is a CA. Parsing and cryptography are still left
-//! to libraries. `tests/tls/chains.rs` compares the verdicts with etcd's.
+//! rustls's verifier behaves differently. It trusts a root's key even if the root certificate is
+//! expired, restricted to servers, or not a CA. It also rejects certificates that etcd's clients
+//! use, such as X.509 v1 certificates and client certificates marked as a CA. Parsing and
+//! cryptography are still delegated to libraries. `tests/tls/chains.rs` compares the results with
+//! etcd's.
 
 use crate::tls::certificate::{Certificate, Usage, der_contents, oid_text};
 use crate::tls::error::{ChainError, ContentError};
@@ -14,12 +15,12 @@ use tokio_rustls::rustls::pki_types::CertificateDer;
 use x509_parser::extensions::{GeneralName, ParsedExtension, X509Extension};
 use x509_parser::x509::X509Version;
 
-/// The most issuers that are tried in one handshake, as in Go. It bounds the work that an
-/// untrusted peer can cause with a crafted chain. Unlike in Go, a second copy of a certificate in
-/// the chain counts too, because recognising it takes a comparison of their contents.
+/// The maximum number of issuers to try per handshake, as in Go. This bounds the work that an
+/// untrusted peer can cause with a crafted chain. Unlike in Go, a duplicate of a certificate in the
+/// chain also counts, because detecting it requires comparing their contents.
 const ATTEMPTS_MAX: usize = 100;
-/// The most chains whose signatures are verified in one handshake, beyond one for each trusted CA
-/// that is named. A signature can take milliseconds, and anybody can invent intermediates.
+/// The maximum number of chains to verify per handshake, beyond one for each referenced trusted CA.
+/// A signature check can take milliseconds, and anyone can fabricate intermediates.
 const CHAINS_MAX: usize = 8;
 
 /// The identifier of `anyPolicy`, 2.5.29.32.0.
@@ -28,13 +29,13 @@ const ANY_POLICY: &[u8] = &[85, 29, 32, 0];
 /// Why a certificate has no valid chain to a trusted CA.
 #[derive(Debug)]
 pub(crate) enum Refusal {
-    /// No trusted CA has signed it.
+    /// The certificate is not signed by a trusted CA.
     UnknownIssuer,
-    /// A certificate in the chain breaks a rule.
+    /// A certificate in the chain is invalid.
     Invalid(ChainError),
 }
 
-/// The certificates of the trusted CAs.
+/// The trusted CA certificates.
 #[derive(Debug)]
 pub(crate) struct Roots(Vec<Root>);
 
@@ -47,7 +48,7 @@ struct Root {
 
 impl Roots {
     /// # Errors
-    /// When one of the certificates can't be parsed.
+    /// Fails if any certificate cannot be parsed.
     pub(crate) fn new(certificates: Vec<CertificateDer<'static>>) -> Result<Roots, ContentError> {
         let mut roots = Vec::new();
         for der in certificates {
@@ -61,11 +62,11 @@ impl Roots {
         self.0.iter().filter_map(|root| Certificate::parse(&root.der).ok())
     }
 
-    /// Whether these roots would accept a client certificate that one of the `others` has issued.
-    /// That is so if the other CA is one of these roots, or chains up to one.
+    /// Whether these roots would accept a client certificate issued by one of `others`, which is
+    /// the case if that CA is one of these roots or chains to one.
     ///
-    /// `None` if the issuer of one of the `others` is in neither set. A client could send that
-    /// certificate in its handshake, and so complete a chain.
+    /// Returns `None` if the issuer of one of `others` is in neither set, because a client could
+    /// complete the chain by sending that certificate in its handshake.
     pub(crate) fn cover(&self, others: &Roots, now: u64) -> Option<bool> {
         let others: Vec<Certificate<'_>> = others.all().collect();
         for other in &others {
@@ -82,8 +83,7 @@ impl Roots {
         if knows_all_issuers { Some(false) } else { None }
     }
 
-    /// Verifies `leaf`, using the intermediates that its owner has sent. `now` is in seconds since
-    /// 1970.
+    /// Verifies `leaf` using the intermediates sent with it. `now` is a Unix timestamp in seconds.
     pub(crate) fn verify(
         &self,
         leaf: &Certificate<'_>,
@@ -94,12 +94,12 @@ impl Roots {
         check(leaf, usage, now).map_err(Refusal::Invalid)?;
         signature::check_key(leaf).map_err(Refusal::Invalid)?;
 
-        // Some deployments use one certificate for everything, and put it into the trusted file.
+        // Some deployments use one certificate for everything and add it to the trusted CA file.
         if self.0.iter().any(|root| root.der.as_ref() == leaf.fields().as_raw()) {
             return Ok(());
         }
 
-        // Parse only the roots that a sent certificate names as its issuer.
+        // Parse only the roots that a presented certificate names as its issuer.
         let sent = [leaf].into_iter().chain(intermediates);
         let issuers: BTreeSet<&[u8]> = sent.map(|sent| sent.fields().issuer().as_raw()).collect();
         let named = self.0.iter().filter(|root| issuers.contains(&root.subject[..]));
@@ -121,7 +121,7 @@ impl Roots {
     }
 }
 
-/// A depth-first search. Several certificates may have one subject, and one valid chain is enough.
+/// A depth-first chain search. Certificates may share a subject, and any valid chain suffices.
 struct Search<'a> {
     roots: &'a [Certificate<'a>],
     intermediates: &'a [Certificate<'a>],
@@ -146,8 +146,8 @@ impl<'a> Search<'a> {
                 continue;
             }
 
-            // A CA may keep its name across keys, so a valid chain meets its own certificates
-            // again. That must not use up the attempts.
+            // A CA may keep its name across key rotations, so the search can revisit certificates
+            // already in a valid chain. These must not count as attempts.
             if chain.iter().any(|used| std::ptr::eq(*used, issuer)) {
                 continue;
             }
@@ -178,8 +178,8 @@ impl<'a> Search<'a> {
         false
     }
 
-    /// Verifies a chain from its root down. So no work is spent on the keys or the constraints of a
-    /// certificate that an untrusted peer has made.
+    /// Verifies a chain from the root down, so that no work is spent on the keys or constraints of
+    /// certificates fabricated by an untrusted peer.
     fn verify(&self, chain: &[&Certificate<'_>]) -> Result<(), Refusal> {
         for i in (1..chain.len()).rev() {
             if !signature::is_signed_by(chain[i - 1], chain[i]).map_err(Refusal::Invalid)? {
@@ -191,8 +191,8 @@ impl<'a> Search<'a> {
             self.check_issuer(chain[i], is_root, &chain[..i]).map_err(Refusal::Invalid)?;
         }
 
-        // Each name is compared with each constraint, so this waits until all are known to be from
-        // trusted CAs.
+        // Every name is compared with every constraint, so defer this until all certificates are
+        // known to come from trusted CAs.
         for i in (1..chain.len()).rev() {
             for certificate in &chain[..i] {
                 name_constraints::check(certificate, chain[i]).map_err(Refusal::Invalid)?;
@@ -210,7 +210,8 @@ impl<'a> Search<'a> {
     ) -> Result<(), ChainError> {
         check(issuer, self.usage, self.now)?;
 
-        // Before version 3, a certificate has no CA flag. Being in the trusted file replaces it.
+        // Certificates before v3 have no CA flag, so presence in the trusted CA file stands in for
+        // it.
         let fields = issuer.fields();
         let constraints = fields.basic_constraints().ok().flatten().map(|found| found.value);
         let is_old_root = is_root && fields.version() != X509Version::V3;
@@ -234,8 +235,8 @@ impl<'a> Search<'a> {
             return Err(ChainError::MapsAnyPolicy(issuer.to_string()));
         }
 
-        // Go evaluates certificate policies, and this code does not. They only matter with
-        // `requireExplicitPolicy`, so a certificate that has it is refused.
+        // Unlike Go, we do not evaluate certificate policies. They matter only with
+        // `requireExplicitPolicy`, so reject certificates that set it.
         let child = below.last().expect("there is a leaf");
         let policies = child.fields().policy_constraints().ok().flatten();
         if policies.is_some_and(|found| found.value.require_explicit_policy.is_some()) {
@@ -320,7 +321,7 @@ fn is_understood(extension: &X509Extension<'_>) -> bool {
                 && (!extension.critical || names.iter().any(name_constraints::is_known_kind))
         }
         ParsedExtension::NameConstraints(found) => {
-            // The parser silently skips a malformed list, so check that the DER has no further one.
+            // The parser silently skips a malformed list, so check that the DER has no extra list.
             let lists = [&found.permitted_subtrees, &found.excluded_subtrees];
             let parsed_count = lists.iter().filter(|list| list.is_some()).count();
             let is_complete =
@@ -329,7 +330,7 @@ fn is_understood(extension: &X509Extension<'_>) -> bool {
                 && name_constraints::are_valid(found)
                 && (!extension.critical || name_constraints::are_known(found))
         }
-        // DER has one way to write TRUE; the parser accepts others.
+        // DER allows only one encoding of TRUE, but the parser accepts others.
         ParsedExtension::BasicConstraints(found) => {
             !found.ca || der_contents(extension.value, 0) == Some(&[0xff])
         }

@@ -1,7 +1,6 @@
-//! Checks the certificate of the other side: its signature, its dates, its names, and whether it
-//! was revoked.
+//! Verifies the remote certificate: its signature, validity period, names and revocation status.
 //!
-//! A client, a member that connects and a member that is called are checked alike, as in etcd
+//! As in etcd, the same checks apply to clients and to both inbound and outbound peer connections
 //! (`client/pkg/transport/listener.go`, `listener_tls.go`).
 
 use crate::listen::SubjectNames;
@@ -24,18 +23,18 @@ use tokio_rustls::rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme,
 };
 
-/// The limit for the CA names that are sent to clients, because Java refuses a handshake message
-/// above 32 KiB. Beyond it no names are sent, and a client then offers any certificate that it has.
+/// The size limit for the CA names sent to clients, because Java rejects handshake messages over 32
+/// KiB. Above the limit no names are sent, and the client offers any certificate it has.
 const SUBJECTS_BYTES_MAX: usize = 16 * 1024;
 
 /// The serial numbers of revoked certificates, big-endian.
 pub(crate) type Serials = BTreeSet<Vec<u8>>;
 
-/// The CAs in a file.
+/// A set of trusted CAs.
 #[derive(Debug)]
 pub struct Trusted {
     roots: Roots,
-    /// Their names, to be sent to clients. Empty if they are too many.
+    /// The CA names to send to clients. Empty if there are too many.
     subjects: Vec<DistinguishedName>,
 }
 
@@ -60,7 +59,7 @@ impl Trusted {
         Trusted::new(found)
     }
 
-    /// The validity of the CA that expires first.
+    /// The validity period of the CA that expires first.
     pub(crate) fn validity(&self) -> Option<Validity> {
         self.roots.all().map(|root| root.validity()).min_by_key(|validity| validity.not_after)
     }
@@ -71,13 +70,13 @@ impl Trusted {
 enum CaSource {
     /// Any server is accepted: `--peer-auto-tls` has no CAs.
     None,
-    /// Those of the system, as in Go. They are read before the first handshake, because
-    /// most servers never need them.
+    /// The system's CAs, as in Go. They are loaded lazily before the first handshake, because most
+    /// servers never need them.
     System(SystemCas),
     File(Arc<Reloaded<Trusted>>),
 }
 
-/// The result of the last attempt to read the CAs of the system.
+/// The result of the last attempt to load the system's CAs.
 #[derive(Debug, Default)]
 struct SystemCas(Mutex<Option<Result<Arc<Trusted>, Error>>>);
 
@@ -86,7 +85,7 @@ impl SystemCas {
         self.0.lock().expect("no holder panics and goes on").clone()
     }
 
-    /// Reads them, unless that has succeeded before. It waits for the disk.
+    /// Loads the CAs unless they are already cached. Blocks on disk I/O.
     fn load(&self) -> Result<Arc<Trusted>, Error> {
         if let Some(Ok(trusted)) = self.last_read() {
             return Ok(trusted);
@@ -98,19 +97,22 @@ impl SystemCas {
     }
 }
 
-/// What the certificate of the other side must meet.
+/// The requirements for a remote certificate.
 #[derive(Debug)]
 pub struct Checks {
     cas: CaSource,
     revoked: Option<Arc<Reloaded<Serials>>>,
-    /// Common names, and URIs such as SPIFFE ids. An entry with `://` is a URI.
+    /// Common names, and URIs such as SPIFFE IDs. An entry with `://` is a URI.
     allowed_names: Vec<String>,
     /// An entry such as `*.example.org` allows only certificates with that same wildcard.
     allowed_hostnames: Vec<String>,
 }
 
 impl Checks {
-    /// The checks of one kind of port. Fails if a file that the settings name is unusable.
+    /// Creates the checks for client or peer connections.
+    ///
+    /// # Errors
+    /// Fails if the CA or CRL file is unreadable or invalid, or an allowed host name is malformed.
     pub fn new(settings: &PortTls) -> Result<Checks, TlsError> {
         let is_peer_port = !settings.prefix.is_empty();
 
@@ -158,17 +160,17 @@ impl Checks {
         }
     }
 
-    /// The file of the revocation list, if there is one.
+    /// The CRL file, if there is one.
     pub(crate) fn crl_file(&self) -> Option<&Arc<Reloaded<Serials>>> {
         self.revoked.as_ref()
     }
 
-    /// Reads the files that have changed, or were never read. It waits for the disk.
+    /// Loads any files that have changed or were never read. Blocks on disk I/O.
     pub(crate) fn reload(&self) {
         match &self.cas {
             CaSource::None => {}
             CaSource::File(file) => file.reload(),
-            // The handshake reports a failure.
+            // Any failure is reported by the handshake.
             CaSource::System(cas) => drop(cas.load()),
         }
         if let Some(revoked) = &self.revoked {
@@ -194,7 +196,7 @@ impl Checks {
         }
     }
 
-    /// Makes the checks that are the same for clients and servers. Returns the parsed `leaf`.
+    /// Runs the checks common to client and server certificates. Returns the parsed `leaf`.
     fn check<'a>(
         &self,
         trusted: &Trusted,
@@ -239,8 +241,8 @@ impl Checks {
         if !names.is_empty() {
             let SubjectNames { common_name, uris } = leaf.name();
 
-            // A CA may control one kind of name, and let its clients choose the other. So an entry
-            // never matches both.
+            // A CA may control one kind of name while letting its clients choose the other, so an
+            // entry never matches both.
             let is_allowed = names.iter().any(|name| {
                 if name.contains("://") { uris.contains(name) } else { *name == common_name }
             });
@@ -258,7 +260,7 @@ impl Checks {
     }
 }
 
-/// Why a certificate is refused. rustls shows it with `Debug`.
+/// The reason a certificate was rejected. rustls formats it with `Debug`.
 struct Reason(String);
 
 impl fmt::Display for Reason {
@@ -279,7 +281,7 @@ fn refusal(error: impl fmt::Display) -> Error {
     CertificateError::Other(OtherError(Arc::new(Reason(error.to_string())))).into()
 }
 
-/// The checks of one client, with the names of the CAs that are trusted at this moment.
+/// The verifier for one client handshake, with the names of the currently trusted CAs.
 #[derive(Debug)]
 pub(crate) struct ClientChecks {
     checks: Arc<Checks>,
@@ -294,7 +296,7 @@ impl ClientChecks {
 }
 
 impl ClientCertVerifier for ClientChecks {
-    /// A client with several certificates chooses by these names, as Java does.
+    /// Clients with several certificates, such as Java clients, use these names to pick one.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &self.subjects
     }

@@ -1,4 +1,4 @@
-//! Opens connections to the other members.
+//! Dials peer connections.
 
 use crate::connect::{Connect, MEMBER_WINDOW, with_window};
 use crate::route::Route;
@@ -33,21 +33,21 @@ use tokio_rustls::rustls::pki_types::ServerName;
 use tonic::codegen::Service;
 use tonic::transport::{Channel, Endpoint};
 
-/// The limit for the response to `GET /version`. A real one is much shorter.
+/// The size limit for a `GET /version` response. Real responses are much smaller.
 const VERSION_PAGE_BYTES_MAX: usize = 4096;
-/// How long the failure of a route is remembered.
+/// How long a route's failure is remembered.
 const FAILURE_AGE_MAX: Duration = Duration::from_secs(10);
-/// The longest pause before a failed route is tried again. So a replaced certificate takes effect
-/// within this time.
+/// The maximum backoff before retrying a failed route, which bounds how long a replaced certificate
+/// takes to come into effect.
 const FAILURE_PAUSE_MAX: Duration = Duration::from_secs(2);
-/// The first byte of a TLS alert. The first frame of an HTTP/2 server begins with a zero.
+/// The first byte of a TLS alert. An HTTP/2 server's first frame starts with a zero byte instead.
 const ALERT: u8 = 21;
-/// The diagnosis when a member closes TLS cleanly before it has sent any data. That is how
-/// `Server::accept` refuses a certificate that does not match the caller's address.
+/// The diagnosis when a peer closes TLS cleanly without sending any data, which is how
+/// `Server::accept` rejects a certificate that does not match the source address.
 const CLOSED_AFTER_HANDSHAKE: &str = "the server closed the connection: this member's certificate \
                                       is not valid for the address that it was used from";
 
-/// Opens connections to members at any kind of URL.
+/// Dials peers over any supported URL scheme.
 pub struct MemberDialer {
     tls: TlsConnector,
     reloader: Arc<Reloader>,
@@ -56,17 +56,21 @@ pub struct MemberDialer {
     failures: Failures,
 }
 
-/// The last failure of each route on which a server accepts connections, but can't be used.
+/// The last failure of each route whose server accepts connections but is otherwise unusable.
 type Failures = Arc<Mutex<BTreeMap<Route, RouteFailure>>>;
 
 struct RouteFailure {
     reason: String,
-    /// No new connection is tried before this time. Otherwise there would be dozens a second.
+    /// The earliest time to reconnect. Without backoff there would be dozens of attempts per
+    /// second.
     retry_at: Mono,
 }
 
 impl MemberDialer {
-    /// `identity` is the certificate to show, if there is one.
+    /// Creates a dialer that presents `identity` as its client certificate, if given.
+    ///
+    /// # Errors
+    /// Fails if the configured cipher suites are incompatible with the TLS versions.
     pub fn new(
         all: &Tls,
         identity: Option<Arc<Identity>>,
@@ -94,16 +98,16 @@ impl MemberDialer {
         })
     }
 
-    /// Sets the options of its sockets.
+    /// Sets the socket options.
     pub(crate) fn with_options(self, options: SocketOptions) -> MemberDialer {
         MemberDialer { options, ..self }
     }
 }
 
-/// The flag for a certificate that is only shown to members that this one calls.
+/// The flag for a certificate that is used only on outbound peer connections.
 pub(crate) const CLIENT_CERT_FLAG: &str = "--peer-client-cert-file";
 
-/// The certificate that a member shows when it calls another one.
+/// Returns the certificate to present on outbound peer connections.
 pub(crate) fn identity(
     port: &PortTls,
     server_identity: Option<&Arc<Identity>>,
@@ -163,16 +167,16 @@ impl Connect for MemberDialer {
     }
 }
 
-/// The name that the certificate of the member at this URL must have.
+/// The name expected in the certificate of the peer at `url`.
 fn server_name(url: &Url) -> Option<ServerName<'static>> {
     match url.socket_path() {
         Some(_) => Some(ServerName::try_from("localhost").expect("a host name")),
-        // An IPv6 address may have a zone, which is no part of the name.
+        // Strip any IPv6 zone, which is not part of the name.
         None => ServerName::try_from(url.host.split('%').next()?.to_string()).ok(),
     }
 }
 
-/// The body of the response to `GET /version` in HTTP/1; `None` after any failure.
+/// Sends `GET /version` over HTTP/1 and returns the response body, or `None` on any failure.
 async fn get_version(stream: Stream) -> Option<Vec<u8>> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.ok()?;
     let request = Request::get("/version").header("host", "member");
@@ -185,13 +189,13 @@ async fn get_version(stream: Stream) -> Option<Vec<u8>> {
     futures::future::join(page, connection).await.0
 }
 
-/// The outcome of the TLS handshake, if any, on a socket that has connected.
+/// The outcome of the TLS handshake, if any, on a connected socket.
 enum Opened {
     Ready(Stream),
     HandshakeFailed(io::Error),
 }
 
-/// Opens one connection after the other on one route.
+/// Connects and reconnects over a single route.
 #[derive(Clone)]
 struct Connector {
     route: Route,
@@ -238,8 +242,8 @@ impl Connector {
         };
         match opened {
             Opened::Ready(stream) => Ok(stream),
-            // Callers take an immediate error to mean that the member's process has died. Here it
-            // runs, and its TLS settings do not fit ours, so the error is delayed like a timeout.
+            // Callers interpret an immediate error as a dead peer. This peer is running but has
+            // incompatible TLS settings, so delay the error to make it look like a timeout.
             Opened::HandshakeFailed(error) => {
                 self.clock.sleep(2 * self.timeout).await;
                 Err(error)
@@ -293,8 +297,8 @@ impl Connector {
     }
 }
 
-/// A connection to a member. With TLS 1.3, the member checks this server's certificate after the
-/// handshake is over for this side, so a refusal comes in place of the first response.
+/// A peer connection. With TLS 1.3, the peer verifies our certificate after our side of the
+/// handshake has completed, so a rejection arrives in place of the first response.
 pub(crate) struct MemberConnection {
     stream: Stream,
     connector: Connector,

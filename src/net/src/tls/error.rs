@@ -1,4 +1,4 @@
-//! The errors of TLS files and of certificate chains. Each message includes its cause.
+//! Errors for TLS files and certificate chains. Each message includes its cause.
 
 use std::io;
 use std::path::PathBuf;
@@ -7,57 +7,57 @@ use x509_parser::error::X509Error;
 use x509_parser::nom;
 use x509_parser::time::ASN1Time;
 
-/// Why TLS can't be set up with the given settings.
+/// An error setting up TLS with the given settings.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A certificate, key or revocation list can't be read.
     #[error("{flag}: cannot read {path}: {error}")]
     Read {
-        /// The flag that names the file.
+        /// The flag that specifies the file.
         flag: &'static str,
-        /// The file.
+        /// The file's path.
         path: PathBuf,
-        /// The error of the operating system.
+        /// The underlying I/O error.
         error: io::Error,
     },
-    /// Files were read, but what they hold can't be used.
+    /// The files were read, but their contents are unusable.
     #[error("{flag}: {}: {error}", join_paths(.paths))]
     Content {
-        /// The flag that names the file.
+        /// The flag that specifies the file.
         flag: &'static str,
         /// The files that are loaded together, such as a certificate and its key.
         paths: Vec<PathBuf>,
-        /// What is wrong with them.
+        /// The problem with their contents.
         error: ContentError,
     },
-    /// A file of trusted CAs can't be read.
+    /// A trusted CA file cannot be read.
     #[error("cannot read {path}: {error}")]
     ReadCa {
-        /// The file.
+        /// The file's path.
         path: PathBuf,
-        /// The error of the operating system.
+        /// The underlying I/O error.
         error: io::Error,
     },
-    /// A file of trusted CAs was read, but can't be used.
+    /// A trusted CA file was read, but its contents are unusable.
     #[error("cannot read {path}: {error}")]
     CaContent {
-        /// The file.
+        /// The file's path.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The problem with its contents.
         error: ContentError,
     },
     /// The self-signed certificate of `--auto-tls` or `--peer-auto-tls` can't be created.
     #[error("cannot make a certificate in {dir}: {error}")]
     Generate {
-        /// Where it was to be stored.
+        /// The destination directory.
         dir: PathBuf,
         /// Why creating or storing it failed.
         error: io::Error,
     },
-    /// This name of a server is neither a DNS name nor an IP address, so it can't be verified.
+    /// This host name is neither a DNS name nor an IP address, so it cannot be verified.
     #[error("{0:?} is not a valid host name")]
     HostName(String),
-    /// The cipher suites do not fit the protocol versions.
+    /// The cipher suites are incompatible with the protocol versions.
     #[error("{0}")]
     Versions(rustls::Error),
 }
@@ -67,7 +67,7 @@ fn join_paths(paths: &[PathBuf]) -> String {
     names.join(", ")
 }
 
-/// Why bytes are not a usable certificate, private key or revocation list.
+/// An error in the contents of a certificate, private key or revocation list.
 #[derive(Debug, thiserror::Error)]
 pub enum ContentError {
     /// A PEM section is malformed.
@@ -76,13 +76,13 @@ pub enum ContentError {
     /// A certificate is not valid X.509.
     #[error("{0}")]
     Certificate(nom::Err<X509Error>),
-    /// A PEM section holds a certificate, and then further bytes.
+    /// A PEM section has trailing bytes after the certificate.
     #[error("there are more bytes after the certificate")]
     TrailingBytes,
     /// The file has no PEM section with a certificate.
     #[error("there is no certificate in it")]
     NoCertificate,
-    /// The file should hold a certificate revocation list (CRL), and has none.
+    /// The file contains no certificate revocation list (CRL).
     #[error("there is no revocation list in it")]
     NoRevocationList,
     /// A revocation list can't be parsed.
@@ -105,7 +105,7 @@ pub enum ContentError {
     },
 }
 
-/// The rule that a certificate in a chain breaks. Certificates appear as their `Display` text.
+/// The rule that a certificate in a chain violates. Certificates are stored in `Display` form.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ChainError {
     #[error("{0} is malformed: issue it again")]

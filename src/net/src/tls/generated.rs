@@ -1,4 +1,4 @@
-//! Makes the certificates of `--auto-tls` and `--peer-auto-tls`.
+//! Generates the certificates for `--auto-tls` and `--peer-auto-tls`.
 //!
 //! They are self-signed: they encrypt the traffic, but do not authenticate the other side.
 
@@ -13,7 +13,7 @@ use std::time::Duration;
 use x509_parser::time::ASN1Time;
 
 const YEAR_SECONDS: i64 = 365 * 24 * 3600;
-/// The clocks of two machines may differ by this much.
+/// The tolerated clock skew between machines.
 const CLOCK_SKEW_SECONDS: i64 = 3600;
 
 /// The parameters of a self-signed certificate.
@@ -22,13 +22,13 @@ pub(crate) struct SelfSigned {
     /// The host names and addresses for which it is valid.
     pub(crate) hosts: Vec<String>,
     pub(crate) years: u64,
-    /// The time since 1970.
+    /// The time since the Unix epoch.
     pub(crate) now: Duration,
 }
 
 impl SelfSigned {
-    /// Returns the paths of the certificate and of its key. Generates both, unless they exist and
-    /// the certificate has not expired.
+    /// Returns the certificate and key paths. Generates both files, unless they exist and the
+    /// certificate has not expired.
     pub(crate) fn files(&self) -> Result<(String, String), TlsError> {
         let cert = self.dir.join("cert.pem");
         let key = self.dir.join("key.pem");

@@ -1,7 +1,7 @@
-//! Computes the handshakes of incoming connections on the blocking pool.
+//! Runs inbound TLS handshakes on the blocking pool.
 //!
-//! Anybody can begin a handshake, and each takes a millisecond or more of cryptography. The thread
-//! that accepts the connections also sends the heartbeats of consensus, so it must not do that.
+//! Anyone can start a handshake, and each costs a millisecond or more of cryptography. That work
+//! must stay off the accepting thread, which also sends Raft heartbeats.
 
 use detcd_env::spawn_blocking;
 use futures::FutureExt;
@@ -10,18 +10,18 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use tokio::sync::{Notify, Semaphore};
 
-/// The number of lanes. Addresses that share one wait for each other.
+/// The number of lanes. Addresses that share a lane queue behind each other.
 const LANES: usize = 64;
 
-/// Runs the handshakes of one kind of port. So a flood on another port does not delay them.
+/// Runs the handshakes for one kind of port, so that a flood on another port does not delay them.
 pub(crate) struct HandshakePool {
     threads: Arc<Semaphore>,
-    /// A handshake passes the lane of its address before it waits for a thread. So only a few of
-    /// one address are ahead of another's, however many it has begun.
+    /// A handshake must enter its source address's lane before it queues for a thread, so one
+    /// address can have only a few handshakes ahead of another's, however many it starts.
     lanes: Vec<Semaphore>,
 }
 
-/// Tells that the socket of a handshake is ready for its next step.
+/// Signals that a handshake's socket is ready for the next step.
 #[derive(Default)]
 struct Readiness(Notify);
 
@@ -32,14 +32,14 @@ impl Wake for Readiness {
 }
 
 impl HandshakePool {
-    /// A pool that leaves one core to consensus, if there is more than one.
+    /// Creates a pool that leaves one core free for consensus, if there is more than one.
     pub(crate) fn new() -> HandshakePool {
         let threads = (detcd_env::cores() - 1).max(1);
         let lanes = (0..LANES).map(|_| Semaphore::new(threads)).collect();
         HandshakePool { threads: Arc::new(Semaphore::new(threads)), lanes }
     }
 
-    /// The lane of a client. Neighbouring addresses get different ones.
+    /// Returns a client's lane. Adjacent addresses map to different lanes.
     fn lane(&self, from: Option<IpAddr>) -> &Semaphore {
         let number = match from {
             Some(IpAddr::V4(address)) => address.to_bits() as usize,
@@ -49,8 +49,8 @@ impl HandshakePool {
         &self.lanes[number % LANES]
     }
 
-    /// Runs a handshake to its end. It takes a thread only for each poll, and none while it waits
-    /// for its client.
+    /// Runs a handshake to completion. It occupies a thread only while being polled, not while
+    /// waiting for the client.
     pub(crate) async fn run<F>(&self, from: Option<IpAddr>, mut handshake: F) -> F::Output
     where
         F: Future<Output: Send> + Unpin + Send + 'static,
@@ -61,7 +61,8 @@ impl HandshakePool {
             let thread = self.threads.clone().acquire_owned().await.expect("it is never closed");
             let waker = Waker::from(readiness.clone());
 
-            // The poll goes on if the connection is dropped, so the closure must own the permit.
+            // The poll continues even if the connection is dropped, so the closure must own the
+            // permit.
             let step = spawn_blocking(move || {
                 let polled = handshake.poll_unpin(&mut Context::from_waker(&waker));
                 drop(thread);
@@ -98,7 +99,7 @@ mod tests {
             pool.run(Some([10, 0, 0, host].into()), rank)
         };
 
-        // The flood is polled first, and so begins first.
+        // Poll the flood first so that it starts first.
         let mut flood: FuturesUnordered<_> = (0..2000).map(|_| handshake(1)).collect();
         flood.next().await;
         let (_, rank) = join(flood.count(), handshake(2)).await;

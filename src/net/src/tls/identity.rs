@@ -1,4 +1,4 @@
-//! The certificate that this server shows, with its key.
+//! The certificate that this server presents, and its private key.
 
 use crate::tls::certificate::{self, Certificate, Validity};
 use crate::tls::error::{ContentError, TlsError};
@@ -10,28 +10,32 @@ use tokio_rustls::rustls::client::ResolvesClientCert;
 use tokio_rustls::rustls::server::{ClientHello, ResolvesServerCert};
 use tokio_rustls::rustls::sign::CertifiedKey;
 
-/// A certificate chain and its key, from two files.
+/// A certificate chain and its private key, loaded from two files.
 #[derive(Debug)]
 pub struct Identity(Reloaded<CertifiedKey>);
 
 impl Identity {
-    /// Reads two PEM files. `flag` names them in errors.
+    /// Loads a certificate and key from PEM files. `flag` identifies them in errors.
+    ///
+    /// # Errors
+    /// Fails if either file is unreadable or invalid, or if the key is unsupported or does not
+    /// match the certificate.
     pub fn open(flag: &'static str, cert: &str, key: &str) -> Result<Arc<Identity>, TlsError> {
         let files = vec![cert.into(), key.into()];
         Reloaded::new(flag, files, read).map(Identity).map(Arc::new)
     }
 
-    /// The flag that names the certificate.
+    /// The flag that specifies the certificate.
     pub fn flag(&self) -> &'static str {
         self.0.flag()
     }
 
-    /// Reads the files again if they have changed. It waits for the disk.
+    /// Reloads the files if they have changed. Blocks on disk I/O.
     pub(crate) fn reload(&self) {
         self.0.reload();
     }
 
-    /// Whether the two files are unusable now, so that an older certificate is shown.
+    /// Whether the last reload failed, leaving an older certificate in use.
     pub(crate) fn has_failed(&self) -> bool {
         self.0.has_failed()
     }
@@ -44,15 +48,15 @@ impl Identity {
     }
 }
 
-/// Parses the contents of the certificate file and the key file. It refuses a key that does not
-/// match, which happens during a rotation while only one of the two files has been replaced.
+/// Parses the certificate and key files. Rejects a mismatched key, which occurs during rotation
+/// when only one of the two files has been replaced.
 fn read(files: &[Vec<u8>]) -> Result<CertifiedKey, ContentError> {
     let certificates = certificate::read_all(&files[0])?;
     let leaf = Certificate::parse(&certificates[0])?;
 
     let der = key_file::private_key(&files[1])?;
-    // Java writes EC private keys without their public key (a curve point), which `ring` requires.
-    // So if loading fails, retry with the public key from the certificate added.
+    // Java writes EC private keys without the public key (a curve point), which `ring` requires. If
+    // loading fails, retry with the certificate's public key added.
     let der_with_public_key = key_file::with_point(&der, leaf.key());
     let key_provider = provider::all().key_provider;
     let mut key = key_provider.load_private_key(der);
@@ -63,7 +67,7 @@ fn read(files: &[Vec<u8>]) -> Result<CertifiedKey, ContentError> {
     }
     let key = key.map_err(|_| ContentError::UnsupportedKey)?;
 
-    // rustls has this check too, but its version refuses X.509 v1 certificates.
+    // rustls has this check too, but its version rejects X.509 v1 certificates.
     if key.public_key().is_some_and(|public| public.as_ref() != leaf.key()) {
         return Err(ContentError::KeyMismatch { certificate: leaf.to_string() });
     }

@@ -1,4 +1,4 @@
-//! Reads the file of a private key as Go does (`crypto/tls`, `X509KeyPair`).
+//! Parses private key files as Go does (`crypto/tls`, `X509KeyPair`).
 
 use crate::tls::certificate::der_contents;
 use crate::tls::error::ContentError;
@@ -14,11 +14,11 @@ const OCTET_STRING: u8 = 0x04;
 const SEQUENCE: u8 = 0x30;
 const PUBLIC_KEY_FIELD: u8 = 0xa1;
 
-/// The first PEM block whose label ends with `PRIVATE KEY`. Its contents decide whether it is
-/// PKCS #1, PKCS #8 or SEC 1, because tools disagree on the labels.
+/// Parses the first PEM block whose label ends with `PRIVATE KEY`. The format (PKCS #1, PKCS #8 or
+/// SEC 1) is detected from the contents, because tools disagree on the labels.
 ///
 /// # Errors
-/// When there is no such block, or it has a password.
+/// Fails if there is no such block, or if the key is malformed or password-protected.
 pub fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, ContentError> {
     let text = String::from_utf8_lossy(pem);
     let body = text.lines().skip_while(|line| !is_key_boundary(line)).skip(1);
@@ -51,7 +51,7 @@ pub(crate) fn with_point(key: &PrivateKeyDer, public: &[u8]) -> Option<PrivateKe
     let scalar = der_contents(sec1, 1)?;
     let point = der_contents(public, 1)?;
 
-    // ECPrivateKey of RFC 5915, without the name of the curve.
+    // An RFC 5915 ECPrivateKey, without the curve name.
     let version = der(INTEGER, &[1])?;
     let private_key = der(OCTET_STRING, scalar)?;
     let public_key = der(PUBLIC_KEY_FIELD, &der(BIT_STRING, point)?)?;
@@ -62,7 +62,7 @@ pub(crate) fn with_point(key: &PrivateKeyDer, public: &[u8]) -> Option<PrivateKe
 /// Encodes a DER value. `None` if the contents are longer than 255 bytes.
 fn der(tag: u8, contents: &[u8]) -> Option<Vec<u8>> {
     let length = u8::try_from(contents.len()).ok()?;
-    // From 128 on, a length has the long form: 0x81 announces one length byte.
+    // Lengths of 128 or more use the long form, where 0x81 means that one length byte follows.
     let head = if length < 0x80 { vec![tag, length] } else { vec![tag, 0x81, length] };
     Some([&head[..], contents].concat())
 }

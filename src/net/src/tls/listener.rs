@@ -1,4 +1,4 @@
-//! The sockets that connections arrive on.
+//! TCP and Unix socket listeners.
 
 use crate::listen::{Accepted, Listen, Opened, Refusal};
 use crate::tls::server::Server;
@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
-/// The first byte of a connection with TLS: a handshake record. No request begins with it.
+/// The first byte of a TLS connection: a handshake record. No HTTP request starts with it.
 const HANDSHAKE: u8 = 22;
 
 /// A socket that listens for connections.
@@ -23,7 +23,7 @@ pub struct Listener {
     bound: Bound,
     /// `None` if the URL has no TLS.
     tls: Option<Arc<Server>>,
-    /// Connections without TLS are served too.
+    /// Whether plaintext connections are accepted.
     allows_plain: bool,
 }
 
@@ -49,7 +49,7 @@ enum Bound {
     Unix { listener: UnixListener, _file: SocketFile },
 }
 
-/// The file of a socket, which is removed with its listener.
+/// A Unix socket file, which is removed when its listener is dropped.
 struct SocketFile(PathBuf);
 
 impl Drop for SocketFile {
@@ -60,10 +60,14 @@ impl Drop for SocketFile {
 }
 
 impl Listener {
-    /// Listens on all of these URLs. `whom` names their users in errors, such as "clients".
+    /// Listens on all the given URLs. `whom` describes their users in errors, such as "clients".
     ///
-    /// An `http` and an `https` URL may share an address: the first byte of each connection tells
-    /// them apart. So an operator can move the clients of a port to TLS one by one.
+    /// An `http` and an `https` URL may share an address, in which case each connection's first
+    /// byte selects the protocol. This lets operators migrate a port's clients to TLS one at a
+    /// time.
+    ///
+    /// # Errors
+    /// Fails if any URL cannot be bound.
     pub async fn bind_all(
         urls: &[Url],
         tls: Option<&Arc<Server>>,
@@ -129,14 +133,14 @@ impl Listener {
     }
 }
 
-/// A new connection that belongs to no runtime yet.
+/// A new connection that is not yet registered with a runtime.
 enum Detached {
     Tcp(std::net::TcpStream),
     Unix(std::os::unix::net::UnixStream),
 }
 
 impl Detached {
-    /// Registers the socket with this thread's runtime, and makes the TLS handshake if it has one.
+    /// Registers the socket with this thread's runtime and performs the TLS handshake, if any.
     async fn open(
         self,
         from: Option<IpAddr>,
@@ -146,7 +150,7 @@ impl Detached {
     ) -> Result<Opened, Refusal> {
         let socket = self.attach().map_err(|error| error.to_string())?;
 
-        // On a port that serves both, the first byte decides.
+        // On a port that serves both TLS and plaintext, the first byte selects the protocol.
         let mut is_plain = false;
         if allows_plain
             && tls.is_some()
@@ -211,9 +215,9 @@ fn bind(url: &Url, options: SocketOptions) -> io::Result<Bound> {
     options.listen(address).map(Bound::Tcp)
 }
 
-/// Removes the socket of an earlier process, as etcd does
-/// (`client/pkg/transport/unix_listener.go`). A file of another kind stays, and then the address
-/// is in use.
+/// Removes a socket left by an earlier process, as etcd does
+/// (`client/pkg/transport/unix_listener.go`). Other kinds of files are left alone, so binding then
+/// fails because the address is in use.
 fn remove_stale(path: &Path) -> io::Result<()> {
     match fs::symlink_metadata(path) {
         Ok(data) if data.file_type().is_socket() => fs::remove_file(path),

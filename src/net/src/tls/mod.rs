@@ -1,14 +1,14 @@
-//! TLS for the ports of the server and for connections to other members.
+//! TLS and mTLS for the server's listeners and for outbound peer connections.
 //!
-//! `ports` reads the configuration, and `listener` binds the ports. `server` makes the handshake of
-//! a new connection, and `dialer` opens connections to members. Both show an `identity` (a
-//! certificate with its key) and check the other side by the same `checks`. `chain` finds the way
-//! to a trusted CA, with `signature` and `name_constraints`.
+//! `ports` loads the configuration, and `listener` binds the ports. `server` performs inbound
+//! handshakes, and `dialer` connects to peers. Both present an `identity` (a certificate and key)
+//! and verify the remote end with the same `checks`. `chain` builds the path to a trusted CA, using
+//! `signature` and `name_constraints`.
 //!
-//! All of this comes from files, and every handshake sees what is in them at that moment:
-//! `reloaded` reads a file again when it has changed. So certificates, CAs and revocation lists are
-//! replaced without a restart. Sessions are never resumed, because a resumed session would skip the
-//! checks. `monitor` reports files that expire or can't be reloaded.
+//! Every handshake sees the current file contents, because `reloaded` rereads files when they
+//! change. Certificates, CAs and revocation lists can therefore be rotated without a restart.
+//! Session resumption is disabled because it would skip the checks. `monitor` reports expiring
+//! certificates and failed reloads.
 //!
 //! `provider` chooses the algorithms; `p521` adds one curve to them. `sockets` opens all sockets.
 

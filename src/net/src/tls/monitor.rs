@@ -1,5 +1,4 @@
-//! Monitors all configured TLS files: when their certificates expire, and whether they can be
-//! reloaded.
+//! Monitors the configured TLS files for certificate expiry and reload failures.
 
 use crate::tls::certificate::Validity;
 use crate::tls::checks::{Serials, Trusted};
@@ -11,17 +10,17 @@ use std::time::Duration;
 
 /// How often the files are checked. Each handshake checks them too.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// The time between two warnings about one certificate.
+/// The interval between warnings about the same certificate.
 const WARNING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// Warnings begin this long before a certificate expires, but not before the last third of its
 /// lifetime.
 const WARNED_SECONDS: i64 = 30 * 24 * 3600;
 
-/// The result of one check of a file.
+/// The result of checking a file.
 pub struct FileStatus {
-    /// The flag that names the file, without dashes. A key goes by the flag of its certificate.
+    /// The file's flag, without leading dashes. A key is reported under its certificate's flag.
     pub flag: &'static str,
-    /// When the certificate in use expires, in seconds since 1970. `None` for a revocation list.
+    /// The active certificate's expiry, as a Unix timestamp in seconds. `None` for a CRL.
     pub expires_at: Option<i64>,
     /// Whether the file is unusable, so that its previous contents are still in use.
     pub reload_failed: bool,
@@ -30,7 +29,7 @@ pub struct FileStatus {
 /// A file that is reloaded when it changes.
 #[derive(Clone)]
 pub enum TlsFile {
-    /// A certificate that this member shows, with its key.
+    /// A certificate that this member presents, and its key.
     Own(Arc<Identity>),
     /// The trusted CAs.
     Trusted(Arc<Reloaded<Trusted>>),
@@ -39,7 +38,7 @@ pub enum TlsFile {
 }
 
 impl TlsFile {
-    /// The flag that names the file.
+    /// The flag that specifies the file.
     fn flag(&self) -> &'static str {
         match self {
             TlsFile::Own(identity) => identity.flag(),
@@ -64,7 +63,7 @@ impl TlsFile {
         }
     }
 
-    /// The validity of its certificate. Of several CAs, it is that of the first to expire.
+    /// The certificate's validity period. For a CA bundle, uses the CA that expires first.
     fn validity(&self) -> Option<Validity> {
         match self {
             TlsFile::Own(identity) => identity.validity(),
@@ -74,7 +73,7 @@ impl TlsFile {
     }
 }
 
-/// Whether a certificate should have been replaced by now.
+/// Whether a certificate is due for renewal.
 fn is_late(validity: Validity, now: i64) -> bool {
     let remaining = validity.not_after.saturating_sub(now);
     let lifetime = validity.not_after.saturating_sub(validity.not_before);

@@ -1,5 +1,5 @@
-//! The limits that a CA puts on the alternative names of the certificates below it (RFC 5280,
-//! section 4.2.1.10), read as Go reads them (`crypto/x509/constraints.go`).
+//! Name constraints, with which a CA restricts the SANs of the certificates below it (RFC 5280,
+//! section 4.2.1.10), interpreted as in Go (`crypto/x509/constraints.go`).
 
 use crate::tls::certificate::Certificate;
 use crate::tls::error::ChainError;
@@ -8,13 +8,13 @@ use std::mem::discriminant;
 use std::net::IpAddr;
 use x509_parser::extensions::{GeneralName, GeneralSubtree, NameConstraints};
 
-/// Whether a name is of one of the four kinds that are checked.
+/// Whether a name has one of the four supported types.
 pub(crate) fn is_known_kind(name: &GeneralName<'_>) -> bool {
     use GeneralName::{DNSName, IPAddress, RFC822Name, URI};
     matches!(name, DNSName(_) | IPAddress(_) | RFC822Name(_) | URI(_))
 }
 
-/// Whether all constraints are of kinds that are checked.
+/// Whether all constraints have supported types.
 pub(crate) fn are_known(constraints: &NameConstraints<'_>) -> bool {
     bases(&constraints.permitted_subtrees).all(is_known_kind)
         && bases(&constraints.excluded_subtrees).all(is_known_kind)
@@ -57,7 +57,7 @@ pub(crate) fn has_valid_host(uri: &str) -> bool {
     host.is_none_or(|host| host.is_empty() || is_domain(host))
 }
 
-/// Checks the names of a certificate against the constraints of a CA above it.
+/// Checks a certificate's names against the constraints of a CA above it in the chain.
 pub(crate) fn check(certificate: &Certificate<'_>, ca: &Certificate<'_>) -> Result<(), ChainError> {
     let constraints = match ca.fields().name_constraints() {
         Ok(Some(extension)) => extension.value,
@@ -75,16 +75,16 @@ pub(crate) fn check(certificate: &Certificate<'_>, ca: &Certificate<'_>) -> Resu
     }
 }
 
-/// The patterns of a list of constraints, such as `example.org`. RFC 5280 calls each a base.
+/// Returns the patterns ("bases" in RFC 5280) in a constraint list, such as `example.org`.
 fn bases<'a>(
     subtrees: &'a Option<Vec<GeneralSubtree<'a>>>,
 ) -> impl Iterator<Item = &'a GeneralName<'a>> {
     subtrees.iter().flatten().map(|subtree| &subtree.base)
 }
 
-/// Whether `name` is permitted and not excluded. Kinds of names that are not checked always pass.
+/// Whether `name` is permitted and not excluded. Unsupported name types always pass.
 fn allows(constraints: &NameConstraints<'_>, name: &GeneralName<'_>) -> bool {
-    // A malformed name is refused, because it can't be compared with the constraints.
+    // Reject malformed names, which cannot be compared with the constraints.
     let is_readable = match name {
         GeneralName::DNSName(name) => is_domain(name),
         GeneralName::RFC822Name(address) => mailbox(address).is_some(),
@@ -175,7 +175,8 @@ fn meets_wildcard(base: &GeneralName<'_>, name: &GeneralName<'_>) -> bool {
     parents.is_some_and(|(parent, (_, of_base))| parent.eq_ignore_ascii_case(of_base))
 }
 
-/// Whether a name is `base` or below it. A base that begins with a dot does not cover itself.
+/// Whether `name` is `base` or a subdomain of it. A base with a leading dot matches only
+/// subdomains.
 fn is_below(name: &str, base: &str) -> bool {
     if base.is_empty() {
         return true;
@@ -183,7 +184,7 @@ fn is_below(name: &str, base: &str) -> bool {
     let name = name.to_ascii_lowercase();
     let Some(prefix) = name.strip_suffix(&base.to_ascii_lowercase()) else { return false };
 
-    // The match must begin at a label: `badexample.org` is not below `example.org`.
+    // The match must start at a label boundary: `badexample.org` is not below `example.org`.
     prefix.is_empty() || prefix.ends_with('.') || base.starts_with('.')
 }
 

@@ -1,4 +1,4 @@
-//! Certificates and keys on the curve P-521, which `ring` does not know.
+//! Support for P-521 certificates and keys, which `ring` lacks.
 
 use p521::ecdsa::signature::Signer as _;
 use p521::ecdsa::signature::hazmat::PrehashVerifier;
@@ -18,7 +18,7 @@ use tokio_rustls::rustls::{Error, SignatureAlgorithm, SignatureScheme};
 
 type Algorithm = &'static dyn SignatureVerificationAlgorithm;
 
-/// Signatures of a P-521 key over a message that was hashed in one of three ways.
+/// P-521 signature verification with one of three hash functions.
 #[derive(Debug)]
 struct Signatures {
     id: AlgorithmIdentifier,
@@ -53,7 +53,7 @@ impl SignatureVerificationAlgorithm for Signatures {
     }
 }
 
-/// `ring`'s algorithms for signatures, and those for P-521.
+/// Extends `ring`'s signature algorithms with P-521.
 pub(crate) fn and_p521(ring: WebPkiSupportedAlgorithms) -> WebPkiSupportedAlgorithms {
     /// rustls needs `'static` tables, so they are built once and leaked.
     static TABLES: OnceLock<WebPkiSupportedAlgorithms> = OnceLock::new();
@@ -74,17 +74,20 @@ pub(crate) fn and_p521(ring: WebPkiSupportedAlgorithms) -> WebPkiSupportedAlgori
     })
 }
 
-/// Reads a private key in any form that OpenSSL writes.
+/// Parses a P-521 private key in any format that OpenSSL writes.
+///
+/// # Errors
+/// Fails if `der` is not a valid P-521 private key.
 pub fn read_key(der: &PrivateKeyDer) -> Result<SigningKey, impl Display + use<>> {
     SecretKey::from_der(der.secret_der()).map(SigningKey::from)
 }
 
-/// Loads the private keys that `ring` knows, and those for P-521.
+/// Loads P-521 private keys in addition to those that `ring` supports.
 #[derive(Debug)]
 pub(crate) struct Keys;
 
 impl KeyProvider for Keys {
-    /// Tries `ring` first, and then P-521. If both fail, returns the error of `ring`.
+    /// Tries `ring` first, then P-521. If both fail, returns `ring`'s error.
     fn load_private_key(&self, der: PrivateKeyDer<'static>) -> Result<Arc<dyn SignsTls>, Error> {
         match ring::sign::any_supported_type(&der) {
             Ok(key) => Ok(key),
@@ -105,7 +108,7 @@ struct Key {
 }
 
 impl fmt::Debug for Key {
-    /// Leaves out the private key.
+    /// Omits the private key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Key(P-521)")
     }

@@ -1,4 +1,4 @@
-//! The TLS of all ports of one server, made from its configuration.
+//! Builds the TLS state for all of a server's ports from its configuration.
 
 use crate::connect::Connect;
 use crate::tls::certificate;
@@ -20,9 +20,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The TLS of all ports, and the dialer for other members.
+/// The TLS state for all ports, and the peer dialer.
 pub struct Ports {
-    /// For clients, and for metrics. `None` if no certificate is configured.
+    /// For the client and metrics ports. `None` if no certificate is configured.
     pub clients: Option<Arc<Server>>,
     /// For the peer ports. `None` if no certificate is configured.
     pub members: Option<Arc<Server>>,
@@ -33,7 +33,11 @@ pub struct Ports {
 }
 
 impl Ports {
-    /// Reads all files, so that a mistake is found before the server starts.
+    /// Loads all TLS files, so that misconfiguration is detected before the server starts.
+    ///
+    /// # Errors
+    /// Fails if a file is unreadable or invalid, a self-signed certificate cannot be generated, an
+    /// allowed host name is malformed, or the cipher suites are incompatible with the TLS versions.
     pub fn open(config: &Config, clock: Arc<dyn Clock>) -> Result<Ports, TlsError> {
         let tls = &config.tls;
         let now = clock.wall();
@@ -43,7 +47,7 @@ impl Ports {
         let client_checks = Arc::new(Checks::new(&tls.clients)?);
         let member_checks = Arc::new(Checks::new(&tls.members)?);
 
-        // The dialer's certificate is listed only if it is not that of the peer port.
+        // List the dialer's certificate only if it is separate from the peer port's.
         let separate =
             dialing.iter().filter(|identity| identity.flag() == dialer::CLIENT_CERT_FLAG);
         let mut files = Vec::new();
@@ -65,8 +69,8 @@ impl Ports {
     }
 }
 
-/// With the gate `SetMemberLocalAddr`, a member calls from its first advertised address that others
-/// can reach (etcd, `InferLocalAddr`).
+/// With the `SetMemberLocalAddr` feature gate, a member dials from its first advertised address
+/// that peers can reach (etcd, `InferLocalAddr`).
 fn dialing_options(config: &Config) -> SocketOptions {
     let local = if config.has_gate("SetMemberLocalAddr") {
         let mut advertised = config.initial_advertise_peer_urls.iter().filter_map(Url::ip);
@@ -80,7 +84,7 @@ fn dialing_options(config: &Config) -> SocketOptions {
 /// Validates the files that `Ports::open` would read, without generating any certificate.
 ///
 /// # Errors
-/// When the server would not start with them.
+/// Fails if a file is unreadable or invalid, or an allowed host name is malformed.
 pub fn check_files(config: &Config, now: Duration) -> Result<(), TlsError> {
     let tls = &config.tls;
     for port in [&tls.clients, &tls.members] {
@@ -92,11 +96,12 @@ pub fn check_files(config: &Config, now: Duration) -> Result<(), TlsError> {
     Ok(())
 }
 
-/// Whether the CAs of members accept certificates that are meant for clients, whatever the two
-/// files are called; `None` if the files do not tell. `now` is the time since 1970.
+/// Whether the peer CAs would accept client certificates, regardless of the CA files' names.
+/// Returns `None` if this cannot be determined from the files. `now` is the time since the Unix
+/// epoch.
 ///
 /// # Errors
-/// When a file can't be read.
+/// Fails if a CA file cannot be read or parsed.
 pub fn shares_ca(tls: &Tls, now: Duration) -> Result<Option<bool>, TlsError> {
     if tls.members.trusted_ca_file.is_empty() || tls.clients.trusted_ca_file.is_empty() {
         return Ok(Some(false));

@@ -1,4 +1,4 @@
-//! The cryptography that TLS uses here, limited to the chosen suites and versions.
+//! The TLS crypto provider, restricted to the configured cipher suites and versions.
 
 use crate::tls::p521::{Keys, and_p521};
 use detcd_config::{Tls, Version};
@@ -7,7 +7,7 @@ use tokio_rustls::rustls::SupportedProtocolVersion;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
 use tokio_rustls::rustls::version::{TLS12, TLS13};
 
-/// All algorithms, for keys and for signatures of certificates.
+/// Returns a provider with all supported key and signature algorithms.
 pub fn all() -> CryptoProvider {
     // The `ring` provider is marked as deprecated because it has no post-quantum algorithms. The
     // alternative provider takes minutes to build.
@@ -29,7 +29,7 @@ pub fn chosen(settings: &Tls) -> Arc<CryptoProvider> {
     Arc::new(provider)
 }
 
-/// The allowed versions.
+/// Returns the allowed TLS versions.
 pub fn versions(settings: &Tls) -> Vec<&'static SupportedProtocolVersion> {
     let all = [(Version::Tls13, &TLS13), (Version::Tls12, &TLS12)];
     let allowed =

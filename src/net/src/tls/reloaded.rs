@@ -1,4 +1,4 @@
-//! Values that are made from files, and made again when one of the files changes.
+//! Values that are loaded from files and reloaded when the files change.
 
 use crate::tls::error::{ContentError, TlsError};
 use std::fmt;
@@ -7,23 +7,23 @@ use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// Makes the value from the contents of its files.
+/// Parses the value from its files' contents.
 type Make<T> = dyn Fn(&[Vec<u8>]) -> Result<T, ContentError> + Send + Sync;
 
 /// A value that is parsed from files, and parsed again when they change.
 ///
-/// Before each handshake, `Reloader` checks the metadata of the files. It may find a file
-/// half written, or a new certificate with the old key. Then the last good value stays in use until
-/// the files are usable again, and [`Reloaded::has_failed`] says so.
+/// `Reloader` checks the files' metadata before each handshake. If it finds a partially written
+/// file, or a new certificate with the old key, the last good value stays in use until the files
+/// are valid again, and [`Reloaded::has_failed`] returns `true`.
 pub struct Reloaded<T> {
-    /// The flag that names the files, for messages.
+    /// The flag that specifies the files, for error messages.
     flag: &'static str,
     files: Vec<PathBuf>,
     make: Box<Make<T>>,
-    /// The stamps of the files, taken before they were last read. So a change during the read is
-    /// noticed by the next check.
+    /// The files' stamps, taken before the last read so that the next check detects any change made
+    /// during the read.
     seen: Mutex<Vec<Option<Stamp>>>,
-    /// This is never locked while a file is read.
+    /// Never held while reading a file.
     current: Mutex<Current<T>>,
 }
 
@@ -33,7 +33,7 @@ struct Current<T> {
     error: Option<TlsError>,
 }
 
-/// The metadata by which a change of a file is detected. Times are seconds and nanoseconds.
+/// The metadata used to detect file changes. Times are (seconds, nanoseconds) pairs.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Stamp {
     inode: u64,
@@ -53,10 +53,10 @@ fn stamp(file: &PathBuf) -> Option<Stamp> {
 }
 
 impl<T> Reloaded<T> {
-    /// Reads the files for the first time.
+    /// Performs the initial load.
     ///
     /// # Errors
-    /// When a file can't be read, or when the value can't be made.
+    /// Fails if a file cannot be read or `make` rejects the contents.
     pub fn new(
         flag: &'static str,
         files: Vec<PathBuf>,
@@ -72,7 +72,7 @@ impl<T> Reloaded<T> {
         self.flag
     }
 
-    /// The value from the last reload that has succeeded. It never waits for the disk.
+    /// Returns the last successfully loaded value. Never blocks on disk I/O.
     pub fn current(&self) -> Arc<T> {
         self.lock().value.clone()
     }
@@ -82,16 +82,16 @@ impl<T> Reloaded<T> {
         self.lock().error.is_some()
     }
 
-    /// Reads the files again if that may give a new result. It waits for the disk.
+    /// Reloads the files if they have changed or could not be read last time. Blocks on disk I/O.
     pub(crate) fn reload(&self) {
-        // Of two reloads at once, the one with the older contents could otherwise finish last.
+        // Serialize reloads, or one with older contents could finish last.
         let mut seen = self.seen.lock().expect("no holder panics and goes on");
         let stamps: Vec<Option<Stamp>> = self.files.iter().map(stamp).collect();
         let has_changed = stamps != *seen;
         *seen = stamps;
 
-        // A read can fail for a passing reason, such as too many open files. So it is repeated even
-        // if the files have not changed.
+        // Read errors can be transient, such as too many open files, so retry even if the files
+        // have not changed.
         if !has_changed && !matches!(self.lock().error, Some(TlsError::Read { .. })) {
             return;
         }
@@ -150,7 +150,7 @@ mod tests {
         fs::write(&path, "2").expect("written");
         let value = Reloaded::new("--number", vec![path.clone()], number).expect("a number");
 
-        // This is the state after the change from 1 to 2 was seen, but could not be read.
+        // Simulate a change from 1 to 2 that was detected but could not be read.
         {
             let error = std::io::Error::other("too many open files");
             let mut current = value.current.lock().expect("not poisoned");
@@ -194,7 +194,7 @@ mod tests {
         value.reload();
         assert!(!value.has_failed());
         assert_eq!(*value.current(), 333);
-        // Replaced as a whole, with the same length.
+        // Atomically replace the file with one of the same length.
         let other = dir.join("other");
         fs::write(&other, "444").expect("written");
         fs::rename(&other, &file).expect("renamed");

@@ -1,4 +1,4 @@
-//! Looks for changed TLS files before a handshake, on another thread.
+//! Checks for changed TLS files before a handshake, on a background thread.
 
 use crate::tls::checks::Checks;
 use crate::tls::identity::Identity;
@@ -6,13 +6,13 @@ use detcd_env::{Clock, Mono, RealClock, Signal, spawn_blocking};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// A reload that takes longer than this counts as hung.
+/// A reload that takes longer than this is considered hung.
 const RELOAD_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Reloads the files that one side of a handshake uses.
 ///
-/// Their disk may hang. Then handshakes go on with the contents that were read last. Only one
-/// reload runs at a time, so only one thread hangs.
+/// If the disk hangs, handshakes proceed with the last loaded contents. Only one reload runs at a
+/// time, so at most one thread is blocked.
 pub struct Reloader {
     identity: Option<Arc<Identity>>,
     checks: Option<Arc<Checks>>,
@@ -26,12 +26,12 @@ struct Reload {
 }
 
 impl Reloader {
-    /// A reloader for the certificate that is shown, and for the checks of the other side's.
+    /// Creates a reloader for the local certificate and the remote certificate checks.
     pub fn new(identity: Option<Arc<Identity>>, checks: Option<Arc<Checks>>) -> Reloader {
         Reloader { identity, checks, clock: RealClock::new(), latest: Mutex::default() }
     }
 
-    /// Waits until changed files are reloaded, or until that counts as hung.
+    /// Waits until changed files are reloaded, or the reload is considered hung.
     pub async fn reload(&self) {
         let reload = self.begin_or_join();
         let has_old_contents = self.checks.as_ref().is_none_or(|checks| checks.is_loaded());

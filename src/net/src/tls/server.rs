@@ -1,4 +1,4 @@
-//! Makes the handshakes of connections that others open.
+//! TLS handshakes for inbound connections.
 
 use crate::listen::{Refusal, SubjectNames};
 use crate::tls::certificate::{Certificate, Hosts};
@@ -23,26 +23,29 @@ use tokio_rustls::rustls::{
     WantsVerifier,
 };
 
-/// Makes the handshakes of one kind of port.
+/// Performs the handshakes for one kind of port.
 pub struct Server {
-    /// The suites and versions. The rest is added for each handshake, because the CAs may change.
+    /// The cipher suites and versions. The rest is added per handshake, because the CAs may change.
     builder: ConfigBuilder<ServerConfig, WantsVerifier>,
     identity: Arc<Identity>,
-    /// `None` if no certificate is asked for.
+    /// `None` if client certificates are not requested.
     checks: Option<Arc<Checks>>,
     reloader: Reloader,
     pool: HandshakePool,
-    /// Whether a certificate must be valid for the address that it is used from.
+    /// Whether a client certificate must be valid for the connection's source address.
     checks_address: bool,
-    /// Resolves the names in a certificate for the address check. It is separate from the dialer's
-    /// resolver, so that incoming connections can't delay the lookups of members.
+    /// Resolves certificate names for the address check. It is separate from the dialer's resolver,
+    /// so that inbound connections cannot delay peer lookups.
     resolver: Resolver,
-    /// Whether the requests of a client carry the names in its certificate.
+    /// Whether to attach the names in a client's certificate to its requests.
     names_clients: bool,
 }
 
 impl Server {
-    /// The TLS of one kind of port. Fails if the cipher suites do not fit the protocol versions.
+    /// Creates the TLS server for one kind of port.
+    ///
+    /// # Errors
+    /// Fails if the configured cipher suites are incompatible with the TLS versions.
     pub fn new(
         all: &Tls,
         port: &PortTls,
@@ -85,11 +88,12 @@ impl Server {
         TlsAcceptor::from(Arc::new(config))
     }
 
-    /// Makes the handshake of a new connection. Returns the names in the client's certificate, if
-    /// this port authenticates clients by certificate.
+    /// Performs the handshake on a new connection. Also returns the names in the client's
+    /// certificate, if this port uses client certificate authentication.
     ///
     /// # Errors
-    /// When the connection must be closed.
+    /// Fails if the handshake or the source address check fails. The connection must then be
+    /// closed.
     pub async fn accept(
         &self,
         socket: Socket,
@@ -98,7 +102,7 @@ impl Server {
     ) -> Result<(Stream, Option<SubjectNames>), Refusal> {
         self.reloader.reload().await;
 
-        // The box keeps the state of TLS, a few kilobytes, from being copied for each step.
+        // Boxing avoids copying several kilobytes of TLS state on each step.
         let handshake = Box::pin(self.acceptor(prefers_http2).accept(socket).into_fallible());
         let accepted = self.pool.run(from, handshake).await;
         let mut stream = accepted.map_err(|(error, socket)| {
@@ -123,8 +127,8 @@ impl Server {
                 && let Some(from) = from
                 && let Err(error) = check_address(hosts, from.to_canonical(), &self.resolver).await
             {
-                // The handshake is over, so no alert can be sent. The dialer recognizes this
-                // refusal by the clean close.
+                // The handshake is complete, so no alert can be sent. The dialer recognizes this
+                // rejection by the clean close.
                 drop(stream.shutdown().await);
                 let (socket, _) = stream.into_inner();
                 return Err(Refusal { reason: error.to_string(), held: Some(Box::new(socket)) });
@@ -142,7 +146,7 @@ struct WrongAddress {
     from: IpAddr,
 }
 
-/// Refuses a certificate that is valid for other machines only (etcd, `checkCertSAN`).
+/// Rejects a certificate that is valid only for other hosts (etcd, `checkCertSAN`).
 async fn check_address(
     hosts: Hosts,
     from: IpAddr,
@@ -156,8 +160,7 @@ async fn check_address(
     Err(WrongAddress { addresses, names, from })
 }
 
-/// The reason for a failed handshake. For the usual ones it has etcd's words, which people search
-/// for.
+/// Describes a handshake failure. Common failures use etcd's wording, which users search for.
 pub(crate) fn reason(error: &io::Error) -> String {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
     match inner {
@@ -187,7 +190,7 @@ pub(crate) fn is_tls_error(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|inner| inner.is::<Error>())
 }
 
-/// Go's text for a TLS alert, by which the other side has refused our certificate.
+/// Returns Go's message for a TLS alert with which the remote end rejected our certificate.
 fn alert_text(alert: AlertDescription) -> String {
     match alert {
         AlertDescription::BadCertificate => "bad certificate".to_string(),

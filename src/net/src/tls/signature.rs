@@ -1,5 +1,5 @@
-//! Verifies signatures by the key in a certificate: those on other certificates, and those in a
-//! handshake. The functions of rustls for this refuse certificates of version 1.
+//! Verifies certificate and handshake signatures against a certificate's key. rustls's own
+//! functions for this reject X.509 v1 certificates.
 
 use crate::tls::certificate::{Certificate, der_contents, oid_text};
 use crate::tls::error::ChainError;
@@ -12,7 +12,7 @@ use tokio_rustls::rustls::pki_types::{
 use tokio_rustls::rustls::{CertificateError, DigitallySignedStruct, Error, PeerMisbehaved};
 use x509_parser::public_key::PublicKey;
 
-/// The sizes of RSA keys that `ring` supports.
+/// The RSA key sizes that `ring` supports.
 const RSA_BITS: std::ops::RangeInclusive<usize> = 2048..=8192;
 
 /// Checks that the certificate's public key has a supported type and size.
@@ -31,10 +31,10 @@ pub(crate) fn check_key(certificate: &Certificate<'_>) -> Result<(), ChainError>
     Err(ChainError::UnsupportedKey(certificate.to_string()))
 }
 
-/// Whether the key of `issuer` has signed `child`.
+/// Whether `child` was signed with `issuer`'s key.
 ///
 /// # Errors
-/// When the issuer's key or the signature algorithm is not supported.
+/// Fails if the issuer's key or the signature algorithm is unsupported.
 pub(crate) fn is_signed_by(
     child: &Certificate<'_>,
     issuer: &Certificate<'_>,
@@ -59,7 +59,7 @@ pub(crate) fn is_signed_by(
     Ok(verifies(*algorithm, issuer, fields.tbs_certificate.as_ref(), &fields.signature_value.data))
 }
 
-/// Verifies the signature in a handshake of TLS 1.2, whose schemes do not name the curve.
+/// Verifies a TLS 1.2 handshake signature, whose scheme does not specify the curve.
 pub(crate) fn verify_tls12(
     message: &[u8],
     certificate: &CertificateDer<'_>,
@@ -77,7 +77,7 @@ pub(crate) fn verify_tls12(
     }
 }
 
-/// Verifies the signature in a handshake of TLS 1.3.
+/// Verifies a TLS 1.3 handshake signature.
 pub(crate) fn verify_tls13(
     message: &[u8],
     certificate: &CertificateDer<'_>,
@@ -93,7 +93,7 @@ fn supported_algorithms() -> &'static [&'static dyn SignatureVerificationAlgorit
     provider::all().signature_verification_algorithms.all
 }
 
-/// Whether `algorithm` is for the type of public key that `signer` has.
+/// Whether `algorithm` matches `signer`'s public key type.
 fn fits_key(algorithm: &dyn SignatureVerificationAlgorithm, signer: &Certificate<'_>) -> bool {
     der_contents(signer.key(), 0) == Some(algorithm.public_key_alg_id().as_ref())
 }

@@ -1,4 +1,4 @@
-//! Opens sockets with the options that Go's `net` and etcd's `client/pkg/transport` give them.
+//! Opens sockets with the same options as Go's `net` and etcd's `client/pkg/transport`.
 
 use crate::route::Route;
 use crate::tls::stream::Socket;
@@ -12,23 +12,23 @@ use std::os::fd::AsFd;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpSocket, UnixStream};
 
-/// A connection whose other side has vanished ends after 30 + 9 * 15 seconds.
+/// TCP keepalive settings, which close a dead connection after 30 + 9 * 15 seconds.
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_time(Duration::from_secs(30))
     .with_interval(Duration::from_secs(15))
     .with_retries(9);
-/// How long an address is tried alone before the next one is tried beside it (RFC 8305).
+/// The delay before trying the next address in parallel (Happy Eyeballs, RFC 8305).
 const FALLBACK_DELAY: Duration = Duration::from_millis(300);
 
-/// The options of TCP sockets that depend on settings.
+/// Configurable TCP socket options.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SocketOptions {
     /// Other processes may listen on the same address (`SO_REUSEPORT`).
     pub reuses_port: bool,
-    /// A connection ends when sent data stays unacknowledged for this time (`TCP_USER_TIMEOUT`).
+    /// Closes the connection if sent data stays unacknowledged for this long (`TCP_USER_TIMEOUT`).
     pub write_timeout: Option<Duration>,
-    /// A write waits while this many bytes are still to be sent (`TCP_NOTSENT_LOWAT`). Unlike a
-    /// smaller socket buffer, it does not limit the bytes in flight to a distant client.
+    /// Blocks writes while this many bytes are unsent (`TCP_NOTSENT_LOWAT`). Unlike a smaller
+    /// socket buffer, this does not limit the bytes in flight to a high-latency client.
     pub unsent_bytes_max: Option<usize>,
     /// The source address of outgoing connections, if the destination has the same IP family.
     pub local: Option<IpAddr>,
@@ -47,8 +47,8 @@ impl SocketOptions {
         Ok(())
     }
 
-    /// Listens on an address. Both `0.0.0.0` and `[::]` stand for all addresses of both families,
-    /// or for those of IPv4 on a machine without IPv6.
+    /// Listens on an address. Both `0.0.0.0` and `[::]` bind all IPv4 and IPv6 addresses, or only
+    /// IPv4 addresses on a machine without IPv6.
     pub(crate) fn listen(self, address: SocketAddr) -> io::Result<TcpListener> {
         if !address.ip().is_unspecified() {
             return self.listen_at(address);
@@ -74,12 +74,15 @@ impl SocketOptions {
         self.apply(&socket)?;
         socket.set_nonblocking(true)?;
         socket.bind(&address.into())?;
-        // The kernel lowers the backlog to `net.core.somaxconn`.
+        // The kernel caps the backlog at `net.core.somaxconn`.
         socket.listen(i32::MAX)?;
         TcpListener::from_std(socket.into())
     }
 
-    /// Connects over one route. It has no timeout.
+    /// Connects over one route, without a timeout.
+    ///
+    /// # Errors
+    /// Fails if the socket cannot be created, bound, connected or configured.
     pub async fn connect(self, route: &Route) -> io::Result<Socket> {
         let Some(address) = route.address else {
             return Ok(Socket::Unix(UnixStream::connect(&route.url.host).await?));
@@ -93,7 +96,10 @@ impl SocketOptions {
         Ok(Socket::Tcp(stream))
     }
 
-    /// Connects over the first of the routes that works. It has no timeout.
+    /// Connects over the first route that succeeds, without a timeout.
+    ///
+    /// # Errors
+    /// Returns the last error if all routes fail, or `AddrNotAvailable` if there are none.
     pub async fn connect_any(
         self,
         routes: &[Route],

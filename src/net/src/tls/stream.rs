@@ -1,4 +1,4 @@
-//! A connection: over TCP or a socket in the file system, with TLS or without.
+//! A connection over TCP or a Unix socket, with or without TLS.
 
 use crate::listen;
 use detcd_env::platform;
@@ -12,28 +12,28 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsStream;
 
-/// The socket of a connection.
+/// A connected socket.
 #[derive(Debug)]
 pub enum Socket {
-    /// Over the network.
+    /// A TCP socket.
     Tcp(TcpStream),
-    /// On this machine.
+    /// A Unix domain socket.
     Unix(UnixStream),
 }
 
 /// A socket, with or without TLS.
 #[derive(Debug)]
 pub enum Stream {
-    /// Without TLS.
+    /// A plaintext connection.
     Plain(Socket),
-    /// After a TLS handshake.
+    /// An established TLS connection.
     Secure(Box<TlsStream<Socket>>),
 }
 
 impl listen::Socket for Socket {
     fn discard_output_on_close(&self) {
         if let Socket::Tcp(stream) = self {
-            // It fails only for a connection that has ended already.
+            // This fails only if the connection is already closed.
             drop(SockRef::from(stream).set_linger(Some(Duration::ZERO)));
         }
     }

@@ -1,9 +1,9 @@
-//! Tests of flow control and of the output of a session.
+//! Tests for session flow control and output.
 
 use super::*;
 use crate::http2::tests::LIMITS;
 
-/// A session with the open stream 1 and no output. The client has these two windows.
+/// Creates a session with stream 1 open, no output, and the given send windows.
 fn session(stream_window: u32, connection_window: i64) -> Session {
     let mut session = Session { send_window: connection_window, ..Session::new(LIMITS) };
     session.set_stream_window(stream_window);
@@ -12,7 +12,7 @@ fn session(stream_window: u32, connection_window: i64) -> Session {
     session
 }
 
-/// The kind, the flags and the length of each frame in the output.
+/// Returns the type, flags and length of each frame in the output.
 fn frames(session: &Session) -> Vec<(u8, u8, usize)> {
     let mut rest = &session.output[..];
     let frames = std::iter::from_fn(|| Frame::take(&mut rest).expect("none is too long"));
@@ -29,7 +29,7 @@ fn short_responses_keep_within_both_windows_and_the_limit_of_the_output() {
     assert_eq!(sent(session(1 << 30, 1 << 30)), OUTPUT_DATA_BYTES.get().div_ceil(1009));
 }
 
-/// Otherwise the watchers on a connection fall behind during a burst of writes.
+/// Waiting for the driver would make a connection's watchers fall behind during a write burst.
 #[test]
 fn a_call_writes_long_data_without_a_turn_of_the_driver() {
     let mut session = session(1 << 30, 1 << 30);
@@ -90,7 +90,7 @@ fn receive(session: &mut Session, id: u32, bytes: u32) {
     assert!(session.is_open(id), "the window of the stream is open too");
 }
 
-/// Sends this part of a window in each of five round trips. Returns the windows in KiB.
+/// Sends 1/`part` of a window in each of five round trips. Returns the final windows in KiB.
 fn windows_after(part: u32, mut session: Session) -> (u32, u32) {
     for _ in 0..5 {
         let bytes = session.settings.stream_window / part / 4;
@@ -110,7 +110,7 @@ fn windows_grow_while_they_slow_the_client_down_unless_they_were_narrowed() {
     assert_eq!(windows_after(1, Session { is_narrow: true, ..growing() }), (64, 128));
 }
 
-/// Otherwise a distant client that was throttled once would send 64 KiB in each round trip.
+/// A high-latency client that was throttled once must not be stuck at 64 KiB per round trip.
 #[test]
 fn small_windows_grow_to_the_full_ones_when_they_are_narrowed() {
     let limits = Settings {
@@ -164,7 +164,7 @@ fn calls_that_read_nothing_leave_space_for_the_others() {
     assert_eq!(session.buffered().0, 6 * (64 << 10));
 }
 
-/// Otherwise the client of a long request waits for ever.
+/// Without this wakeup, a client sending a large request would wait forever.
 #[test]
 fn a_call_that_reads_wakes_the_driver_to_open_the_window() {
     let mut session = session(0, 0);
