@@ -1,4 +1,4 @@
-//! Turns `proto/` into Rust, with a protobuf compiler written in Rust: no protoc to install.
+//! Generates Rust code from `proto/` with a pure-Rust protobuf compiler, so protoc is not required.
 
 use heck::ToUpperCamelCase;
 use prost::Message;
@@ -31,8 +31,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .compile_protos(&PROTOS, &[ROOT])?;
     use_own_channel(&out.join("sim"))?;
 
-    // An RPC of the peer port gets a match arm in `Method::at` of `transport/simulated.rs`. A unary
-    // RPC of the client port gets an implementation of `unary::Unary`.
+    // Each peer RPC gets a match arm in `Method::at` in `transport/simulated.rs`, and each unary
+    // client RPC gets a `unary::Unary` implementation.
     let mut arms = String::new();
     let mut implementations = String::new();
     for file in &descriptors.file {
@@ -61,7 +61,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(fs::write(out.join("methods.rs"), format!("match path {{\n{arms}_ => None }}"))?)
 }
 
-/// Lets the clients of the simulated build call through `transport/simulated.rs`.
+/// Rewrites the simulation build's generated clients to use `transport/simulated.rs`.
 fn use_own_channel(dir: &Path) -> std::io::Result<()> {
     for file in fs::read_dir(dir)? {
         let path = file?.path();

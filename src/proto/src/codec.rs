@@ -1,25 +1,26 @@
-//! A codec for tonic that is not generic in the messages, so that tonic's code is compiled once.
+//! A tonic codec that is not generic over the protobuf types, so tonic's code is compiled only
+//! once.
 
 use prost::Message;
 use prost::bytes::{Buf, BufMut, Bytes};
 use tonic::Status;
 use wire_tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
-/// Decodes a gRPC message without its prefix. Its fields of bytes share the memory of `bytes`.
+/// Decodes a gRPC message without its prefix. Byte fields reference `bytes` without copying.
 ///
 /// # Errors
-/// `Internal` if it is malformed, as the gRPC specification demands.
+/// Returns `Internal` if the message is malformed, as the gRPC specification requires.
 pub fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, Status> {
     M::decode(bytes).map_err(|error| Status::internal(error.to_string()))
 }
 
-/// Turns messages of the type `T` into bytes and back.
+/// Converts messages of type `T` to and from bytes.
 pub(crate) struct Conversion<T> {
     pub(crate) encode: fn(T) -> Bytes,
     pub(crate) decode: fn(Bytes) -> Result<T, Status>,
 }
 
-/// Passes on messages that are encoded already.
+/// Passes through messages that are already encoded.
 pub(crate) const UNCHANGED: Conversion<Bytes> = Conversion { encode: |bytes| bytes, decode: Ok };
 
 impl<T: Send + 'static> Codec for Conversion<T> {

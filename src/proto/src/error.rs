@@ -1,18 +1,18 @@
-//! The errors that a caller of the server can get, with one variant for each of etcd's errors.
+//! The errors that the server returns to clients, with a variant for each of etcd's errors.
 //!
-//! The variants contain no text. Codes and texts are in the table in `status.rs`, where they
+//! The variants carry no messages. Codes and messages live in the table in `status.rs`, where they
 //! can be compared with a real etcd. The list comes from etcd's `api/v3rpc/rpctypes/error.go`.
 
 use std::fmt;
 
-/// An error that is returned to a caller. A bug causes a panic, and a broken disk ends the process,
-/// so neither is an `Error`.
+/// An error returned to a client. Bugs cause a panic and disk failures terminate the process, so
+/// neither is an `Error`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Error {
-    // --- invalid requests; every replica refuses them alike ---
+    // --- invalid requests, which every replica rejects identically ---
     /// The request has no key.
     EmptyKey,
-    /// A put with `ignore_value` or `ignore_lease` names a key that does not exist.
+    /// A put with `ignore_value` or `ignore_lease` targets a key that does not exist.
     KeyNotFound,
     /// A put has both a value and `ignore_value`.
     ValueProvided,
@@ -24,37 +24,37 @@ pub enum Error {
     DuplicateKey,
     /// A range has an unknown sort order or target.
     InvalidSortOption,
-    /// A number that is not in the enum of the API. The text names the field.
+    /// The named field has an unknown enum value.
     UnknownEnum(&'static str),
     /// A write exceeds `--max-request-bytes`.
     RequestTooLarge,
-    /// A compaction has removed the requested revision.
+    /// The requested revision has been compacted.
     Compacted,
     /// The store has not reached the requested revision.
     FutureRevision,
     /// The lease has expired, was revoked, or never existed.
     LeaseNotFound,
-    /// A grant names an id that is in use.
+    /// The requested lease ID is already in use.
     LeaseExists,
-    /// A grant asks for more than 9,000,000,000 seconds.
+    /// The requested TTL exceeds 9,000,000,000 seconds.
     LeaseTtlTooLarge,
     /// The quota is exceeded, or a disk is full.
     NoSpace,
-    /// The alarm CORRUPT is raised, or this member distrusts its state.
+    /// The CORRUPT alarm is active, or this member's state is not trusted.
     Corrupt,
 
     // --- membership ---
-    /// The id of a new member is in use.
+    /// A member with this ID already exists.
     MemberExists,
     /// Another member has this peer URL.
     PeerUrlExists,
-    /// After the change, too few voters would have started to form a quorum.
+    /// The change would leave too few started voters to form a quorum.
     NotEnoughStartedMembers,
-    /// The peer URLs of a member can't be parsed.
+    /// The member's peer URLs cannot be parsed.
     MemberBadUrls,
-    /// No member has this id.
+    /// No member has this ID.
     MemberNotFound,
-    /// The member to promote is a voter already.
+    /// The member to promote is already a voter.
     MemberNotLearner,
     /// The learner to promote has not caught up with the leader.
     LearnerNotReady,
@@ -64,7 +64,7 @@ pub enum Error {
     ClusterIdMismatch,
     /// Too few members are connected for a safe change.
     UnhealthyCluster,
-    /// This member is a learner, and only voters serve the call.
+    /// This member is a learner, and only voters serve this RPC.
     NotSupportedForLearner,
 
     // --- auth ---
@@ -72,25 +72,25 @@ pub enum Error {
     RootUserNotExist,
     /// Authentication can't be enabled until the user `root` has the role `root`.
     RootRoleNotExist,
-    /// The name of a new user is in use.
+    /// A user with this name already exists.
     UserExists,
     /// No user has this name.
     UserNotFound,
-    /// The caller has not logged in, or a new user has no name.
+    /// The caller is unauthenticated, or a new user's name is empty.
     UserEmpty,
-    /// The name of a new role is in use.
+    /// A role with this name already exists.
     RoleExists,
     /// No role has this name.
     RoleNotFound,
     /// A new role has no name.
     RoleEmpty,
-    /// A login has an unknown name or a wrong password.
+    /// The user name or password is incorrect.
     AuthFailed,
-    /// Somebody gave a password for a user who has none.
+    /// A password was supplied for a passwordless user.
     NoPasswordUser,
-    /// Bcrypt would ignore the end of the password.
+    /// The password is so long that bcrypt would truncate it.
     PasswordTooLong,
-    /// A request to grant a permission contains none.
+    /// A grant request does not specify a permission.
     PermissionNotGiven,
     /// The caller's roles do not allow the request.
     PermissionDenied,
@@ -98,75 +98,75 @@ pub enum Error {
     RoleNotGranted,
     /// The role has no permission for exactly the range to revoke.
     PermissionNotGranted,
-    /// Somebody logs in while authentication is off.
+    /// A client tried to authenticate while authentication is disabled.
     AuthNotEnabled,
     /// The token is unknown, malformed or expired.
     InvalidAuthToken,
-    /// The request would remove root's access while authentication is on, or grant an invalid
+    /// The request would remove root's access while authentication is enabled, or grant an invalid
     /// range.
     InvalidAuthManagement,
     /// Users or roles have changed since the caller was authenticated.
     AuthOldRevision,
 
     // --- temporary errors; the same request may succeed later ---
-    /// This member knows no leader.
+    /// This member has no known leader.
     NoLeader,
-    /// Only the leader serves this call.
+    /// Only the leader serves this RPC.
     NotLeader,
-    /// Leadership changed while the request waited.
+    /// The leader changed while the request was pending.
     LeaderChanged,
     /// Some member's version does not support the request.
     NotCapable,
     /// The member has stopped. A request that it had sent to a leader may still be applied.
     Stopped,
-    /// The member serves no clients in its present state. The request was not proposed.
+    /// The member is not serving clients in its current state. The request was not proposed.
     NotServing,
     /// The outcome is unknown: the request may or may not be applied.
     Timeout,
-    /// A `Timeout` that a failure of the leader may have caused.
+    /// A `Timeout`, possibly caused by a leader failure.
     TimeoutLeaderFail,
-    /// A `Timeout` that a lost connection between members may have caused.
+    /// A `Timeout`, possibly caused by a lost peer connection.
     TimeoutConnectionLost,
     /// This member did not apply the committed entries in time.
     TimeoutWaitAppliedIndex,
-    /// A queue of waiting requests is full.
+    /// A request queue is full.
     TooManyRequests,
-    /// Memory is scarce, or the client is beyond a limit of its user. Nothing was done.
+    /// Memory is low, or the client exceeded a per-user limit. The request had no effect.
     OverLimit,
     /// A value can't be read now: it must first be fetched from the disk, or it is corrupt. Callers
     /// get this error only if corruption is not repaired in time.
     Unreadable,
-    /// The response needs more memory than one call can have. Nothing was done.
+    /// The response would exceed the per-request memory limit. The request had no effect.
     ResponseTooLarge(Shortfall),
-    /// Applying a write, such as the deletion of very many keys, needs more memory than one call
-    /// can have. Nothing was done.
+    /// Applying the write, such as a very large range delete, would exceed the per-request memory
+    /// limit. The request had no effect.
     WriteTooLarge(Shortfall),
     /// A write was applied, but there is not enough memory for its response.
     AppliedWithoutResponse,
-    /// A backup was interrupted, because the state was replaced while it was read.
+    /// A backup was interrupted because the state was replaced while it was being read.
     BackupInterrupted,
     /// The target of a leadership transfer is not a voter.
     BadLeaderTransferee,
-    /// The request was canceled before it had a response.
+    /// The request was canceled before it completed.
     Canceled,
 
     // --- versions ---
-    /// The target of a downgrade is not a version number.
+    /// The downgrade target is not a valid version number.
     WrongDowngradeFormat,
     /// The cluster can't be downgraded to this version.
     InvalidDowngradeTarget,
     /// The members have not agreed on a cluster version yet.
     NoClusterVersion,
-    /// A downgrade is enabled already.
+    /// A downgrade is already in progress.
     DowngradeInProcess,
     /// There is no downgrade to cancel.
     NoInflightDowngrade,
 
-    /// The call is not implemented yet. The text names it.
+    /// The named RPC is not implemented yet.
     Unimplemented(&'static str),
 }
 
-/// How much memory a call needs, and how much it can have.
+/// How much memory a request needs, and how much it is allowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shortfall {
     needed_mib: u32,
@@ -175,9 +175,10 @@ pub struct Shortfall {
 }
 
 impl Shortfall {
-    /// `allowed_bytes` is what one call can have under the member's limit of `limit_bytes`.
+    /// Creates a shortfall. `allowed_bytes` is the per-request maximum under the member's memory
+    /// limit of `limit_bytes`.
     pub fn new(needed_bytes: usize, allowed_bytes: usize, limit_bytes: usize) -> Shortfall {
-        // The need is rounded up and the limits down, so that the message shows a difference.
+        // Round the requirement up and the limits down, so that the message shows a difference.
         Shortfall {
             needed_mib: saturating_u32(needed_bytes.div_ceil(1 << 20)),
             allowed_mib: saturating_u32(allowed_bytes >> 20),
@@ -239,5 +240,5 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
-/// The result of an operation that can be refused.
+/// The result of an API operation.
 pub type Result<T> = std::result::Result<T, Error>;

@@ -1,9 +1,9 @@
-//! Lease ids in texts and keys.
+//! Formatting of lease IDs in messages and keys.
 
 use std::fmt;
 
-/// Formats a lease id in hexadecimal as etcd does: -26 is `-1a`. An `i64` would give its two's
-/// complement, which no tool accepts as an id.
+/// Formats a lease ID in hexadecimal as etcd does: -26 is `-1a`. An `i64` would give its two's
+/// complement, which no tool accepts as an ID.
 pub struct LeaseId(pub i64);
 
 impl fmt::LowerHex for LeaseId {

@@ -1,7 +1,8 @@
 //! The etcd v3 API: the messages and services that `build.rs` generates from `proto/`, and errors.
 //!
-//! [`Error`] is what a caller can get; [`to_status`] gives it etcd's gRPC code and exact text. The
-//! modules follow the protobuf packages, because generated code names them by relative paths.
+//! [`Error`] lists the errors a client can receive, and [`to_status`] maps each to etcd's gRPC code
+//! and exact message. The modules mirror the protobuf packages, because generated code refers to
+//! them by relative paths.
 
 mod codec;
 mod error;
@@ -21,17 +22,17 @@ pub use status::{
 };
 pub use transport::{Channel, HttpService};
 
-/// The release of etcd with which this server is compatible. Clients parse it, so it has only
+/// The etcd release that this server is compatible with. Clients parse it, so it contains only
 /// digits and dots.
 pub const ETCD_VERSION: &str = "3.7.1";
 
-/// Versions of keys and the events that report them.
+/// Versioned key-value pairs and watch events.
 #[allow(clippy::all, missing_docs)]
 pub mod mvccpb {
     tonic::include_proto!("mvccpb");
 }
 
-/// Leases as they are stored.
+/// The storage format for leases.
 #[allow(clippy::all, missing_docs)]
 pub mod leasepb {
     tonic::include_proto!("leasepb");
@@ -43,7 +44,7 @@ pub mod authpb {
     tonic::include_proto!("authpb");
 }
 
-/// The services KV, Watch, Lease, Cluster, Maintenance and Auth with their messages.
+/// The KV, Watch, Lease, Cluster, Maintenance and Auth services and their messages.
 #[allow(clippy::all, missing_docs)]
 pub mod etcdserverpb {
     tonic::include_proto!("etcdserverpb");
@@ -61,15 +62,15 @@ pub mod v3electionpb {
     tonic::include_proto!("v3electionpb");
 }
 
-/// The health protocol of gRPC (package `grpc.health.v1`, which names no other package).
+/// The gRPC health checking protocol (package `grpc.health.v1`, which references no other package).
 #[allow(clippy::all, missing_docs)]
 pub mod health {
     tonic::include_proto!("grpc.health.v1");
 }
 
-/// The protobuf packages of detcd that are not part of etcd's API.
+/// detcd's own protobuf packages, which are not part of etcd's API.
 pub mod detcd {
-    /// The entries of the log, and the messages between members (package `detcd.raft`).
+    /// Raft log entries and peer messages (package `detcd.raft`).
     #[allow(clippy::all, missing_docs)]
     pub mod raft {
         tonic::include_proto!("detcd.raft");

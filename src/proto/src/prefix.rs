@@ -1,9 +1,9 @@
-//! The range of all keys with a prefix.
+//! Key ranges for prefix queries.
 
 use prost::bytes::Bytes;
 
-/// The `range_end` of all keys that begin with `prefix`; `\0` (no end) if no key comes after them.
-/// As etcd's `clientv3.GetPrefixRangeEnd`.
+/// Returns the `range_end` that covers all keys starting with `prefix`, or `\0` (unbounded) if no
+/// key sorts after them. Equivalent to etcd's `clientv3.GetPrefixRangeEnd`.
 pub fn prefix_end(prefix: &[u8]) -> Bytes {
     // Increment the last byte that is not 0xff, and drop the bytes after it.
     let kept = prefix.iter().rposition(|&byte| byte < u8::MAX);

@@ -1,12 +1,12 @@
-//! The gRPC code and etcd's exact text for each error, in one table.
+//! Maps each error to its gRPC code and etcd's exact message.
 //!
-//! Clients compare these texts: the Go client turns a text back into its error value, and Patroni
-//! and jetcd search for substrings. So the texts are part of the protocol. They come from etcd's
-//! `api/v3rpc/rpctypes/error.go` and the map in `server/.../v3rpc/util.go`.
+//! The messages are part of the protocol: the Go client maps them back to error values, and Patroni
+//! and jetcd match on substrings. They come from etcd's `api/v3rpc/rpctypes/error.go` and the map
+//! in `server/.../v3rpc/util.go`.
 //!
-//! etcd returns two of its errors with the code Unknown, because its map holds the client's error
-//! value instead of the status: "too many requests" (measured on 3.5.30) and "not enough started
-//! members". The Go client finds the intended code by the text, so we return the same as etcd.
+//! etcd returns two errors with code Unknown, because its map holds the client's error value
+//! instead of the status: "too many requests" (observed on 3.5.30) and "not enough started
+//! members". The Go client recovers the intended code from the message, so we match etcd.
 
 use crate::error::Error;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use tonic::Code::{
 };
 use tonic::{Code, Status};
 
-/// The code and the text after `etcdserver: ` of each error without parameters.
+/// The code and message, without the `etcdserver: ` prefix, of each parameterless error.
 const TABLE: [(Error, Code, &str); 64] = [
     (Error::EmptyKey, InvalidArgument, "key is not provided"),
     (Error::KeyNotFound, InvalidArgument, "key not found"),
@@ -108,14 +108,14 @@ const TABLE: [(Error, Code, &str); 64] = [
     (Error::Canceled, Cancelled, "request canceled"),
 ];
 
-/// The gRPC status for an error.
+/// Converts an error to a gRPC status.
 pub fn to_status(error: Error) -> Status {
     match error {
         Error::UnknownEnum(field) => {
             Status::new(InvalidArgument, format!("etcdserver: unknown value of {field}"))
         }
         Error::NoPasswordUser => {
-            // etcd forgets to translate this error, so its text has no prefix.
+            // etcd does not translate this error, so its message lacks the usual prefix.
             let text = "auth: authentication failed, password was given for no password user";
             Status::new(Unknown, text)
         }
@@ -140,8 +140,8 @@ pub fn to_status(error: Error) -> Status {
     }
 }
 
-/// The error to which [`to_status`] gives exactly this text. Errors with parameters are not found,
-/// and `OverLimit` is found as `TooManyRequests`, which has the same text.
+/// Returns the error that [`to_status`] maps to exactly this message. Errors with parameters are
+/// not recognized, and `OverLimit` is returned as `TooManyRequests`, which has the same message.
 pub fn from_message(message: &str) -> Option<Error> {
     let Some(text) = message.strip_prefix("etcdserver: ") else {
         let unprefixed = [Error::NoPasswordUser, Error::PasswordTooLong];
@@ -151,17 +151,17 @@ pub fn from_message(message: &str) -> Option<Error> {
     Some(error.clone())
 }
 
-/// The metadata that tells a gRPC client after how many milliseconds to try again (gRFC A6).
+/// The metadata key for a gRPC client's retry delay, in milliseconds (gRFC A6).
 pub const RETRY_HEADER: &str = "grpc-retry-pushback-ms";
 
-/// The status for `Error::OverLimit`, with the time after which the client may try again.
+/// Returns the status for `Error::OverLimit` with the given retry delay.
 pub fn over_limit(retry: Duration) -> Status {
     let mut status = Status::new(ResourceExhausted, "etcdserver: too many requests");
     status.metadata_mut().insert(RETRY_HEADER, (retry.as_micros().div_ceil(1000) as u64).into());
     status
 }
 
-/// The errors of failed authentication or authorization.
+/// Authentication and authorization errors.
 const DENIALS: [Error; 6] = [
     Error::AuthOldRevision,
     Error::PermissionDenied,
@@ -171,15 +171,15 @@ const DENIALS: [Error; 6] = [
     Error::NoPasswordUser,
 ];
 
-/// Whether a status reports failed authentication or authorization. It compares the text, because
+/// Whether a status is an authentication or authorization failure. Compares the message, because
 /// the Lock and Election services change the code.
 pub fn denies_access(status: &Status) -> bool {
     DENIALS.iter().any(|error| to_status(error.clone()).message() == status.message())
 }
 
-/// The status for a caller of the Lock and Election services: the same text, with the code Unknown.
-/// etcd serves both through an internal client, whose errors lose their codes. `Stopped` and
-/// `NotServing` keep theirs, so that the client retries at another member.
+/// Converts an error for the Lock and Election services: same message, but code Unknown. etcd
+/// serves both through an internal client, whose errors lose their codes. `Stopped` and
+/// `NotServing` keep theirs so that the client retries on another member.
 pub fn to_codeless_status(error: Error) -> Status {
     let keeps_code = matches!(error, Error::Stopped | Error::NotServing);
     let status = to_status(error);
@@ -191,7 +191,7 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    /// The variants in `error.rs`, to find one without a row in the table.
+    /// Extracts the variant names from `error.rs`, to detect any missing from the table.
     fn variants() -> BTreeSet<String> {
         let source = include_str!("error.rs");
         let body = source.split("pub enum Error {").nth(1).expect("the enum is there");
@@ -229,7 +229,7 @@ mod tests {
         assert_eq!(texts.len(), TABLE.len());
     }
 
-    /// Measured on etcd 3.5.30, call by call.
+    /// Each expected response was observed on etcd 3.5.30.
     #[test]
     fn responses_equal_those_measured() {
         let measured = [

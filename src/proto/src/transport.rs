@@ -1,4 +1,4 @@
-//! The two ends of a gRPC call. The simulated build has `transport/simulated.rs` in its place.
+//! The client and server gRPC transport. Simulation builds use `transport/simulated.rs` instead.
 
 use std::convert::Infallible;
 use tonic::body::Body;
@@ -7,19 +7,19 @@ use tonic::codegen::{BoxFuture, Service};
 
 pub use tonic::transport::Channel;
 
-/// tonic's client on a channel.
+/// Creates a tonic client on a channel.
 pub(crate) fn grpc_client(channel: Channel) -> tonic::client::Grpc<Channel> {
     tonic::client::Grpc::new(channel)
 }
 
 type Responding = BoxFuture<Response<Body>, Infallible>;
 
-/// A generated server, which responds to HTTP requests.
+/// A generated gRPC server, exposed as an HTTP service.
 pub struct HttpService(Box<dyn Fn(Request<Body>) -> Responding + Send + Sync>);
 
 impl HttpService {
-    /// Wraps a generated server. `_message_bytes_max` must be its limit for requests; only the
-    /// simulated build needs it.
+    /// Wraps a generated server. `_message_bytes_max` must match its request size limit, and is
+    /// used only in simulation builds.
     pub fn new<S>(server: S, _message_bytes_max: usize) -> HttpService
     where
         S: Service<Request<Body>, Future = Responding> + Clone + Send + Sync + 'static,
@@ -27,7 +27,7 @@ impl HttpService {
         HttpService(Box::new(move |request| server.clone().call(request)))
     }
 
-    /// Serves one call. An error is a response with a gRPC status.
+    /// Serves one request. Errors are returned as responses with a gRPC status.
     pub fn call(&self, request: Request<Body>) -> Responding {
         self.0(request)
     }

@@ -1,4 +1,4 @@
-//! Unary calls without the generated clients, which compile tonic's code again for each RPC.
+//! Unary RPCs without the generated clients, which instantiate tonic's code once per RPC.
 
 use crate::Channel;
 use crate::codec::UNCHANGED;
@@ -9,7 +9,7 @@ use tonic::codegen::BoxFuture;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Request, Status};
 
-/// The request of a unary RPC of the client port. `build.rs` implements this from `proto/`.
+/// The request type of a unary client RPC. `build.rs` generates the implementations from `proto/`.
 pub trait Unary: Message + Default + 'static {
     /// The message that the server returns.
     type Response: Message + Default + 'static;
@@ -20,17 +20,17 @@ pub trait Unary: Message + Default + 'static {
 
 include!(concat!(env!("OUT_DIR"), "/unary.rs"));
 
-/// The longest messages of a call.
+/// Message size limits for an RPC.
 #[derive(Clone, Copy)]
 pub struct SizeLimits {
-    /// A longer request is not sent.
+    /// The maximum request size. Larger requests are not sent.
     pub request_bytes: usize,
-    /// A longer response is not read.
+    /// The maximum response size. Larger responses are not read.
     pub response_bytes: usize,
 }
 
 impl SizeLimits {
-    /// The limits of gRPC itself.
+    /// gRPC's own limits.
     pub const MAX: SizeLimits =
         SizeLimits { request_bytes: i32::MAX as usize, response_bytes: i32::MAX as usize };
 }
@@ -38,7 +38,7 @@ impl SizeLimits {
 /// Sends an encoded request to [`Unary::PATH`] once, and returns the encoded response.
 ///
 /// # Errors
-/// The server's status, or a local one if the connection fails or a message is too long.
+/// Returns the server's status, or a local one if the connection fails or a message is too large.
 pub fn call(
     channel: Channel,
     path: &'static str,
@@ -48,8 +48,8 @@ pub fn call(
     let mut client = grpc_client(channel).max_decoding_message_size(limits.response_bytes);
 
     Box::pin(async move {
-        // tonic would report a broken stream, as if the request might have arrived. The text is
-        // that of grpc-go.
+        // Check the size here, because tonic would report a broken stream, as if the request might
+        // have been delivered. The message matches grpc-go's.
         let bytes = request.get_ref().len();
         if bytes > limits.request_bytes {
             let sizes = format!("{bytes} vs. {}", limits.request_bytes);

@@ -1,4 +1,4 @@
-//! The two ends of a gRPC call in the simulated build.
+//! The client and server gRPC transport for simulation builds.
 //!
 //! madsim's tonic passes messages as values, which is fast. This module lets its generated clients
 //! and servers also speak HTTP, with the real tonic encoding, decoding and framing their messages.
@@ -18,7 +18,7 @@ use tonic::codegen::{RequestExt, Service, http};
 use tonic::service::Interceptor;
 use tonic::{Request, Response, Status, Streaming};
 
-/// Sends an HTTP request, and completes with the head of its response.
+/// Sends an HTTP request, and completes when the response head arrives.
 pub type Wire =
     Arc<dyn Fn(http::Request<Body>) -> BoxFuture<http::Response<Body>, Status> + Send + Sync>;
 
@@ -43,7 +43,7 @@ impl std::fmt::Debug for Channel {
     }
 }
 
-/// Makes the calls of a generated client.
+/// Executes RPCs for a generated client.
 #[derive(Clone, Debug)]
 pub(crate) struct Grpc<T, F> {
     channel: Channel,
@@ -80,7 +80,7 @@ impl<F: Interceptor> Grpc<Channel, F> {
         }
     }
 
-    /// Sends a stream of requests for one response. `()` is the placeholder for a codec.
+    /// Makes a client-streaming call. `()` is the placeholder for a codec.
     pub(crate) async fn client_streaming<M: Message + 'static, R: Message + Default + 'static>(
         &mut self,
         request: Request<impl Stream<Item = M> + Send + 'static>,
@@ -96,7 +96,7 @@ impl<F: Interceptor> Grpc<Channel, F> {
         }
     }
 
-    /// Sends one request for a stream of responses. `()` is the placeholder for a codec.
+    /// Makes a server-streaming call. `()` is the placeholder for a codec.
     pub(crate) async fn server_streaming<M: Message + 'static, R: Message + Default + 'static>(
         &mut self,
         request: Request<M>,
@@ -123,8 +123,8 @@ impl<F: Interceptor> Grpc<Channel, F> {
         match self.channel.clone() {
             Channel::Values(to) => tonic::client::Grpc::new(to).streaming(request, path, ()).await,
             Channel::Wire(wire) => {
-                // Dropping the response stream must end the request stream, as in madsim's tonic.
-                // So the responses own `alive`, and the requests stop once it is dropped.
+                // As in madsim's tonic, dropping the response stream must end the request stream.
+                // The responses own `alive`, and the requests stop once it is dropped.
                 let (alive, dropped) = futures::channel::oneshot::channel::<()>();
                 let request = request.map(|requests| many(requests.take_until(dropped)));
 
@@ -137,8 +137,8 @@ impl<F: Interceptor> Grpc<Channel, F> {
     }
 }
 
-/// These wrappers work around a limit of the compiler: inside a future, it forgets that a bare
-/// boxed trait object is `'static`.
+/// These wrappers work around a compiler limitation: inside a future, a bare boxed trait object
+/// loses its `'static` bound.
 struct Requests(stream::BoxStream<'static, Bytes>);
 struct Value(BoxMessage);
 struct Responses(BoxMessageStream);
@@ -181,7 +181,7 @@ fn responses<R: Message + Default + 'static>(messages: Encoded) -> Streaming<R> 
     Streaming::from_stream(messages.map(|bytes| decode(bytes?)).boxed())
 }
 
-/// The real tonic's client on a channel.
+/// Creates a real (not simulated) tonic client on a channel.
 pub(crate) fn grpc_client(channel: Channel) -> WireClient {
     match channel {
         Channel::Wire(wire) => client(wire),
@@ -195,7 +195,7 @@ fn client(wire: Wire) -> WireClient {
     wire_tonic::client::Grpc::new(Call(wire)).max_decoding_message_size(usize::MAX)
 }
 
-/// Makes a call that has a single response.
+/// Invokes an RPC with a single response.
 fn call(
     wire: Wire,
     request: Request<Requests>,
@@ -204,7 +204,7 @@ fn call(
     Box::pin(async move { client(wire).client_streaming(request, path, UNCHANGED).await })
 }
 
-/// Starts a call that has a stream of responses.
+/// Starts an RPC with a streaming response.
 fn open(
     wire: Wire,
     request: Request<Requests>,
@@ -215,7 +215,7 @@ fn open(
     })
 }
 
-/// A function as a service.
+/// Adapts a function to a `Service`.
 pub(crate) struct Call<T, R>(Arc<dyn Fn(T) -> BoxFuture<R, Status> + Send + Sync>);
 
 impl<T, R> Service<T> for Call<T, R> {
@@ -232,7 +232,7 @@ impl<T, R> Service<T> for Call<T, R> {
     }
 }
 
-/// An RPC, as its server sees it.
+/// The server-side description of an RPC.
 struct Method {
     conversion: Conversion<Value>,
     is_client_streaming: bool,
@@ -247,7 +247,7 @@ impl Method {
         Method { conversion, is_client_streaming: streams }
     }
 
-    /// The RPC of the peer port with this HTTP path. `build.rs` generates the `match`.
+    /// Returns the peer RPC at this HTTP path. `build.rs` generates the `match`.
     fn at(path: &str) -> Option<Method> {
         include!(concat!(env!("OUT_DIR"), "/methods.rs"))
     }
@@ -256,14 +256,14 @@ impl Method {
 type Values = (PathAndQuery, Request<BoxMessageStream>);
 type Serving = BoxFuture<Response<BoxMessageStream>, Status>;
 
-/// A generated server, which responds to HTTP requests.
+/// A generated gRPC server, exposed as an HTTP service.
 pub struct HttpService {
     server: Arc<dyn Fn(Values) -> Serving + Send + Sync>,
     message_bytes_max: usize,
 }
 
 impl HttpService {
-    /// Wraps a generated server. Request messages above `message_bytes_max` are refused.
+    /// Wraps a generated server. Requests larger than `message_bytes_max` are rejected.
     pub fn new<S>(server: S, message_bytes_max: usize) -> HttpService
     where
         S: Service<Values, Future = Serving> + Clone + Send + Sync + 'static,
@@ -271,7 +271,7 @@ impl HttpService {
         HttpService { server: Arc::new(move |call| server.clone().call(call)), message_bytes_max }
     }
 
-    /// Serves one call. An error is a response with a gRPC status.
+    /// Serves one request. Errors are returned as responses with a gRPC status.
     pub fn call(
         &self,
         request: http::Request<Body>,
