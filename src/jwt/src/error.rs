@@ -1,9 +1,9 @@
-//! Why the keys of `--auth-token=jwt,...` can't be loaded.
+//! Errors from loading the keys for `--auth-token=jwt,...`.
 
 use std::fmt::Display;
 use std::io;
 
-/// Why the keys can't be loaded. The text is meant for the operator.
+/// An error loading the JWT keys. The message is intended for the operator.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
     /// A key file can't be read.
@@ -11,25 +11,25 @@ pub enum KeyError {
     Read {
         /// The key file.
         path: String,
-        /// The error of the operating system.
+        /// The underlying I/O error.
         error: io::Error,
     },
-    /// Neither a public nor a private key is given.
+    /// Neither a public nor a private key was provided.
     #[error("--auth-token: jwt needs pub-key or priv-key")]
     NoKey,
-    /// No signing method has this name.
+    /// The signing method is unknown.
     #[error("--auth-token: the sign-method {0:?} is not known")]
     UnknownMethod(String),
-    /// The method is an HMAC, and its shared secret is not given.
+    /// An HMAC method was selected without a shared secret.
     #[error("--auth-token: this sign-method needs priv-key")]
     NoSecret,
-    /// The shared secret of an HMAC has only zeros and white space.
+    /// The HMAC secret contains only zeros and whitespace.
     #[error("--auth-token: priv-key is empty, so anybody could sign tokens")]
     EmptySecret,
-    /// The private key is malformed or does not fit the method. Holds the parser's message.
+    /// The private key is malformed or does not match the method. Holds the parser's message.
     #[error("--auth-token: priv-key cannot be used: {0}")]
     InvalidPrivateKey(String),
-    /// The public key is malformed or does not fit the method. Holds the parser's message.
+    /// The public key is malformed or does not match the method. Holds the parser's message.
     #[error("--auth-token: pub-key cannot be used: {0}")]
     InvalidPublicKey(String),
 }

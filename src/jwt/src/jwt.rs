@@ -1,4 +1,4 @@
-//! Reads the keys, and signs and verifies tokens with them.
+//! Key loading, and token signing and verification.
 
 use crate::error::{KeyError, invalid_private_key, invalid_public_key};
 use crate::provider;
@@ -23,22 +23,22 @@ use std::str::FromStr;
 use std::time::Duration;
 use tokio_rustls::rustls::pki_types::PrivateKeyDer;
 
-/// The only signing method of etcd that the `jsonwebtoken` library lacks.
+/// The only etcd signing method that the `jsonwebtoken` crate lacks.
 const ES512: &str = "ES512";
 
-/// The object identifiers of the curves P-256 and P-384 (RFC 5480, section 2.1.1.1).
+/// The OIDs of the P-256 and P-384 curves (RFC 5480, section 2.1.1.1).
 const P256_OID: &str = "1.2.840.10045.3.1.7";
 const P384_OID: &str = "1.3.132.0.34";
 
-/// The shortest key for HMAC that RFC 7518, section 3.2, allows.
+/// The minimum HMAC key size (RFC 7518, section 3.2).
 const SECRET_BYTES_MIN: usize = 32;
 
-/// The claims of a token, named as etcd names them.
+/// A token's claims, with the same names as in etcd.
 #[derive(Default, Serialize, Deserialize)]
 struct Claims {
     username: String,
     revision: u64,
-    /// When the token expires, in seconds since 1970.
+    /// The expiration time, as a Unix timestamp in seconds.
     #[serde(deserialize_with = "whole_seconds")]
     exp: u64,
     /// When the token becomes valid ("not before"). Only other issuers set it.
@@ -49,30 +49,31 @@ struct Claims {
     credential: Option<String>,
 }
 
-/// Reads a time in seconds. Other issuers may add a fraction, which is dropped, as in etcd.
+/// Parses a timestamp in seconds. Other issuers may include a fraction, which is dropped as in
+/// etcd.
 fn whole_seconds<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
     let time = Duration::try_from_secs_f64(f64::deserialize(from)?);
     time.map(|time| time.as_secs()).map_err(serde::de::Error::custom)
 }
 
-/// Signs and checks tokens with the keys of `--auth-token=jwt,...`.
+/// Signs and verifies tokens with the keys from `--auth-token=jwt,...`.
 pub struct Jwt {
     keys: Keys,
     ttl: Duration,
 }
 
-/// The keys for a method of the `jsonwebtoken` library, or for ES512, which this file implements.
-/// The private key is missing on members that only verify tokens.
+/// The keys for a `jsonwebtoken` method, or for ES512, which this file implements. The private key
+/// is absent on members that only verify tokens.
 enum Keys {
     Library { algorithm: Algorithm, private: Option<EncodingKey>, public: DecodingKey },
     Es512 { private: Option<Box<SigningKey>>, public: Box<VerifyingKey> },
 }
 
 impl Jwt {
-    /// Reads the key files. Also returns a warning, if the key is short enough to be guessed.
+    /// Loads the key files. Also returns a warning if an HMAC secret is short enough to be guessed.
     ///
     /// # Errors
-    /// [`KeyError::Read`], and those of [`Jwt::new`].
+    /// Returns [`KeyError::Read`] if a file cannot be read, or any error from [`Jwt::new`].
     pub fn open(settings: &auth_token::Jwt) -> Result<(Jwt, Option<String>), KeyError> {
         let public = settings.public_key.as_deref().map(read_file).transpose()?;
         let private = settings.private_key.as_deref().map(read_file).transpose()?;
@@ -90,12 +91,12 @@ impl Jwt {
         Ok((jwt, None))
     }
 
-    /// `method` is the name of the algorithm, such as `RS256`. The keys are PEM files, or for the
-    /// algorithms `HS...` any bytes as the private key. A public key that is not given is taken
-    /// from the private one.
+    /// Creates a signer for the algorithm `method`, such as `RS256`. Keys are PEM-encoded, except
+    /// that the `HS...` algorithms take arbitrary bytes as the private key. If the public key is
+    /// omitted, it is derived from the private key.
     ///
     /// # Errors
-    /// The method is unknown, or a key is missing, malformed or not of that method.
+    /// Fails if the method is unknown, or a key is missing, malformed or of the wrong type.
     pub fn new(
         method: &str,
         public: Option<&[u8]>,
@@ -151,8 +152,8 @@ fn es512_keys(public: Option<&[u8]>, private: Option<&[u8]>) -> Result<Keys, Key
 fn hmac_keys(algorithm: Algorithm, secret: Option<&[u8]>) -> Result<Keys, KeyError> {
     let secret = secret.ok_or(KeyError::NoSecret)?;
 
-    // HMAC pads a key with zeros, so a key of zeros equals the empty key. White space counts as
-    // empty too, because editors add a line break to an empty file.
+    // HMAC pads keys with zeros, so an all-zero key equals the empty key. Whitespace also counts as
+    // empty, because editors add a newline to an empty file.
     if secret.iter().all(|byte| *byte == 0 || byte.is_ascii_whitespace()) {
         return Err(KeyError::EmptySecret);
     }
@@ -217,7 +218,7 @@ fn rsa_pair(der: &PrivateKeyDer, pem: &[u8]) -> Result<(EncodingKey, DecodingKey
     Ok((private, DecodingKey::from_rsa_der(pair.public().as_ref())))
 }
 
-/// Makes the signing and the verifying key from an ECDSA private key in SEC 1 or PKCS #8 form.
+/// Derives the signing and verifying keys from an ECDSA private key in SEC 1 or PKCS #8 format.
 fn ecdsa_pair(
     der: &PrivateKeyDer,
     curve_oid: &str,
@@ -247,7 +248,7 @@ fn sec1_to_pkcs8(curve: &str, sec1: &[u8]) -> p521::pkcs8::Result<SecretDocument
     Ok(SecretDocument::encode_msg(&key)?)
 }
 
-/// The claims of a token (`header.claims.signature`), if it has a valid ES512 signature.
+/// Returns the claims of a token (`header.claims.signature`) if its ES512 signature is valid.
 fn verify_es512(token: &str, public: &VerifyingKey) -> Option<Claims> {
     let (signed, signature) = token.rsplit_once('.')?;
     let signature = Signature::from_slice(&BASE64.decode(signature).ok()?).ok()?;
@@ -353,7 +354,7 @@ mod tests {
         }
     }
 
-    /// Keys made for this test by `openssl`, in each of the forms that it writes.
+    /// The test keys were generated by `openssl`, in each format it writes.
     #[test]
     fn every_method_signs_with_the_private_key_and_checks_with_either() {
         let keys = include_str!("../testdata/jwt_keys.txt").split("== ").skip(1);
@@ -392,7 +393,7 @@ mod tests {
         assert_eq!(tokens.len(), 13);
     }
 
-    /// A method that signed and checked with the same wrong hash would pass the test above.
+    /// A method that signed and verified with the same wrong hash would pass the test above.
     #[test]
     fn every_method_accepts_the_token_of_another_implementation() {
         let keys = include_str!("../testdata/jwt_keys.txt");

@@ -1,7 +1,7 @@
-//! Signed tokens in the form of JSON Web Tokens (JWT), with all the signing methods of etcd.
+//! JSON Web Tokens (JWT), with support for all of etcd's signing methods.
 //!
-//! [`Jwt::open`] reads the keys that `--auth-token=jwt,...` names. The result is the `Signer` of
-//! `detcd-state`. Tokens follow RFC 7519, with the claims of etcd's `server/auth/jwt.go`.
+//! [`Jwt::open`] loads the keys specified by `--auth-token=jwt,...`. The result implements `Signer`
+//! from `detcd-state`. Tokens follow RFC 7519, with the claims from etcd's `server/auth/jwt.go`.
 
 mod error;
 mod jwt;

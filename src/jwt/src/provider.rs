@@ -1,8 +1,8 @@
-//! The cryptography behind `jsonwebtoken`, done by `ring`.
+//! A `jsonwebtoken` crypto provider backed by `ring`.
 //!
-//! The library's own providers would each add a second implementation of RSA and of the curves to
-//! the one that TLS uses. Keys are in the forms that `ring` reads: PKCS #1 for RSA, and otherwise
-//! PKCS #8 for a private key and the bare point for a public one.
+//! The crate's built-in providers would each duplicate the RSA and elliptic curve code that TLS
+//! already uses. Keys are in `ring`'s formats: PKCS #1 for RSA, and otherwise PKCS #8 for private
+//! keys and the raw point for public keys.
 
 use jsonwebtoken::crypto::{CryptoProvider, JwtSigner, JwtVerifier, KeyUtils};
 use jsonwebtoken::signature::{Error, Signer, Verifier};
@@ -21,13 +21,13 @@ static PROVIDER: CryptoProvider = CryptoProvider {
     verifier_factory: |algorithm, key| {
         Ok(Box::new(PublicKey { algorithm: *algorithm, key: key.clone() }))
     },
-    // Only keys in the form of JSON (JWK) need these, and etcd has none.
+    // Only needed for JSON Web Keys (JWK), which etcd does not use.
     key_utils: KeyUtils::new_unimplemented(),
 };
 
 /// Makes `jsonwebtoken` use `ring` in this process. Without a provider, it panics.
 pub(crate) fn install() {
-    // It fails only if an earlier call has installed the provider.
+    // This fails only if the provider is already installed.
     let _ = PROVIDER.install_default();
 }
 
@@ -107,7 +107,7 @@ impl JwtVerifier for PublicKey {
 
 impl Verifier<Vec<u8>> for PublicKey {
     fn verify(&self, message: &[u8], claimed: &Vec<u8>) -> Result<(), Error> {
-        // Otherwise a public key, which anybody may know, could serve as the secret of an HMAC.
+        // Prevent algorithm confusion, in which a public key is used as an HMAC secret.
         if self.key.family() != self.algorithm.family() {
             return Err(Error::new());
         }
