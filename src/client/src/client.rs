@@ -1,4 +1,4 @@
-//! A client of a cluster: failover between endpoints, the login, and retries.
+//! The cluster client: endpoint failover, authentication and retries.
 
 use crate::config::Config;
 use crate::connector::Connector;
@@ -19,17 +19,17 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use tonic::{Request, Status};
 
-/// The pause before the endpoints are dialed again.
+/// The delay before redialing the endpoints.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// The timeout for reading `/status`, where a member says why it refuses gRPC connections.
+/// The timeout for fetching `/status`, which explains why a member is rejecting gRPC connections.
 const STATUS_PAGE_TIMEOUT: Duration = Duration::from_millis(500);
-/// How many times a request is retried after the server has rejected its token as out of date.
+/// The maximum number of retries after the server rejects a token as stale.
 const STALE_TOKEN_RETRIES: usize = 10;
 
 /// A connection to one member of a cluster.
 ///
-/// A clone begins with the same connection, but fails over on its own. So a clone that was idle may
-/// still point to a member that the others have left.
+/// A clone starts with the same connection but fails over independently, so an idle clone may still
+/// point to a member that the other clones have abandoned.
 #[derive(Clone)]
 pub struct Client {
     config: Arc<Config>,
@@ -38,11 +38,11 @@ pub struct Client {
     current: usize,
     channel: Channel,
     token: String,
-    /// The indexes of the connectors whose members have refused a request as learners.
+    /// The indexes of the connectors whose members rejected a request because they are learners.
     learners: BTreeSet<usize>,
 }
 
-/// A request whose type is erased, so that failover and retries are compiled only once.
+/// A type-erased request, so that the failover and retry logic is compiled only once.
 struct Encoded {
     path: &'static str,
     message: Bytes,
@@ -54,21 +54,22 @@ impl Encoded {
     }
 }
 
-/// How long a request is tried, and where.
+/// A request's failover and timeout policy.
 #[derive(Clone, Copy)]
 enum Attempts {
-    /// At any member, for this long.
+    /// Try any member, with this timeout.
     WithFailover(Duration),
-    /// At the current member, within the command timeout.
+    /// Use the current member, with the command timeout.
     WithoutFailover,
     WithoutTimeout,
 }
 
 impl Client {
-    /// Dials all endpoints until one serves, and logs in if a user is set.
+    /// Dials all endpoints until one is serving, then authenticates if a user is configured.
     ///
     /// # Errors
-    /// [`Error::Config`], [`Error::Timeout`] or [`Error::Login`].
+    /// Returns [`Error::Config`] for invalid settings, [`Error::Timeout`] if connecting or
+    /// authenticating exceeds the command timeout, and [`Error::Login`] if authentication fails.
     pub async fn connect(config: Config) -> Result<Client> {
         let connectors = Connector::load_all(&config).await?;
         let dialed = timeout(config.command_timeout, dial_any(&connectors, &config)).await;
@@ -76,14 +77,17 @@ impl Client {
         Client::start(config, connectors, current, channel).await
     }
 
-    /// Like [`Client::connect`], with a single attempt at the first endpoint ([`Error::Dial`]).
+    /// Like [`Client::connect`], but makes a single attempt on the first endpoint.
+    ///
+    /// # Errors
+    /// Returns [`Error::Dial`] if that attempt fails, and otherwise the same errors as `connect`.
     pub async fn connect_once(config: Config) -> Result<Client> {
         let connectors = Connector::load_all(&config).await?;
         let channel = connectors[0].channel(&config).await?;
         Client::start(config, connectors, 0, channel).await
     }
 
-    /// Builds a client on `channel`, which `connectors[current]` has opened, and logs in.
+    /// Builds a client on the `channel` opened by `connectors[current]`, and authenticates.
     async fn start(
         config: Config,
         connectors: Vec<Connector>,
@@ -98,8 +102,14 @@ impl Client {
         Ok(client)
     }
 
-    /// Sends a request within the command timeout, and logs in again if the token is stale. A read
-    /// fails over to another member in an [outage](Error::is_outage); a write returns that error.
+    /// Sends a request with the command timeout, reauthenticating if the token is stale. During an
+    /// [outage](Error::is_outage), a read fails over to another member, while a write returns the
+    /// error.
+    ///
+    /// # Errors
+    /// Returns `Error::Status` if the RPC fails, `Error::Login` if reauthentication fails, and
+    /// `Error::Timeout` on timeout. A write that fails with an outage or timeout may still be
+    /// applied.
     pub async fn call<R: Rpc>(&mut self, message: R) -> Result<R::Response> {
         let attempts = if message.is_read_only() {
             Attempts::WithFailover(self.config.command_timeout)
@@ -109,8 +119,11 @@ impl Client {
         Ok(decode(self.call_encoded(Encoded::new(message), attempts).await?)?)
     }
 
-    /// Like [`Client::call`], for a request that only reads. It may take as long as `limit`, or as
-    /// the command timeout if that is longer.
+    /// Like [`Client::call`], but only for read-only requests. The timeout is `limit` or the
+    /// command timeout, whichever is longer.
+    ///
+    /// # Errors
+    /// Returns the same errors as `call`.
     pub async fn read_within<R: Rpc>(
         &mut self,
         limit: Duration,
@@ -122,19 +135,25 @@ impl Client {
         Ok(decode(self.call_encoded(Encoded::new(message), attempts).await?)?)
     }
 
-    /// Like [`Client::call`], but does not fail over, not even for a read. It only
-    /// [leaves a learner](Client::leave_learner).
+    /// Like [`Client::call`], but never fails over, even for reads, except to [leave a
+    /// learner](Client::leave_learner).
+    ///
+    /// # Errors
+    /// Returns the same errors as `call`.
     pub async fn call_without_failover<R: Rpc>(&mut self, message: R) -> Result<R::Response> {
         Ok(decode(self.call_encoded(Encoded::new(message), Attempts::WithoutFailover).await?)?)
     }
 
-    /// Like [`Client::call_without_failover`], for requests that may take any time.
+    /// Like [`Client::call_without_failover`], but without a timeout, for long-running requests.
+    ///
+    /// # Errors
+    /// Returns the same errors as `call`, except that only reauthentication can time out.
     pub async fn call_without_timeout<R: Rpc>(&mut self, message: R) -> Result<R::Response> {
         Ok(decode(self.call_encoded(Encoded::new(message), Attempts::WithoutTimeout).await?)?)
     }
 
-    /// Connects again after a short pause. It prefers another endpoint, but takes the current one
-    /// too if no other serves. It has no timeout.
+    /// Reconnects after a short delay, preferring a different endpoint but falling back to the
+    /// current one if no other is serving. Never times out.
     pub async fn reconnect(&mut self) {
         sleep(RETRY_PAUSE).await;
         self.learners.clear();
@@ -147,19 +166,19 @@ impl Client {
             };
     }
 
-    /// Connects to another endpoint, if `error` is a learner's refusal and an endpoint serves that
-    /// has not refused yet. Returns whether the request should be sent again. That is safe for a
-    /// write too, because a learner has not executed it.
+    /// If `error` is a rejection from a learner, switches to a serving endpoint that has not
+    /// returned one yet. Returns whether to retry the request. Retrying is safe even for a write,
+    /// because the learner did not execute it.
     pub async fn leave_learner(&mut self, error: &Error) -> bool {
         if !error.is(NotSupportedForLearner) {
             return false;
         }
         self.learners.insert(self.current);
 
-        // Boxed, so that this rare step does not become a part of every call's future.
+        // Boxed so that this rare path does not inflate every request's future.
         let dialing = dial_once(&self.connectors, &self.learners, &self.config).boxed();
         let Ok(dialed) = dialing.await else {
-            // Some of them may be voters by the next request.
+            // Some of these learners may have been promoted by the next request.
             self.learners.clear();
             return false;
         };
@@ -168,9 +187,9 @@ impl Client {
         true
     }
 
-    /// Deals with the error of a call that has no deadline, such as a watch: it turns to a voter,
-    /// logs in again, or waits for a member. Returns whether the call should be made again, and
-    /// false if nothing would change its result.
+    /// Recovers from an error in an RPC without a deadline, such as a watch, by switching to a
+    /// voter, reauthenticating or waiting for a member. Returns `true` if the RPC should be
+    /// retried, and `false` if retrying would not help.
     pub async fn recover(&mut self, error: &Error) -> bool {
         if self.leave_learner(error).await || self.renew_token(error.wire_error()).await {
             return true;
@@ -186,8 +205,8 @@ impl Client {
         true
     }
 
-    /// Logs in again after a short pause, if `refusal` says that the token is stale and there is a
-    /// password. Returns whether the refused stream should be opened again.
+    /// Reauthenticates after a short delay if `refusal` indicates a stale token and a password is
+    /// configured. Returns whether to reopen the rejected stream.
     pub async fn renew_token(&mut self, refusal: Option<WireError>) -> bool {
         let has_password = !self.config.user.is_empty() && self.config.token.is_empty();
         if !has_password || !refusal.is_some_and(|error| error.is_stale_token()) {
@@ -197,27 +216,27 @@ impl Client {
         sleep(RETRY_PAUSE).await;
         match self.log_in().await {
             Ok(()) => true,
-            // The password may still be right, so the caller should try again.
+            // After an outage the password may still be valid, so the caller should retry.
             Err(error) => error.is_outage(),
         }
     }
 
-    /// Passes a problem that does not end a call to [`Config::on_warning`].
+    /// Reports a non-fatal error to [`Config::on_warning`].
     pub(crate) fn warn(&self, error: &Error) {
         (self.config.on_warning)(&format!("{}: {error}", self.connector().address()));
     }
 
-    /// The connector of the current endpoint.
+    /// The current endpoint's connector.
     pub fn connector(&self) -> &Connector {
         &self.connectors[self.current]
     }
 
-    /// The current connection, for a generated stub. Calls of a stub have no timeout and no retry.
+    /// The current channel, for use with a generated stub. Stub calls have no timeout or retries.
     pub fn channel(&self) -> Channel {
         self.channel.clone()
     }
 
-    /// The stub of the KV service, with the configured size limits.
+    /// Returns a KV service stub with the configured size limits.
     pub fn kv(&self) -> KvClient<Channel> {
         KvClient::new(self.channel())
             .max_decoding_message_size(self.config.max_recv_bytes)
@@ -253,7 +272,7 @@ impl Client {
         })
     }
 
-    /// Sends a read, and fails over to another member in an outage.
+    /// Sends a read, failing over to another member during an outage.
     async fn send_to_any(&mut self, request: &Encoded, limit: Duration) -> Result<Bytes> {
         let mut last_failure = None;
         let attempts = timeout(limit, async {
@@ -279,7 +298,7 @@ impl Client {
         result
     }
 
-    /// Sends a request, and logs in again if the token is stale.
+    /// Sends a request, reauthenticating if the token is stale.
     async fn send_logged_in(&mut self, request: &Encoded) -> Result<Bytes> {
         for _ in 0..STALE_TOKEN_RETRIES {
             match self.send_to_voter(request).await {
@@ -290,7 +309,7 @@ impl Client {
         self.send_to_voter(request).await
     }
 
-    /// Sends a request, and turns to another member if a learner refuses it.
+    /// Sends a request, switching to another member if a learner rejects it.
     async fn send_to_voter(&mut self, Encoded { path, message }: &Encoded) -> Result<Bytes> {
         // The configured limits are for keys and values. A low one must not block other commands.
         let limits = if path.starts_with("/etcdserverpb.KV/") {
@@ -314,8 +333,8 @@ impl Client {
         }
     }
 
-    /// Gets a new token with the user's password. Does nothing without a user, or with a configured
-    /// token.
+    /// Obtains a new token with the user's password. Does nothing if no user is set or a token was
+    /// configured.
     async fn log_in(&mut self) -> Result<()> {
         let Config { user, password, token, command_timeout, .. } = &*self.config;
         if user.is_empty() || !token.is_empty() {
@@ -326,7 +345,7 @@ impl Client {
         let result = timeout(*command_timeout, self.authenticate(request)).await;
         match result.map_err(|_| Error::Timeout)? {
             Ok(token) => self.token = token,
-            // As in etcd's clients, the user is ignored if authentication is off.
+            // As in etcd's clients, the user is ignored if authentication is disabled.
             Err(error) if error.is(detcd_proto::Error::AuthNotEnabled) => {}
             Err(error) => return Err(error),
         }
@@ -374,8 +393,8 @@ async fn dial_any(connectors: &[Connector], config: &Config) -> (usize, Channel)
     }
 }
 
-/// Dials all endpoints at once, except those at the indexes `skipped`. Returns the index and the
-/// connection of the first that connects, or else why each has failed.
+/// Dials all endpoints concurrently, except for the indexes in `skipped`. Returns the index and
+/// channel of the first to connect, or the reason each one failed.
 async fn dial_once(
     connectors: &[Connector],
     skipped: &BTreeSet<usize>,
@@ -409,7 +428,7 @@ async fn dial_once(
     Err(failures)
 }
 
-/// Dials one endpoint. If the member serves no clients, the error is the reason that it gives.
+/// Dials one endpoint. If the member is not serving clients, the error carries its stated reason.
 async fn dial(connector: &Connector, config: &Config) -> Result<Channel> {
     let error = match connector.channel(config).await {
         Ok(channel) => return Ok(channel),

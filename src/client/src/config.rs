@@ -1,47 +1,48 @@
-//! The settings of a client.
+//! Client configuration.
 
 use std::time::Duration;
 
-/// Which cluster to call, as whom, and with which limits. An empty text means "not set".
+/// A client's endpoints, credentials and limits. An empty string means "not set".
 ///
-/// Fields and defaults follow the flags of etcdctl, and errors name a field by its flag.
+/// Fields and defaults mirror etcdctl's flags, and error messages refer to fields by flag name.
 #[derive(Clone)]
 pub struct Config {
-    /// Each is `host:port`, or a URL with the scheme `http`, `https`, `unix` or `unixs`.
+    /// The endpoints, each either `host:port` or an `http`, `https`, `unix` or `unixs` URL.
     pub endpoints: Vec<String>,
-    /// The user to log in as.
+    /// The user to authenticate as.
     pub user: String,
-    /// The password of `user`.
+    /// The user's password.
     pub password: String,
-    /// A token (JWT) that is sent in place of a login.
+    /// A token (JWT) to send instead of authenticating with a password.
     pub token: String,
-    /// The path of a PEM file with the trusted CAs. Without it, those of the system are trusted.
+    /// The path to a PEM file of trusted CAs. Defaults to the system's CAs.
     pub cacert: String,
-    /// The path of a PEM file with the client certificate.
+    /// The path to the client certificate's PEM file.
     pub cert: String,
-    /// The path of a PEM file with the private key of `cert`.
+    /// The path to the PEM file with the private key for `cert`.
     pub key: String,
     /// Accepts any server certificate.
     pub insecure_skip_tls_verify: bool,
-    /// If set, an endpoint without a scheme uses no TLS, unless `cacert` or `cert` is set.
+    /// Whether endpoints without a scheme default to plaintext. Ignored if `cacert` or `cert` is
+    /// set.
     pub insecure_transport: bool,
-    /// The limit for connecting, for logging in, and for a call, each with all its retries.
+    /// The timeout for connecting, for authenticating and for each request, including retries.
     pub command_timeout: Duration,
-    /// The limit for one attempt to connect.
+    /// The timeout for a single connection attempt.
     pub dial_timeout: Duration,
     /// The idle time after which a connection is pinged. A value below 10 s is raised to 10 s.
     pub keepalive_time: Duration,
-    /// The connection is closed if the ping has no response within this time.
+    /// How long to wait for a ping response before closing the connection.
     pub keepalive_timeout: Duration,
-    /// The size limit of a request of the KV service.
+    /// The maximum size of a KV request.
     pub max_request_bytes: usize,
-    /// The size limit of a response of the KV service.
+    /// The maximum size of a KV response.
     pub max_recv_bytes: usize,
     /// Called with `endpoint: reason` for failures that a retry or a timeout would hide.
     pub on_warning: fn(&str),
-    /// Called with `endpoint: outcome` for each attempt to connect.
+    /// Called with `endpoint: outcome` for each connection attempt.
     pub on_dial: fn(&str),
-    /// Only for the simulated build: makes the channel to an endpoint, with another transport.
+    /// Opens a channel to an endpoint over a custom transport. Used only in simulation builds.
     pub open_channel: Option<fn(&str) -> detcd_proto::Channel>,
 }
 
@@ -71,7 +72,7 @@ impl Default for Config {
 }
 
 impl Config {
-    /// The same settings with a single endpoint.
+    /// Returns a copy of this configuration with a single endpoint.
     pub fn with_endpoint(&self, endpoint: &str) -> Config {
         Config { endpoints: vec![endpoint.to_string()], ..self.clone() }
     }

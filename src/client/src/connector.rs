@@ -1,4 +1,4 @@
-//! Opens connections to members: over TCP or a socket in the file system, with TLS or without.
+//! Opens connections to members over TCP or Unix sockets, with or without TLS.
 
 use crate::config::Config;
 use crate::error::{BoxError, ConfigError, DialError, DialErrorKind, Error, Result, root_cause};
@@ -42,19 +42,26 @@ pub struct Connector {
     options: SocketOptions,
 }
 
-/// The TLS settings of a client, and what keeps their files current.
+/// A client's TLS configuration and the reloader for its files.
 struct ClientTls {
     config: ClientConfig,
     reloader: Reloader,
 }
 
 impl Connector {
-    /// Makes a connector for `address` with the TLS settings of `config` ([`Error::Config`]).
+    /// Creates a connector for `address` with the TLS settings in `config`.
+    ///
+    /// # Errors
+    /// Returns [`Error::Config`] if the address or the TLS settings are invalid.
     pub fn new(address: &str, config: &Config) -> Result<Connector> {
         Ok(Connector::all(&config.with_endpoint(address))?.remove(0))
     }
 
-    /// Makes one connector for each endpoint of `config`, which must have at least one.
+    /// Creates a connector for each endpoint in `config`.
+    ///
+    /// # Errors
+    /// Returns `Error::Config` if there are no endpoints, or if an endpoint or the TLS settings are
+    /// invalid.
     pub fn all(config: &Config) -> Result<Vec<Connector>> {
         if config.endpoints.is_empty() {
             return Err(Error::Config(ConfigError::NoEndpoint));
@@ -66,13 +73,13 @@ impl Connector {
         config.endpoints.iter().map(|address| Connector::parse(address, scheme, &tls)).collect()
     }
 
-    /// Like [`Connector::all`], but other tasks run while the TLS files are read.
+    /// Like [`Connector::all`], but reads the TLS files on the blocking pool.
     pub(crate) async fn load_all(config: &Config) -> Result<Vec<Connector>> {
         let config = config.clone();
         read_in_pool(move || Connector::all(&config)).await
     }
 
-    /// Makes the connector for a URL, or for a `host:port`, which gets `default_scheme`.
+    /// Creates a connector for a URL, or for a `host:port` with `default_scheme`.
     fn parse(address: &str, default_scheme: &str, tls: &Arc<ClientTls>) -> Result<Connector> {
         let is_url = address.contains("://") || address.starts_with("unix");
         let url =
@@ -100,7 +107,7 @@ impl Connector {
         self.tls.is_some()
     }
 
-    /// The value of the HTTP header `Host`.
+    /// The value of the HTTP `Host` header.
     fn host(&self) -> String {
         let Url { scheme, host, port, .. } = &self.url;
         match scheme {
@@ -110,8 +117,10 @@ impl Connector {
         }
     }
 
-    /// Opens a gRPC connection within the dial timeout, and waits for the server's first bytes
-    /// ([`Error::Dial`]).
+    /// Opens a gRPC connection and waits for the server's first bytes.
+    ///
+    /// # Errors
+    /// Returns [`Error::Dial`] if the connection fails or the dial timeout expires.
     pub fn channel<'a>(&'a self, config: &'a Config) -> BoxFuture<'a, Result<Channel>> {
         Box::pin(async move {
             let endpoint = Endpoint::from_shared(format!("http://{}", self.host()))
@@ -128,8 +137,8 @@ impl Connector {
         })
     }
 
-    /// Opens the channel, and waits for the server's first bytes (its "greeting"), because a member
-    /// that serves no clients also accepts connections.
+    /// Opens the channel and waits for the server's first bytes (its "greeting"), because a member
+    /// accepts connections even when it is not serving clients.
     async fn connect(&self, endpoint: Endpoint, config: &Config) -> Result<Channel, DialError> {
         // As in grpc-go, the keepalive timeout also applies to unacknowledged writes.
         let mut connector = self.clone();
@@ -143,7 +152,7 @@ impl Connector {
         Ok(channel)
     }
 
-    /// The error after the dial timeout. It blames the name lookup if that is still running.
+    /// Returns the error for a dial timeout, attributing it to DNS if the lookup is still pending.
     fn timeout_error(&self) -> DialError {
         let is_lookup_done = Route::all(&self.url, &self.resolver).now_or_never().is_some();
         if is_lookup_done {
@@ -157,12 +166,19 @@ impl Connector {
         }
     }
 
-    /// Gets a page of at most `bytes_max` over HTTP/1. It has no timeout.
+    /// Sends an HTTP/1 GET request, without a timeout.
+    ///
+    /// # Errors
+    /// Fails on connection, TLS or protocol errors, or if the body exceeds `bytes_max`. An HTTP
+    /// error status is returned as `Ok`.
     pub async fn get(&self, path: &str, bytes_max: usize) -> Result<Response<Bytes>, BoxError> {
         self.get_with_token(path, None, bytes_max).await
     }
 
     /// Like [`Connector::get`], with a bearer token (RFC 6750).
+    ///
+    /// # Errors
+    /// Fails like `get`, or if the token is not a valid header value.
     pub async fn get_with_token(
         &self,
         path: &str,
@@ -184,6 +200,9 @@ impl Connector {
     }
 
     /// Opens a TCP or Unix socket, without TLS and without a timeout.
+    ///
+    /// # Errors
+    /// Fails if the host name does not resolve or none of its addresses can be reached.
     pub async fn socket(&self) -> io::Result<Socket> {
         let routes = Route::all(&self.url, &self.resolver)
             .await
@@ -268,7 +287,7 @@ fn dial_error(error: &tonic::transport::Error) -> DialError {
         DialError::other(cause)
     };
 
-    // In "Connection refused (os error 111)", the number tells the user nothing more.
+    // Drop the errno from messages like "Connection refused (os error 111)"; it adds nothing.
     if let Some(end) = error.text.find(" (os error") {
         error.text.truncate(end);
     }
@@ -276,7 +295,7 @@ fn dial_error(error: &tonic::transport::Error) -> DialError {
 }
 
 impl From<&io::Error> for DialError {
-    /// Classifies an error of [`Connector::socket`] or of a TLS handshake.
+    /// Classifies an error from [`Connector::socket`] or a TLS handshake.
     fn from(error: &io::Error) -> DialError {
         let inner = error.get_ref();
         if let Some(error) = inner.and_then(|inner| inner.downcast_ref::<DialError>()) {
@@ -293,7 +312,7 @@ impl From<&io::Error> for DialError {
                     DialErrorKind::Refused
                 }
                 io::ErrorKind::ConnectionReset => DialErrorKind::Closed,
-                // The server has hung up during the TLS handshake.
+                // The server closed the connection during the TLS handshake.
                 io::ErrorKind::UnexpectedEof => DialErrorKind::NoTls,
                 _ => DialErrorKind::Other,
             },
@@ -302,7 +321,7 @@ impl From<&io::Error> for DialError {
     }
 }
 
-/// Opens the connections of one channel.
+/// Dials the connections for one channel.
 struct GrpcDialer {
     connector: Connector,
     greeted: Greeted,

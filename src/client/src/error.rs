@@ -1,37 +1,37 @@
-//! The errors of a client, with the texts of etcd's Go client.
+//! Client errors, with messages that match etcd's Go client.
 
 use crate::wire_error::WireError;
 use std::error::Error as StdError;
 use tonic::{Code, Status};
 
-/// Why a client could not connect, or why a call failed.
+/// An error connecting to a cluster or executing a request.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The settings are invalid, or a file that they name is.
+    /// The configuration, or a file it refers to, is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// A single attempt to connect failed.
+    /// A single connection attempt failed.
     #[error(transparent)]
     Dial(#[from] DialError),
-    /// The server refused the login.
+    /// The authentication request failed.
     #[error("{}", describe(.0))]
     Login(Status),
-    /// The server or the transport failed the call.
+    /// The RPC failed with a server or transport error.
     #[error("{}", describe(.0))]
     Status(Status),
-    /// The command timeout has passed. A write may still be applied.
+    /// The command timeout expired. A write may still be applied.
     #[error("context deadline exceeded")]
     Timeout,
 }
 
-/// The result of a client's call.
+/// The result of a client operation.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// An error of another library.
+/// A type-erased error from another library.
 pub(crate) type BoxError = Box<dyn StdError + Send + Sync>;
 
 impl Error {
-    /// The gRPC status of a failed call or login.
+    /// Returns the gRPC status of a failed RPC or authentication attempt.
     pub fn status(&self) -> Option<&Status> {
         match self {
             Error::Login(status) | Error::Status(status) => Some(status),
@@ -39,31 +39,31 @@ impl Error {
         }
     }
 
-    /// What the text of the gRPC status means. `None` without a status, or for an unknown text.
+    /// Classifies the gRPC status message. Returns `None` if there is none or it is not recognized.
     pub fn wire_error(&self) -> Option<WireError> {
         WireError::parse(self.status()?.message())
     }
 
-    /// Whether the server has returned this error of etcd's API.
+    /// Whether the server returned the given etcd API error.
     pub fn is(&self, error: detcd_proto::Error) -> bool {
         self.wire_error() == Some(WireError::Api(error))
     }
 
-    /// Whether the member is down, unreachable or without a leader, so that a later attempt or
-    /// another member may succeed. The request may have been applied all the same.
+    /// Whether the member is down, unreachable or leaderless, so that retrying later or on another
+    /// member may succeed. The request may still have been applied.
     pub fn is_outage(&self) -> bool {
         match self {
             Error::Config(_) => false,
             Error::Dial(_) | Error::Timeout => true,
-            // A status has a source if the transport has made it, and not the server.
+            // A status has a source if it came from the transport rather than the server.
             Error::Login(status) | Error::Status(status) => {
                 status.code() == Code::Unavailable || status.source().is_some()
             }
         }
     }
 
-    /// The failed attempt to connect that has caused this error. A call can fail in this way too,
-    /// because a channel dials again after it has lost its connection.
+    /// Returns the connection failure that caused this error, if any. RPCs can fail this way too,
+    /// because a channel redials after losing its connection.
     pub fn dial_error(&self) -> Option<&DialError> {
         if let Error::Dial(error) = self {
             return Some(error);
@@ -100,7 +100,7 @@ pub(crate) fn root_cause<'a>(error: &'a (dyn StdError + 'static)) -> &'a (dyn St
     cause
 }
 
-/// What is wrong with a client's settings. The texts name a setting by its flag in etcdctl.
+/// An invalid client configuration. Messages refer to settings by their etcdctl flags.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The list of endpoints is empty.
@@ -109,10 +109,10 @@ pub enum ConfigError {
     /// An endpoint is neither `host:port` nor a valid URL.
     #[error("{0}")]
     Endpoint(BoxError),
-    /// The host of an endpoint is not valid as a server name in TLS.
+    /// An endpoint's host is not a valid TLS server name.
     #[error("{0:?} is not a valid host name")]
     HostName(String),
-    /// The file of a certificate or a key does not exist.
+    /// A certificate or key file does not exist.
     #[error("--{flag}: there is no file {path}")]
     MissingFile {
         /// `cacert`, `cert` or `key`.
@@ -123,9 +123,9 @@ pub enum ConfigError {
     /// Only one of the client certificate and its key is set.
     #[error("KeyFile and CertFile must both be present[key: {key}, cert: {cert}]")]
     IncompleteKeyPair {
-        /// The path of the certificate, or empty.
+        /// The certificate path, or empty.
         cert: String,
-        /// The path of the key, or empty.
+        /// The key path, or empty.
         key: String,
     },
     /// The trusted CAs can't be loaded.
@@ -139,44 +139,44 @@ pub enum ConfigError {
     TlsVersions(BoxError),
 }
 
-/// Why an attempt to connect has failed.
+/// A failed connection attempt.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{text}")]
 pub struct DialError {
-    /// The reason, for programs.
+    /// The machine-readable cause.
     pub kind: DialErrorKind,
-    /// The reason, for people.
+    /// The human-readable message.
     pub text: String,
 }
 
-/// The reasons for a [`DialError`] that a caller can tell apart.
+/// The category of a [`DialError`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DialErrorKind {
-    /// The lookup of the host name has failed or timed out.
+    /// The host name lookup failed or timed out.
     UnknownHost,
-    /// Nothing listens on the port, or the Unix socket does not exist.
+    /// Nothing is listening on the port, or the Unix socket does not exist.
     Refused,
-    /// The server does not respond in TLS.
+    /// The server does not speak TLS.
     NoTls,
-    /// The client does not accept the server's certificate.
+    /// The client rejected the server's certificate.
     ServerCertificate,
-    /// The server has sent a TLS alert, usually because it rejects the client's certificate.
+    /// The server sent a TLS alert, usually because it rejected the client certificate.
     TlsAlert,
-    /// The server has accepted the connection, and then closed or reset it.
+    /// The server accepted the connection, then closed or reset it.
     Closed,
-    /// The dial timeout has passed.
+    /// The dial timeout expired.
     Timeout,
     /// Any other reason.
     Other,
 }
 
 impl DialError {
-    /// An error of this kind, which is displayed as `text`.
+    /// Creates an error of the given kind that displays as `text`.
     pub fn new(kind: DialErrorKind, text: impl ToString) -> DialError {
         DialError { kind, text: text.to_string() }
     }
 
-    /// An error of the kind [`DialErrorKind::Other`].
+    /// Creates an error of kind [`DialErrorKind::Other`].
     pub fn other(text: impl ToString) -> DialError {
         DialError::new(DialErrorKind::Other, text)
     }

@@ -1,7 +1,7 @@
 //! Reports when a server has sent its first bytes, the HTTP/2 settings.
 //!
-//! A member that serves no clients still accepts a connection, and then holds or closes it. So, as
-//! in grpc-go, a connection counts as established only after these bytes.
+//! A member that is not serving clients still accepts connections, then holds or closes them. As in
+//! grpc-go, a connection is therefore considered established only once these bytes arrive.
 
 use crate::error::{DialError, DialErrorKind};
 use detcd_net::tls::Stream;
@@ -11,7 +11,7 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::mpsc;
 
-/// Sends the result of a connection's first read to the caller that has dialed, if it still waits.
+/// Sends the result of a connection's first read to the dialer, if it is still waiting.
 pub(crate) type Greeted = mpsc::Sender<Result<(), DialError>>;
 
 pub(crate) fn closed_by_server() -> DialError {

@@ -1,4 +1,4 @@
-//! The renewal and the release of leases.
+//! Lease renewal and revocation.
 
 use crate::client::Client;
 use crate::error::Result;
@@ -11,11 +11,14 @@ use futures::stream;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// How long one member may take to revoke a lease, before another one is asked too.
+/// How long to wait for a member to revoke a lease before trying another.
 const REVOKE_ATTEMPT: Duration = Duration::from_secs(1);
 
 impl Client {
     /// Renews a lease once, without a timeout. Returns `None` if it has expired or was revoked.
+    ///
+    /// # Errors
+    /// Returns `Error::Status` if the RPC fails.
     pub async fn renew_lease(&mut self, id: i64) -> Result<Option<LeaseKeepAliveResponse>> {
         loop {
             match self.send_renewal(id).await {
@@ -32,9 +35,9 @@ impl Client {
         Ok(response.filter(|response| response.ttl > 0))
     }
 
-    /// Renews a lease three times in each TTL, with failover, and calls `each` with the responses.
-    /// Returns when a member says that the lease is gone, which may be long after it expired.
-    /// It never gives up before that, and warns once if a member refuses the renewal.
+    /// Renews a lease three times per TTL, with failover, and calls `each` with every response.
+    /// Retries indefinitely, warning once if a member rejects a renewal. Returns only when a member
+    /// reports that the lease is gone, which may be long after it expired.
     pub async fn keep_alive(&mut self, id: i64, each: impl Fn(&LeaseKeepAliveResponse)) {
         let mut has_warned = false;
         loop {
@@ -58,8 +61,11 @@ impl Client {
         }
     }
 
-    /// Revokes a lease, with failover and without a timeout. A lease that is gone already counts as
-    /// revoked, which makes it safe to repeat this write.
+    /// Revokes a lease, with failover and without a timeout. A missing lease counts as revoked,
+    /// which makes this write idempotent and safe to retry.
+    ///
+    /// # Errors
+    /// Returns any error other than an outage or a missing lease, such as a permission error.
     pub async fn release_lease(&mut self, id: i64) -> Result<()> {
         loop {
             let attempt = self.call_without_timeout(LeaseRevokeRequest { id });

@@ -1,8 +1,9 @@
-//! A client of the etcd v3 API, for detcd and for etcd. It follows etcd's `client/v3`.
+//! An etcd v3 API client that works with both detcd and etcd, modeled on etcd's `client/v3`.
 //!
-//! A [`Client`] dials all endpoints of its [`Config`] at once, keeps the first connection that a
-//! member serves, and logs in. It sends a read again to another member if its own is unavailable.
-//! It never repeats a write that may have been applied, except in [`Client::release_lease`].
+//! A [`Client`] dials all endpoints in its [`Config`] concurrently, keeps the first connection to a
+//! serving member, and authenticates. Reads are retried on another member if the current one is
+//! unavailable. A write that may have been applied is never retried, except in
+//! [`Client::release_lease`].
 //!
 //! ```no_run
 //! use detcd_client::{Client, Config};
@@ -19,8 +20,8 @@
 //! # }
 //! ```
 //!
-//! Errors are types, so a caller never has to search their texts. [`Error::is`] tests for an error
-//! of etcd's API, and [`Error::dial_error`] says why there is no connection:
+//! Errors are typed, so callers never need to match on messages. [`Error::is`] tests for an etcd
+//! API error, and [`Error::dial_error`] explains a connection failure:
 //!
 //! ```
 //! use detcd_client::{Client, Config, DialErrorKind};
@@ -34,14 +35,14 @@
 //! # }
 //! ```
 //!
-//! | to | use |
+//! | Task | API |
 //! |---|---|
 //! | send a unary request | [`Client::call`], with any [`Rpc`] |
 //! | watch keys | [`Client::watch`] |
-//! | keep a lease, and give it up | [`Client::keep_alive`], [`Client::release_lease`] |
-//! | go on after a stream has failed | [`Client::recover`] |
+//! | renew or revoke a lease | [`Client::keep_alive`], [`Client::release_lease`] |
+//! | resume after a stream failure | [`Client::recover`] |
 //! | use a generated stub | [`Client::channel`] and [`Client::request`] |
-//! | reach one endpoint, without a login or retries | [`Connector`], [`StatusPage`] |
+//! | reach one endpoint, without authentication or retries | [`Connector`], [`StatusPage`] |
 
 mod client;
 mod config;

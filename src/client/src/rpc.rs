@@ -1,12 +1,12 @@
-//! The table of unary RPCs, which says for each request whether it only reads.
+//! Classifies each unary RPC as a read or a write.
 
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::*;
 use detcd_proto::unary::Unary;
 
-/// The request of a unary RPC of the services KV, Lease, Cluster, Maintenance and Auth.
+/// A unary request to the KV, Lease, Cluster, Maintenance or Auth service.
 pub trait Rpc: Unary + Clone {
-    /// Whether the request changes nothing, so that it is safe to send it again.
+    /// Whether the request has no side effects and is therefore safe to retry.
     fn is_read_only(&self) -> bool;
 }
 

@@ -1,4 +1,4 @@
-//! Stands in for `connector.rs` in the simulated build, which has neither TLS nor real sockets.
+//! Replaces `connector.rs` in simulation builds, which have neither TLS nor real sockets.
 
 use crate::config::Config;
 use crate::error::{ConfigError, DialError, Error, Result};
@@ -14,7 +14,10 @@ pub struct Connector {
 }
 
 impl Connector {
-    /// Makes one connector for each endpoint of `config`, which must have at least one.
+    /// Creates a connector for each endpoint in `config`.
+    ///
+    /// # Errors
+    /// Returns `Error::Config` if there are no endpoints.
     pub fn all(config: &Config) -> Result<Vec<Connector>> {
         if config.endpoints.is_empty() {
             return Err(Error::Config(ConfigError::NoEndpoint));
@@ -32,13 +35,19 @@ impl Connector {
         &self.address
     }
 
-    /// Opens a gRPC connection with [`Config::open_channel`]. Without that, [`Error::Dial`].
+    /// Opens a gRPC connection with [`Config::open_channel`].
+    ///
+    /// # Errors
+    /// Returns [`Error::Dial`] if `open_channel` is not set.
     pub async fn channel(&self, config: &Config) -> Result<Channel> {
         let open = config.open_channel.ok_or(DialError::other("there are no real sockets"))?;
         Ok(open(&self.address))
     }
 
-    /// Always fails: this transport carries only gRPC.
+    /// A stub for plain HTTP requests.
+    ///
+    /// # Errors
+    /// Always fails, because this transport carries only gRPC.
     pub async fn get(
         &self,
         path: &str,

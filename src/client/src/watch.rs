@@ -1,4 +1,4 @@
-//! A stream with one watch.
+//! A watch stream with a single watcher.
 
 use crate::client::Client;
 use crate::error::Result;
@@ -11,7 +11,7 @@ use futures::{StreamExt, stream};
 use tokio::sync::mpsc;
 use tonic::Streaming;
 
-/// An open watch. Dropping it cancels it.
+/// An open watch, which is canceled on drop.
 pub struct Watch {
     progress_requests: mpsc::UnboundedSender<()>,
     responses: Streaming<WatchResponse>,
@@ -20,8 +20,11 @@ pub struct Watch {
 impl Client {
     /// Opens a watch, which fails when the member has no leader. To resume it, call
     /// [`Client::reconnect`] and watch from the revision after the last event.
+    ///
+    /// # Errors
+    /// Returns `Error::Status` if the stream cannot be opened.
     pub async fn watch(&self, create: WatchCreateRequest) -> Result<Watch> {
-        // The stream of requests first creates the watch, and then carries progress requests.
+        // The request stream first creates the watch, then carries progress requests.
         let (progress_requests, mut receiver) = mpsc::unbounded_channel();
         let progress = stream::poll_fn(move |cx| receiver.poll_recv(cx))
             .map(|()| RequestUnion::ProgressRequest(WatchProgressRequest {}));
@@ -38,13 +41,17 @@ impl Client {
 
 impl Watch {
     /// The next response, or `None` at the end of the stream. The first one has `created` set.
+    ///
+    /// # Errors
+    /// Returns `Error::Status` if the stream fails, for example because the connection or the
+    /// leader is lost.
     pub async fn message(&mut self) -> Result<Option<WatchResponse>> {
         Ok(self.responses.message().await?)
     }
 
     /// Asks for a progress notification: a response without events, with the current revision.
     pub fn request_progress(&self) {
-        // `message` reports a stream that has ended.
+        // If the stream has ended, `message` will report it.
         let _ended = self.progress_requests.send(());
     }
 }

@@ -1,17 +1,17 @@
-//! Turns the error texts of the wire into types. No other part of a client looks into these texts.
+//! Parses error messages from the wire into typed errors. No other client code inspects them.
 //!
-//! In etcd's protocol the text identifies an error, because many errors share a gRPC code.
+//! In etcd's protocol, errors are identified by message, because many share a gRPC code.
 
 use Pattern::{Exact, Prefix};
 use detcd_proto::Error as ApiError;
 use detcd_proto::etcdserverpb::AlarmType;
 
-/// An error of a server or of the gRPC library, identified by its text.
+/// An error from the server or the gRPC library, identified by its message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WireError {
-    /// One of the errors of etcd's API.
+    /// An etcd API error.
     Api(ApiError),
-    /// The lease of a lock or an election has expired.
+    /// The lease backing a lock or election has expired.
     SessionExpired,
     /// The request is larger than the client's `max_request_bytes`, and was not sent.
     OverSendLimit,
@@ -25,19 +25,19 @@ pub enum WireError {
 
 enum Pattern {
     Exact(&'static str),
-    /// For a text that ends with details, such as sizes.
+    /// For messages that end with details, such as sizes.
     Prefix(&'static str),
 }
 
-/// The texts that [`detcd_proto::from_message`] does not know.
+/// The messages that [`detcd_proto::from_message`] does not recognize.
 const TEXTS: &[(WireError, &[Pattern])] = &[
-    // Some calls of etcd return the errors of its package `auth` untranslated.
+    // Some etcd RPCs return errors from its `auth` package untranslated.
     (WireError::Api(ApiError::AuthNotEnabled), &[Exact("auth: authentication is not enabled")]),
     (WireError::Api(ApiError::PermissionDenied), &[Exact("auth: permission denied")]),
     (WireError::Api(ApiError::UserEmpty), &[Exact("auth: user name is empty")]),
     (WireError::SessionExpired, &[Exact("mutex: session is expired")]),
     (WireError::OverServerLimit, &[Prefix("grpc: received message larger than max")]),
-    // The remaining texts come from tonic, in this process.
+    // The remaining messages are generated locally, by the gRPC client.
     (WireError::OverSendLimit, &[Prefix("trying to send message larger than max")]),
     (WireError::OverReceiveLimit, &[Prefix("Error, decoded message length too large")]),
     (
@@ -47,8 +47,8 @@ const TEXTS: &[(WireError, &[Pattern])] = &[
 ];
 
 impl WireError {
-    /// Identifies the message of a gRPC status, or the `cancel_reason` of a watch. Returns `None`
-    /// for an unknown text.
+    /// Parses a gRPC status message or a watch's `cancel_reason`. Returns `None` if it is not
+    /// recognized.
     pub fn parse(text: &str) -> Option<WireError> {
         let message = go_status_message(text).unwrap_or(text);
         if let Some(error) = detcd_proto::from_message(message) {
@@ -63,8 +63,8 @@ impl WireError {
         None
     }
 
-    /// Whether the token is out of date. The server has then applied nothing, so it is safe to
-    /// repeat even a write after a new login.
+    /// Whether the token is stale. If so, the server applied nothing, and even a write is safe to
+    /// retry after reauthenticating.
     pub fn is_stale_token(&self) -> bool {
         matches!(self, WireError::Api(ApiError::InvalidAuthToken | ApiError::AuthOldRevision))
     }
@@ -95,7 +95,7 @@ pub enum MemberProblem {
 }
 
 impl MemberProblem {
-    /// Identifies one element of `errors`. Returns `None` for an unknown text.
+    /// Parses one element of `errors`. Returns `None` if it is not recognized.
     pub fn parse(text: &str) -> Option<MemberProblem> {
         match text {
             "the disk of this member is full" => Some(MemberProblem::DiskFull),
@@ -103,7 +103,7 @@ impl MemberProblem {
         }
     }
 
-    /// The name of the alarm in one element of `errors`, even if only a later version knows it.
+    /// Extracts the alarm name from one element of `errors`, even if it is from a newer version.
     pub fn alarm_name(text: &str) -> Option<&str> {
         // An alarm is in protobuf's text format: `memberID:7 alarm:NOSPACE`.
         text.split_whitespace().find_map(|field| field.strip_prefix("alarm:"))
