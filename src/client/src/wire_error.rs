@@ -115,20 +115,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_text_that_only_contains_an_error_is_not_that_error() {
+    fn parse_does_not_match_substrings() {
         let no_leader = Some(WireError::Api(ApiError::NoLeader));
         assert_eq!(WireError::parse("etcdserver: no leader"), no_leader);
         assert_eq!(WireError::parse("the key \"etcdserver: no leader\" is invalid"), None);
     }
 
     #[test]
-    fn the_cancel_reason_of_a_watch_is_identified() {
+    fn parses_watch_cancel_reason() {
         let reason = "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token";
         assert!(WireError::parse(reason).is_some_and(|error| error.is_stale_token()));
     }
 
     #[test]
-    fn an_unknown_alarm_has_a_name() {
+    fn extracts_name_of_unknown_alarm() {
         assert_eq!(MemberProblem::alarm_name("memberID:7 alarm:FUTURE "), Some("FUTURE"));
         assert_eq!(MemberProblem::alarm_name("etcdserver: no leader"), None);
     }

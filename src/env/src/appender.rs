@@ -147,7 +147,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
         #[test]
-        fn the_file_is_the_same_as_after_ordinary_writes(
+        fn direct_appends_match_buffered_writes(
             writes in prop::collection::vec((length(), prop::bool::weighted(0.2)), 1..16),
             spare in length(),
         ) {

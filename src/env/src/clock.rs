@@ -258,7 +258,7 @@ mod tests {
     use futures::FutureExt;
 
     #[test]
-    fn long_timers_end_together_and_short_ones_on_time() {
+    fn only_long_timers_are_coalesced() {
         let at = |millis| Mono::new(Duration::from_millis(millis));
 
         assert_eq!(with_slack(at(3), at(1003)), at(1025));
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sleeper_wakes_when_its_moment_comes_and_not_before() {
+    fn sleep_completes_exactly_at_deadline() {
         let clock = ManualClock::new();
         let mut sleep = clock.sleep(Duration::from_secs(2));
         assert!((&mut sleep).now_or_never().is_none());
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dropped_sleeper_leaves_nothing_behind() {
+    fn dropping_sleep_unregisters_waker() {
         let clock = ManualClock::new();
         let mut sleep = clock.sleep(Duration::from_secs(2));
         assert!((&mut sleep).now_or_never().is_none());
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn the_wall_jumps_alone() {
+    fn wall_clock_jump_does_not_affect_monotonic_time() {
         let clock = ManualClock::new();
         clock.set_wall(Duration::from_secs(1_000));
         clock.advance(Duration::from_secs(1));

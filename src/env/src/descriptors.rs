@@ -30,14 +30,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limit_can_be_raised_again() {
+    fn raise_limit_is_idempotent() {
         let limit = raise_limit().expect("it is told");
         assert!(limit > 0);
         assert_eq!(raise_limit().expect("it is told"), limit);
     }
 
     #[test]
-    fn too_many_open_files_are_told_from_a_failed_disk() {
+    fn emfile_is_not_a_disk_failure() {
         let error = io::Error::from_raw_os_error;
         assert!(are_used_up(&error(libc::EMFILE)) && are_used_up(&error(libc::ENFILE)));
         assert!(!are_used_up(&error(libc::EIO)) && !are_used_up(&error(libc::ENOSPC)));

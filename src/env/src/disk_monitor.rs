@@ -270,7 +270,7 @@ mod tests {
     use futures::channel::oneshot;
 
     #[test]
-    fn an_operation_counts_until_the_disk_responds_or_its_task_gives_up() {
+    fn operation_is_tracked_until_completed_or_canceled() {
         let second = Duration::from_secs(1);
         let clock = ManualClock::new();
         let monitor = DiskMonitor::new(Arc::new(clock.clone()));

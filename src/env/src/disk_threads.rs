@@ -170,7 +170,7 @@ mod tests {
     use std::sync::Arc;
 
     #[tokio::test]
-    async fn abandoned_work_and_closes_keep_their_order_behind_a_call_that_hangs() {
+    async fn close_is_ordered_after_abandoned_hung_call() {
         let threads = DiskThreads::start();
         let (thaw, frozen) = mpsc::channel::<()>();
         assert!(threads.in_order(move || frozen.recv()).now_or_never().is_none());
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn abandoned_calls_that_hang_do_not_fill_the_pool() {
+    async fn abandoned_hung_calls_do_not_exhaust_pool() {
         let mut thaws = Vec::new();
         for _ in 0..1_000 {
             let (thaw, frozen) = mpsc::channel::<()>();

@@ -122,7 +122,7 @@ mod tests {
     const LENGTH: u64 = 3 * STEP_BYTES + 5;
 
     #[test]
-    fn a_removed_file_is_not_shortened_if_somebody_else_can_read_it() -> io::Result<()> {
+    fn removed_file_is_not_truncated_while_linked_or_open() -> io::Result<()> {
         let remover = Remover::default();
         let dir = harness::scratch_dir("long-files")?;
         let path = dir.join("file");
@@ -141,11 +141,11 @@ mod tests {
     #[cfg(not(target_os = "linux"))]
     #[test]
     #[ignore = "needs Linux: file leases"]
-    fn other_removed_files_are_shortened() {}
+    fn unshared_removed_files_are_truncated() {}
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn other_removed_files_are_shortened() -> io::Result<()> {
+    fn unshared_removed_files_are_truncated() -> io::Result<()> {
         use std::os::fd::AsRawFd;
         use std::os::unix::fs::OpenOptionsExt;
 
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn steps_grow_while_a_file_waits() {
+    fn truncation_step_grows_with_wait_time() {
         let mib = |seconds| step_bytes(Duration::from_secs(seconds)) >> 20;
         assert_eq!([0, 9, 10, 35, 100, u64::MAX].map(mib), [1, 1, 2, 8, 1024, 1024]);
     }

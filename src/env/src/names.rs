@@ -195,13 +195,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_name_that_can_not_exist_is_not_found() {
+    async fn invalid_name_returns_not_found() {
         let error = SystemNames::default().addresses("a..b").await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::NotFound, "{error}");
     }
 
     #[test]
-    fn an_address_may_have_a_zone() {
+    fn literal_parses_ipv6_zone() {
         let loopback = if cfg!(target_os = "linux") { "lo" } else { "lo0" };
         for host in
             [&format!("fe80::1%25{loopback}"), &format!("fe80::1%{loopback}"), "fe80::1%251"]

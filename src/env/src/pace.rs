@@ -59,7 +59,7 @@ mod tests {
     use futures::FutureExt;
 
     #[test]
-    fn a_rest_is_as_long_as_the_work_before_it() {
+    fn pause_equals_preceding_work_time() {
         let clock = ManualClock::new();
         let mut pace = Pace::new(Arc::new(clock.clone()));
         clock.advance(Duration::from_millis(9));
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stall_is_not_made_up_for() {
+    fn pause_after_stall_is_capped() {
         let clock = ManualClock::new();
         let mut pace = Pace::new(Arc::new(clock.clone()));
         clock.advance(Duration::from_secs(9));

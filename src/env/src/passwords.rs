@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_password_fits_its_own_hash_alone() {
+    async fn hash_matches_only_correct_password() {
         let passwords = Passwords::new(4, 1);
         let hash = passwords.hash("secret".into(), [7; 16]).await;
         assert!(hash.starts_with("$2a$04$"), "{hash}");
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_missing_hash_takes_the_time_of_bcrypt() {
+    async fn missing_hash_still_runs_bcrypt() {
         let clock = crate::clock::RealClock::new();
         let now = || crate::clock::Clock::now(&clock);
         let begin = now();

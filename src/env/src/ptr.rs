@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_ptr_record_of_a_reply_is_read_and_a_malformed_reply_has_none() {
+    fn parses_all_ptr_records_and_rejects_malformed_replies() {
         let mut reply = b"\0\0\x81\x80\0\x01\0\x03\0\0\0\0\x011\x04arpa\0\0\x0c\0\x01".to_vec();
         for (kind, data) in [(TYPE, &b"\x01a\x03svc\0"[..]), (5, b"\0"), (TYPE, b"\x01b\xc0\x26")] {
             reply.extend([0xc0, 12, 0, kind, 0, CLASS, 0, 0, 0, 30, 0, data.len() as u8]);
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_has_the_names_of_all_its_lines() {
+    fn hosts_lookup_returns_names_from_all_matching_lines() {
         let v4 = "10.0.0.1".parse().unwrap();
         let v6 = "fd00::1".parse().unwrap();
         let file = "10.0.0.1 a b # c\n10.0.0.2 d\n10.0.0.1\te.\n";

@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_line_a_second_is_written_and_the_others_are_counted() {
+    fn allows_one_line_per_second_and_counts_suppressed() {
         let limiter = RateLimiter::default();
         let start = Mono::default();
         let at = |ms| limiter.allows(start + Duration::from_millis(ms));

@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_lookup_outlives_its_caller_and_its_result_outlives_failures() {
+    async fn lookup_survives_cancellation_and_cache_survives_failures() {
         let (resolver, names, clock) = scripted();
         let ask = || resolver.addresses("a").now_or_never();
         assert_eq!((ask(), ask(), names.running()), (None, None, 1));
@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn lookups_that_hang_are_few_and_are_overtaken() {
+    async fn hung_lookups_back_off_and_newest_result_wins() {
         let (resolver, names, clock) = scripted();
         for _ in 0..3600 {
             assert_eq!(resolver.addresses("a").now_or_never(), None);
@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_name_that_has_moved_or_was_deleted_proves_nothing_but_one_that_fails_does() {
+    async fn belong_to_rejects_moved_or_deleted_names_but_tolerates_lookup_failure() {
         let (resolver, names, clock) = scripted();
         let hosts = ["b".to_string()];
         let found = [Some(1), None, Some(2), Some(1), Some(0), None];
@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn names_belong_to_an_address_by_either_lookup() {
+    async fn belong_to_accepts_forward_or_reverse_match() {
         let (resolver, names, _clock) = scripted();
         let belongs = async |host: &str, last| {
             resolver.belong_to(&[host.to_string()], address(last)[0].ip()).await

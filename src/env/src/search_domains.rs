@@ -39,14 +39,14 @@ mod tests {
     use super::further_names;
 
     #[test]
-    fn a_name_with_enough_dots_gets_each_domain_of_the_last_list() {
+    fn last_search_list_applies_to_names_meeting_ndots() {
         let conf = "domain old\n# search x\nsearch svc.local local. .\noptions timeout:1 ndots:2\n";
         assert_eq!(further_names("a.b.svc", conf), ["a.b.svc.svc.local.", "a.b.svc.local."]);
         assert_eq!(further_names("a.b", "search corp"), ["a.b.corp."]);
     }
 
     #[test]
-    fn nothing_is_added_to_a_name_that_is_complete_or_was_searched_for() {
+    fn absolute_and_already_searched_names_are_not_expanded() {
         assert!(further_names("a.b.", "search corp").is_empty());
         assert!(further_names("a", "search corp").is_empty());
         assert!(further_names("a.b.svc", "search corp\noptions ndots:5").is_empty());

@@ -61,7 +61,7 @@ mod tests {
     use futures::FutureExt;
 
     #[test]
-    fn whoever_waits_is_told_and_the_first_comes_first() {
+    fn wait_for_completes_once_predicate_holds() {
         let signal = Signal::new(0);
         assert_eq!(signal.wait_for(|v| *v == 0).now_or_never(), Some(0));
         let mut waiting = Box::pin(signal.wait_for(|v| *v > 1));

@@ -100,7 +100,7 @@ mod thread_orders {
     use shuttle::thread;
 
     #[test]
-    fn each_job_is_done_once_and_then_the_thread_ends() {
+    fn thread_runs_each_job_once_then_exits() {
         let order = || {
             let queue = Arc::new(Queue { jobs: Mutex::default(), changed: Condvar::new() });
             let jobs = queue.clone();

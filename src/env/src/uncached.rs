@@ -77,7 +77,7 @@ mod tests {
     use crate::real_disk::RealDisk;
 
     #[tokio::test]
-    async fn a_file_that_is_read_once_stays_out_of_the_page_cache() -> io::Result<()> {
+    async fn read_once_bypasses_page_cache() -> io::Result<()> {
         let dir = harness::scratch_dir("uncached")?;
         let path = dir.join("file");
         let data: Vec<u8> = (0..100_001_u32).flat_map(u32::to_le_bytes).collect();

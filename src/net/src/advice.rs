@@ -59,7 +59,7 @@ mod tests {
     use super::advice;
 
     #[test]
-    fn a_lack_of_descriptors_is_not_blamed_on_the_network_or_a_name_server() {
+    fn descriptor_exhaustion_suggests_raising_ulimit() {
         for error in [
             "Too many open files (os error 24)",
             "No file descriptors available (os error 24)",

@@ -18,7 +18,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_end_of_a_prefix_skips_bytes_that_cannot_grow() {
+    fn prefix_end_drops_trailing_0xff_bytes() {
         assert_eq!(prefix_end(b"a/"), "a0");
         assert_eq!(prefix_end(&[b'a', 255, 255]), "b");
         assert_eq!(prefix_end(&[255]), "\0");

@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn every_failure_has_exactly_one_response() {
+    fn every_error_has_exactly_one_status() {
         let mut rows: Vec<String> = TABLE.iter().map(|(e, _, _)| format!("{e:?}")).collect();
         rows.extend(
             [
@@ -224,14 +224,14 @@ mod tests {
     }
 
     #[test]
-    fn texts_are_distinct_and_so_reversible() {
+    fn error_messages_are_unique() {
         let texts: BTreeSet<&str> = TABLE.iter().map(|(_, _, text)| *text).collect();
         assert_eq!(texts.len(), TABLE.len());
     }
 
     /// Each expected response was observed on etcd 3.5.30.
     #[test]
-    fn responses_equal_those_measured() {
+    fn statuses_match_etcd() {
         let measured = [
             (Error::EmptyKey, 3, "etcdserver: key is not provided"),
             (Error::KeyNotFound, 3, "etcdserver: key not found"),
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_call_is_unimplemented_so_that_clients_fall_back() {
+    fn missing_rpc_returns_unimplemented() {
         assert_eq!(to_status(Error::Unimplemented("MoveLeader")).code(), Code::Unimplemented);
     }
 }

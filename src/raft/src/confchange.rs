@@ -66,7 +66,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn majorities_of_neighbouring_configurations_meet(
+        fn majorities_of_successive_configurations_overlap(
             changes in prop::collection::vec(any_change(), 1..20),
         ) {
             let mut conf = ConfState { voters: [1].into(), learners: [].into() };

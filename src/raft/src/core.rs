@@ -579,7 +579,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_of_a_later_term_brings_its_term_along() {
+    fn installing_snapshot_adopts_its_later_term() {
         let mut core = one_of_three();
         core.campaign();
         assert_eq!((core.term(), core.role()), (1, RoleKind::Candidate));

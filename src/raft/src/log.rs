@@ -564,7 +564,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn persisted_never_claims_what_the_disk_does_not_hold(
+        fn persisted_index_never_exceeds_durable_prefix(
             ops in prop::collection::vec(any_op(), 1..60),
         ) {
             let mut log = Log::new(0, 0, Vec::new(), 0, 0);
@@ -608,7 +608,7 @@ mod tests {
         }
 
         #[test]
-        fn last_not_above_is_what_a_walk_finds(
+        fn last_not_above_matches_linear_search(
             mut terms in prop::collection::vec(1u64..6, 0..12),
             snapshot in 0u64..3,
             index in 0u64..16,

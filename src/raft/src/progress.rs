@@ -336,7 +336,7 @@ mod tests {
     proptest! {
         /// The model records every sent message and recomputes the in-flight totals.
         #[test]
-        fn what_is_in_flight_is_what_was_sent_and_not_acknowledged(
+        fn inflight_totals_match_unacknowledged_appends(
             ops in prop::collection::vec(any_op(), 1..60),
         ) {
             let mut progress = Progress::new(1, 3, 150);

@@ -62,7 +62,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn agreed_is_what_counting_says(mut values in prop::collection::vec(0u64..20, 0..9)) {
+        fn agreed_matches_brute_force(mut values in prop::collection::vec(0u64..20, 0..9)) {
             let expected = agreed_by_counting(&values);
             prop_assert_eq!(agreed(&mut values), expected);
         }

@@ -314,7 +314,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_survives_its_text_and_a_torn_one_is_none() {
+    fn line_round_trips_and_truncated_line_is_rejected() {
         let round_trips = BTreeMap::from([("8e9e".to_string(), RoundTrips::default())]);
         let summary = Summary { proposals: 3, round_trips, ..Summary::default() };
         for what in [
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn the_text_is_what_the_documentation_shows() {
+    fn json_matches_documented_format() {
         let what = What::Role { role: "leader".into(), term: 7, leader: "8e9e".into() };
         let text = Line { wall_us: 5, mono_us: 2, what }.to_text();
         let shown = r#"{"wall_us":5,"mono_us":2,"kind":"role","role":"leader","term":7,"#;

@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_segment_goes_when_a_ninth_comes() {
+    fn ring_keeps_at_most_eight_segments() {
         let disk = MemDisk::new();
         let mut ring = Ring::new(Arc::new(disk.clone()), Path::new("/flight"), 800);
         for number in 0..300 {
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_goes_on_in_a_segment_of_its_own() {
+    fn restart_starts_new_segment() {
         let disk = MemDisk::new();
         for _ in 0..3 {
             let mut ring = Ring::new(Arc::new(disk.clone()), Path::new("/flight"), 800);
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_failure_a_new_segment_begins() {
+    fn write_failure_starts_new_segment() {
         let disk = MemDisk::new();
         let mut ring = Ring::new(Arc::new(disk.clone()), Path::new("/flight"), 800);
         block_on(ring.append(b"a\n", Vec::new)).expect("the disk works");
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_with_the_highest_number_is_ignored() {
+    fn out_of_range_segment_number_is_ignored() {
         let disk = MemDisk::new();
         let dir = Path::new("/flight");
         block_on(disk.create_dir_all(dir)).expect("the disk works");

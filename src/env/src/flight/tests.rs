@@ -67,7 +67,7 @@ impl Setup {
 }
 
 #[tokio::test]
-async fn roles_are_written_at_once_and_counts_once_a_second() {
+async fn role_changes_are_written_immediately_and_counters_periodically() {
     let setup = setup();
     let recorder = setup.recorder.clone();
     setup
@@ -99,7 +99,7 @@ async fn roles_are_written_at_once_and_counts_once_a_second() {
 }
 
 #[tokio::test]
-async fn a_stall_is_told_once_and_a_vote_only_when_it_changes() {
+async fn repeated_stalls_and_votes_are_recorded_once() {
     let setup = setup();
     let recorder = setup.recorder.clone();
     let stalled = Event::SyncStalled { outstanding: Duration::from_secs(2) };
@@ -121,7 +121,7 @@ async fn a_stall_is_told_once_and_a_vote_only_when_it_changes() {
 }
 
 #[tokio::test]
-async fn a_jump_of_the_wall_clock_and_a_pause_of_the_process_are_told() {
+async fn clock_jumps_and_process_pauses_are_recorded() {
     let setup = setup();
     setup
         .writing(async {
@@ -138,7 +138,7 @@ async fn a_jump_of_the_wall_clock_and_a_pause_of_the_process_are_told() {
 }
 
 #[tokio::test]
-async fn what_a_full_disk_cost_is_said_once_there_is_space_again() {
+async fn lines_lost_to_full_disk_are_reported_after_recovery() {
     let setup = setup();
     let recorder = setup.recorder.clone();
     setup
@@ -159,7 +159,7 @@ async fn what_a_full_disk_cost_is_said_once_there_is_space_again() {
 }
 
 #[tokio::test]
-async fn the_last_words_are_written_before_it_finishes() {
+async fn finish_flushes_queued_lines() {
     let setup = setup();
     setup.recorder.record(&Event::Stopped { reason: "Requested".into() });
     setup.recorder.finish();
@@ -170,7 +170,7 @@ async fn the_last_words_are_written_before_it_finishes() {
 }
 
 #[test]
-fn a_queue_that_nobody_empties_is_bounded() {
+fn undrained_queue_is_bounded() {
     let setup = setup();
     for term in 0..2 * QUEUE_LINES as u64 {
         let event = Event::RoleChanged { role: RoleName::Follower, term, leader: 0 };
@@ -197,7 +197,7 @@ async fn an_overflow_between_two_writes_is_reported() {
 }
 
 #[tokio::test]
-async fn clients_get_each_line_once_but_not_the_text_of_a_failure() {
+async fn reader_returns_each_line_once_and_redacts_failure_reason() {
     let clock = Arc::new(crate::RealClock::new());
     let monitor = DiskMonitor::new(clock.clone());
     let disk = Arc::new(MemDisk::new());

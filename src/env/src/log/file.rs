@@ -106,7 +106,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_was_renamed_is_made_again() {
+    fn renamed_log_file_is_recreated() {
         let dir = harness::scratch_dir("lines").expect("a directory");
         let path = dir.join("log");
         let old = dir.join("log.1");

@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_that_a_failing_output_refuses_are_counted_and_told_once() {
+    fn lines_lost_to_failing_output_are_counted_and_reported_once() {
         let (lines, output, mut drain) = queue();
         output.set(Condition::Failing(ErrorKind::StorageFull));
         for line in ["a", "b"] {
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stalled_output_costs_the_lines_beyond_the_bounds() {
+    fn stalled_output_drops_lines_beyond_queue_capacity() {
         let (lines, output, mut drain) = queue();
         output.set(Condition::Stalled);
         lines.push("first".into());

@@ -12,7 +12,7 @@ fn platforms() -> [Box<dyn Platform>; 2] {
 }
 
 #[test]
-fn allocation_appends_zeros_and_never_shortens() -> io::Result<()> {
+fn allocation_appends_zeros_and_never_truncates() -> io::Result<()> {
     const LENGTH: usize = (2 << 20) + 7;
     let mut expected = b"kept".to_vec();
     expected.resize(LENGTH, 0);
@@ -49,7 +49,7 @@ fn the_fallback_reserves_real_space() -> io::Result<()> {
 }
 
 #[test]
-fn a_cached_read_is_complete_or_refused() -> io::Result<()> {
+fn cached_read_is_never_partial() -> io::Result<()> {
     let dir = harness::scratch_dir("cached")?;
     fs::write(dir.join("file"), "abcdef")?;
     let file = File::open(dir.join("file"))?;
@@ -69,7 +69,7 @@ fn a_cached_read_is_complete_or_refused() -> io::Result<()> {
 
 /// Missing a reader would let a removed file be truncated while a backup is reading it.
 #[test]
-fn another_reader_is_never_overlooked() -> io::Result<()> {
+fn file_with_another_reader_is_not_exclusive() -> io::Result<()> {
     let dir = harness::scratch_dir("readers")?;
     let file = File::create_new(dir.join("file"))?;
     let _reader = File::open(dir.join("file"))?;
@@ -81,7 +81,7 @@ fn another_reader_is_never_overlooked() -> io::Result<()> {
 }
 
 #[test]
-fn the_figures_of_the_process_are_plausible() {
+fn process_resource_usage_is_plausible() {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs_f64();
 
     for platform in platforms() {

@@ -253,7 +253,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_independent_decoder_finds_the_same_fields(
+        fn decoded_fields_match_reference_decoder(
             blocks in vec((prop::option::weighted(0.1, 0..4200_usize), vec(field(), 1..6)), 1..30),
         ) {
             let mut ours = Decoder::default();
@@ -270,7 +270,7 @@ mod tests {
 
         /// Long codes and the padding consist mostly of ones.
         #[test]
-        fn an_independent_decoder_reads_the_same_huffman_code(
+        fn huffman_decoding_matches_reference_decoder(
             texts in vec(vec(prop_oneof![any::<u8>(), 0xf0..=0xff_u8, Just(0xff)], 0..9), 20),
         ) {
             for coded in texts {
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_of_any_length_are_read_as_they_were_written() {
+    fn strings_of_any_length_round_trip() {
         for length in [0, 1, 126, 127, 128, 254, 255, 256, 16_510, 16_511, 70_000] {
             let mut block = Vec::new();
             let value = vec![b'x'; length];
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_field_takes_its_place_in_the_table() {
+    fn invalid_field_is_added_to_dynamic_table() {
         let mut decoder = Decoder::default();
         assert_eq!(values(&mut decoder, b"\x40\x01a\x01x\x40\x01B\x01\n"), Some(vec!["x".into()]));
         assert_eq!(values(&mut decoder, b"\xbf"), Some(vec!["x".into()]), "the older one");
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_field_displaces_the_oldest_one_from_a_full_table() {
+    fn full_table_evicts_oldest_field() {
         let mut decoder = Decoder::default();
         // A 68-byte table has room for two of these.
         values(&mut decoder, b"\x3f\x25\x40\x01a\x01x\x40\x01a\x01y\x40\x01a\x01z");
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_blocks_are_refused() {
+    fn invalid_blocks_are_rejected() {
         let cases: [(&[u8], &str); 6] = [
             (b"\x80", "index 0"),
             (b"\xbe", "an index behind the table"),

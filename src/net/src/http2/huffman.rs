@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_ends_with_up_to_seven_ones() {
+    fn padding_must_be_at_most_seven_one_bits() {
         assert_eq!(decode(b"").as_deref(), Some(&b""[..]));
         assert_eq!(decode(&[0b0001_1111]).as_deref(), Some(&b"a"[..]));
         for coded in [&[0b0001_1110][..], &[0b0001_1111, 0xff], &[0xff; 4], &[0xff; 20]] {

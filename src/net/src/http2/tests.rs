@@ -72,7 +72,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn a_client_library_gets_back_what_it_sends(
+    fn echo_round_trips_with_hyper_client(
         calls in prop::collection::vec(
             (prop::collection::vec(0x21..=0xff_u8, 0..3000), 0..150_000_usize), 1..16),
         buffer_bytes in prop_oneof![200..2000_usize, 2000..200_000_usize],
@@ -120,7 +120,7 @@ impl Calls for FirstTurn {
 }
 
 #[test]
-fn a_flood_gets_only_a_short_read_before_the_server_can_delay_it() {
+fn flood_is_limited_to_one_small_read_before_throttling() {
     let mut flood = frame(SETTINGS, 0, 0, &[]);
     for stream in (1..6000).step_by(2) {
         flood.extend(frame(HEADERS, WHOLE, stream, GET));
@@ -202,7 +202,7 @@ fn data_frames(frames: &[Vec<u8>]) -> Vec<(u8, usize)> {
 }
 
 #[tokio::test]
-async fn a_mistake_about_the_connection_ends_it() {
+async fn connection_error_closes_connection() {
     let open = |id| frame(HEADERS, END_HEADERS, id, GET);
     let begun = || frame(HEADERS, 0, 1, GET);
     let cases = [
@@ -241,7 +241,7 @@ async fn a_mistake_about_the_connection_ends_it() {
 }
 
 #[tokio::test]
-async fn a_mistake_about_a_stream_ends_only_that_stream() {
+async fn stream_error_resets_only_that_stream() {
     let with = |name, value: &[u8]| {
         let mut block = GET.to_vec();
         hpack::encode(&mut block, name, value);
@@ -279,7 +279,7 @@ async fn a_mistake_about_a_stream_ends_only_that_stream() {
 }
 
 #[tokio::test]
-async fn a_request_may_come_byte_by_byte_with_padding_and_trailers() {
+async fn request_with_padding_and_trailers_is_parsed_byte_by_byte() {
     let mut raw = Raw::new().await;
     let mut got = Vec::new();
     let frames = [
@@ -296,7 +296,7 @@ async fn a_request_may_come_byte_by_byte_with_padding_and_trailers() {
 }
 
 #[tokio::test]
-async fn a_few_bytes_that_decode_to_long_headers_get_status_431() {
+async fn hpack_bomb_returns_431() {
     let mut raw = Raw::new().await;
     let bomb = [POST, b"\x40\x01a\x7e", &[b'x'; 0x7e], &[0xbe; 16_000]].concat();
     let response = raw.send(&[frame(HEADERS, WHOLE, 1, &bomb)]).await;
@@ -306,7 +306,7 @@ async fn a_few_bytes_that_decode_to_long_headers_get_status_431() {
 }
 
 #[test]
-fn fields_beyond_the_limit_take_no_memory() {
+fn fields_beyond_size_limit_are_not_stored() {
     let mut head = Head::default();
     hpack::Decoder::default().decode(&[0x90; 16_000], |field| head.add(field)).expect("valid");
     assert_eq!(head.headers().count(), 1092, "64 KiB of fields with 60 bytes each");
@@ -323,7 +323,7 @@ async fn a_stream_beyond_the_limit_is_refused_until_another_one_ends() {
 }
 
 #[tokio::test]
-async fn data_that_no_call_reads_does_not_use_up_the_window() {
+async fn discarded_data_does_not_consume_connection_window() {
     let mut raw = Raw::new().await;
     let mut window = LIMITS.connection_window as usize;
     for id in (1..40).step_by(2) {
@@ -339,7 +339,7 @@ async fn data_that_no_call_reads_does_not_use_up_the_window() {
 }
 
 #[tokio::test]
-async fn responses_keep_within_both_windows_and_take_turns() {
+async fn responses_respect_flow_control_and_are_interleaved() {
     let mut raw = Raw::new().await;
     let open = |id| frame(HEADERS, END_HEADERS, id, POST);
     let calls = [setting(INITIAL_WINDOW_SIZE, 0), open(1), open(3)];
@@ -390,7 +390,7 @@ async fn the_first_frame_must_be_settings() {
 
 /// A handler must not mistake a truncated request for a complete one.
 #[tokio::test]
-async fn a_request_that_is_cut_off_ends_with_an_error() {
+async fn truncated_request_body_returns_error() {
     let mut raw = Raw::new().await;
     let call = |id| {
         assert!(lock(&raw.session).open(id, None));
@@ -410,7 +410,7 @@ async fn a_request_that_is_cut_off_ends_with_an_error() {
 }
 
 #[tokio::test]
-async fn a_setting_holds_for_the_very_next_frame() {
+async fn setting_takes_effect_before_next_frame() {
     let closed = setting(INITIAL_WINDOW_SIZE, 0);
     let open = frame(HEADERS, END_HEADERS, 1, POST);
     let frames = [closed, open, update(1, NUMBER_MAX), frame(DATA, 0, 1, b"x")];
@@ -418,7 +418,7 @@ async fn a_setting_holds_for_the_very_next_frame() {
 }
 
 #[tokio::test]
-async fn a_client_that_reads_nothing_is_not_read_either() {
+async fn unread_output_applies_backpressure_to_input() {
     let mut raw = Raw::new().await;
     let pings = frame(PING, 0, 0, &[0; 8]).repeat(1000);
     let mut sent = 0;
@@ -434,7 +434,7 @@ async fn a_client_that_reads_nothing_is_not_read_either() {
 }
 
 #[tokio::test]
-async fn a_graceful_shutdown_responds_to_the_requests_that_were_on_their_way() {
+async fn graceful_shutdown_completes_in_flight_requests() {
     let mut raw = Raw::new().await;
     lock(&raw.session).begin_close();
     let go_away = |last: u32| frame(GOAWAY, 0, 0, &[last.to_be_bytes(), [0; 4]].concat());
@@ -450,7 +450,7 @@ async fn a_graceful_shutdown_responds_to_the_requests_that_were_on_their_way() {
 }
 
 #[tokio::test]
-async fn all_calls_end_with_their_connection() {
+async fn closing_connection_ends_all_requests() {
     let mut raw = Raw::new().await;
     raw.send(&[frame(HEADERS, END_HEADERS, 1, GET), frame(HEADERS, END_HEADERS, 3, POST)]).await;
     raw.socket.shutdown().await.expect("it is open");

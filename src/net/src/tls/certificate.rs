@@ -301,7 +301,7 @@ mod tests {
     use rcgen::{CertificateParams, DnType, KeyPair, SanType};
 
     #[test]
-    fn names_and_dates_are_read() {
+    fn parses_names_and_validity() {
         let mut params = CertificateParams::new(["a.example".to_string(), "10.0.0.1".to_string()])
             .expect("good names");
         let id = "spiffe://example.org/ns/a".to_string();
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn a_star_stands_for_one_label() {
+    fn wildcard_matches_exactly_one_label() {
         let params = CertificateParams::new(["*.a.example", "B.example", "::1"].map(String::from));
         let made = params.expect("good names").self_signed(&KeyPair::generate().expect("a key"));
         let made = made.expect("a certificate");
@@ -336,7 +336,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_read_or_refused(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn random_bytes_are_rejected(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             prop_assert!(Certificate::parse(&CertificateDer::from(bytes.clone())).is_err());
             prop_assert!(revoked(&bytes).is_err());
             prop_assert!(read_all(&bytes).is_err());

@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_is_kept_until_it_ends() {
+    fn certificate_is_reused_until_it_expires() {
         let dir = std::env::temp_dir().join(format!("detcd-generated-{}", std::process::id()));
         let now = Duration::from_secs(1_800_000_000);
         let wanted =

@@ -90,7 +90,7 @@ mod tests {
     use std::thread;
 
     #[tokio::test]
-    async fn a_handshake_does_not_wait_for_all_those_of_another_address() {
+    async fn handshake_flood_does_not_starve_other_addresses() {
         let pool = HandshakePool::new();
         let done = Arc::new(AtomicUsize::new(0));
         let handshake = |host: u8| {
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn every_poll_runs_on_another_thread_than_the_caller() {
+    async fn handshake_is_never_polled_on_calling_thread() {
         let mut threads = Vec::new();
         let three_steps = poll_fn(move |cx| {
             threads.push(thread::current().id());

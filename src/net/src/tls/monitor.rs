@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_certificate_is_late_in_its_last_month_or_last_third() {
+    fn renewal_is_due_in_last_month_or_last_third_of_lifetime() {
         let day = 24 * 3600;
         let year = Validity { not_before: 0, not_after: 365 * day };
         assert!(!is_late(year, 334 * day) && is_late(year, 336 * day) && is_late(year, 400 * day));

@@ -43,7 +43,7 @@ mod tests {
     use detcd_config::SUITES;
 
     #[test]
-    fn the_names_of_all_suites_are_known() {
+    fn every_cipher_suite_is_selectable_by_name() {
         let all = chosen(&Tls::default()).cipher_suites.len();
         assert_eq!(all, SUITES.len() + 3);
         for name in SUITES {

@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_read_is_repeated_although_the_file_has_not_changed() {
+    fn failed_read_is_retried_even_if_file_is_unchanged() {
         let path = std::env::temp_dir().join(format!("detcd-reread-{}", std::process::id()));
         fs::write(&path, "2").expect("written");
         let value = Reloaded::new("--number", vec![path.clone()], number).expect("a number");
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_file_is_read_again_and_a_broken_one_changes_nothing() {
+    fn reload_applies_valid_changes_and_keeps_last_good_value() {
         let dir = std::env::temp_dir().join(format!("detcd-reloaded-{}", std::process::id()));
         fs::create_dir_all(&dir).expect("a directory");
         let file = dir.join("number");

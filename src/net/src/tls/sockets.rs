@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn both_ends_of_a_connection_have_the_options() {
+    async fn options_apply_to_dialed_and_accepted_sockets() {
         let write_timeout = Some(Duration::from_secs(5));
         // Only Linux has more than one loopback address.
         let from = IpAddr::from([127, 0, 0, if cfg!(target_os = "linux") { 2 } else { 1 }]);
@@ -174,7 +174,7 @@ mod tests {
 
     #[tokio::test]
     #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: a backlog of 0")]
-    async fn addresses_that_refuse_or_stay_silent_are_passed_over() {
+    async fn connect_any_skips_refused_and_unresponsive_addresses() {
         let options = SocketOptions::default();
         let bound = || {
             let socket = socket2::Socket::new(Domain::IPV4, Type::STREAM, None).unwrap();

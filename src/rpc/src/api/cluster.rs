@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_are_added_under_addresses_that_can_be_reached() {
+    fn member_urls_are_trimmed_and_validated() {
         let check =
             |urls: &[&str]| check_urls(&urls.iter().map(|url| url.to_string()).collect::<Vec<_>>());
         assert_eq!(check(&[" http://a:1 "]), Ok(vec!["http://a:1".to_string()]));

@@ -53,7 +53,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_message_is_found_wherever_the_frames_end(
+        fn messages_are_found_across_frame_boundaries(
             lengths in prop::collection::vec(prop_oneof![0..3_usize, 0..700_usize], 1..12),
             frame_bytes in prop_oneof![1..9_usize, 9..2000_usize],
         ) {

@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_are_versions_or_one_word() {
+    fn unrecognized_api_versions_are_labeled_unknown() {
         assert_eq!(metadata(&[("client-api-version", "3.6")]).version(), Some("3.6"));
         assert_eq!(metadata(&[("client-api-version", "3.\u{e9}")]).version(), None);
         for strange in ["", "3", "3.", "3.6.5", "x.y", "33.1", "3.42", "3.6\n"] {

@@ -289,7 +289,7 @@ mod tests {
     const SECRET: &str = "hunter2";
 
     #[test]
-    fn a_transaction_names_the_keys_of_those_in_it_and_no_values() {
+    fn txn_subject_includes_nested_keys_but_no_values() {
         let put = api::PutRequest { key: "b".into(), value: SECRET.into(), ..Default::default() };
         let inner = TxnRequest {
             success: vec![RequestOp { request: Some(Request::RequestPut(put)) }],
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn passwords_are_not_shown() {
+    fn audit_subjects_omit_passwords() {
         let name = "ann".to_string();
         let password = SECRET.to_string();
         let hashed_password = SECRET.to_string();

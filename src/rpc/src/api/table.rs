@@ -483,7 +483,7 @@ mod tests {
     /// The compiler checks that a handler matches its request type, but not that both match their
     /// row.
     #[test]
-    fn rows_have_the_names_and_shapes_of_the_proto_files() {
+    fn rpc_table_matches_proto_files() {
         let pool = DescriptorPool::decode(detcd_proto::DESCRIPTORS).expect("valid descriptors");
         for service in pool.services().filter(|service| service.name() != "Peer") {
             for method in service.methods() {

@@ -154,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusals_before_a_handler_are_worded_as_etcd_words_them() {
+    fn routing_and_size_errors_match_etcd() {
         let path = "/etcdserverpb.KV/Nonsense";
         let unknown = unknown(path, true);
         assert_eq!(unknown.message(), "unknown method Nonsense for service etcdserverpb.KV");
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn odd_paths_name_no_service() {
+    fn malformed_paths_have_no_service() {
         assert_eq!(service_of("/etcdserverpb.KV/Range"), "etcdserverpb.KV");
         for path in ["", "/", "//", "x"] {
             assert_eq!(service_of(path), "", "{path:?}");

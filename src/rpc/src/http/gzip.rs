@@ -214,7 +214,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(32))]
 
         #[test]
-        fn messages_come_out_as_they_went_in(
+        fn compressed_and_uncompressed_messages_round_trip(
             messages in prop::collection::vec(
                 (any::<bool>(), prop::collection::vec(any::<u8>(), 0..3000), 0..30_usize), 1..4),
             frame_bytes in prop_oneof![1..9_usize, 9..50_000_usize],
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_that_is_too_long_or_corrupt_is_never_passed_on_whole() {
+    fn oversized_or_corrupt_message_is_never_fully_delivered() {
         let bomb = gzip(&vec![0; BYTES_MAX + 1]);
         assert_eq!(expand(&message(1, &bomb), 1000), (Vec::new(), Code::ResourceExhausted));
         let sound = gzip(&[7; 1000]);

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_is_not_listed_is_refused() {
+    fn unlisted_host_is_rejected() {
         let refused = |policy: &HostPolicy, host: &str| {
             let request = Request::builder().header("host", host).body(()).expect("a request");
             policy.refusal(&request).is_some()
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_of_a_known_origin_may_read() {
+    fn cors_headers_are_added_only_for_allowed_origins() {
         let allowed = |policy: &HostPolicy, from: Option<&'static str>| {
             let mut headers = HeaderMap::new();
             policy.add_cors_headers(from.map(HeaderValue::from_static).as_ref(), &mut headers);

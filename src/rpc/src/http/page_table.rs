@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_must_match_as_a_whole_and_on_its_own_port() {
+    fn lookup_requires_exact_path_and_port() {
         assert_eq!(find(Port::Probes, "/readyz"), Some(Page::Probe("readyz", READYZ)));
         assert_eq!(find(Port::Clients, "/flight/files/3/0"), Some(Page::Flight(Flight::Piece)));
 
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn each_check_of_a_probe_has_a_path_of_its_own() {
+    fn each_probe_check_has_its_own_path() {
         for (_, _, page) in PAGES {
             let Page::Probe(probe, checks) = *page else { continue };
             for (at, check) in checks.iter().enumerate() {

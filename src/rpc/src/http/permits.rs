@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_leave_descriptors_for_everybody_else() {
+    fn client_connection_limit_reserves_descriptors() {
         assert_eq!(connections_max(Port::Clients, 1024, 4), 1024 - 150 - 128 - 16 - 4);
         assert_eq!(connections_max(Port::Clients, 256, 4), 16);
         assert_eq!(connections_max(Port::Probes, u64::MAX, 0), 1024);

@@ -497,7 +497,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn queries_repeat_and_escape() {
+    fn query_supports_repeated_and_escaped_parameters() {
         let query = Query("exclude=NOSPACE&verbose&exclude=a%20b+c&exclude=&x=%zz%4");
         let excluded: Vec<String> = query.all("exclude").collect();
         assert_eq!(excluded, ["NOSPACE", "a b c"]);

@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_process_uses_memory() {
+    fn observe_sets_memory_and_descriptor_metrics() {
         let metrics = Metrics::new();
         observe(&metrics);
         assert!(metrics.process_resident_memory_bytes.get() > 0);

@@ -166,7 +166,7 @@ mod tests {
     use prost::Message;
 
     #[test]
-    fn operations_are_counted_at_any_depth_and_values_are_not_looked_into() {
+    fn counts_nested_operations_and_skips_values() {
         let op = |request| RequestOp { request: Some(request) };
         let put = PutRequest { value: b"\x12\0".repeat(50).into(), ..Default::default() };
         let inner = TxnRequest {

@@ -76,7 +76,7 @@ mod tests {
     use std::sync::mpsc::channel;
 
     #[test]
-    fn the_threads_take_turns() {
+    fn work_is_distributed_round_robin() {
         let threads = Threads::start(2).expect("two threads start");
         let (tell, text) = channel();
         for _ in 0..4 {

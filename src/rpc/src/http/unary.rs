@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn any_other_request_keeps_all_its_bytes_for_the_library() {
+    async fn fallback_to_general_path_preserves_body() {
         const UNUSUAL: [&[&[u8]]; 7] = [
             &[],
             &[b"\0\0"],

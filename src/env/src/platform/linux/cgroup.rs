@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lowest_limit_counts_wherever_it_is_set() {
+    fn lowest_limit_in_cgroup_hierarchy_applies() {
         let found = |groups: &str, file: &str| {
             let files = [
                 ("/proc/meminfo", "MemTotal:        1048576 kB\nMemFree: 1 kB\n"),

@@ -20,7 +20,7 @@ fn frames(session: &Session) -> Vec<(u8, u8, usize)> {
 }
 
 #[test]
-fn short_responses_keep_within_both_windows_and_the_limit_of_the_output() {
+fn small_responses_respect_windows_and_output_limit() {
     let sent = |mut session: Session| {
         (0..1000).take_while(|_| session.send_at_once(1, &[7; 1000])).count()
     };
@@ -31,7 +31,7 @@ fn short_responses_keep_within_both_windows_and_the_limit_of_the_output() {
 
 /// Waiting for the driver would make a connection's watchers fall behind during a write burst.
 #[test]
-fn a_call_writes_long_data_without_a_turn_of_the_driver() {
+fn large_data_is_written_without_waiting_for_driver() {
     let mut session = session(1 << 30, 1 << 30);
     let is_written = |_: &usize| {
         session.send_data(1, vec![7; 33_000].into());
@@ -41,7 +41,7 @@ fn a_call_writes_long_data_without_a_turn_of_the_driver() {
 }
 
 #[test]
-fn an_open_stream_does_not_keep_data_that_it_has_written() {
+fn open_stream_releases_written_data() {
     let mut session = session(1 << 30, 1 << 30);
     let data = Bytes::from(vec![7; 33_000]);
     session.send_data(1, data.clone());
@@ -49,7 +49,7 @@ fn an_open_stream_does_not_keep_data_that_it_has_written() {
 }
 
 #[test]
-fn cancelled_streams_leave_the_queue_although_nothing_can_be_sent() {
+fn canceled_streams_are_pruned_while_window_is_closed() {
     let mut session = session(1000, 0);
     for id in (3..100).step_by(2) {
         assert!(session.open(id, None));
@@ -68,7 +68,7 @@ fn long_headers_are_sent_in_several_frames() {
 }
 
 #[test]
-fn nothing_follows_the_frame_that_tells_of_a_violation() {
+fn no_frames_follow_error_goaway() {
     let mut session = session(0, 0);
     session.fail(Violation(Code::Protocol, ""));
     session.ping();
@@ -104,7 +104,7 @@ fn windows_after(part: u32, mut session: Session) -> (u32, u32) {
 }
 
 #[test]
-fn windows_grow_while_they_slow_the_client_down_unless_they_were_narrowed() {
+fn saturated_windows_grow_unless_throttled() {
     assert_eq!(windows_after(1, growing()), (256, 512));
     assert_eq!(windows_after(4, growing()), (64, 128));
     assert_eq!(windows_after(1, Session { is_narrow: true, ..growing() }), (64, 128));
@@ -112,7 +112,7 @@ fn windows_grow_while_they_slow_the_client_down_unless_they_were_narrowed() {
 
 /// A high-latency client that was throttled once must not be stuck at 64 KiB per round trip.
 #[test]
-fn small_windows_grow_to_the_full_ones_when_they_are_narrowed() {
+fn throttling_grows_small_receive_windows_to_full_size() {
     let limits = Settings {
         stream_window: 2 << 20,
         connection_window: 4 << 20,
@@ -128,7 +128,7 @@ fn small_windows_grow_to_the_full_ones_when_they_are_narrowed() {
 }
 
 #[test]
-fn a_narrow_stream_is_widened_once_when_its_call_asks_for_more_than_the_beginning() {
+fn throttled_stream_window_is_restored_once_after_prefix_is_read() {
     let mut session = session(0, 0);
     let cx = Context::from_waker(Waker::noop());
     session.narrow();
@@ -141,7 +141,7 @@ fn a_narrow_stream_is_widened_once_when_its_call_asks_for_more_than_the_beginnin
 }
 
 #[test]
-fn bytes_that_were_read_take_no_memory() {
+fn receive_buffer_shrinks_as_it_is_read() {
     let limits = Settings { stream_window: 4 << 20, connection_window: 8 << 20, ..LIMITS };
     let mut session = Session::new(limits);
     assert!(session.open(1, None));
@@ -153,7 +153,7 @@ fn bytes_that_were_read_take_no_memory() {
 }
 
 #[test]
-fn calls_that_read_nothing_leave_space_for_the_others() {
+fn unread_streams_do_not_exhaust_connection_window() {
     let mut session = growing();
     for id in (3..16).step_by(2) {
         assert!(session.open(id, None));
@@ -166,7 +166,7 @@ fn calls_that_read_nothing_leave_space_for_the_others() {
 
 /// Without this wakeup, a client sending a large request would wait forever.
 #[test]
-fn a_call_that_reads_wakes_the_driver_to_open_the_window() {
+fn reading_body_wakes_driver_to_send_window_update() {
     let mut session = session(0, 0);
     session.receive(1, &[7; 60_000], 60_000, false).expect("the window is open");
     session.driver = Some(Waker::noop().clone());

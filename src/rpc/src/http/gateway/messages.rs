@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_conversion_that_is_no_longer_polled_holds_up_no_other() {
+    async fn unpolled_conversion_does_not_block_others() {
         let pool = prost_reflect::DescriptorPool::decode(detcd_proto::DESCRIPTORS).unwrap();
         let message = pool.get_message_by_name("etcdserverpb.PutRequest").unwrap();
         let codec = Codec { message, translator: Translator::default() };
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn objects_are_split_where_they_end() {
+    fn input_is_split_at_object_boundaries() {
         let text = " {\"a\":[1,{}]}{\"b\":\"}\\\"{\\\\\"}\n {\"c\"";
         let (found, is_wrong) = split(text);
         assert_eq!(found, [" {\"a\":[1,{}]}", "{\"b\":\"}\\\"{\\\\\"}"]);

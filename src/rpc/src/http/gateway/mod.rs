@@ -330,7 +330,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_line_of_a_stream_has_the_names_of_either_version() {
+    fn stream_error_has_fields_of_both_gateway_versions() {
         let line = error_line(&Status::out_of_range("etcdserver: mvcc: \"x\""));
         let error: serde_json::Value = serde_json::from_slice(&line).expect("JSON");
         let error = &error["error"];
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn metadata_is_what_was_meant_for_the_call() {
+    fn only_authorization_and_metadata_headers_are_forwarded() {
         let mut headers = HeaderMap::new();
         for (name, value) in [
             ("host", "x"),
