@@ -32,7 +32,9 @@ impl Client {
 
         let mut request =
             self.request(requests.map(|request| WatchRequest { request_union: Some(request) }));
-        request.metadata_mut().insert("hasleader", "true".parse().expect("it is ASCII"));
+        request
+            .metadata_mut()
+            .insert("hasleader", "true".parse().expect("header value should be ASCII"));
 
         let mut stub = WatchClient::new(self.channel()).max_decoding_message_size(usize::MAX);
         Ok(Watch { progress_requests, responses: stub.watch(request).await?.into_inner() })

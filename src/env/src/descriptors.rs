@@ -31,9 +31,9 @@ mod tests {
 
     #[test]
     fn raise_limit_is_idempotent() {
-        let limit = raise_limit().expect("it is told");
+        let limit = raise_limit().unwrap();
         assert!(limit > 0);
-        assert_eq!(raise_limit().expect("it is told"), limit);
+        assert_eq!(raise_limit().unwrap(), limit);
     }
 
     #[test]

@@ -38,7 +38,7 @@ impl DiskThreads {
                 job();
             }
         });
-        started.expect("a process that has just begun can start a thread");
+        started.expect("disk thread should spawn at startup");
         DiskThreads::Background(queue)
     }
 
@@ -51,13 +51,13 @@ impl DiskThreads {
             return work();
         }
 
-        let permit = IN_ORDER.acquire().await.expect("nobody closes it");
+        let permit = IN_ORDER.acquire().await.expect("semaphore should be open");
         let (done, result) = oneshot::channel();
         self.clean_up(move || {
             let _caller_is_gone = done.send(work());
             drop(permit);
         });
-        result.await.expect("the work does not panic")
+        result.await.expect("blocking task should not panic")
     }
 
     /// Like `in_order`, but returns immediately. Each job releases a file, so the backlog is
@@ -65,7 +65,7 @@ impl DiskThreads {
     pub(crate) fn clean_up(&self, work: impl FnOnce() + Send + 'static) {
         match self {
             DiskThreads::Background(queue) => {
-                queue.send(Box::new(work)).expect("the thread runs while it has a queue")
+                queue.send(Box::new(work)).expect("disk thread should be running")
             }
             DiskThreads::Inline => work(),
         }
@@ -114,7 +114,7 @@ async fn in_pool<T: Send + 'static>(
     permits: &'static Semaphore,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> T {
-    let permit = permits.acquire().await.expect("nobody closes it");
+    let permit = permits.acquire().await.expect("semaphore should be open");
     let (done, result) = oneshot::channel();
     spawn(Box::new(move || {
         let _caller_is_gone = done.send(work());
@@ -152,7 +152,7 @@ impl<T: Send> Deref for ClosedLater<T> {
     type Target = T;
 
     fn deref(&self) -> &T {
-        self.file.as_ref().expect("it is not dropped yet")
+        self.file.as_ref().expect("file should be present until drop")
     }
 }
 

@@ -222,7 +222,7 @@ impl MemFile {
 }
 
 fn memory_offset(offset: u64) -> usize {
-    usize::try_from(offset).expect("a file in memory is shorter than memory")
+    usize::try_from(offset).expect("in-memory file offset should fit in usize")
 }
 
 impl File for MemFile {

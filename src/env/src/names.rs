@@ -65,7 +65,7 @@ impl SystemNames {
     ) -> BoxFuture<'static, io::Result<T>> {
         let threads = self.0.clone();
         Box::pin(async move {
-            let permit = threads.acquire_owned().await.expect("it is never closed");
+            let permit = threads.acquire_owned().await.expect("semaphore should be open");
             let (sender, result) = oneshot::channel();
             std::thread::Builder::new().name("lookup".to_string()).spawn(move || {
                 // The caller may be gone.
@@ -168,8 +168,8 @@ fn name_of(address: IpAddr) -> io::Result<String> {
 
 /// Asks the resolver for the name of `address`, which must be one of the system's address types.
 fn look_up<T>(address: &T, name: &mut [u8; HOST_BYTES]) -> libc::c_int {
-    let bytes = libc::socklen_t::try_from(size_of::<T>()).expect("addresses are short");
-    let name_bytes = libc::socklen_t::try_from(HOST_BYTES).expect("a small constant");
+    let bytes = libc::socklen_t::try_from(size_of::<T>()).expect("size should fit in socklen_t");
+    let name_bytes = libc::socklen_t::try_from(HOST_BYTES).expect("size should fit in socklen_t");
     // SAFETY: both pointers are valid for the given lengths. No service name is requested.
     unsafe {
         libc::getnameinfo(

@@ -26,7 +26,7 @@ impl Passwords {
         let cost = self.cost;
         self.work(move || {
             let parts = bcrypt::hash_with_salt(password, cost, salt);
-            parts.expect("the cost was checked").format_for_version(bcrypt::Version::TwoA)
+            parts.expect("bcrypt cost should be valid").format_for_version(bcrypt::Version::TwoA)
         })
         .await
     }

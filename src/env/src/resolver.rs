@@ -260,7 +260,7 @@ impl<T: Clone + Default> Entry<T> {
         let mut entries = cache.lock().expect("no holder panics and goes on");
         if entries.len() >= ENTRIES_MAX && !entries.contains_key(key) {
             let oldest = entries.values().min_by_key(|entry| entry.lookups.get().last_started_at);
-            let oldest_key = oldest.expect("the cache is full").key.clone();
+            let oldest_key = oldest.expect("full cache should have an entry").key.clone();
             entries.remove(&oldest_key);
         }
 

@@ -18,7 +18,7 @@ pub struct SystemSecrets;
 
 impl Secrets for SystemSecrets {
     fn fill(&self, bytes: &mut [u8]) {
-        OsRng.try_fill_bytes(bytes).expect("the system has random bytes once it has booted");
+        OsRng.try_fill_bytes(bytes).expect("OS randomness should be available after boot");
     }
 }
 

@@ -63,6 +63,6 @@ pub fn spawn_blocking<T: Send + 'static>(
     let preemption = preemption_point();
     async {
         preemption.await;
-        running.await.expect("the work does not panic")
+        running.await.expect("blocking task should not panic")
     }
 }

@@ -114,7 +114,7 @@ mod thread_orders {
                 queue.change(|jobs| jobs.waiting.push_back(job));
             }
             queue.change(|jobs| jobs.ended = true);
-            assert_eq!(worker.join().expect("it ends"), [0, 1, 2]);
+            assert_eq!(worker.join().expect("thread should not panic"), [0, 1, 2]);
         };
         shuttle::check_dfs(order, None);
     }

@@ -141,15 +141,17 @@ mod thread_orders {
                 requests.extend(asked);
                 let call = async |ask: oneshot::Sender<oneshot::Sender<u8>>| {
                     let (reply, response) = oneshot::channel();
-                    ask.send(reply).expect("the other thread listens");
+                    ask.send(reply).expect("receiver should be alive");
                     assert_eq!(response.await, Ok(7));
                 };
                 threads.push(thread::spawn(move || run(asks.into_iter().map(call))));
             }
             run(requests.into_iter().map(|request| {
-                request.map(|reply| reply.expect("it is asked").send(7).expect("it waits"))
+                request.map(|reply| {
+                    reply.expect("request should arrive").send(7).expect("receiver should be alive")
+                })
             }));
-            threads.into_iter().for_each(|thread| thread.join().expect("it ends"));
+            threads.into_iter().for_each(|thread| thread.join().expect("thread should not panic"));
         };
         shuttle::check_random_with_seed(order, 1, 2000);
     }
@@ -175,8 +177,12 @@ mod thread_orders {
             let (replies, mut calls): (Vec<_>, Vec<_>) =
                 channels.map(|(reply, response)| (reply, batched(response))).unzip();
             assert!(calls.iter_mut().all(|call| call.poll_unpin(&mut cx).is_pending()));
-            let response = async |reply: oneshot::Sender<()>| reply.send(()).expect("it waits");
-            thread::spawn(move || run(replies.into_iter().map(response))).join().expect("it ends");
+            let response = async |reply: oneshot::Sender<()>| {
+                reply.send(()).expect("receiver should be alive")
+            };
+            thread::spawn(move || run(replies.into_iter().map(response)))
+                .join()
+                .expect("thread should not panic");
             assert_eq!(count.0.load(Ordering::SeqCst), 1);
             assert!(relay.poll(&mut cx).is_pending());
             assert_eq!(count.0.load(Ordering::SeqCst), 101);

@@ -176,7 +176,7 @@ fn asymmetric_keys(
 
     let public = match public {
         Some(pem) => public_key(algorithm, pem)?,
-        None => derived_public.expect("one of them was given"),
+        None => derived_public.expect("at least one key should be present"),
     };
     Ok(Keys::Library { algorithm, private, public })
 }
@@ -343,14 +343,14 @@ mod tests {
 
     #[test]
     fn token_is_valid_only_before_expiry_and_with_matching_key() {
-        let signer = |key: &[u8]| Jwt::new("HS256", None, Some(key), secs(10)).expect("a key");
-        let token = signer(b"one").sign(&ann(), secs(100)).expect("it has a private key");
+        let signer = |key: &[u8]| Jwt::new("HS256", None, Some(key), secs(10)).unwrap();
+        let token = signer(b"one").sign(&ann(), secs(100)).unwrap();
         assert_eq!(signer(b"one").user(&token, secs(109)), Some(ann()));
         assert_eq!(signer(b"one").user(&token, secs(110)), None);
         assert_eq!(signer(b"two").user(&token, secs(100)), None);
         assert_eq!(signer(b"one").user("ann.7", secs(100)), None);
         for (method, key) in [("none", Some(&b"x"[..])), ("HS256", None), ("RS256", Some(b"x"))] {
-            Jwt::new(method, None, key, secs(10)).expect_err("it can't sign or check anything");
+            Jwt::new(method, None, key, secs(10)).expect_err("invalid method or key should fail");
         }
     }
 
@@ -360,8 +360,8 @@ mod tests {
         let keys = include_str!("../testdata/jwt_keys.txt").split("== ").skip(1);
         let mut tokens: Vec<String> = Vec::new();
         for section in keys {
-            let (methods, pems) = section.split_once('\n').expect("a heading");
-            let (private, public) = pems.split_once("-----BEGIN PUBLIC").expect("two keys");
+            let (methods, pems) = section.split_once('\n').unwrap();
+            let (private, public) = pems.split_once("-----BEGIN PUBLIC").unwrap();
             let public = format!("-----BEGIN PUBLIC{public}");
             for method in methods.split(' ') {
                 let jwt = |public: Option<&str>, private: Option<&str>| {
@@ -373,15 +373,15 @@ mod tests {
                 for checks in [jwt(None, Some(private)), jwt(Some(&public), None)] {
                     let user = checks.user(&token, secs(105));
                     assert_eq!(user, Some(ann()), "{method}");
-                    let (signed, signature) = token.rsplit_once('.').expect("three parts");
+                    let (signed, signature) = token.rsplit_once('.').unwrap();
                     let other = Claims {
                         username: "root".into(),
                         revision: 7,
                         exp: 200,
                         ..Claims::default()
                     };
-                    let other = BASE64.encode(serde_json::to_vec(&other).expect("claims"));
-                    let header = signed.split_once('.').expect("three parts").0;
+                    let other = BASE64.encode(serde_json::to_vec(&other).unwrap());
+                    let header = signed.split_once('.').unwrap().0;
                     let forged = format!("{header}.{other}.{signature}");
                     assert_eq!(checks.user(&forged, secs(105)), None, "{method}");
                     assert!(tokens.iter().all(|t| checks.user(t, secs(105)).is_none()), "{method}");
@@ -401,7 +401,7 @@ mod tests {
         assert_eq!(tokens[1..].len(), 13);
 
         for line in &tokens[1..] {
-            let (method, token) = line.split_once(' ').expect("a method and a token");
+            let (method, token) = line.split_once(' ').unwrap();
             let mut sections = keys.split("== ").filter_map(|section| section.split_once('\n'));
             let section = sections.find(|(methods, _)| methods.contains(method));
             let key = section.map_or("secret", |(_, pems)| pems);

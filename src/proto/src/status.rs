@@ -134,7 +134,7 @@ pub fn to_status(error: Error) -> Status {
         }
         error => {
             let row = TABLE.iter().find(|(known, _, _)| *known == error);
-            let (_, code, text) = row.expect("a test compares the table with the enum");
+            let (_, code, text) = row.expect("every error should have a row in TABLE");
             Status::new(*code, format!("etcdserver: {text}"))
         }
     }
@@ -194,12 +194,12 @@ mod tests {
     /// Extracts the variant names from `error.rs`, to detect any missing from the table.
     fn variants() -> BTreeSet<String> {
         let source = include_str!("error.rs");
-        let body = source.split("pub enum Error {").nth(1).expect("the enum is there");
-        let body = body.split("\n}").next().expect("the enum ends");
+        let body = source.split("pub enum Error {").nth(1).unwrap();
+        let body = body.split("\n}").next().unwrap();
         let lines = body.lines().map(str::trim).filter(|line| !line.starts_with("//"));
         lines
             .filter_map(|line| line.strip_suffix(','))
-            .map(|line| line.split('(').next().expect("split gives one part").to_string())
+            .map(|line| line.split('(').next().unwrap().to_string())
             .collect()
     }
 

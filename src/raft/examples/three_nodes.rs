@@ -84,7 +84,7 @@ fn main() {
     println!("node {leader} leads term {}", nodes[0].core.term());
 
     // Any node accepts proposals; a follower forwards them to the leader.
-    nodes[0].core.propose(vec!["x = 1".into()]).expect("there is a leader");
+    nodes[0].core.propose(vec!["x = 1".into()]).expect("a leader should be elected");
     tick(&mut nodes);
     for node in &nodes {
         assert_eq!(node.commands, ["x = 1"]);

@@ -448,7 +448,7 @@ impl Log {
             return;
         }
         assert!(index <= self.applied, "compact {index} beyond applied {}", self.applied);
-        let term = self.term(index).expect("an applied entry after the compaction point");
+        let term = self.term(index).expect("applied entry should be in the log");
         self.remove(..(index - self.snapshot_index) as usize);
         self.snapshot_index = index;
         self.snapshot_term = term;
@@ -589,7 +589,7 @@ mod tests {
                         written += 1;
                         let (_, entries) = log.start_write(written);
                         model.write();
-                        let (_, terms) = model.writes.back().expect("just written");
+                        let (_, terms) = model.writes.back().unwrap();
                         prop_assert_eq!(&entries.iter().map(|e| e.term).collect::<Vec<_>>(), terms);
                     }
                     Op::Sync if synced < written => {

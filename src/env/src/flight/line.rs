@@ -298,7 +298,7 @@ pub fn role_of(text: &str) -> Option<RoleName> {
 impl Line {
     /// Serializes the line as JSON, with a trailing newline.
     pub fn to_text(&self) -> String {
-        let mut text = serde_json::to_string(self).expect("a line consists of what JSON has");
+        let mut text = serde_json::to_string(self).expect("line should serialize to JSON");
         text.push('\n');
         text
     }

@@ -100,7 +100,7 @@ mod tests {
     use futures::executor::block_on;
 
     fn names(disk: &MemDisk) -> Vec<String> {
-        block_on(disk.list(Path::new("/flight"))).expect("the directory was made")
+        block_on(disk.list(Path::new("/flight"))).unwrap()
     }
 
     #[test]
@@ -109,7 +109,7 @@ mod tests {
         let mut ring = Ring::new(Arc::new(disk.clone()), Path::new("/flight"), 800);
         for number in 0..300 {
             let line = format!("{number:09}\n");
-            block_on(ring.append(line.as_bytes(), || b"who\n".to_vec())).expect("the disk works");
+            block_on(ring.append(line.as_bytes(), || b"who\n".to_vec())).unwrap();
         }
         let names = names(&disk);
         assert_eq!(names.len(), 8, "{names:?}");
@@ -129,8 +129,8 @@ mod tests {
         let disk = MemDisk::new();
         for _ in 0..3 {
             let mut ring = Ring::new(Arc::new(disk.clone()), Path::new("/flight"), 800);
-            block_on(ring.append(b"a\n", Vec::new)).expect("the disk works");
-            block_on(ring.append(b"b\n", Vec::new)).expect("the disk works");
+            block_on(ring.append(b"a\n", Vec::new)).unwrap();
+            block_on(ring.append(b"b\n", Vec::new)).unwrap();
         }
         assert_eq!(names(&disk), ["00000001.jsonl", "00000002.jsonl", "00000003.jsonl"]);
         let newest = disk.contents(Path::new("/flight/00000003.jsonl"));
@@ -141,13 +141,13 @@ mod tests {
     fn write_failure_starts_new_segment() {
         let disk = MemDisk::new();
         let mut ring = Ring::new(Arc::new(disk.clone()), Path::new("/flight"), 800);
-        block_on(ring.append(b"a\n", Vec::new)).expect("the disk works");
+        block_on(ring.append(b"a\n", Vec::new)).unwrap();
         disk.fail_after(0, io::ErrorKind::StorageFull);
         assert!(block_on(ring.append(b"b\n", Vec::new)).is_err());
         assert!(block_on(ring.append(b"c\n", Vec::new)).is_err());
         disk.heal();
-        block_on(ring.append(b"d\n", Vec::new)).expect("the disk works again");
-        let newest = names(&disk).pop().expect("a segment");
+        block_on(ring.append(b"d\n", Vec::new)).unwrap();
+        let newest = names(&disk).pop().unwrap();
         let bytes = disk.contents(&Path::new("/flight").join(newest));
         assert_eq!(bytes.as_deref(), Some(&b"d\n"[..]));
     }
@@ -156,11 +156,11 @@ mod tests {
     fn out_of_range_segment_number_is_ignored() {
         let disk = MemDisk::new();
         let dir = Path::new("/flight");
-        block_on(disk.create_dir_all(dir)).expect("the disk works");
+        block_on(disk.create_dir_all(dir)).unwrap();
         disk.set_contents(&segment_path(dir, u64::MAX), Vec::new());
 
         let mut ring = Ring::new(Arc::new(disk.clone()), dir, 800);
-        block_on(ring.append(b"a\n", Vec::new)).expect("the disk works");
+        block_on(ring.append(b"a\n", Vec::new)).unwrap();
         assert_eq!(names(&disk)[0], "00000001.jsonl");
     }
 }

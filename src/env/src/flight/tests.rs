@@ -43,9 +43,9 @@ impl Setup {
     fn lines(&self) -> Vec<Line> {
         let names = block_on(self.disk.list(Path::new(DIR))).unwrap_or_default();
         let files = names.iter().filter_map(|name| self.disk.contents(&Path::new(DIR).join(name)));
-        let text = files.map(|bytes| String::from_utf8(bytes).expect("JSON is UTF-8"));
+        let text = files.map(|bytes| String::from_utf8(bytes).unwrap());
         let text: String = text.collect();
-        text.lines().map(|line| Line::from_text(line).expect("a whole line")).collect()
+        text.lines().map(|line| Line::from_text(line).unwrap()).collect()
     }
 
     /// Waits until a line that satisfies `wanted` is on the disk.

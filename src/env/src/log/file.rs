@@ -74,7 +74,7 @@ impl FileOutput {
             return Err(error);
         }
 
-        write_lines(self.file.as_ref().expect("it was just opened"), lines, &mut self.is_torn)
+        write_lines(self.file.as_ref().expect("log file should be open"), lines, &mut self.is_torn)
     }
 }
 
@@ -107,20 +107,20 @@ mod tests {
 
     #[test]
     fn renamed_log_file_is_recreated() {
-        let dir = harness::scratch_dir("lines").expect("a directory");
+        let dir = harness::scratch_dir("lines").unwrap();
         let path = dir.join("log");
         let old = dir.join("log.1");
         let mut output = FileOutput::new(&path, 0o600);
-        output.append("one\n").expect("it can be made");
-        fs::rename(&path, &old).expect("it is there");
-        fs::create_dir(&path).expect("the name is free");
-        output.append("two\n").expect("the old file is still open");
-        assert_eq!(fs::read_to_string(&old).expect("renamed"), "one\ntwo\n");
-        fs::remove_file(&old).expect("it is there");
-        output.append("lost\n").expect_err("a directory is in its place");
-        fs::remove_dir(&path).expect("it is empty");
-        output.append("three\n").expect("it can be made");
-        assert_eq!(fs::read_to_string(&path).expect("made again"), "three\n");
-        fs::remove_dir_all(&dir).expect("it is ours");
+        output.append("one\n").unwrap();
+        fs::rename(&path, &old).unwrap();
+        fs::create_dir(&path).unwrap();
+        output.append("two\n").expect("old file should still be open");
+        assert_eq!(fs::read_to_string(&old).unwrap(), "one\ntwo\n");
+        fs::remove_file(&old).unwrap();
+        output.append("lost\n").expect_err("path is a directory");
+        fs::remove_dir(&path).unwrap();
+        output.append("three\n").unwrap();
+        assert_eq!(fs::read_to_string(&path).unwrap(), "three\n");
+        fs::remove_dir_all(&dir).unwrap();
     }
 }

@@ -134,7 +134,7 @@ impl Decoder {
     /// Drops the oldest fields until the dynamic table fits its size limit.
     fn evict(&mut self) {
         while self.bytes > self.bytes_max {
-            self.bytes -= self.table.pop_back().expect("the bytes are those of fields").bytes;
+            self.bytes -= self.table.pop_back().expect("oversized table should have a field").bytes;
         }
     }
 

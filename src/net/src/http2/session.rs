@@ -671,7 +671,7 @@ impl Session {
     /// Moves unsent data to the output, one frame per stream in round-robin order.
     pub(super) fn fill_output(&mut self) {
         while self.can_fill() {
-            let id = self.queue.pop_front().expect("it is not empty");
+            let id = self.queue.pop_front().expect("send queue should not be empty");
             let Some(stream) = self.streams.get_mut(&id) else { continue };
             let window = self.send_window.min(self.stream_send_window + stream.send_credit);
             let bytes = stream.unsent.len().min(window.clamp(0, PAYLOAD_BYTES_MAX as i64) as usize);

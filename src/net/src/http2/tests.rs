@@ -41,7 +41,7 @@ impl Calls for Echo {
     fn heard(&mut self) {}
 
     fn start(&mut self, head: &mut Head, call: Call) {
-        let (head, body) = head.take_request(call.body()).expect("it is valid").into_parts();
+        let (head, body) = head.take_request(call.body()).unwrap().into_parts();
         tokio::spawn(async move {
             if head.method == "GET" {
                 return call.ended().await;
@@ -86,17 +86,17 @@ proptest! {
             builder.initial_max_send_streams(1).header_table_size(100);
             let limits = Settings { connection_window_max, ..LIMITS };
             let socket = TokioIo::new(connect(buffer_bytes, limits).0);
-            let (client, connection) = builder.handshake(socket).await.expect("a handshake");
+            let (client, connection) = builder.handshake(socket).await.unwrap();
             tokio::spawn(connection);
             let call = async |(value, length): &(Vec<u8>, usize)| {
                 let value: Vec<u8> = value.iter().copied().filter(|byte| *byte != 0x7f).collect();
-                let value = HeaderValue::from_bytes(&value).expect("its bytes are allowed");
+                let value = HeaderValue::from_bytes(&value).unwrap();
                 let body = Bytes::from_iter((0..*length).map(|at| ((at + length) % 251) as u8));
                 let request = Request::post("http://host/").header("any", &value);
-                let request = request.body(Full::new(body.clone())).expect("it is valid");
-                let response = client.clone().send_request(request).await.expect("a response");
+                let request = request.body(Full::new(body.clone())).unwrap();
+                let response = client.clone().send_request(request).await.unwrap();
                 assert_eq!(response.headers()["any"], value);
-                assert!(response.collect().await.expect("a whole body").to_bytes() == body);
+                assert!(response.collect().await.unwrap().to_bytes() == body);
             };
             // The second time, the headers may come from the table.
             futures::future::join_all(calls.iter().flat_map(|one| [call(one), call(one)])).await;
@@ -176,14 +176,14 @@ impl Raw {
     /// Sends `frames` and returns all frames received in response. All tasks share this thread and
     /// use no timers, so yielding enough times always lets them finish.
     async fn send(&mut self, frames: &[Vec<u8>]) -> Vec<Vec<u8>> {
-        self.socket.write_all(&frames.concat()).await.expect("the socket is open");
+        self.socket.write_all(&frames.concat()).await.unwrap();
         let mut bytes = BytesMut::new();
         for _ in 0..200 {
             tokio::task::yield_now().await;
             while let Some(Ok(1..)) = self.socket.read_buf(&mut bytes).now_or_never() {}
         }
         let mut rest = &bytes[..];
-        let next = || Frame::take(&mut rest).expect("no frame is too long");
+        let next = || Frame::take(&mut rest).unwrap();
         std::iter::from_fn(next).map(|f| frame(f.kind, f.flags, f.stream, f.payload)).collect()
     }
 
@@ -308,7 +308,7 @@ async fn hpack_bomb_returns_431() {
 #[test]
 fn fields_beyond_size_limit_are_not_stored() {
     let mut head = Head::default();
-    hpack::Decoder::default().decode(&[0x90; 16_000], |field| head.add(field)).expect("valid");
+    hpack::Decoder::default().decode(&[0x90; 16_000], |field| head.add(field)).unwrap();
     assert_eq!(head.headers().count(), 1092, "64 KiB of fields with 60 bytes each");
 }
 
@@ -327,12 +327,12 @@ async fn discarded_data_does_not_consume_connection_window() {
     let mut raw = Raw::new().await;
     let mut window = LIMITS.connection_window as usize;
     for id in (1..40).step_by(2) {
-        window = window.checked_sub(4 * PAYLOAD_BYTES_MAX).expect("the window was opened again");
+        window = window.checked_sub(4 * PAYLOAD_BYTES_MAX).expect("window should be replenished");
         let open = frame(HEADERS, END_HEADERS, id, GET);
         let frames = raw.send(&[open, data(id, 2), reset(id, Code::NoError), data(id, 2)]).await;
         for update in frames.iter().filter(|frame| frame[3] != RST_STREAM) {
             assert_eq!(update[3..9], [WINDOW_UPDATE, 0, 0, 0, 0, 0]);
-            window += u32::from_be_bytes(update[9..].try_into().expect("four bytes")) as usize;
+            window += u32::from_be_bytes(update[9..].try_into().unwrap()) as usize;
         }
         assert!(window <= LIMITS.connection_window as usize, "{window}");
     }
@@ -403,10 +403,10 @@ async fn truncated_request_body_returns_error() {
     raw.send(&[]).await;
     drop(dropped);
     assert_eq!(raw.send(&[]).await, [reset(1, Code::Internal)]);
-    let first = first.now_or_never().expect("it was woken").expect("it does not panic");
-    assert_eq!(first.expect_err("it is cut off").code(), tonic::Code::Cancelled);
+    let first = first.now_or_never().expect("reader should be woken").unwrap();
+    assert_eq!(first.unwrap_err().code(), tonic::Code::Cancelled);
     lock(&raw.session).lose();
-    assert_eq!(second.collect().await.expect_err("the same").code(), tonic::Code::Unavailable);
+    assert_eq!(second.collect().await.unwrap_err().code(), tonic::Code::Unavailable);
 }
 
 #[tokio::test]
@@ -425,7 +425,7 @@ async fn unread_output_applies_backpressure_to_input() {
     for _ in 0..1000 {
         tokio::task::yield_now().await;
         let rest = &pings[sent % pings.len()..];
-        sent += raw.socket.write(rest).now_or_never().map_or(0, |sent| sent.expect("it is open"));
+        sent += raw.socket.write(rest).now_or_never().map_or(0, |sent| sent.unwrap());
     }
     let held = lock(&raw.session).output.len();
     assert!((640 << 10..680 << 10).contains(&held), "{held} bytes");
@@ -453,7 +453,7 @@ async fn graceful_shutdown_completes_in_flight_requests() {
 async fn closing_connection_ends_all_requests() {
     let mut raw = Raw::new().await;
     raw.send(&[frame(HEADERS, END_HEADERS, 1, GET), frame(HEADERS, END_HEADERS, 3, POST)]).await;
-    raw.socket.shutdown().await.expect("it is open");
+    raw.socket.shutdown().await.unwrap();
     raw.socket = duplex(1).0;
     raw.send(&[]).await;
     assert_eq!(Arc::strong_count(&raw.session), 1);

@@ -302,15 +302,15 @@ mod tests {
 
     #[test]
     fn parses_names_and_validity() {
-        let mut params = CertificateParams::new(["a.example".to_string(), "10.0.0.1".to_string()])
-            .expect("good names");
+        let mut params =
+            CertificateParams::new(["a.example".to_string(), "10.0.0.1".to_string()]).unwrap();
         let id = "spiffe://example.org/ns/a".to_string();
-        params.subject_alt_names.push(SanType::URI(id.clone().try_into().expect("ASCII")));
+        params.subject_alt_names.push(SanType::URI(id.clone().try_into().unwrap()));
         params.distinguished_name.push(DnType::CommonName, "alice");
         params.not_after = rcgen::date_time_ymd(2050, 1, 1);
-        let key = KeyPair::generate().expect("a key");
-        let made = params.self_signed(&key).expect("a certificate");
-        let read = Certificate::parse(made.der()).expect("it is one");
+        let key = KeyPair::generate().unwrap();
+        let made = params.self_signed(&key).unwrap();
+        let read = Certificate::parse(made.der()).unwrap();
         let name = SubjectNames { common_name: "alice".to_string(), uris: vec![id] };
         assert_eq!(read.name(), name);
         let hosts = Hosts {
@@ -326,9 +326,9 @@ mod tests {
     #[test]
     fn wildcard_matches_exactly_one_label() {
         let params = CertificateParams::new(["*.a.example", "B.example", "::1"].map(String::from));
-        let made = params.expect("good names").self_signed(&KeyPair::generate().expect("a key"));
-        let made = made.expect("a certificate");
-        let read = Certificate::parse(made.der()).expect("it is one");
+        let made = params.unwrap().self_signed(&KeyPair::generate().unwrap());
+        let made = made.unwrap();
+        let read = Certificate::parse(made.der()).unwrap();
         let is_valid = |host: &str| read.is_valid_for(host);
         assert!(["x.a.example", "X.A.example.", "b.example", "::1"].into_iter().all(is_valid));
         assert!(!["a.example", "x.y.a.example", "x.b.example", "::2"].into_iter().any(is_valid));

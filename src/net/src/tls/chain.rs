@@ -137,7 +137,7 @@ impl<'a> Search<'a> {
     /// Whether `chain` can be extended to a valid chain that ends at a root. It begins with the
     /// leaf, and each certificate in it names the next as its issuer.
     fn reaches_root(&mut self, chain: &[&'a Certificate<'a>]) -> bool {
-        let child = chain.last().expect("there is a leaf");
+        let child = chain.last().expect("chain should contain the leaf");
         let roots = self.roots.iter().map(|issuer| (issuer, true));
         let intermediates = self.intermediates.iter().map(|issuer| (issuer, false));
 
@@ -237,7 +237,7 @@ impl<'a> Search<'a> {
 
         // Unlike Go, we do not evaluate certificate policies. They matter only with
         // `requireExplicitPolicy`, so reject certificates that set it.
-        let child = below.last().expect("there is a leaf");
+        let child = below.last().expect("chain should contain the leaf");
         let policies = child.fields().policy_constraints().ok().flatten();
         if policies.is_some_and(|found| found.value.require_explicit_policy.is_some()) {
             return Err(ChainError::RequiresPolicy(child.to_string()));

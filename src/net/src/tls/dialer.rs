@@ -170,7 +170,7 @@ impl Connect for MemberDialer {
 /// The name expected in the certificate of the peer at `url`.
 fn server_name(url: &Url) -> Option<ServerName<'static>> {
     match url.socket_path() {
-        Some(_) => Some(ServerName::try_from("localhost").expect("a host name")),
+        Some(_) => Some(ServerName::try_from("localhost").expect("localhost should be valid")),
         // Strip any IPv6 zone, which is not part of the name.
         None => ServerName::try_from(url.host.split('%').next()?.to_string()).ok(),
     }
@@ -180,7 +180,7 @@ fn server_name(url: &Url) -> Option<ServerName<'static>> {
 async fn get_version(stream: Stream) -> Option<Vec<u8>> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.ok()?;
     let request = Request::get("/version").header("host", "member");
-    let request = request.body(Empty::<Bytes>::new()).expect("it is constant");
+    let request = request.body(Empty::<Bytes>::new()).expect("constant request should be valid");
     // The connection ends when the sender is dropped.
     let page = async move {
         let body = sender.send_request(request).await.ok()?.into_body();

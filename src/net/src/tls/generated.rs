@@ -91,12 +91,12 @@ mod tests {
         let wanted =
             |now| SelfSigned { dir: dir.join("a"), hosts: vec!["::1".into()], years: 1, now };
         let read = |now| {
-            let (cert, key) = wanted(now).files().expect("written");
-            (fs::read(cert).expect("a file"), fs::read(key).expect("a file"))
+            let (cert, key) = wanted(now).files().unwrap();
+            (fs::read(cert).unwrap(), fs::read(key).unwrap())
         };
         let first = read(now);
         assert_eq!(read(now + Duration::from_secs(364 * 24 * 3600)), first);
         assert_ne!(read(now + Duration::from_secs(366 * 24 * 3600)), first);
-        fs::remove_dir_all(&dir).expect("removed");
+        fs::remove_dir_all(&dir).unwrap();
     }
 }

@@ -57,8 +57,9 @@ impl HandshakePool {
     {
         let readiness = Arc::new(Readiness::default());
         loop {
-            let in_lane = self.lane(from).acquire().await.expect("it is never closed");
-            let thread = self.threads.clone().acquire_owned().await.expect("it is never closed");
+            let in_lane = self.lane(from).acquire().await.expect("semaphore should be open");
+            let thread =
+                self.threads.clone().acquire_owned().await.expect("semaphore should be open");
             let waker = Waker::from(readiness.clone());
 
             // The poll continues even if the connection is dropped, so the closure must own the

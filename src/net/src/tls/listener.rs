@@ -208,7 +208,7 @@ fn bind(url: &Url, options: SocketOptions) -> io::Result<Bound> {
         let _file = SocketFile(std::path::absolute(path)?);
         return Ok(Bound::Unix { listener, _file });
     }
-    let ip = url.ip().expect("the configuration was checked for addresses to bind to");
+    let ip = url.ip().expect("validated listen URL should have an IP address");
     // Unlike `ip`, the parsed literal keeps the zone of an IPv6 address.
     let mut address = names::literal(&url.host).unwrap_or(SocketAddr::new(ip, 0));
     address.set_port(url.port);

@@ -147,8 +147,8 @@ mod tests {
     #[test]
     fn failed_read_is_retried_even_if_file_is_unchanged() {
         let path = std::env::temp_dir().join(format!("detcd-reread-{}", std::process::id()));
-        fs::write(&path, "2").expect("written");
-        let value = Reloaded::new("--number", vec![path.clone()], number).expect("a number");
+        fs::write(&path, "2").unwrap();
+        let value = Reloaded::new("--number", vec![path.clone()], number).unwrap();
 
         // Simulate a change from 1 to 2 that was detected but could not be read.
         {
@@ -161,19 +161,19 @@ mod tests {
         value.reload();
         assert_eq!(*value.current(), 2);
         assert!(!value.has_failed());
-        fs::remove_file(&path).expect("removed");
+        fs::remove_file(&path).unwrap();
     }
 
     #[test]
     fn reload_applies_valid_changes_and_keeps_last_good_value() {
         let dir = std::env::temp_dir().join(format!("detcd-reloaded-{}", std::process::id()));
-        fs::create_dir_all(&dir).expect("a directory");
+        fs::create_dir_all(&dir).unwrap();
         let file = dir.join("number");
-        let write = |text: &str| fs::write(&file, text).expect("written");
+        let write = |text: &str| fs::write(&file, text).unwrap();
         let open = || Reloaded::new("--number", vec![file.clone()], number);
-        assert!(open().expect_err("no file").to_string().starts_with("--number: cannot read"));
+        assert!(open().unwrap_err().to_string().starts_with("--number: cannot read"));
         write("1");
-        let value = open().expect("a number");
+        let value = open().unwrap();
         assert_eq!(*value.current(), 1);
         write("22");
         value.reload();
@@ -186,7 +186,7 @@ mod tests {
         write("");
         value.reload();
         assert_eq!(*value.current(), 22);
-        fs::remove_file(&file).expect("removed");
+        fs::remove_file(&file).unwrap();
         value.reload();
         assert_eq!(*value.current(), 22);
         assert!(value.has_failed());
@@ -196,10 +196,10 @@ mod tests {
         assert_eq!(*value.current(), 333);
         // Atomically replace the file with one of the same length.
         let other = dir.join("other");
-        fs::write(&other, "444").expect("written");
-        fs::rename(&other, &file).expect("renamed");
+        fs::write(&other, "444").unwrap();
+        fs::rename(&other, &file).unwrap();
         value.reload();
         assert_eq!(*value.current(), 444);
-        fs::remove_dir_all(&dir).expect("removed");
+        fs::remove_dir_all(&dir).unwrap();
     }
 }

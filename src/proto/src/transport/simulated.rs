@@ -241,7 +241,9 @@ struct Method {
 impl Method {
     fn new<M: Message + Default + 'static, R: Message + 'static>(streams: bool) -> Method {
         let conversion = Conversion::<Value> {
-            encode: |value| value.0.downcast::<R>().expect("a response").encode_to_vec().into(),
+            encode: |value| {
+                value.0.downcast::<R>().expect("response type should match").encode_to_vec().into()
+            },
             decode: |bytes| Ok(Value(Box::new(decode::<M>(bytes)?))),
         };
         Method { conversion, is_client_streaming: streams }

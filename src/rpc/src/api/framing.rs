@@ -57,7 +57,7 @@ mod tests {
             lengths in prop::collection::vec(prop_oneof![0..3_usize, 0..700_usize], 1..12),
             frame_bytes in prop_oneof![1..9_usize, 9..2000_usize],
         ) {
-            let message = |n: &usize| [&prefix(*n).expect("short")[..], &vec![0xff; *n]].concat();
+            let message = |n: &usize| [&prefix(*n).unwrap()[..], &vec![0xff; *n]].concat();
             let body: Vec<u8> = lengths.iter().flat_map(message).collect();
             let mut unfinished = Unfinished::default();
             let mut found = Vec::new();

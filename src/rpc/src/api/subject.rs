@@ -78,7 +78,7 @@ fn leader_key(leader: &Option<election::LeaderKey>) -> Vec<Keys> {
 fn permission(kind: i32, key: &Bytes, range_end: &Bytes) -> String {
     let kind = Type::try_from(kind).map_or("unknown", |kind| kind.as_str_name());
     let range = serde_json::to_string(&Shown::of(&read(key, range_end)));
-    format!("{kind} {}", range.expect("a range consists of what JSON has"))
+    format!("{kind} {}", range.expect("key range should serialize to JSON"))
 }
 
 fn lease_hex(id: i64) -> String {
@@ -270,7 +270,7 @@ pub(crate) fn grant_permission(request: &api::AuthRoleGrantPermissionRequest) ->
 
 pub(crate) fn revoke_permission(request: &api::AuthRoleRevokePermissionRequest) -> Subject {
     let range = serde_json::to_string(&Shown::of(&read(&request.key, &request.range_end)));
-    let range = range.expect("a range consists of what JSON has");
+    let range = range.expect("key range should serialize to JSON");
     Subject::of(Area::Users, [("role", request.role.clone()), ("permission", range)])
 }
 

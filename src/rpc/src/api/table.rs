@@ -484,7 +484,7 @@ mod tests {
     /// row.
     #[test]
     fn rpc_table_matches_proto_files() {
-        let pool = DescriptorPool::decode(detcd_proto::DESCRIPTORS).expect("valid descriptors");
+        let pool = DescriptorPool::decode(detcd_proto::DESCRIPTORS).unwrap();
         for service in pool.services().filter(|service| service.name() != "Peer") {
             for method in service.methods() {
                 let shape = match (method.is_client_streaming(), method.is_server_streaming()) {
@@ -497,7 +497,7 @@ mod tests {
                 };
                 assert_eq!(row.shape, shape, "{}", row.path);
 
-                let (_package, request) = row.request_type.split_once("::").expect("a path");
+                let (_package, request) = row.request_type.split_once("::").unwrap();
                 assert!(request.eq_ignore_ascii_case(method.input().name()), "{}", row.path);
             }
         }

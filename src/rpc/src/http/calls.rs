@@ -95,7 +95,7 @@ impl Client {
         let wants_body = request.method() != Method::HEAD;
         let (mut head, body) = self.respond(request, permit).await.into_parts();
         let now = httpdate::fmt_http_date(UNIX_EPOCH + self.listener.clock.wall());
-        head.headers.insert(DATE, HeaderValue::try_from(now).expect("a date is ASCII"));
+        head.headers.insert(DATE, HeaderValue::try_from(now).expect("date should be ASCII"));
         if let Some(bytes) = body.size_hint().exact().filter(|bytes| *bytes > 0) {
             head.headers.insert(CONTENT_LENGTH, bytes.into());
         }

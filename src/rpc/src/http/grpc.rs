@@ -162,7 +162,7 @@ mod tests {
         assert!(reworded(path, &absent).is_none());
         let long = "Error, decoded message length too large: found 2621452 bytes, \
                     the limit is: 2097152 bytes";
-        let long = reworded(path, &Status::new(Code::OutOfRange, long)).expect("reworded");
+        let long = reworded(path, &Status::new(Code::OutOfRange, long)).unwrap();
         assert_eq!(long.code(), Code::ResourceExhausted);
         let text = "grpc: received message larger than max (2621452 vs. 2097152)";
         assert_eq!(long.message(), text);

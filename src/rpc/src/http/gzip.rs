@@ -186,8 +186,8 @@ mod tests {
 
     fn gzip(data: &[u8]) -> Vec<u8> {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
-        encoder.write_all(data).expect("it is in memory");
-        encoder.finish().expect("it is in memory")
+        encoder.write_all(data).unwrap();
+        encoder.finish().unwrap()
     }
 
     /// Returns the decompressed output and the final status code.
@@ -195,15 +195,15 @@ mod tests {
         let frame = |data| Ok::<_, Status>(Frame::data(Bytes::copy_from_slice(data)));
         let frames: Vec<_> = body.chunks(frame_bytes).map(frame).collect();
         let body = Body::new(StreamBody::new(stream::iter(frames)));
-        let request = Request::builder().header(HEADER, "gzip").body(body).expect("it is valid");
+        let request = Request::builder().header(HEADER, "gzip").body(body).unwrap();
         let bounds = Bounds { bytes_max: BYTES_MAX, operations_max: 0 };
-        let request = expanded(request, &Permit::default(), bounds).expect("it is known");
+        let request = expanded(request, &Permit::default(), bounds).unwrap();
         let mut body = request.into_body();
         let mut output = Vec::new();
-        let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         while let Some(frame) = runtime.block_on(body.frame()) {
             match frame {
-                Ok(frame) => output.extend_from_slice(&frame.into_data().expect("data")),
+                Ok(frame) => output.extend_from_slice(&frame.into_data().unwrap()),
                 Err(status) => return (output, status.code()),
             }
         }

@@ -111,13 +111,13 @@ mod tests {
     fn policy() -> HostPolicy {
         let origins = Url::parse_list("http://a.example:80,https://b.example:8443");
         let hosts = ["good.example".to_string(), "::1".to_string()];
-        HostPolicy::new(&origins.expect("URLs"), &hosts)
+        HostPolicy::new(&origins.unwrap(), &hosts)
     }
 
     #[test]
     fn unlisted_host_is_rejected() {
         let refused = |policy: &HostPolicy, host: &str| {
-            let request = Request::builder().header("host", host).body(()).expect("a request");
+            let request = Request::builder().header("host", host).body(()).unwrap();
             policy.refusal(&request).is_some()
         };
         for (host, is_refused) in [
@@ -138,7 +138,7 @@ mod tests {
         let allowed = |policy: &HostPolicy, from: Option<&'static str>| {
             let mut headers = HeaderMap::new();
             policy.add_cors_headers(from.map(HeaderValue::from_static).as_ref(), &mut headers);
-            headers.get(ACCESS_CONTROL_ALLOW_ORIGIN).map(|v| v.to_str().expect("text").to_string())
+            headers.get(ACCESS_CONTROL_ALLOW_ORIGIN).map(|v| v.to_str().unwrap().to_string())
         };
         let some = |text: &str| Some(text.to_string());
         assert_eq!(allowed(&policy(), Some("http://a.example")), some("http://a.example"));

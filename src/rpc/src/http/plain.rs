@@ -441,7 +441,7 @@ async fn probe(
                 writeln!(text, "[-]{name} failed: {error}")
             }
         };
-        line.expect("a string takes every line");
+        line.expect("writing to a String should not fail");
     }
 
     if unhealthy {

@@ -104,6 +104,6 @@ impl Future for ClockSleep {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
-        self.get_mut().0.get_mut().expect("it is never locked").as_mut().poll(cx)
+        self.get_mut().0.get_mut().expect("mutex is never locked").as_mut().poll(cx)
     }
 }

@@ -77,13 +77,13 @@ mod tests {
 
     #[test]
     fn work_is_distributed_round_robin() {
-        let threads = Threads::start(2).expect("two threads start");
+        let threads = Threads::start(2).unwrap();
         let (tell, text) = channel();
         for _ in 0..4 {
             let tell = tell.clone();
             threads.run(move || {
-                let name = thread::current().name().expect("it has one").to_string();
-                tell.send(name).expect("somebody listens");
+                let name = thread::current().name().unwrap().to_string();
+                tell.send(name).unwrap();
             });
         }
         let mut names: Vec<String> = text.iter().take(4).collect();

@@ -133,8 +133,8 @@ mod tests {
 
     #[tokio::test]
     async fn one_whole_message_takes_the_fast_path() {
-        let put = put(&[PUT]).await.expect("the fast path");
-        assert_eq!(encode(&put, 3).expect("it is short"), PUT);
+        let put = put(&[PUT]).await.expect("request should take the fast path");
+        assert_eq!(encode(&put, 3).unwrap(), PUT);
     }
 
     #[tokio::test]
@@ -149,8 +149,8 @@ mod tests {
             &[b"\0\0\0\0\x01\xff"],
         ];
         for frames in UNUSUAL {
-            let body = put(frames).await.expect_err("it is unusual");
-            assert_eq!(body.collect().await.expect("a sound body").to_bytes(), frames.concat());
+            let body = put(frames).await.expect_err("request should take the general path");
+            assert_eq!(body.collect().await.unwrap().to_bytes(), frames.concat());
         }
     }
 }

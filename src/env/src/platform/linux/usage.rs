@@ -67,7 +67,7 @@ mod tests {
     #[test]
     fn proc_files_are_parsed_despite_unusual_process_name() {
         let stat = "7 (a) b) S 1 7 7 0 -1 4194560 9 8 7 6 250 50 0 0 20 0 1 0 4200 1 2 3";
-        let times = times(stat).expect("it is whole");
+        let times = times(stat).unwrap();
         assert_eq!((times.cpu_seconds, times.started_seconds), (3.0, 42.0));
         assert!(super::times("7 (a) S 1").is_none());
         assert_eq!(kilobytes("Name: x\nVmRSS:\t  12 kB\n", "VmRSS:"), 12);

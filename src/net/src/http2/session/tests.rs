@@ -15,7 +15,7 @@ fn session(stream_window: u32, connection_window: i64) -> Session {
 /// Returns the type, flags and length of each frame in the output.
 fn frames(session: &Session) -> Vec<(u8, u8, usize)> {
     let mut rest = &session.output[..];
-    let frames = std::iter::from_fn(|| Frame::take(&mut rest).expect("none is too long"));
+    let frames = std::iter::from_fn(|| Frame::take(&mut rest).unwrap());
     frames.map(|frame| (frame.kind, frame.flags, frame.payload.len())).collect()
 }
 
@@ -86,7 +86,7 @@ fn growing() -> Session {
 
 fn receive(session: &mut Session, id: u32, bytes: u32) {
     let data = vec![7; bytes as usize];
-    session.receive(id, &data, data.len(), false).expect("the window is open");
+    session.receive(id, &data, data.len(), false).unwrap();
     assert!(session.is_open(id), "the window of the stream is open too");
 }
 
@@ -168,7 +168,7 @@ fn unread_streams_do_not_exhaust_connection_window() {
 #[test]
 fn reading_body_wakes_driver_to_send_window_update() {
     let mut session = session(0, 0);
-    session.receive(1, &[7; 60_000], 60_000, false).expect("the window is open");
+    session.receive(1, &[7; 60_000], 60_000, false).unwrap();
     session.driver = Some(Waker::noop().clone());
     assert!(session.poll_body(1, &Context::from_waker(Waker::noop())).is_ready());
     assert!(session.driver.is_none());

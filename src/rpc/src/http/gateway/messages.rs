@@ -75,7 +75,7 @@ impl Codec {
             let _permit = tokio::select! {
                 biased;
                 () = done.closed() => return,
-                permit = permits.acquire() => permit.expect("nobody closes it"),
+                permit = permits.acquire() => permit.expect("semaphore should be open"),
             };
             let _caller_is_gone = done.send(detcd_env::spawn_blocking(work).await);
         });
@@ -99,7 +99,7 @@ fn frame(descriptor: &MessageDescriptor, json: &[u8]) -> Result<Bytes, Status> {
     let prefix = framing::prefix(length).ok_or_else(|| Status::resource_exhausted("too long"))?;
     let mut frame = BytesMut::with_capacity(PREFIX_BYTES + length);
     frame.put_slice(&prefix);
-    message.encode(&mut frame).expect("there is space");
+    message.encode(&mut frame).expect("buffer should fit the message");
     Ok(frame.freeze())
 }
 

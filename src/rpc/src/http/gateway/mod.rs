@@ -58,12 +58,13 @@ pub(crate) struct Gateway {
 
 impl Gateway {
     pub(crate) fn new(handle: &Handle) -> Gateway {
-        let pool = DescriptorPool::decode(pb::DESCRIPTORS).expect("made together with this binary");
+        let pool = DescriptorPool::decode(pb::DESCRIPTORS).expect("descriptors should be valid");
         let mut methods = BTreeMap::new();
         for rpc in RPCS {
-            let service = pool.get_service_by_name(rpc.service).expect("a service of proto/");
+            let service =
+                pool.get_service_by_name(rpc.service).expect("service should be in proto/");
             let method = service.methods().find(|method| method.name() == rpc.name);
-            let method = method.expect("a method of proto/");
+            let method = method.expect("method should be defined in proto/");
             for path in rpc.json_paths {
                 methods.insert(*path, method.clone());
             }
@@ -154,7 +155,7 @@ impl Gateway {
 
         let mut request = Request::new(body);
         let address = format!("/{}/{}", method.parent_service().full_name(), method.name());
-        *request.uri_mut() = address.parse().expect("names make an address");
+        *request.uri_mut() = address.parse().expect("RPC path should be a valid URI");
         *request.method_mut() = Method::POST;
         *request.headers_mut() = metadata(&head.headers);
         request.extensions_mut().insert(Origin::new(&head.extensions));
@@ -309,7 +310,7 @@ fn error_line(status: &Status) -> Vec<u8> {
 fn status_code(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,
-        Code::Cancelled => StatusCode::from_u16(499).expect("a client that is gone"),
+        Code::Cancelled => StatusCode::from_u16(499).expect("499 should be a valid status code"),
         Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
             StatusCode::BAD_REQUEST
         }
@@ -332,7 +333,7 @@ mod tests {
     #[test]
     fn stream_error_has_fields_of_both_gateway_versions() {
         let line = error_line(&Status::out_of_range("etcdserver: mvcc: \"x\""));
-        let error: serde_json::Value = serde_json::from_slice(&line).expect("JSON");
+        let error: serde_json::Value = serde_json::from_slice(&line).unwrap();
         let error = &error["error"];
         assert_eq!((&error["grpc_code"], &error["code"]), (&11.into(), &11.into()));
         assert_eq!(error["http_code"], 400);
