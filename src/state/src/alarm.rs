@@ -1,22 +1,22 @@
-//! The alarms of the cluster, and the quota.
+//! Cluster alarms and the storage quota.
 //!
-//! An alarm is replicated state. Each member raises its own, and all members obey it from the same
-//! log index on, until it is disarmed. The quota is a setting of one member. It decides which
-//! requests that member proposes, but never what an entry does.
+//! Alarms are replicated state. Each member raises its own, and every member enforces an alarm from
+//! the same log index until it is disarmed. The quota is a local setting: it affects which requests
+//! a member proposes, but never how an entry is applied.
 
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::{AlarmMember, AlarmType, PutRequest, RequestOp, TxnRequest};
 use std::collections::BTreeSet;
 
-/// The cost of a key beyond its bytes, as etcd estimates it.
+/// etcd's estimate of the per-key overhead.
 const KEY_OVERHEAD_BYTES: u64 = 256;
-/// The cost of a lease, as etcd estimates it.
+/// etcd's estimate of the size of a lease.
 pub(crate) const LEASE_COST_BYTES: u64 = 64;
 
 /// A member disarms its alarm when the data is below this many tenths of the quota.
 const DISARM_TENTHS: u64 = 9;
 
-/// The maximum size of the uncompacted data, beyond which a member refuses to store more.
+/// The limit on uncompacted data size, above which a member rejects writes that add data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Quota {
     setting: i64,
@@ -29,7 +29,7 @@ impl Quota {
         Quota { setting }
     }
 
-    /// In bytes; negative if there is no quota.
+    /// The quota in bytes, or a negative value if there is none.
     pub fn setting(self) -> i64 {
         self.setting
     }
@@ -48,8 +48,8 @@ impl Quota {
         !self.admits(live_bytes, 0)
     }
 
-    /// Whether the data is below the quota by a margin. Without it, an alarm that was just disarmed
-    /// would be raised again by the next write.
+    /// Whether the data is far enough below the quota to disarm the alarm. The margin keeps the
+    /// next write from raising it again.
     pub fn may_disarm(self, live_bytes: u64) -> bool {
         live_bytes < self.bytes() / 10 * DISARM_TENTHS
     }
@@ -57,7 +57,7 @@ impl Quota {
 
 /// The raised alarms.
 ///
-/// Invariant: they are sorted by type, then by member, and none has the type NONE.
+/// Invariant: alarms are sorted by type and then by member, and none has type NONE.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Alarms(BTreeSet<(i32, u64)>);
 
@@ -78,7 +78,7 @@ impl Alarms {
         self.0.contains(&(kind as i32, member))
     }
 
-    /// Whether any member has raised this alarm, so that all members must obey it.
+    /// Whether any member has raised this alarm, in which case all members must enforce it.
     pub fn is_raised(&self, kind: AlarmType) -> bool {
         let kind = kind as i32;
         self.0.range((kind, 0)..=(kind, u64::MAX)).next().is_some()
@@ -113,13 +113,13 @@ fn alarm_member(member_id: u64, alarm: i32) -> AlarmMember {
     AlarmMember { member_id, alarm }
 }
 
-/// The cost of a put for the quota.
+/// The quota cost of a put.
 pub(crate) fn put_cost_bytes(put: &PutRequest) -> u64 {
     KEY_OVERHEAD_BYTES + (put.key.len() + put.value.len()) as u64
 }
 
-/// The cost of a transaction: that of its more expensive branch, including nested transactions. A
-/// transaction without puts costs nothing, and is accepted while NOSPACE is raised.
+/// The quota cost of a transaction's more expensive branch, including nested transactions. A
+/// transaction without puts costs nothing and is accepted while NOSPACE is raised.
 pub(crate) fn txn_cost_bytes(txn: &TxnRequest) -> u64 {
     branch_cost_bytes(&txn.success).max(branch_cost_bytes(&txn.failure))
 }

@@ -1,15 +1,14 @@
-//! Leases: the keys of each lease, its time to live, and on the leader its deadline.
+//! Leases, with their attached keys, TTLs and (on the leader) deadlines.
 //!
-//! A lease has two parts. Its grant, its checkpoints and its keys come from the log and are the
-//! same on every replica. Its deadline exists on the leader only. The leader counts it with its
-//! monotonic clock, so a jump of the wall clock neither ends nor prolongs a lease. A deadline that
-//! has passed changes nothing by itself: the leader proposes to end the lease, and the lease ends
-//! when that entry is applied.
+//! A lease's grant, checkpoints and keys come from the log and are identical on every replica. Its
+//! deadline exists only on the leader and uses the monotonic clock, so wall-clock jumps neither
+//! expire nor extend a lease. Passing the deadline has no effect by itself: the leader proposes an
+//! expiry, and the lease is revoked when that entry is applied.
 //!
-//! Renewals are not in the log, so a new leader gives each lease its full TTL again, as in etcd. If
-//! leaders change faster than that TTL, the lease of a dead client lives on until they stop. Only
-//! for a long lease, one of more than five minutes, does the leader save the remaining time in the
-//! log: a checkpoint. The next renewal of that lease resets the checkpoint through the log.
+//! Renewals are not logged, so a new leader resets each lease to its full TTL, as in etcd. A dead
+//! client's lease therefore survives for as long as leader changes are less than one TTL apart.
+//! Only for long leases (over five minutes) does the leader log the remaining TTL, as a lease
+//! checkpoint. The next renewal resets that checkpoint through the log.
 
 mod encoding;
 
@@ -29,22 +28,22 @@ pub(crate) const TTL_SECS_MAX: i64 = 9_000_000_000;
 const LEASE_BYTES: usize = 640;
 /// The estimated memory for attaching one key, excluding the key's own bytes.
 const ATTACHMENT_BYTES: usize = 80;
-/// When a lease expires, all its keys are deleted at once, and that can't be refused for lack of
-/// memory. So each key beyond this number is also charged `DELETION_BYTES` in advance.
+/// An expiring lease deletes all its keys atomically, and that can't be rejected for lack of
+/// memory. Each key beyond this count is therefore charged `DELETION_BYTES` in advance.
 const SMALL_LEASE_KEYS: usize = 1000;
 const DELETION_BYTES: usize = 384;
 
-/// How often the leader saves the remaining time of a long lease in the log, by default.
+/// The default interval at which the leader logs the remaining TTL of a long lease.
 pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
 
-/// The settings of a member that becomes leader.
+/// Lease options that take effect when a member becomes leader.
 #[derive(Clone, Copy, Debug)]
 pub struct LeaderOptions {
-    /// Added to the TTL of every lease when the leader begins. It is an election timeout,
-    /// because clients found no leader for their keep-alives meanwhile.
+    /// Added to every lease's TTL on promotion. Set to the election timeout, to make up for the
+    /// time in which clients had no leader to send keep-alives to.
     pub extend: Duration,
-    /// How often the remaining time of a long lease is saved in the log. A new leader prolongs a
-    /// lease by at most this interval.
+    /// How often the remaining TTL of a long lease is logged. A new leader extends a lease by at
+    /// most this interval.
     pub checkpoint_interval: Duration,
 }
 
@@ -54,11 +53,11 @@ impl Default for LeaderOptions {
     }
 }
 
-/// One grant of a lease. After a lease has ended, its id may be granted again. So a decision that
-/// takes effect later, such as the end of a lease, names the grant that it is for.
+/// Identifies one grant of a lease. Lease IDs can be reused after revocation, so a deferred action
+/// such as an expiry must specify which grant it applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grant {
-    /// The lease's id.
+    /// The lease's ID.
     pub id: i64,
     /// The index of the log entry that granted it.
     pub index: u64,
@@ -67,34 +66,34 @@ pub struct Grant {
 /// Why a lease was not renewed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RenewError {
-    /// This member does not keep deadlines; the caller must ask the leader.
+    /// This member does not track deadlines. The caller must contact the leader.
     NotPrimary,
     /// There is no such lease. The client gets a TTL of 0.
     NotFound,
-    /// The deadline has passed, and the end of the lease is proposed. The caller waits for the
-    /// outcome.
+    /// The deadline has passed and the expiry is being proposed. The caller waits for the outcome.
     Expiring,
 }
 
 /// The result of a keep-alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Renewed {
-    /// The time to live from now on, in seconds.
+    /// The renewed TTL, in seconds.
     pub ttl: i64,
     /// The grant that was renewed.
     pub grant: Grant,
-    /// The log has a shorter remaining time for this lease, or is about to get one. The caller must
-    /// reset it through the log before it responds to the client. Otherwise a new leader would end
-    /// the lease too early.
+    /// Whether a shorter remaining TTL is logged or about to be logged for this lease. If so, the
+    /// caller must reset it through the log before responding, or a new leader would expire the
+    /// lease early.
     pub must_reset: bool,
 }
 
 /// The response to a TimeToLive request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TimeToLive {
-    /// The TTL of the grant, in seconds.
+    /// The granted TTL, in seconds.
     pub granted: i64,
-    /// In whole seconds. Negative after the deadline, until the lease ends. None on a follower.
+    /// The remaining TTL in whole seconds. Negative between the deadline and the revocation, and
+    /// `None` on a follower.
     pub remaining: Option<i64>,
 }
 
@@ -104,7 +103,7 @@ enum Deadline {
     /// This member is not the leader.
     None,
     At(Duration),
-    /// The deadline passed at this time, and the proposal that ends the lease is in flight.
+    /// The deadline passed at this time, and the expiry proposal is in flight.
     InFlight(Duration),
 }
 
@@ -119,26 +118,25 @@ struct Lease {
     deadline: Deadline,
     /// When the next checkpoint is due. `checkpoints` has the same time for this lease.
     checkpoint_at: Option<Duration>,
-    /// A remaining time was proposed in this term and is not applied yet.
+    /// Whether a checkpoint proposed in this term has yet to be applied.
     checkpoint_in_flight: bool,
 }
 
 impl Lease {
-    /// The remaining time according to the log: that of the last checkpoint, or else the full TTL.
+    /// The remaining TTL according to the log: the last checkpoint's value, or else the full TTL.
     fn logged_ttl(&self) -> Duration {
         let secs = if self.remaining_ttl > 0 { self.remaining_ttl } else { self.ttl };
         Duration::from_secs(u64::try_from(secs).expect("a TTL is positive"))
     }
 }
 
-/// `Lessor`: all leases of one replica.
+/// The set of leases on one replica.
 ///
 /// Invariants:
-/// - every TTL is within 1..=TTL_SECS_MAX, no id is 0;
+/// - every TTL is within 1..=TTL_SECS_MAX, no ID is 0;
 /// - the remaining time of the last checkpoint is within 0..=ttl;
-/// - if this member does not lead, no lease has a deadline, and `deadlines` and `checkpoints` are
-///   empty;
-/// - on the leader every lease is in `deadlines` exactly once, or its end is in flight;
+/// - on a non-leader, no lease has a deadline, and `deadlines` and `checkpoints` are empty;
+/// - on the leader, every lease is in `deadlines` exactly once, or its expiry is in flight;
 /// - `hash` is the sum of the hashes of all leases and attachments.
 #[derive(Clone, Debug)]
 pub struct Lessor {
@@ -146,7 +144,7 @@ pub struct Lessor {
     leases: BTreeMap<i64, Lease>,
     primary: bool,
     checkpoint_interval: Duration,
-    /// Ordered by time. The id distinguishes leases with the same deadline.
+    /// Ordered by time. The ID distinguishes leases with the same deadline.
     deadlines: BTreeSet<(Duration, i64)>,
     checkpoints: BTreeSet<(Duration, i64)>,
     hash: u64,
@@ -176,24 +174,25 @@ impl Lessor {
         }
     }
 
-    /// The bytes of memory that all leases take, with their lists of keys.
+    /// The memory used by all leases and their key lists, in bytes.
     pub fn memory_bytes(&self) -> usize {
         self.leases.len() * LEASE_BYTES + self.attachment_bytes
     }
 
-    /// The TTL for a request of `asked` seconds. The minimum TTL is a setting of this member, so it
-    /// must be used before the proposal and never in apply.
+    /// The TTL to grant for a requested `asked` seconds. The minimum TTL is a local setting, so
+    /// call this before proposing and never during apply.
     pub fn granted_ttl(&self, asked: i64) -> i64 {
         asked.max(self.min_ttl)
     }
 
     // --- changes from the log ---
 
-    /// Grants a lease for `ttl` seconds, and returns the TTL that it got. If this member is the
-    /// leader, the lease's time begins at `now`.
+    /// Grants a lease for `ttl` seconds and returns the effective TTL. On the leader, the countdown
+    /// starts at `now`.
     ///
     /// # Errors
-    /// `LeaseNotFound` for the id 0, `LeaseTtlTooLarge` or `LeaseExists`, as in etcd.
+    ///
+    /// Returns `LeaseNotFound` (for ID 0), `LeaseTtlTooLarge` or `LeaseExists`, as etcd does.
     pub fn grant(&mut self, grant: Grant, ttl: i64, now: Duration) -> Result<i64> {
         let Grant { id, index: granted_at } = grant;
         if id == 0 {
@@ -227,7 +226,11 @@ impl Lessor {
         Ok(ttl)
     }
 
-    /// Ends a lease. Returns its keys in order, which the caller deletes.
+    /// Revokes a lease and returns its keys, sorted, for the caller to delete.
+    ///
+    /// # Errors
+    ///
+    /// Returns `LeaseNotFound` if the lease does not exist.
     pub fn revoke(&mut self, id: i64) -> Result<Vec<Bytes>> {
         let Some(lease) = self.leases.remove(&id) else {
             return Err(Error::LeaseNotFound);
@@ -248,7 +251,7 @@ impl Lessor {
         Ok(lease.keys.into_iter().collect())
     }
 
-    /// Whether the lease is granted and has not ended.
+    /// Whether the lease has been granted and not yet revoked.
     pub fn exists(&self, id: i64) -> bool {
         self.leases.contains_key(&id)
     }
@@ -258,7 +261,7 @@ impl Lessor {
         self.leases.get(&grant.id).is_some_and(|lease| lease.granted_at == grant.index)
     }
 
-    /// Attaches a key to a lease, which must exist (apply has checked it). Id 0 means no lease.
+    /// Attaches a key to a lease, which must exist (apply has checked it). ID 0 means no lease.
     pub fn attach(&mut self, key: &Bytes, id: i64) {
         if id == 0 {
             return;
@@ -273,7 +276,7 @@ impl Lessor {
         }
     }
 
-    /// Detaches a key from a lease. If the lease is gone, nothing is left to do.
+    /// Detaches a key from a lease. Does nothing if the lease no longer exists.
     pub fn detach(&mut self, key: &Bytes, id: i64) {
         if let Some(lease) = self.leases.get_mut(&id)
             && lease.keys.remove(key)
@@ -283,9 +286,9 @@ impl Lessor {
         }
     }
 
-    /// Saves the remaining time of a lease; 0 means its full TTL. Does nothing if the lease has
-    /// ended, even if its id was granted again. The deadline does not change, because the remaining
-    /// time was computed from it.
+    /// Records a lease's remaining TTL, where 0 means the full TTL. Does nothing if the lease has
+    /// been revoked, even if its ID was reused. The deadline is unchanged, because the remaining
+    /// TTL was derived from it.
     pub fn checkpoint(&mut self, grant: Grant, remaining_ttl: i64) {
         if !self.holds(grant) {
             return;
@@ -302,9 +305,9 @@ impl Lessor {
 
     // --- deadlines on the leader ---
 
-    /// Begins to keep deadlines. Every lease gets its remaining time according to the log. The
-    /// caller must have applied all entries of earlier terms: the last of them may be a renewal
-    /// that a client knows of.
+    /// Starts tracking deadlines, giving each lease its logged remaining TTL. The caller must have
+    /// applied all entries from earlier terms, because the last one may be a renewal that was
+    /// acknowledged to a client.
     pub fn promote(&mut self, now: Duration, options: LeaderOptions) {
         self.demote();
         self.primary = true;
@@ -318,7 +321,7 @@ impl Lessor {
         }
     }
 
-    /// Stops keeping deadlines, because another member leads.
+    /// Stops tracking deadlines after losing leadership.
     pub fn demote(&mut self) {
         self.primary = false;
         self.deadlines.clear();
@@ -330,13 +333,18 @@ impl Lessor {
         }
     }
 
-    /// Whether this member keeps the deadlines, as the leader does.
+    /// Whether this member tracks deadlines, which only the leader does.
     pub fn is_primary(&self) -> bool {
         self.primary
     }
 
-    /// Renews a lease: its full TTL begins again. The caller has verified that this member still
-    /// leads.
+    /// Renews a lease for its full TTL. The caller must have verified that this member is still the
+    /// leader.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this lessor is not the primary, the lease does not exist, or its deadline has
+    /// passed.
     pub fn renew(&mut self, id: i64, now: Duration) -> std::result::Result<Renewed, RenewError> {
         if !self.primary {
             return Err(RenewError::NotPrimary);
@@ -358,8 +366,8 @@ impl Lessor {
         Ok(renewed)
     }
 
-    /// Up to `max` leases whose deadline has passed, the longest overdue first. Their end counts as
-    /// in flight until they are revoked or the caller calls `not_expired`.
+    /// Returns up to `max` leases whose deadline has passed, most overdue first. Their expiry is
+    /// considered in flight until they are revoked or passed to `not_expired`.
     pub fn expired(&mut self, now: Duration, max: usize) -> Vec<Grant> {
         let mut due = Vec::new();
         while due.len() < max {
@@ -375,7 +383,7 @@ impl Lessor {
         due
     }
 
-    /// Makes these leases due again, because the proposal to end them was lost.
+    /// Makes these leases due again after their expiry proposal was lost.
     pub fn not_expired(&mut self, grants: &[Grant]) {
         for &Grant { id, index } in grants {
             let lease = self.leases.get_mut(&id).filter(|lease| lease.granted_at == index);
@@ -387,8 +395,8 @@ impl Lessor {
         }
     }
 
-    /// Up to `max` leases whose remaining time should be saved in the log, with that time in
-    /// seconds. Each counts as in flight until it is applied or the caller calls
+    /// Returns up to `max` leases that are due for a checkpoint, with their remaining TTLs in
+    /// seconds. Each checkpoint is considered in flight until it is applied or passed to
     /// `not_checkpointed`.
     pub fn due_checkpoints(&mut self, now: Duration, max: usize) -> Vec<(Grant, i64)> {
         let mut due = Vec::new();
@@ -416,7 +424,7 @@ impl Lessor {
         due
     }
 
-    /// Allows new checkpoints of these leases, because the proposal of the last ones was lost.
+    /// Allows these leases to be checkpointed again after their last checkpoint proposal was lost.
     pub fn not_checkpointed(&mut self, grants: impl Iterator<Item = Grant>) {
         for Grant { id, index } in grants {
             let lease = self.leases.get_mut(&id).filter(|lease| lease.granted_at == index);
@@ -426,7 +434,7 @@ impl Lessor {
         }
     }
 
-    /// When the next lease expires or needs a checkpoint; None if there is neither.
+    /// When the next lease expires or needs a checkpoint; `None` if there is neither.
     pub fn next_deadline(&self) -> Option<Duration> {
         let end = self.deadlines.first().map(|&(at, _)| at);
         let checkpoint = self.checkpoints.first().map(|&(at, _)| at);
@@ -442,14 +450,15 @@ impl Lessor {
         self.deadlines.insert((at, id));
     }
 
-    /// Schedules the next checkpoint of a long lease with `left` to live, unless it expires before.
+    /// Schedules the next checkpoint for a long lease with `left` remaining, unless it expires
+    /// first.
     fn plan_checkpoint(&mut self, id: i64, now: Duration, left: Duration) {
         let lease = self.leases.get_mut(&id).expect("the caller looked the lease up");
         if let Some(old) = lease.checkpoint_at.take() {
             self.checkpoints.remove(&(old, id));
         }
 
-        // `left` may exceed the TTL by a new leader's extension, which makes no lease a long one.
+        // A new leader's extension can push `left` above the TTL, but does not make a lease long.
         let interval = self.checkpoint_interval;
         let is_long = lease.ttl.cast_unsigned() > interval.as_secs();
         if is_long && left > interval {
@@ -466,13 +475,13 @@ impl Lessor {
         self.leases.len()
     }
 
-    /// Whether there is no lease.
+    /// Whether there are no leases.
     pub fn is_empty(&self) -> bool {
         self.leases.is_empty()
     }
 
-    /// The ids of all leases, beginning with those that expire first, as etcd lists them. A
-    /// follower knows no deadlines, and lists them by id.
+    /// Returns all lease IDs, earliest expiry first, as etcd does. A follower has no deadlines and
+    /// sorts by ID.
     pub fn leases_by_expiry(&self) -> Vec<i64> {
         let mut ids = Vec::with_capacity(self.leases.len());
         for (id, lease) in &self.leases {
@@ -484,7 +493,7 @@ impl Lessor {
         ids
     }
 
-    /// All leases in order: id, granted TTL, and the remaining time at the last checkpoint (0: full
+    /// All leases in order: ID, granted TTL, and the remaining time at the last checkpoint (0: full
     /// TTL).
     pub fn grants(&self) -> impl Iterator<Item = (i64, i64, i64)> + '_ {
         self.leases.iter().map(|(id, lease)| (*id, lease.ttl, lease.remaining_ttl))
@@ -500,12 +509,12 @@ impl Lessor {
         self.leases.get(&id).into_iter().flat_map(|lease| &lease.keys)
     }
 
-    /// The first key of a lease that is not below `from`.
+    /// The first key attached to a lease at or after `from`.
     pub(crate) fn first_key_from(&self, id: i64, from: &[u8]) -> Option<&Bytes> {
         self.leases.get(&id)?.keys.range::<[u8], _>((Included(from), Unbounded)).next()
     }
 
-    /// The TTLs of a lease; None if there is no such lease. `now` is monotonic time.
+    /// The TTLs of a lease; `None` if there is no such lease. `now` is monotonic time.
     pub fn time_to_live(&self, id: i64, now: Duration) -> Option<TimeToLive> {
         let lease = self.leases.get(&id)?;
         let remaining = match lease.deadline {
@@ -560,7 +569,7 @@ fn seconds_until(at: Duration, now: Duration) -> i64 {
     }
 }
 
-/// A lease's part of the state hash. The seed distinguishes it from `attachment_hash`.
+/// A lease's contribution to the state hash. The seed distinguishes it from `attachment_hash`.
 fn lease_hash(id: i64, lease: &Lease) -> u64 {
     let mut hash = mix(0x6c65_6173_6500_0001);
     for number in [id, lease.ttl, lease.remaining_ttl] {
@@ -569,7 +578,7 @@ fn lease_hash(id: i64, lease: &Lease) -> u64 {
     mix(hash ^ lease.granted_at)
 }
 
-/// The part of the state hash for one key that is attached to lease `id`.
+/// The state hash contribution of one key attached to lease `id`.
 fn attachment_hash(id: i64, key: &[u8]) -> u64 {
     let mut hash = mix(mix(0x6b65_7900_0000_0001) ^ id.cast_unsigned());
     for chunk in key.chunks(8) {

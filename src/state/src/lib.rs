@@ -1,12 +1,13 @@
-//! The replicated state machine, and the watchers of its keys. It does no input or output.
+//! The replicated state machine and its watchers. This crate performs no I/O.
 //!
 //! [`apply::StateMachine`] applies committed Raft entries to its parts, and returns an
 //! [`apply::Outcome`] for each. The parts are [`mvcc::Store`], [`lease::Lessor`],
 //! [`auth::AuthStore`], [`membership::Members`] and [`alarm::Alarms`]. [`watch::Hub`] is local to a
 //! member, and turns the store's changes into watch responses.
 //!
-//! Requests, responses and their semantics are etcd's. Revisions are `i64`, TTLs are seconds, and
-//! the caller passes monotonic time. A refusal is a [`detcd_proto::Error`]; a bug causes a panic.
+//! Requests, responses and their semantics match etcd's. Revisions are `i64`, TTLs are in seconds,
+//! and the caller supplies monotonic time. Rejected requests return a [`detcd_proto::Error`], while
+//! bugs panic.
 
 pub mod alarm;
 pub mod apply;

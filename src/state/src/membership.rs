@@ -1,7 +1,7 @@
-//! The members of the cluster: replicated state that only log entries change.
+//! Cluster membership, which is replicated state changed only by log entries.
 //!
-//! The ids are computed as in etcd (`server/etcdserver/api/membership/`), so that a cluster keeps
-//! its ids when it moves between etcd and detcd.
+//! IDs are computed as in etcd (`server/etcdserver/api/membership/`), so that a cluster keeps them
+//! when migrating between etcd and detcd.
 
 use detcd_proto::detcd::raft::{ConfChange, ConfChangeKind, Member, MemberAttributes};
 use detcd_proto::{Error, Result};
@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The members, the removed members, and the cluster version.
 ///
 /// Invariants:
-/// - an id is never both a member and removed, and a removed id is never used again;
+/// - an ID is never both a member and removed, and a removed ID is never used again;
 /// - no two members have the same peer URL.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Members {
@@ -20,10 +20,9 @@ pub struct Members {
     removed: BTreeSet<u64>,
     /// `major.minor.patch`; empty until the leader has set it.
     cluster_version: String,
-    /// The target version of a running downgrade; empty if there is none.
+    /// The target version of the downgrade in progress, or empty if there is none.
     downgrade_target: String,
-    /// Every member knows the operations up to this feature version (`apply/operations.rs`); 0
-    /// means 1.
+    /// The feature version supported by every member (`apply/operations.rs`). 0 is treated as 1.
     feature_version: u32,
 }
 
@@ -42,9 +41,9 @@ struct Stored {
     feature_version: u32,
 }
 
-/// The id of a member. It is computed from the member's URLs and the token of the cluster. For a
-/// member that joins a running cluster it also includes the second of its addition, so that the
-/// member can be removed and added again.
+/// Computes a member ID from the peer URLs and the cluster token. For a member that joins a running
+/// cluster, the time of the addition (in seconds) is included too, so that the member can be
+/// removed and added again.
 pub fn member_id(peer_urls: &[String], token: &str, added_at_seconds: Option<u64>) -> u64 {
     let mut urls: Vec<&str> = peer_urls.iter().map(String::as_str).collect();
     urls.sort_unstable();
@@ -59,7 +58,7 @@ pub fn member_id(peer_urls: &[String], token: &str, added_at_seconds: Option<u64
     id_from_hash(hash)
 }
 
-/// The id of a cluster, computed from the ids of its initial members.
+/// Computes the cluster ID from the initial member IDs.
 pub fn cluster_id(member_ids: impl IntoIterator<Item = u64>) -> u64 {
     let sorted: BTreeSet<u64> = member_ids.into_iter().collect();
     let mut hash = Sha1::new();
@@ -75,7 +74,7 @@ fn id_from_hash(hash: Sha1) -> u64 {
 }
 
 impl Members {
-    /// The members of a new cluster, from the name and the peer URLs of each.
+    /// Creates the membership of a new cluster from each member's name and peer URLs.
     pub fn bootstrap(initial_cluster: &[(String, Vec<String>)], token: &str) -> Members {
         let mut members = Members::default();
         for (name, peer_urls) in initial_cluster {
@@ -89,18 +88,19 @@ impl Members {
         members
     }
 
-    /// Members that are already known, for example from another member or from etcd's log.
+    /// Creates a membership from existing members, such as those reported by a peer or read from
+    /// etcd's log.
     pub fn of(initial_members: impl IntoIterator<Item = Member>) -> Members {
         let members = initial_members.into_iter().map(|member| (member.id, member)).collect();
         Members { members, ..Members::default() }
     }
 
-    /// All members, sorted by id.
+    /// All members, sorted by ID.
     pub fn iter(&self) -> impl Iterator<Item = &Member> {
         self.members.values()
     }
 
-    /// The current member with this id.
+    /// The current member with this ID.
     pub fn get(&self, id: u64) -> Option<&Member> {
         self.members.get(&id)
     }
@@ -115,27 +115,27 @@ impl Members {
         self.members.len()
     }
 
-    /// Whether there is no member.
+    /// Whether there are no members.
     pub fn is_empty(&self) -> bool {
         self.members.is_empty()
     }
 
-    /// Whether this id belonged to a member that was removed.
+    /// Whether this ID belonged to a member that was removed.
     pub fn is_removed(&self, id: u64) -> bool {
         self.removed.contains(&id)
     }
 
-    /// The ids of removed members, which can never be used again.
+    /// The IDs of removed members, which can never be used again.
     pub fn removed(&self) -> impl Iterator<Item = u64> {
         self.removed.iter().copied()
     }
 
-    /// The ids of the voters, sorted.
+    /// The IDs of the voters, sorted.
     pub fn voters(&self) -> Vec<u64> {
         self.iter().filter(|member| !member.is_learner).map(|member| member.id).collect()
     }
 
-    /// The ids of the learners, sorted.
+    /// The IDs of the learners, sorted.
     pub fn learners(&self) -> Vec<u64> {
         self.iter().filter(|member| member.is_learner).map(|member| member.id).collect()
     }
@@ -149,18 +149,18 @@ impl Members {
         self.cluster_version = version.to_string();
     }
 
-    /// The feature version up to which every member knows the operations.
+    /// The feature version supported by every member.
     pub fn feature_version(&self) -> u32 {
         self.feature_version.max(1)
     }
 
-    /// Notes that every member knows the operations of a feature version. It never goes down,
-    /// because the log may have such operations by now.
+    /// Records that every member supports a feature version. The version never decreases, because
+    /// the log may already contain operations that require it.
     pub fn raise_feature_version(&mut self, feature_version: u32) {
         self.feature_version = self.feature_version.max(feature_version);
     }
 
-    /// The target version of a running downgrade.
+    /// The target version of the downgrade in progress, if any.
     pub fn downgrade_target(&self) -> Option<&str> {
         if self.downgrade_target.is_empty() { None } else { Some(&self.downgrade_target) }
     }
@@ -170,13 +170,18 @@ impl Members {
         self.downgrade_target = target.to_string();
     }
 
-    /// Checks whether a change is valid. All members check it against the same state at the same
-    /// log index, so they all make the change or all refuse it.
+    /// Validates a membership change. All members check it against the same state at the same log
+    /// index, so they either all accept it or all reject it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the member is unknown or was removed, if a new ID or peer URL is already in use, or
+    /// if the change would exceed `max_learners`, promote a non-learner or remove the last voter.
     pub fn validate(&self, change: &ConfChange, max_learners: usize) -> Result<()> {
-        // Earlier versions let a change without a member into the log.
+        // Earlier versions could log a change that specifies no member.
         let member = change.member.as_ref().ok_or(Error::MemberNotFound)?;
         let known = self.members.get(&member.id);
-        // The id 0 means "no member" in the consensus core.
+        // ID 0 means "no member" in the Raft core.
         if member.id == 0 || self.removed.contains(&member.id) {
             return Err(Error::MemberNotFound);
         }
@@ -206,7 +211,7 @@ impl Members {
         }
     }
 
-    /// Refuses peer URLs that another member already has.
+    /// Rejects peer URLs that another member already uses.
     fn check_peer_urls(&self, member: &Member) -> Result<()> {
         let others = self.iter().filter(|other| other.id != member.id);
         let mut taken = others.flat_map(|other| &other.peer_urls);
@@ -231,7 +236,7 @@ impl Members {
                 assert!(removed.is_some(), "removed {:x}, which is no member", member.id);
                 self.removed.insert(member.id);
             }
-            // Its voting rights, its name and its client URLs do not change.
+            // The member keeps its voting status, name and client URLs.
             ConfChangeKind::Update => {
                 self.member_mut(member.id).peer_urls = member.peer_urls.clone();
             }
@@ -258,13 +263,13 @@ impl Members {
         (started == 1 && voters == 1) || has_quorum(started, voters + 1)
     }
 
-    /// Whether a quorum of the remaining voters would be started after removing this member.
+    /// Whether the started voters would still form a quorum after removing this member.
     pub fn may_remove(&self, id: u64) -> bool {
         let (started, voters) = self.count_voters(Some(id));
         has_quorum(started, voters)
     }
 
-    /// Whether a quorum of the voters would be started after promoting a learner.
+    /// Whether the started voters would form a quorum after promoting a learner.
     pub fn may_promote(&self) -> bool {
         let (started, voters) = self.count_voters(None);
         has_quorum(started + 1, voters + 1)
@@ -287,7 +292,7 @@ impl Members {
         (started, voters)
     }
 
-    /// The encoding for a checkpoint; `decode` is the inverse.
+    /// Encodes the membership for a checkpoint.
     pub fn encode(&self) -> Vec<u8> {
         let stored = Stored {
             members: self.members.values().cloned().collect(),
@@ -300,6 +305,10 @@ impl Members {
     }
 
     /// The inverse of `encode`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if `bytes` is not a valid protobuf encoding of the membership.
     pub fn decode(bytes: &[u8]) -> std::result::Result<Members, prost::DecodeError> {
         let stored = Stored::decode(bytes)?;
         Ok(Members {
@@ -437,7 +446,7 @@ mod tests {
         let mut members = three();
         assert!(members.may_add_voter() && members.may_promote());
         members.apply(&change(ConfChangeKind::AddVoter, 9, &["http://x:1"]));
-        // Three of four voters are started. That is also a quorum of five.
+        // Three of four voters have started, which is also a quorum of five.
         assert!(members.may_add_voter());
         members.apply(&change(ConfChangeKind::AddVoter, 10, &["http://y:1"]));
         assert!(!members.may_add_voter());

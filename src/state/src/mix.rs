@@ -1,4 +1,4 @@
-//! A hash of one number.
+//! An integer hash function.
 
 /// The finalizer of SplitMix64. It is part of the state hash, so it must never change.
 pub(crate) fn mix(mut bits: u64) -> u64 {

@@ -23,11 +23,11 @@ use prost::{DecodeError, Message};
 use serde::Serialize;
 use std::time::Duration;
 
-/// The bucket with the records.
+/// The bucket that holds the key-value records.
 pub const KEY: &str = "key";
 const META: &str = "meta";
-/// The cluster version in a backup. A restored cluster decides its version anew, but not below
-/// this.
+/// The cluster version written to backups. A restored cluster renegotiates its version, with this
+/// as the minimum.
 const CLUSTER_VERSION: &str = "3.5.0";
 /// Keys of `meta` that differ between members with equal data. etcd's own hash ignores them too.
 const NOT_HASHED: [&[u8]; 4] = [b"consistent_index", b"term", b"confState", b"storageVersion"];
@@ -35,7 +35,7 @@ const NOT_HASHED: [&[u8]; 4] = [b"consistent_index", b"term", b"confState", b"st
 /// An invalid item in etcd's database.
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub enum BucketError {
-    /// A key of the bucket `key` is not an encoded revision.
+    /// A key in the `key` bucket is not an encoded revision.
     #[error("the key {0:x?} is no revision")]
     RecordKey(Vec<u8>),
     /// The revision of a record is out of range.
@@ -53,7 +53,7 @@ pub enum BucketError {
         main: i64,
         /// The position of the record within that revision.
         sub: i64,
-        /// The error of the protobuf decoder.
+        /// The protobuf decoding error.
         error: DecodeError,
     },
     /// The fields of a record contradict the revision that it is stored under.
@@ -79,13 +79,13 @@ pub enum BucketError {
     /// An alarm has an unknown type.
     #[error("there is no alarm {0}")]
     UnknownAlarm(i32),
-    /// The value of this key of the bucket `meta` is too short.
+    /// The value of this key in the `meta` bucket is truncated.
     #[error("meta: {0:?} is cut off")]
     TruncatedMeta(Bytes),
     /// The compact revision or the log index is out of range.
     #[error("meta: {0} is too high for a revision or an index")]
     Counter(u64),
-    /// The users and roles can't be decoded, for this reason.
+    /// The users and roles can't be decoded.
     #[error("users and roles: {0}")]
     Auth(String),
     /// A value that should be a number is not eight bytes long.
@@ -94,39 +94,39 @@ pub enum BucketError {
     /// A lease can't be decoded.
     #[error("lease {key:x?}: {error}")]
     LeaseEncoding {
-        /// The key in the bucket `lease`.
+        /// The key in the `lease` bucket.
         key: Vec<u8>,
-        /// The error of the protobuf decoder.
+        /// The protobuf decoding error.
         error: DecodeError,
     },
-    /// A lease is stored under a key other than its id.
+    /// A lease is stored under a key other than its ID.
     #[error("lease {:x} is stored under the wrong key {key:x?}", LeaseId(*.id))]
     LeaseKey {
-        /// The id in the lease's value.
+        /// The ID in the lease's value.
         id: i64,
-        /// The key in the bucket `lease`.
+        /// The key in the `lease` bucket.
         key: Vec<u8>,
     },
-    /// The lessor refuses to grant a lease.
+    /// The lessor rejected a lease grant.
     #[error("lease {:x} can't be held: {error}", LeaseId(*.id))]
     LeaseRefused {
-        /// The id in the lease's value.
+        /// The ID in the lease's value.
         id: i64,
-        /// The lessor's reason.
+        /// The error returned by the lessor.
         error: detcd_proto::Error,
     },
 }
 
 /// One of the small buckets, with its items in ascending order.
 pub struct SmallBucket {
-    /// Its name in etcd's database.
+    /// The bucket name in etcd's database.
     pub name: &'static str,
-    /// Keys with their values.
+    /// Key-value pairs.
     pub items: Vec<(Bytes, Bytes)>,
 }
 
 impl SmallBucket {
-    /// Whether an item counts in the hash over the whole database.
+    /// Whether an item is included in the whole-database hash.
     pub fn is_hashed(&self, key: &[u8]) -> bool {
         self.name != META || !NOT_HASHED.contains(&key)
     }
@@ -155,7 +155,7 @@ struct ConfStateJson {
     auto_leave: bool,
 }
 
-/// All buckets except `key`, in the order of their names.
+/// Returns all buckets except `key`, sorted by name.
 pub fn small_buckets(state: &StateMachine) -> Vec<SmallBucket> {
     let alarms = state.alarms.list(AlarmType::None).into_iter();
     let alarms = alarms.map(|alarm| (Bytes::from(alarm.encode_to_vec()), Bytes::new()));
@@ -197,7 +197,7 @@ fn auth_items(items: Vec<StoredItem>) -> Vec<(Bytes, Bytes)> {
     items.into_iter().map(|item| (item.key, item.value)).collect()
 }
 
-/// The items of the bucket `lease`.
+/// Builds the `lease` bucket.
 fn leases(lessor: &Lessor) -> Vec<(Bytes, Bytes)> {
     let mut items = Vec::new();
     for (id, ttl, remaining_ttl) in lessor.grants() {
@@ -208,7 +208,7 @@ fn leases(lessor: &Lessor) -> Vec<(Bytes, Bytes)> {
     items
 }
 
-/// The items of the bucket `members`.
+/// Builds the `members` bucket.
 fn members(members: &Members) -> Vec<(Bytes, Bytes)> {
     let mut items = Vec::new();
     for member in members.iter() {
@@ -224,12 +224,12 @@ fn members(members: &Members) -> Vec<(Bytes, Bytes)> {
     items
 }
 
-/// The items of the bucket `members_removed`.
+/// Builds the `members_removed` bucket.
 fn removed(members: &Members) -> Vec<(Bytes, Bytes)> {
     members.removed().map(|id| (Bytes::from(format!("{id:x}")), text("removed"))).collect()
 }
 
-/// The items of the bucket `meta`: the position in the Raft log, and the compact revision.
+/// Builds the `meta` bucket, which holds the Raft log position and the compact revision.
 fn meta(state: &StateMachine) -> Vec<(Bytes, Bytes)> {
     let conf_state = ConfStateJson {
         voters: state.members.voters(),
@@ -257,7 +257,7 @@ fn to_json(value: &impl Serialize) -> Bytes {
     Bytes::from(serde_json::to_vec(value).expect("numbers and texts become JSON"))
 }
 
-/// The key of a record in the bucket `key`, and its length.
+/// Returns a record's key in the `key` bucket, as a buffer and its used length.
 pub fn record_key(revision: Revision, tombstone: bool) -> ([u8; 18], usize) {
     let sub = u64::try_from(revision.sub).expect("changes are counted from 0");
     stored_key(revision.main, sub, tombstone)
@@ -325,10 +325,11 @@ fn mod_revision(record: &RecordRef) -> i64 {
     if record.tombstone { 0 } else { record.revision.main }
 }
 
-/// Decodes an item of the bucket `key`.
+/// Decodes an item from the `key` bucket.
 ///
 /// # Errors
-/// When the key is not a revision, or the value is not a `KeyValue` of that revision.
+///
+/// Fails if the key is not a revision, or the value is not a `KeyValue` at that revision.
 pub fn decode_record(key: &[u8], value: &Bytes) -> Result<Record, BucketError> {
     // The key is 8 bytes of main revision, '_', 8 bytes of sub revision, and 't' if deleted.
     let tombstone = key.len() == 18 && key[17] == b't';
@@ -378,23 +379,23 @@ pub fn decode_record(key: &[u8], value: &Bytes) -> Result<Record, BucketError> {
     Ok(Record { create_revision, version, lease, value: Value::Resident(kv.value), ..key_only })
 }
 
-/// What a restore takes from the small buckets of a database. The members are not part of it.
+/// The state that a restore reads from a database's small buckets. Membership is not restored.
 #[derive(Default)]
 pub struct Decoded {
-    /// The compact revision, or -1. If a compaction was not complete, it is the scheduled one.
+    /// The compact revision, or -1. For an unfinished compaction, this is the scheduled revision.
     pub compact_revision: i64,
     /// The raised alarms.
     pub alarms: Alarms,
     /// Users and roles.
     pub auth: StoredAuth,
-    /// Id, granted TTL and remaining time of each lease.
+    /// The ID, granted TTL and remaining TTL of each lease.
     pub leases: Vec<Lease>,
     /// The last log entry that the database contains.
     pub consistent_index: u64,
 }
 
 impl Decoded {
-    /// The content of an empty database.
+    /// The contents of an empty database.
     pub fn new() -> Decoded {
         Decoded { compact_revision: -1, ..Decoded::default() }
     }
@@ -402,7 +403,8 @@ impl Decoded {
     /// Adds an item of any bucket except `key`.
     ///
     /// # Errors
-    /// When a lease, an alarm or an item of `meta` can't be decoded.
+    ///
+    /// Fails if a lease, an alarm or a `meta` item can't be decoded.
     pub fn take(&mut self, bucket: &[u8], key: Bytes, value: Bytes) -> Result<(), BucketError> {
         match bucket {
             b"lease" => self.leases.push(decode_lease(&key, value)?),
@@ -420,7 +422,7 @@ impl Decoded {
                 let main = decode_counter(value.get(..8).ok_or(BucketError::TruncatedMeta(key))?)?;
                 self.compact_revision = self.compact_revision.max(main.cast_signed());
             }
-            // The members and the version of the old cluster are not restored.
+            // The old cluster's membership and version are not restored.
             _ => {}
         }
         Ok(())
@@ -429,16 +431,18 @@ impl Decoded {
     /// The auth revision.
     ///
     /// # Errors
-    /// When a member could not load these users and roles.
+    ///
+    /// Returns `BucketError::Auth` if a member would be unable to load these users and roles.
     pub fn auth_revision(&self) -> Result<u64, BucketError> {
         let auth = AuthStore::from_stored(&self.auth);
         Ok(auth.map_err(|error| BucketError::Auth(error.to_string()))?.revision())
     }
 
-    /// The leases, without keys.
+    /// Builds a lessor that holds the leases, with no keys attached.
     ///
     /// # Errors
-    /// When a lease can't be granted.
+    ///
+    /// Returns `BucketError::LeaseRefused` if a lease can't be granted.
     pub fn lessor(&self) -> Result<Lessor, BucketError> {
         // The lowest possible minimum TTL: one second.
         let mut lessor = Lessor::new(1);

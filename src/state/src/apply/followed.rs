@@ -1,17 +1,18 @@
-//! Recognizes the data of a cluster that has used `--follow`, in order to refuse it.
+//! Detects and rejects data from a cluster that has used `--follow`.
 //!
-//! Up to 0.5.0, a cluster could copy a running etcd. The steps of that copy are entries of its log,
-//! and their outcome stays in its checkpoints and its state hash for good. This version can apply
-//! neither. If it skipped them, it would lose keys, and differ from the other members.
+//! Up to 0.5.0, a cluster could replicate from a running etcd. The migration steps were logged as
+//! entries, and their outcome remains permanently in checkpoints and in the state hash. This
+//! version can process neither, and skipping them would lose keys and diverge from the other
+//! members.
 
 use bytes::Bytes;
 use detcd_raft::{Entry, EntryKind};
 use prost::Message;
 
-/// The section that the checkpoints of such a cluster have.
+/// The checkpoint section that identifies such a cluster.
 pub(super) const SECTION: &str = "migration";
 
-/// The cluster has used `--follow`. The text tells the operator how to go on.
+/// The cluster has used `--follow`. The message tells the operator how to proceed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "this cluster has used --follow, which only detcd 0.5.0 and earlier have. Start that version \
@@ -26,21 +27,29 @@ pub(super) const SECTION: &str = "migration";
 )]
 pub struct Followed;
 
-/// The field of a logged request that holds a step of the copy.
+/// The field of a logged request that holds a migration step.
 #[derive(Clone, PartialEq, Message)]
 struct Step {
     #[prost(bytes = "bytes", optional, tag = "50")]
     encoded: Option<Bytes>,
 }
 
-/// Refuses an entry of the log that is a step of `--follow`.
+/// Checks that a log entry was not written by `--follow`.
+///
+/// # Errors
+///
+/// Returns `Followed` if the entry is a migration step.
 pub fn check_entry(entry: &Entry) -> Result<(), Followed> {
     let is_step = entry.kind == EntryKind::Normal
         && Step::decode(entry.data.clone()).is_ok_and(|step| step.encoded.is_some());
     if is_step { Err(Followed) } else { Ok(()) }
 }
 
-/// Refuses the sections of a checkpoint that was taken after the first such step.
+/// Checks a checkpoint's sections for `--follow` state.
+///
+/// # Errors
+///
+/// Returns `Followed` if the checkpoint was taken after the first migration step.
 pub fn check_sections(sections: &[(String, Bytes)]) -> Result<(), Followed> {
     if sections.iter().any(|(name, _)| name == SECTION) { Err(Followed) } else { Ok(()) }
 }

@@ -24,16 +24,16 @@ use std::vec::IntoIter;
 /// The last log entry that a state machine has applied.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Position {
-    /// 0 before the first entry.
+    /// The entry's index, or 0 if nothing has been applied.
     pub index: Index,
-    /// The term of that entry.
+    /// The entry's term.
     pub term: Term,
 }
 
 /// Why a committed entry can't be applied.
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidEntry {
-    /// Its term is lower than that of the entry before it.
+    /// The entry's term is lower than the previous entry's.
     #[error("its term {term} follows term {applied_term}")]
     TermDecreased {
         /// The term of the entry.
@@ -44,20 +44,20 @@ pub enum InvalidEntry {
     /// A normal entry is not an encoded request.
     #[error(transparent)]
     BadRequest(#[from] prost::DecodeError),
-    /// The request has no operation that this build knows.
+    /// The request's operation is missing or unknown to this build.
     #[error("its operation is unknown")]
     UnknownOperation,
-    /// It is a step of `--follow`.
+    /// The entry is a `--follow` migration step.
     #[error(transparent)]
     Followed(#[from] Followed),
-    /// An entry of kind ConfChange can't be decoded.
+    /// A ConfChange entry can't be decoded.
     #[error("it is no change of the members")]
     BadConfChange,
 }
 
 /// An entry that is being applied.
 pub struct Applying {
-    /// The feature version of its operation (see `operations`).
+    /// The feature version that the operation requires (see `operations`).
     pub feature_version: u32,
     position: Position,
     now: Duration,
@@ -66,7 +66,7 @@ pub struct Applying {
     work: Work,
 }
 
-/// What is left to do for an entry.
+/// The remaining work for an entry.
 enum Work {
     Nothing,
     /// An operation that has not begun.
@@ -77,7 +77,7 @@ enum Work {
     EndLeases(EndLeases),
 }
 
-/// How far `apply_op` has got with an operation.
+/// Whether `apply_op` finished an operation.
 enum Progress {
     Complete(Response),
     /// The operation continues in bounded steps.
@@ -90,32 +90,32 @@ impl Progress {
     }
 }
 
-/// Leases that end one after the other. The keys of each are deleted in a revision of their own.
+/// Leases being revoked in sequence. Each lease's keys are deleted in a separate revision.
 struct EndLeases {
     ids: IntoIter<i64>,
     /// The lease whose keys are being deleted.
     ending: Option<EndingLease>,
-    /// The leases have expired, and were not revoked by a client.
+    /// Whether the leases expired, as opposed to being revoked by a client.
     expired: bool,
 }
 
-/// A lease that is already removed from the lessor, and the deletion of its keys.
+/// A lease that has been removed from the lessor and whose keys are still being deleted.
 struct EndingLease {
     id: i64,
     deletion: Transaction,
 }
 
-/// The replicated state: everything that the log decides.
+/// The replicated state, which is fully determined by the log.
 ///
 /// Invariants:
 /// - Two members at the same `applied` index have equal `state_hash`es.
-/// - A key is attached to a lease exactly if its newest version names that lease.
+/// - A key is attached to a lease if and only if its latest version refers to that lease.
 pub struct StateMachine {
     /// Keys and their history.
     pub store: Store,
     /// Leases.
     pub lessor: Lessor,
-    /// The members of the cluster.
+    /// Cluster membership.
     pub members: Members,
     /// The raised alarms.
     pub alarms: Alarms,
@@ -123,7 +123,7 @@ pub struct StateMachine {
     pub auth: AuthStore,
     applied: Position,
     is_lost: bool,
-    /// An entry is applied partly.
+    /// Whether an entry is partially applied.
     is_within_entry: bool,
     /// The part of the state hash for everything but keys and leases. It is cached, because it
     /// changes rarely.
@@ -165,8 +165,8 @@ impl StateMachine {
         machine
     }
 
-    /// Creates a placeholder for a lost state. No entry is ever applied to it, and another state
-    /// replaces it later. `members` are the members that are still known.
+    /// Creates a placeholder for a lost state, to be replaced later. No entry is ever applied to
+    /// it. `members` is the membership that is still known.
     pub fn lost(applied: Position, members: Members, min_ttl_secs: i64) -> StateMachine {
         let store = Store::new();
         let lessor = Lessor::new(min_ttl_secs);
@@ -174,7 +174,7 @@ impl StateMachine {
         StateMachine { is_lost: true, ..machine }
     }
 
-    /// Marks this state as lost: it lacks a value that no other member has either.
+    /// Marks this state as lost because it is missing a value that no other member can supply.
     pub fn lose(&mut self) {
         self.is_lost = true;
     }
@@ -197,8 +197,8 @@ impl StateMachine {
             .wrapping_add(self.cluster_hash)
     }
 
-    /// Recomputes `cluster_hash`. Must be called after every change of the members, the alarms or
-    /// the auth store.
+    /// Recomputes `cluster_hash`. Must be called after every change to the membership, the alarms
+    /// or the auth store.
     pub(super) fn hash_cluster(&mut self) {
         let mut hash = Sha1::new();
         hash.update(self.members.encode());
@@ -213,17 +213,17 @@ impl StateMachine {
             u64::from_be_bytes(digest[..8].try_into().expect("a SHA-1 has twenty bytes"));
     }
 
-    /// Whether the feature version of the cluster allows a lease with this id.
+    /// Whether the cluster's feature version allows this lease ID.
     fn supports_lease_id(&self, id: i64) -> bool {
         operations::feature_version_of_lease(id) <= self.members.feature_version()
     }
 
-    /// The response with the list of all members.
+    /// Builds a response that lists all members.
     fn member_list(&self) -> Response {
         Response::Members(self.members.iter().cloned().collect())
     }
 
-    /// Applies the next entry at once. For tests.
+    /// Applies the next entry in a single step. Intended for tests.
     pub fn apply(&mut self, entry: &Entry, now: Duration) -> Outcome {
         let mut applying = self.begin(entry, now).expect("tests apply valid entries");
         let mut budget = usize::MAX;
@@ -234,20 +234,21 @@ impl StateMachine {
     /// Skips `count` entries that can't be read. Only for salvaging a backup: the result is a state
     /// that the cluster never had.
     ///
-    /// It assumes that each lost entry made one revision, as most do. If that is right, later
-    /// transactions that compare the revisions of other keys have their original outcomes.
+    /// Assumes that each lost entry created one revision, as most do. If so, later transactions
+    /// that compare the revisions of other keys keep their original outcomes.
     pub fn skip_lost_entries(&mut self, count: u64) {
         self.applied.index += count;
         self.store.skip_revisions(count);
     }
 
-    /// Begins to apply the next entry; `go_on` does the work.
+    /// Starts applying the next entry. Call `go_on` to do the work.
     ///
-    /// `now` is this member's monotonic time. It sets lease deadlines and decides nothing else.
+    /// `now` is this member's monotonic time, which is used only to set lease deadlines.
     ///
     /// # Errors
-    /// When the entry is corrupt or was written by a later version. The caller must stop: skipping
-    /// the entry could make this member's state differ from the others'.
+    ///
+    /// Fails if the entry is corrupt or was written by a later version. The caller must stop,
+    /// because skipping the entry could make this member diverge from the others.
     pub fn begin(
         &self,
         entry: &Entry,
@@ -269,7 +270,7 @@ impl StateMachine {
         }
 
         let (id, who, work) = match entry.kind {
-            // The empty entry with which a leader begins its term.
+            // The empty entry that a leader appends at the start of its term.
             EntryKind::Normal if entry.data.is_empty() => (0, Identity::Server, Work::Nothing),
             EntryKind::Normal => {
                 let request = request::try_decode(&entry.data)?;
@@ -281,7 +282,7 @@ impl StateMachine {
                 (request.id, who, Work::Op(op))
             }
             EntryKind::ConfChange => {
-                // The member that proposed it has checked the permission of its caller.
+                // The proposing member has already authorized the caller.
                 let change = request::try_decode_conf_change(&entry.data);
                 let change = change.ok_or(InvalidEntry::BadConfChange)?;
                 (change.id, Identity::Server, Work::ConfChange(change))
@@ -301,20 +302,21 @@ impl StateMachine {
         Ok(Applying { feature_version, position, now, outcome, who, work })
     }
 
-    /// Continues to apply an entry. Subtracts the keys that it looks at or changes from `budget`,
-    /// which must not be 0. Returns the outcome once the entry is applied. Until then, readers see
-    /// the revision before it.
+    /// Continues applying an entry, and returns the outcome once it is fully applied. Until then,
+    /// readers see the previous revision. Each key examined or changed is deducted from `budget`,
+    /// which must be nonzero.
     ///
     /// # Errors
-    /// Only `Unreadable`: the entry depends on a value that this member can't read now. The next
-    /// call tries again.
+    ///
+    /// The only error is `Unreadable`, returned if the entry depends on a value that this member
+    /// can't currently read. Call again to retry.
     pub fn go_on(
         &mut self,
         applying: &mut Applying,
         budget: &mut usize,
     ) -> Result<Option<Outcome>> {
-        // Operations read the index and the term of their own entry from `applied`. It is set back
-        // if the entry does not complete in this call.
+        // Operations read their own entry's index and term from `applied`, so advance it now and
+        // roll it back if the entry does not complete in this call.
         let previous = std::mem::replace(&mut self.applied, applying.position);
         let result = match self.execute_entry(applying, budget) {
             Ok(Some(response)) => Ok(response),
@@ -340,13 +342,14 @@ impl StateMachine {
         Ok(Some(Outcome { result, ..outcome }))
     }
 
-    /// Whether an entry is applied partly. Such a state must not be saved or compared.
+    /// Whether an entry is partially applied, in which case the state must not be saved or
+    /// compared.
     pub fn is_within_entry(&self) -> bool {
         self.is_within_entry
     }
 
-    /// Checks whether alarms allow a request, and whether its caller is permitted to send it. Only
-    /// replicated state may decide this: a local setting would make members diverge.
+    /// Checks that no alarm blocks a request and that the caller is authorized. The result must
+    /// depend only on replicated state, because a local setting would make members diverge.
     fn check_allowed(&self, op: &Op, who: &Identity) -> Result<()> {
         let operation = operations::of(op);
         if self.alarms.is_raised(AlarmType::Corrupt) && operation.touches_data {
@@ -358,17 +361,21 @@ impl StateMachine {
         self.authorizer(who).check(&operation.needs)
     }
 
-    /// Decides what a caller may do now.
+    /// Returns an authorizer that checks `who` against the current state.
     pub fn authorizer<'a>(&'a self, who: &'a Identity) -> Authorizer<'a> {
         Authorizer { auth: &self.auth, lessor: &self.lessor, who }
     }
 
-    /// Refuses reads while the alarm CORRUPT is raised.
+    /// Checks that reads are allowed.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Corrupt` while the CORRUPT alarm is raised.
     pub fn check_readable(&self) -> Result<()> {
         if self.alarms.is_raised(AlarmType::Corrupt) { Err(Error::Corrupt) } else { Ok(()) }
     }
 
-    /// Executes an entry, or a part of it. Returns None if the entry is not complete.
+    /// Executes an entry, or a part of it. Returns `None` if the entry is not complete.
     fn execute_entry(
         &mut self,
         applying: &mut Applying,
@@ -386,7 +393,7 @@ impl StateMachine {
             return Ok(Some(self.finish_write(written, outcome)));
         }
 
-        // Short entries complete here. The others leave work that is done in steps.
+        // Simple entries complete here. The rest leave work to be done incrementally.
         *work = match std::mem::replace(work, Work::Nothing) {
             Work::Nothing => return Ok(Some(Response::Done)),
             Work::ConfChange(change) => return self.apply_conf_change(change, outcome).map(Some),
@@ -495,8 +502,8 @@ impl StateMachine {
         Response::Done
     }
 
-    /// Issues a token to a user. The token ends with the index of this entry, so that a member
-    /// which has not applied that index yet knows that the token may be valid.
+    /// Issues a token to a user. The token ends with this entry's index, so that a member that has
+    /// not yet applied the entry can tell that the token may be valid.
     fn authenticate(
         &mut self,
         request: raftpb::AuthToken,
@@ -514,7 +521,7 @@ impl StateMachine {
         Ok(Response::Token(token))
     }
 
-    /// Makes a change of users, roles or permissions that revokes no tokens.
+    /// Applies a user, role or permission change that does not revoke any tokens.
     fn change_auth(
         &mut self,
         outcome: &mut Outcome,
@@ -524,15 +531,15 @@ impl StateMachine {
         Ok(self.finish_auth_change(AuthFact::Changed, outcome))
     }
 
-    /// Reports a change of the auth store in `outcome`, and updates the state hash.
+    /// Records an auth store change in `outcome` and updates the state hash.
     fn finish_auth_change(&mut self, fact: AuthFact, outcome: &mut Outcome) -> Response {
         outcome.auth = Some(fact);
         self.hash_cluster();
         Response::Done
     }
 
-    /// The response's header, with the revision only. The member that the client asked adds the
-    /// rest.
+    /// Builds a response header with only the revision set. The member that received the request
+    /// fills in the rest.
     fn header(&self) -> Option<api::ResponseHeader> {
         Some(api::ResponseHeader { revision: self.store.revision(), ..Default::default() })
     }
@@ -565,8 +572,8 @@ impl StateMachine {
         now: Duration,
         outcome: &mut Outcome,
     ) -> Result<Response> {
-        // Earlier versions logged a grant with a negative id, and refused it during apply. A replay
-        // of their log must do the same.
+        // Earlier versions logged grants with a negative ID and rejected them during apply.
+        // Replaying their logs must give the same result.
         if !self.supports_lease_id(id) {
             return Err(Error::LeaseNotFound);
         }
@@ -579,14 +586,14 @@ impl StateMachine {
         Ok(Response::LeaseGrant(api::LeaseGrantResponse { header, id, ttl, ..Default::default() }))
     }
 
-    /// Begins to revoke a lease; `end_leases` deletes its keys.
+    /// Starts revoking a lease. `end_leases` deletes its keys.
     fn begin_revoke(&mut self, id: i64) -> Result<Progress> {
         let ending = Some(self.remove_lease(id)?);
         let leases = EndLeases { ids: Vec::new().into_iter(), ending, expired: false };
         Ok(Progress::Remaining(Work::EndLeases(leases)))
     }
 
-    /// Selects the expired leases that `end_leases` is to end.
+    /// Selects the expired leases for `end_leases` to revoke.
     fn begin_expiry(&mut self, expire: raftpb::LeaseExpire) -> Progress {
         let ids = self.expired(expire).into_iter();
         Progress::Remaining(Work::EndLeases(EndLeases { ids, ending: None, expired: true }))
@@ -598,8 +605,8 @@ impl StateMachine {
         Ok(EndingLease { id, deletion: Transaction::deletion_of(keys) })
     }
 
-    /// Ends leases, and deletes the keys of each in one revision. A lease without keys makes no
-    /// revision. Returns None if `budget` runs out first.
+    /// Revokes leases, deleting each lease's keys in a single revision. A lease without keys
+    /// creates no revision. Returns `None` if `budget` runs out first.
     fn end_leases(
         &mut self,
         leases: &mut EndLeases,
@@ -609,7 +616,7 @@ impl StateMachine {
         let expired = leases.expired;
         loop {
             if let Some(lease) = &mut leases.ending {
-                // Only puts ask whether a lease exists, so the callback is unused.
+                // Only puts check whether a lease exists, so the callback is unused.
                 let step = self.store.write_on(&mut lease.deletion, &|_| false, budget);
                 let written = step.expect("a deletion is never refused")?;
                 let keys = written.changes.len();
@@ -635,9 +642,9 @@ impl StateMachine {
         }
     }
 
-    /// The ids of the leases that an expiry entry ends. It ends none if it was appended in another
-    /// term than the one in which the leader decided on it: a later leader may have renewed them
-    /// (etcd issues 12528 and 15247).
+    /// Returns the IDs of the leases that an expiry entry revokes. The entry is ignored if it was
+    /// appended in a different term from the one in which the leader decided on it, because a later
+    /// leader may have renewed the leases (etcd issues 12528 and 15247).
     fn expired(&mut self, expire: raftpb::LeaseExpire) -> Vec<i64> {
         let named = expire.ids.into_iter().zip(expire.granted_at);
         let mut due: Vec<Grant> = named.map(|(id, index)| Grant { id, index }).collect();
@@ -647,12 +654,12 @@ impl StateMachine {
         }
 
         // While the proposal was in flight, a client may have revoked a lease and granted another
-        // one with the same id.
+        // one with the same ID.
         due.retain(|grant| self.lessor.holds(*grant));
         due.into_iter().map(|grant| grant.id).collect()
     }
 
-    /// Saves the remaining TTLs of leases, unless the leader of another term has measured them.
+    /// Records remaining lease TTLs, unless they were measured in a different term.
     fn checkpoint_leases(&mut self, checkpoint: raftpb::LeaseCheckpoint) -> Response {
         if checkpoint.term == self.applied.term {
             for lease in checkpoint.leases {
@@ -663,7 +670,7 @@ impl StateMachine {
         Response::Done
     }
 
-    /// Raises or clears alarms. Returns the alarms that the request was about.
+    /// Lists, raises or disarms alarms, and returns the alarms concerned.
     fn alarm(&mut self, request: &api::AlarmRequest) -> Response {
         let member_id = request.member_id;
         let kind = request.alarm();
@@ -684,13 +691,13 @@ impl StateMachine {
         Response::Alarms(api::AlarmResponse { header: self.header(), alarms })
     }
 
-    /// Validates and applies a change of membership, and responds with the new member list.
+    /// Validates and applies a membership change, and returns the new member list.
     fn apply_conf_change(
         &mut self,
         change: raftpb::ConfChange,
         outcome: &mut Outcome,
     ) -> Result<Response> {
-        // No limit on learners here: it is a local setting, checked before the proposal.
+        // The learner limit is a local setting, so it is checked before proposing and not here.
         self.members.validate(&change, usize::MAX)?;
         self.members.apply(&change);
         outcome.conf_change = Some(change);

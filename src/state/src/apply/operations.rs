@@ -1,58 +1,58 @@
-//! The table of operations. For each request in the log it gives the name, the cost for the quota,
-//! the alarms that stop it, the permission that it needs, and the feature version that added it.
+//! The operation table. For each kind of logged request, it defines the name, quota cost, blocking
+//! alarms, required permission and the feature version that introduced it.
 //!
-//! A new operation does not compile without a row.
+//! Adding an operation without a row here is a compile error.
 
 use super::request::Op;
 use crate::alarm::{LEASE_COST_BYTES, put_cost_bytes, txn_cost_bytes};
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, TxnRequest};
 
-/// The newest feature version that this build knows. It grows when operations are added, when an
-/// old one gets another effect, or when members treat each other's messages or files in a new way.
-/// Nothing of a feature version is used before every member has it.
+/// The latest feature version that this build supports. It is incremented when an operation is
+/// added or changes its effect, or when members handle each other's messages or files differently.
+/// A feature version is not used until every member supports it.
 pub const FEATURE_VERSION: u32 = 7;
-/// The feature version at which a lease may have a negative id. A cluster whose members all know it
-/// may still be below it: for example for a day, if one of them was down at the first start.
+/// The feature version that allows negative lease IDs. A cluster may remain below it even though
+/// all members support it, for example for a day if one member was down at initial startup.
 pub const NEGATIVE_LEASE_IDS: u32 = 6;
 
 /// The properties of an operation that are checked or reported when it is proposed and applied.
 pub struct Operation<'a> {
     /// The name in etcd's metrics.
     pub name: &'static str,
-    /// It reads or writes keys or leases. The alarm CORRUPT stops such an operation, and a member
-    /// whose state may be corrupt does not respond to it.
+    /// Whether the operation reads or writes keys or leases. If so, the CORRUPT alarm blocks it,
+    /// and a member whose state may be corrupt does not respond to it.
     pub touches_data: bool,
-    /// What it counts against the quota.
+    /// The cost charged against the quota.
     pub cost: Cost<'a>,
-    /// The permission that its caller needs.
+    /// The permission required of the caller.
     pub needs: Needs<'a>,
-    /// The lowest feature version that knows it.
+    /// The lowest feature version that supports the operation.
     pub feature_version: u32,
 }
 
-/// What an operation counts against the quota. One that costs nothing is still allowed while
-/// NOSPACE is raised (etcd, `etcdserver/apply`, `quotaApplier`).
+/// An operation's quota cost. Zero-cost operations are still allowed while NOSPACE is raised (etcd,
+/// `etcdserver/apply`, `quotaApplier`).
 pub enum Cost<'a> {
-    /// It is free.
+    /// No cost.
     Nothing,
     /// The fixed cost of a lease.
     Lease,
     /// The size of this put.
     Put(&'a PutRequest),
-    /// The size of the puts in its larger branch.
+    /// The size of the puts in the transaction's larger branch.
     Txn(&'a TxnRequest),
 }
 
-/// What the caller of an operation must be permitted to do.
+/// The permission that an operation requires.
 pub enum Needs<'a> {
-    /// Anybody may do it.
+    /// No permission is required.
     Nothing,
-    /// Only a member may propose it, never a client.
+    /// Only a member may propose the operation, never a client.
     Server,
-    /// Any user.
+    /// Any authenticated user.
     User,
-    /// A user with the role `root`.
+    /// A user with the `root` role.
     Admin,
     /// Permission for the key and the lease of this put.
     Put(&'a PutRequest),
@@ -60,7 +60,7 @@ pub enum Needs<'a> {
     Delete(&'a DeleteRangeRequest),
     /// Permission for all parts of this transaction.
     Txn(&'a TxnRequest),
-    /// Permission to write all keys of the lease with this id.
+    /// Permission to write every key attached to this lease.
     Lease(i64),
 }
 
@@ -109,12 +109,12 @@ pub fn of(op: &Op) -> Operation<'_> {
         Op::AuthRoleDelete(_) => cluster("AuthRoleDelete", Needs::Admin),
         Op::AuthRoleGrantPermission(_) => cluster("AuthRoleGrantPermission", Needs::Admin),
         Op::AuthRoleRevokePermission(_) => cluster("AuthRoleRevokePermission", Needs::Admin),
-        // The member that proposes it has checked the password.
+        // The proposing member has already verified the password.
         Op::AuthToken(_) => cluster("Authenticate", Needs::Nothing),
     }
 }
 
-/// The lowest feature version at which a lease may have this id.
+/// The lowest feature version that allows this lease ID.
 pub fn feature_version_of_lease(id: i64) -> u32 {
     if id < 0 { NEGATIVE_LEASE_IDS } else { 1 }
 }

@@ -5,11 +5,12 @@ use crate::mvcc::response::PendingResponse;
 use detcd_proto::{Result, etcdserverpb as api, raftpb};
 use std::sync::Arc;
 
-/// The response to a request. Its header has the revision at which the request was applied; the
-/// member that the client asked adds the rest.
+/// The response to a request. The header carries only the revision at which the request was
+/// applied; the member that received the request fills in the rest.
 #[derive(Debug)]
 pub enum Response {
-    /// Keys were put or deleted. The member that the client asked reads the rest of the response.
+    /// Keys were put or deleted. The member that received the request reads the rest of the
+    /// response from the store.
     Written(Box<PendingResponse>),
     /// The history was compacted.
     Compaction(api::CompactionResponse),
@@ -21,37 +22,38 @@ pub enum Response {
     Alarms(api::AlarmResponse),
     /// The members after a membership change.
     Members(Vec<raftpb::Member>),
-    /// The token of a user who has shown their password.
+    /// The token issued after successful password authentication.
     Token(String),
     /// The entry was applied, and there is nothing to return.
     Done,
 }
 
-/// The changes of one revision, shared by all watchers that get them.
+/// The changes in one revision, shared by all watchers that receive them.
 #[derive(Clone, Debug)]
 pub struct RevisionChanges {
     /// The main revision.
     pub revision: i64,
-    /// In the order of their sub revisions.
+    /// The changes, in sub-revision order.
     pub changes: Arc<Vec<Change>>,
 }
 
-/// The grant or the end of a lease, for the recorder.
+/// A lease grant, expiry or revocation, as reported to the recorder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)] // Each variant explains its fields.
 pub enum LeaseFact {
     /// Lease `id` was granted for `ttl` seconds.
     Granted { id: i64, ttl: i64 },
-    /// Lease `id` expired or was revoked. Its `keys` keys, if any, were deleted in `revision`.
+    /// Lease `id` expired or was revoked. `keys` is the number of attached keys, which (if any)
+    /// were deleted at `revision`.
     Ended { id: i64, keys: usize, revision: i64, expired: bool },
 }
 
-/// What an entry did to users, permissions or tokens.
+/// An entry's effect on users, permissions or tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AuthFact {
     /// Users, roles or permissions have changed.
     Changed,
-    /// Permissions are no longer checked, and all tokens are revoked.
+    /// Authentication was disabled, which revokes all tokens.
     Disabled,
     /// A user has authenticated.
     SignedIn {
@@ -59,33 +61,33 @@ pub enum AuthFact {
         user: String,
         /// The token that was issued.
         token: String,
-        /// Milliseconds since 1970; 0 if that is not known.
+        /// Milliseconds since the Unix epoch, or 0 if unknown.
         issued_at_ms: u64,
     },
-    /// A user was deleted or has a new password, and their tokens are revoked.
+    /// A user was deleted or their password changed, which revokes their tokens.
     SignedOut(String),
 }
 
 /// The outcome of one entry.
 #[derive(Debug)]
 pub struct Outcome {
-    /// The request's id; 0 for an entry without a waiting caller.
+    /// The request's ID; 0 for an entry without a waiting caller.
     pub request_id: u64,
-    /// The name of the operation as in etcd; empty for the first entry of a term.
+    /// etcd's name for the operation. Empty for the first entry of a term.
     pub op: &'static str,
     /// The request read or wrote keys or leases, so its response depends on them.
     pub touches_data: bool,
-    /// What the caller gets. Every replica has the same error.
+    /// The result returned to the caller. Errors are identical on every replica.
     pub result: Result<Response>,
     /// The changes for watchers, one element for each new revision, in order.
     pub revisions: Vec<RevisionChanges>,
-    /// The leases that were granted or ended, in order.
+    /// Lease grants, expiries and revocations, in order.
     pub leases: Vec<LeaseFact>,
     /// Set if users, permissions or tokens have changed.
     pub auth: Option<AuthFact>,
-    /// The compact revision has changed, so physical removal has work to do.
+    /// Whether the compact revision changed, so that physical compaction needs to run.
     pub compacted: bool,
-    /// An accepted change of membership, for the consensus core and the transport.
+    /// An accepted membership change, to be passed to the Raft core and the transport.
     pub conf_change: Option<raftpb::ConfChange>,
 }
 

@@ -1,5 +1,5 @@
-//! Decides whether the caller of an operation is permitted to do it. Writes are checked when their
-//! entry is applied, and reads while they hold the lock on the state.
+//! Authorizes operations. Writes are checked when their entry is applied, and reads while holding
+//! the state lock.
 
 use super::operations::Needs;
 use crate::auth::identity::Identity;
@@ -13,7 +13,7 @@ use detcd_proto::{Error, Result};
 pub struct Authorizer<'a> {
     /// Users, roles and permissions.
     pub auth: &'a AuthStore,
-    /// Knows the keys of each lease.
+    /// Used to look up the keys attached to a lease.
     pub lessor: &'a Lessor,
     /// The caller.
     pub who: &'a Identity,
@@ -23,12 +23,13 @@ impl Authorizer<'_> {
     /// Checks that the caller has the permission that an operation needs.
     ///
     /// # Errors
-    /// `PermissionDenied`, or the reason why the caller's identity is not accepted.
+    ///
+    /// Returns `PermissionDenied`, or an authentication error if the caller's identity is rejected.
     pub fn check(&self, needs: &Needs) -> Result<()> {
         if !self.auth.is_enabled() {
             return Ok(());
         }
-        // An invalid token is refused even where an anonymous caller would be accepted.
+        // An invalid token is rejected even where an anonymous caller would be accepted.
         if *self.who == Identity::BadToken {
             return Err(Error::InvalidAuthToken);
         }
@@ -50,7 +51,7 @@ impl Authorizer<'_> {
 
     fn check_put(&self, put: &PutRequest) -> Result<()> {
         self.auth.may_write(self.who, &put.key, &[])?;
-        // Whoever can't revoke a lease may not attach a key to it either.
+        // Attaching a key to a lease requires the same permission as revoking the lease.
         if put.lease != 0 {
             self.check_lease(put.lease)?;
         }
@@ -64,7 +65,7 @@ impl Authorizer<'_> {
         self.auth.may_write(self.who, &delete.key, &delete.range_end)
     }
 
-    /// A transaction needs what each of its compares and operations needs, in both branches.
+    /// A transaction requires permission for every compare and every operation in both branches.
     fn check_txn(&self, txn: &TxnRequest) -> Result<()> {
         for compare in &txn.compare {
             self.auth.may_read(self.who, &compare.key, &compare.range_end)?;
@@ -84,7 +85,7 @@ impl Authorizer<'_> {
         }
     }
 
-    /// Whether the caller may write all keys that are attached to a lease.
+    /// Checks that the caller may write every key attached to a lease.
     fn check_lease(&self, id: i64) -> Result<()> {
         self.auth.is_user(self.who)?;
         if !self.must_check_keys(id) {
@@ -93,7 +94,11 @@ impl Authorizer<'_> {
         self.auth.may_write_all(self.who, |from| self.lessor.first_key_from(id, from))
     }
 
-    /// Whether the caller may read all keys that are attached to a lease.
+    /// Checks that the caller may read every key attached to a lease.
+    ///
+    /// # Errors
+    ///
+    /// Returns `PermissionDenied`, or an authentication error if the caller's identity is rejected.
     pub fn check_lease_keys(&self, id: i64) -> Result<()> {
         self.auth.is_user(self.who)?;
         if !self.must_check_keys(id) {
@@ -102,7 +107,7 @@ impl Authorizer<'_> {
         self.auth.may_read_all(self.who, |from| self.lessor.first_key_from(id, from))
     }
 
-    /// Whether a lease has keys, and the caller is no admin. Otherwise even outdated credentials
+    /// Whether the lease has keys and the caller is not an admin. Otherwise even stale credentials
     /// are accepted, as in etcd.
     fn must_check_keys(&self, id: i64) -> bool {
         self.lessor.keys(id).next().is_some() && self.auth.is_admin(self.who).is_err()

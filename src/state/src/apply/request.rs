@@ -10,7 +10,7 @@ use prost::{DecodeError, Message};
 
 pub use detcd_proto::raftpb::request::Op;
 
-/// Builds the bytes of a log entry of kind Normal.
+/// Encodes a request as the payload of a Normal log entry.
 pub fn encode(id: u64, who: &Identity, op: Op) -> Bytes {
     let mut request = raftpb::Request { id, op: Some(op), ..Default::default() };
     match who {
@@ -24,7 +24,7 @@ pub fn encode(id: u64, who: &Identity, op: Op) -> Bytes {
     Bytes::from(request.encode_to_vec())
 }
 
-/// Who has sent a request.
+/// Returns the identity of a request's sender.
 pub fn who(request: &raftpb::Request) -> Identity {
     match request {
         raftpb::Request { by_server: true, .. } => Identity::Server,
@@ -33,10 +33,11 @@ pub fn who(request: &raftpb::Request) -> Identity {
     }
 }
 
-/// Reads a log entry of kind Normal that is known to be valid. For tests.
+/// Decodes a Normal log entry that is known to be valid. Intended for tests.
 ///
 /// # Panics
-/// When the bytes are invalid.
+///
+/// Panics if the bytes are invalid.
 pub fn decode(data: &Bytes) -> raftpb::Request {
     try_decode(data).unwrap_or_else(|error| {
         panic!("a log entry of {} bytes does not decode: {error}", data.len())
@@ -65,42 +66,43 @@ struct RevokeOnly {
     lease_revoke: Option<LeaseRevokeRequest>,
 }
 
-/// The id of the lease that a client revokes with this log entry of kind Normal. This is cheap,
+/// Returns the lease ID if this Normal log entry is a client's lease revocation. This is cheap
 /// because other requests are not decoded.
 pub fn revoked_lease(data: &[u8]) -> Option<i64> {
     Some(RevokeOnly::decode(data).ok()?.lease_revoke?.id)
 }
 
-/// Decodes a log entry of kind Normal from untrusted bytes.
+/// Decodes a Normal log entry from untrusted bytes.
 ///
 /// # Errors
-/// When the bytes are not an encoded request.
+///
+/// Fails if the bytes are not an encoded request.
 pub fn try_decode(data: &Bytes) -> Result<raftpb::Request, DecodeError> {
     let error = match raftpb::Request::decode(data.clone()) {
         Ok(request) => return Ok(request),
         Err(error) => error,
     };
 
-    // The protobuf decoder limits how deep messages may be nested, and the request around a
-    // transaction adds a level. So try the transaction on its own, as the client sent it.
+    // The protobuf decoder limits nesting depth, and the enclosing request adds a level. Retry with
+    // the transaction on its own, as the client sent it.
     let Envelope { id, username, auth_revision, by_server, txn } = Envelope::decode(data.clone())?;
     let Some(txn) = txn else { return Err(error) };
     let op = Some(Op::Txn(TxnRequest::decode(txn)?));
     Ok(raftpb::Request { id, username, auth_revision, by_server, op })
 }
 
-/// Builds the bytes of a log entry of kind ConfChange.
+/// Encodes the payload of a ConfChange log entry.
 pub fn encode_conf_change(change: &raftpb::ConfChange) -> Bytes {
     Bytes::from(change.encode_to_vec())
 }
 
-/// Reads a log entry of kind ConfChange; `None` if the bytes are invalid.
+/// Decodes a ConfChange log entry, or returns `None` if the bytes are invalid.
 pub fn try_decode_conf_change(data: &Bytes) -> Option<raftpb::ConfChange> {
     raftpb::ConfChange::decode(data.clone()).ok()
 }
 
-/// The change of the consensus core's configuration that belongs to a change of membership. None
-/// for a change of addresses, or if no member is given.
+/// Converts a membership change to the corresponding Raft configuration change. Returns `None` for
+/// a URL update, or if no member is specified.
 pub fn core_change(change: &raftpb::ConfChange) -> Option<ConfChange> {
     let id = change.member.as_ref()?.id;
     match ConfChangeKind::try_from(change.kind).ok()? {

@@ -1,5 +1,5 @@
-//! Converts the state machine to and from a checkpoint: the records of the store separately, and
-//! everything else as named sections.
+//! Converts the state machine to and from a checkpoint. The store's records are saved separately,
+//! and everything else is stored in named sections.
 
 use super::followed;
 use super::machine::{Position, StateMachine};
@@ -20,26 +20,26 @@ const MEMBERS: &str = "members";
 const ALARMS: &str = "alarms";
 /// Only present if there are users or roles.
 const AUTH: &str = "auth";
-/// The state hash, to compare a loaded state with the state that was saved: the version of the hash
-/// in four bytes and the hash in eight, little-endian.
+/// The state hash, used to verify that a loaded state matches the saved one. Encoded as a 4-byte
+/// hash version followed by the 8-byte hash, both little-endian.
 const HASH: &str = "state-hash";
 
-/// The invariants of a state with more records and leases are not checked. That would pause a
-/// member that was started with `cargo run`.
+/// Invariant checks are skipped above this many records and leases, because they would stall a
+/// member started with `cargo run`.
 const CHECKED_MAX: usize = 2_000;
 
-/// The state machine without the records of its store, captured between two entries.
+/// A snapshot of the state machine, excluding the store's records, taken between two entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Image {
     /// The last entry that the image includes.
     pub applied: Position,
-    /// The configuration at that entry.
+    /// The Raft configuration as of that entry.
     pub conf_state: ConfState,
-    /// The records up to this revision belong to the image.
+    /// The image covers records up to this revision.
     pub revision: i64,
-    /// -1 before the first compaction.
+    /// The compact revision, or -1 before the first compaction.
     pub compact_revision: i64,
-    /// Leases, members, alarms and users by name, each in its own encoding.
+    /// Named sections for leases, members, alarms and users, each with its own encoding.
     pub sections: Vec<(String, Bytes)>,
 }
 
@@ -49,13 +49,13 @@ pub struct Image {
 pub struct BadSection {
     /// The section's name in the manifest.
     pub name: String,
-    /// What is wrong with it.
+    /// A description of the problem.
     pub what: String,
 }
 
 impl StateMachine {
-    /// With debug assertions, checks the invariants of the store and of the leases, and that they
-    /// agree. A member calls it before it writes a checkpoint, and after it has loaded one.
+    /// If debug assertions are enabled, checks the store and lessor invariants and that the two are
+    /// consistent. Called before writing a checkpoint and after loading one.
     pub fn debug_assert_invariants(&self) {
         if !cfg!(debug_assertions) || self.store.record_count() + self.lessor.len() > CHECKED_MAX {
             return;
@@ -91,7 +91,8 @@ impl StateMachine {
     /// Builds the state machine from the sections of a checkpoint and the records in `store`.
     ///
     /// # Errors
-    /// When a section is missing or can't be decoded.
+    ///
+    /// Fails if a section is missing or can't be decoded, or if the cluster has used `--follow`.
     pub fn from_image(
         store: Store,
         applied: Position,
@@ -119,8 +120,8 @@ impl StateMachine {
     }
 }
 
-/// The sections for a state that was not made by applying entries, for example after a restore from
-/// a backup.
+/// Encodes checkpoint sections from their parts. Use this for a state that was not built by
+/// applying entries, such as one restored from a backup.
 pub fn encode_sections(
     lessor: &Lessor,
     members: &Members,
@@ -138,8 +139,8 @@ pub fn encode_sections(
     sections
 }
 
-/// The hash of the state that these sections were captured from. None if it was not saved, or if
-/// its version is not the one that this binary computes.
+/// Returns the state hash saved in these sections, or `None` if it is absent or uses a different
+/// hash version from this binary.
 pub fn recorded_hash(sections: &[(String, Bytes)]) -> Option<u64> {
     let (version, hash) = section(sections, HASH).ok()?.split_first_chunk::<4>()?;
     let hash = hash.first_chunk::<8>()?;
@@ -149,7 +150,7 @@ pub fn recorded_hash(sections: &[(String, Bytes)]) -> Option<u64> {
     Some(u64::from_le_bytes(*hash))
 }
 
-/// The members in these sections; None if they can't be decoded.
+/// The members in these sections; `None` if they can't be decoded.
 pub fn recorded_members(sections: &[(String, Bytes)]) -> Option<Members> {
     Members::decode(section(sections, MEMBERS).ok()?).ok()
 }

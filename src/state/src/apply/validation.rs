@@ -1,13 +1,13 @@
-//! The checks that a request must pass before it is proposed. They run in etcd's order, so that the
-//! first failure is the same as in etcd (`server/etcdserver/api/v3rpc/key.go`).
+//! Validates requests before they are proposed. The checks run in the same order as etcd's, so that
+//! both report the same error first (`server/etcdserver/api/v3rpc/key.go`).
 //!
 //! Every request goes through `validate` before it enters the log, whether it comes from a client
-//! or from this binary's own locks and elections. Every member can decode and apply a valid
-//! request, now and after every later restart. Changes of membership have their own check on the
-//! leader, `node/reconfig_check.rs`.
+//! or from the built-in lock and election services. Every member can decode and apply a valid
+//! request, including on replay after a restart. Membership changes are checked separately on the
+//! leader, in `node/reconfig_check.rs`.
 //!
-//! One check is stricter than in etcd, on purpose: a compare with an unknown operator or target is
-//! refused. etcd treats an unknown operator as satisfied, and an unknown target as equal.
+//! One check is deliberately stricter than etcd's: a compare with an unknown operator or target is
+//! rejected. etcd treats an unknown operator as satisfied and an unknown target as equal.
 
 use super::operations::FEATURE_VERSION;
 use super::request::{self, Op};
@@ -26,20 +26,21 @@ use detcd_proto::raftpb::{ClusterVersion, ConfChange, ConfChangeKind};
 use detcd_proto::{Error, Result};
 use std::collections::BTreeSet;
 
-/// How deep transactions may be nested, including the outermost one. In a log entry, each
-/// transaction needs two levels of the protobuf decoder, which stops at 100 (prost,
+/// The maximum transaction nesting depth, counting the outermost transaction. Each level takes two
+/// levels of protobuf recursion in a log entry, and the decoder allows 100 (prost,
 /// `RECURSION_LIMIT`).
 pub(crate) const TXN_DEPTH_MAX: usize = 32;
-/// Limit for the operations and compares in a transaction and all its nested transactions together,
-/// as a multiple of `--max-txn-ops`, which limits a single list.
+/// Limits the total number of operations and compares in a transaction, including nested ones.
+/// Expressed as a multiple of `--max-txn-ops`, which limits a single list.
 pub(crate) const TXN_TOTAL_FACTOR: usize = 4;
-/// The longest name of a user or a role. A backup could not hold a longer one.
+/// The maximum length of a user or role name. A longer name would not fit in a backup.
 const NAME_BYTES_MAX: usize = 1024;
 
 /// Checks an operation before it becomes a log entry.
 ///
 /// # Errors
-/// The error that etcd responds to such a request.
+///
+/// Returns the error that etcd gives for the same invalid request.
 pub fn validate(op: &Op, max_txn_ops: usize) -> Result<()> {
     match op {
         Op::Put(request) => check_put(request),
@@ -52,8 +53,8 @@ pub fn validate(op: &Op, max_txn_ops: usize) -> Result<()> {
         Op::MemberUpdate(change) => check_member_update(change),
         Op::ClusterVersion(version) => check_cluster_version(version),
 
-        // Apply handles every value of these requests. They are listed one by one so that a new
-        // operation does not compile until somebody decides how to validate it.
+        // Apply handles any value of these requests. They are listed explicitly so that a new
+        // operation fails to compile until its validation is defined.
         Op::Compaction(_)
         | Op::LeaseGrant(_)
         | Op::LeaseRevoke(_)
@@ -73,16 +74,21 @@ pub fn validate(op: &Op, max_txn_ops: usize) -> Result<()> {
     }
 }
 
-/// Checks a request that another member has forwarded, as the bytes of its log entry. Returns its
-/// id if every member can apply it. Limits such as `--max-txn-ops` may differ between members, and
-/// only those of the member that the client has called count.
+/// Validates an encoded request forwarded by another member, and returns its ID if every member can
+/// apply it. Limits such as `--max-txn-ops` may differ between members, so only the member that
+/// received the client's request enforces them.
 pub fn check_forwarded(data: &Bytes) -> Option<u64> {
     let request = request::try_decode(data).ok()?;
     validate(&request.op?, usize::MAX).ok()?;
     Some(request.id)
 }
 
-/// Checks a range request.
+/// Validates a range request.
+///
+/// # Errors
+///
+/// Returns `EmptyKey` if the key is empty, or `InvalidSortOption` if the sort order or target is
+/// unknown.
 pub fn check_range(request: &RangeRequest) -> Result<()> {
     if request.key.is_empty() {
         return Err(Error::EmptyKey);
@@ -95,16 +101,20 @@ pub fn check_range(request: &RangeRequest) -> Result<()> {
     Ok(())
 }
 
-/// Why a range can't be streamed: an order or a filter needs the complete response first.
+/// Why a range can't be streamed. Sorting and filtering both need the complete result first.
 pub enum StreamLimit {
-    /// The request sorts.
+    /// The request specifies a sort order.
     Order,
     /// The request filters by revision.
     Filter,
 }
 
-/// Checks a range request whose response is streamed in chunks. Returns why it can't be streamed,
-/// or None if it can: chunks are sent in key order, without filters.
+/// Validates a streaming range request. Returns the reason it can't be streamed, if any: chunks are
+/// always sent in key order and unfiltered.
+///
+/// # Errors
+///
+/// Returns the same errors as `check_range`.
 pub fn check_range_stream(request: &RangeRequest) -> Result<Option<StreamLimit>> {
     check_range(request)?;
 
@@ -127,7 +137,7 @@ pub fn check_range_stream(request: &RangeRequest) -> Result<Option<StreamLimit>>
     Ok(None)
 }
 
-/// Checks a write of one key.
+/// Validates a put.
 fn check_put(request: &PutRequest) -> Result<()> {
     if request.key.is_empty() {
         return Err(Error::EmptyKey);
@@ -141,7 +151,7 @@ fn check_put(request: &PutRequest) -> Result<()> {
     Ok(())
 }
 
-/// Checks a deletion.
+/// Validates a delete.
 fn check_delete_range(request: &DeleteRangeRequest) -> Result<()> {
     if request.key.is_empty() { Err(Error::EmptyKey) } else { Ok(()) }
 }
@@ -157,7 +167,7 @@ fn check_alarm(request: &AlarmRequest) -> Result<()> {
     Ok(())
 }
 
-/// Refuses an unknown type of permission, which apply would treat as the right to read and write.
+/// Rejects an unknown permission type, which apply would treat as read-write.
 fn check_grant_permission(request: &AuthRoleGrantPermissionRequest) -> Result<()> {
     if let Some(permission) = &request.perm
         && Type::try_from(permission.perm_type).is_err()
@@ -172,7 +182,8 @@ fn check_name(name: &str) -> Result<()> {
     if name.len() > NAME_BYTES_MAX { Err(Error::RequestTooLarge) } else { Ok(()) }
 }
 
-/// An ordinary entry may change only the URLs of a member. Raft would not know of another change.
+/// A normal entry may only update a member's URLs, because any other change would bypass Raft's
+/// configuration.
 fn check_member_update(change: &ConfChange) -> Result<()> {
     if change.kind != ConfChangeKind::Update as i32 {
         return Err(Error::UnknownEnum("kind of update"));
@@ -180,12 +191,18 @@ fn check_member_update(change: &ConfChange) -> Result<()> {
     if change.member.is_none() { Err(Error::MemberNotFound) } else { Ok(()) }
 }
 
-/// Refuses a feature version that this build does not know. No member would start again with it.
+/// Rejects a feature version unknown to this build, which would prevent every member from
+/// restarting.
 fn check_cluster_version(version: &ClusterVersion) -> Result<()> {
     if version.feature_version > FEATURE_VERSION { Err(Error::NotCapable) } else { Ok(()) }
 }
 
-/// Checks a transaction: first each operation, then whether two operations write the same key.
+/// Validates each operation of a transaction, then checks for conflicting writes.
+///
+/// # Errors
+///
+/// Returns `TooManyOps` if the transaction is too large or too deeply nested, the error for the
+/// first invalid compare or operation, or `DuplicateKey` if a put overlaps another write.
 pub fn check_txn(request: &TxnRequest, max_ops: usize) -> Result<()> {
     let mut budget =
         Budget { levels: TXN_DEPTH_MAX, ops: max_ops.saturating_mul(TXN_TOTAL_FACTOR) };
@@ -221,7 +238,7 @@ fn check_ops(request: &TxnRequest, max_ops: usize, budget: &mut Budget) -> Resul
         check_op(op, nested_max_ops, budget)?;
     }
 
-    // Siblings of this transaction may be nested equally deep.
+    // Restore the depth budget for this transaction's siblings.
     budget.levels += 1;
     Ok(())
 }
@@ -245,7 +262,7 @@ fn check_op(op: &RequestOp, max_ops: usize, budget: &mut Budget) -> Result<()> {
         Some(Request::RequestPut(request)) => check_put(request),
         Some(Request::RequestDeleteRange(request)) => check_delete_range(request),
         Some(Request::RequestTxn(request)) => check_ops(request, max_ops, budget),
-        // etcd responds with this to an operation without a request.
+        // etcd returns this error for an empty operation.
         None => Err(Error::KeyNotFound),
     }
 }
@@ -265,8 +282,8 @@ impl<'a> WriteSet<'a> {
     fn of(ops: &'a [RequestOp]) -> Result<WriteSet<'a>> {
         let mut writes = WriteSet::default();
         for op in ops {
-            // etcd takes the end "\0" literally here, so a delete up to the last key overlaps
-            // nothing. A client may therefore delete all keys and put new ones in one transaction.
+            // etcd treats a range end of "\0" literally here, so an open-ended delete overlaps
+            // nothing. A client can therefore delete all keys and put new ones in one transaction.
             if let Some(Request::RequestDeleteRange(delete)) = &op.request
                 && delete.range_end != "\0"
             {
@@ -454,7 +471,7 @@ mod tests {
         assert_eq!(check_txn(&both, 3), Err(Error::EmptyKey));
         let ops = TxnRequest { compare: vec![], ..both };
         assert_eq!(check_txn(&ops, 3), Err(Error::KeyNotFound));
-        // Duplicates are only looked for if each operation is valid by itself.
+        // The duplicate check runs only if every operation is valid on its own.
         assert_eq!(success(vec![put("a"), put("a"), put("")]), Err(Error::EmptyKey));
     }
 

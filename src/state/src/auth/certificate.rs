@@ -1,13 +1,13 @@
 //! The names in a client's certificate.
 
-/// The names in the certificate that a client has proved to own.
+/// The names in a verified client certificate.
 ///
-/// It is in the extensions of each gRPC request of the connection if `--client-cert-auth` is on.
-/// Calls in JSON never carry it.
+/// With `--client-cert-auth`, this is added to the extensions of every gRPC request on the
+/// connection. JSON gateway requests never carry it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CertificateName {
-    /// The common name of the subject; empty if there is none.
+    /// The subject's common name, or empty if there is none.
     pub common_name: String,
-    /// The URIs among the alternative names. A SPIFFE id is one of them.
+    /// The URI subject alternative names, such as a SPIFFE ID.
     pub uris: Vec<String>,
 }

@@ -1,16 +1,16 @@
-//! The sender of a request, and what they show to prove who they are.
+//! Caller identities and credentials.
 
 use super::certificate::CertificateName;
 use sha2::{Digest, Sha256};
 use std::sync::Arc;
 
-/// The sender of a request. It has no default, so that every call must state who makes it.
+/// The sender of a request. There is no default, so that every request must specify its caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Identity {
     /// A client without credentials.
     Anonymous,
-    /// The name in a client's certificate while authentication is off. It counts as `Anonymous`.
-    /// The name is kept because authentication may be enabled during a long call, such as a watch.
+    /// The name from a client certificate while authentication is disabled. Treated as `Anonymous`,
+    /// but kept because authentication may be enabled during a long-lived request such as a watch.
     Unchecked(Arc<str>),
     /// A client with an invalid token.
     BadToken,
@@ -22,21 +22,22 @@ pub enum Identity {
     Server,
 }
 
-/// A user, and the auth revision at which their credentials were checked. If users or roles have
-/// changed since, the request is refused, and the client has to authenticate again.
+/// A user and the auth revision at which their credentials were verified. If users or roles have
+/// changed since then, the request is rejected and the client must reauthenticate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct User {
     /// The user's name.
     pub name: Arc<str>,
-    /// The auth revision, not one of the store.
+    /// The auth revision, which is unrelated to the store revision.
     pub revision: u64,
-    /// The password for which the user's token was issued. Once the user has another one, every
-    /// call is refused. `None` for a certificate, and in the log, which does not carry it.
+    /// The password for which the user's token was issued. All requests are rejected once the
+    /// password changes. `None` for certificate authentication and for identities read from the
+    /// log, which does not store it.
     pub password: Option<Fingerprint>,
 }
 
-/// Identifies a stored password hash. The same password with another salt has another fingerprint.
-/// It does not help to guess the password, because that needs the salt.
+/// Identifies a stored password hash. The same password with a different salt has a different
+/// fingerprint. A fingerprint can't be used to guess the password without the salt.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Fingerprint(pub u64);
 
@@ -60,14 +61,14 @@ impl Identity {
         Identity::User(User { name: name.into(), revision, password: None })
     }
 
-    /// Whether this is a user who has shown a token.
+    /// Whether this is a user who authenticated with a token.
     pub fn has_token(&self) -> bool {
         matches!(self, Identity::User(User { password: Some(_), .. }))
     }
 
-    /// The identity for a long call, such as a watch. It stays valid when the auth revision
-    /// changes, because such a call is authorized again after each change. It must not be written
-    /// to the log.
+    /// Returns the identity to use for a long-lived request such as a watch. It remains valid
+    /// across auth revisions, because such requests are reauthorized after each change. It must not
+    /// be written to the log.
     pub fn for_long(&self) -> Identity {
         match self {
             Identity::User(user) => Identity::User(User { revision: ANY_REVISION, ..user.clone() }),

@@ -1,4 +1,4 @@
-//! A union of key ranges, in the form in which the API names them.
+//! A union of key ranges, specified using the API's `key` and `range_end` convention.
 
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -6,14 +6,14 @@ use std::ops::Bound::{Included, Unbounded};
 
 /// A union of key ranges.
 ///
-/// Invariant: maps the begin of each range to its end, which is exclusive, or `None` for no end. No
-/// two ranges overlap or touch, so a look-up is one step in the map for any number of ranges.
+/// Invariant: maps the start of each range to its exclusive end, or to `None` if it is unbounded.
+/// No two ranges overlap or touch, so a query takes a single map lookup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Ranges(BTreeMap<Bytes, Option<Bytes>>);
 
 impl Ranges {
-    /// Adds a range in the form of the API: without an end it is a single key, and the end `"\0"`
-    /// means no end. A range that ends before it begins is empty.
+    /// Adds a range. As in the API, an empty `range_end` means a single key and `"\0"` means no
+    /// upper bound. A range that ends before it starts is empty.
     pub(crate) fn insert(&mut self, key: &Bytes, range_end: &Bytes) {
         match &range_end[..] {
             [] => self.add(key.clone(), Some(successor(key))),
@@ -71,11 +71,10 @@ impl Ranges {
         before.is_some_and(|(_, end)| end.as_ref().is_none_or(|end| key < &end[..]))
     }
 
-    /// Whether each key of a set belongs to the union. `first_from` returns the first key of the
-    /// set that is not below its argument.
+    /// Whether the union contains every key of a set. `first_from` returns the set's first key at
+    /// or after its argument.
     ///
-    /// One key stands for all others in the same range, so this looks at one key for each range,
-    /// however large the set is.
+    /// Only one key per range is examined, regardless of the size of the set.
     pub(crate) fn contains_all<'a>(&self, first_from: impl Fn(&[u8]) -> Option<&'a Bytes>) -> bool {
         let mut next = first_from(&[]);
         while let Some(key) = next {

@@ -1,30 +1,30 @@
-//! Users and roles in the form of etcd's database. Checkpoints and backups contain this form.
+//! Users and roles in etcd's database format, as stored in checkpoints and backups.
 
 use bytes::Bytes;
 use prost::{DecodeError, Message};
 
-/// Three buckets of etcd's database, with all their items.
+/// The contents of the three auth buckets in etcd's database.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct StoredAuth {
-    /// Whether authentication is on, and the auth revision, which counts changes of users and
-    /// roles.
+    /// The `auth` bucket, which holds the enabled flag and the auth revision (a count of user and
+    /// role changes).
     #[prost(message, repeated, tag = "1")]
     pub auth: Vec<StoredItem>,
-    /// The bucket `authUsers`.
+    /// The `authUsers` bucket.
     #[prost(message, repeated, tag = "2")]
     pub users: Vec<StoredItem>,
-    /// The bucket `authRoles`.
+    /// The `authRoles` bucket.
     #[prost(message, repeated, tag = "3")]
     pub roles: Vec<StoredItem>,
 }
 
-/// A key with its value.
+/// A key-value pair.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct StoredItem {
     /// The key in etcd's bucket.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
-    /// In etcd's encoding.
+    /// The value, in etcd's encoding.
     #[prost(bytes = "bytes", tag = "2")]
     pub value: Bytes,
 }
@@ -47,7 +47,7 @@ impl StoredItem {
         StoredItem { key: Bytes::copy_from_slice(key), value: value.into() }
     }
 
-    /// The key, as the name of a user or a role.
+    /// Interprets the key as a user or role name.
     pub(super) fn name(&self) -> Result<String, StoredAuthError> {
         String::from_utf8(self.key.to_vec()).map_err(|_| StoredAuthError::Name(self.key.clone()))
     }

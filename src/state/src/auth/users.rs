@@ -1,6 +1,6 @@
-//! Users, their roles, and what these permit.
+//! Role-based access control (RBAC): users, roles and permissions.
 //!
-//! The rules, the order of the checks and the errors are those of etcd (`server/auth/store.go`).
+//! The rules, check order and errors match etcd's (`server/auth/store.go`).
 
 use super::identity::{ANY_REVISION, Fingerprint, Identity, User as Caller};
 use super::ranges::Ranges;
@@ -14,33 +14,33 @@ use prost::Message;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-/// The user and the role that may do everything. Both have this name.
+/// The name of both the superuser and the superuser role.
 pub(crate) const ROOT: &str = "root";
 /// The revision before the first change.
 const FIRST_REVISION: u64 = 1;
 
-/// The names of the settings in etcd's database.
+/// The setting keys in etcd's database.
 const ENABLED: &[u8] = b"authEnabled";
 const REVISION: &[u8] = b"authRevision";
 
-/// Users and roles, and whether they are checked at all.
+/// Users, roles, and whether authentication is enabled.
 ///
 /// Invariants:
-/// - `allowed` has exactly the users, each with what their roles permit now;
-/// - the revision grows with every change.
+/// - `allowed` has exactly one entry per user, holding the current permissions of their roles;
+/// - the revision increases with every change.
 #[derive(Clone, Debug, Default)]
 pub struct AuthStore {
-    /// Not set until it is changed for the first time.
+    /// `None` until first changed.
     enabled: Option<bool>,
     revision: Option<u64>,
     users: BTreeMap<String, User>,
     roles: BTreeMap<String, Role>,
     allowed: BTreeMap<String, Allowed>,
-    /// For each user, an auth revision since which their password has not been set. It invalidates
-    /// older tokens even if the same hash is set again, which keeps the fingerprint.
+    /// For each user, an auth revision since which the password has not been set. This invalidates
+    /// older tokens even when the same hash is set again, which leaves the fingerprint unchanged.
     ///
-    /// It is not stored: a load sets it to the loaded revision. So it differs between members, and
-    /// apply must not depend on it.
+    /// Not persisted: loading resets it to the loaded revision. It therefore differs between
+    /// members, and apply must not depend on it.
     password_since: BTreeMap<String, u64>,
 }
 
@@ -53,7 +53,7 @@ impl PartialEq for AuthStore {
     }
 }
 
-/// What one user may do with keys.
+/// A user's effective key permissions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Allowed {
     password: Fingerprint,
@@ -63,30 +63,40 @@ struct Allowed {
 }
 
 impl AuthStore {
-    /// Whether authentication is on.
+    /// Whether authentication is enabled.
     pub fn is_enabled(&self) -> bool {
         self.enabled == Some(true)
     }
 
-    /// Counts the changes of users and roles.
+    /// The auth revision, which counts user and role changes.
     pub fn revision(&self) -> u64 {
         self.revision.unwrap_or(FIRST_REVISION)
     }
 
     // --- permissions ---
 
-    /// Checks whether somebody may read a range of keys.
+    /// Checks that the caller may read a key range.
+    ///
+    /// # Errors
+    ///
+    /// Returns `PermissionDenied` if the caller's roles don't cover the range, or any error from
+    /// `is_unchanged`.
     pub fn may_read(&self, who: &Identity, key: &[u8], range_end: &[u8]) -> Result<()> {
         self.check_access(who, |allowed| allowed.read.covers(key, range_end))
     }
 
-    /// Checks whether somebody may change or delete a range of keys.
+    /// Checks that the caller may write or delete a key range.
+    ///
+    /// # Errors
+    ///
+    /// Returns `PermissionDenied` if the caller's roles don't cover the range, or any error from
+    /// `is_unchanged`.
     pub fn may_write(&self, who: &Identity, key: &[u8], range_end: &[u8]) -> Result<()> {
         self.check_access(who, |allowed| allowed.write.covers(key, range_end))
     }
 
-    /// Checks whether somebody may read each key of a set. `first_from` returns the first key of
-    /// the set that is not below its argument.
+    /// Checks that the caller may read every key of a set. `first_from` returns the set's first key
+    /// at or after its argument.
     pub(crate) fn may_read_all<'a>(
         &self,
         who: &Identity,
@@ -104,7 +114,7 @@ impl AuthStore {
         self.check_access(who, |allowed| allowed.write.contains_all(&first_from))
     }
 
-    /// Checks that the caller's credentials are current, and that they have the role `root` or
+    /// Checks that the caller's credentials are current, and that they have the `root` role or
     /// permissions that satisfy `is_covered`.
     fn check_access(&self, who: &Identity, is_covered: impl Fn(&Allowed) -> bool) -> Result<()> {
         let Some(user) = self.user_to_check(who)? else { return Ok(()) };
@@ -115,8 +125,12 @@ impl AuthStore {
         }
     }
 
-    /// Checks that users and roles are as they were when this caller was identified. So whatever
-    /// was permitted then is permitted now.
+    /// Checks that users and roles have not changed since the caller was authenticated, which means
+    /// that earlier authorization decisions still hold.
+    ///
+    /// # Errors
+    ///
+    /// Returns `AuthOldRevision` if they have changed, or any error from `is_user`.
     pub fn is_unchanged(&self, who: &Identity) -> Result<()> {
         let Some(user) = self.user_to_check(who)? else { return Ok(()) };
         self.check_revision(user)
@@ -126,12 +140,22 @@ impl AuthStore {
         if user.revision < self.revision() { Err(Error::AuthOldRevision) } else { Ok(()) }
     }
 
-    /// Checks that somebody is a user, whatever their permissions.
+    /// Checks that the caller is authenticated, regardless of permissions.
+    ///
+    /// # Errors
+    ///
+    /// If authentication is enabled, fails for an anonymous caller, an invalid token, or a token
+    /// whose user was deleted or may have changed their password since it was issued.
     pub fn is_user(&self, who: &Identity) -> Result<()> {
         self.user_to_check(who).map(|_| ())
     }
 
-    /// Checks that somebody has the role `root`.
+    /// Checks that the caller has the `root` role.
+    ///
+    /// # Errors
+    ///
+    /// Returns `PermissionDenied` if the user lacks the role, `UserEmpty` or `UserNotFound` if the
+    /// name is empty or unknown, or any error from `is_user`.
     pub fn is_admin(&self, who: &Identity) -> Result<()> {
         let Some(user) = self.user_to_check(who)? else { return Ok(()) };
         match self.allowed.get(&*user.name) {
@@ -142,7 +166,7 @@ impl AuthStore {
         }
     }
 
-    /// The user whose permissions must be checked; `None` if this caller may do everything.
+    /// Returns the user whose permissions must be checked, or `None` if the caller is unrestricted.
     fn user_to_check<'a>(&self, who: &'a Identity) -> Result<Option<&'a Caller>> {
         if !self.is_enabled() {
             return Ok(None);
@@ -159,7 +183,8 @@ impl AuthStore {
         }
     }
 
-    /// Refuses a token if its user was deleted, or may have got a new password after it was issued.
+    /// Rejects a token if its user was deleted or the password may have changed since it was
+    /// issued.
     fn check_password(&self, user: &Caller) -> Result<()> {
         let Some(token_password) = user.password else { return Ok(()) };
         let current_password = self.fingerprint_of(&user.name);
@@ -169,8 +194,8 @@ impl AuthStore {
             return Ok(());
         }
 
-        // A long call, such as a watch, is not tied to an auth revision. Its error says instead
-        // whether the password has changed or the user is gone.
+        // A long-lived request such as a watch is not tied to an auth revision, so its error
+        // distinguishes a changed password from a deleted user instead.
         let is_long_call = user.revision == ANY_REVISION;
         if !is_long_call {
             Err(Error::AuthOldRevision)
@@ -193,12 +218,16 @@ impl AuthStore {
         self.roles.keys().cloned().collect()
     }
 
-    /// The fingerprint of a user's present password; `None` if there is no such user.
+    /// The fingerprint of a user's current password, or `None` if there is no such user.
     pub fn fingerprint_of(&self, name: &str) -> Option<Fingerprint> {
         self.allowed.get(name).map(|allowed| allowed.password)
     }
 
-    /// The roles of the user `name`. Only that user or an admin may ask.
+    /// Returns the roles of user `name`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the caller is neither that user nor an admin, or if the user does not exist.
     pub fn roles_of(&self, who: &Identity, name: &str) -> Result<Vec<String>> {
         self.is_user(who)?;
         if !matches!(who, Identity::User(user) if *user.name == *name) {
@@ -207,7 +236,11 @@ impl AuthStore {
         Ok(self.user(name)?.roles.clone())
     }
 
-    /// The permissions of the role `name`. Only a user with that role or an admin may ask.
+    /// Returns the permissions of role `name`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the caller neither has that role nor is an admin, or if the role does not exist.
     pub fn permissions_of(&self, who: &Identity, name: &str) -> Result<Vec<Permission>> {
         self.is_user(who)?;
         if !matches!(who, Identity::User(user) if self.has_role(&user.name, name)) {
@@ -226,7 +259,8 @@ impl AuthStore {
     /// The hash of a user's password.
     ///
     /// # Errors
-    /// When authentication is off, the user does not exist, or the user has no password.
+    ///
+    /// Fails if authentication is disabled, or if the user does not exist or has no password.
     pub fn password_of(&self, name: &str) -> Result<Bytes> {
         if !self.is_enabled() {
             return Err(Error::AuthNotEnabled);
@@ -249,7 +283,11 @@ impl AuthStore {
 
     // --- changes ---
 
-    /// Turns authentication on. Fails unless the user `root` exists and has the role `root`.
+    /// Enables authentication.
+    ///
+    /// # Errors
+    ///
+    /// Fails unless the `root` user exists and has the `root` role.
     pub fn enable(&mut self) -> Result<()> {
         if self.is_enabled() {
             return Ok(());
@@ -269,7 +307,11 @@ impl AuthStore {
         }
     }
 
-    /// Adds a user with the hash of a password, or one without a password.
+    /// Adds a user with the given password hash, or without a password if `options` says so.
+    ///
+    /// # Errors
+    ///
+    /// Returns `UserEmpty` if the name is empty, or `UserExists` if it is taken.
     pub fn add_user(
         &mut self,
         name: &str,
@@ -370,7 +412,7 @@ impl AuthStore {
         Ok(())
     }
 
-    /// Adds a permission to a role, or changes the one with the same keys.
+    /// Adds a permission to a role, or updates the existing permission for the same range.
     pub(crate) fn grant_permission(
         &mut self,
         name: &str,
@@ -428,7 +470,7 @@ impl AuthStore {
         self.bump_revision();
     }
 
-    /// Recomputes what each user may do, after a role has changed.
+    /// Recomputes every user's effective permissions after a role change.
     fn rebuild_allowed(&mut self) {
         let allowed = self.users.iter().map(|(name, user)| (name.clone(), self.allowed_for(user)));
         self.allowed = allowed.collect();
@@ -454,7 +496,7 @@ impl AuthStore {
         allowed
     }
 
-    // --- the form of etcd's database ---
+    // --- etcd's database format ---
 
     /// Encodes the store as buckets of etcd's database, for checkpoints and backups.
     pub(crate) fn to_stored(&self) -> StoredAuth {
@@ -475,7 +517,7 @@ impl AuthStore {
         stored
     }
 
-    /// The inverse of `to_stored`. Also reads what etcd has written.
+    /// The inverse of `to_stored`. Also accepts data written by etcd.
     pub(crate) fn from_stored(
         stored: &StoredAuth,
     ) -> std::result::Result<AuthStore, StoredAuthError> {
@@ -526,7 +568,7 @@ fn has_no_password(user: &User) -> bool {
     user.options.is_some_and(|options| options.no_password)
 }
 
-/// Whether a permission can be given for these keys.
+/// Whether a permission can be granted on this range.
 fn is_valid_range(key: &[u8], range_end: &[u8]) -> bool {
     !key.is_empty() && (range_end.is_empty() || range_end == [0] || key < range_end)
 }
@@ -631,7 +673,7 @@ mod tests {
         let mut auth = enabled();
         auth.grant_permission("reader", Some(&permission(Type::Read, "b", "c"))).expect("given");
         auth.grant_permission("reader", Some(&permission(Type::Readwrite, "b", "d"))).expect("it");
-        // A change of one must not change the other.
+        // Updating one permission must not affect the other.
         auth.grant_permission("reader", Some(&permission(Type::Read, "b", "d"))).expect("given");
         let ann = Identity::user("ann", auth.revision());
         assert_eq!(auth.may_write(&ann, b"b", b""), Ok(()), "this one was not changed");

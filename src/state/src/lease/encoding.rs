@@ -1,4 +1,4 @@
-//! Encodes the leases for a checkpoint of the whole state, and decodes them.
+//! Encodes and decodes leases for state machine checkpoints.
 
 use super::{Grant, Lessor};
 use bytes::Bytes;
@@ -25,7 +25,12 @@ impl Lessor {
         out
     }
 
-    /// Decodes the replicated part. The new lessor keeps no deadlines until `promote`.
+    /// Decodes the replicated lease state. The new lessor tracks no deadlines until `promote`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the input is truncated, has trailing bytes or an unknown version, or contains an
+    /// invalid lease.
     pub fn restore(min_ttl_secs: i64, encoded: &Bytes) -> Result<Lessor, BadEncoding> {
         let mut lessor = Lessor::new(min_ttl_secs);
         let mut reader = Reader { bytes: encoded, at: 0 };

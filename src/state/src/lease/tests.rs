@@ -1,11 +1,11 @@
-//! Tests of leases: for clients, for the leader, and for checkpoints.
+//! Tests for lease operations, leader deadlines and checkpoints.
 
 use super::*;
 use proptest::prelude::*;
 
 const MIN: i64 = 2;
 
-/// A grant whose log index is its id plus 100.
+/// A grant whose log index is its ID plus 100.
 fn nth(id: i64) -> Grant {
     Grant { id, index: id.cast_unsigned().wrapping_add(100) }
 }
@@ -14,7 +14,7 @@ fn secs(n: u64) -> Duration {
     Duration::from_secs(n)
 }
 
-/// The options of a leader that adds `n` seconds to every lease when it begins.
+/// Options that extend every lease by `n` seconds on promotion.
 fn extended(n: u64) -> LeaderOptions {
     LeaderOptions { extend: secs(n), ..LeaderOptions::default() }
 }
@@ -170,7 +170,7 @@ fn a_renewal_overtakes_a_remainder_that_is_on_its_way_into_the_log() {
     lessor.checkpoint(nth(1), 0);
     assert!(!lessor.renew(1, secs(602)).expect("it lives").must_reset);
 
-    // A refused checkpoint changes nothing.
+    // A rejected checkpoint changes nothing.
     assert_eq!(lessor.due_checkpoints(secs(902), 10), vec![(nth(1), 700)]);
     lessor.not_checkpointed([nth(1), nth(44)].into_iter());
     assert!(!lessor.renew(1, secs(903)).expect("it lives").must_reset);

@@ -1,4 +1,4 @@
-//! Brings watchers that are behind up to date from history, in bounded steps.
+//! Catches up lagging watchers from history, in bounded steps.
 
 use super::history::{History, Revision, STRETCH_BYTES_MAX};
 use super::hub::Hub;
@@ -11,8 +11,8 @@ use std::sync::Arc;
 /// The maximum number of watchers that one call of `Hub::catch_up` serves.
 const STEP_WATCHERS_MAX: Threshold = Threshold::new("catch-up/step-watchers-max", 4096, 1);
 
-/// Up to this many watchers are compared with each change one by one. Beyond that, the index finds
-/// the watchers of each change.
+/// Up to this many watchers are matched against each change by a linear scan. With more, the range
+/// index is used.
 const COMPARE_MAX: Threshold = Threshold::new("catch-up/compare-max", 8, 1);
 /// The default of `StepBudget::items`.
 const STEP_ITEMS: Threshold = Threshold::new("catch-up/step-items", 20_000, 1);
@@ -20,13 +20,13 @@ const STEP_ITEMS: Threshold = Threshold::new("catch-up/step-items", 20_000, 1);
 /// Limits for one call of `Hub::catch_up`.
 #[derive(Clone, Copy, Debug)]
 pub struct StepBudget {
-    /// Limit for the changes read from history.
+    /// The maximum number of changes to read from history.
     pub changes: usize,
-    /// The maximum number of items to queue; an item is one revision's events for one watcher. The
-    /// current revision is completed even beyond it.
+    /// The maximum number of items to queue, where an item is one revision's events for one
+    /// watcher. The current revision is always completed, even if that exceeds the limit.
     pub items: usize,
     /// The maximum bytes of previous values to read for one watcher and one revision. A watcher
-    /// that needs more is cancelled.
+    /// that needs more is canceled.
     pub prev_bytes: usize,
 }
 
@@ -47,8 +47,8 @@ impl Hub {
         self.behind.first().map_or(0, |(next, _)| self.revision + 1 - next)
     }
 
-    /// Makes one bounded step: reads a part of the history and queues it for all watchers that need
-    /// it. Returns whether there is more to do.
+    /// Performs one bounded step, which reads part of the history and queues it for all watchers
+    /// that need it. Returns whether more work remains.
     ///
     /// The steps alternate between the watcher that is farthest behind and the one that is least
     /// behind, so that neither has to wait while the other reads a million revisions. Other
@@ -67,7 +67,7 @@ impl Hub {
         let last = revisions.last().map_or(self.revision, |revision| revision.main);
         let mut slots_in_step = self.take_watchers(from, last);
 
-        // A revision with many previous values on disk comes alone, and without those values.
+        // A revision with many previous values on disk is returned alone, without those values.
         if let [only] = &mut revisions[..]
             && only.changes.iter().any(|change| change.prev_is_cold)
         {
@@ -82,8 +82,8 @@ impl Hub {
         self.is_behind()
     }
 
-    /// Ends the watchers whose next revision is compacted, each after the events that still wait
-    /// for it.
+    /// Cancels watchers whose next revision has been compacted. Their pending events are delivered
+    /// first.
     fn end_compacted(&mut self, compact_revision: i64) {
         while let Some(&(next, slot)) = self.behind.first() {
             if next >= compact_revision {
@@ -115,11 +115,11 @@ impl Hub {
         taken.into_iter().map(|(_, slot)| slot).collect()
     }
 
-    /// Reads those previous values of one large revision that the watchers in `slots_in_step` need.
+    /// Reads the previous values that the watchers in `slots_in_step` need for one large revision.
     ///
     /// A watcher whose values can't be read in this call is removed from `slots_in_step`, and tries
     /// again later. Nothing is read for a watcher that needs more than `bytes_max`: its events are
-    /// queued as incomplete, and it is cancelled when they are due to be sent.
+    /// queued as incomplete, and it is canceled when they are due to be sent.
     fn read_previous_values<H: History + ?Sized>(
         &mut self,
         history: &H,
@@ -144,7 +144,7 @@ impl Hub {
                 continue;
             }
 
-            // The first watcher may exceed the limit of a step, or it would never make progress.
+            // The first watcher may exceed the per-step limit, or it would never make progress.
             let mut is_complete =
                 bytes == 0 || read_bytes == 0 || read_bytes + bytes <= STRETCH_BYTES_MAX.get();
             if is_complete {
@@ -166,7 +166,7 @@ impl Hub {
     }
 
     /// Queues the events of `revisions`, which end at `last`, for the given watchers. Stops after
-    /// about `items_max` pairs of watcher and revision. Returns the last revision that was queued.
+    /// about `items_max` (watcher, revision) pairs and returns the last revision queued.
     fn queue_revisions(
         &mut self,
         revisions: &[Revision],
@@ -192,8 +192,8 @@ impl Hub {
         last_queued
     }
 
-    /// Records in each watcher of the step which changes of a revision it gets. Adds the watchers
-    /// that get any to `touched`.
+    /// Records which of a revision's changes match each watcher in the step, and adds watchers with
+    /// any match to `touched`.
     fn find_hits(&mut self, revision: &Revision, slots_in_step: &[Slot], touched: &mut Vec<Slot>) {
         let watchers = &mut self.watchers;
         for (index, change) in revision.changes.iter().enumerate() {

@@ -13,10 +13,10 @@ use std::sync::{Arc, Mutex};
 use std::task::{Wake, Waker};
 use std::time::Duration;
 
-/// A `String` in the first place names a stream.
+/// A script command. A leading `String` field is the stream name.
 #[derive(goldenscript::Command)]
 enum Command {
-    /// Starts over with other limits; see `options`.
+    /// Resets the hub with different limits; see `options`.
     Options(Vec<(String, usize)>),
     Open(String),
     Close(String),
@@ -32,7 +32,7 @@ enum Command {
     Compact(i64),
     /// Lets watchers catch up by at most this many changes.
     Step(Option<usize>),
-    /// Lets this many seconds pass.
+    /// Advances the clock by this many seconds.
     Tick(u64),
     Next(String),
     Drain(String),
@@ -110,7 +110,7 @@ impl goldenscript::Runner for Story {
     }
 }
 
-/// Notes when it is woken.
+/// A waker that records its wakeups.
 struct Reader {
     name: String,
     woken: Arc<Mutex<Vec<String>>>,

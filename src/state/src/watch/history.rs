@@ -6,7 +6,7 @@ use detcd_env::Threshold;
 use detcd_proto::Result;
 use std::sync::Arc;
 
-/// Limit for the bytes of values in one read of the history.
+/// The maximum value bytes returned by one history read.
 pub(super) const STRETCH_BYTES_MAX: Threshold =
     Threshold::new("history/stretch-bytes-max", 4 << 20, 64);
 
@@ -27,22 +27,24 @@ pub trait History {
     /// The complete revisions from `from` to `to`, in order. Returns about `max_changes` changes,
     /// and at least one revision if there is any.
     ///
-    /// A short request can delete gigabytes. A revision with too many previous values on disk is
-    /// returned alone and without them: its changes have `prev_is_cold`.
+    /// A small request can delete gigabytes, so a revision with too many previous values on disk is
+    /// returned alone and without them. Its changes have `prev_is_cold` set.
     ///
     /// # Errors
-    /// `Unreadable` when a value of the first revision can't be read now.
+    ///
+    /// Returns `Unreadable` if a value in the first revision can't currently be read.
     fn history(&self, from: i64, to: i64, max_changes: usize) -> Result<Vec<Revision>>;
 
-    /// The length of the previous value that a change lacks.
+    /// The length of a change's previous value, if it has not been loaded.
     fn missing_bytes(&self, _change: &Change) -> usize {
         0
     }
 
-    /// Reads the previous value that a change lacks.
+    /// Loads a change's missing previous value.
     ///
     /// # Errors
-    /// `Unreadable` when it can't be read now.
+    ///
+    /// Returns `Unreadable` if the value can't currently be read.
     fn complete(&self, _change: &mut Change) -> Result<()> {
         Ok(())
     }

@@ -1,8 +1,8 @@
-//! `Hub`: all watchers of one member, with the events that wait for them.
+//! `Hub`: a member's watchers and their pending events.
 //!
-//! When a revision is published, the hub only notes it for the watchers that want it. A response is
-//! built when its stream asks for one. So a client that stops reading costs a bounded list of
-//! references, and a slow one gets several revisions in one response.
+//! Publishing a revision only queues a reference for each matching watcher, and responses are built
+//! when the stream polls for one. A client that stops reading therefore costs only a bounded list
+//! of references, and a slow client receives several revisions per response.
 
 use super::options::HubOptions;
 use super::owner::{Owner, refusal};
@@ -19,14 +19,14 @@ use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
 
-/// The watch id in a response that is for all watchers of a stream, or that refuses to create one.
+/// The watch ID used in stream-wide responses and when a create request is rejected.
 pub(crate) const NO_WATCH_ID: i64 = -1;
 
 const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 const NEGATIVE_START: &str = "etcdserver: mvcc: required revision has been compacted";
 
-/// The id of a stream in its hub. It is valid until the stream is closed.
+/// The ID of a stream in its hub. It is valid until the stream is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StreamId(pub u32);
 
@@ -39,7 +39,7 @@ pub struct HubStats {
     pub watchers: usize,
     /// Watchers that are behind.
     pub slow_watchers: usize,
-    /// Events sent since the start.
+    /// Events sent since startup.
     pub events: u64,
     /// Unsent items in all streams; an item is one revision's events for one watcher.
     pub pending: usize,
@@ -61,11 +61,11 @@ pub struct Hub {
     free_streams: Vec<u32>,
     pub(super) index: RangeIndex,
     pub(super) behind: BTreeSet<(i64, Slot)>,
-    /// When the progress timer of each stream fires, with the stream's id.
+    /// When the progress timer of each stream fires, with the stream's ID.
     timers: BTreeSet<(Duration, u32)>,
     serial: u64,
-    /// How often `end_all` has ended all streams. A stream belongs to the generation in which it
-    /// was opened.
+    /// The number of `end_all` calls so far. A stream belongs to the generation in which it was
+    /// opened.
     generation: u64,
     /// A reused buffer for the watchers that match the current revision.
     pub(super) touched: Vec<Slot>,
@@ -129,14 +129,14 @@ impl Hub {
         }
     }
 
-    // --- requests of clients ---
+    // --- client requests ---
 
     /// Opens a stream without watchers.
     pub fn open_stream(&mut self) -> StreamId {
         self.serial += 1;
         self.stream_count += 1;
 
-        // A jitter of up to a tenth keeps the streams' progress timers from firing together.
+        // Up to 10% jitter keeps the streams' progress timers from firing together.
         let tenth = u64::try_from(self.options.progress_interval.as_nanos() / 10);
         let tenth = tenth.unwrap_or(u64::MAX).max(1);
         let jitter = Duration::from_nanos(mix(self.options.seed ^ self.serial) % tenth);
@@ -150,7 +150,8 @@ impl Hub {
         StreamId(u32::try_from(self.streams.len() - 1).expect("fewer than 2^32 streams"))
     }
 
-    /// Ends a stream and its watchers. Panics if it is not open; its id may be reused.
+    /// Closes a stream and removes its watchers, freeing its ID for reuse. Panics if the stream is
+    /// not open.
     pub fn close_stream(&mut self, id: StreamId) {
         let slots: Vec<Slot> = self.stream(id.0).ids.values().copied().collect();
         for slot in slots {
@@ -164,20 +165,20 @@ impl Hub {
         self.stream_count -= 1;
     }
 
-    /// The number of watchers of a stream, and the bytes of the keys that bound their ranges.
+    /// Returns a stream's watcher count and the total size of their range bounds in bytes.
     pub fn watchers_of(&self, id: StreamId) -> (usize, usize) {
         let stream = self.streams[id.0 as usize].as_ref().expect("the stream is open");
         (stream.ids.len(), stream.range_bytes)
     }
 
-    /// Whether too many replies wait, so that no further request should be read.
+    /// Whether so many replies are queued that the caller should stop reading requests.
     pub fn is_congested(&self, id: StreamId) -> bool {
         self.streams[id.0 as usize].as_ref().expect("the stream is open").replies
             >= self.options.queue_replies
     }
 
-    /// Creates a watcher, and queues the reply that it is created before any of its events. `now`
-    /// starts the progress timer of the stream.
+    /// Creates a watcher and queues the `created` response ahead of any events. `now` is used to
+    /// start the stream's progress timer.
     pub fn create(&mut self, id: StreamId, request: &WatchCreateRequest, now: Duration) {
         self.create_for(id, None, request, now);
     }
@@ -213,7 +214,7 @@ impl Hub {
         self.index.insert(&watcher.range, slot);
         self.stream(id.0).range_bytes += watcher.range.bytes();
 
-        // Without a start revision it begins after the current one. One in the past needs history.
+        // By default, start after the current revision. A start revision in the past needs history.
         if watcher.start == 0 {
             watcher.next = self.revision + 1;
         } else if watcher.start <= self.revision {
@@ -240,7 +241,7 @@ impl Hub {
         }
     }
 
-    /// Replies that a watcher was not created, with the reason.
+    /// Rejects a create request with the given reason.
     pub fn refuse(&mut self, id: StreamId, cancel_reason: String) {
         let mut reply = self.response(NO_WATCH_ID, self.revision);
         reply.created = true;
@@ -256,8 +257,8 @@ impl Hub {
 
     /// Cancels a watcher because there is no memory for its events of `revision`.
     ///
-    /// The reply also has a compact revision. Without one, etcd's Go client closes its channel and
-    /// reports no error, so that its caller would watch from the same revision again, for ever.
+    /// The reply also sets a compact revision. Without one, etcd's Go client closes its channel
+    /// without reporting an error, and the application would retry from the same revision forever.
     pub fn cancel_for_memory(&mut self, id: StreamId, watch_id: i64, revision: i64) {
         let reason = format!(
             "rpc error: code = ResourceExhausted desc = etcdserver: the events of revision \
@@ -267,8 +268,8 @@ impl Hub {
         self.end_watcher(id, watch_id, reason, revision + 1);
     }
 
-    /// Permissions have changed: ends the watchers whose owners may no longer read their keys.
-    /// Events that still wait for them are not sent.
+    /// Reauthorizes all watchers after a permission change, and cancels those whose owners may no
+    /// longer read the watched keys. Their pending events are dropped.
     pub fn authorize_all(&mut self, auth: &AuthStore) {
         let mut refused = Vec::new();
         for watcher in self.watchers.iter().flatten() {
@@ -286,7 +287,7 @@ impl Hub {
         }
     }
 
-    /// Removes a watcher, if it exists, and queues the reply that it is cancelled.
+    /// Removes a watcher, if it exists, and queues the `canceled` response.
     fn end_watcher(
         &mut self,
         id: StreamId,
@@ -327,10 +328,10 @@ impl Hub {
         }
     }
 
-    // --- changes of the store ---
+    // --- store changes ---
 
-    /// Queues the changes of a revision for every synced watcher that wants them, and wakes the
-    /// readers that wait for them.
+    /// Queues a revision's changes for every matching synced watcher, and wakes the waiting
+    /// readers.
     pub fn publish(&mut self, revision: i64, changes: &Arc<Vec<Change>>) {
         assert!(revision > self.revision, "published {revision} after {}", self.revision);
         self.revision = revision;
@@ -338,7 +339,7 @@ impl Hub {
             return;
         }
 
-        // Find the changes that each watcher gets.
+        // Find the changes that match each watcher.
         let mut touched = std::mem::take(&mut self.touched);
         for (index, change) in changes.iter().enumerate() {
             let index = u32::try_from(index).expect("fewer than 2^32 changes in a revision");
@@ -367,8 +368,8 @@ impl Hub {
         self.touched = touched;
     }
 
-    /// Makes a synced watcher get this revision from history instead. It needs a previous value
-    /// from disk, and the write that is being published must not wait for that.
+    /// Makes a synced watcher read this revision from history instead. The watcher needs a previous
+    /// value from disk, and that read must not block the write being published.
     fn fall_behind(&mut self, slot: Slot, revision: i64) {
         let watcher = self.watchers[slot as usize].as_mut().expect("a watcher with hits");
         watcher.hits.clear();
@@ -377,8 +378,8 @@ impl Hub {
         self.behind.insert((revision, slot));
     }
 
-    /// A snapshot has replaced the store by a later state. Watchers continue where they were: they
-    /// get the events between from the history of the new store, and none twice.
+    /// Handles a snapshot replacing the store with a later state. Watchers resume from their
+    /// positions and read the intervening events from the new store's history, without duplicates.
     pub fn snapshot_installed(&mut self, revision: i64) {
         assert!(revision >= self.revision, "back from {} to {revision}", self.revision);
         for (slot, watcher) in self.watchers.iter_mut().enumerate() {
@@ -394,9 +395,9 @@ impl Hub {
         self.revision = revision;
     }
 
-    /// Ends all streams, because their earlier events may have been wrong, and continues with an
-    /// empty hub for a store at `revision`. The readers of the old streams are woken, and see that
-    /// their generation has ended.
+    /// Terminates all streams, because their earlier events may have been wrong, and resets the hub
+    /// for a store at `revision`. Readers of the old streams are woken and see that the generation
+    /// has changed.
     pub fn end_all(&mut self, revision: i64) {
         for stream in self.streams.iter_mut().flatten() {
             stream.wake();
@@ -410,7 +411,7 @@ impl Hub {
         };
     }
 
-    /// Rises with each `end_all`.
+    /// The current generation, incremented by each `end_all`.
     pub fn generation(&self) -> u64 {
         self.generation
     }
@@ -434,8 +435,8 @@ impl Hub {
         None
     }
 
-    /// Queues a progress notification for each synced watcher of a stream that wants them and got
-    /// no event since the timer last fired.
+    /// Queues a progress notification for each synced watcher on the stream that requested them and
+    /// has received no event since the timer last fired.
     fn report_progress(&mut self, id: u32) {
         let stream = self.streams[id as usize].as_mut().expect("a closed stream has no timer");
         let before = stream.outbox.len();
@@ -458,10 +459,10 @@ impl Hub {
 
     // --- responses ---
 
-    /// The next response of a stream. If there is none, `waker` is woken when there is one.
+    /// Returns a stream's next response, or registers `waker` if none is ready.
     ///
-    /// Events are taken only if `has_memory` agrees. Otherwise they stay in the queue, the result
-    /// is `None`, and the caller must poll again once it has the memory.
+    /// Events are dequeued only if `has_memory` returns true. Otherwise the result is `None`, and
+    /// the caller must poll again once memory is available.
     pub fn poll_next(
         &mut self,
         id: StreamId,
@@ -481,8 +482,8 @@ impl Hub {
 
     /// The next response of a stream, if there is one.
     ///
-    /// Only the revision of the header is set. All events of the watcher up to that revision were
-    /// sent before or are in this response.
+    /// Only the header's revision is set. All of the watcher's events up to that revision are in
+    /// this response or an earlier one.
     pub fn next(&mut self, id: StreamId) -> Option<WatchResponse> {
         self.next_if(id, &mut |_| true)
     }
@@ -499,7 +500,7 @@ impl Hub {
                 return Some(fragment);
             }
 
-            // The reader asks for more, so the last response no longer takes space in the queue.
+            // The reader is polling again, so the last response no longer counts against the queue.
             if std::mem::take(&mut stream.sending_bytes) > 0 {
                 self.unpark(id);
                 continue;
@@ -529,7 +530,8 @@ impl Hub {
         }
     }
 
-    /// As many complete revisions of a watcher as fit into a response. `None` if it has ended.
+    /// Selects as many complete revisions as fit in one response, or returns `None` if the watcher
+    /// has been canceled.
     fn next_batch(&mut self, id: StreamId, slot: Slot, serial: u64) -> Option<Batch> {
         let watcher = self.watcher_with_serial(slot, serial)?;
         if let Some(first) = watcher.pending.front()
@@ -580,7 +582,7 @@ impl Hub {
         response
     }
 
-    /// Splits a response into fragments. Queues all but the first, and returns that one.
+    /// Splits a response into fragments, returning the first and queuing the rest.
     fn split_into_fragments(&mut self, id: StreamId, response: WatchResponse) -> WatchResponse {
         let limit = self.options.fragment_bytes;
         let WatchResponse { header, watch_id, events, .. } = response;
@@ -599,13 +601,13 @@ impl Hub {
             current.events.push(event);
         }
 
-        // The client recognizes the last fragment by this.
+        // A cleared flag tells the client that this is the last fragment.
         current.fragment = false;
         stream.fragments.push_back(current);
         stream.fragments.pop_front().expect("at least one was pushed")
     }
 
-    /// The progress notification for one watcher. None if it was cancelled, or has not reached its
+    /// The progress notification for one watcher. `None` if it was canceled, or has not reached its
     /// start revision.
     fn watcher_progress(&mut self, slot: Slot, serial: u64) -> Option<WatchResponse> {
         let watcher = self.watchers[slot as usize].as_mut()?;
@@ -623,7 +625,7 @@ impl Hub {
     }
 
     /// The progress notification for a whole stream, at the revision that all its watchers have
-    /// reached. None if that is below `at_least`, the revision at the time of the request.
+    /// reached. `None` if that is below `at_least`, the revision at the time of the request.
     fn stream_progress(&mut self, id: StreamId, at_least: i64) -> Option<WatchResponse> {
         self.stream(id.0).progress_in_outbox -= 1;
         let stream = self.streams[id.0 as usize].as_ref().expect("the stream is open");
@@ -639,7 +641,7 @@ impl Hub {
         Some(self.response(NO_WATCH_ID, position))
     }
 
-    /// Removes a watcher whose next revision is compacted, and returns the response that says so.
+    /// Removes a watcher whose next revision has been compacted, and returns the cancel response.
     fn cancel_compacted(&mut self, id: StreamId, slot: Slot, serial: u64) -> Option<WatchResponse> {
         let watcher = self.watcher_with_serial(slot, serial)?;
         let WatcherState::Compacted { compact_revision } = watcher.state else {
@@ -656,7 +658,7 @@ impl Hub {
 
     // --- internals ---
 
-    /// The bytes that a stream may queue now.
+    /// The current per-stream queue limit, in bytes.
     fn queue_bytes(&self) -> usize {
         let HubOptions { queue_bytes, all_queues_bytes, .. } = self.options;
         if self.queued_bytes < all_queues_bytes {
@@ -699,7 +701,7 @@ impl Hub {
         stream.wake();
     }
 
-    /// Resumes the watchers that a full queue has paused (parked), once the queue is half empty.
+    /// Resumes watchers that were parked on a full queue, once the queue is half empty.
     fn unpark(&mut self, id: StreamId) {
         let bytes_max = self.queue_bytes();
         let stream = self.streams[id.0 as usize].as_mut().expect("the stream is open");
@@ -748,7 +750,7 @@ impl Hub {
         WatchResponse { header, watch_id, ..Default::default() }
     }
 
-    /// The watcher that an entry of an outbox refers to; None if it was cancelled since.
+    /// Looks up the watcher for an outbox entry. Returns `None` if it has since been canceled.
     fn watcher_with_serial(&self, slot: Slot, serial: u64) -> Option<&Watcher> {
         self.watchers[slot as usize].as_ref().filter(|watcher| watcher.serial == serial)
     }

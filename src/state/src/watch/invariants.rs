@@ -3,12 +3,12 @@
 use super::stream::{Outgoing, Stream};
 use super::watcher::{Watcher, WatcherState};
 
-/// A stream with more watchers and queued items is not checked, because that would take long.
+/// Streams with more than this many watchers and queued items are too expensive to check.
 const CHECKED_MAX: usize = 32;
 
 impl Stream {
-    /// With debug assertions, checks the queues of this stream and of its watchers. The hub calls
-    /// it where it queues events, and where it takes them.
+    /// If debug assertions are enabled, checks the queues of this stream and its watchers. Called
+    /// whenever the hub enqueues or dequeues events.
     pub(super) fn debug_assert_invariants(&self, watchers: &[Option<Watcher>]) {
         if !cfg!(debug_assertions) || self.ids.len() + self.queued > CHECKED_MAX {
             return;

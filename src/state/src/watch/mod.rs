@@ -1,9 +1,9 @@
-//! Watch: decides which events each watcher gets, without input or output of its own.
+//! Routes events to watchers. This module performs no I/O.
 //!
-//! A client opens a stream and creates watchers on it. A watcher is *synced* if it gets each
-//! revision as it is published. It is *behind* if it must first get older events from history. That
-//! happens if its start revision is in the past, if its client reads slowly and the bounded queue
-//! of its stream was full, or if a snapshot replaced the store.
+//! A client opens a stream and creates watchers on it. A watcher is *synced* if it receives each
+//! revision as it is published, and *behind* if it must first read older events from history. A
+//! watcher falls behind when its start revision is in the past, when a slow client lets the
+//! stream's bounded queue fill up, or when a snapshot replaces the store.
 //!
 //! For example, a stream has room for two revisions, and its client is slow to read
 //! (`testdata/slow_reader.txt`):
@@ -19,9 +19,9 @@
 //! the client reads      []        synced             the events of 4 and 5
 //! ```
 //!
-//! Revisions 4 and 5 did not wait for the client, and took no room in the queue. The watcher only
-//! remembered where it had left off, and got them later from the store's history. If a compaction
-//! had removed revision 4 by then, the watcher would have been cancelled with that reason.
+//! Revisions 4 and 5 were published without blocking on the client or taking queue space. The
+//! watcher only recorded its position, and later read them from the store's history. Had revision 4
+//! been compacted by then, the watcher would have been canceled with a compaction error.
 //!
 //! Every watcher has these guarantees:
 //! - Ordered: the events of a watcher arrive in order of revision, and of change within a revision.
@@ -33,7 +33,8 @@
 //!   compacted.
 //! - Bookmarkable: a progress notification for R arrives after all events up to R.
 //!
-//! Begin with `hub.rs`. `catch_up.rs` reads the history; `ranges.rs` finds the watchers of a key.
+//! Start reading at `hub.rs`. `catch_up.rs` reads the history, and `ranges.rs` finds the watchers
+//! for a key.
 
 pub(crate) mod catch_up;
 pub(crate) mod history;

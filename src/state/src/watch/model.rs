@@ -1,4 +1,4 @@
-//! The simplest store for tests of watchers, and a function that prints responses.
+//! A minimal store and a response formatter for watch tests.
 
 use super::history::{History, Revision};
 use crate::mvcc::change::Change;
@@ -21,7 +21,7 @@ impl ModelStore {
         1 + self.past.len() as i64
     }
 
-    /// Applies a transaction; None if it changes nothing.
+    /// Applies a transaction; `None` if it changes nothing.
     pub(crate) fn write(&mut self, ops: &[(Bytes, Option<Bytes>)]) -> Option<Revision> {
         let main = self.revision() + 1;
         let mut changes = Vec::new();
@@ -82,7 +82,7 @@ impl History for ModelStore {
     }
 }
 
-/// Prints a response in one line, with all fields that are not at their default.
+/// Formats a response on one line, omitting fields that have their default value.
 pub(crate) fn print(response: &WatchResponse) -> String {
     let revision = response.header.as_ref().expect("the hub sets it").revision;
     let mut line = format!("w{} rev={revision}", response.watch_id);

@@ -1,4 +1,4 @@
-//! `HubOptions`: how much a hub queues and sends at once.
+//! `HubOptions`: queue and response size limits.
 
 use detcd_env::Threshold;
 use std::time::Duration;
@@ -16,19 +16,19 @@ pub struct HubOptions {
     pub queue_items: usize,
     /// See `queue_items`.
     pub queue_items_per_watcher: usize,
-    /// Limit for the bytes of events that wait in a stream.
+    /// The maximum bytes of events queued per stream.
     pub queue_bytes: usize,
     /// Once all streams together have queued this many bytes, each is limited to an equal share.
     pub all_queues_bytes: usize,
-    /// If this many replies wait, no more requests are read from the stream.
+    /// No more requests are read from a stream while this many replies are queued.
     pub queue_replies: usize,
     /// Once a response has this many bytes, no further revision is added.
     pub response_bytes: usize,
-    /// A larger response is split if its watcher allows fragments.
+    /// Responses above this size are split if the watcher allows fragments.
     pub fragment_bytes: usize,
     /// The interval between progress notifications.
     pub progress_interval: Duration,
-    /// Spreads the progress timers of the streams over time.
+    /// Seeds the jitter of the streams' progress timers.
     pub seed: u64,
 }
 

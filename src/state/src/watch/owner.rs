@@ -1,4 +1,4 @@
-//! Who a watcher belongs to, and which keys they have asked for.
+//! Watcher ownership and authorization.
 
 use crate::auth::identity::Identity;
 use crate::auth::users::AuthStore;
@@ -6,8 +6,8 @@ use bytes::Bytes;
 use detcd_proto::etcdserverpb::WatchCreateRequest;
 use detcd_proto::{Error, Result};
 
-/// The owner of a watcher. Whether they may read its keys is checked when it is created, and again
-/// after each change of permissions.
+/// The owner of a watcher. Read permission is checked when the watcher is created and again after
+/// every permission change.
 pub struct Owner {
     who: Identity,
     key: Bytes,
@@ -18,7 +18,8 @@ impl Owner {
     /// Authorizes a request to create a watcher, and returns the watcher's owner.
     ///
     /// # Errors
-    /// When `who` may not read these keys, or has signed in before the last change of permissions.
+    ///
+    /// Fails if `who` may not read these keys or authenticated before the last permission change.
     pub fn of(who: &Identity, request: &WatchCreateRequest, auth: &AuthStore) -> Result<Owner> {
         // As in etcd, an empty key stands for the lowest possible key.
         let first = Bytes::from_static(&[0]);
@@ -27,14 +28,18 @@ impl Owner {
         Ok(Owner { who: who.for_long(), key, range_end: request.range_end.clone() })
     }
 
-    /// Fails if the owner may not read the watched range.
+    /// Rechecks the owner's permission.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the owner may no longer read the watched range or their credentials are invalid.
     pub fn may_read(&self, auth: &AuthStore) -> Result<()> {
         auth.may_read(&self.who, &self.key, &self.range_end)
     }
 }
 
-/// The reason that the client gets when its watcher is refused or ended. etcd sends the whole text
-/// of its error, and clients search it.
+/// Formats the cancel reason for a rejected or canceled watcher. etcd sends the full error string,
+/// and clients match on it.
 pub fn refusal(error: &Error) -> String {
     let (code, text) = match error {
         Error::InvalidAuthToken => ("Unauthenticated", "invalid auth token"),

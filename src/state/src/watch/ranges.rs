@@ -26,13 +26,13 @@ pub(crate) struct KeyRange {
 }
 
 impl KeyRange {
-    /// Reads `key` and `range_end` of a request as etcd's watch does. An empty key means the first
-    /// of all keys. An empty end means a single key, and an end of one zero byte every key from
-    /// `key` on. Returns None if the range contains no key.
+    /// Interprets `key` and `range_end` as etcd's watch does. An empty key means the lowest
+    /// possible key. An empty end means a single key, and a single zero byte means no upper bound.
+    /// Returns `None` if the range is empty.
     ///
     /// The authorization check in `Owner::of` must interpret the two fields in the same way.
     pub(crate) fn of_request(key: &Bytes, range_end: &Bytes) -> Option<KeyRange> {
-        // Copies, because a slice would keep the whole buffer of the request in memory.
+        // Copy the keys, because a slice would keep the whole request buffer alive.
         let start = Bytes::copy_from_slice(if key.is_empty() { &[0] } else { key });
         let end = match range_end.as_ref() {
             [] => End::Single,
@@ -59,8 +59,8 @@ impl KeyRange {
     }
 }
 
-/// All watchers by the keys that they watch. Watchers of the same range share an entry. So the cost
-/// of a change is the logarithm of the number of different ranges, plus the number of its watchers.
+/// An index of watchers by key range. Watchers on the same range share an entry, so a lookup is
+/// logarithmic in the number of distinct ranges and linear in the number of matching watchers.
 #[derive(Default)]
 pub(crate) struct RangeIndex {
     exact: BTreeMap<Bytes, Vec<Slot>>,
@@ -143,7 +143,7 @@ impl IntervalTree {
         self.root = self.insert_at(self.root, range, slot);
     }
 
-    /// Inserts a watcher into the subtree with the root `at`. Returns the subtree's new root.
+    /// Inserts a watcher into the subtree rooted at `at`, and returns the new root.
     fn insert_at(&mut self, at: NodeId, range: &KeyRange, slot: Slot) -> NodeId {
         if at == NIL {
             return self.new_node(range, slot);
@@ -176,7 +176,7 @@ impl IntervalTree {
         self.root = self.remove_at(self.root, range, slot);
     }
 
-    /// Removes a watcher from the subtree with the root `at`. Returns the subtree's new root.
+    /// Removes a watcher from the subtree rooted at `at`, and returns the new root.
     fn remove_at(&mut self, at: NodeId, range: &KeyRange, slot: Slot) -> NodeId {
         assert!(at != NIL, "the range {range:?} is not watched");
         match range.cmp(&self.node(at).range) {
@@ -202,7 +202,7 @@ impl IntervalTree {
         at
     }
 
-    /// Joins two trees. All ranges of the left one must be before those of the right one.
+    /// Joins two trees. Every range in `left` must sort before every range in `right`.
     fn join(&mut self, left: NodeId, right: NodeId) -> NodeId {
         if left == NIL {
             return right;

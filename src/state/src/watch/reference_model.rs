@@ -53,7 +53,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// One watcher, as its client knows it.
+/// The client's view of one watcher.
 struct Client {
     range: KeyRange,
     request: WatchCreateRequest,
@@ -70,7 +70,7 @@ impl Client {
         self.range.contains(&change.kv.key) && !self.request.filters.contains(&filter)
     }
 
-    /// The events of one revision that the watcher must get, printed.
+    /// The formatted events that the watcher must receive for one revision.
     fn owed(&self, store: &ModelStore, revision: i64) -> Vec<String> {
         let Some(at) = usize::try_from(revision - 2).ok().and_then(|n| store.past.get(n)) else {
             return Vec::new();
@@ -146,7 +146,7 @@ impl World {
                 self.asked.get_mut(&stream).expect("open").push_back((request, revision));
             }
             Step::Cancel { stream, id } => {
-                // Only cancel acknowledged watchers, so that the model knows which one has this id.
+                // Only cancel acknowledged watchers, so that the model knows which one has this ID.
                 let Some((stream_id, clients)) = self.streams.get_mut(&stream) else { return };
                 if self.asked[&stream].is_empty()
                     && let Some(client) = clients.get_mut(&id)
@@ -205,7 +205,7 @@ impl World {
             let compacted = response.compact_revision;
             assert!(compacted == 0 || client.next < compacted, "ended without need");
         } else if response.watch_id == NO_WATCH_ID {
-            // A watcher is synced even before the client has read the reply to its creation.
+            // A watcher is synced even before the client has read the `created` response.
             let for_someone = !clients.is_empty() || !self.asked[&n].is_empty();
             assert!(response.events.is_empty() && for_someone);
             clients.values().for_each(|client| check_progress(client, &self.store, revision));
@@ -225,7 +225,7 @@ impl World {
         true
     }
 
-    /// Waits until nothing more happens, and checks that no event is missing.
+    /// Runs until quiescent, then checks that no event is missing.
     fn settle(&mut self) {
         for round in 0.. {
             assert!(round < 10_000, "Reliable: never comes to rest");
@@ -294,7 +294,7 @@ fn check_events(client: &mut Client, store: &ModelStore, response: &WatchRespons
         assert!(client.request.fragment, "Atomic: a fragment that was not allowed");
         let first = got.front().expect("events").0;
         assert!(first >= client.next, "Unique");
-        // The parts of one response are only checked by their revisions.
+        // Fragments are checked only by revision.
         for owed in client.next..first {
             assert!(client.owed(store, owed).is_empty(), "Reliable: {owed} is left out");
         }

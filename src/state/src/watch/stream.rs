@@ -1,4 +1,4 @@
-//! `Stream`: one watch stream, with the queue of its next responses.
+//! `Stream`: one watch stream and its response queue.
 
 use super::ranges::Slot;
 use detcd_proto::etcdserverpb::WatchResponse;
@@ -6,17 +6,17 @@ use std::collections::{BTreeMap, VecDeque};
 use std::task::Waker;
 use std::time::Duration;
 
-/// The most progress requests that may wait in a stream's outbox. A further request is ignored,
-/// like a request on a stream that is not synced.
+/// The maximum number of progress requests queued in a stream's outbox. Further requests are
+/// ignored, as they are on an unsynced stream.
 pub(crate) const QUEUED_PROGRESS_MAX: usize = 4;
 
-/// An entry of a stream's outbox: something to send. It names its watcher by slot and serial
-/// number, because the watcher may be cancelled, and its slot reused, while the entry waits.
+/// An entry in a stream's outbox. Watchers are identified by slot and serial number, because a
+/// watcher may be canceled and its slot reused while the entry is queued.
 #[derive(Debug)]
 pub(crate) enum Outgoing {
     /// The response to a request.
     Reply(Box<WatchResponse>),
-    /// The pending events of a watcher, including those that are added while this entry waits.
+    /// A watcher's pending events, including any added while this entry is queued.
     Events(Slot, u64),
     /// A progress notification for one watcher.
     WatcherProgress(Slot, u64),
@@ -34,7 +34,7 @@ pub(crate) enum Outgoing {
 /// - events that were queued before a `Progress` entry are sent before it: each watcher with
 ///   pending items has an earlier entry, which stays at the front until all of them are sent.
 pub(crate) struct Stream {
-    /// The watchers by their ids.
+    /// Maps watch IDs to slots.
     pub(crate) ids: BTreeMap<i64, Slot>,
     /// The total length of the keys that bound the watchers' ranges.
     pub(crate) range_bytes: usize,
@@ -44,19 +44,19 @@ pub(crate) struct Stream {
     pub(crate) fragments: VecDeque<WatchResponse>,
     pub(crate) queued: usize,
     pub(crate) queued_bytes: usize,
-    /// The size of the events that the reader took last. They count as queued until it asks for
-    /// more, so that a stream does not hold one large revision while it sends another.
+    /// The size of the most recently dequeued events. They count as queued until the reader polls
+    /// again, so that a stream does not buffer one large revision while sending another.
     pub(crate) sending_bytes: usize,
     /// The number of `Reply` entries in `outbox`.
     pub(crate) replies: usize,
     /// The number of `Progress` entries in `outbox`.
     pub(crate) progress_in_outbox: usize,
-    /// The watchers that found the queue full, and wait for space.
+    /// Watchers waiting for queue space.
     pub(crate) parked: Vec<Slot>,
     /// Wakes the reader when there is something to send. Set by a reader that found nothing.
     pub(crate) waker: Option<Waker>,
     pub(crate) progress_watchers: usize,
-    /// When the progress timer fires; None while no watcher wants progress notifications.
+    /// When the progress timer fires; `None` while no watcher wants progress notifications.
     pub(crate) progress_at: Option<Duration>,
     pub(crate) progress_interval: Duration,
 }
@@ -82,8 +82,8 @@ impl Stream {
         }
     }
 
-    /// Assigns a watch id: the requested one, or if that is 0, the lowest one that was not used
-    /// yet. Returns None if the requested id is in use.
+    /// Assigns a watch ID: the requested one, or if that is 0, the lowest one that was not used
+    /// yet. Returns `None` if the requested ID is in use.
     pub(crate) fn take_id(&mut self, asked: i64, slot: Slot) -> Option<i64> {
         let id = if asked == 0 {
             while self.ids.contains_key(&self.next_id) {
@@ -107,9 +107,9 @@ impl Stream {
         self.wake();
     }
 
-    /// Moves the stream-wide progress notifications to the end of the outbox, behind the reply to a
-    /// cancel. If one came before that reply, the client would assume that it covers the cancelled
-    /// watcher, whose events may have been dropped.
+    /// Moves stream-wide progress notifications to the end of the outbox, after a cancel response.
+    /// Otherwise the client would assume that they cover the canceled watcher, whose events may
+    /// have been dropped.
     pub(crate) fn delay_progress(&mut self) {
         if self.progress_in_outbox == 0 {
             return;

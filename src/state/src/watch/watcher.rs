@@ -1,4 +1,4 @@
-//! `Watcher`: one watcher, with its position and the events that wait for it.
+//! `Watcher`: one watcher's position and pending events.
 
 use super::owner::Owner;
 use super::ranges::{KeyRange, Slot};
@@ -10,7 +10,7 @@ use detcd_proto::mvccpb::{Event, KeyValue};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Upper limit for the size of an event in a response, apart from key and value.
+/// An upper bound on the encoded size of an event, excluding its key and value.
 const EVENT_OVERHEAD_BYTES: usize = 64;
 
 /// The source of a watcher's next events.
@@ -22,8 +22,8 @@ pub(crate) enum WatcherState {
     Behind,
     /// From history, once its stream has space. The stream lists it in `parked`.
     Parked,
-    /// A revision that it needs is compacted, so it gets no new events. It is cancelled once its
-    /// pending events are sent.
+    /// A required revision has been compacted. The watcher receives no new events and is canceled
+    /// once its pending events are sent.
     Compacted { compact_revision: i64 },
 }
 
@@ -52,22 +52,23 @@ pub(crate) struct Item {
 /// The events that a stream is about to send in one response.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Batch {
-    /// The watcher that gets them.
+    /// The receiving watcher.
     pub watch_id: i64,
     /// The revision of the last event.
     pub revision: i64,
-    /// The number of events, and their length.
+    /// The number of events and their total size.
     pub size: ResponseSize,
-    /// The memory of their revisions, divided among all watchers that have them in their queues.
+    /// This watcher's share of the revisions' memory, which is split among all watchers that have
+    /// them queued.
     pub queued_bytes: usize,
-    /// The number of the watcher's pending items that the batch takes.
+    /// The number of pending items in the batch.
     pub(crate) items: usize,
 }
 
 /// One watcher of one stream.
 ///
 /// Invariants:
-/// - the revisions in `pending` rise, and are below `next` unless the watcher is synced;
+/// - the revisions in `pending` increase, and are below `next` unless the watcher is synced;
 /// - the watcher gets no more events from history for a revision below `next`;
 /// - `in_outbox` says whether the stream's `outbox` has an `Events` entry for this watcher. It
 ///   has one whenever `pending` is not empty.
@@ -85,14 +86,14 @@ pub(crate) struct Watcher {
     pub(crate) progress_notify: bool,
     /// The requested start revision, or 0. Progress below it is not reported.
     pub(crate) start: i64,
-    /// The first revision that the watcher still needs. It is not updated while it is synced.
+    /// The first revision that the watcher still needs. Not updated while the watcher is synced.
     pub(crate) next: i64,
     pub(crate) state: WatcherState,
     pub(crate) pending: VecDeque<Item>,
     pub(crate) in_outbox: bool,
     /// No event was sent since the stream's progress timer last fired.
     pub(crate) quiet: bool,
-    /// A progress notification for this watcher waits in the stream's `outbox`.
+    /// Whether a progress notification for this watcher is queued in the stream's `outbox`.
     pub(crate) progress_in_outbox: bool,
     /// Used during `publish` and `catch_up`: the matching changes found so far in the current
     /// revision.
@@ -183,7 +184,7 @@ impl Watcher {
         item
     }
 
-    /// The first pending items, as many as belong into one response of about `bytes_max`.
+    /// Selects as many leading pending items as fit in a response of about `bytes_max`.
     pub(crate) fn next_batch(&self, bytes_max: usize) -> Batch {
         let mut batch = Batch { watch_id: self.id, ..Batch::default() };
         for item in &self.pending {
@@ -203,7 +204,7 @@ impl Watcher {
         batch
     }
 
-    /// The bytes that the event for a change takes in a response to this watcher.
+    /// The size of a change's event in a response to this watcher, in bytes.
     fn size_of(&self, change: &Change) -> usize {
         let mut bytes = encoded_bytes(&change.kv);
         if self.prev_kv

@@ -1,4 +1,4 @@
-//! Tests of applying entries to the state machine.
+//! Tests for applying entries to the state machine.
 
 use super::*;
 use bytes::Bytes;
