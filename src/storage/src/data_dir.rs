@@ -1,4 +1,4 @@
-//! `DataDir`: the data directory of a member, with its lock and the paths of its files.
+//! `DataDir`: a member's data directory, its lock and its file paths.
 
 use crate::directory;
 use crate::error::{IoContext, StorageError, is_full};
@@ -12,9 +12,10 @@ use detcd_env::Disk;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// An empty file in the data directory of a pod. It asks for one start with `--force-new-cluster`.
+/// An empty marker file in a pod's data directory that requests a single startup with
+/// `--force-new-cluster`.
 pub const FORCE_FILE: &str = "force-new-cluster";
-/// The folder of the member's own files, below the root.
+/// The subdirectory that holds the member's own files.
 const MEMBER: &str = "member";
 
 /// A locked data directory. The lock is held until this value is dropped.
@@ -32,18 +33,27 @@ pub struct DataDir {
     disk: Arc<dyn Disk>,
     root: PathBuf,
     wal: WalDir,
-    /// Whether the log is on another file system. A tool that only reads does not find that out.
+    /// Whether the WAL is on a different file system. Not detected when opened read-only.
     is_wal_apart: bool,
     _lock: Box<dyn Send + Sync>,
 }
 
 impl DataDir {
-    /// Locks `root`. Creates it and its subdirectories if they do not exist.
+    /// Locks `root`, creating it and its subdirectories if necessary.
+    ///
+    /// # Errors
+    ///
+    /// Fails if another process holds the lock, the recorded WAL directory is unusable, or the
+    /// directory can't be created or written to.
     pub async fn open(disk: Arc<dyn Disk>, root: &Path) -> Result<DataDir, StorageError> {
         DataDir::open_with_wal(disk, root, None).await
     }
 
-    /// Like `open`, with the log in another directory.
+    /// Like `open`, with an optional separate WAL directory.
+    ///
+    /// # Errors
+    ///
+    /// Fails like `open`, or with `WalElsewhere` if the member's existing WAL is not in `wal_dir`.
     pub async fn open_with_wal(
         disk: Arc<dyn Disk>,
         root: &Path,
@@ -59,14 +69,19 @@ impl DataDir {
         Ok(data_dir)
     }
 
-    /// Locks `root` for a tool that only reads. `disk` need not be writable.
+    /// Locks `root` for a read-only tool. `disk` need not be writable.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a lock can't be acquired, `wal.location` can't be read, or the recorded WAL
+    /// directory is gone.
     pub async fn open_to_read(disk: Arc<dyn Disk>, root: &Path) -> Result<DataDir, StorageError> {
         let lock = directory::lock(&*disk, root).await?;
         let wal = location::locate_to_read(&*disk, &root.join(MEMBER)).await?;
         Ok(DataDir { disk, root: root.to_path_buf(), wal, is_wal_apart: false, _lock: lock })
     }
 
-    /// Checks that files can be created here, before consensus has to write for the first time.
+    /// Checks that files can be created here, before Raft first needs to write.
     async fn check_writable(&self) -> Result<(), StorageError> {
         let path = directory::temporary_path(&*self.disk, &self.root, "writable").await;
         if self.disk.exists(&path).await.context(&path, "trying to write")? {
@@ -80,10 +95,12 @@ impl DataDir {
         }
     }
 
-    /// Whether the directory has a member: a log that was completely created.
+    /// Whether the directory holds a member, that is, a fully created WAL.
     ///
-    /// Checkpoints without a log are an error, not an empty directory: a member that began a new
-    /// log there would forget its votes.
+    /// # Errors
+    ///
+    /// Fails if a directory can't be listed. Returns `Missing` if there are checkpoints but no WAL,
+    /// because a member that started a new WAL there would forget its votes.
     pub async fn is_initialised(&self) -> Result<bool, StorageError> {
         if Wal::exists(&*self.disk, &self.wal_dir()).await? {
             return Ok(true);
@@ -102,12 +119,13 @@ impl DataDir {
     /// Like `is_initialised`, but also checks the log against the vote files.
     ///
     /// # Errors
-    /// When the segment that the vote files name is gone, or when there were vote files and none
-    /// of them is intact.
+    ///
+    /// Fails if the segment recorded in the vote files is missing, or if vote files existed but
+    /// none is intact.
     pub async fn check_log(&self, votes: &VoteFiles) -> Result<bool, StorageError> {
         let dir = self.wal_dir();
         let Some(vote) = votes.get() else {
-            // The repair of a log writes vote files, so after one they must exist.
+            // WAL repair writes vote files, so they must exist after a repair.
             let was_repaired = directory::has_damaged(&*self.disk, &dir).await;
             if let Some(corruption) = votes.corruption() {
                 return Err(corruption);
@@ -133,7 +151,7 @@ impl DataDir {
         Err(StorageError::missing(&dir, format!("segment {last_segment:x} of the log is gone")))
     }
 
-    /// The disk that it is on.
+    /// The disk that holds the directory.
     pub fn disk(&self) -> &Arc<dyn Disk> {
         &self.disk
     }
@@ -147,18 +165,18 @@ impl DataDir {
         self.root.join(MEMBER)
     }
 
-    /// The directory of the WAL, which may be outside the root.
+    /// The WAL directory, which may be outside the root.
     pub fn wal_dir(&self) -> PathBuf {
         self.wal.dir.clone()
     }
 
-    /// The directory of the vote files and the space reserve: `--wal-dir` if the log has its own
+    /// The directory of the vote files and the disk reserve: `--wal-dir` if the log has its own
     /// directory, and otherwise `member`.
     pub fn beside_wal(&self) -> PathBuf {
         if self.wal.lock.is_some() { self.wal_dir() } else { self.member_dir() }
     }
 
-    /// The path of the space reserve, which is on the same disk as the log.
+    /// The path of the disk reserve on the WAL's disk.
     pub fn reserve_path(&self) -> PathBuf {
         self.beside_wal().join(reserve::FILE_NAME)
     }
@@ -168,8 +186,12 @@ impl DataDir {
         if self.is_wal_apart { Some(self.member_dir().join(reserve::FILE_NAME)) } else { None }
     }
 
-    /// Frees the reserves of the member in `root`, for a start that found the disk full. Returns
-    /// whether there was one.
+    /// Releases the disk reserves of the member in `root`, for use when the disk is full at
+    /// startup. Returns whether any existed.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the WAL directory can't be determined or a reserve can't be removed.
     pub async fn spend_reserves(
         disk: &Arc<dyn Disk>,
         root: &Path,
@@ -185,7 +207,7 @@ impl DataDir {
         Ok(spent)
     }
 
-    /// The directory of manifests and data files.
+    /// The directory that holds manifests and data files.
     pub fn checkpoint_dir(&self) -> PathBuf {
         self.member_dir().join("runs")
     }

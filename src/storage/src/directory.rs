@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 /// The suffix of a file that is not complete yet.
 pub(crate) const TEMPORARY: &str = ".tmp";
 
-/// Creates `dir` and its parents. When this returns, a power cut can't remove them.
+/// Creates `dir` and its parents durably.
 ///
 /// Existing parents are synced too, because the process that created them may have died before it
 /// did so.
@@ -24,8 +24,8 @@ pub(crate) async fn make_durable(disk: &dyn Disk, dir: &Path) -> Result<(), Stor
             // anything in it.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            // The same holds for a file system that has no sync, such as a root of squashfs. If
-            // `dir` is on one, the sync of its first file fails.
+            // The same applies to a file system without fsync support, such as a squashfs root. If
+            // `dir` itself is on one, syncing its first file will fail.
             Err(error) if has_no_sync(&error) => {}
             Err(error) => return Err(StorageError::io(above, "syncing", error)),
         }
@@ -33,8 +33,12 @@ pub(crate) async fn make_durable(disk: &dyn Disk, dir: &Path) -> Result<(), Stor
     Ok(())
 }
 
-/// Removes a file that has no data of its own, such as a hint file, unless it is gone already. A
-/// file system that is too full even for that keeps the file, and a later cleanup finds it again.
+/// Removes a file that holds no unique data, such as a hint file. If the file system is too full
+/// even for that, the file is left for a later cleanup.
+///
+/// # Errors
+///
+/// Fails on any I/O error other than a missing file, a corrupt inode or a full disk.
 pub async fn remove_unneeded(disk: &dyn Disk, path: &Path) -> Result<(), StorageError> {
     match disk.remove_long(path).await {
         Err(error) if !is_gone(&error) && !is_full(&error) => {
@@ -44,7 +48,7 @@ pub async fn remove_unneeded(disk: &dyn Disk, path: &Path) -> Result<(), Storage
     }
 }
 
-/// Locks a data directory, or the directory of a log, until the result is dropped.
+/// Locks a data or WAL directory until the returned guard is dropped.
 pub(crate) async fn lock(
     disk: &dyn Disk,
     dir: &Path,
@@ -56,8 +60,8 @@ pub(crate) async fn lock(
     })
 }
 
-/// The path for a lock file or temporary file `name` in `dir`. If that name has a corrupt inode, it
-/// can't be used until `fsck` has run, so underscores are put before it.
+/// Returns the path for the lock file or temporary file `name` in `dir`. A name with a corrupt
+/// inode is unusable until `fsck` has run, so it is prefixed with underscores.
 pub(crate) async fn usable_path(disk: &dyn Disk, dir: &Path, name: &str) -> PathBuf {
     for prefix in ["", "_", "__", "___"] {
         let path = dir.join(format!("{prefix}{name}"));
@@ -82,7 +86,7 @@ fn has_no_sync(error: &io::Error) -> bool {
 /// The suffix of the files that a salvage has replaced.
 pub(crate) const DAMAGED: &str = ".damaged";
 
-/// Whether the repair of a log has set files aside in this directory.
+/// Whether a WAL repair has left `*.damaged` files in this directory.
 pub async fn has_damaged(disk: &dyn Disk, dir: &Path) -> bool {
     disk.list(dir).await.is_ok_and(|names| names.iter().any(|name| name.ends_with(DAMAGED)))
 }

@@ -1,4 +1,4 @@
-//! The one function that deletes segments of the log, manifests and data files.
+//! The single place where WAL segments, manifests and data files are deleted.
 
 use crate::directory::{DAMAGED, TEMPORARY};
 use crate::error::{StorageError, is_gone};
@@ -8,27 +8,28 @@ use std::path::Path;
 /// Why a file may be deleted. No reason relies on another member having a copy of its data.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Expendable {
-    /// It never got its final name, so nothing has relied on it.
+    /// The file was never renamed to its final name, so nothing depends on it.
     Unfinished,
-    /// A file of a restore that was interrupted, so that no member has ever started from it.
+    /// The file belongs to an interrupted restore, from which no member has ever started.
     UnfinishedRestore,
     /// A segment whose entries are in a durable checkpoint or a durable newer segment of this
     /// member.
     CoveredLog,
-    /// A manifest or data file that no kept checkpoint names. Those checkpoints are this member's
-    /// own, are a leader's snapshot for a lagging follower, or came with a repair that began with
+    /// A manifest or data file that no retained checkpoint references. Each retained checkpoint is
+    /// this member's own, a Raft snapshot sent by the leader, or part of a repair that began with
     /// `SetAside::save`.
     SupersededCheckpoint,
-    /// A file that the repair of a log has replaced, after `SetAside::save`.
+    /// A file replaced by WAL repair, after `SetAside::save`.
     SetAside,
 }
 
-/// Deletes a file, unless it is gone already. The caller syncs the directory.
+/// Deletes a file if it exists. The caller must sync the directory.
 ///
-/// Precondition: `reason` holds, and all that it relies on is durable on this member's own disk.
+/// Precondition: `reason` holds, and everything it relies on is durable on this member's own disk.
 ///
 /// # Errors
-/// When the disk fails. A full file system may refuse even a removal, with `NoSpace`.
+///
+/// Fails on an I/O error. On a full file system, even a removal may fail with `NoSpace`.
 pub(crate) async fn discard(
     disk: &dyn Disk,
     path: &Path,

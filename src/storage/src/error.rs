@@ -1,13 +1,13 @@
-//! `StorageError`: what can go wrong with the files of a data directory, and what to do about it.
+//! `StorageError`: storage failures, with advice for the operator.
 
 use detcd_env::{descriptors, platform};
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// A failure of storage.
+/// A storage failure.
 ///
-/// Other replicas do not have the same failure, so it must never decide what an entry does. Every
-/// failure has its outcome in the table of `docs/internals/storage-format.md`.
+/// These failures are local to one replica, so they must never affect the result of applying an
+/// entry. The table in `docs/internals/storage-format.md` lists how each is handled.
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
     /// The device or the file system failed.
@@ -15,25 +15,25 @@ pub enum StorageError {
     Io {
         /// The file or directory.
         path: PathBuf,
-        /// The operation, as the first words of the message.
+        /// The failed operation, used as the message prefix.
         doing: &'static str,
-        /// The error of the operating system.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// The disk is full, and nothing durable was changed. The caller may continue to read, and try
     /// again.
     #[error("{path}: no space left on the device; free some")]
     NoSpace {
-        /// What was being written.
+        /// The path being written.
         path: PathBuf,
     },
     /// Too many files are open. Nothing was changed, and the caller may try again.
     #[error("{path}: too many open files; raise the limit (ulimit -n, LimitNOFILE)")]
     NoDescriptors {
-        /// What was being opened.
+        /// The path being opened.
         path: PathBuf,
     },
-    /// A new file was corrupt before anything needed it. The caller may write it again.
+    /// A new file was found corrupt before anything depended on it. The caller may rewrite it.
     #[error(
         "{path} was corrupt as soon as it was written; if this happens again, replace the device"
     )]
@@ -41,7 +41,7 @@ pub enum StorageError {
         /// The new file.
         path: PathBuf,
     },
-    /// Data that was durable does not verify.
+    /// Durable data failed verification.
     #[error("{path} is corrupt at byte {offset}: {what}; {}", REPLACE)]
     Corrupt {
         /// The corrupt file.
@@ -56,7 +56,7 @@ pub enum StorageError {
     Missing {
         /// The incomplete file or directory.
         path: PathBuf,
-        /// What it lacks, for the operator.
+        /// A description of the missing data.
         what: String,
     },
     /// The file was written by a later version of detcd.
@@ -81,49 +81,49 @@ pub enum StorageError {
         /// The directory.
         path: PathBuf,
     },
-    /// The directory already has the data of a member.
+    /// The directory already holds a member's data.
     #[error("{path} holds the data of a member already; choose an empty directory")]
     AlreadyInitialised {
         /// The directory.
         path: PathBuf,
     },
-    /// The member's log is in another directory than the requested one.
+    /// The member's WAL is not in the requested directory.
     #[error(
         "the log of this member is in {found}, and not in {asked}; start with --wal-dir={found}, \
          or move its files first"
     )]
     WalElsewhere {
-        /// The directory that follows from the flags.
+        /// The directory implied by the flags.
         asked: PathBuf,
         /// The directory that holds the log.
         found: PathBuf,
     },
-    /// The data directory may be a copy, so the log that it records may be that of the original.
+    /// The data directory may be a copy whose recorded WAL belongs to the original.
     #[error(
         "{path} has its log in a separate directory, and was copied, moved, or written by detcd \
          0.4.0 or older; name the directory that holds its log with --wal-dir. For a copy, that \
          must be a copy of the log: never name the log of the original"
     )]
     WalNotNamed {
-        /// The directory `member` in the data directory.
+        /// The data directory's `member` subdirectory.
         path: PathBuf,
     },
-    /// The recorded directory of the log is not there, or is not the one that was used.
+    /// The recorded WAL directory is missing or is not the one that was used before.
     #[error("{path} does not hold the log of this member any more; see that its disk is mounted")]
     WalGone {
         /// The recorded directory.
         path: PathBuf,
     },
-    /// Another process uses the data directory.
+    /// Another process is using the data directory.
     #[error(
         "{path} is locked: another process uses this directory; stop it, or give this one its own \
          directory"
     )]
     Locked {
-        /// What could not be locked.
+        /// The directory that could not be locked.
         path: PathBuf,
     },
-    /// An earlier write failed or was abandoned, so it is unknown what the disk contains.
+    /// An earlier write failed or was abandoned, so the on-disk state is unknown.
     #[error(
         "{path}: an earlier write failed, and what it left on the disk is unknown; restart the \
          process"
@@ -135,7 +135,7 @@ pub enum StorageError {
 }
 
 impl StorageError {
-    /// Wraps an error of the disk. A full disk and too many open files have their own variants.
+    /// Wraps an I/O error. A full disk and file descriptor exhaustion map to their own variants.
     pub fn io(path: &Path, doing: &'static str, source: io::Error) -> StorageError {
         if descriptors::are_used_up(&source) {
             return StorageError::NoDescriptors { path: path.to_path_buf() };
@@ -146,8 +146,8 @@ impl StorageError {
         StorageError::Io { path: path.to_path_buf(), doing, source }
     }
 
-    /// Wraps an error from opening or reading a file that must exist. If the file is gone or too
-    /// short, or the device or the file system has lost its bytes, that is `Corrupt`.
+    /// Wraps an error from opening or reading a file that must exist. Returns `Corrupt` if the file
+    /// is missing or truncated, or if the device or file system has lost its data.
     pub fn reading(path: &Path, offset: u64, source: io::Error) -> StorageError {
         if is_lost(&source) {
             StorageError::corrupt(path, offset, format!("it can't be read ({source})"))
@@ -170,7 +170,7 @@ impl StorageError {
         matches!(self, StorageError::Corrupt { .. } | StorageError::Missing { .. })
     }
 
-    /// What has happened, without the advice for lost data.
+    /// The error message without the data loss advice.
     pub fn summary(&self) -> String {
         let text = self.to_string();
         text.strip_suffix(REPLACE).map_or(&*text, |text| text.trim_end_matches("; ")).to_string()
@@ -186,8 +186,8 @@ impl StorageError {
         )
     }
 
-    /// Turns `Corrupt` into the transient `CorruptOnWrite`. It is for a file that was just written,
-    /// and that nothing depends on yet.
+    /// Converts `Corrupt` to the transient `CorruptOnWrite`. Use this for a newly written file that
+    /// nothing depends on yet.
     pub fn of_new_file(self) -> StorageError {
         match self {
             StorageError::Corrupt { path, .. } => StorageError::CorruptOnWrite { path },
@@ -206,7 +206,7 @@ impl StorageError {
     }
 }
 
-/// Converts the result of a disk operation, adding the path that it concerned.
+/// Adds the affected path to the error from a disk operation.
 pub(crate) trait IoContext<T> {
     /// Wraps the error with [`StorageError::io`]. `doing` names the operation, such as "syncing".
     fn context(self, path: &Path, doing: &'static str) -> Result<T, StorageError>;
@@ -230,7 +230,7 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Whether an error of a read means that the bytes are lost.
+/// Whether a read error means that the data is lost.
 pub(crate) fn is_lost(source: &io::Error) -> bool {
     use io::ErrorKind::{IsADirectory, NotFound, UnexpectedEof};
     // Devices report bad media as ENODATA or EILSEQ.
@@ -250,12 +250,12 @@ pub(crate) fn is_gone(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::NotFound || is_bad_inode(error)
 }
 
-/// The advice to an operator if the data of a member is lost.
+/// Operator advice for when a member has lost data.
 const REPLACE: &str = "this copy can't be trusted, but do not delete it: replace the member if the \
     others have a leader; otherwise run `detcdutl triage`, or restore a backup \
     (docs/runbooks/corruption.md)";
 
-/// The advice to an operator if an operation has failed.
+/// Operator advice for a failed I/O operation.
 fn advice(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::PermissionDenied => {

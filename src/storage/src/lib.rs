@@ -1,17 +1,17 @@
-//! The files that survive a crash, on a [`detcd_env::Disk`]. [`DataDir`] knows where they are.
+//! Crash-safe storage on a [`detcd_env::Disk`]. [`DataDir`] defines the directory layout.
 //!
-//! - [`Wal`], the write-ahead log, makes each batch of Raft entries durable with one sync.
-//! - [`VoteFiles`] keep term and vote outside of it, and [`Salvage`] replaces it if it is damaged.
-//! - A [`data_file`] is an immutable file of [`record`]s in the order of their revisions.
-//! - A [`manifest`] names the data files, and holds the rest of the state, for one log index.
-//!   Together they are a [`checkpoint`].
-//! - [`SetAside`] keeps all of these before a repair replaces any. Only `discard` deletes them.
+//! - [`Wal`], the write-ahead log, makes each batch of Raft entries durable with one fsync.
+//! - [`VoteFiles`] store the term and vote outside the WAL, and [`Salvage`] replaces a damaged WAL.
+//! - A [`data_file`] is an immutable file of [`record`]s in revision order.
+//! - A [`manifest`] lists the data files and holds the remaining state at one log index. Together
+//!   they form a [`checkpoint`].
+//! - [`SetAside`] preserves all these files before a repair. Only `discard` deletes them.
 //! - [`bbolt`] and [`etcd_wal`] are etcd's formats. [`restore()`] restores a backup.
 //! - [`verify()`] and [`walk()`] read the files of a member that is not running.
 //!
-//! Sizes and offsets are bytes. A [`StorageError`] stops the member, unless it `may_pass`. Each of
-//! our files begins with a magic number and a version; a later version is refused. Checksums cover
-//! every byte. `docs/internals/storage-format.md` draws the formats.
+//! Sizes and offsets are in bytes. A [`StorageError`] stops the member unless it is transient
+//! (`may_pass`). Each detcd file starts with a magic number and a version, and later versions are
+//! rejected. Checksums cover every byte. See `docs/internals/storage-format.md` for the formats.
 
 mod backup;
 pub mod checkpoint;

@@ -1,7 +1,7 @@
-//! Moves a whole member out of the way, so that it can join or be restored again.
+//! Moves all of a member's files aside, so that it can rejoin or be restored.
 //!
-//! The data directory and `--wal-dir` may be mount points, which can't be renamed. So the files
-//! move into a subdirectory of each, which takes no space:
+//! The data directory and `--wal-dir` may be mount points, which can't be renamed. The files are
+//! therefore moved into a subdirectory of each, which needs no extra space:
 //!
 //! ```text
 //! <data-dir>/member    ->  <data-dir>/set-aside/member-1/member
@@ -17,19 +17,20 @@ use crate::wal::location;
 use detcd_env::Disk;
 use std::path::{Path, PathBuf};
 
-/// Where the files of a member are now.
+/// The new location of a member's files.
 pub struct MovedAside {
     /// The new data directory.
     pub data_dir: PathBuf,
-    /// The new directory of the log, if that is outside of it.
+    /// The new WAL directory, if it is outside the data directory.
     pub wal_dir: Option<PathBuf>,
 }
 
-/// Moves the stopped member in `root` aside. `wal_dir` is its log, if that is outside of `root`'s
-/// directory `member`. Only the space reserves are deleted.
+/// Moves the stopped member in `root` aside. `wal_dir` is its WAL directory, if that is outside
+/// `root/member`. Only the disk reserves are deleted.
 ///
 /// # Errors
-/// When the disk fails. Each file is then in its old or in its new place.
+///
+/// Fails on an I/O error, leaving each file in either its old or its new location.
 pub async fn move_aside(
     disk: &dyn Disk,
     root: &Path,
@@ -47,7 +48,7 @@ pub async fn move_aside(
     {
         let mut names = Vec::new();
         for name in disk.list(from).await.context(from, "listing")? {
-            // Directories, such as `lost+found`, stay. Only they can be listed.
+            // Skip directories such as `lost+found`, which are detected by trying to list them.
             if name != "lock" && disk.list(&from.join(&name)).await.is_err() {
                 names.push(name);
             }
@@ -65,7 +66,7 @@ pub async fn move_aside(
     Ok(target)
 }
 
-/// The first directories that no earlier move has used.
+/// Finds the first target directories not used by an earlier move.
 async fn unused_target(
     disk: &dyn Disk,
     root: &Path,
@@ -85,7 +86,7 @@ async fn unused_target(
     }
 }
 
-/// Moves those of `names` that exist into the new directory `to`, durably.
+/// Durably moves each existing entry in `names` into the new directory `to`.
 async fn move_all(
     disk: &dyn Disk,
     from: &Path,

@@ -1,7 +1,7 @@
-//! A reserve of disk space, which is freed when the disk is full.
+//! The disk reserve, which is released when the disk fills up.
 //!
-//! An empty file takes the space. Nothing depends on this file: it is created again if it is
-//! missing, and a crash may leave it with any length.
+//! The space is held by a ballast file with no contents. Nothing depends on this file: it is
+//! recreated if missing, and a crash may leave it with any length.
 
 use crate::error::{is_bad_inode, is_full};
 use detcd_env::Disk;
@@ -9,30 +9,38 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// The name of the file, in the directory of a member.
+/// The file name within the member's directory.
 pub(crate) const FILE_NAME: &str = "reserve";
 
-/// The reserve of one member. Its size is given with each call, because it grows with the data.
+/// A member's disk reserve. The size is passed to each call, because it grows with the data.
 pub struct Reserve {
     disk: Arc<dyn Disk>,
     path: PathBuf,
 }
 
 impl Reserve {
-    /// A reserve in the file at `path`. Touches nothing yet.
+    /// Creates a handle for the reserve file at `path`, without performing any I/O.
     pub fn new(disk: Arc<dyn Disk>, path: PathBuf) -> Reserve {
         Reserve { disk, path }
     }
 
-    /// How much free space it takes to reserve `bytes`; 0 if they are reserved. A reserve that is
-    /// too short does not count, because it is replaced as a whole.
+    /// Returns the free space needed to reserve `bytes`, or 0 if they are already reserved. An
+    /// undersized reserve does not count, because it is replaced entirely.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the reserve file's size can't be determined.
     pub async fn missing_bytes(&self, bytes: u64) -> io::Result<u64> {
         Ok(if bytes == 0 || self.held_bytes().await? >= bytes { 0 } else { bytes })
     }
 
-    /// How much is reserved.
+    /// Returns the number of bytes reserved.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the reserve file's size can't be determined. A missing file is not an error.
     pub async fn held_bytes(&self) -> io::Result<u64> {
-        // This is asked every second, so the usual case takes only one call.
+        // This is polled every second, so keep the common case to a single call.
         if let Ok(bytes) = self.disk.file_len(&self.path).await {
             return Ok(bytes);
         }
@@ -41,7 +49,8 @@ impl Reserve {
         if self.disk.exists(&path).await? { self.disk.file_len(&path).await } else { Ok(0) }
     }
 
-    /// The file, or its substitute: a name with a bad inode can't be used until `fsck`.
+    /// The reserve's path, or a fallback if that name has a corrupt inode and is unusable until
+    /// `fsck`.
     async fn path(&self) -> PathBuf {
         let other = self.path.with_extension("1");
         let is_bad = self.disk.exists(&self.path).await.is_err_and(|error| is_bad_inode(&error));
@@ -53,6 +62,10 @@ impl Reserve {
     }
 
     /// Frees the space for other files. Returns false if nothing was reserved.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the reserve file can't be looked up or removed.
     pub async fn spend(&self) -> io::Result<bool> {
         let path = self.path().await;
         let held = self.disk.exists(&path).await?;
@@ -62,7 +75,12 @@ impl Reserve {
         Ok(held)
     }
 
-    /// Reserves `bytes`. Returns false if the disk is too full; then nothing is reserved.
+    /// Reserves `bytes`. If the disk is too full, reserves nothing and returns false.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the old reserve can't be inspected or removed, or if allocation fails for a reason
+    /// other than a full disk.
     pub async fn restore(&self, bytes: u64) -> io::Result<bool> {
         if self.missing_bytes(bytes).await? == 0 {
             return Ok(true);

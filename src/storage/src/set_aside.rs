@@ -1,11 +1,11 @@
-//! Keeps the files of a member as they were before a repair.
+//! Preserves a member's files before a repair.
 //!
 //! A repair trusts the other members. If they are wrong, for example because two of them were
-//! started from old copies, the files that it replaces are the only ones with some writes. So each
-//! repair first saves them in `set-aside/repair-N`, which is a data directory that all tools can
-//! read. Only an operator removes it.
+//! started from old copies, the replaced files may hold the only copy of some writes. Every repair
+//! therefore first saves them to `set-aside/repair-N`, a data directory that all tools can read and
+//! that only an operator removes.
 //!
-//! Files that never change are saved as hard links, which take no time and at first no space.
+//! Immutable files are saved as hard links, which is instant and initially uses no space.
 
 use crate::checkpoint::manifest;
 use crate::data_dir::DataDir;
@@ -20,7 +20,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The directory of all saved copies, in the data directory and in `--wal-dir`.
+/// The subdirectory of the data directory and of `--wal-dir` that holds set-aside copies.
 const SET_ASIDE: &str = "set-aside";
 /// A text file in each copy that says why it was made.
 const REASON: &str = "reason";
@@ -39,16 +39,16 @@ pub struct SetAside {
     checkpoint_dir: PathBuf,
 }
 
-/// One directory with data that was set aside.
+/// A set-aside copy.
 pub struct SavedCopy {
     /// The directory.
     pub path: PathBuf,
-    /// The length of all its files. Some may still share their space with the member's own.
+    /// The total size of its files. Some may still be hard links to the member's live files.
     pub bytes: u64,
 }
 
 impl SetAside {
-    /// Prepares to save the files of the member in `dir`. Touches nothing yet.
+    /// Prepares to save the files of the member in `dir`, without performing any I/O.
     pub fn new(dir: &DataDir) -> SetAside {
         SetAside {
             disk: dir.disk().clone(),
@@ -59,11 +59,12 @@ impl SetAside {
         }
     }
 
-    /// Saves the votes, the log and the checkpoints, durably. Returns the new directory. The log
-    /// may grow meanwhile, but the checkpoints must not change.
+    /// Durably saves the vote files, WAL and checkpoints, and returns the new directory. The WAL
+    /// may grow concurrently, but the checkpoints must not change.
     ///
     /// # Errors
-    /// When the disk fails or is full. The repair must not go on then.
+    ///
+    /// Fails on an I/O error or a full disk, in which case the repair must not proceed.
     pub async fn save(&self, reason: &str) -> Result<PathBuf, StorageError> {
         let disk = &*self.disk;
         let target = self.begin().await?;
@@ -77,7 +78,7 @@ impl SetAside {
             self.copy(&self.votes_dir.join(name), &member_dir.join(name)).await?;
         }
 
-        // The last segment is still written to, so a link would not keep it as it is.
+        // The last segment is still being written, so a hard link would not preserve its contents.
         let mut segments = segment::names(disk, &self.wal_dir).await?;
         let last = segments.pop().map(|segment| segment.file_name());
         for name in segments.iter().map(|segment| segment.file_name()) {
@@ -87,7 +88,8 @@ impl SetAside {
             self.copy(&self.wal_dir.join(&name), &wal_dir.join(&name)).await?;
         }
 
-        // Keep the hint files too: a salvage needs them to name the keys of a damaged block.
+        // Keep the hint files too, because a salvage needs them to identify the keys in a damaged
+        // block.
         let hint_dir = checkpoint_dir.join(data_file::HINT_DIR);
         make_durable(disk, &hint_dir).await?;
         self.link_checkpoint_files(&self.checkpoint_dir, &checkpoint_dir).await?;
@@ -101,12 +103,16 @@ impl SetAside {
         Ok(target)
     }
 
-    /// All copies of this member.
+    /// Lists this member's complete set-aside copies.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a directory can't be listed.
     pub async fn copies(&self) -> Result<Vec<SavedCopy>, StorageError> {
         SavedCopy::all(&*self.disk, &self.root, &self.wal_dir).await
     }
 
-    /// The length of all readable segments of the log, in bytes.
+    /// The total size of the readable WAL segments, in bytes.
     pub async fn log_bytes(&self) -> u64 {
         let segments = segment::names(&*self.disk, &self.wal_dir).await.unwrap_or_default();
         let paths = segments.iter().map(|segment| self.wal_dir.join(segment.file_name()));
@@ -152,7 +158,7 @@ impl SetAside {
         Ok(target)
     }
 
-    /// Writes the reason and syncs `dirs`. Afterwards removes the marker of an incomplete copy.
+    /// Writes the reason, syncs `dirs`, and then removes the incomplete-copy marker.
     async fn finish(&self, target: &Path, dirs: &[PathBuf], reason: &str) -> io::Result<()> {
         let file = self.disk.create(&target.join(REASON)).await?;
         file.write_at(0, format!("{reason}\n").as_bytes()).await?;
@@ -174,7 +180,7 @@ impl SetAside {
         Ok(())
     }
 
-    /// Links a file. It is copied if it is on another file system, or if there are no hard links.
+    /// Hard-links a file, falling back to a copy across file systems or if links are unsupported.
     async fn link(&self, from: &Path, to: &Path) -> Result<(), StorageError> {
         match self.disk.hard_link(from, to).await {
             Err(error) if !is_gone(&error) => self.copy(from, to).await,
@@ -182,7 +188,7 @@ impl SetAside {
         }
     }
 
-    /// Copies what is readable of a file, durably.
+    /// Durably copies the readable parts of a file.
     async fn copy(&self, from: &Path, to: &Path) -> Result<(), StorageError> {
         let source = match self.disk.open_to_read(from).await {
             Ok(source) => source,
@@ -195,10 +201,11 @@ impl SetAside {
 }
 
 impl SavedCopy {
-    /// The complete copies in a data directory and in the directory of its log.
+    /// Lists the complete copies in a data directory and its WAL directory.
     ///
     /// # Errors
-    /// When a directory can't be listed.
+    ///
+    /// Fails if a directory can't be listed.
     pub async fn all(
         disk: &dyn Disk,
         root: &Path,
@@ -218,7 +225,7 @@ impl SavedCopy {
         Ok(copies)
     }
 
-    /// Why a repair has made this copy; `None` if an operator has made it.
+    /// The reason a repair made this copy, or `None` if an operator made it.
     pub async fn reason(&self, disk: &dyn Disk) -> Option<String> {
         let file = disk.open_to_read(&self.path.join(REASON)).await.ok()?;
         let mut text = vec![0; file.len().await.ok()?.min(COPY_BYTES.shipped as u64) as usize];
@@ -242,7 +249,8 @@ async fn copy_contents(source: &dyn File, target: &dyn File) -> io::Result<()> {
     target.sync().await
 }
 
-/// Reads a part of a file. Bad sectors become ones, because zeros would look like a torn write.
+/// Reads part of a file. Bad sectors are filled with ones, because zeros would look like a torn
+/// write.
 async fn read_damaged(file: &dyn File, offset: u64, length: u64) -> io::Result<Bytes> {
     match file.read(offset, length as usize).await {
         Err(error) if is_lost(&error) => {}
@@ -265,7 +273,7 @@ async fn is_finished(disk: &dyn Disk, copy: &Path) -> Result<bool, StorageError>
     Ok(!names.is_empty() && !names.iter().any(|name| name == UNFINISHED))
 }
 
-/// The names in a directory; none if there is no such directory.
+/// Lists a directory, treating a missing one as empty.
 async fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<String>, StorageError> {
     use io::ErrorKind::{NotADirectory, NotFound};
     match disk.list(dir).await {
@@ -288,7 +296,7 @@ async fn files_below(disk: &dyn Disk, path: &Path) -> Vec<PathBuf> {
     files
 }
 
-/// The length of all these files, without those that can't be read.
+/// The total size of these files, skipping unreadable ones.
 async fn total_bytes(disk: &dyn Disk, files: Vec<PathBuf>) -> u64 {
     let mut bytes = 0;
     for file in files {

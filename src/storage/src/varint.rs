@@ -1,8 +1,8 @@
-//! Writes numbers in as few bytes as they need, and reads them without running past the end.
+//! Variable-length integer encoding and a bounds-checked reader.
 
 use bytes::{BufMut, BytesMut};
 
-/// Writes seven bits in each byte, the lowest first. The top bit means that more bytes follow.
+/// Writes a LEB128 varint: seven bits per byte, lowest first, with the top bit set if more follow.
 pub(crate) fn put(out: &mut BytesMut, mut number: u64) {
     while number >= 0x80 {
         out.put_u8(number as u8 | 0x80);
@@ -11,15 +11,15 @@ pub(crate) fn put(out: &mut BytesMut, mut number: u64) {
     out.put_u8(number as u8);
 }
 
-/// Reads numbers that `put` wrote, and plain little-endian numbers. `None` means that the bytes end
-/// too early or are not a valid number.
+/// Reads varints and fixed-width little-endian integers. `None` means that the input is truncated
+/// or invalid.
 pub struct Reader<'a> {
     bytes: &'a [u8],
     at: usize,
 }
 
 impl<'a> Reader<'a> {
-    /// Reads from the start. Each method returns None if the bytes end too early.
+    /// Creates a reader at the start of `bytes`. Every read returns `None` on truncated input.
     pub fn new(bytes: &'a [u8]) -> Reader<'a> {
         Reader { bytes, at: 0 }
     }
@@ -44,12 +44,12 @@ impl<'a> Reader<'a> {
         self.slice(1).map(|bytes| bytes[0])
     }
 
-    /// Four bytes, little-endian.
+    /// Reads a little-endian `u32`.
     pub fn u32(&mut self) -> Option<u32> {
         self.slice(4)?.try_into().ok().map(u32::from_le_bytes)
     }
 
-    /// Eight bytes, little-endian.
+    /// Reads a little-endian `u64`.
     pub fn u64(&mut self) -> Option<u64> {
         self.slice(8)?.try_into().ok().map(u64::from_le_bytes)
     }
@@ -58,7 +58,7 @@ impl<'a> Reader<'a> {
         self.slice(8)?.try_into().ok().map(i64::from_le_bytes)
     }
 
-    /// Reads a number that `put` wrote (LEB128). `None` if it is cut off or exceeds 64 bits.
+    /// Reads a LEB128 varint. Returns `None` if it is truncated or exceeds 64 bits.
     pub(crate) fn varint(&mut self) -> Option<u64> {
         let mut number = 0u64;
         for shift in (0..64).step_by(7) {
@@ -76,7 +76,7 @@ impl<'a> Reader<'a> {
         None
     }
 
-    /// A varint that fits `usize`.
+    /// Reads a varint that fits in a `usize`.
     pub fn length(&mut self) -> Option<usize> {
         usize::try_from(self.varint()?).ok()
     }

@@ -1,4 +1,4 @@
-//! Checks all files of a member that is not running, and changes nothing.
+//! Verifies all files of a stopped member without modifying them.
 
 use crate::checkpoint::manifest::{self, Manifest};
 use crate::data_dir::DataDir;
@@ -16,17 +16,18 @@ use std::sync::Arc;
 /// The result of checking one file, or the whole log.
 #[derive(Debug)]
 pub struct FileReport {
-    /// Names what was checked.
+    /// A description of what was checked.
     pub what: String,
-    /// None if it is intact.
+    /// The corruption found, if any.
     pub corruption: Option<StorageError>,
 }
 
-/// Reads every block of every data file that a manifest names, and the log after the newest
+/// Verifies every block of every data file referenced by a manifest, and the WAL after the newest
 /// manifest.
 ///
 /// # Errors
-/// When the directory can't be read, or a member is running in it.
+///
+/// Fails if the directory can't be read or is in use by a running member.
 pub async fn verify(disk: Arc<dyn Disk>, root: &Path) -> Result<Vec<FileReport>, StorageError> {
     let wal = location::find(&*disk, &root.join("member")).await?;
     if !disk.exists(&wal).await.context(&wal, "looking for")? {

@@ -1,9 +1,9 @@
-//! The vote files: two copies of a member's term, vote and loss, outside of its log.
+//! Vote files: two copies of a member's term, vote and log loss, stored outside the WAL.
 //!
-//! The log has term and vote too. With the files, they are certain when the log is damaged
-//! (Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage", section 3.3.2). A copy
-//! is one sector, and is overwritten in place. So a crash leaves the old or the new content, and a
-//! copy that does not verify is corrupt.
+//! The WAL also stores the term and vote, but these files preserve them when the WAL is damaged
+//! (Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage", section 3.3.2). Each
+//! copy fits in one sector and is overwritten in place, so a crash leaves either the old or the new
+//! contents, and a copy that fails verification is corrupt.
 
 use crate::directory::temporary_path;
 use crate::error::{IoContext, StorageError, is_bad_inode};
@@ -24,24 +24,24 @@ const VERSION: u64 = 1;
 const FILE_BYTES: usize = 108;
 const CRC_AT: usize = FILE_BYTES - 4;
 
-/// The content of a vote file.
+/// The contents of a vote file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Vote {
-    /// The member that it belongs to.
+    /// The member that owns the file.
     pub metadata: WalMetadata,
     /// The latest term.
     pub term: u64,
-    /// The member that got the vote in that term, or 0.
+    /// The member voted for in that term, or 0.
     pub vote: u64,
     /// What the member has lost from its log, and has not yet recovered from a leader.
     pub loss: Loss,
-    /// It is the only voter, so it can't recover a loss from another member.
+    /// Whether this member is the only voter, and so can't recover a loss from a peer.
     pub is_alone: bool,
     /// The log has been durable at least up to this segment and offset (`Wal::end`).
     pub end: (u64, u64),
 }
 
-/// A vote with its sequence number, which rises with each write and tells which copy is newer.
+/// A vote and its sequence number, which increases with each write and identifies the newer copy.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct StoredVote {
     sequence: u64,
@@ -90,7 +90,7 @@ impl Vote {
         bytes
     }
 
-    /// The sequence number and the content, or None if the bytes do not verify.
+    /// Decodes a vote and its sequence number, or returns `None` if verification fails.
     fn decode(bytes: &[u8; FILE_BYTES], path: &Path) -> Result<Option<StoredVote>, StorageError> {
         let (covered, crc) = bytes.split_at(CRC_AT);
         if covered[..8] != MAGIC || crc32c::crc32c(covered).to_le_bytes() != crc {
@@ -130,7 +130,7 @@ impl Vote {
 pub struct VoteFiles {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    /// None for a copy that is missing or corrupt.
+    /// `None` for a copy that is missing or corrupt.
     files: [Option<Arc<dyn File>>; 2],
     /// The newest content, with its sequence number.
     newest: Option<StoredVote>,
@@ -141,10 +141,12 @@ pub struct VoteFiles {
 }
 
 impl VoteFiles {
-    /// Reads the files in `dir`, and changes nothing. A new directory has none.
+    /// Reads the vote files in `dir` without modifying them. A new directory has none.
     ///
     /// # Errors
-    /// When a file has a later format, or can't be opened for another reason than damage.
+    ///
+    /// Fails if a file has a later format version, or can't be opened for a reason other than
+    /// damage.
     pub async fn open(disk: Arc<dyn Disk>, dir: &Path) -> Result<VoteFiles, StorageError> {
         let mut votes = VoteFiles {
             disk,
@@ -172,12 +174,16 @@ impl VoteFiles {
         Ok(votes)
     }
 
-    /// The newest content; None if no copy verifies.
+    /// The newest vote, or `None` if no copy is intact.
     pub fn get(&self) -> Option<Vote> {
         self.newest.map(|stored| stored.vote)
     }
 
     /// Checks that `wal` reaches as far as it did when the files were written.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Missing` if the WAL ends before the recorded position.
     pub fn check_end(&self, wal: &Wal) -> Result<(), StorageError> {
         if let Some(vote) = self.get()
             && vote.metadata == wal.metadata()
@@ -199,11 +205,12 @@ impl VoteFiles {
 
     /// Makes `vote` durable in both copies, which are synced concurrently.
     ///
-    /// `vote.end` is only a lower bound, and may lag. If just its offset has changed, nothing is
-    /// written. A new segment is always recorded: nothing else shows that it has been lost.
+    /// `vote.end` is only a lower bound and may lag, so nothing is written if only its offset has
+    /// changed. A new segment is always recorded, because its loss would otherwise be undetectable.
     ///
     /// # Errors
-    /// When the disk fails. If the error `may_pass`, the caller may retry.
+    ///
+    /// Fails on an I/O error. The caller may retry if the error is transient (`may_pass`).
     pub async fn store(&mut self, vote: Vote) -> Result<(), StorageError> {
         if self.is_durable
             && let Some(durable) = self.get()
@@ -293,7 +300,7 @@ fn corrupt(path: &Path) -> StorageError {
     StorageError::corrupt(path, 0, "its contents differ from what was written")
 }
 
-/// A copy with its sequence number and content. None if it does not exist.
+/// Opens and decodes one copy, or returns `None` if it does not exist.
 async fn read(
     disk: &dyn Disk,
     path: &Path,
@@ -328,7 +335,7 @@ async fn overwrite(file: &dyn File, bytes: &[u8]) -> io::Result<()> {
     file.sync().await
 }
 
-/// Creates a copy, which gets its name only when it is complete.
+/// Creates a copy atomically, by renaming it once it is complete.
 async fn create(
     disk: &dyn Disk,
     dir: &Path,
@@ -361,7 +368,7 @@ mod tests {
     #[test]
     fn a_counter_beyond_the_bound_is_corrupt_although_the_checksum_matches() {
         let highest = COUNTER_MAX.unsigned_abs();
-        // Ids are hashes, so they have no bound.
+        // IDs are hashes, so they have no bound.
         let valid = Vote {
             metadata: WalMetadata { cluster_id: u64::MAX, member_id: u64::MAX },
             term: highest,

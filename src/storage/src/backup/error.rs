@@ -1,4 +1,4 @@
-//! The errors of reading and restoring a backup. Each message includes its cause.
+//! Errors from reading and restoring a backup. Each message includes its cause.
 
 use crate::backup::bbolt::BboltError;
 use crate::error::StorageError;
@@ -14,10 +14,10 @@ pub enum BackupError {
     Open {
         /// The path that was given for the backup.
         path: PathBuf,
-        /// The error of the operating system.
+        /// The underlying I/O error.
         error: io::Error,
     },
-    /// The path is that of etcd's database, `member/snap/db`, in a data directory of detcd.
+    /// The path refers to etcd's database file, `member/snap/db`, inside a detcd data directory.
     #[error(
         "cannot read {path}: {error}; detcd has no such file. `detcdutl salvage --backup` makes a \
          backup of its data. Before you use --force-new-cluster, see docs/runbooks/disaster.md"
@@ -25,7 +25,7 @@ pub enum BackupError {
     NoEtcdDatabase {
         /// The path that was given for the backup.
         path: PathBuf,
-        /// The error of the operating system.
+        /// The underlying I/O error.
         error: io::Error,
     },
     /// The file was opened, but is not a usable backup.
@@ -33,7 +33,7 @@ pub enum BackupError {
     Invalid {
         /// The path that was given for the backup.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The problem with its contents.
         defect: Box<BackupDefect>,
     },
     /// The requested revision is compacted or in the future.
@@ -70,13 +70,13 @@ pub enum BackupDefect {
          --skip-hash-check"
     )]
     NoChecksum,
-    /// The SHA-256 at the end is not that of the bytes before it.
+    /// The trailing SHA-256 does not match the file's contents.
     #[error(
         "its checksum (SHA-256) does not match: the file was corrupted or changed since it was \
          saved; take another backup"
     )]
     ChecksumMismatch,
-    /// The database lacks the bucket with the records, so it is not etcd's.
+    /// The database has no `key` bucket, so it is not an etcd database.
     #[error("it has no bucket \"key\"")]
     NoKeyBucket,
     /// Two records are stored under the same revision.
@@ -98,26 +98,26 @@ pub enum RestoreError {
     /// The new data directory can't be written.
     #[error("{0}")]
     Storage(StorageError),
-    /// It can't be checked whether a target directory is empty.
+    /// A target directory could not be listed to check that it is empty.
     #[error("cannot look into {dir}: {error}")]
     ListDir {
-        /// The directory for the data or the WAL.
+        /// The data or WAL directory.
         dir: PathBuf,
-        /// The error of the operating system.
+        /// The underlying I/O error.
         error: io::Error,
     },
-    /// A target directory has files. A restore never overwrites any.
+    /// A target directory is not empty. A restore never overwrites existing files.
     #[error("{flag} {:?} not empty or could not be read", .dir.display())]
     NotEmpty {
         /// The flag that names the directory.
         flag: &'static str,
-        /// The directory for the data or the WAL.
+        /// The data or WAL directory.
         dir: PathBuf,
     },
     /// This `--name` is not listed in `--initial-cluster`.
     #[error("couldn't find local name \"{0}\" in the initial cluster configuration")]
     UnknownName(String),
-    /// The member advertises other peer URLs than the initial cluster lists for it.
+    /// The member's advertised peer URLs differ from those listed in `--initial-cluster`.
     #[error(
         "--initial-cluster has {name}={} but missing from --initial-advertise-peer-urls={}",
         .listed.join(","),

@@ -1,5 +1,5 @@
-//! Reads the log that etcd's tools write when they restore a backup: which member it belongs to,
-//! and whether that member has never run.
+//! Reads the WAL that etcd's tools write when restoring a backup, to determine which member it
+//! belongs to and whether that member has ever run.
 //!
 //! ```text
 //! frame     u64: the length in the low 56 bits; with the top bit set, bits 56 to 58 count the
@@ -55,7 +55,7 @@ struct Entry {
     data: Vec<u8>,
 }
 
-/// The change of membership in an entry: its kind, and the member in JSON.
+/// A membership change entry, holding the change type and the member as JSON.
 #[derive(Clone, PartialEq, Message)]
 struct Change {
     #[prost(int32, tag = "2")]
@@ -79,7 +79,7 @@ struct HardState {
 pub struct FreshLog {
     /// The member that the log belongs to.
     pub member_id: u64,
-    /// Its cluster.
+    /// The cluster ID.
     pub cluster_id: u64,
     /// The initial members. Each one is an entry, beginning at index 1.
     pub initial_members: Vec<InitialMember>,
@@ -89,7 +89,7 @@ pub struct FreshLog {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct InitialMember {
-    /// The member id.
+    /// The member ID.
     pub id: u64,
     /// Its `--name`.
     pub name: String,
@@ -98,10 +98,11 @@ pub struct InitialMember {
     pub peer_urls: Vec<String>,
 }
 
-/// Reads a log with a single segment. None if it contains anything except the initial members.
+/// Reads a single-segment WAL. Returns `None` if it contains anything but the initial members.
 ///
 /// # Errors
-/// When the log can't be read.
+///
+/// Fails if the WAL can't be read.
 pub async fn read_fresh(disk: &dyn Disk, dir: &Path) -> std::io::Result<Option<FreshLog>> {
     let names = disk.list(dir).await?;
     let mut segments = names.iter().filter(|name| name.ends_with(".wal"));
@@ -114,10 +115,12 @@ pub async fn read_fresh(disk: &dyn Disk, dir: &Path) -> std::io::Result<Option<F
     Ok(parse(&bytes))
 }
 
-/// The names of etcd's log segments in a directory. Each one begins with a checksum.
+/// Lists the etcd WAL segments in a directory, which are identified by their leading checksum
+/// record.
 ///
 /// # Errors
-/// When the directory can't be read.
+///
+/// Fails if the directory can't be listed, or a file can't be read for a reason other than damage.
 pub async fn segments(disk: &dyn Disk, dir: &Path) -> std::io::Result<Vec<String>> {
     let mut found = Vec::new();
     if !disk.exists(dir).await? {
@@ -129,7 +132,7 @@ pub async fn segments(disk: &dyn Disk, dir: &Path) -> std::io::Result<Vec<String
                 found.push(name)
             }
             Ok(_) => {}
-            // A damaged segment is left to the repair of our own log.
+            // Leave damaged segments to detcd's own WAL repair.
             Err(error) if crate::error::is_lost(&error) => {}
             Err(error) => return Err(error),
         }

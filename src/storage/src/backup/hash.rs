@@ -1,8 +1,8 @@
 //! Computes HashKV for a backup, without building a store.
 //!
-//! The result equals `Store::hash_kv` of the restored store. The file is read more than once: first
-//! to find the records up to the compact revision that count, then to hash. Neither keys nor values
-//! stay in memory, only a digest and a position for each key.
+//! The result equals `Store::hash_kv` on the restored store. The file is read in several passes:
+//! first to determine which records up to the compact revision are included, and then to hash them.
+//! Only a digest and a position per key are kept in memory, never the keys or values.
 
 use crate::backup::error::BackupError;
 use crate::backup::key_digest::{KeyDigest, key_digest};
@@ -14,10 +14,12 @@ use futures::StreamExt;
 use std::collections::BTreeMap;
 
 impl BackupFile {
-    /// What a member restored from this file would answer to HashKV at `revision` (0: the last).
+    /// Computes the HashKV result that a member restored from this file would return at `revision`
+    /// (0 for the latest).
     ///
     /// # Errors
-    /// When any part of the file is corrupt, or the revision is compacted or in the future.
+    ///
+    /// Fails if any part of the file is corrupt, or the revision is compacted or in the future.
     pub async fn hash_kv(&self, revision: i64) -> Result<HashResult, BackupError> {
         let compact_revision = self.decode().await?.compact_revision;
         if revision > 0 && revision < compact_revision {
@@ -46,7 +48,7 @@ impl BackupFile {
         Ok(HashResult { hash, compact_revision, hash_revision: up_to.min(last_revision) })
     }
 
-    /// For each record up to `compacted`, whether it counts for the hash at revision `up_to`.
+    /// For each record up to `compacted`, whether it is included in the hash at revision `up_to`.
     async fn counted_old_records(
         &self,
         compacted: i64,
@@ -61,12 +63,12 @@ impl BackupFile {
             return Ok(live);
         }
 
-        // If no key at all exists at `up_to`, etcd hashes all that the compaction has kept.
+        // If no keys exist at `up_to`, etcd hashes every record that the compaction retained.
         self.live_records(compacted, compacted).await
     }
 
-    /// For each record up to revision `written_by`, whether it holds its key's value at the
-    /// revision `read_at`, which is not earlier.
+    /// For each record up to revision `written_by`, whether it is its key's current value at
+    /// `read_at`. Requires `read_at >= written_by`.
     async fn live_records(&self, written_by: i64, read_at: i64) -> Result<Vec<bool>, BackupError> {
         let mut positions: BTreeMap<KeyDigest, usize> = BTreeMap::new();
         let mut live = Vec::new();
@@ -95,16 +97,16 @@ impl BackupFile {
     }
 }
 
-/// Extends the CRC `hash` by a record's key and value, as the bucket `key` stores them.
+/// Appends a record's key and value to the CRC `hash`, as stored in the `key` bucket.
 fn append_record(hash: u32, record: &Record) -> u32 {
     let (key, key_length) = record_key(record.revision, record.tombstone);
     let hash = crc32c::crc32c_append(hash, &key[..key_length]);
 
-    // Encoded again, so that the hash covers what a restore would keep of the file's bytes.
+    // Re-encode the record, so that the hash covers only what a restore would keep.
     crc32c::crc32c_append(hash, &encode(record))
 }
 
-/// A record as a value of the bucket `key`.
+/// Encodes a record as a value in the `key` bucket.
 fn encode(record: &Record) -> Vec<u8> {
     let Value::Resident(value) = &record.value else {
         unreachable!("a record of a backup comes with its value");
@@ -137,7 +139,7 @@ pub(crate) mod tests {
     use proptest::prelude::*;
     use std::path::Path;
 
-    /// The length of a key, and that of its new value; `None` deletes the key.
+    /// A key length and a new value length. `None` deletes the key.
     type Change = (usize, Option<usize>);
 
     /// A backup with two changes in each revision. Its compaction has removed nothing yet.
@@ -154,7 +156,7 @@ pub(crate) mod tests {
         block_on(BackupFile::open(&disk, path, true)).expect("it was just written")
     }
 
-    /// For a cluster of one member, in `/data`.
+    /// Options for restoring a single-member cluster into `/data`.
     pub(crate) fn restore_options() -> RestoreOptions {
         let urls = vec!["http://m:2380".to_string()];
         RestoreOptions {

@@ -1,5 +1,5 @@
-//! A short stand-in for a key, which may be long. With it, a tool can follow all keys of a backup
-//! without holding them in memory.
+//! Fixed-size key digests, which let a tool track every key in a backup without holding potentially
+//! long keys in memory.
 
 use sha2::{Digest, Sha256};
 

@@ -1,7 +1,7 @@
-//! Backups, which have etcd's format, and how a new cluster is restored from one.
+//! Reads backups in etcd's format and restores new clusters from them.
 //!
-//! `bbolt` is the format of the file, and `restore` turns it into a data directory. `etcd_wal`
-//! reads the log of a directory that etcd's own tools have restored.
+//! `bbolt` implements the file format, and `restore` converts a backup to a data directory.
+//! `etcd_wal` reads the WAL of a directory restored by etcd's own tools.
 
 pub mod bbolt;
 pub(crate) mod error;

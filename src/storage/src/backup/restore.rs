@@ -1,9 +1,9 @@
-//! Restores a backup in etcd's format into the data directory of a member of a new cluster.
+//! Restores an etcd-format backup into a data directory for a member of a new cluster.
 //!
-//! The result is a checkpoint and an empty log after it. The data files hold every record of the
-//! backup, and the manifest holds the rest of the state and the new membership. The data files and
-//! the manifest are written first, so no member starts from a directory whose restore was
-//! interrupted. Records pass through one at a time: no value stays in memory.
+//! The result is a checkpoint followed by an empty WAL. The data files hold every record in the
+//! backup, and the manifest holds the remaining state and the new membership. The WAL is written
+//! last, so that a member can't start from an interrupted restore. Records are streamed, and no
+//! values are kept in memory.
 
 use crate::backup::bbolt::BboltError;
 use crate::backup::bbolt::reader::{Bucket, Database, Item};
@@ -42,36 +42,36 @@ use std::sync::Arc;
 
 /// The length of the SHA-256 checksum at the end of a backup.
 const TRAILER_BYTES: u64 = 32;
-/// Every page size is a multiple of this. So a backup ends with a checksum if its length modulo
-/// this number is `TRAILER_BYTES`.
+/// Every page size is a multiple of this, so a backup has a trailing checksum if its length modulo
+/// this value is `TRAILER_BYTES`.
 const LENGTH_UNIT: u64 = 512;
 /// Once a data file exceeds this size, the next transaction starts a new one. Files must stay
-/// small, because on a full disk only the space reserve is available to rewrite one.
+/// small, because on a full disk only the disk reserve is available to rewrite one.
 const FILE_BYTES: Threshold = Threshold::new("restore/file-bytes", 64 << 20, 1024);
-/// Names that do not stop a directory from counting as empty. A fresh volume has `lost+found`, and
-/// the others remain when `member` is moved aside. A restore leaves them alone.
+/// Entries that are ignored when checking whether a directory is empty, and left untouched by the
+/// restore. A fresh volume has `lost+found`, and the others remain after `member` is moved aside.
 const NO_DATA: [&str; 8] =
     ["lost+found", "lock", "flight", "fixtures", "set-aside", "from-etcd", "import", "import.db"];
-/// The highest revision at which a cluster may begin. Its later files must stay below
+/// The highest initial revision of a cluster, which leaves room for later files to stay below
 /// `COUNTER_MAX`.
 const FIRST_REVISION_MAX: i64 = COUNTER_MAX - (1 << 60);
 /// The term of a cluster that has had no election yet.
 pub const FIRST_TERM: u64 = 1;
 
-/// The options of a restore: the name and addresses of the member, and its new cluster.
+/// Restore options, which describe the member and its new cluster.
 #[derive(Clone, Debug)]
 pub struct RestoreOptions {
-    /// As `--name`.
+    /// The value of `--name`.
     pub name: String,
     /// The name and the peer URLs of each member.
     pub initial_cluster: Vec<(String, Vec<String>)>,
-    /// As `--initial-cluster-token`.
+    /// The value of `--initial-cluster-token`.
     pub initial_cluster_token: String,
-    /// As `--initial-advertise-peer-urls`.
+    /// The value of `--initial-advertise-peer-urls`.
     pub initial_advertise_peer_urls: Vec<String>,
-    /// Must hold no data, other than that of an interrupted restore, or must not exist.
+    /// The target directory. If it exists, it must hold no data except from an interrupted restore.
     pub data_dir: PathBuf,
-    /// The separate directory for the log, if there is one.
+    /// A separate WAL directory, if any.
     pub wal_dir: Option<PathBuf>,
     /// Accept a file without a checksum, such as one copied from a data directory.
     pub skip_hash_check: bool,
@@ -82,13 +82,13 @@ pub struct RestoreOptions {
 /// The result of a restore.
 #[derive(Clone, Copy, Debug)]
 pub struct RestoredMember {
-    /// The id of the new cluster.
+    /// The ID of the new cluster.
     pub cluster_id: u64,
-    /// The id of the new member.
+    /// The ID of the new member.
     pub member_id: u64,
     /// The store's revision.
     pub revision: i64,
-    /// -1 if it was never compacted.
+    /// The compact revision, or -1 if the store was never compacted.
     pub compact_revision: i64,
     /// The number of restored records.
     pub records: u64,
@@ -105,7 +105,8 @@ impl BackupFile {
     /// Opens a backup and verifies its checksum.
     ///
     /// # Errors
-    /// When the file can't be read, is corrupt, or is not a backup.
+    ///
+    /// Fails if the file can't be read, is corrupt, or is not a backup.
     pub async fn open(
         disk: &dyn Disk,
         path: &Path,
@@ -117,7 +118,11 @@ impl BackupFile {
         }
     }
 
-    /// Like [`BackupFile::open`], for a file that is already open. `path` names it in errors.
+    /// Like [`BackupFile::open`], for an already open file. `path` is used in error messages.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file can't be read, is corrupt, or is not a backup.
     pub async fn from_file(
         file: Arc<dyn File>,
         path: &Path,
@@ -139,7 +144,7 @@ impl BackupFile {
         let has_hash = length % LENGTH_UNIT == TRAILER_BYTES;
         let database_bytes = if has_hash { length - TRAILER_BYTES } else { length };
 
-        // This check comes first, because "not a database" says more than "no checksum".
+        // Check this first, because "not a database" is a more helpful error than "no checksum".
         let database = Database::open(file.clone(), database_bytes).await?;
         if !skip_hash {
             if !has_hash {
@@ -161,7 +166,7 @@ impl BackupFile {
         BackupError::invalid(&self.path, defect)
     }
 
-    /// The items of a bucket, in order. A bucket that does not exist has none.
+    /// Streams a bucket's items in order. A missing bucket is treated as empty.
     fn stream(&self, bucket_name: &str) -> BoxStream<'_, Result<Item, BboltError>> {
         match self.buckets.iter().find(|(name, _)| name == bucket_name) {
             Some((_, bucket)) => self.database.items(bucket),
@@ -169,7 +174,7 @@ impl BackupFile {
         }
     }
 
-    /// The records, in order.
+    /// Streams the records in revision order. Unreadable or invalid records yield an error.
     pub fn records(&self) -> BoxStream<'_, Result<Record, BackupError>> {
         let mut last = Revision::default();
         let records = self.stream(buckets::KEY).map(move |item| {
@@ -188,12 +193,20 @@ impl BackupFile {
         records.boxed()
     }
 
-    /// The keys and values of a small bucket, in order. A bucket that does not exist has none.
+    /// Reads a small bucket's keys and values in order. A missing bucket is treated as empty.
+    ///
+    /// # Errors
+    ///
+    /// Fails if one of the bucket's pages is corrupt or can't be read.
     pub async fn items(&self, bucket_name: &str) -> Result<Vec<(Bytes, Bytes)>, BackupError> {
         self.stream(bucket_name).try_collect().await.map_err(|error| self.error(error))
     }
 
-    /// The contents of all buckets except `key`.
+    /// Decodes all buckets except `key`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a page is corrupt or can't be read, or an item can't be decoded.
     pub async fn decode(&self) -> Result<Decoded, BackupError> {
         let mut decoded = Decoded::new();
         for (name, bucket) in self.buckets.iter().filter(|(name, _)| name != buckets::KEY) {
@@ -211,11 +224,11 @@ impl BackupFile {
         Ok(decoded)
     }
 
-    /// The voting members of the cluster that the file comes from, without those that have never
-    /// started.
+    /// Returns the voters of the source cluster, excluding any that never started.
     ///
     /// # Errors
-    /// When the file is corrupt.
+    ///
+    /// Fails if the file is corrupt or can't be read.
     pub async fn voters(&self) -> Result<Vec<InitialMember>, BackupError> {
         let mut voters = Vec::new();
         for (_, bucket) in self.buckets.iter().filter(|(name, _)| name == "members") {
@@ -232,7 +245,11 @@ impl BackupFile {
         Ok(voters)
     }
 
-    /// The output of `snapshot status`.
+    /// Computes the output of `snapshot status`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a page is corrupt or can't be read, or a record can't be decoded.
     pub async fn status(&self) -> Result<BackupStatus, BackupError> {
         let mut status =
             BackupStatus { total_size: self.database.size_bytes(), ..BackupStatus::default() };
@@ -261,8 +278,12 @@ impl BackupFile {
         Ok(status)
     }
 
-    /// The store that a member restored from this file would have, completely in memory. It is
-    /// the reference for tests; tools use `hash_kv` and `records`.
+    /// Builds, entirely in memory, the store that a member restored from this file would have. This
+    /// is a reference for tests; tools use `hash_kv` and `records`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file is corrupt or can't be read.
     pub async fn store(&self) -> Result<Store, BackupError> {
         let decoded = self.decode().await?;
         let mut restore = Restore::new(None);
@@ -277,7 +298,7 @@ impl BackupFile {
     }
 }
 
-/// The figures that `snapshot status` prints.
+/// The statistics that `snapshot status` prints.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BackupStatus {
     /// The CRC-32C of the names, keys and values of all buckets.
@@ -290,7 +311,7 @@ pub struct BackupStatus {
     pub total_size: u64,
 }
 
-/// Adds advice for an operator who looks for etcd's `member/snap/db` in a directory of detcd.
+/// Adds advice for an operator who expects etcd's `member/snap/db` in a detcd data directory.
 async fn open_error(disk: &dyn Disk, path: &Path, error: io::Error) -> BackupError {
     let checkpoint_dir = path.parent().map(|snap| snap.with_file_name("runs"));
     if path.ends_with("snap/db")
@@ -313,7 +334,7 @@ async fn hash_matches(file: &dyn File, bytes: u64) -> io::Result<bool> {
         hash.update(file.read(offset, length).await?);
         offset += length as u64;
 
-        // A member that imports a snapshot goes on serving meanwhile.
+        // Yield, so that a member keeps serving while it imports a snapshot.
         yield_now().await;
     }
 
@@ -322,11 +343,12 @@ async fn hash_matches(file: &dyn File, bytes: u64) -> io::Result<bool> {
     Ok(hash.finalize()[..] == expected)
 }
 
-/// Makes a member's data directory from a backup.
+/// Creates a member's data directory from a backup.
 ///
 /// # Errors
-/// When the file or the options are wrong, or the disk fails. No member starts from the directory
-/// then. It can be deleted, or restored into again.
+///
+/// Fails if the backup or the options are invalid, or on an I/O error. No member will start from a
+/// partially restored directory, which can be deleted or restored into again.
 pub async fn restore(
     disk: Arc<dyn Disk>,
     backup: &BackupFile,
@@ -340,7 +362,7 @@ pub async fn restore(
     restore_as(disk, backup, options, members, me).await
 }
 
-/// Refuses a revision or a key's version that leaves too few numbers for later writes.
+/// Rejects a revision or key version that leaves too little headroom for later writes.
 fn check_first_revision(revision: i64) -> Result<(), RestoreError> {
     if revision > FIRST_REVISION_MAX { Err(RestoreError::RevisionOverflow) } else { Ok(()) }
 }
@@ -349,7 +371,8 @@ fn check_first_revision(revision: i64) -> Result<(), RestoreError> {
 /// The target directories must not contain files.
 ///
 /// # Errors
-/// As `restore`.
+///
+/// See `restore`.
 pub fn restore_as<'a>(
     disk: Arc<dyn Disk>,
     backup: &'a BackupFile,
@@ -363,15 +386,16 @@ pub fn restore_as<'a>(
         let auth_revision = decoded.auth_revision().map_err(|error| backup.error(error))?;
         check_first_revision(auth_revision.cast_signed())?;
 
-        // Always name the WAL's directory: an interrupted restore may have recorded another one.
+        // Always pass the WAL directory, because an interrupted restore may have recorded a
+        // different one.
         let default_wal_dir = options.data_dir.join("member/wal");
         let wal_dir = options.wal_dir.as_deref().unwrap_or(&default_wal_dir);
         let data_dir =
             DataDir::open_with_wal(disk.clone(), &options.data_dir, Some(wal_dir)).await?;
         restore_marker::begin(&data_dir).await?;
 
-        // Copy the records into data files. A bump of the revision compacts all of them.
-        // The upper half of a file id is the lower half of the member id.
+        // Copy the records into data files. A revision bump compacts all of them. The upper 32 bits
+        // of a file ID are the lower 32 bits of the member ID.
         let first_file = (me << 32) + 1;
         let mut writer = DataFiles::new(disk.clone(), data_dir.checkpoint_dir(), first_file);
         let compacts_all = options.bump_revision.is_some();
@@ -386,7 +410,7 @@ pub fn restore_as<'a>(
             writer.push(record, &mut id).await?;
         }
         for (key, lease) in lease_by_key {
-            // The key may still hold the id of a lease that no longer exists, as in etcd.
+            // The key may still hold the ID of a lease that no longer exists, as in etcd.
             if lessor.exists(lease) {
                 lessor.attach(&key, lease);
             }
@@ -445,7 +469,7 @@ async fn create_log(dir: &DataDir, metadata: WalMetadata, index: u64) -> Result<
         .map(drop)
 }
 
-/// Checks that `dir` has no data, other than that of an interrupted restore.
+/// Checks that `dir` holds no data except from an interrupted restore.
 async fn check_empty(disk: &dyn Disk, flag: &'static str, dir: &Path) -> Result<(), RestoreError> {
     if !disk.exists(dir).await.map_err(|error| RestoreError::ListDir { dir: dir.into(), error })? {
         return Ok(());
@@ -463,7 +487,7 @@ async fn check_empty(disk: &dyn Disk, flag: &'static str, dir: &Path) -> Result<
     Ok(())
 }
 
-/// The members of the new cluster, and the id of this member.
+/// The members of the new cluster, and the ID of this member.
 fn membership(options: &RestoreOptions) -> Result<(Members, u64), RestoreError> {
     let name = &options.name;
     let Some((_, urls)) = options.initial_cluster.iter().find(|(known, _)| known == name) else {
@@ -491,7 +515,7 @@ fn sections(lessor: &Lessor, members: &Members, decoded: &Decoded) -> Vec<(Strin
         unnamed.set_attributes(&MemberAttributes { id: member.id, ..Default::default() });
     }
 
-    // Older versions do not support negative lease ids, so they must not join this cluster.
+    // Older versions do not support negative lease IDs, so they must not join this cluster.
     if decoded.leases.iter().any(|lease| lease.id < 0) {
         unnamed.raise_feature_version(NEGATIVE_LEASE_IDS);
     }
@@ -509,7 +533,7 @@ fn follow_lease(newest: &mut BTreeMap<Bytes, i64>, record: &Record) {
     }
 }
 
-/// Writes records into data files, one data file after the other.
+/// Writes records to a sequence of data files.
 struct DataFiles {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
@@ -569,7 +593,7 @@ impl DataFiles {
     }
 }
 
-/// Converts a record of the store, with its value, to one of a data file.
+/// Converts a store record and its value to a data file record.
 pub fn to_stored(record: Record, value: Bytes) -> stored::Record {
     stored::Record {
         main: record.revision.main,
@@ -583,7 +607,7 @@ pub fn to_stored(record: Record, value: Bytes) -> stored::Record {
     }
 }
 
-/// The members in the form of `--initial-cluster`.
+/// Formats members as an `--initial-cluster` value.
 pub fn initial_cluster(members: &[InitialMember]) -> String {
     let mut all = Vec::new();
     for member in members {

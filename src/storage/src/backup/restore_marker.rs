@@ -1,8 +1,8 @@
 //! Marks a data directory while a restore writes it, so that the next restore can clean up.
 //!
-//! Data files without a log may also be all that is left of a member. Only the marker proves that
-//! they are a mere copy of a backup: it is durably removed before the log is created, and no member
-//! starts without a log.
+//! Data files without a WAL could also be the only remains of a real member. Only the marker proves
+//! that they are just a copy of a backup: it is durably removed before the WAL is created, and no
+//! member starts without a WAL.
 
 use crate::data_dir::DataDir;
 use crate::directory::TEMPORARY;
@@ -12,18 +12,18 @@ use crate::wal::location;
 use detcd_env::Disk;
 use std::path::Path;
 
-/// An empty file beside the data files.
+/// An empty file in the same directory as the data files.
 const MARKER: &str = "unfinished-restore";
 
-/// Whether `member_dir` is that of a restore that has not ended. The restore may still be running:
-/// the lock of the data directory tells. What can't be read counts as a member's data.
+/// Whether `member_dir` holds an unfinished restore. The data directory lock shows whether that
+/// restore is still running. Anything unreadable is assumed to be a member's data.
 pub(crate) async fn is_unfinished(disk: &dyn Disk, member_dir: &Path) -> bool {
     let is_marked = disk.exists(&member_dir.join("runs").join(MARKER)).await.unwrap_or(false);
     if !is_marked {
         return false;
     }
 
-    // A salvage may have made a member of these files since. That leaves a log and vote files.
+    // A salvage may since have turned these files into a member, leaving a WAL and vote files.
     let Ok(wal_dir) = location::find(disk, member_dir).await else { return false };
     has_only(disk, member_dir, &["runs", "wal", "wal.location"]).await
         && has_only(disk, &wal_dir, &["lock", "lost+found", "set-aside"]).await
@@ -38,7 +38,8 @@ async fn has_only(disk: &dyn Disk, dir: &Path, allowed: &[&str]) -> bool {
 /// Marks the directory. If an interrupted restore has marked it already, removes its files.
 ///
 /// # Errors
-/// When the directory has a member's data, or the disk fails.
+///
+/// Fails if the directory holds a member's data, or on an I/O error.
 pub(crate) async fn begin(data_dir: &DataDir) -> Result<(), StorageError> {
     let disk = &**data_dir.disk();
     let dir = data_dir.checkpoint_dir();
@@ -52,7 +53,7 @@ pub(crate) async fn begin(data_dir: &DataDir) -> Result<(), StorageError> {
         // The disk may have room for only one copy.
         disk.await_freed(&dir).await.context(&dir, "beginning a restore")?;
     } else if data_dir.is_initialised().await? {
-        // Another restore has ended between the caller's check and its lock.
+        // Another restore finished after the caller's check but before it took the lock.
         return Err(StorageError::AlreadyInitialised { path: data_dir.root().to_path_buf() });
     } else {
         disk.create(&dir.join(MARKER)).await.context(&dir, "beginning a restore")?;

@@ -1,11 +1,11 @@
-//! The id of a cluster that is restored from a backup.
+//! Derives the ID of a cluster restored from a backup.
 //!
-//! It depends on the members and on the logical content of the backup. So members that were
-//! restored from other data, or from none, refuse each other. And clients that remember the highest
-//! term of a cluster, as Patroni does, see a new cluster.
+//! The ID depends on the members and on the backup's logical contents, so members that were
+//! restored from different data (or from none) reject each other. Clients that remember a cluster's
+//! highest term, such as Patroni, see a new cluster.
 //!
-//! The layout of the file does not count, nor do the old members, nor history that a compaction has
-//! not removed yet: etcd's tools change these when they restore a backup.
+//! The ID does not depend on the file layout, the old membership, or compacted history that has not
+//! been removed yet, because etcd's tools change these during a restore.
 
 use detcd_proto::etcdserverpb::AlarmType;
 use detcd_state::apply::buckets::Decoded;
@@ -14,7 +14,7 @@ use detcd_state::mvcc::{Record, Restored};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 
-/// Computes the id from the records of a backup.
+/// Computes the ID from the records of a backup.
 ///
 /// Invariant: the result for a backup never changes, because the members of one cluster may be
 /// restored by different versions.
@@ -28,8 +28,8 @@ pub(crate) struct RestoredId {
 }
 
 impl RestoredId {
-    /// `compact_revision` is that of the restored store, or -1. If all records are compacted, any
-    /// higher number will do.
+    /// `compact_revision` is the restored store's compact revision, or -1. If all records are
+    /// compacted, any higher value is equivalent.
     pub(crate) fn new(compact_revision: i64) -> RestoredId {
         RestoredId { compact_revision, compacted: BTreeMap::new(), history: Sha256::new() }
     }
@@ -56,7 +56,7 @@ impl RestoredId {
         }
     }
 
-    /// The id of the cluster of these members, with the records and the rest of the backup.
+    /// Computes the cluster ID from the members, the pushed records and the rest of the backup.
     pub(crate) fn finish(self, members: &Members, restored: Restored, decoded: &Decoded) -> u64 {
         let mut hash = Sha256::new();
         hash.update(cluster_id(members.iter().map(|member| member.id)).to_be_bytes());
@@ -145,7 +145,7 @@ mod tests {
             let left = WRITES.into_iter().enumerate().filter(is_left).map(|(_, write)| write);
             id(&left.collect::<Vec<_>>(), 5, "t", &Decoded::new())
         });
-        // The number itself must stay, too.
+        // The ID must also remain stable across versions.
         assert_eq!(ids, [0xc2e0_5ac5_0a0b_0246; 4], "{ids:x?}");
     }
 

@@ -1,4 +1,4 @@
-//! A data file: an immutable file of records in the order of their revisions.
+//! Data files: immutable files of records in revision order.
 //!
 //! ```text
 //! header    magic 8 | version u32 | crc u32 | file id u64 | zeros to 64 bytes
@@ -9,16 +9,16 @@
 //!           index crc u32 | magic u32 | crc u32 | zeros u32     72 bytes, the end of the file
 //! ```
 //!
-//! There are two versions. In the first, blocks have about 4 KiB. In the second, they have about
-//! 16 KiB and are compressed (LZ4), unless that saves too little. The index then has both lengths
-//! of each block. If they are equal, the block is not compressed.
+//! There are two format versions. Version 1 uses blocks of about 4 KiB. Version 2 uses blocks of
+//! about 16 KiB, which are LZ4-compressed unless that saves too little. Its index stores both the
+//! compressed and the uncompressed length of each block, and equal lengths mean no compression.
 //!
-//! The position of a value is where it would be in the file if nothing was compressed. So one
-//! number identifies both its block and its offset within the decompressed records.
+//! A value's position is the offset that it would have in an uncompressed file, so a single number
+//! identifies both its block and its offset within the decompressed records.
 //!
-//! The checksum of a block also covers the data file's id and the block's offset, so a block in the
-//! wrong position does not verify. The index has the checksum of each block, and the trailer that
-//! of the index. So the trailer's checksum identifies the whole file; the manifest contains it.
+//! A block's checksum also covers the file ID and the block's offset, so a misplaced block fails
+//! verification. The index stores every block checksum and the trailer stores the index checksum.
+//! The trailer's own checksum therefore identifies the whole file, and is recorded in the manifest.
 //!
 //! This module reads data files. [`writer`] writes them, and [`record`] encodes their contents.
 
@@ -40,7 +40,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The directory of the hint files, below that of the data files.
+/// The subdirectory of the data file directory that holds hint files.
 pub const HINT_DIR: &str = "outlines";
 pub(crate) const MAGIC: [u8; 8] = *b"detcdRUN";
 pub(crate) const HEADER_BYTES: u64 = 64;
@@ -53,17 +53,18 @@ const COMPRESSED_BLOCK_BYTES: Threshold = Threshold::new("data-file/block-bytes"
 pub(crate) const BLOCK_HEADER_BYTES: usize = 8;
 pub(crate) const TRAILER_BYTES: usize = 72;
 pub(crate) const TRAILER_MAGIC: u32 = 0x4e55_5244;
-/// LZ4 shrinks data at most this many times, so a longer original is not worth allocating.
+/// LZ4's maximum compression ratio. There is no point in allocating for a larger claimed size.
 pub const LZ4_RATIO_MAX: u64 = 255;
-/// No data file has more bytes or records. It keeps their sums over all files from overflowing.
+/// The limit on a data file's bytes and records, which keeps totals over all files from
+/// overflowing.
 const FILE_BYTES_MAX: u64 = 1 << 44;
 
-/// How the blocks of a data file are written.
+/// The block format of a data file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
-    /// Without compression. 0.5.0 wrote it for a restore, and in some new clusters.
+    /// Uncompressed. Written by 0.5.0 during restores and in some new clusters.
     Plain,
-    /// What this version writes.
+    /// LZ4-compressed. This version always writes this format.
     Compressed,
 }
 
@@ -77,10 +78,9 @@ impl Format {
         }
     }
 
-    /// A block ends once its records have this length. A read verifies a whole block, so longer
-    /// blocks make reads of single values slower. Shorter blocks make the index longer, and
-    /// compress less: objects of Kubernetes take half of their size with 4 KiB, and a quarter with
-    /// 16 KiB.
+    /// The target uncompressed block size. A read verifies a whole block, so larger blocks slow
+    /// down point reads. Smaller blocks enlarge the index and compress worse: Kubernetes objects
+    /// shrink to half their size with 4 KiB blocks, and to a quarter with 16 KiB.
     pub fn block_bytes(self) -> usize {
         match self {
             Format::Plain => 4 << 10,
@@ -109,15 +109,15 @@ pub struct DataFileMeta {
     pub records: u64,
     /// The length of the file.
     pub bytes: u64,
-    /// The bytes that a rewrite of the data file would keep, as far as known. The owner of the
-    /// manifest updates it after compactions.
+    /// The best known estimate of the bytes that a rewrite would keep. The manifest's owner updates
+    /// it after compactions.
     pub live_bytes: u64,
     /// The checksum of the trailer, which identifies the contents.
     pub fingerprint: u32,
 }
 
 impl DataFileMeta {
-    /// Whether these numbers can describe a data file.
+    /// Whether all fields are within their valid ranges.
     pub(crate) fn is_in_range(&self) -> bool {
         self.first.is_in_range()
             && self.last.is_in_range()
@@ -142,7 +142,7 @@ impl DataFileMeta {
 pub struct BlockEntry {
     /// Bytes from the start of the file.
     pub offset: u64,
-    /// The offset that the block would have if nothing was compressed.
+    /// The block's offset in an uncompressed file.
     pub(crate) plain_offset: u64,
     /// The block's CRC-32C.
     pub crc: u32,
@@ -167,18 +167,18 @@ impl BlockEntry {
         BLOCK_HEADER_BYTES + self.length as usize
     }
 
-    /// The offset that the next block would have if nothing was compressed.
+    /// The next block's offset in an uncompressed file.
     pub(crate) fn plain_end(&self) -> u64 {
         self.plain_offset + BLOCK_HEADER_BYTES as u64 + u64::from(self.plain_length)
     }
 }
 
-/// The name of the data file with this id.
+/// The name of the data file with this ID.
 pub fn file_name(id: u64) -> String {
     format!("{id:016x}.run")
 }
 
-/// The id in the name of a data file.
+/// Parses the ID from a data file name.
 pub fn parse_name(name: &str) -> Option<u64> {
     let id = name.strip_suffix(".run").filter(|id| id.len() == 16)?;
     u64::from_str_radix(id, 16).ok()
@@ -201,7 +201,7 @@ fn header_crc(header: &[u8]) -> u32 {
 
 /// Verifies that this is the header of data file `id`, and returns the file's format.
 fn decode_header(header: &[u8], id: u64, path: &Path) -> Result<Format, StorageError> {
-    // A higher version only counts if the checksum matches: otherwise it is corruption. Later
+    // Trust a higher version only if the checksum matches, and otherwise report corruption. Later
     // versions keep the checksum in the same place.
     let version = u32::from_le_bytes(header[8..12].try_into().expect("four bytes"));
     let is_intact = header[..8] == MAGIC && header[12..16] == header_crc(header).to_le_bytes();
@@ -240,10 +240,10 @@ pub(crate) fn encode_index(index: &[BlockEntry], format: Format) -> BytesMut {
     out
 }
 
-/// Decodes the index that `trailer` describes. `None` if it does not verify.
+/// Decodes the index that `trailer` describes, or returns `None` if it is invalid.
 ///
-/// Readers allocate and slice by these numbers. So the blocks must fill the file between its header
-/// and its index, and claim no more than fits into them.
+/// Readers allocate and slice based on these numbers, so the blocks must exactly fill the space
+/// between the header and the index, and must not claim more than they can hold.
 fn decode_index(bytes: &[u8], format: Format, trailer: &Trailer) -> Option<Vec<BlockEntry>> {
     if crc32c::crc32c(bytes) != trailer.index_crc {
         return None;
@@ -291,7 +291,7 @@ pub struct Trailer {
 }
 
 impl Trailer {
-    /// The bytes, and their checksum, which is the file's fingerprint.
+    /// Returns the encoded trailer and its checksum, which is the file's fingerprint.
     pub fn encode(&self) -> ([u8; TRAILER_BYTES], u32) {
         let mut out = BytesMut::with_capacity(TRAILER_BYTES);
         out.put_u64_le(self.index_offset);
@@ -347,6 +347,11 @@ pub struct DataFile {
 impl DataFile {
     /// Opens a data file and verifies its header, trailer and index. Blocks are verified when they
     /// are read.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file can't be opened (a missing file is `Corrupt`), or with any error from
+    /// `read`.
     pub async fn open(disk: &dyn Disk, dir: &Path, id: u64) -> Result<DataFile, StorageError> {
         let path = dir.join(file_name(id));
         let file = disk.open_to_read(&path).await.read_context(&path, 0)?;
@@ -355,6 +360,11 @@ impl DataFile {
 
     /// Reads and verifies the header, trailer and index of a file that should be the data file
     /// `id`.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Corrupt` if verification fails, `Newer` if the file has a later format version, or
+    /// an I/O error.
     pub async fn read(
         path: PathBuf,
         file: Arc<dyn File>,
@@ -407,23 +417,31 @@ impl DataFile {
         *expected == DataFileMeta { live_bytes: expected.live_bytes, ..self.meta }
     }
 
-    /// How its blocks are written.
+    /// The file's block format.
     pub fn format(&self) -> Format {
         self.format
     }
 
-    /// The approximate length that the file would have if nothing was compressed.
+    /// The approximate uncompressed size of the file.
     pub fn plain_bytes(&self) -> u64 {
         self.index.last().map_or(HEADER_BYTES, BlockEntry::plain_end)
     }
 
-    /// Reads a value of this data file, and verifies its block.
+    /// Reads a value and verifies its block.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the block is corrupt or can't be read.
     pub async fn value(&self, position: ValuePosition) -> Result<Bytes, StorageError> {
         self.value_in_sequence(position, &mut ReadAhead::default()).await
     }
 
-    /// Like `value`, for values in ascending order: reads each block only once, together with the
-    /// next ones.
+    /// Like `value`, but optimized for ascending positions. Reads each block only once, with
+    /// read-ahead.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the block is corrupt or can't be read.
     pub async fn value_in_sequence(
         &self,
         position: ValuePosition,
@@ -453,7 +471,8 @@ impl DataFile {
                 let skipped = self.index[number].offset - self.index[previous].end();
                 ahead.advance(ahead.len().min(skipped as usize));
                 if ahead.is_empty() {
-                    // If this read fails, the wanted block may still be readable alone.
+                    // If the read-ahead fails, the requested block may still be readable on its
+                    // own.
                     ahead = self.read_ahead(number).await.unwrap_or_default();
                 }
 
@@ -475,7 +494,7 @@ impl DataFile {
         Ok(records)
     }
 
-    /// The number of the block that contains a value. None for an empty value, which needs no
+    /// The number of the block that contains a value. `None` for an empty value, which needs no
     /// block: at the end of a block, its offset is that of the next block.
     pub fn block_of(&self, position: ValuePosition) -> Option<usize> {
         assert_eq!(
@@ -490,8 +509,8 @@ impl DataFile {
         Some(after.checked_sub(1).unwrap_or_else(|| panic!("{position:?} is in no block")))
     }
 
-    /// Whether a value that is not empty lies within the records of one block. Check this before
-    /// you use a position from another file, such as a hint file.
+    /// Whether a non-empty value lies within a single block's records. Check this before using a
+    /// position from another file, such as a hint file.
     pub fn contains(&self, position: ValuePosition) -> bool {
         let after = self.index.partition_point(|block| block.plain_offset <= position.offset);
         self.index[..after].last().is_some_and(|block| {
@@ -501,7 +520,7 @@ impl DataFile {
         })
     }
 
-    /// The value at a position, from the records of its block.
+    /// Extracts the value at `position` from its block's records.
     pub fn value_in(&self, position: ValuePosition, number: usize, records: &Bytes) -> Bytes {
         let entry = self.index[number];
         let start = (position.offset - entry.plain_offset) as usize - BLOCK_HEADER_BYTES;
@@ -515,8 +534,12 @@ impl DataFile {
         self.index.len()
     }
 
-    /// Reads some blocks, beginning with block `first`, and verifies them. Returns the number of
-    /// the next block, and how many bytes were read.
+    /// Reads and verifies a batch of blocks starting at `first`. Returns the next block number and
+    /// the number of bytes read.
+    ///
+    /// # Errors
+    ///
+    /// Fails if any of these blocks is corrupt or can't be read.
     pub async fn verify_blocks(&self, first: usize) -> Result<(usize, u64), StorageError> {
         let end = self.end_of_read(first);
         let bytes = self.read_ahead(first).await?;
@@ -524,21 +547,25 @@ impl DataFile {
         Ok((end, bytes.len() as u64))
     }
 
-    /// Reads a piece of the file for another member, and verifies the blocks that begin in it.
+    /// Reads a byte range to send to a peer, and verifies the blocks that start within it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the range can't be read or one of those blocks is corrupt.
     pub async fn piece(&self, offset: u64, length: usize) -> Result<Bytes, StorageError> {
         let end = self.meta.bytes.clamp(offset, offset + length as u64);
         let first_block = self.index.partition_point(|block| block.offset < offset);
         let end_block = self.index.partition_point(|block| block.offset < end);
         let blocks = first_block..end_block;
 
-        // The last block may reach beyond the piece, and all of it is needed to verify it.
+        // The last block may extend past the range, but must be read in full to be verified.
         let read_end = self.index[blocks.clone()].last().map_or(end, |last| last.end().max(end));
         let bytes = self.read_once(offset, (read_end - offset) as usize).await?;
         self.verify_within(blocks, offset, &bytes)?;
         Ok(bytes.slice(..(end - offset) as usize))
     }
 
-    /// Verifies blocks within `bytes`, which were read from `offset` on.
+    /// Verifies the blocks in `bytes`, which was read starting at `offset`.
     fn verify_within(
         &self,
         blocks: Range<usize>,
@@ -553,8 +580,12 @@ impl DataFile {
         Ok(())
     }
 
-    /// Opens this file again by its path, as a restart would. Fails with `Corrupt` if the file was
-    /// deleted or replaced, which reads through the open descriptor would not show.
+    /// Reopens this file by path, as a restart would.
+    ///
+    /// # Errors
+    ///
+    /// Fails like `open`. In particular, returns `Corrupt` if the file was deleted or replaced,
+    /// which reads through the open descriptor would not detect.
     pub async fn open_again(&self, disk: &dyn Disk) -> Result<DataFile, StorageError> {
         let dir = self.path.parent().expect("a file is in a directory");
         let found = DataFile::open(disk, dir, self.meta.id).await?;
@@ -565,12 +596,16 @@ impl DataFile {
         Ok(found)
     }
 
-    /// The length of the header, the index and the trailer together.
+    /// The combined size of the header, index and trailer.
     pub fn ends_bytes(&self) -> u64 {
         HEADER_BYTES + (TRAILER_BYTES + self.index.len() * self.format.index_entry_bytes()) as u64
     }
 
     /// Reads and verifies one block.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the block is corrupt or can't be read.
     pub async fn block(&self, number: usize) -> Result<Bytes, StorageError> {
         let bytes = self.read_blocks(number..number + 1).await?;
         self.verified(number, bytes)
@@ -582,8 +617,12 @@ impl DataFile {
         self.verified(number, self.read_once(offset, length).await?)
     }
 
-    /// Like `block`, but returns None if the block is not in the page cache, instead of waiting for
-    /// the device.
+    /// Like `block`, but returns `None` if the block is not in the page cache, instead of waiting
+    /// for the device.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the block is corrupt or can't be read.
     pub fn block_now(&self, number: usize) -> Result<Option<Bytes>, StorageError> {
         let block = &self.index[number];
         let mut bytes = BytesMut::zeroed(block.length());
@@ -594,7 +633,7 @@ impl DataFile {
         }
     }
 
-    /// Reads neighbouring blocks at once, without verifying them.
+    /// Reads adjacent blocks in one operation, without verifying them.
     async fn read_blocks(&self, blocks: Range<usize>) -> Result<Bytes, StorageError> {
         let (offset, length) = self.extent(blocks);
         self.file.read(offset, length).await.read_context(&self.path, offset)
@@ -604,7 +643,7 @@ impl DataFile {
         self.file.read_once(offset, length).await.read_context(&self.path, offset)
     }
 
-    /// The offset and the length of one or more neighbouring blocks.
+    /// The offset and length of a range of blocks.
     fn extent(&self, blocks: Range<usize>) -> (u64, usize) {
         let offset = self.index[blocks.start].offset;
         let end = self.index[blocks.end - 1].end();
@@ -645,7 +684,7 @@ impl DataFile {
         self.scan_from(RecordRevision::default())
     }
 
-    /// Reads the records from `revision` on, and perhaps some before it.
+    /// Scans records starting at `revision`, possibly including some earlier ones.
     pub fn scan_from(&self, revision: RecordRevision) -> Scan<'_> {
         let after = self.index.partition_point(|block| block.first <= revision);
         Scan {
@@ -661,31 +700,36 @@ impl DataFile {
         }
     }
 
-    /// The blocks from `revision` on, and perhaps some before it, in parts that fit into one read.
+    /// Splits the blocks from `revision` onward (and possibly some earlier ones) into ranges that
+    /// each fit in one read.
     pub fn parts_from(&self, revision: RecordRevision) -> impl Iterator<Item = Range<usize>> {
         let first = self.scan_from(revision).next_block;
         std::iter::successors(self.part_at(first), |part| self.part_at(part.end))
     }
 
-    /// The blocks from `first` on that fit into one read. `None` at the end of the file.
+    /// The blocks starting at `first` that fit in one read, or `None` at the end of the file.
     fn part_at(&self, first: usize) -> Option<Range<usize>> {
         if first < self.index.len() { Some(first..self.end_of_read(first)) } else { None }
     }
 
-    /// Reads a range of blocks that `parts_from` has returned, without verifying them.
+    /// Reads a block range returned by `parts_from`, without verifying it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the range can't be read.
     pub async fn part(self: Arc<DataFile>, blocks: Range<usize>) -> Result<Part, StorageError> {
         let bytes = self.read_blocks(blocks.clone()).await?;
         Ok(Part { file: self, blocks, bytes })
     }
 
-    /// Reads several blocks from `first` on, without verifying them.
+    /// Reads several blocks starting at `first`, without verifying them.
     async fn read_ahead(&self, first: usize) -> Result<Bytes, StorageError> {
         let (offset, length) = self.extent(first..self.end_of_read(first));
         self.read_once(offset, length).await
     }
 
-    /// The end of the blocks, from `first` on, that fit into one read. It includes at least one
-    /// block.
+    /// The exclusive end of the block range that starts at `first` and fits in one read. The range
+    /// always includes at least one block.
     fn end_of_read(&self, first: usize) -> usize {
         let end_max = self.index[first].offset + SCAN_BYTES.get() as u64;
         // A part is decompressed as a whole, and a block may grow to 250 times its length.
@@ -706,9 +750,9 @@ impl DataFile {
 pub struct ReadAhead {
     file: u64,
     number: usize,
-    /// None before the first value, and after an error.
+    /// `None` before the first value, and after an error.
     records: Option<Bytes>,
-    /// Complete blocks from the next one on, not verified yet.
+    /// Unverified complete blocks, starting with the next one.
     ahead: Bytes,
 }
 
@@ -717,11 +761,12 @@ pub struct ReadAhead {
 pub struct Stored {
     /// The decoded record.
     pub record: Record,
-    /// Where its value can be read again.
+    /// The location of the record's value.
     pub position: ValuePosition,
 }
 
-/// Neighbouring blocks that were read and are not verified yet. Another thread can do that.
+/// Adjacent blocks that have been read but not yet verified, so that verification can run on
+/// another thread.
 pub struct Part {
     file: Arc<DataFile>,
     blocks: Range<usize>,
@@ -730,6 +775,10 @@ pub struct Part {
 
 impl Part {
     /// Verifies the blocks, and returns their records.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Corrupt` if a block fails verification or its records are invalid.
     pub fn records(self) -> Result<Vec<Stored>, StorageError> {
         let mut scan = self.file.scan();
         scan.next_block = self.blocks.start;
@@ -748,9 +797,9 @@ impl Part {
 pub struct Scan<'a> {
     file: &'a DataFile,
     next_block: usize,
-    /// The block before which the scan ends.
+    /// The block number at which the scan ends (exclusive).
     end: usize,
-    /// Blocks from the next one on that were already read, not verified yet.
+    /// Unverified read-ahead, starting with the next block.
     ahead: Bytes,
     block: Bytes,
     /// The position at which the records of the block begin.
@@ -764,7 +813,8 @@ pub struct Scan<'a> {
 }
 
 impl Scan<'_> {
-    /// The next record, borrowed from its block. For callers that keep little of it.
+    /// Returns the next record, borrowed from its block. Suits callers that retain little of the
+    /// data.
     pub(crate) async fn next_view(
         &mut self,
     ) -> Result<Option<(RecordView<'_>, ValuePosition)>, StorageError> {
@@ -793,7 +843,11 @@ impl Scan<'_> {
         Err(error)
     }
 
-    /// The next record. It shares the memory of its block.
+    /// Returns the next record, which shares its block's memory.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a block is corrupt or can't be read, which also ends the scan.
     pub async fn next(&mut self) -> Result<Option<Stored>, StorageError> {
         if !self.fill().await? {
             return Ok(None);
@@ -854,7 +908,7 @@ impl Scan<'_> {
         Ok(true)
     }
 
-    /// Makes the scan end after an error.
+    /// Terminates the scan after an error.
     fn end(&mut self) {
         self.next_block = self.file.index.len();
         self.records_left = 0;

@@ -1,5 +1,5 @@
-//! Reads what is left of a corrupt data file. Each block has its own checksum, so it needs neither
-//! the header nor the index.
+//! Recovers the intact records from a corrupt data file. Each block has its own checksum, so this
+//! works without the header or the index.
 
 use super::{
     BLOCK_HEADER_BYTES, BlockEntry, DataFileMeta, Format, HEADER_BYTES, TRAILER_BYTES, Trailer,
@@ -14,12 +14,12 @@ use std::io;
 use std::ops::RangeInclusive;
 use std::path::Path;
 
-/// What is left of a data file.
+/// The recoverable contents of a data file.
 #[derive(Default)]
 pub(crate) struct Readable {
-    /// In the order of their revisions.
+    /// The intact records, in revision order.
     pub(crate) records: Vec<Record>,
-    /// The ranges of revisions in which records are lost.
+    /// The revision ranges in which records were lost.
     pub(crate) gaps: Vec<RangeInclusive<i64>>,
 }
 
@@ -27,7 +27,8 @@ impl Readable {
     /// Reads all intact blocks of the data file that `meta` describes.
     ///
     /// # Errors
-    /// When the file can't be read for another reason than damage.
+    ///
+    /// Fails if the file can't be read for a reason other than damage.
     pub(crate) async fn of(
         disk: &dyn Disk,
         dir: &Path,
@@ -44,7 +45,7 @@ impl Readable {
         let trailer_offset = file.len().saturating_sub(TRAILER_BYTES);
         if let Some((trailer, fingerprint)) = Trailer::decode(&file[trailer_offset..]) {
             if fingerprint != meta.fingerprint {
-                // Another file has taken its place.
+                // The file has been replaced by a different one.
                 return Readable {
                     records: Vec::new(),
                     gaps: vec![meta.first.main..=meta.last.main],
@@ -75,7 +76,7 @@ impl Readable {
         found
     }
 
-    /// Reads up to the first corrupt block, because only a block says where the next one begins.
+    /// Reads up to the first corrupt block, whose length would be needed to locate the next one.
     fn without_index(file: &Bytes, meta: &DataFileMeta) -> Readable {
         let mut found = Readable::default();
         let mut offset = HEADER_BYTES as usize;
@@ -110,13 +111,13 @@ fn ignore_lost_data<T: Default>(read: io::Result<T>) -> io::Result<T> {
 fn index(file: &[u8], trailer: &Trailer) -> Option<Vec<BlockEntry>> {
     let bytes = file.get(trailer.index_offset as usize..)?.get(..trailer.index_length as usize)?;
 
-    // The header, which names the format, may be corrupt. So try both formats.
+    // Try both formats, because the header that specifies the format may be corrupt.
     [Format::Plain, Format::Compressed]
         .into_iter()
         .find_map(|format| decode_index(bytes, format, trailer))
 }
 
-/// The records of the block at `offset` and its end, if it verifies.
+/// Returns the records and end offset of the block at `offset`, if it is intact.
 fn block(file: &Bytes, meta: &DataFileMeta, offset: usize) -> Option<(Vec<Record>, usize)> {
     let mut reader = Reader::new(file.get(offset..)?);
     let crc = reader.u32()?;
@@ -145,8 +146,8 @@ fn block(file: &Bytes, meta: &DataFileMeta, offset: usize) -> Option<(Vec<Record
     Some((records, offset + BLOCK_HEADER_BYTES + length))
 }
 
-/// Decompresses a block without knowing the length of the result, which only the index has. It
-/// tries ever larger buffers; LZ4 shrinks data at most 255 times.
+/// Decompresses a block whose uncompressed length is unknown, because only the index stores it.
+/// Tries increasingly large buffers, up to LZ4's maximum ratio of 255.
 fn decompress(stored: &[u8]) -> Option<Bytes> {
     for ratio in [4, 32, 256] {
         if let Ok(plain) = lz4_flex::block::decompress(stored, ratio * stored.len()) {

@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 /// A data file that another member sends in chunks.
 ///
-/// The file has a temporary name until all of it is verified, so an interrupted transfer leaves
-/// nothing that could be taken for a data file.
+/// The file keeps a temporary name until it is fully verified, so that an interrupted transfer
+/// can't be mistaken for a data file.
 pub struct DataFileReceiver {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
@@ -25,15 +25,19 @@ pub struct DataFileReceiver {
 }
 
 impl Drop for DataFileReceiver {
-    /// Frees the space of an unfinished file. A finished one has another name.
+    /// Removes an unfinished file. A finished file has been renamed and is unaffected.
     fn drop(&mut self) {
-        // Best effort: the next start removes files with a temporary name.
+        // Best effort, since temporary files are also removed at startup.
         self.disk.remove_later(&self.path);
     }
 }
 
 impl DataFileReceiver {
-    /// Begins to receive the data file `expected`, which keeps the sender's id.
+    /// Starts receiving the data file `expected`, which keeps the ID it has on the sender.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the temporary file can't be created.
     pub async fn new(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -56,6 +60,10 @@ impl DataFileReceiver {
     }
 
     /// Adds the chunk that begins at `received()`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the chunk can't be written or synced.
     pub async fn push(&mut self, piece: Bytes) -> Result<(), StorageError> {
         let length = piece.len() as u64;
         self.file.write(self.received, piece).await.context(&self.path, "writing")?;
@@ -67,8 +75,12 @@ impl DataFileReceiver {
         Ok(())
     }
 
-    /// Verifies every block, and renames the file to the data file's name. An invalid file is
-    /// removed.
+    /// Verifies every block and renames the file to its final name.
+    ///
+    /// # Errors
+    ///
+    /// Returns `Corrupt` and removes the file if it is invalid or is not the expected one. Also
+    /// fails if the file can't be read, synced, renamed or reopened.
     pub async fn finish(self) -> Result<DataFile, StorageError> {
         self.verify().await?;
         publish(&*self.disk, &self.dir, &self.path, &*self.file, self.expected.id).await?;
@@ -88,6 +100,10 @@ impl DataFileReceiver {
 }
 
 /// Reads and verifies a whole data file.
+///
+/// # Errors
+///
+/// Fails at the first block that is corrupt or can't be read.
 pub async fn verify_file(file: &DataFile) -> Result<(), StorageError> {
     let mut read = 0;
     let mut scan = file.scan();

@@ -4,23 +4,23 @@ use crate::varint::{self, Reader};
 use bytes::{BufMut, Bytes, BytesMut};
 use detcd_state::counter::{is_counter, is_sub_revision};
 
-/// A revision: the number of the transaction, and the number of the change within it.
+/// A revision, consisting of a transaction number and a change number within that transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RecordRevision {
-    /// The transaction.
+    /// The main revision, which identifies the transaction.
     pub main: i64,
-    /// The change within it, from 0.
+    /// The zero-based position of the change within the transaction.
     pub sub: i64,
 }
 
 impl RecordRevision {
-    /// Whether a store can hold this revision, and go on counting from it.
+    /// Whether a store can hold this revision and keep incrementing it without overflow.
     pub(crate) fn is_in_range(self) -> bool {
         is_counter(self.main) && is_sub_revision(self.sub)
     }
 }
 
-/// The change of one key at one revision.
+/// A change to one key at one revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)] // The fields of `RecordRevision` and of etcd's `mvccpb.KeyValue`.
 pub struct Record {
@@ -52,15 +52,15 @@ pub struct RecordView<'a> {
 /// The position of a value in a data file, from which it can be read again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ValuePosition {
-    /// The id of the data file.
+    /// The ID of the data file.
     pub file: u64,
-    /// The offset in bytes that the value would have in the file if nothing was compressed.
+    /// The value's byte offset in an uncompressed file.
     pub offset: u64,
     /// The length of the value in bytes.
     pub length: u32,
 }
 
-/// A record that was read from a block. The offsets count from the start of the block's records.
+/// A record decoded from a block. Offsets are relative to the start of the block's records.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Decoded<R> {
     pub(crate) record: R,

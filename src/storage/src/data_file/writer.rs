@@ -12,17 +12,17 @@ use std::mem::take;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The number of bytes that are encoded before other tasks may run.
+/// The number of bytes to encode before yielding to other tasks.
 pub const CHUNK_BYTES: Threshold = Threshold::new("data-file-writer/chunk-bytes", 256 << 10, 256);
-/// The fixed cost of processing one record, expressed in bytes. It counts towards `CHUNK_BYTES`, so
+/// The fixed cost of processing one record, expressed in bytes. It counts toward `CHUNK_BYTES`, so
 /// that a task also yields when it handles many tiny records.
 pub const RECORD_COST_BYTES: usize = 100;
-/// The number of bytes written between two syncs, so that a sync of the log never has to wait for
-/// more.
+/// The number of bytes written between fsyncs, which bounds how much data a WAL fsync can be stuck
+/// behind.
 pub(crate) const SYNC_BYTES: Threshold =
     Threshold::new("data-file-writer/sync-bytes", 1 << 20, 512);
-/// After this many blocks in a row that do not shrink, the rest of a chunk is stored as it is.
-/// The values are probably encrypted.
+/// After this many consecutive incompressible blocks, the rest of the chunk is stored uncompressed,
+/// since the values are probably encrypted.
 const FAILURES_MAX: u32 = 3;
 
 /// A data file that is being written, under a temporary name.
@@ -39,33 +39,38 @@ pub struct DataFileWriter {
     /// synced.
     offset: u64,
     synced: u64,
-    /// The offset that the next record would have in the same block, if nothing was compressed.
+    /// The uncompressed offset of the next record, if it joins the current block.
     plain_offset: u64,
     index: Vec<BlockEntry>,
     first: RecordRevision,
     last: Option<RecordRevision>,
     records: u64,
-    /// Whether the data file must survive a power failure. If not, nothing waits for the device.
+    /// Whether the file must survive a power failure. If false, it is never fsynced.
     pub durable: bool,
-    /// Whether another thread compresses the blocks. That needs a runtime, which tools do not have.
+    /// Whether to compress blocks on another thread. This requires a runtime, which the tools don't
+    /// have.
     pub compresses_in_pool: bool,
     /// The file was renamed to its final name, or was removed.
     finished: bool,
 }
 
 impl Drop for DataFileWriter {
-    /// Frees the space of an unfinished data file at once, because other writes may need it on a
-    /// full disk.
+    /// Removes an unfinished data file promptly, because other writes may need the space on a full
+    /// disk.
     fn drop(&mut self) {
         if !self.finished {
-            // Best effort: the next start removes files with a temporary name.
+            // Best effort, since temporary files are also removed at startup.
             self.disk.remove_later(&self.path);
         }
     }
 }
 
 impl DataFileWriter {
-    /// Begins data file `id` in `dir`, under a temporary name.
+    /// Creates data file `id` in `dir` under a temporary name.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the temporary file can't be created.
     pub async fn new(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -98,7 +103,12 @@ impl DataFileWriter {
         })
     }
 
-    /// Adds a record, which must be later than the one before. Returns the position of its value.
+    /// Appends a record and returns the position of its value. Revisions must be strictly
+    /// increasing.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a full chunk can't be written or synced.
     pub async fn push(&mut self, record: &Record) -> Result<ValuePosition, StorageError> {
         let revision = record.revision();
         if let Some(last) = self.last {
@@ -175,8 +185,12 @@ impl DataFileWriter {
         Ok(())
     }
 
-    /// Completes the data file. When this returns, the file and its name are durable, if they must
-    /// be. `None` if there was no record; then there is no file either.
+    /// Completes the data file. If `durable` is set, the file and its directory entry are durable
+    /// on return. Returns `None` and leaves no file if there were no records.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the file can't be written, synced or renamed.
     pub async fn finish(mut self) -> Result<Option<DataFileMeta>, StorageError> {
         let Some(last) = self.last else { return Ok(None) };
         self.seal().await;
@@ -215,7 +229,7 @@ impl DataFileWriter {
     }
 }
 
-/// Blocks that are buffered, to be written to the file with one call.
+/// Blocks buffered for a single write.
 #[derive(Default)]
 struct Chunk {
     /// `seal` sets their offsets, lengths and checksums.
@@ -227,11 +241,11 @@ struct Chunk {
 }
 
 impl Chunk {
-    /// Compresses the blocks and gives them their headers. `sealed` will be written at `offset`.
+    /// Compresses the blocks and adds their headers. `sealed` will be written at `offset`.
     fn seal(mut self, id: u64, format: Format, offset: u64) -> Chunk {
         self.sealed.reserve(self.plain.len() + self.blocks.len() * data_file::BLOCK_HEADER_BYTES);
         let mut rest = &self.plain[..];
-        // Counts the blocks in a row that did not shrink, to give up on incompressible data.
+        // Count consecutive blocks that did not shrink, to stop trying on incompressible data.
         let mut failures = 0;
         for block in &mut self.blocks {
             let plain = rest.split_off(..block.plain_length as usize).expect("it was encoded");
@@ -262,7 +276,7 @@ fn length_u32(length: usize) -> u32 {
     u32::try_from(length).expect("a block is shorter than 4 GiB")
 }
 
-/// Creates an empty file. Replaces a file that an earlier attempt left.
+/// Creates an empty file, replacing any left by an earlier attempt.
 pub(crate) async fn create_afresh(
     disk: &dyn Disk,
     path: &Path,
@@ -273,7 +287,11 @@ pub(crate) async fn create_afresh(
     disk.create(path).await.context(path, "making")
 }
 
-/// Makes a complete file durable and renames it to the data file's name.
+/// Makes a complete file durable and renames it to its final name.
+///
+/// # Errors
+///
+/// Fails if an fsync or the rename fails, with `CorruptOnWrite` if the file has disappeared.
 pub async fn publish(
     disk: &dyn Disk,
     dir: &Path,
@@ -287,8 +305,12 @@ pub async fn publish(
     disk.sync_dir(dir).await.context(path, "making durable")
 }
 
-/// Writes records, in the order of their revisions, as data file `id`. Calls `on_written` with the
-/// position of each value. `None` if there are no records.
+/// Writes records, which must be in revision order, to data file `id`, and calls `on_written` with
+/// each value's position. Returns `None` if there are no records.
+///
+/// # Errors
+///
+/// Fails if the file can't be created, written, synced or renamed.
 pub async fn write_file(
     disk: &Arc<dyn Disk>,
     dir: &Path,
@@ -304,12 +326,15 @@ pub async fn write_file(
     writer.finish().await
 }
 
-/// Writes the records that `keep` accepts from several data files into one, in the order of
-/// revisions.
+/// Merges several data files into one in revision order, retaining the records that `keep` accepts.
 ///
-/// No revision may occur in two of the data files. `keep` may only drop a tombstone if no older
-/// data file has a record of its key, which only the caller can know. Writes of clients do not wait
-/// for a rewrite, so it works at the speed of `pace`.
+/// The input files must have no revision in common. `keep` may drop a tombstone only if no older
+/// data file has a record for its key, which only the caller can know. Client writes don't wait for
+/// a rewrite, so it is throttled by `pace`.
+///
+/// # Errors
+///
+/// Fails if an input file is corrupt or can't be read, or the output can't be written.
 pub async fn rewrite(
     mut writer: DataFileWriter,
     files: &[&DataFile],
@@ -344,7 +369,7 @@ struct Head<'a> {
     next: Option<Stored>,
 }
 
-/// Takes the earliest of the next records of all data files.
+/// Takes the record with the lowest revision across all inputs.
 async fn next_of(heads: &mut [Head<'_>]) -> Result<Option<Record>, StorageError> {
     let unfinished = heads.iter_mut().filter(|head| head.next.is_some());
     let earliest =
@@ -551,7 +576,7 @@ mod tests {
         let (_, disk) = disk();
         let (odd, even): (Vec<_>, Vec<_>) =
             records(1..500, 100).into_iter().partition(|record| record.main % 2 == 1);
-        // One data file is of an earlier version.
+        // One input uses the older format.
         for (file, part) in [((1, Format::Plain), odd), ((2, Format::Compressed), even)] {
             let written = write_file(&disk, dir(), file, part.into_iter(), |_, _| {});
             block_on(written).expect("in memory");

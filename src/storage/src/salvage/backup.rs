@@ -1,7 +1,7 @@
-//! Makes a backup of all that can be read in a damaged directory, also in corrupt data files.
+//! Creates a backup from everything readable in a damaged directory, including corrupt data files.
 //!
-//! The result may be a state that the cluster never had. So it is not written back into the
-//! directory: the operator restores it as a new cluster.
+//! The result may be a state that the cluster never had, so it is not written back to the
+//! directory. The operator restores it as a new cluster instead.
 
 use super::{Checkpoints, ReadableLog, Salvage};
 use crate::backup::bbolt::{Payload, Plan, Writer};
@@ -33,30 +33,30 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Stands for a lost value while the log is applied, so that compares still see its key.
+/// A placeholder for a lost value during log replay, so that compares still see the key.
 const LOST_VALUE: &[u8] = b"\0detcd: this value is lost\0";
 
-/// What a salvaged backup has, and what it lacks.
+/// A summary of what a salvaged backup contains and what was lost.
 #[derive(Debug, Default)]
 pub struct SalvagedBackup {
-    /// Its revision. It has no history before that.
+    /// The backup's revision. Earlier history is not included.
     pub revision: i64,
-    /// The number of its keys.
+    /// The number of keys.
     pub keys: u64,
-    /// The keys that are left out, because their last value is lost.
+    /// The keys omitted because their latest value was lost.
     pub lost_keys: Vec<Bytes>,
     /// Revisions with lost records whose keys are not known.
     pub gaps: Vec<RangeInclusive<i64>>,
-    /// The keys whose values may be wrong, because a replayed entry may have had another outcome
-    /// than it had in the cluster:
+    /// The keys whose values may be wrong, because a replayed entry may have had a different
+    /// outcome than it did in the cluster:
     /// - A transaction compares a lost value.
     /// - A transaction compares anything after records or entries were lost. Even revisions may
     ///   differ then, because a delete that finds no key does not raise the revision.
-    /// - A write is refused after lost entries, which may have granted its lease.
+    /// - A write is rejected after lost entries, which may have granted its lease.
     pub doubtful_keys: BTreeSet<Bytes>,
 }
 
-/// Why no backup can be made from a damaged directory.
+/// Why a backup can't be salvaged from a damaged directory.
 #[derive(Debug, thiserror::Error)]
 pub enum SalvageError {
     /// The data directory can't be read.
@@ -65,7 +65,7 @@ pub enum SalvageError {
     /// A section of the checkpoint's manifest can't be decoded.
     #[error("{0}")]
     Manifest(BadSection),
-    /// A log entry is readable, but the state machine refuses it.
+    /// A log entry is readable, but the state machine rejects it.
     #[error("entry {index} can't be applied: {error}")]
     Entry {
         /// Its index in the Raft log.
@@ -78,12 +78,12 @@ pub enum SalvageError {
     Write {
         /// The output file.
         path: PathBuf,
-        /// The error of the operating system.
+        /// The underlying I/O error.
         error: io::Error,
     },
 }
 
-/// A record for the bucket `key`. Its encoding is `head`, `value` and `tail` in a row.
+/// A record for the `key` bucket, encoded as the concatenation of `head`, `value` and `tail`.
 struct EncodedRecord {
     revision: Revision,
     head: Vec<u8>,
@@ -92,11 +92,12 @@ struct EncodedRecord {
 }
 
 impl Salvage {
-    /// Prefers a checkpoint with corrupt data files, if that and the log after it reach further.
-    /// The result is only for `write_backup`.
+    /// Switches to a checkpoint with corrupt data files if it and the log after it reach further.
+    /// The result may only be used with `write_backup`.
     ///
     /// # Errors
-    /// As `read`.
+    ///
+    /// See `read`.
     pub async fn with_corrupt_files(
         self,
         dir: &DataDir,
@@ -113,11 +114,12 @@ impl Salvage {
         Ok(Salvage { damage: self.damage, older, ..other })
     }
 
-    /// Applies `log` to what is left of the checkpoint, and writes the last value of each key to a
-    /// new file on `target`, in etcd's format. The whole state is in memory meanwhile.
+    /// Applies `log` to the readable part of the checkpoint, and writes each key's latest value to
+    /// a new etcd-format file on `target`. Holds the entire state in memory.
     ///
     /// # Errors
-    /// When the file exists or can't be written, or the state can't be built.
+    ///
+    /// Fails if the file already exists or can't be written, or the state can't be built.
     pub async fn write_backup(
         &self,
         dir: &DataDir,
@@ -204,7 +206,7 @@ fn encode_keys(state: &StateMachine, backup: &mut SalvagedBackup) -> Vec<Encoded
     kept
 }
 
-/// Why an entry may have another outcome now than it had in the cluster.
+/// Why replaying an entry may give a different outcome than it had in the cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Doubt {
     None,
@@ -224,8 +226,8 @@ impl Doubt {
     }
 }
 
-/// Updates the set of doubtful keys after an entry was applied. If its outcome is doubtful, all
-/// keys that it names or has changed are added. Otherwise those that it has changed are removed.
+/// Updates the set of doubtful keys after applying an entry. A doubtful outcome adds every key that
+/// the entry mentions or changed, while a reliable one removes the keys that it changed.
 fn track_doubt(doubtful: &mut BTreeSet<Bytes>, entry: &Entry, outcome: &Outcome, doubt: Doubt) {
     if entry.kind != EntryKind::Normal {
         return;
@@ -282,7 +284,7 @@ async fn records(
         return Ok(found);
     }
 
-    // Take all tombstones too. A recovered record may be of a deleted key, whose tombstone the
+    // Copy all tombstones too. A recovered record may belong to a deleted key whose tombstone the
     // newer checkpoint has already dropped.
     let fallback = readable(dir, older).await?;
     for record in fallback.records {
@@ -297,7 +299,7 @@ async fn records(
     found.records.dedup_by_key(|record| record.revision());
 
     if !found.gaps.is_empty() {
-        // A gap remains where the older checkpoint has one too, or does not reach.
+        // A gap remains wherever the older checkpoint also has a gap or ends too early.
         let mut unknown = fallback.gaps;
         unknown.push(older.revision + 1..=i64::MAX);
         let mut remaining = intersections(&unknown, &found.gaps);
@@ -341,7 +343,7 @@ fn merged(mut gaps: Vec<RangeInclusive<i64>>) -> Vec<RangeInclusive<i64>> {
     joined
 }
 
-/// What can be read in the data files of one checkpoint.
+/// Reads the recoverable contents of a checkpoint's data files.
 async fn readable(dir: &DataDir, manifest: &Manifest) -> Result<Readable, StorageError> {
     let disk = &**dir.disk();
     let dir = dir.checkpoint_dir();
@@ -360,7 +362,7 @@ async fn readable(dir: &DataDir, manifest: &Manifest) -> Result<Readable, Storag
     Ok(Readable { gaps: merged(all.gaps), ..all })
 }
 
-/// The state of a checkpoint that has these records.
+/// Builds the state machine from a manifest and its records.
 fn load(manifest: &Manifest, records: Vec<Record>) -> Result<StateMachine, BadSection> {
     let mut restore = Restore::new(None);
     for Record { main, sub, tombstone, key, create_revision, version, lease, value } in records {
@@ -385,8 +387,8 @@ fn load(manifest: &Manifest, records: Vec<Record>) -> Result<StateMachine, BadSe
 /// Completes the `readable` records of a corrupt data file from its hint file, with `LOST_VALUE`
 /// for the missing values. `None` if the hint file is damaged, or belongs to another data file.
 ///
-/// A hint file has every record, but in place of each value a summary, which begins with the
-/// fingerprint of the data file.
+/// A hint file contains every record, with each value replaced by a summary that starts with the
+/// data file's fingerprint.
 async fn fill_gaps(
     disk: &dyn Disk,
     dir: &Path,
@@ -414,7 +416,7 @@ async fn fill_gaps(
     if is_complete { Some(all) } else { None }
 }
 
-/// Passes the last record of each key to `take`, with its value, in the order of their revisions.
+/// Passes each key's latest record and value to `take`, in revision order.
 fn each_key(state: &StateMachine, mut take: impl FnMut(&RecordRef, &Bytes)) {
     let revision = state.store.revision();
     let mut next = Some(Revision::default());
@@ -451,7 +453,7 @@ async fn write(
     disk.sync_dir(std::path::absolute(path)?.parent().unwrap_or(path)).await
 }
 
-/// Passes the whole database to `writer`: the metadata buckets, then `kept` as the bucket `key`.
+/// Passes the whole database to `writer`: the metadata buckets, then `kept` as the `key` bucket.
 fn push_buckets(writer: &mut Writer, state: &StateMachine, kept: &[EncodedRecord]) -> Plan {
     for bucket in buckets::small_buckets(state) {
         writer.begin(bucket.name);

@@ -1,8 +1,8 @@
-//! `Salvage`: what is left of a member whose log is damaged, and a new log that has just that.
+//! `Salvage`: recovers the usable part of a damaged WAL and writes it to a new one.
 //!
-//! The new log continues the newest intact checkpoint up to the first gap. That is a log which the
-//! member once had, so Raft's Log Matching holds for it. What the member had promised beyond it is
-//! its `Loss`, which becomes durable before any file is changed.
+//! The new log runs from the newest intact checkpoint to the first gap. The member once had exactly
+//! this log, so Raft's Log Matching property holds for it. Anything the member acknowledged beyond
+//! that point is its `Loss`, which is made durable before any file is changed.
 
 mod backup;
 mod readable_log;
@@ -29,26 +29,26 @@ use detcd_raft::{ConfChange, ConfState, Entry, EntryKind, HardState, Index, Loss
 use detcd_state::apply::request;
 use std::path::{Path, PathBuf};
 
-/// What is left in a data directory.
+/// The recoverable contents of a data directory.
 pub struct Salvage {
-    /// The member that it belongs to.
+    /// The member that owns the directory.
     pub metadata: WalMetadata,
-    /// The newest checkpoint whose files all verify.
+    /// The newest checkpoint whose files are all intact.
     pub checkpoint: Option<Manifest>,
-    /// The entries that continue it without a gap.
+    /// The contiguous entries that follow the checkpoint.
     pub entries: Vec<Entry>,
     /// The part of the log that this damage has destroyed. `Loss::None` if the checkpoint covers
     /// it.
     pub loss: Loss,
-    /// The loss that the vote files had recorded before.
+    /// The loss already recorded in the vote files.
     pub earlier_loss: Loss,
     /// The highest index that the member is known to have had.
     pub last_index: Index,
-    /// The members after all changes that can be read, also those after a gap.
+    /// The membership after all readable changes, including those after a gap.
     pub members: ConfState,
-    /// Whether it is the only voter. None if that is not certain.
+    /// Whether this member is the only voter, or `None` if that is uncertain.
     pub is_alone: Option<bool>,
-    /// The damage, as texts for the operator.
+    /// Descriptions of the damage, for the operator.
     pub damage: Vec<String>,
     /// The newer checkpoints with a corrupt data file, newest first.
     pub corrupt_checkpoints: Vec<Manifest>,
@@ -62,18 +62,20 @@ pub struct Salvage {
 }
 
 impl Salvage {
-    /// Reads and verifies a whole directory, and changes nothing. None if no file says whose it is,
-    /// or the files are of several members.
+    /// Reads and verifies a whole directory without modifying it. Returns `None` if no file
+    /// identifies the owner, or if the files belong to different members.
     ///
     /// # Errors
-    /// When a file has a later format, or can't be read for another reason than damage.
+    ///
+    /// Fails if a file has a later format version, or can't be read for a reason other than damage.
     pub async fn read(dir: &DataDir, votes: &VoteFiles) -> Result<Option<Salvage>, StorageError> {
         let disk = &**dir.disk();
         let wal_dir = dir.wal_dir();
         let names = segment::names(disk, &wal_dir).await?;
         let found = Checkpoints::read(disk, &dir.checkpoint_dir()).await?;
 
-        // All segments and manifests must name the same member. Without any, the vote files decide.
+        // All segments and manifests must belong to the same member. If there are none, use the
+        // vote files.
         let mut owners = segment::owners(disk, &wal_dir, &names).await?;
         for &Manifest { cluster_id, member_id, .. } in found.newer.iter().chain(&found.intact) {
             owners.push(WalMetadata { cluster_id, member_id });
@@ -108,8 +110,8 @@ impl Salvage {
         replaced.extend(names.iter().map(|name| wal_dir.join(name.file_name())));
         let mut loss = log.loss();
 
-        // A manifest has the right members even if its data files are corrupt. But a gap in the
-        // log may hide a later change of them.
+        // A manifest's membership is correct even if its data files are corrupt, but a gap in the
+        // log may hide a later membership change.
         let newest = newer.first().or(checkpoint.as_ref());
         let members = newest.map(|manifest| manifest.conf_state.clone()).unwrap_or_default();
         let members = log.changes.iter().fold(members, |members, change| members.changed(change));
@@ -122,8 +124,8 @@ impl Salvage {
             loss = Loss::Unknown;
         }
 
-        // Without vote files, the vote must come from the log. And if such files once existed, they
-        // may have recorded an earlier loss.
+        // Without vote files, the vote must come from the log. If vote files once existed, they may
+        // also have recorded an earlier loss.
         damage.extend(votes.corruption().map(|error| error.summary()));
         let had_vote_files = votes.corruption().is_some() || has_damaged(disk, &wal_dir).await;
         if vote.is_none() && (!log.has_vote || (had_vote_files && !is_surely_alone)) {
@@ -164,23 +166,28 @@ impl Salvage {
         })
     }
 
-    /// The highest index that is left and known to be committed.
+    /// The highest surviving index that is known to be committed.
     pub fn commit(&self) -> Index {
         self.hard_state.commit
     }
 
-    /// The term and the index of the last entry that is left.
+    /// The term and index of the last surviving entry.
     pub fn kept(&self) -> (Term, Index) {
         let base = EntryId::of_checkpoint(self.checkpoint.as_ref());
         let last = self.entries.last().map_or(base, EntryId::of);
         (last.term, last.index)
     }
 
-    /// Sets all files aside, records `loss` in the vote files, and replaces the log. Returns where
-    /// the old files are kept. After a crash on the way, the next start finds the damage again.
+    /// Makes a set-aside copy, records `loss` in the vote files, and replaces the WAL. Returns the
+    /// path of the copy. After a crash partway through, the next startup detects the damage again.
     ///
-    /// The replaced files stay as `*.damaged` until the member has recovered. They are the evidence
-    /// of the loss if the vote files vanish too.
+    /// The replaced files are kept as `*.damaged` until the member has recovered, as evidence of
+    /// the loss in case the vote files disappear too.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the copy, the vote files or the new WAL can't be written, or the old files can't be
+    /// renamed.
     pub async fn write(
         self,
         dir: &DataDir,
@@ -211,8 +218,12 @@ impl Salvage {
         Ok(copy)
     }
 
-    /// Removes the files that `write` has marked as damaged in these directories, once the member
-    /// has recovered. Their copies stay.
+    /// Removes the files that `write` marked as damaged in these directories, once the member has
+    /// recovered. The set-aside copies are kept.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a directory can't be listed or a file can't be removed.
     pub async fn remove_damaged(disk: &dyn Disk, dirs: &[PathBuf]) -> Result<(), StorageError> {
         for dir in dirs {
             let names = disk.list(dir).await.context(dir, "removing damaged files in")?;
@@ -224,7 +235,7 @@ impl Salvage {
     }
 }
 
-/// Renames files to `*.damaged`, durably. A file with a corrupt inode can't be renamed, and stays.
+/// Durably renames files to `*.damaged`, skipping any with a corrupt inode, which can't be renamed.
 async fn mark_damaged(disk: &dyn Disk, dir: &Path, paths: &[PathBuf]) -> Result<(), StorageError> {
     for path in paths {
         let mut target = path.clone().into_os_string();
@@ -250,7 +261,7 @@ struct Checkpoints {
 }
 
 impl Checkpoints {
-    /// Verifies the checkpoints, newest first, until one is intact. Notes the damage of the others.
+    /// Verifies checkpoints, newest first, until one is intact, and records the damage found.
     async fn read(disk: &dyn Disk, dir: &Path) -> Result<Checkpoints, StorageError> {
         let mut found = Checkpoints::default();
         for sequence in Manifest::sequences(disk, dir).await? {
@@ -284,7 +295,7 @@ async fn verify_checkpoint(
     Ok(manifest)
 }
 
-/// Identifies an entry of the log.
+/// Identifies a log entry.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 struct EntryId {
     term: Term,
@@ -306,19 +317,19 @@ impl EntryId {
 /// How the records that are being read relate to the checkpoint.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Link {
-    /// No entry was read yet.
+    /// No entry has been read yet.
     Beginning,
-    /// They continue `Log::entries`.
+    /// The records continue `Log::entries`.
     Continues,
-    /// They are before the checkpoint's last entry, or follow another entry with its index.
+    /// The records precede the checkpoint's last entry, or follow a different entry at that index.
     Other,
-    /// They come after a gap.
+    /// The records follow a gap.
     Broken,
 }
 
 /// Collects the entries that continue the checkpoint, from the parts of a damaged log.
 struct Log {
-    /// The term and the index of the checkpoint.
+    /// The term and index of the checkpoint.
     base: EntryId,
     is_installed: bool,
     link: Link,
@@ -327,7 +338,7 @@ struct Log {
     commit: Index,
     /// The last entry or reset since the last gap.
     last: Option<EntryId>,
-    /// The highest index of any entry after the checkpoint, also behind a gap.
+    /// The highest index of any entry after the checkpoint, including entries after a gap.
     highest: Index,
     hard_state: HardState,
     /// A HardState was read since the last gap.
@@ -366,7 +377,7 @@ impl Log {
         }
     }
 
-    /// Handles the next record or gap that the scan of the log has found.
+    /// Handles the next record or gap found by the scan.
     fn add(&mut self, part: Part) {
         match part {
             Part::Gap => {
@@ -405,8 +416,9 @@ impl Log {
     /// Handles an entry after the checkpoint. It is kept only if no gap separates it from the
     /// checkpoint, but a membership change in it is noted in any case.
     fn push(&mut self, entry: Entry) {
-        // The entry right after the checkpoint continues it, even behind a gap. That does not hold
-        // for an installed snapshot: the entry may belong to a conflicting log that it replaced.
+        // The entry immediately after the checkpoint continues it, even after a gap. The exception
+        // is an installed snapshot, where the entry may belong to the conflicting log that the
+        // snapshot replaced.
         let may_begin =
             self.link == Link::Beginning || (self.link == Link::Broken && !self.is_installed);
         if may_begin && entry.index == self.base.index + 1 {
@@ -430,7 +442,7 @@ impl Log {
         }
     }
 
-    /// What the member once had in its log, beyond the entries that are kept.
+    /// The part of the member's former log that lies beyond the retained entries.
     fn loss(&self) -> Loss {
         // If the log ends in a gap, anything may have been there.
         let Some(last) = self.last else { return Loss::Unknown };

@@ -1,7 +1,7 @@
-//! `ReadableLog`: all entries after a checkpoint that can be read, also behind holes in the log.
+//! `ReadableLog`: every readable entry after a checkpoint, including those after holes in the log.
 //!
-//! Raft can't use a log with holes, so a member goes on only from the entries before the first one.
-//! But if entry 11 of 3,000 is corrupt, the operator wants the other 2,999, as a backup.
+//! Raft can't use a log with holes, so a member resumes from only the entries before the first one.
+//! For a backup, however, an operator who lost entry 11 of 3,000 wants the other 2,999.
 
 use super::Salvage;
 use crate::data_dir::DataDir;
@@ -16,18 +16,19 @@ use std::path::PathBuf;
 
 /// A log that may have holes.
 ///
-/// Invariant: the indexes of the entries rise, and their terms do not fall.
+/// Invariant: entry indexes strictly increase, and terms never decrease.
 pub struct ReadableLog {
-    /// The term and the index of the checkpoint.
+    /// The term and index of the checkpoint.
     base: (Term, Index),
     pub(super) entries: Vec<Entry>,
 }
 
 impl ReadableLog {
-    /// Reads the entries after the checkpoint of `salvage`, and changes nothing.
+    /// Reads the entries after `salvage`'s checkpoint, without modifying any files.
     ///
     /// # Errors
-    /// When a file can't be read for another reason than damage.
+    ///
+    /// Fails if a file can't be read for a reason other than damage.
     pub async fn read(dir: &DataDir, salvage: &Salvage) -> Result<ReadableLog, StorageError> {
         let checkpoint = salvage.checkpoint.as_ref();
         let base =
@@ -52,7 +53,7 @@ impl ReadableLog {
         Ok(log)
     }
 
-    /// The term and the index of the last entry, or else of the checkpoint.
+    /// The term and index of the last entry, or else of the checkpoint.
     pub fn last(&self) -> (Term, Index) {
         self.entries.last().map_or(self.base, |entry| (entry.term, entry.index))
     }
@@ -89,7 +90,7 @@ impl ReadableLog {
         }
     }
 
-    /// Drops the entries that can't come before one of this term and index: a leader replaced them.
+    /// Drops entries that can't precede this term and index, and so were overwritten by a leader.
     fn truncate(&mut self, term: Term, index: Index) {
         let kept = self.entries.partition_point(|entry| entry.index < index && entry.term <= term);
         self.entries.truncate(kept);
@@ -145,7 +146,7 @@ mod tests {
         Part::Record(Record::Entry(entry))
     }
 
-    /// The log after a checkpoint at entry 2 of term 1, from terms and indexes in written order.
+    /// Builds a log from (term, index) pairs in write order, after a checkpoint at index 2, term 1.
     fn log(written: &[(Term, Index)]) -> ReadableLog {
         let mut log = ReadableLog { base: (1, 2), entries: Vec::new() };
         for &(term, index) in written {

@@ -1,5 +1,5 @@
-//! Reads all that is intact in a damaged log. After damage, it continues at the next batch that
-//! verifies: the checksum of a batch's header covers its position, so no other bytes pass as one.
+//! Reads the intact parts of a damaged WAL, resuming at the next valid batch after any damage. A
+//! batch header's checksum covers its position, so other bytes can't be mistaken for a header.
 
 use crate::error::StorageError;
 use crate::wal::frame::{self, BatchPosition, Expected, Found, Record};
@@ -27,7 +27,8 @@ pub(crate) struct Scanned {
 pub(crate) struct Scan<F> {
     metadata: WalMetadata,
     each: F,
-    /// What the next batch must continue. None at the beginning of the log.
+    /// The expected sequence number and checksum chain of the next batch. `None` at the start of
+    /// the log.
     expected: Option<Expected>,
     /// The segment and the offset at which the last intact batch ends.
     end: Option<(PathBuf, u64)>,
@@ -36,8 +37,8 @@ pub(crate) struct Scan<F> {
 }
 
 impl<F: FnMut(Part)> Scan<F> {
-    /// Calls `each` for all parts of the segments `names` of this member, in order. A torn last
-    /// batch is no gap.
+    /// Calls `each` for every record and gap in this member's segments `names`, in order. A torn
+    /// final batch does not count as a gap.
     pub(crate) async fn run(
         disk: &dyn Disk,
         dir: &Path,
@@ -79,7 +80,7 @@ impl<F: FnMut(Part)> Scan<F> {
             self.damage.push(format!("the header of {} does not verify", path.display()));
         }
 
-        // Something in the segment is usable: a batch, or a header that promises no batch.
+        // A segment is usable if it has an intact batch, or a header that does not require one.
         let mut is_usable = header.is_some_and(|header| !header.has_batch);
         let mut search_from = HEADER_BYTES as usize;
         let mut end = position;
@@ -105,7 +106,7 @@ impl<F: FnMut(Part)> Scan<F> {
             self.end = Some((path.to_path_buf(), end.offset));
         }
 
-        // Other gaps show when the next intact batch or header does not match `expected`.
+        // Other gaps are detected when the next intact batch or header does not match `expected`.
         if is_last && !(is_usable && self.is_end_of_log(path, bytes, end)) {
             self.report_gap("the end of the log");
         } else if !is_usable && self.expected.is_none() {
@@ -137,7 +138,8 @@ impl<F: FnMut(Part)> Scan<F> {
         }
     }
 
-    /// Reports that the log is unreadable from the last intact batch up to the place `to`.
+    /// Reports that the log is unreadable from the last intact batch to the location described by
+    /// `to`.
     fn report_gap(&mut self, to: &str) {
         let from = match &self.end {
             Some((path, offset)) => format!("byte {offset} of {}", path.display()),

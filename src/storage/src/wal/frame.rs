@@ -1,11 +1,11 @@
-//! The format of batches in a segment, with chained checksums. It distinguishes a batch that was
-//! torn by a power cut from corrupted data.
+//! The WAL batch format, which uses chained checksums and distinguishes torn writes from
+//! corruption.
 //!
-//! One append writes one batch with one sync. The next batch is written only after that sync
-//! returned, so only the last batch of a log can be torn. A torn batch lacks some of its sectors.
-//! These read as zeros, because the end of a segment is zeroed before anything is appended. So a
-//! mismatch counts as torn only if the first part that does not verify touches a sector of zeros;
-//! any other mismatch is corruption.
+//! Each append writes one batch with one fsync. The next batch is written only after that fsync
+//! returns, so only the last batch can be torn. The sectors missing from a torn batch read as
+//! zeros, because a segment's tail is zeroed before anything is appended. A checksum mismatch
+//! therefore counts as a torn write only if the first invalid part overlaps an all-zero sector. Any
+//! other mismatch is corruption.
 //!
 //! ```text
 //! batch    magic u32 | header crc u32 | sequence u64 | body length u64 |
@@ -15,8 +15,8 @@
 //! record   body length u32 | chain u32 | kind u8 | entry kind u8 | 6 zeros | body | padding to 8
 //! ```
 //!
-//! The checksum of a batch header also covers the position of the batch (member, segment, offset),
-//! so bytes inside a value are never taken for a header.
+//! A batch header's checksum also covers the batch's position (member, segment, offset), so bytes
+//! inside a value are never mistaken for a header.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use detcd_env::SECTOR_BYTES;
@@ -60,12 +60,12 @@ impl BatchPosition {
     }
 }
 
-/// One record of the log.
+/// A WAL record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Record {
-    /// Replaces the HardState before it.
+    /// Replaces the previous HardState.
     HardState(HardState),
-    /// An entry. It replaces all entries with its index and above.
+    /// A Raft entry, which replaces all entries at or above its index.
     Entry(Entry),
     /// A checkpoint replaced the whole log; the next entry has index `index + 1`.
     Reset {
@@ -77,7 +77,7 @@ pub enum Record {
 }
 
 impl Record {
-    /// Whether its terms and indexes are such as Raft writes.
+    /// Whether the record's terms and indexes are within the range that Raft can write.
     fn is_in_range(&self) -> bool {
         match self {
             Record::HardState(state) => is_counter(state.term) && is_counter(state.commit),
@@ -105,7 +105,7 @@ pub(crate) const fn reset_bytes() -> usize {
     RECORD_HEADER_BYTES + RESET_BYTES
 }
 
-/// The size of a batch whose records take `records` bytes together.
+/// The size of a batch whose records total `records` bytes.
 pub(crate) const fn batch_bytes(records: usize) -> usize {
     BATCH_HEADER_BYTES + records + TRAILER_BYTES
 }
@@ -120,7 +120,7 @@ pub(crate) struct BatchWriter<'a> {
 }
 
 impl<'a> BatchWriter<'a> {
-    /// Begins a batch. `chain` is the checksum chain after the batch before; `buffer` must be
+    /// Starts a batch. `chain` is the checksum chain after the previous batch, and `buffer` must be
     /// empty.
     pub(crate) fn new(buffer: &'a mut BytesMut, chain: u32) -> BatchWriter<'a> {
         assert!(buffer.is_empty(), "{} bytes of another batch are in the buffer", buffer.len());
@@ -243,7 +243,7 @@ pub(crate) enum Found {
         end: usize,
         chain: u32,
     },
-    /// Zeros in place of the header: the end of the log, or a header that was torn off.
+    /// An all-zero header, which means either the end of the log or a torn write.
     Nothing,
     Corruption(Corruption),
 }
@@ -268,12 +268,12 @@ impl Found {
     }
 }
 
-/// Bytes that do not verify.
+/// Bytes that failed verification.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Corruption {
     pub(crate) offset: usize,
     pub(crate) what: &'static str,
-    /// Whether a power cut during the write of this batch can have left these bytes.
+    /// Whether a power failure while writing this batch could explain the damage.
     pub(crate) can_be_torn: bool,
 }
 
@@ -345,7 +345,7 @@ fn read_body(segment: &[u8], start: usize, end: usize, header: &BatchHeader) -> 
 
         match parse(&record[RECORD_HEADER_BYTES..RECORD_HEADER_BYTES + length]) {
             Some(record) if record.is_in_range() => records.push(record),
-            // The record verifies, so it was written like this. A torn write can't produce it.
+            // The checksum matches, so the record was written this way and is not torn.
             Some(_) => return Found::corrupt(at, "a term or an index is out of range"),
             None => return Found::corrupt(at, "a record of unknown kind"),
         }
@@ -392,11 +392,11 @@ fn parse(record: &[u8]) -> Option<Record> {
     }
 }
 
-/// Whether one of the sectors that `range` touches is all zeros, as far as it belongs to the batch.
+/// Whether any sector overlapping `range` is all zeros within the bounds of the batch.
 ///
-/// The first and the last sector of a batch are shared: the rest belongs to the batch before or to
-/// the unused end of the segment. A complete batch has no zeros there, because it begins and ends
-/// with a magic number.
+/// A batch shares its first and last sector with the previous batch or the segment's unused tail.
+/// Its own part of those sectors is never all zeros when complete, because it starts and ends with
+/// a magic number.
 fn lacks_sector(segment: &[u8], range: Range<usize>, batch: Range<usize>) -> bool {
     let sector = SECTOR_BYTES as usize;
     let first = range.start / sector;
@@ -409,7 +409,7 @@ fn lacks_sector(segment: &[u8], range: Range<usize>, batch: Range<usize>) -> boo
 }
 
 pub(crate) fn is_zero(bytes: &[u8]) -> bool {
-    // Compare blocks of 64 bytes, which the compiler can do at once.
+    // Compare 64-byte blocks, which the compiler can vectorize.
     let (blocks, rest) = bytes.as_chunks::<64>();
     blocks.iter().all(|block| *block == [0; 64]) && rest.iter().all(|byte| *byte == 0)
 }

@@ -1,12 +1,13 @@
-//! Finds the log of a member, which may be on a disk of its own (`--wal-dir`).
+//! Locates a member's WAL, which may be on a separate disk (`--wal-dir`).
 //!
-//! If the log is outside of the data directory, the file `member/wal.location` names its directory.
-//! Otherwise a member that is once started without the flag would find no log, begin a new one, and
-//! forget its votes.
+//! If the WAL is outside the data directory, `member/wal.location` records its path. Without this
+//! file, a member started without the flag would find no WAL, create a new one and forget its
+//! votes.
 //!
-//! In a copy of the data directory, that file still names the log of the original. A rehearsal of
-//! `--force-new-cluster` on that log would destroy the real cluster. So the file also says where it
-//! was written. Anywhere else, only a log that `--wal-dir` names may be changed.
+//! In a copy of the data directory, the file still points to the original's WAL, so rehearsing
+//! `--force-new-cluster` on the copy would destroy the real cluster. To prevent this, the file also
+//! records where it was written. In any other location, only a WAL given explicitly by `--wal-dir`
+//! may be modified.
 
 use crate::directory;
 use crate::error::{IoContext, StorageError, is_bad_inode};
@@ -15,14 +16,13 @@ use detcd_env::Disk;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 
-/// The file in `member` that records the directory of the log.
+/// The file in `member` that records the WAL directory.
 const FILE_NAME: &str = "wal.location";
 const VERSION: u32 = 1;
-/// The lock of the process that uses a log outside of the data directory. It also shows that the
-/// disk is mounted.
+/// The lock file in a separate WAL directory. Its presence also shows that the disk is mounted.
 const LOCK_NAME: &str = "lock";
 
-/// The content of `wal.location`, as JSON.
+/// The contents of `wal.location`, as JSON.
 #[derive(Serialize, Deserialize)]
 struct Location {
     version: u32,
@@ -32,33 +32,38 @@ struct Location {
 }
 
 impl Location {
-    /// Whether this file was certainly written in `member_dir`, and not copied or moved there.
+    /// Whether this file is known to have been written in `member_dir`, not copied or moved there.
     fn is_from(&self, member_dir: &Path) -> bool {
         self.member_dir.as_ref().is_some_and(|written| is_same(Path::new(written), member_dir))
     }
 }
 
-/// The directory of a member's log, and the lock on it.
+/// A member's WAL directory and its lock.
 pub struct WalDir {
     /// Holds the segments.
     pub dir: PathBuf,
-    /// Held until it is dropped; None if the directory has no lock of its own.
+    /// Held until it is dropped; `None` if the directory has no lock of its own.
     pub lock: Option<Box<dyn Send + Sync>>,
 }
 
-/// Returns the directory of the log of the member in `member_dir`, only to read it. For a copy of
-/// a data directory, that may be the log of the original.
+/// Returns the WAL directory of the member in `member_dir`, for reading only. For a copied data
+/// directory, this may be the original's WAL.
+///
+/// # Errors
+///
+/// Fails if `wal.location` is unreadable, is corrupt or has a later format version.
 pub async fn find(disk: &dyn Disk, member_dir: &Path) -> Result<PathBuf, StorageError> {
     let recorded = read(disk, member_dir).await?;
     Ok(recorded.map_or_else(|| member_dir.join("wal"), |location| location.wal_dir))
 }
 
-/// Returns the directory of the log that may be changed together with `member_dir`. It is `asked`,
-/// otherwise the recorded directory, otherwise a directory in `member_dir`. Changes nothing.
+/// Selects the WAL directory that may be modified along with `member_dir`: `asked` if given,
+/// otherwise the recorded directory, otherwise the default inside `member_dir`. Modifies no files.
 ///
 /// # Errors
-/// `WalElsewhere` if the member's log is in another directory than `asked`. `WalNotNamed` if
-/// `member_dir` may be a copy, and `asked` names no log for it.
+///
+/// Returns `WalElsewhere` if the member's WAL is not in `asked`, or `WalNotNamed` if `member_dir`
+/// may be a copy and `asked` does not point to a WAL for it.
 pub async fn choose(
     disk: &dyn Disk,
     member_dir: &Path,
@@ -73,7 +78,7 @@ pub async fn choose(
         (None, Some(_)) => return Err(StorageError::WalNotNamed { path: member_dir.into() }),
     };
 
-    // Refuse to begin a second log while one exists in another place.
+    // Don't create a second WAL while one exists elsewhere.
     if dir != inside && Wal::exists(disk, &inside).await? {
         return Err(StorageError::WalElsewhere { asked: dir, found: inside });
     }
@@ -95,7 +100,8 @@ pub async fn choose(
 /// Like `choose`, but also creates, locks and records the directory.
 ///
 /// # Errors
-/// Those of `choose`. Also when the disk of the log is not mounted.
+///
+/// Fails like `choose`, or if the WAL's disk is not mounted.
 pub(crate) async fn locate(
     disk: &dyn Disk,
     member_dir: &Path,
@@ -132,7 +138,7 @@ pub(crate) async fn locate(
         write(disk, member_dir, &dir).await?;
     } else if recorded.is_some_and(|location| !location.is_from(member_dir)) {
         match write(disk, member_dir, &dir).await {
-            // A full disk must not stop an upgrade. The next start just needs `--wal-dir` again.
+            // A full disk must not block an upgrade. The next startup just needs `--wal-dir` again.
             Err(StorageError::NoSpace { .. }) => {}
             written => written?,
         }
@@ -168,7 +174,8 @@ fn is_same(one: &Path, other: &Path) -> bool {
     }
 }
 
-/// Like `read`, but ignores a corrupt file if `asked` holds a log. That is then recorded instead.
+/// Like `read`, but ignores a corrupt file if `asked` holds a WAL, which is then recorded in its
+/// place.
 async fn read_unless_replaced(
     disk: &dyn Disk,
     member_dir: &Path,
@@ -180,7 +187,7 @@ async fn read_unless_replaced(
     }
 }
 
-/// The content of `wal.location`. `None` if there is no such file.
+/// The contents of `wal.location`. `None` if there is no such file.
 async fn read(disk: &dyn Disk, member_dir: &Path) -> Result<Option<Location>, StorageError> {
     let path = member_dir.join(FILE_NAME);
     if !disk.exists(&path).await.read_context(&path, 0)? {
@@ -224,14 +231,15 @@ pub(crate) async fn write(
     file.sync().await.context(&path, "writing")?;
 
     match disk.rename(&temporary, &path).await {
-        // The file can't be replaced until `fsck` has run. Meanwhile each start needs `--wal-dir`.
+        // The file can't be replaced until `fsck` has run. Until then, every startup needs
+        // `--wal-dir`.
         Err(error) if is_bad_inode(&error) => {}
         renamed => renamed.context(&path, "writing")?,
     }
     disk.sync_dir(member_dir).await.context(&path, "writing")
 }
 
-/// Removes `wal.location` durably, so that the log is looked for in its default directory.
+/// Durably removes `wal.location`, reverting to the default WAL directory.
 async fn forget(disk: &dyn Disk, member_dir: &Path) -> Result<(), StorageError> {
     let path = member_dir.join(FILE_NAME);
     disk.remove(&path).await.context(&path, "removing")?;

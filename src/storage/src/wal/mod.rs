@@ -1,10 +1,11 @@
-//! `Wal`: the write-ahead log, with everything that this member has promised, in order.
+//! `Wal`: the write-ahead log, which durably records Raft entries and state in order.
 //!
-//! One [`Wal::append`] is one batch with one write and one sync, however many groups of entries it
-//! contains. Segments are preallocated, so that a sync writes only data and no file metadata.
+//! Each [`Wal::append`] produces one batch with one write and one fsync, however many groups of
+//! entries it contains (group commit). Segments are preallocated, so that an fsync writes only data
+//! and no file metadata.
 //!
-//! For example, this is a follower's segment after a power cut. `7/2` is the entry at index 7, of
-//! term 2:
+//! For example, this is a follower's segment after a power failure, where `7/2` is the entry at
+//! index 7, term 2:
 //!
 //! ```text
 //!            batch 1       batch 2              batch 3
@@ -14,22 +15,22 @@
 //!            synced        synced               torn
 //! ```
 //!
-//! A synced batch is never changed. A new leader has replaced entry 7, and batch 2 says so by
-//! having that index again. Only some sectors of batch 3 reached the disk. Its sync never returned,
-//! so the member has acknowledged none of it, and a start cuts it off. The log is then
-//! `5/1 6/1 7/2 8/2`.
+//! A synced batch is never modified. A new leader replaced entry 7, which batch 2 records by
+//! repeating that index. Only some sectors of batch 3 reached the disk. Its fsync never returned,
+//! so the member acknowledged none of it and truncates it at startup. The resulting log is `5/1 6/1
+//! 7/2 8/2`.
 //!
 //! The same zeros in batch 1 would be corruption: batch 2 proves that it had been synced.
 //!
 //! Invariants:
-//! - A batch is written only after the sync of the batch before it returned. So only the last batch
-//!   can be torn. Any other batch that does not verify was corrupted.
-//! - After its last batch, a segment contains zeros. Opening a log restores this before it returns.
-//! - A segment is begun only after the last batch of the one before it was synced.
-//! - Every segment begins with the metadata and the HardState, so the oldest may be removed.
+//! - A batch is written only after the previous batch's fsync has returned, so only the last batch
+//!   can be torn. Any other invalid batch is corrupt.
+//! - A segment contains only zeros after its last batch. Opening the WAL restores this invariant.
+//! - A segment is created only after the previous segment's last batch has been synced.
+//! - Every segment starts with the metadata and the HardState, so the oldest can be removed.
 //!
-//! A log is a series of `segment`s, whose batches have the format of `frame`. `replay` reads it at
-//! a start, and `walk` for people. `location` finds its directory.
+//! The WAL is a series of `segment`s, whose batch format is defined in `frame`. `replay` reads it
+//! at startup, `walk` reads it for inspection, and `location` finds its directory.
 
 pub(crate) mod frame;
 pub mod location;
@@ -56,16 +57,16 @@ const KEPT_BUFFER_BYTES: Threshold = Threshold::new("wal/kept-buffer-bytes", 2 <
 /// The first index of a log that was never reset to a checkpoint.
 const FIRST_INDEX: u64 = 1;
 
-/// The length of the first segment in a new data directory of the daemon or of `detcdutl`.
+/// The size of the first segment in a data directory created by the daemon or `detcdutl`.
 pub const FIRST_SEGMENT_BYTES: u64 = 2 << 20;
 
-/// The lengths of segments. A batch that does not fit gets a segment of its own size.
+/// Segment sizes. A batch too large for a segment gets one sized to fit.
 #[derive(Clone, Copy, Debug)]
 pub struct WalOptions {
     /// The length at which new segments stop doubling.
     pub segment_bytes: u64,
-    /// The length of the first segment. Each further one is twice as long as the one before, up to
-    /// `segment_bytes`, so that a log with few entries takes little of the disk.
+    /// The size of the first segment. Each subsequent segment doubles in size, up to
+    /// `segment_bytes`, so that a short log uses little disk space.
     pub first_segment_bytes: u64,
 }
 
@@ -88,10 +89,10 @@ impl Default for WalOptions {
     }
 }
 
-/// The content of a log when it is opened.
+/// The contents of a log when it is opened.
 #[derive(Debug)]
 pub struct WalState {
-    /// The member that it belongs to.
+    /// The member that owns the WAL.
     pub metadata: WalMetadata,
     /// The last durable HardState.
     pub hard_state: HardState,
@@ -103,11 +104,11 @@ pub struct WalState {
     /// The log's term at the index of the checkpoint, if the log still has it. If it differs from
     /// the checkpoint's term, the entries do not continue the checkpoint.
     pub term_at_checkpoint: Option<u64>,
-    /// A text for the operator about a torn batch that was cut off.
+    /// An operator message describing the torn batch that was truncated, if any.
     pub repaired: Option<String>,
 }
 
-/// Data that must become durable together.
+/// Data that must become durable atomically.
 #[derive(Clone, Debug, Default)]
 pub struct WalBatch {
     /// The index and the term of a checkpoint that replaces the whole log. The checkpoint must
@@ -115,7 +116,7 @@ pub struct WalBatch {
     pub restart: Option<(u64, u64)>,
     /// `None` if the HardState has not changed.
     pub hard_state: Option<HardState>,
-    /// Consecutive entries. The first may overwrite an earlier entry; then all entries above it are
+    /// Consecutive entries. If the first overwrites an existing entry, all later entries are
     /// removed too.
     pub entries: Vec<Entry>,
 }
@@ -197,18 +198,22 @@ pub struct Detached {
 }
 
 impl Detached {
-    /// Deletes the segments, and returns their number. A crash may undo any of the deletions, which
+    /// Deletes the segments and returns their count. A crash may undo any of the deletions, which
     /// replay tolerates.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a deletion or the directory fsync fails for a reason other than a full disk.
     pub async fn remove(self) -> Result<usize, StorageError> {
         for path in &self.segments {
             match discard(&*self.disk, path, Expendable::CoveredLog).await {
-                // The next start finds the segment again.
+                // The segment will be found again at the next startup.
                 Err(StorageError::NoSpace { .. }) => {}
                 discarded => discarded?,
             }
         }
         if !self.segments.is_empty() {
-            // Make sure that the space stays free after a power cut.
+            // Make sure that the space stays free after a power failure.
             if let Err(error) = self.disk.sync_dir(&self.dir).await
                 && !is_full(&error)
             {
@@ -247,7 +252,7 @@ pub struct Wal {
     last_index: u64,
     /// The encoded batch; kept between appends for its capacity.
     buffer: BytesMut,
-    /// Bytes of batches since the log was opened.
+    /// Batch bytes written since the WAL was opened.
     written: u64,
     /// Set during a write. It stays set if the write fails or is abandoned.
     in_doubt: bool,
@@ -258,7 +263,12 @@ pub struct Wal {
 }
 
 impl Wal {
-    /// Creates the log of a new member. After a crash on the way, [`Wal::exists`] returns false.
+    /// Creates a new member's WAL. After a crash partway through, [`Wal::exists`] returns false.
+    ///
+    /// # Errors
+    ///
+    /// Returns `AlreadyInitialised` if `dir` already holds a WAL. Also fails if the directory or
+    /// the first segment can't be created.
     pub async fn create(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -268,8 +278,12 @@ impl Wal {
         Wal::create_with(disk, dir, metadata, options, &[]).await
     }
 
-    /// Like `create`, with a log that contains `batches` from the beginning: a crash leaves either
-    /// no log or the complete one.
+    /// Like `create`, but atomically includes `batches`: a crash leaves either no WAL or a complete
+    /// one.
+    ///
+    /// # Errors
+    ///
+    /// See `create`.
     pub async fn create_with(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -348,7 +362,11 @@ impl Wal {
         })
     }
 
-    /// Whether this directory contains a log that was completely created.
+    /// Whether this directory contains a fully created WAL.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the directory can't be read. A missing directory is not an error.
     pub async fn exists(disk: &dyn Disk, dir: &Path) -> Result<bool, StorageError> {
         if !disk.exists(dir).await.context(dir, "looking into")? {
             return Ok(false);
@@ -357,8 +375,12 @@ impl Wal {
         Ok(names.iter().any(|name| SegmentName::parse(name).is_some()))
     }
 
-    /// Reads the log and prepares it for appending. `after` is the index of the checkpoint. Entries
-    /// up to it are not returned, and the log may not begin later than right after it.
+    /// Reads the WAL and prepares it for appending. `after` is the checkpoint index. Entries up to
+    /// that index are not returned, and the log must start no later than `after + 1`.
+    ///
+    /// # Errors
+    ///
+    /// Fails like `replay`, or if the WAL's tail can't be repaired.
     pub async fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -369,8 +391,12 @@ impl Wal {
         Wal::from_replayed(disk, dir, options, replayed).await
     }
 
-    /// Like `open`, when no checkpoint can be read. Returns all entries, and the position that they
-    /// follow.
+    /// Like `open`, for when no checkpoint is readable. Returns all entries and the position that
+    /// precedes them.
+    ///
+    /// # Errors
+    ///
+    /// Fails like `replay_rest`, or if the WAL's tail can't be repaired.
     pub async fn open_rest(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -423,11 +449,13 @@ impl Wal {
         Ok((wal, state))
     }
 
-    /// Makes all of `batches` durable with one write and one sync.
+    /// Makes all of `batches` durable with one write and one fsync.
     ///
-    /// After `NoSpace` or `NoDescriptors` the caller may append the same batches again.
-    /// After any other error it is unknown what the disk contains, so every later append is refused
-    /// and the process must end.
+    /// # Errors
+    ///
+    /// After a transient error (`may_pass`) such as `NoSpace` or `NoDescriptors`, the caller may
+    /// retry with the same batches. Any other error leaves the on-disk state unknown, so all later
+    /// appends fail and the process must exit.
     pub async fn append(&mut self, batches: &[WalBatch]) -> Result<(), StorageError> {
         let content = Content::of(batches, self.last_index, self.hard_state);
         if content.size == 0 {
@@ -447,6 +475,10 @@ impl Wal {
 
     /// Records that a checkpoint at `index` has replaced the whole log. The checkpoint must already
     /// be durable.
+    ///
+    /// # Errors
+    ///
+    /// See `append`.
     pub async fn reset(
         &mut self,
         index: u64,
@@ -461,11 +493,12 @@ impl Wal {
         self.append(&[batch]).await
     }
 
-    /// Replaces all segments by a new one with `entries`, which follow the checkpoint at `base`
-    /// (index, term). Returns the old segments. This repairs any damage that they have.
+    /// Replaces all segments with a new one holding `entries`, which follow the checkpoint at
+    /// `base` (index, term). This repairs any damage in the old segments, which are returned.
     ///
     /// # Errors
-    /// Like `append`.
+    ///
+    /// See `append`.
     pub async fn rewrite(
         &mut self,
         base: (u64, u64),
@@ -498,7 +531,7 @@ impl Wal {
         self.extents.iter().cloned().collect()
     }
 
-    /// Where the durable log ends: the sequence number of the segment in use, and the offset in it.
+    /// The end of the durable log, as the active segment's sequence number and an offset in it.
     pub fn end(&self) -> (u64, u64) {
         (self.position().segment, self.offset)
     }
@@ -506,8 +539,12 @@ impl Wal {
     /// Removes the segments that have no entries above `up_to`, except the one in use. Returns how
     /// many were removed.
     ///
-    /// The remaining log begins at or before its own commit index. So even if no checkpoint can be
-    /// read any more, the log shows which index a new state must reach.
+    /// The remaining log starts at or before its own commit index, so it shows which index a new
+    /// state must reach even if no checkpoint is readable.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a deletion or the directory fsync fails for a reason other than a full disk.
     pub async fn release(&mut self, up_to: u64) -> Result<usize, StorageError> {
         self.detach(up_to).remove().await
     }
@@ -529,7 +566,7 @@ impl Wal {
         Detached { disk: self.disk.clone(), dir: self.dir.clone(), segments }
     }
 
-    /// The length of the next segment, if no larger batch needs it.
+    /// The size of the next segment, unless a batch requires a larger one.
     pub fn next_segment_bytes(&self) -> u64 {
         self.options.next_bytes(self.segments.back().map_or(0, |(_, length)| *length))
     }
@@ -605,8 +642,8 @@ impl Wal {
         self.in_doubt = true;
         let mut created = segment::create(&*self.disk, &self.dir, &header, &[], length).await;
 
-        // On a full disk, try ever smaller segments. That uses up the last free space, so it is
-        // only done if all entries are released: the old segments can then be deleted.
+        // On a full disk, try progressively smaller segments. This consumes the last free space, so
+        // do it only if all entries are released and the old segments can then be deleted.
         while matches!(created, Err(StorageError::NoSpace { .. }))
             && self.released >= self.last_index.max(1)
             && length > HEADER_BYTES + size
@@ -641,8 +678,8 @@ impl Wal {
         }
         match self.file.write_and_sync(self.offset, data.clone()).await {
             Ok(()) => self.in_doubt = false,
-            // A file system that copies on write needs space even within a preallocated file. The
-            // next attempt writes every byte again, so its sync does not depend on this one.
+            // A copy-on-write file system needs space even within a preallocated file. The retry
+            // rewrites every byte, so its fsync does not depend on this one.
             Err(error) if is_full(&error) => {
                 self.in_doubt = false;
                 self.unfinished = Some(this_batch);

@@ -1,5 +1,5 @@
-//! Reads a log from its oldest segment to its end: its entries, the position to continue from, and
-//! whether data that does not verify was torn by a power cut or corrupted.
+//! Replays the WAL from its oldest segment. This recovers the entries and the append position, and
+//! determines whether invalid data is a torn write or corruption.
 
 use crate::directory::TEMPORARY;
 use crate::discard::{Expendable, discard};
@@ -14,10 +14,10 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The limit for the entries at or before the checkpoint that replay keeps in memory.
+/// The maximum bytes of entries at or before the checkpoint that replay keeps in memory.
 const COVERED_BYTES_MAX: Threshold = Threshold::new("replay/covered-bytes-max", 4 << 20, 256);
 
-/// The position at which the log continues.
+/// The position at which appends resume.
 pub(crate) struct Tail {
     pub(crate) path: PathBuf,
     pub(crate) file: Arc<dyn File>,
@@ -28,15 +28,16 @@ pub(crate) struct Tail {
     pub(crate) last_batch: Vec<u8>,
 }
 
-/// The content of a log.
+/// The contents of a log.
 pub struct Replayed {
-    /// Oldest first, with their lengths in bytes.
+    /// The segments and their sizes in bytes, oldest first.
     pub segments: VecDeque<(SegmentName, u64)>,
     /// The durable length and the checksum of each segment.
     pub(crate) extents: VecDeque<Extent>,
-    /// Useless files: unfinished segments, and released ones that came back after a power cut.
+    /// Obsolete files: unfinished segments, and released ones that reappeared after a power
+    /// failure.
     pub(crate) leftovers: Vec<PathBuf>,
-    /// The member that it belongs to.
+    /// The member that owns the WAL.
     pub metadata: WalMetadata,
     /// The last HardState that was written.
     pub hard_state: HardState,
@@ -47,28 +48,37 @@ pub struct Replayed {
     /// The index of the last entry, or of the checkpoint that replaced all entries.
     pub last_index: u64,
     pub(crate) term_at_checkpoint: Option<u64>,
-    /// The position that the entries follow.
+    /// The position preceding the first entry.
     pub base: Base,
     pub(crate) tail: Tail,
-    /// A text for the operator about a torn last batch.
+    /// An operator message describing a torn final batch, if any.
     pub repaired: Option<String>,
 }
 
-/// The position that the entries of a log follow.
+/// The position preceding a log's first entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Base {
     /// The index before the first entry.
     pub index: u64,
-    /// None if the segments before were released.
+    /// The term at that index, or `None` if the earlier segments were released.
     pub term: Option<u64>,
 }
 
-/// Reads the log in `dir` without changing it. `after` is the index of the checkpoint.
+/// Reads the WAL in `dir` without modifying it. `after` is the checkpoint index.
+///
+/// # Errors
+///
+/// Fails if there is no WAL, if a segment is corrupt, unreadable or in a later format, or if
+/// committed entries or those directly after the checkpoint are missing.
 pub async fn replay(disk: &dyn Disk, dir: &Path, after: u64) -> Result<Replayed, StorageError> {
     read(disk, dir, Some(after)).await
 }
 
-/// Like `replay`, when no checkpoint can be read. Returns all entries, wherever they begin.
+/// Like `replay`, for when no checkpoint is readable. Returns all entries, wherever they start.
+///
+/// # Errors
+///
+/// Fails like `replay`, except that the log may start at any index.
 pub async fn replay_rest(disk: &dyn Disk, dir: &Path) -> Result<Replayed, StorageError> {
     read(disk, dir, None).await
 }
@@ -128,8 +138,8 @@ pub(crate) async fn find_segments(
     let mut names: Vec<_> = files.iter().filter_map(|name| SegmentName::parse(name)).collect();
     names.sort();
 
-    // After a power cut, any subset of the released segments may exist again. So a gap in the
-    // sequence is no loss, if the checkpoint reaches the beginning of the segments after the gap.
+    // Any subset of the released segments may reappear after a power failure, so a gap in the
+    // sequence is harmless if the checkpoint reaches the first segment after it.
     let gap = names.windows(2).rposition(|pair| pair[0].sequence + 1 != pair[1].sequence);
     if let Some(gap) = gap {
         let first = names[gap + 1];
@@ -153,7 +163,7 @@ fn is_unfinished(path: &Path) -> bool {
     path.to_string_lossy().ends_with(TEMPORARY)
 }
 
-/// The last entries that the checkpoint covers, without a gap.
+/// The most recent contiguous entries covered by the checkpoint.
 #[derive(Default)]
 struct Covered {
     entries: VecDeque<Entry>,
@@ -323,7 +333,7 @@ impl Reader {
         }
     }
 
-    /// Replays one entry, which replaces all earlier entries from its index on.
+    /// Replays one entry, which replaces any existing entries at or above its index.
     fn push(&mut self, entry: Entry) {
         let index = entry.index;
         if index > self.last_index + 1 {
@@ -339,7 +349,8 @@ impl Reader {
         self.last_index = index;
 
         if index <= self.checkpoint_index {
-            // This entry overwrites all from its index on, including any at the checkpoint's index.
+            // This overwrites all entries at or above its index, including the one at the
+            // checkpoint index.
             self.entries.clear();
             self.term_at_checkpoint =
                 if index == self.checkpoint_index { Some(entry.term) } else { None };
@@ -412,8 +423,8 @@ impl Reader {
     }
 }
 
-/// Checks the end of the log, where no further batch verifies. Returns None for a clean end, and
-/// the reason for a torn one. Fails if the data is corrupted and only looks like an end.
+/// Classifies the data after the last valid batch. Returns `None` for a clean end, or a description
+/// of a torn write. Fails if corruption only makes the log appear to end here.
 pub(crate) fn classify_end(
     path: &Path,
     bytes: &[u8],
@@ -445,12 +456,12 @@ pub(crate) fn classify_end(
     Ok(Some(corruption.map_or("its header is missing", |corruption| corruption.what)))
 }
 
-/// Prepares the log for appending: makes the last batch durable, writes zeros after it, and removes
-/// useless files.
+/// Prepares the WAL for appending by making the last batch durable, zeroing the space after it, and
+/// removing obsolete files.
 ///
-/// The data that was read may only be in the page cache. After a failed sync, the page cache even
-/// treats it as written, so that another sync succeeds without writing it. This can only concern
-/// the last batch and the data after it, because each batch was synced before the next one was
+/// The data that replay read may exist only in the page cache. After a failed fsync, the kernel
+/// even marks those pages clean, so another fsync succeeds without writing them. Only the last
+/// batch and the data after it can be affected, because each batch was synced before the next was
 /// written.
 pub(crate) async fn repair(
     disk: &dyn Disk,
@@ -476,8 +487,8 @@ pub(crate) async fn repair(
     file.sync().await.context(path, "repairing")
 }
 
-/// Turns the unused end of a segment into zeros, also where only the page cache shows zeros and the
-/// disk has a torn batch. Returns the length of the segment.
+/// Zeroes a segment's unused tail, including regions that read as zeros from the page cache but
+/// hold a torn batch on disk. Returns the segment's length.
 async fn clear_from(
     disk: &dyn Disk,
     dir: &Path,

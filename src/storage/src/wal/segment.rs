@@ -1,8 +1,8 @@
-//! One file of the log: its name, its header, and how it is created and read.
+//! WAL segments: naming, headers, creation and reading.
 //!
-//! A segment is first created with a temporary name and its full length, then synced, and only then
-//! renamed. So a file with the name of a segment has a valid header, unless it was corrupted. The
-//! header has its sectors to itself.
+//! A segment is created at its full length under a temporary name, synced, and only then renamed. A
+//! file with a segment name therefore has a valid header unless it was corrupted. The header shares
+//! no sector with other data.
 
 use crate::directory::temporary_path;
 use crate::error::{IoContext, StorageError};
@@ -19,8 +19,8 @@ const MAGIC: [u8; 8] = *b"detcdWAL";
 /// The version of the segment format that this binary writes. It reads no other version.
 pub(crate) const VERSION: u32 = 1;
 pub(crate) const HEADER_BYTES: u64 = 512;
-/// Bytes per read. Each simulated read takes time, so with much less than the lower value, a start
-/// would take seconds.
+/// Bytes per read. Simulated reads take time, so a value much below the lower bound would make
+/// startup take seconds.
 const READ_BYTES: Threshold = Threshold::new("segment/read-bytes", 256 << 10, 8 << 10);
 /// The smallest part of a file that a file system reports as unreadable.
 const BLOCK_BYTES: usize = 4096;
@@ -29,19 +29,19 @@ const CRC_AT: usize = HEADER_BYTES as usize - 4;
 /// `<sequence>-<first index>.wal`, both in 16 hexadecimal digits, so that names sort by sequence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SegmentName {
-    /// Rises by one with each segment, from 0.
+    /// The segment number, counting from 0.
     pub sequence: u64,
     /// The index after the last entry that was written before this segment began.
     pub first_index: u64,
 }
 
 impl SegmentName {
-    /// The name in the directory.
+    /// The segment's file name.
     pub fn file_name(&self) -> String {
         format!("{:016x}-{:016x}.wal", self.sequence, self.first_index)
     }
 
-    /// None if this is not the name of a segment.
+    /// Parses a segment file name, or returns `None` for any other name.
     pub fn parse(name: &str) -> Option<SegmentName> {
         let (sequence, first_index) = name.strip_suffix(".wal")?.split_once('-')?;
         if sequence.len() != 16 || first_index.len() != 16 {
@@ -63,9 +63,9 @@ impl SegmentName {
 /// The member that a log belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WalMetadata {
-    /// The member's cluster.
+    /// The cluster ID.
     pub cluster_id: u64,
-    /// The member.
+    /// The member ID.
     pub member_id: u64,
 }
 
@@ -77,13 +77,13 @@ pub struct SegmentHeader {
     pub name: SegmentName,
     /// The member that the log belongs to.
     pub metadata: WalMetadata,
-    /// The HardState at the time when the segment began.
+    /// The HardState when the segment was created.
     pub hard_state: HardState,
     /// The sequence number of the first batch in this segment.
     pub batch: u64,
-    /// The checksum chain at the end of the segment before.
+    /// The checksum chain at the end of the previous segment.
     pub chain: u32,
-    /// The first batch was durable before the segment got its name, so it can't be torn.
+    /// Whether the first batch was durable before the segment was renamed, and so can't be torn.
     pub has_batch: bool,
 }
 
@@ -132,7 +132,8 @@ impl SegmentHeader {
         }
 
         let found = u32_at(bytes, 8);
-        // Every version keeps its checksum here, so a corrupt version is not taken for a later one.
+        // Every version keeps its checksum here, so a corrupt version field is not mistaken for a
+        // later version.
         let is_intact = crc32c::crc32c(&bytes[..CRC_AT]) == u32_at(bytes, CRC_AT);
         if found > VERSION && is_intact {
             let path = path.to_path_buf();
@@ -167,7 +168,7 @@ impl SegmentHeader {
 /// Creates a segment of `length` bytes that begins with `batch`. When this returns, the file and
 /// its name are durable.
 ///
-/// After `NoSpace` or `NoDescriptors`, no file is left behind and the log is as before.
+/// After `NoSpace` or `NoDescriptors`, no file is left behind and the WAL is unchanged.
 pub(crate) async fn create(
     disk: &dyn Disk,
     dir: &Path,
@@ -183,7 +184,7 @@ pub(crate) async fn create(
     let file = match prepare(disk, &temporary, header, batch, length).await {
         Ok(file) => file,
         Err(error) => {
-            // Best effort: the next opening of the log removes files with a temporary name.
+            // Best effort, since temporary files are also removed when the WAL is next opened.
             disk.remove(&temporary).await.ok();
             return Err(StorageError::io(&temporary, "making the log segment", error));
         }
@@ -191,7 +192,7 @@ pub(crate) async fn create(
 
     disk.rename(&temporary, &path).await.map_err(|error| StorageError::naming(&path, error))?;
 
-    // The segment now has its name, so even a full disk is not a transient error here.
+    // The segment has been renamed, so even a full disk is not a transient error here.
     if let Err(source) = disk.sync_dir(dir).await {
         return Err(StorageError::Io { path, doing: "naming", source });
     }
@@ -238,7 +239,7 @@ pub(crate) async fn read(
     load(path, file, name).await
 }
 
-/// Like `read`, for a segment that is only read.
+/// Like `read`, but opens the segment read-only.
 pub(crate) async fn read_only(
     disk: &dyn Disk,
     dir: &Path,
@@ -272,7 +273,7 @@ pub(crate) async fn names(disk: &dyn Disk, dir: &Path) -> Result<Vec<SegmentName
     Ok(files.iter().filter_map(|name| SegmentName::parse(name)).collect())
 }
 
-/// The members that the intact headers of these segments name.
+/// Returns the owner recorded in each intact segment header.
 pub(crate) async fn owners(
     disk: &dyn Disk,
     dir: &Path,
@@ -318,14 +319,14 @@ pub(crate) async fn read_damaged(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>
     Ok(bytes)
 }
 
-/// The durable beginning of a segment. It never changes, so a scrub can read it at any time.
+/// The durable prefix of a segment. It is immutable, so a scrub can read it at any time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Extent {
     /// The segment.
     pub path: PathBuf,
     /// The end of its last batch.
     pub bytes: u64,
-    /// The CRC32C of all bytes up to there.
+    /// The CRC-32C of the prefix.
     pub crc: u32,
 }
 

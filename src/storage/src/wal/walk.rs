@@ -1,5 +1,5 @@
-//! Reads a log record by record, for people. Shows also entries that were overwritten later, and
-//! stops at the first corruption.
+//! Walks the WAL record by record for inspection, including entries that were later overwritten.
+//! Stops at the first corruption.
 
 use crate::error::StorageError;
 use crate::wal::frame::{self, BatchPosition, Corruption, Expected, Found, Record};
@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 #[derive(Debug)]
 #[allow(missing_docs)] // Each variant explains its fields.
 pub enum Step<'a> {
-    /// A segment begins. Its header is valid for the following records.
+    /// The start of a segment. Its header applies to the records that follow.
     Segment(&'a SegmentHeader),
     /// A record, with the position of its batch.
     Record { segment: &'a SegmentHeader, offset: u64, batch: u64, record: Record },
@@ -26,21 +26,22 @@ pub struct End {
     pub path: PathBuf,
     /// The offset at which the next batch would begin.
     pub offset: u64,
-    /// Set if a power cut left a part of a batch there. The next start of the member removes it.
+    /// Set if a power failure left a torn batch there. The member truncates it at its next startup.
     pub torn: Option<&'static str>,
 }
 
-/// Calls `each` for each segment and record, and changes nothing. Returns the end of the log, or
-/// `None` if `each` has stopped the walk.
+/// Calls `each` for every segment and record, without modifying any files. Returns the end of the
+/// log, or `None` if `each` stopped the walk.
 ///
 /// # Errors
-/// At the first corruption, or if the log can't be read.
+///
+/// Fails at the first corruption, or if the WAL can't be read.
 pub async fn walk(
     disk: &dyn Disk,
     dir: &Path,
     mut each: impl FnMut(Step) -> ControlFlow<()>,
 ) -> Result<Option<End>, StorageError> {
-    // Released segments that came back after a power cut do not belong to the log.
+    // Ignore released segments that reappeared after a power failure.
     let (names, _leftovers) = find_segments(disk, dir, u64::MAX).await?;
     let mut expected: Option<Expected> = None;
     for (position, name) in names.iter().enumerate() {
@@ -93,7 +94,7 @@ struct Cursor {
 }
 
 impl Cursor {
-    /// Reads batches until none follows. Returns the corruption, if that is the reason.
+    /// Reads consecutive valid batches, and returns the corruption that ended them, if any.
     fn read(
         &mut self,
         segment: &Segment,

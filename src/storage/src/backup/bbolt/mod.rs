@@ -1,10 +1,9 @@
 //! Reads and writes bbolt files. bbolt is the B+tree in which etcd stores its state and its
 //! backups.
 //!
-//! A file is a sequence of pages. Pages 0 and 1 are meta pages; the valid one with the higher
-//! transaction number is current. It names the page of the root bucket, whose items are the other
-//! buckets. A bucket is a tree of branch and leaf pages; a small bucket is stored inline in its
-//! item.
+//! A file is a sequence of pages. Pages 0 and 1 are meta pages, and the valid one with the higher
+//! transaction ID is current. It points to the root bucket, whose items are the other buckets. A
+//! bucket is a tree of branch and leaf pages, but a small bucket is stored inline in its item.
 //!
 //! ```text
 //! page      id u64 | flags u16 | items u16 | overflow pages u32 | item headers | keys and values
@@ -30,7 +29,7 @@ const MAGIC: u32 = 0xed0c_daed;
 const VERSION: u32 = 2;
 const PAGE_HEADER_BYTES: usize = 16;
 const META_BYTES: usize = 64;
-/// The header of an item, in a leaf and in a branch.
+/// The size of an item header in both leaf and branch pages.
 const ITEM_BYTES: usize = 16;
 /// The size of the header at the beginning of a bucket's value.
 const BUCKET_BYTES: usize = 16;
@@ -39,8 +38,8 @@ const LEAF: u16 = 0x02;
 const META: u16 = 0x04;
 /// Marks an item in a leaf as a bucket.
 const IS_BUCKET: u32 = 0x01;
-/// This number instead of the freelist's page means that there is no freelist, so that a program
-/// that writes to the file must search for free pages.
+/// The freelist page ID that means "no freelist". A program that writes to such a file must scan
+/// for free pages.
 const NO_FREELIST: u64 = u64::MAX;
 
 /// Why a file can't be read as a database.
@@ -49,13 +48,13 @@ pub enum BboltError {
     /// Reading failed.
     #[error("it can't be read: {0}")]
     Io(io::Error),
-    /// It is not a bbolt file, or has an unknown version.
+    /// The file is not in bbolt format or has an unknown version.
     #[error("it is no database of etcd: {0}")]
     Foreign(MetaError),
-    /// It is shorter than its meta page says.
+    /// The file is shorter than its meta page specifies.
     #[error("it is truncated: {bytes} bytes of a database of {promised}")]
     Truncated {
-        /// The size that is there.
+        /// The actual size in bytes.
         bytes: u64,
         /// The size in bytes according to the meta page.
         promised: u64,
@@ -63,7 +62,7 @@ pub enum BboltError {
     /// A page is invalid.
     #[error("page {page} is corrupt: {what}")]
     Corrupt {
-        /// The number of the page, from 0.
+        /// The zero-based page number.
         page: u64,
         /// The failed check, for the operator.
         what: String,
@@ -85,19 +84,19 @@ impl From<io::Error> for BboltError {
 /// Why a meta page is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum MetaError {
-    /// The file has no bytes.
+    /// The file is empty.
     #[error("the file is empty")]
     EmptyFile,
     /// The file ends within the meta page.
     #[error("it is too short for a meta page")]
     TooShort,
-    /// The page lacks the number that marks a bbolt file.
+    /// The page lacks bbolt's magic number.
     #[error("it begins with the magic {found:#x} in the place of {:#x}", MAGIC)]
     Magic {
-        /// The number in its place.
+        /// The value found instead.
         found: u32,
     },
-    /// The file has another version of bbolt's format.
+    /// The file uses an unsupported bbolt format version.
     #[error("it has version {found}, and this binary reads {}", VERSION)]
     Version {
         /// The version in the page.
@@ -114,7 +113,7 @@ pub enum MetaError {
     PageCount(u64),
 }
 
-/// FNV-1a in 64 bits, the checksum of a meta page.
+/// 64-bit FNV-1a, the meta page checksum.
 fn fnv1a(bytes: &[u8]) -> u64 {
     const OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
     const PRIME: u64 = 0x0000_0100_0000_01b3;

@@ -1,4 +1,4 @@
-//! Tests that the reader reads what the writer wrote, and that no file causes a panic.
+//! Tests that databases round-trip and that no input makes the reader panic.
 
 use super::reader::Database;
 use super::writer::{Payload, Plan, Writer};
@@ -14,10 +14,10 @@ use std::sync::Arc;
 type Items = BTreeMap<Vec<u8>, Vec<u8>>;
 const NAMES: [&str; 3] = ["alarm", "key", "meta"];
 
-/// Returns the plan, and the bytes that were taken in between.
+/// Writes all buckets, and returns the plan and the output taken along the way.
 fn push_all(writer: &mut Writer, buckets: &[Items], is_planning: bool) -> (Plan, Vec<u8>) {
     let mut taken = Vec::new();
-    // The buckets do not come in the order of their names.
+    // Write the buckets out of name order.
     for (name, items) in NAMES.into_iter().zip(buckets).rev() {
         writer.begin(name);
         for (key, value) in items {
@@ -84,7 +84,7 @@ fn a_tree_of_many_pages_is_read_as_it_was_written() {
     assert_eq!(read(write(&many())).expect("it is whole"), named(&many()));
 }
 
-/// The length of a backup decides how long a distant client waits for it.
+/// Backup size determines the download time for a remote client.
 #[test]
 fn values_of_any_length_waste_little_space() {
     for length in [300, 1400, 2100, 4096, 8200, 30_000] {
@@ -148,8 +148,9 @@ fn a_page_that_leads_to_itself_is_found() {
     assert!(error.to_string().contains("circles"), "{error}");
 }
 
-/// A branch names one empty leaf three times, and that leaf's overflow pages fill the file. Each
-/// visit reads the whole file, so they must count, or a few bytes of a branch would cost gigabytes.
+/// A branch references the same empty leaf three times, and that leaf's overflow pages fill the
+/// file. Each visit reads the whole file, so overflow pages must count toward the limit, or a few
+/// bytes in a branch could cause gigabytes of reads.
 #[test]
 fn overflow_pages_count_towards_the_size_of_a_tree() {
     let mut bytes = write(&[Items::from([(b"a".to_vec(), vec![7; 20 * PAGE_BYTES])])]);

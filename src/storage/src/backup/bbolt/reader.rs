@@ -9,7 +9,7 @@ use detcd_env::File;
 use futures::stream::{self, BoxStream, StreamExt};
 use std::sync::Arc;
 
-/// The possible page sizes: those of the CPUs that etcd runs on.
+/// The page sizes of the CPUs that etcd runs on.
 const PAGE_SIZES: [u64; 7] = [1 << 10, 1 << 11, 1 << 12, 1 << 13, 1 << 14, 1 << 15, 1 << 16];
 /// A tree of this depth would not fit on any disk.
 const DEPTH_MAX: usize = 64;
@@ -20,7 +20,7 @@ pub(crate) struct Database {
     meta: Meta,
 }
 
-/// The content of a meta page.
+/// The contents of a meta page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Meta {
     page_bytes: u64,
@@ -37,14 +37,15 @@ pub(crate) struct Bucket {
     inline: Option<Bytes>,
 }
 
-/// A key with its value.
+/// A key-value pair.
 pub(crate) type Item = (Bytes, Bytes);
 
 impl Database {
     /// Opens the database in the first `bytes` of a file.
     ///
     /// # Errors
-    /// When neither meta page is valid, or the file is shorter than the current one says.
+    ///
+    /// Fails if neither meta page is valid, or the file is shorter than the current one specifies.
     pub(crate) async fn open(file: Arc<dyn File>, bytes: u64) -> Result<Database, BboltError> {
         let meta = newest_meta(&*file, bytes).await?;
         let promised = meta.pages.saturating_mul(meta.page_bytes);
@@ -59,7 +60,7 @@ impl Database {
         self.meta.pages * self.meta.page_bytes
     }
 
-    /// All buckets, in the order of their names.
+    /// Returns all buckets, sorted by name.
     pub(crate) async fn buckets(&self) -> Result<Vec<(Bytes, Bucket)>, BboltError> {
         let root = Bucket { root: self.meta.root, inline: None };
         let mut buckets = Vec::new();
@@ -82,7 +83,7 @@ impl Database {
         Ok(buckets)
     }
 
-    /// The items of a bucket in the order of their keys. The stream ends after the first error.
+    /// Streams a bucket's items in key order, stopping after the first error.
     pub(crate) fn items(&self, bucket: &Bucket) -> BoxStream<'_, Result<Item, BboltError>> {
         let items = stream::try_unfold(self.elements(bucket), |mut elements| async move {
             let Some(element) = elements.read().await? else { return Ok(None) };
@@ -136,7 +137,7 @@ impl Database {
     }
 }
 
-/// Of the two meta pages, returns the valid one with the higher transaction number.
+/// Returns the valid meta page with the higher transaction ID.
 async fn newest_meta(file: &dyn File, bytes: u64) -> Result<Meta, BboltError> {
     if bytes == 0 {
         return Err(BboltError::Foreign(MetaError::EmptyFile));
@@ -209,7 +210,7 @@ struct Page {
     count: usize,
 }
 
-/// An item of a leaf.
+/// A leaf item.
 struct Element {
     page: u64,
     is_bucket: bool,
@@ -258,7 +259,7 @@ impl Page {
         Ok(Element { page: self.id, is_bucket, key, value })
     }
 
-    /// The id of the page that an item of this branch points to.
+    /// The ID of the page that an item of this branch points to.
     fn child(&self, index: usize) -> Result<u64, BboltError> {
         let at = PAGE_HEADER_BYTES + index * ITEM_BYTES;
         let key_offset = at + u32_at(&self.bytes, at) as usize;
@@ -302,7 +303,7 @@ impl Elements<'_> {
         match self.start.take() {
             Some(Start::Page(root)) => self.descend(root).await?,
             Some(Start::Inline(bytes)) => {
-                // An inline page has no id, so errors name page 0.
+                // An inline page has no ID, so errors name page 0.
                 let page = Page::parse(0, bytes)?;
                 if !page.is_leaf {
                     return Err(BboltError::corrupt(0, "an inline page is no leaf"));

@@ -1,8 +1,8 @@
-//! Writes a database from left to right, with memory that does not grow with its size.
+//! Writes a database sequentially, using bounded memory.
 //!
-//! The meta pages are at the beginning and contain the positions of later pages. So the database is
-//! laid out twice: first with the lengths of the values only, which gives the [`Plan`], and then
-//! with the values, which gives the bytes. Both times the caller must push the same items.
+//! The meta pages come first but refer to later pages, so the database is laid out in two passes.
+//! The first uses only value lengths and produces the [`Plan`], and the second writes the bytes.
+//! The caller must push the same items in both passes.
 
 use super::{
     BRANCH, BUCKET_BYTES, IS_BUCKET, ITEM_BYTES, LEAF, MAGIC, META, META_BYTES, NO_FREELIST,
@@ -32,7 +32,7 @@ impl Plan {
 pub enum Payload<'a> {
     /// The length of the value in bytes.
     Length(usize),
-    /// Their concatenation is the value.
+    /// Slices that are concatenated to form the value.
     Parts(&'a [&'a [u8]]),
 }
 
@@ -107,7 +107,7 @@ impl Leaf {
     }
 }
 
-/// A branch that is being filled: the first key below each child, and its page.
+/// A branch being filled, holding each child's first key and page ID.
 #[derive(Default)]
 struct Branch {
     children: Vec<(Bytes, u64)>,
@@ -124,7 +124,7 @@ struct Tree {
 
 /// Lays out a database.
 pub struct Writer {
-    /// The bytes that the caller has not taken yet. None during planning.
+    /// The bytes that the caller has not taken yet. `None` during planning.
     out: Option<BytesMut>,
     plan: Option<Plan>,
     next_page: u64,
@@ -155,7 +155,7 @@ impl Writer {
         self.open = Some((Bytes::from_static(name.as_bytes()), Tree::default()));
     }
 
-    /// Adds an item to the open bucket. Its key must be above the key before.
+    /// Adds an item to the open bucket. Keys must be pushed in strictly ascending order.
     pub fn push(&mut self, key: &[u8], value: Payload) {
         let (name, mut tree) = self.open.take().expect("an item is in a bucket");
         self.push_to(&mut tree, 0, key, value);
@@ -172,7 +172,7 @@ impl Writer {
         self.buckets.push((name, value));
     }
 
-    /// Ends the database and returns its plan, which must equal the plan that the writer follows.
+    /// Finishes the database and returns its plan. When writing, this must match the original plan.
     pub fn finish(&mut self) -> Plan {
         assert!(self.open.is_none(), "the last bucket is open");
 
@@ -265,7 +265,7 @@ impl Writer {
         self.add_child(branches, level + 1, first, id);
     }
 
-    /// Closes all open pages of a tree. Returns the page of its root.
+    /// Closes a tree's open pages and returns its root page ID.
     fn finish_tree(&mut self, mut tree: Tree) -> u64 {
         if !tree.leaf.items.is_empty() || tree.branches.is_empty() {
             self.close_leaf(&mut tree);
