@@ -3,10 +3,10 @@
 use super::duration;
 use std::time::Duration;
 
-/// How users prove who they are after they have signed in.
+/// The kind of token issued to authenticated users.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum AuthToken {
-    /// Random tokens that the members remember.
+    /// Random tokens stored by the members.
     #[default]
     Simple,
     /// JSON Web Tokens (RFC 7519).
@@ -16,11 +16,11 @@ pub enum AuthToken {
 /// The settings for signing and verifying JSON Web Tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Jwt {
-    /// The algorithm by its name in RFC 7518, such as `RS256`.
+    /// The RFC 7518 algorithm name, such as `RS256`.
     pub sign_method: String,
-    /// The path of the key that verifies.
+    /// The path of the verification key.
     pub public_key: Option<String>,
-    /// The path of the key that signs.
+    /// The path of the signing key.
     pub private_key: Option<String>,
     /// How long a token is valid.
     pub ttl: Duration,
@@ -29,25 +29,30 @@ pub struct Jwt {
 /// The default lifetime of a signed token (etcd, `auth/options.go`).
 const TTL: Duration = Duration::from_secs(300);
 
-/// Why the value of `--auth-token` is refused.
+/// An invalid `--auth-token` value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AuthTokenError {
     /// The value begins with neither `simple` nor `jwt`.
     #[error("--auth-token must be simple or jwt,..., not {0:?}")]
     UnknownKind(String),
-    /// This option, between two commas, is not of the form `NAME=VALUE`.
+    /// An option is not of the form `NAME=VALUE`.
     #[error("--auth-token: expected NAME=VALUE, not {0:?}")]
     MalformedOption(String),
-    /// This value of the option `ttl` is not a duration such as `5m`.
+    /// The `ttl` option is not a duration such as `5m`.
     #[error("--auth-token: {0:?} is not a duration, such as 5m")]
     InvalidTtl(String),
-    /// `jwt` is given without the option `sign-method`, which has no default.
+    /// `jwt` was given without the required `sign-method` option.
     #[error("--auth-token: jwt needs a sign-method")]
     NoSignMethod,
 }
 
-/// Parses `simple`, or `jwt,NAME=VALUE,...`. As in etcd, an empty option is not set, and an unknown
-/// one adds a warning.
+/// Parses `simple` or `jwt,NAME=VALUE,...`. As in etcd, an option with an empty value is treated as
+/// unset, and an unknown option adds a warning.
+///
+/// # Errors
+///
+/// Fails if the token kind is unknown, an option is malformed, `ttl` is not a positive duration, or
+/// `sign-method` is missing.
 pub fn parse(text: &str, warnings: &mut Vec<String>) -> Result<AuthToken, AuthTokenError> {
     let (kind, options) = text.split_once(',').unwrap_or((text, ""));
     match kind {

@@ -1,22 +1,22 @@
-//! The flags with which members change the membership by themselves.
+//! Flags for automatic membership changes.
 
 use crate::flags::{Flags, Given};
 use crate::url;
 
-/// Which membership changes a server requests by itself. Each level includes the lower ones.
+/// The membership changes that a server requests automatically. Each level includes the lower ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Automation {
     /// The server requests no membership change.
     Off,
     /// `--auto-promote`: a learner requests its own promotion to a voter.
     Promote,
-    /// `--auto-join`: a server without data adds itself to the cluster, and removes its former id.
+    /// `--auto-join`: a server without data adds itself to the cluster, and removes its former ID.
     Join,
     /// `--statefulset`: members are removed when the StatefulSet is scaled down.
     StatefulSet,
 }
 
-/// Why the flags for changes of membership are refused.
+/// An invalid combination of membership flags.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AutomationError {
     #[error("--max-learners must not be negative (set to {0})")]
@@ -50,8 +50,8 @@ impl Automation {
         }
     }
 
-    /// The effective `--max-learners`. If members add themselves, there is no limit by default:
-    /// otherwise one that dies as a learner would keep all others out.
+    /// The effective `--max-learners`. With auto-join there is no limit by default, because a
+    /// member that died as a learner would otherwise block all others from joining.
     pub(crate) fn max_learners(flags: &Flags, given: &Given) -> Result<usize, AutomationError> {
         if Automation::read(flags) >= Automation::Join && !given.has("max-learners") {
             return Ok(usize::MAX);
@@ -60,7 +60,7 @@ impl Automation {
         count.try_into().map_err(|_| AutomationError::NegativeMaxLearners(count))
     }
 
-    /// Refuses the flags that contradict this level of automation.
+    /// Rejects flags that conflict with this automation level.
     pub(crate) fn check(
         self,
         flags: &Flags,

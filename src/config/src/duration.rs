@@ -6,7 +6,7 @@ const UNITS: [(&str, u64); 8] = [
     // Longer units come first, so that `ms` is not read as `m`.
     ("ms", 1_000_000),
     ("us", 1_000),
-    // The micro sign, and the Greek letter.
+    // Both the micro sign and the Greek letter mu are accepted.
     ("\u{b5}s", 1_000),
     ("\u{3bc}s", 1_000),
     ("ns", 1),

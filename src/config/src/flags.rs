@@ -1,8 +1,8 @@
-//! The table of all flags, with their older names and their help.
+//! The table of all flags, with their deprecated names and help text.
 //!
-//! The environment variable of a flag is `ETCD_` and its name in capitals. The key in a
-//! configuration file is the name of the flag; [`crate::yaml`] handles the exceptions,
-//! which are in sections.
+//! A flag's environment variable is `ETCD_` followed by its name in uppercase. Its configuration
+//! file key is the flag name, except for the keys nested in sections, which [`crate::yaml`]
+//! handles.
 
 use crate::url::Url;
 use crate::value::{FlagValue, UnusedSecret};
@@ -14,7 +14,7 @@ pub use crate::value::Kind;
 /// Whether a flag has an effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
-    /// The flag works.
+    /// The flag is supported.
     Honoured,
     /// Accepted with a warning: the flag is not implemented yet.
     Later,
@@ -49,17 +49,17 @@ const fn on(name: &'static str, kind: Kind, default: &'static str, help: &'stati
     Flag { name, kind, default, status: Status::Honoured, help }
 }
 
-/// Declares a flag of etcd that is accepted, but not implemented yet.
+/// Declares an etcd flag that is accepted but not yet implemented.
 const fn later(name: &'static str, kind: Kind, default: &'static str) -> Flag {
     Flag { name, kind, default, status: Status::Later, help: "Accepted; not there yet." }
 }
 
-/// Declares a flag of etcd that is accepted, but has no meaning in detcd.
+/// Declares an etcd flag that is accepted but has no meaning in detcd.
 const fn ignored(name: &'static str, kind: Kind, default: &'static str) -> Flag {
     Flag { name, kind, default, status: Status::Ignored, help: "Accepted; means nothing here." }
 }
 
-/// Flags without an effect for which etcd has a warning of its own. Scripts look for these texts.
+/// Ignored flags for which etcd prints a specific warning. Scripts match on these messages.
 const ETCD_WARNINGS: [(&str, &str); 3] = [
     ("max-snapshots", "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8"),
     (
@@ -101,7 +101,7 @@ const HEADINGS: &[(Topic, &str)] = &[
 /// can use the value as it is. Make it `pub(crate)` if `Config` must interpret it first, so that
 /// the server can't use the raw value by mistake.
 ///
-/// `@topic` says under which heading `--help` lists the rows that follow. A topic may recur.
+/// `@topic` sets the `--help` heading for the rows that follow. A topic may appear more than once.
 macro_rules! flags {
     ($(@topic $topic:ident; $(
         $visibility:vis $field:ident: $type:ty =
@@ -114,14 +114,14 @@ macro_rules! flags {
         /// The name of each flag, with its topic.
         const TOPICS: &[(&str, Topic)] = &[$($(($name, Topic::$topic),)*)*];
 
-        /// The value of every flag: as it was given, or else its default.
+        /// The value of every flag, with defaults applied.
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub struct Flags {
             $($($(#[doc = $help])? $visibility $field: $type,)*)*
         }
 
         impl Flags {
-            /// Parses the given texts, which are keyed by the names of their flags.
+            /// Parses raw values keyed by flag name.
             pub(crate) fn parse(texts: &BTreeMap<&str, String>) -> Result<Flags, BadValue> {
                 Ok(Flags { $($($field: parse_value(texts, $name, $default)?,)*)* })
             }
@@ -636,7 +636,7 @@ impl Default for Flags {
     }
 }
 
-/// A text that does not have the type of its flag.
+/// A value that can't be parsed as its flag's type.
 #[derive(Debug, thiserror::Error)]
 #[error("invalid value {text:?} for {name}: parse error")]
 pub(crate) struct BadValue {
@@ -653,7 +653,7 @@ fn parse_value<T: FlagValue>(
     T::parse(text).ok_or_else(|| BadValue { name, text: text.to_string() })
 }
 
-/// The flags that had another name in etcd 3.4 or 3.5: the old name and the current one.
+/// Flags renamed since etcd 3.4 or 3.5, as (old name, current name).
 const RENAMED: &[(&str, &str)] = &[
     ("log-output", "log-outputs"),
     ("experimental-backend-bbolt-freelist-type", "backend-bbolt-freelist-type"),
@@ -679,7 +679,7 @@ const RENAMED: &[(&str, &str)] = &[
     ("experimental-distributed-tracing-sampling-rate", "distributed-tracing-sampling-rate"),
 ];
 
-/// The flags of etcd 3.5 that have become feature gates.
+/// etcd 3.5 flags that have become feature gates.
 const GATES: &[(&str, &str)] = &[
     ("experimental-initial-corrupt-check", "InitialCorruptCheck"),
     ("experimental-compact-hash-check-enabled", "CompactHashCheck"),
@@ -698,18 +698,18 @@ pub struct Given {
     pub warnings: Vec<Warning>,
 }
 
-/// A remark on a given setting, which does not prevent the start.
+/// A warning about a setting, which does not prevent startup.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Warning {
-    /// A flag was given by an older name. It has its effect all the same.
+    /// A flag was given by a deprecated name, but still takes effect.
     #[error("--{old} is deprecated: use --{current}")]
     Renamed {
         /// The given name, without dashes.
         old: String,
-        /// What to write in its place.
+        /// The replacement.
         current: String,
     },
-    /// A setting has no effect. The sentence says which, and why.
+    /// A setting has no effect. The message explains which one and why.
     #[error("{0}")]
     NoEffect(String),
 }
@@ -738,8 +738,7 @@ pub fn variable(flag: &str) -> String {
 }
 
 impl Given {
-    /// Sets a flag by its current name or an older one of etcd's. Returns false if the name is
-    /// unknown.
+    /// Sets a flag by its current or deprecated name. Returns false if the name is unknown.
     pub fn set(&mut self, name: &str, value: &str) -> bool {
         if let Some((_, gate)) = GATES.iter().find(|(old, _)| *old == name) {
             let current = format!("feature-gates={gate}=true");
@@ -822,7 +821,7 @@ Each flag can also be set in the environment: --data-dir is ETCD_DATA_DIR.
     text
 }
 
-/// A configuration file with all settings, their defaults and what they mean.
+/// Generates an example configuration file that documents every setting and its default.
 pub fn example() -> String {
     let mut text = String::from(
         "# Settings of detcd. Each line shows the default: remove the # to change it.

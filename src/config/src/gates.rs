@@ -3,7 +3,7 @@
 use crate::go_syntax::parse_bool;
 use std::collections::BTreeMap;
 
-/// The feature gates of etcd, with their stages.
+/// etcd's feature gates and their maturity stages.
 pub const GATES: [(&str, &str); 11] = [
     ("InitialCorruptCheck", "ALPHA"),
     ("CompactHashCheck", "ALPHA"),
@@ -18,7 +18,7 @@ pub const GATES: [(&str, &str); 11] = [
     ("AllBeta", "BETA"),
 ];
 
-/// Why the value of `--feature-gates` is refused.
+/// An invalid `--feature-gates` value.
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub(crate) enum GateError {
     #[error("invalid value of {name}: {value:?}")]
@@ -27,8 +27,8 @@ pub(crate) enum GateError {
     Unknown(String),
 }
 
-/// Parses `name=true,name=false`. The last value of a gate counts. `AllAlpha` and `AllBeta` set the
-/// gates of their stage that are not named.
+/// Parses `name=true,name=false`. The last value for a gate wins. `AllAlpha` and `AllBeta` apply to
+/// the gates in their stage that are not set explicitly.
 pub(crate) fn parse(text: &str) -> Result<BTreeMap<String, bool>, GateError> {
     let mut gates = BTreeMap::new();
     for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {

@@ -1,6 +1,6 @@
-//! Booleans and integers as Go's `strconv` reads them for flags.
+//! Parses boolean and integer flag values like Go's `strconv`.
 
-/// As `strconv.ParseBool`.
+/// Equivalent to `strconv.ParseBool`.
 pub fn parse_bool(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
@@ -9,8 +9,8 @@ pub fn parse_bool(text: &str) -> Option<bool> {
     }
 }
 
-/// As `strconv.ParseUint` with base 0: `0x`, `0b`, and `0o` or a leading zero choose the base, and
-/// an underscore may stand before a digit that is not the first character.
+/// Equivalent to `strconv.ParseUint` with base 0. A `0x`, `0b`, `0o` or `0` prefix selects the
+/// base, and an underscore may precede any digit but may not start the number.
 pub fn parse_uint(text: &str) -> Option<u64> {
     if text.starts_with('_') || text.ends_with('_') || text.contains("__") || text.contains('+') {
         return None;

@@ -1,10 +1,10 @@
-//! The configuration of a server, from flags, environment variables or a YAML file.
+//! Server configuration from flags, environment variables or a YAML file.
 //!
-//! [`settings::load`] returns a [`settings::Config`] with etcd's defaults and checks
-//! (`server/embed/config.go`), or a [`settings::ConfigError`] with a text for the operator. As in
-//! etcd, a flag has priority over the environment, and a file replaces both. [`flags::FLAGS`] is
-//! the table of all flags. [`security_warnings()`] says what the settings leave open to
-//! unauthenticated clients. This crate does no input or output; the caller passes the texts.
+//! [`settings::load`] applies etcd's defaults and validation (`server/embed/config.go`), and
+//! returns a [`settings::Config`] or a [`settings::ConfigError`] with a message for the operator.
+//! As in etcd, flags take precedence over the environment, and a configuration file replaces both.
+//! [`flags::FLAGS`] lists all flags, and [`security_warnings()`] reports what the settings expose
+//! to unauthenticated clients. This crate performs no I/O, so the caller supplies all inputs.
 
 pub mod auth_token;
 mod automation;

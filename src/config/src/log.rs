@@ -1,4 +1,4 @@
-//! The settings of the log, with etcd's checks and their texts (`embed/config_logging.go`).
+//! Logging settings, with etcd's validation and error messages (`embed/config_logging.go`).
 
 use crate::flags::Flags;
 use serde_json::Value;
@@ -11,7 +11,7 @@ const STREAMS: [&str; 3] = ["default", "stderr", "stdout"];
 /// The size at which a file is rotated if `maxsize` is 0.
 const SIZE_MEGABYTES: u64 = 100;
 
-/// The settings of the log.
+/// Logging settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Log {
     /// `--log-level`.
@@ -20,7 +20,7 @@ pub struct Log {
     pub is_json: bool,
     /// `--log-outputs`. Empty if the log is discarded.
     pub outputs: BTreeSet<LogOutput>,
-    /// How the one file among the outputs is rotated, if it is.
+    /// Rotation settings for the log file, if rotation is enabled.
     pub rotation: Option<LogRotation>,
 }
 
@@ -32,16 +32,16 @@ pub enum LogLevel {
     Info,
     Warn,
     Error,
-    /// Only why the process ends.
+    /// Only errors that terminate the process.
     Fatal,
 }
 
-/// A destination of the log.
+/// A log destination.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LogOutput {
-    /// The standard error.
+    /// Standard error.
     Stderr,
-    /// The standard output.
+    /// Standard output.
     Stdout,
     /// systemd's journal.
     Journal,
@@ -64,7 +64,7 @@ pub struct LogRotation {
     pub compresses: bool,
 }
 
-/// Why the flags for the log are refused.
+/// An invalid logging configuration.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LogError {
     #[error("--logger=capnslog is removed in v3.5")]
@@ -99,7 +99,7 @@ pub(crate) enum LogError {
 }
 
 impl Log {
-    /// Parses the logging flags, and refuses the combinations that etcd refuses.
+    /// Parses the logging flags, rejecting the same combinations as etcd.
     pub(crate) fn read(flags: &Flags) -> Result<Log, LogError> {
         match flags.logger.as_str() {
             "" | "zap" => {}
@@ -178,8 +178,8 @@ fn output(name: &str) -> Result<LogOutput, LogError> {
     })
 }
 
-/// Parses `--log-rotation-config-json`. As in Go, the case of a key does not matter, and unknown
-/// keys are ignored.
+/// Parses `--log-rotation-config-json`. As in Go, keys are case-insensitive and unknown keys are
+/// ignored.
 fn rotation(text: &str) -> Result<LogRotation, LogError> {
     let json: Value = serde_json::from_str(text).map_err(LogError::RotationSyntax)?;
     let object = json.as_object().ok_or(LogError::RotationNotAnObject)?;

@@ -1,4 +1,4 @@
-//! Checks the texts that were given for flags, and parses them into [`Flags`].
+//! Validates raw flag values and parses them into [`Flags`].
 
 use crate::flags::{self, BadValue, Flag, Flags, Kind};
 use crate::gates::{self, GateError};
@@ -8,12 +8,12 @@ use crate::value::FlagValue;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The values that etcd 3.7 accepts for `--v2-deprecation`. The oldest, `not-yet`, asked for a part
-/// of the API that is gone.
+/// The values that etcd 3.7 accepts for `--v2-deprecation`. The oldest value, `not-yet`, required a
+/// part of the API that has been removed.
 const V2_DEPRECATIONS: [&str; 4] =
     ["write-only", "write-only-skip-check", "write-only-drop-data", "gone"];
 
-/// The flags for which an empty text means the default.
+/// The flags for which an empty string means the default.
 const EMPTY_IS_DEFAULT: [&str; 3] = ["name", "log-format", "auth-token"];
 
 /// The flags for which 0 means the default, as in etcd.
@@ -24,7 +24,7 @@ const ZERO_IS_DEFAULT: [&str; 4] = [
     "warning-unary-request-duration",
 ];
 
-/// Why a text is not a valid value.
+/// Why a flag value is invalid.
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub(crate) enum ValueError {
     #[error("parse error")]
@@ -48,7 +48,7 @@ pub(crate) enum FlagError {
     WrongType(#[from] BadValue),
 }
 
-/// Parses the given texts, which are keyed by the names of their flags.
+/// Parses raw values keyed by flag name.
 pub(crate) fn parse(mut texts: BTreeMap<&'static str, String>) -> Result<Flags, FlagError> {
     for (name, text) in &texts {
         let flag = flags::find(name).expect("only flags of the table are given");
@@ -59,14 +59,14 @@ pub(crate) fn parse(mut texts: BTreeMap<&'static str, String>) -> Result<Flags, 
     Ok(Flags::parse(&texts)?)
 }
 
-/// Whether `text` stands for the default of the flag `name`.
+/// Whether `text` selects the default value of flag `name`.
 fn means_default(name: &str, text: &str) -> bool {
     let is_zero = parse_uint(text) == Some(0) || Duration::parse(text) == Some(Duration::ZERO);
     (text.is_empty() && EMPTY_IS_DEFAULT.contains(&name))
         || (is_zero && ZERO_IS_DEFAULT.contains(&name))
 }
 
-/// Parses the text of `flag` as a list of URLs, which may be empty.
+/// Parses the value of `flag` as a possibly empty list of URLs.
 pub(crate) fn urls(flag: &'static str, text: &str) -> Result<Vec<Url>, FlagError> {
     if text.is_empty() {
         return Ok(Vec::new());

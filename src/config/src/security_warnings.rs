@@ -1,16 +1,16 @@
-//! Settings that leave a member open to unauthenticated clients. The server warns of it at each
-//! start, and `detcdutl check` lists it.
+//! Detects settings that expose a member to unauthenticated clients. The server logs these warnings
+//! at every startup, and `detcdutl check` lists them.
 
 use super::settings::Config;
 use super::tls::PortTls;
 use super::url::Url;
 
-/// A sentence for each risk, with its remedy. Each listener is checked by itself: the flags for
-/// certificates do nothing for one without TLS.
+/// Returns one warning per risk, including the fix. Each listener is checked separately, because
+/// certificate flags have no effect on a listener without TLS.
 ///
-/// `checks_users` is whether the members check users and roles; `None` if that is not known.
-/// `shares_ca` is whether the CAs of members accept the certificates of clients; `None` if the
-/// issuer of a CA of clients is in neither file.
+/// `checks_users` is whether authentication is enabled, or `None` if unknown. `shares_ca` is
+/// whether the peer CAs also accept client certificates, or `None` if a client CA's issuer is in
+/// neither CA file.
 pub fn security_warnings(
     config: &Config,
     checks_users: Option<bool>,
@@ -20,7 +20,7 @@ pub fn security_warnings(
     let clients = &config.tls.clients;
     let members = &config.tls.members;
 
-    // If any authentication is on, the other users of this machine count as untrusted too.
+    // If any authentication is configured, treat other local users as untrusted too.
     let distrusts_local_users = clients.asks_for_certificates()
         || members.asks_for_certificates()
         || checks_users == Some(true);
@@ -41,8 +41,8 @@ pub fn security_warnings(
     }
     found.extend(system_cas_warning(members));
 
-    // If the members' CAs accept client certificates, only a list of allowed names keeps clients
-    // off the peer port.
+    // If the peer CAs accept client certificates, only a list of allowed names keeps clients off
+    // the peer port.
     if shares_ca != Some(false)
         && members.allowed_names.is_empty()
         && members.allowed_hostnames.is_empty()
@@ -61,8 +61,8 @@ pub fn security_warnings(
     found
 }
 
-/// Warns of client URLs without authentication or encryption. `checks_users` is whether clients
-/// must log in; `None` if that is unknown.
+/// Warns about client URLs without authentication or encryption. `checks_users` is whether
+/// authentication is enabled, or `None` if unknown.
 fn client_port_warnings(config: &Config, checks_users: Option<bool>) -> Vec<String> {
     let port = &config.tls.clients;
     let urls = config.listen_client_urls.iter().chain(&config.listen_client_http_urls);
@@ -95,8 +95,8 @@ fn client_port_warnings(config: &Config, checks_users: Option<bool>) -> Vec<Stri
     found
 }
 
-/// Whether untrusted clients can connect: other machines, or with `distrusts_local_users` also the
-/// other users of this one. A Unix socket is protected by its file permissions.
+/// Whether untrusted clients can connect. These are remote hosts and, if `distrusts_local_users` is
+/// set, other local users. A Unix socket is protected by its file permissions.
 fn is_exposed(url: &Url, distrusts_local_users: bool) -> bool {
     is_reachable(url) || (distrusts_local_users && url.ip().is_some())
 }

@@ -1,5 +1,5 @@
-//! Turns the texts of all flags into settings: fills in defaults, parses values and refuses
-//! contradictions.
+//! Builds the server configuration from raw flag values by applying defaults, parsing values and
+//! rejecting conflicts.
 
 use crate::auth_token::{self, AuthToken, AuthTokenError};
 use crate::automation::AutomationError;
@@ -27,10 +27,9 @@ pub use crate::sources::ConfigError;
 const ELECTION_MS_MAX: u64 = 50_000;
 /// A `--max-request-bytes` above this causes a warning: a large request delays all later ones.
 const REQUEST_BYTES_ADVISED: usize = 10 * 1024 * 1024;
-/// The longest request that members can send each other. No one needs a higher limit.
+/// The largest request that members can send each other. A higher limit is never needed.
 pub const REQUEST_BYTES_MAX: usize = 256 << 20;
-/// The interval between pings to a client, and the timeout for a response, if one of the flags is
-/// 0.
+/// The client keepalive ping interval and timeout, used if either flag is 0.
 const KEEPALIVE: (Duration, Duration) = (Duration::from_secs(2 * 3600), Duration::from_secs(20));
 /// The shortest interval between pings to a client (grpc-go,
 /// `internal.KeepaliveMinServerPingTime`).
@@ -42,7 +41,7 @@ const QUOTA_BYTES_DEFAULT: i64 = 2 << 30;
 const QUOTA_BYTES_ADVISED: i64 = 8 << 30;
 /// The shortest interval between two progress notifications.
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// The defaults of the advertised URLs.
+/// The default advertised URLs.
 const PEER_URL: &str = "http://localhost:2380";
 const CLIENT_URL: &str = "http://localhost:2379";
 
@@ -55,12 +54,12 @@ pub enum ClusterState {
     Existing,
 }
 
-/// Shorter timeouts for the connections of members are raised to this, as in etcd.
+/// The minimum peer connection timeout. Lower values are raised to this, as in etcd.
 const RAFT_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 
 /// The upper limit for `--connection-threads`. More threads would only contend with each other.
 const CONNECTION_THREADS_MAX: usize = 64;
-/// The least value of `--memory-limit-bytes`.
+/// The minimum value of `--memory-limit-bytes`.
 pub const MEMORY_BYTES_MIN: usize = 64 << 20;
 
 /// The setting for automatic compaction.
@@ -69,13 +68,13 @@ pub enum AutoCompaction {
     /// Keep all history.
     #[default]
     Off,
-    /// Keep the history of this period.
+    /// Keep history for this duration.
     Periodic(Duration),
     /// Keep this number of revisions.
     Revisions(i64),
 }
 
-/// The settings of a server: its flags, and what is derived from them.
+/// The server configuration, consisting of the flags and the values derived from them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)] // A field is the flag of its name; `flags::FLAGS` explains it.
 pub struct Config {
@@ -100,10 +99,10 @@ pub struct Config {
     pub automation: Automation,
     pub heartbeat_ms: u64,
     pub election_ms: u64,
-    /// The quota: the most bytes of live data. A negative value means no quota.
+    /// The maximum bytes of live data. A negative value means no quota.
     pub quota_backend_bytes: i64,
     pub auto_compaction: AutoCompaction,
-    /// The least size of the disk reserve: `--disk-reserve-bytes` if it was given, otherwise 0.
+    /// The minimum size of the disk reserve: `--disk-reserve-bytes` if given, otherwise 0.
     pub disk_reserve_bytes_min: u64,
     pub max_request_bytes: usize,
     pub max_concurrent_streams: u32,
@@ -112,7 +111,7 @@ pub struct Config {
     /// The memory that the member may use. `None` means the limit of its cgroup or machine.
     pub memory_limit_bytes: Option<usize>,
     pub user_limits: UserLimits,
-    /// The origins whose web pages may make requests; empty allows all.
+    /// The allowed CORS origins. An empty list allows all.
     pub cors: Vec<Url>,
     /// The host names that HTTP clients may use for this member; empty allows all.
     pub host_whitelist: Vec<String>,
@@ -122,9 +121,9 @@ pub struct Config {
     pub grpc_keepalive_timeout: Duration,
     pub watch_progress_notify_interval: Duration,
     pub tls: Tls,
-    /// How users prove who they are after they have signed in.
+    /// The kind of token issued to authenticated users.
     pub auth_token: AuthToken,
-    /// The binary logarithm of the rounds in which passwords are hashed.
+    /// The bcrypt cost, which is the base-2 logarithm of the number of hashing rounds.
     pub bcrypt_cost: u32,
     /// The feature gates that were set, by name.
     pub feature_gates: BTreeMap<String, bool>,
@@ -135,7 +134,7 @@ pub struct Config {
     pub warnings: Vec<String>,
 }
 
-/// Why the settings are invalid, or contradict each other.
+/// An invalid or conflicting setting.
 #[derive(Debug, thiserror::Error)]
 enum SettingError {
     #[error("cannot read {path}: {error}")]
@@ -210,7 +209,8 @@ pub enum Start {
 /// given.
 ///
 /// # Errors
-/// When a source can't be read or parsed, or the settings contradict each other.
+///
+/// Fails if a source can't be read or parsed, or the settings are invalid or conflicting.
 pub fn load(
     args: &[String],
     variables: &[(String, String)],
@@ -248,8 +248,8 @@ pub fn load(
     Config::new(given).map(|config| Start::Run(Box::new(config)))
 }
 
-/// Parses a configuration file. It also checks the syntax of each value, ahead of `Config::new`, so
-/// that the caller can blame the file.
+/// Parses a configuration file. Value syntax is checked here, ahead of `Config::new`, so that the
+/// caller can attribute errors to the file.
 fn parse_file(text: &str) -> Result<Given, ConfigError> {
     let given = yaml::parse(text)?;
     raw::parse(given.values.clone()).map_err(SettingError::Flag)?;
@@ -257,7 +257,11 @@ fn parse_file(text: &str) -> Result<Given, ConfigError> {
 }
 
 impl Config {
-    /// Fills in the defaults and checks all settings.
+    /// Applies defaults and validates all settings.
+    ///
+    /// # Errors
+    ///
+    /// Returns `ConfigError::Invalid` if a value is invalid or conflicts with another.
     pub fn new(given: Given) -> Result<Config, ConfigError> {
         let flags = raw::parse(given.values.clone()).map_err(SettingError::Flag)?;
         let mut config = flags.to_config(&given)?;
@@ -272,8 +276,8 @@ impl Config {
         self.feature_gates.get(name).copied().unwrap_or(false)
     }
 
-    /// A member that listens on `0.0.0.0` and would advertise `localhost` advertises the address of
-    /// the default route (etcd, `UpdateDefaultClusterFromName`).
+    /// Advertises `host`, the default route's address, instead of `localhost` if the member listens
+    /// on `0.0.0.0` (etcd, `UpdateDefaultClusterFromName`).
     pub fn advertise_host(&mut self, host: IpAddr) {
         if url::texts(&self.advertise_client_urls) == [CLIENT_URL]
             && let Some(url) = replace_wildcard(&self.listen_client_urls, host)
@@ -288,21 +292,21 @@ impl Config {
         let urls = vec![url];
         match &mut self.initial_cluster[..] {
             [(_, own)] if *own == [PEER_URL] => *own = url::texts(&urls),
-            // The other members expect this one at `localhost`, so its URL must stay.
+            // The peers expect this member at `localhost`, so its URL must not change.
             all if all.iter().any(|(_, urls)| *urls == [PEER_URL]) => return,
             _ => {}
         }
         self.initial_advertise_peer_urls = urls;
     }
 
-    /// Warns of listen URLs without TLS, on which the given TLS settings have no effect.
+    /// Warns about listen URLs without TLS, on which the given TLS settings have no effect.
     fn warn_about_plain_urls(&mut self) {
         let clients = self.listen_client_urls.iter().chain(&self.listen_client_http_urls);
         self.warnings.extend(self.tls.clients.warnings(clients, "client"));
         self.warnings.extend(self.tls.members.warnings(self.listen_peer_urls.iter(), "peer"));
     }
 
-    /// Refuses unusable URLs, invalid Raft timeouts, and contradicting membership or TLS settings.
+    /// Rejects unusable URLs, invalid Raft timeouts, and conflicting membership or TLS settings.
     fn check(&self) -> Result<(), SettingError> {
         let bound = self.listen_peer_urls.iter().chain(&self.listen_client_urls);
         let more = self.listen_client_http_urls.iter().chain(&self.listen_metrics_urls);
@@ -406,8 +410,9 @@ impl Flags {
         })
     }
 
-    /// The name of a flag that asks for etcd's discovery, if one is set. detcd has no discovery, so
-    /// such a member must not bootstrap a cluster. As in etcd, a member with data ignores the flag.
+    /// Returns the name of a discovery flag, if one is set. detcd does not support discovery, so
+    /// such a member must not bootstrap a cluster. As in etcd, a member that already has data
+    /// ignores the flag.
     pub fn discovery_flag(&self) -> Option<&'static str> {
         let discovery = [
             ("discovery", &self.discovery),
@@ -419,7 +424,7 @@ impl Flags {
     }
 
     fn check_no_proxy(&self) -> Result<(), SettingError> {
-        // If the flag were just ignored, a process that is meant as a proxy would become a member.
+        // Ignoring the flag would turn a process intended as a proxy into a member.
         if ["on", "readonly"].contains(&self.proxy.as_str()) {
             return Err(SettingError::Proxy);
         }
@@ -438,7 +443,8 @@ impl Flags {
         advertised: &[Url],
     ) -> Result<Vec<(String, Vec<String>)>, ClusterError> {
         match self.initial_cluster.as_str() {
-            // As in etcd, the default stands for this member alone, whatever its name and URLs.
+            // As in etcd, the default means a single-member cluster, whatever this member's name
+            // and URLs.
             "" | "default=http://localhost:2380" => {
                 Ok(vec![(self.name.clone(), url::texts(advertised))])
             }
@@ -459,8 +465,8 @@ impl Flags {
         }
     }
 
-    /// The least size of the disk reserve. Without the flag it is 0, so that the reserve can start
-    /// small and grow with the data.
+    /// The minimum size of the disk reserve. Defaults to 0, so that the reserve can start small and
+    /// grow with the data.
     fn reserve_bytes_min(&self, given: &Given) -> u64 {
         if given.has("disk-reserve-bytes") { self.disk_reserve_bytes } else { 0 }
     }
@@ -489,7 +495,7 @@ impl Flags {
         }
     }
 
-    /// Warnings about settings that are allowed but not advised.
+    /// Warnings about settings that are allowed but not recommended.
     fn warnings(&self, quota_bytes: i64) -> Vec<String> {
         let mut warnings = Vec::new();
         let request_bytes = self.max_request_bytes;
@@ -518,8 +524,8 @@ impl Flags {
         warnings
     }
 
-    /// The interval and the timeout of pings. As in etcd, both have their defaults if either flag
-    /// is 0 (`embed/etcd.go`).
+    /// The keepalive ping interval and timeout. As in etcd, both revert to their defaults if either
+    /// flag is 0 (`embed/etcd.go`).
     fn keepalive(&self) -> (Duration, Duration) {
         if self.grpc_keepalive_interval.is_zero() || self.grpc_keepalive_timeout.is_zero() {
             return KEEPALIVE;
@@ -527,7 +533,7 @@ impl Flags {
         (self.grpc_keepalive_interval.max(KEEPALIVE_MIN), self.grpc_keepalive_timeout)
     }
 
-    /// As in etcd, a cost outside of bcrypt's range means the default.
+    /// As in etcd, a cost outside bcrypt's range means the default.
     fn bcrypt_cost(&self) -> u32 {
         let cost = u32::try_from(self.bcrypt_cost).ok();
         cost.filter(|cost| (4..=31).contains(cost)).unwrap_or(BCRYPT_COST)
@@ -540,9 +546,9 @@ impl Flags {
         }
     }
 
-    /// A number without a unit means hours, or revisions in the mode `revision`. In that mode a
-    /// duration means revisions too: the number of its nanoseconds, as in etcd (`embed/etcd.go`,
-    /// `parseCompactionRetention`).
+    /// Parses the auto-compaction settings. A bare number means hours, or revisions in `revision`
+    /// mode. In that mode, a duration's nanosecond count is used as the number of revisions, as in
+    /// etcd (`embed/etcd.go`, `parseCompactionRetention`).
     fn auto_compaction(&self) -> Result<AutoCompaction, SettingError> {
         let text = self.auto_compaction_retention.as_str();
         let number = if text.is_empty() { Some(0) } else { text.parse::<i64>().ok() };
@@ -572,7 +578,7 @@ impl Flags {
     }
 }
 
-/// Why the value of `--initial-cluster` is refused.
+/// An invalid `--initial-cluster` value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClusterError {
     /// The peer URL of a member can't be parsed.
@@ -583,14 +589,18 @@ pub enum ClusterError {
     SharedUrl {
         /// The name of one member with this URL.
         name: String,
-        /// The name of the other.
+        /// The name of the other member.
         other: String,
-        /// The URL that both have.
+        /// The duplicated URL.
         url: String,
     },
 }
 
-/// Parses `name=url,name=url`. A name that occurs several times has several URLs.
+/// Parses `name=url,name=url`. Repeating a name gives that member multiple URLs.
+///
+/// # Errors
+///
+/// Fails if a URL is invalid or is listed twice.
 pub fn parse_cluster(text: &str) -> Result<Vec<(String, Vec<String>)>, ClusterError> {
     let mut members: BTreeMap<String, Vec<Url>> = BTreeMap::new();
     for part in text.split(',').filter(|part| !part.is_empty()) {

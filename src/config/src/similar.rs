@@ -1,12 +1,12 @@
-//! Finds the names that a mistyped one may have meant.
+//! "Did you mean" suggestions for mistyped names.
 
-/// The most names that are suggested.
+/// The maximum number of suggestions.
 const SUGGESTED_MAX: usize = 3;
 /// The minimum length of a word for a substring search. A shorter one matches too many names.
 const PART_LETTERS_MIN: usize = 4;
 
-/// The names that `word` may have meant: the nearest one if it differs in few letters, otherwise
-/// those that contain the word.
+/// Suggests names for `word`: the closest one if its edit distance is small, or otherwise those
+/// that contain `word`.
 pub(crate) fn similar<'a>(word: &str, names: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
     let names: Vec<&str> = names.collect();
     let nearest = names.iter().map(|name| (strsim::levenshtein(word, name), *name)).min();

@@ -1,4 +1,4 @@
-//! Reads the command line and the environment, by the rules of Go's `flag` and etcd's `pkg/flags`.
+//! Parses the command line and the environment like Go's `flag` and etcd's `pkg/flags`.
 
 use crate::flags::{self, FLAGS, Given, Kind, Warning};
 use crate::go_syntax::parse_bool;
@@ -8,7 +8,7 @@ use crate::similar::similar;
 /// The subcommands of `detcd`.
 const COMMANDS: [&str; 3] = ["local-cluster", "help", "version"];
 
-/// Why the configuration is refused.
+/// A configuration error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// The command line can't be parsed: exit code 2.
@@ -19,7 +19,7 @@ pub enum ConfigError {
     Invalid(String),
 }
 
-/// The request that a command line makes of the program.
+/// The action requested on the command line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Run a server.
@@ -30,12 +30,14 @@ pub enum Action {
     Version,
 }
 
-/// Parses a command line, without the program's name: one dash or two, `--flag=value` or
-/// `--flag value`. A boolean flag without a value is true. The words `help` and `version` may stand
-/// alone. Also returns the path of the configuration file, if one is given.
+/// Parses the command line, excluding the program name, and returns the action and the
+/// configuration file path, if any. Flags take one or two dashes and are written `--flag=value` or
+/// `--flag value`. A boolean flag without a value is true. `help` and `version` are also accepted
+/// as subcommands.
 ///
 /// # Errors
-/// When a flag is unknown, a value is not of its type, or a word is no flag.
+///
+/// Fails on an unknown flag, a missing or invalid value, or an unexpected positional argument.
 pub fn parse_args(args: &[String]) -> Result<(Action, Option<String>), ConfigError> {
     match args.first().map(String::as_str) {
         Some("help") => return Ok((Action::Help, None)),
@@ -45,7 +47,7 @@ pub fn parse_args(args: &[String]) -> Result<(Action, Option<String>), ConfigErr
 
     let mut given = Given::default();
     let mut file = None;
-    // The previous flag, if it was a boolean without a value. An error may advise on it.
+    // The previous flag, if it was a boolean without a value. Used for error hints.
     let mut bare_flag = None;
     let mut args = args.iter().map(String::as_str);
     while let Some(arg) = args.next() {
@@ -115,11 +117,12 @@ fn unknown_flag(name: &str) -> String {
     format!("{error}; did you mean {}?", similar.join(" or "))
 }
 
-/// Adds the flags that are set in the environment but not on the command line. An empty variable is
-/// not set.
+/// Adds the flags that are set in the environment but not on the command line. Empty variables are
+/// treated as unset.
 ///
 /// # Errors
-/// When a value is not of its flag's type.
+///
+/// Fails if a value is invalid for its flag.
 pub fn add_environment(
     given: &mut Given,
     variables: &[(String, String)],

@@ -1,13 +1,13 @@
-//! The TLS settings of the ports, with etcd's checks and texts (`server/embed/etcd.go`,
+//! TLS settings, with etcd's validation and error messages (`server/embed/etcd.go`,
 //! `client/pkg/transport/listener.go`).
 //!
-//! A security flag either takes effect or is refused. It is never silently ignored.
+//! A security flag either takes effect or is rejected. It is never silently ignored.
 
 use crate::flags::Flags;
 use crate::url::Url;
 
-/// The cipher suites of TLS 1.2 that this server has, by their names in Go. Those of TLS 1.3 can't
-/// be chosen, as in Go.
+/// The supported TLS 1.2 cipher suites, by their Go names. As in Go, TLS 1.3 suites are not
+/// configurable.
 pub const SUITES: [&str; 6] = [
     "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256",
     "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",
@@ -17,11 +17,11 @@ pub const SUITES: [&str; 6] = [
     "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256",
 ];
 
-/// The suites of TLS 1.3, which are always on.
+/// The TLS 1.3 suites, which are always enabled.
 const ALWAYS_ON: [&str; 3] =
     ["TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"];
 
-/// The other suites that Go knows. They have weaknesses, and this server does not have them.
+/// The remaining suites known to Go, which are weak and unsupported.
 const WEAK: [&str; 16] = [
     "TLS_RSA_WITH_RC4_128_SHA",
     "TLS_RSA_WITH_3DES_EDE_CBC_SHA",
@@ -41,7 +41,7 @@ const WEAK: [&str; 16] = [
     "TLS_ECDHE_RSA_WITH_AES_128_CBC_SHA256",
 ];
 
-/// A version of TLS.
+/// A TLS protocol version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Version {
     /// RFC 5246.
@@ -51,32 +51,32 @@ pub enum Version {
     Tls13,
 }
 
-/// The TLS settings of one kind of port.
+/// The TLS settings for either the client ports or the peer ports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PortTls {
-    /// What the names of the flags begin with: nothing, or `peer-`.
+    /// The flag name prefix, which is empty or `peer-`.
     pub prefix: &'static str,
-    /// The certificate that this server shows, and its key. Empty if there is none.
+    /// The certificate that this server presents, or empty if there is none.
     pub cert_file: String,
-    /// The key of `cert_file`.
+    /// The private key for `cert_file`.
     pub key_file: String,
-    /// The certificate for connections that this server opens. If empty, `cert_file` is used.
+    /// The certificate for outgoing connections. If empty, `cert_file` is used.
     pub client_cert_file: String,
-    /// The key of `client_cert_file`.
+    /// The private key for `client_cert_file`.
     pub client_key_file: String,
     /// The CAs whose certificates are accepted.
     pub trusted_ca_file: String,
     /// The certificate revocation list; empty if there is none.
     pub crl_file: String,
-    /// The other side must show a certificate.
+    /// Whether the connecting side must present a certificate (mTLS).
     pub client_cert_auth: bool,
-    /// The accepted common names, or URIs such as SPIFFE ids; empty if all are.
+    /// The allowed common names, or URIs such as SPIFFE IDs. An empty list allows all.
     pub allowed_names: Vec<String>,
     /// A certificate must be valid for one of these hosts, unless the list is empty.
     pub allowed_hostnames: Vec<String>,
-    /// Whether a certificate must be valid for the address that it is used from.
+    /// Whether a certificate must be valid for the connection's source address.
     pub checks_address: bool,
-    /// Make a certificate if there is none.
+    /// Whether to generate a certificate if none is configured.
     pub auto: bool,
 }
 
@@ -87,17 +87,17 @@ pub struct Tls {
     pub clients: PortTls,
     /// For the peer ports.
     pub members: PortTls,
-    /// The allowed suites of TLS 1.2; empty allows all of [`SUITES`].
+    /// The allowed TLS 1.2 suites. An empty list allows all of [`SUITES`].
     pub cipher_suites: Vec<String>,
     /// The oldest allowed version.
     pub min: Version,
     /// The newest allowed version.
     pub max: Version,
-    /// How long certificates are valid that this server makes.
+    /// The validity period of generated certificates, in years.
     pub self_signed_years: u64,
 }
 
-/// Why the flags for TLS are refused.
+/// An invalid TLS configuration.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TlsError {
     #[error("unexpected TLS version {0:?} (must be one of: TLS1.2, TLS1.3)")]
@@ -197,7 +197,7 @@ impl Tls {
         })
     }
 
-    /// Refuses settings that contradict each other, or that would protect nothing.
+    /// Rejects conflicting or ineffective settings.
     pub(crate) fn check(
         &self,
         clients: &[Url],
@@ -273,20 +273,19 @@ impl PortTls {
         !self.cert_file.is_empty() || !self.key_file.is_empty()
     }
 
-    /// Whether only connections with a certificate are accepted. As in etcd, a CA file is enough to
-    /// ask for one.
+    /// Whether connections must present a certificate. As in etcd, setting a CA file implies this.
     pub fn asks_for_certificates(&self) -> bool {
         self.client_cert_auth || !self.trusted_ca_file.is_empty()
     }
 
-    /// Whether a certificate must meet further conditions than a signature.
+    /// Whether certificates are subject to restrictions beyond a valid signature.
     fn has_conditions(&self) -> bool {
         let lists = [&self.allowed_names, &self.allowed_hostnames];
         !self.crl_file.is_empty() || lists.iter().any(|list| !list.is_empty())
     }
 
-    /// Refuses incomplete key pairs, and contradicting or ineffective restrictions on certificates.
-    /// `serves_tls` is whether any URL of this kind of port uses TLS.
+    /// Rejects incomplete key pairs and conflicting or ineffective certificate restrictions.
+    /// `serves_tls` is whether any URL for this kind of port uses TLS.
     fn check(&self, serves_tls: bool) -> Result<(), TlsError> {
         if self.cert_file.is_empty() != self.key_file.is_empty() {
             return Err(TlsError::IncompletePair {
@@ -317,8 +316,8 @@ impl PortTls {
         Ok(())
     }
 
-    /// Warns of each plaintext URL, on which the TLS settings have no effect. `whom` is `client` or
-    /// `peer`.
+    /// Warns about each plaintext URL, on which the TLS settings have no effect. `whom` is `client`
+    /// or `peer`.
     pub fn warnings<'a>(&self, urls: impl Iterator<Item = &'a Url>, whom: &str) -> Vec<String> {
         let mut warnings = Vec::new();
         for url in urls.filter(|url| !url.is_secure()) {
@@ -350,8 +349,8 @@ fn version(text: &str) -> Result<Option<Version>, TlsError> {
     }
 }
 
-/// The suites of a list that this server has for TLS 1.2. The others are left out with a warning.
-/// `None` if the list allows only suites of TLS 1.3.
+/// Returns the supported TLS 1.2 suites in `names`, omitting unsupported ones with a warning.
+/// Returns `None` if the list allows only TLS 1.3 suites.
 fn known_suites(
     names: &[String],
     max: Version,

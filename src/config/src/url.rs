@@ -1,9 +1,9 @@
-//! The URLs of members and clients, with etcd's rules (`client/pkg/types/urls.go`,
+//! Parses peer and client URLs using etcd's rules (`client/pkg/types/urls.go`,
 //! `server/embed/config.go`).
 
 use core::net::{IpAddr, Ipv6Addr};
 
-/// The transport that a URL names.
+/// A URL scheme, which selects the transport.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scheme {
     /// TCP.
@@ -16,20 +16,20 @@ pub enum Scheme {
     Unixs,
 }
 
-/// A URL with a scheme, and a host and a port or the path of a socket.
+/// A URL consisting of a scheme and either a host and port or a socket path.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Url {
     /// The original text, with the scheme in lower case.
     pub text: String,
     /// The transport.
     pub scheme: Scheme,
-    /// The host, or the path of a socket.
+    /// The host, or the socket path.
     pub host: String,
-    /// The port; 0 for the path of a socket.
+    /// The port, or 0 for a Unix socket.
     pub port: u16,
 }
 
-/// Why a URL is refused. Each variant has the text of the URL.
+/// An invalid URL. Each variant includes the offending URL.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UrlError {
     /// This URL has no scheme, or one that etcd does not know.
@@ -41,24 +41,29 @@ pub enum UrlError {
     /// A host name has a forbidden character. The fields are the character and the URL.
     #[error("invalid character {0:?} in host name: {1}")]
     InvalidHost(char, String),
-    /// Something follows the port of this URL.
+    /// The URL has a path or other text after the port.
     #[error("URL must not contain a path: {0}")]
     HasPath(String),
-    /// This `unix` or `unixs` URL names no file.
+    /// A `unix` or `unixs` URL has no socket path.
     #[error("URL of a unix socket has no path: {0}")]
     NoSocketPath(String),
-    /// This URL is to be listened on, but has a host name in place of an IP address.
+    /// A listen URL has a host name instead of an IP address.
     #[error("expected IP in URL for binding ({0})")]
     NotBindable(String),
 }
 
 impl Url {
     /// Parses `scheme://host:port` or `unix:path`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the scheme is unknown, the host, port or socket path is invalid, or anything
+    /// follows the port.
     pub fn parse(text: &str) -> Result<Url, UrlError> {
         let text = text.trim();
         let (scheme, rest) = text.split_once(':').unwrap_or(("", text));
 
-        // Go writes the scheme in lower case, and ids are computed from that text.
+        // Go lowercases the scheme, and member IDs are derived from the resulting string.
         let lower = scheme.to_ascii_lowercase();
         let text = &format!("{lower}{}", &text[scheme.len()..]);
         let scheme = match &*lower {
@@ -102,12 +107,16 @@ impl Url {
         matches!(self.scheme, Scheme::Https | Scheme::Unixs)
     }
 
-    /// The path of a socket in the file system, if this is one.
+    /// The socket path, if this is a Unix socket URL.
     pub fn socket_path(&self) -> Option<&str> {
         matches!(self.scheme, Scheme::Unix | Scheme::Unixs).then_some(&self.host)
     }
 
     /// Parses a comma-separated list. The result is sorted and has no duplicates, as in etcd.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error for the first invalid URL.
     pub fn parse_list(text: &str) -> Result<Vec<Url>, UrlError> {
         let mut urls = text.split(',').map(Url::parse).collect::<Result<Vec<Url>, _>>()?;
         urls.sort();
@@ -168,7 +177,7 @@ fn split_host_port(address: &str) -> Option<(&str, &str)> {
     (!host.contains([':', '%'])).then_some((host, port))
 }
 
-/// The original texts of a list of URLs.
+/// Returns the original string for each URL.
 pub fn texts(urls: &[Url]) -> Vec<String> {
     urls.iter().map(|url| url.text.clone()).collect()
 }

@@ -3,7 +3,7 @@
 use crate::go_syntax::parse_uint;
 use std::collections::BTreeMap;
 
-/// What one user may use of one member. `None` is no limit.
+/// A user's resource limits on one member. `None` means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct UserLimit {
     /// The maximum number of requests per second.
@@ -14,11 +14,11 @@ pub struct UserLimit {
     pub watches: Option<u64>,
 }
 
-/// The limits by the name of a user or a certificate.
+/// Limits keyed by user or certificate name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UserLimits(BTreeMap<String, UserLimit>);
 
-/// An item of `--user-limits` that is not valid.
+/// An invalid `--user-limits` item.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "--user-limits: {0:?} must be USER:requests=N, USER:bytes=N or USER:watches=N, and N at least 1"
@@ -26,10 +26,11 @@ pub struct UserLimits(BTreeMap<String, UserLimit>);
 pub struct UserLimitError(String);
 
 impl UserLimits {
-    /// Reads a list of `USER:LIMIT=NUMBER`, separated by commas.
+    /// Parses a comma-separated list of `USER:LIMIT=NUMBER`.
     ///
     /// # Errors
-    /// The first item that is not valid.
+    ///
+    /// Returns an error for the first invalid item.
     pub fn parse(text: &str) -> Result<UserLimits, UserLimitError> {
         let mut users = BTreeMap::<String, UserLimit>::new();
         for item in text.split(',').map(str::trim).filter(|item| !item.is_empty()) {
@@ -54,7 +55,7 @@ impl UserLimits {
         self.0.is_empty()
     }
 
-    /// The limits of a user. Those that are not set come from `*`, except for `root`.
+    /// Returns a user's limits. Unset limits are inherited from `*`, except by `root`.
     pub fn of(&self, user: &str) -> UserLimit {
         let own = self.0.get(user).copied().unwrap_or_default();
         if user == "root" {
@@ -70,7 +71,7 @@ impl UserLimits {
     }
 }
 
-/// Splits `USER:LIMIT=NUMBER`. The user must not be empty, and the number not 0.
+/// Splits `USER:LIMIT=NUMBER`. The user must be non-empty and the number nonzero.
 fn split_item(item: &str) -> Option<(&str, &str, u64)> {
     let (user, rest) = item.rsplit_once(':')?;
     let (limit, number) = rest.split_once('=')?;

@@ -8,25 +8,26 @@ use std::time::Duration;
 /// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Any text.
+    /// Any string.
     Text,
-    /// As Go's `strconv.ParseBool`.
+    /// A boolean, as accepted by Go's `strconv.ParseBool`.
     Bool,
     /// An integer.
     Int,
     /// A non-negative integer.
     Uint,
-    /// A non-negative integer of 32 bits.
+    /// An unsigned 32-bit integer.
     Uint32,
-    /// As Go's `time.ParseDuration`, such as `1m30s`.
+    /// A duration such as `1m30s`, as accepted by Go's `time.ParseDuration`.
     Duration,
-    /// Stands alone like a boolean, but takes any text after `=` (etcd, `flags.IgnoredFlag`).
+    /// Needs no value, like a boolean, but accepts any string after `=` (etcd,
+    /// `flags.IgnoredFlag`).
     Obsolete,
 }
 
 /// A Rust type that a flag can be declared with.
 pub(crate) trait FlagValue: Sized {
-    /// The syntax of its text.
+    /// The value syntax.
     const KIND: Kind;
 
     /// Returns `None` if the text is not a value of this type.
@@ -41,7 +42,7 @@ impl FlagValue for String {
     }
 }
 
-/// A secret that is accepted and not used. It is not kept, so that it can't be printed.
+/// A secret that is accepted but unused. The value is discarded so that it can't be printed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct UnusedSecret;
 
@@ -93,7 +94,7 @@ impl FlagValue for u32 {
     }
 }
 
-/// Go has negative durations. As in etcd, they mean 0.
+/// Go allows negative durations. As in etcd, they are treated as 0.
 impl FlagValue for Duration {
     const KIND: Kind = Kind::Duration;
 

@@ -1,9 +1,9 @@
-//! Reads a configuration file into texts by flag name.
+//! Parses a configuration file into raw values keyed by flag name.
 //!
-//! The keys are the names of the flags, but some are in sections. A duration is a whole number of
-//! nanoseconds, as in etcd, or a text as on the command line. etcd reads YAML 1.1 and converts it
-//! to JSON. So `yes` is true, the case of a key does not matter, and the last of two equal keys
-//! counts.
+//! Keys are flag names, although some are nested in sections. A duration is either an integer
+//! number of nanoseconds, as in etcd, or a string as on the command line. etcd reads YAML 1.1 and
+//! converts it to JSON, so `yes` is true, keys are case-insensitive, and the last duplicate key
+//! wins.
 
 use crate::flags::{self, Flag, Given, Kind, Warning};
 use crate::go_syntax::parse_uint;
@@ -12,7 +12,7 @@ use serde::de::{self, Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Each section, and the prefix that its keys get to form the name of a flag.
+/// Each section, and the prefix that turns its keys into flag names.
 const SECTIONS: [(&str, &str); 4] = [
     ("client-transport-security", ""),
     ("peer-transport-security", "peer-"),
@@ -44,7 +44,7 @@ const LISTS: [&str; 11] = [
     "discovery-endpoints",
 ];
 
-/// Why a configuration file is refused.
+/// An invalid configuration file.
 #[derive(Debug, thiserror::Error)]
 enum YamlError {
     #[error("error unmarshaling configuration file: {0}")]
@@ -61,7 +61,7 @@ impl From<YamlError> for ConfigError {
     }
 }
 
-/// A value in the file. The library's own type refuses a map with two equal keys.
+/// A YAML value. The library's own type can't be used because it rejects duplicate keys.
 enum Node {
     Null,
     Number(String),
@@ -70,14 +70,15 @@ enum Node {
     Map(BTreeMap<String, Node>),
 }
 
-/// Parses a configuration file. Only its first document counts. A key without a value, or with an
-/// empty one, is not set.
+/// Parses the first YAML document in a configuration file. Keys with a missing or empty value are
+/// treated as unset.
 ///
 /// # Errors
-/// When the file is not YAML or not a map, or a value has the wrong shape.
+///
+/// Fails if the file is not a valid YAML map, or a value has the wrong shape.
 pub fn parse(text: &str) -> Result<Given, ConfigError> {
-    // Editors on Windows add a byte order mark. The parser would take it for indentation, and
-    // silently end the document after the first key.
+    // Windows editors add a byte order mark. The parser would treat it as indentation and silently
+    // end the document after the first key.
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let first = yaml_serde::Deserializer::from_str(text).next();
     let node = first.map_or(Ok(Node::Null), Node::deserialize);
@@ -132,7 +133,7 @@ fn set(given: &mut Given, name: &str, key: &str, value: &Node) -> Result<(), Yam
 
     let text = text(&flag, value).ok_or_else(|| YamlError::WrongType(key.to_string()))?;
     let is_unset = match name {
-        // As in etcd, an empty token does not mean the default. Ids are computed from it.
+        // As in etcd, an empty token does not mean the default. IDs are computed from it.
         "initial-cluster-token" => false,
         "self-signed-cert-validity" => text.is_empty() || text == "0",
         _ => text.is_empty(),
@@ -143,12 +144,12 @@ fn set(given: &mut Given, name: &str, key: &str, value: &Node) -> Result<(), Yam
     Ok(())
 }
 
-/// A value as it would stand on the command line.
+/// Converts a value to its command-line form.
 fn text(flag: &Flag, value: &Node) -> Option<String> {
     let is_list = LISTS.iter().any(|end| flag.name.ends_with(end));
     let items: Option<Vec<String>> = match (value, flag.kind) {
         (Node::Number(number), Kind::Duration) => return Some(format!("{number}ns")),
-        // The library takes a number with underscores for a text.
+        // The library parses a number with underscores as a string.
         (Node::Text(text), Kind::Duration) if parse_uint(text).is_some() => {
             return Some(format!("{}ns", parse_uint(text)?));
         }
@@ -215,7 +216,8 @@ impl<'de> Visitor<'de> for NodeVisitor {
         Ok(Node::Number(number.to_string()))
     }
 
-    /// Helm writes large integers like `8.589934592e+09`. This prints them without a point.
+    /// Helm writes large integers like `8.589934592e+09`. This formats them without a decimal
+    /// point.
     fn visit_f64<E>(self, number: f64) -> Result<Node, E> {
         Ok(Node::Number(number.to_string()))
     }

@@ -1,4 +1,4 @@
-//! Tests of the defaults and the checks of settings.
+//! Tests for configuration defaults and validation.
 
 use super::*;
 use crate::flags;
