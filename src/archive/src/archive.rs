@@ -1,4 +1,4 @@
-//! Access to the files of an archive, with their checksums.
+//! Checksummed access to archive files.
 
 use crate::catalog::Catalog;
 use crate::error::{Error, Result};
@@ -12,56 +12,57 @@ use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// An archive, and what is needed to work with it.
+/// An archive and the resources needed to work with it.
 #[derive(Clone)]
 pub struct Archive {
-    /// Holds its files.
+    /// The store that holds the archive's files.
     pub store: Arc<dyn Store>,
-    /// The disk of `scratch_dir`.
+    /// The disk that holds `scratch_dir`.
     ///
-    /// A trial restore writes where it can't await, so each call must complete at once. Use
+    /// A trial restore writes from synchronous code, so every call must complete immediately. Use
     /// `RealDisk::blocking` or a `MemDisk`.
     pub disk: Arc<dyn Disk>,
-    /// An existing directory with room for one snapshot; for a base or a verification, over two.
+    /// An existing directory with space for one snapshot. Taking a base or verifying needs space
+    /// for more than two.
     pub scratch_dir: PathBuf,
-    /// Is told what happens. It must not block.
+    /// A callback that receives events. It must not block.
     pub observer: Arc<dyn Fn(Event<'_>) + Send + Sync>,
 }
 
-/// Something that an operator may want to see.
+/// An event of interest to the operator.
 #[derive(Debug)]
 pub enum Event<'a> {
-    /// A long step has advanced.
+    /// Progress on a long-running step.
     Progress {
         /// What is counted, such as "revisions read".
         unit: &'static str,
-        /// How many are done.
+        /// The number completed.
         done: i64,
-        /// How many there are.
+        /// The total number.
         total: i64,
     },
     /// The archiver has connected to a member.
     Following {
         /// The member's endpoint.
         endpoint: &'a str,
-        /// The number of the generation.
+        /// The generation number.
         generation: i64,
-        /// The revision after which it continues.
+        /// The revision after which archiving resumes.
         revision: i64,
     },
-    /// The generation can't be continued, for this reason. A new one begins.
+    /// The generation can't be continued because of this error, so a new one starts.
     GenerationEnded(&'a Error),
     /// A base is complete.
     BaseWritten(&'a BaseName),
     /// A base is damaged, so another one is used. Its users may differ.
     BaseSkipped(&'a Error),
-    /// `latest` was taken from the generation with this number, and there are older ones.
+    /// `latest` resolved to this generation, although older generations exist.
     NewestGenerationChosen(i64),
     /// Files are missing or damaged, so some revisions may not be restorable.
     DefectFound(&'a Error),
     /// Retention has deleted this many files.
     Expired(usize),
-    /// A step of the archiver has failed, and will be tried again.
+    /// An archiver step failed and will be retried.
     Failed(&'a Error),
 }
 
@@ -69,7 +70,8 @@ impl Archive {
     /// Lists the archive. This is safe while an archiver runs.
     ///
     /// # Errors
-    /// [`Error::Store`].
+    ///
+    /// Returns [`Error::Store`] if the store can't be listed.
     pub async fn catalog(&self) -> Result<Catalog> {
         let mut names = self.list().await?;
         let first = Catalog::new(&names);
@@ -77,9 +79,9 @@ impl Archive {
             return Ok(first);
         }
 
-        // A listing is not atomic: it may show a new head, but not the segment that was written
-        // just before it. A second one fills such holes. It must not extend the generations, or it
-        // could bring new ones.
+        // Listings are not atomic, so one may include a new head but miss the segment written just
+        // before it. A second listing fills such holes. It must not extend the generations, which
+        // could introduce new holes.
         for name in self.list().await? {
             let Some(generation) = name.generation().and_then(|id| first.generation(id)) else {
                 continue;
@@ -99,7 +101,7 @@ impl Archive {
         Ok(names.iter().filter_map(|name| Name::parse(name)).collect())
     }
 
-    /// Returns the checked payload of a file.
+    /// Reads a file, verifies its checksum and returns the payload.
     pub(crate) async fn read(&self, name: Name) -> Result<Bytes> {
         let name = name.to_string();
         match self.store.read(&name).await {
@@ -143,7 +145,7 @@ impl Archive {
         }
     }
 
-    /// Checks the checksums of all parts of a base.
+    /// Verifies the checksum of every part of a base.
     pub(crate) async fn check_base(&self, base: &BaseName) -> Result<()> {
         for index in 0..base.part_count {
             self.read(Name::Part(base.id, index)).await?;
@@ -152,7 +154,8 @@ impl Archive {
         Ok(())
     }
 
-    /// Creates a file. It may be repeated after an error: an equal payload counts as a success.
+    /// Creates a file. Safe to retry, because an existing file with the same payload counts as
+    /// success.
     pub(crate) async fn write(&self, name: Name, payload: Vec<u8>) -> Result<()> {
         let name = name.to_string();
         let contents = seal(&name, &payload);
@@ -168,7 +171,7 @@ impl Archive {
         Err(store_error("write", &name, error))
     }
 
-    /// Takes a writer number. Of several archivers that try the same one, at most one succeeds.
+    /// Claims a writer number. If several archivers race for the same number, at most one succeeds.
     pub(crate) async fn claim(&self, writer: i64) -> Result<()> {
         let name = Name::Writer(writer).to_string();
         let created = self.store.create(&name, seal(&name, &[])).await;
@@ -208,8 +211,8 @@ impl Archive {
         }
     }
 
-    /// Refuses to begin a base or a verification that would fill the scratch directory, which is
-    /// often the target. Each makes two copies of a snapshot, and segments need room meanwhile.
+    /// Checks that a base or a verification won't fill the scratch directory, which is often also
+    /// the target. Both make two copies of a snapshot, and segments need space in the meantime.
     pub(crate) async fn check_room(&self, snapshot_bytes: u64) -> Result<()> {
         let needed = 2 * snapshot_bytes + snapshot_bytes / 4;
         let free = self.disk.free_bytes(&self.scratch_dir).await;

@@ -1,4 +1,4 @@
-//! What an archive holds, judged by the names of its files alone.
+//! The contents of an archive, as derived from file names alone.
 
 use crate::error::{Error, Result};
 use crate::name::{BaseName, GenerationId, Name, Position, SegmentName};
@@ -10,7 +10,7 @@ use std::ops::{Range, RangeInclusive};
 /// The generations of an archive at one moment.
 #[derive(Clone, Debug)]
 pub struct Catalog {
-    /// Oldest first. The last one is the one that an archiver continues.
+    /// The generations, oldest first. An archiver continues the last one.
     pub generations: Vec<Generation>,
     /// The highest writer number in use, or 0.
     pub(crate) last_writer: i64,
@@ -45,15 +45,15 @@ impl Catalog {
 /// An unbroken history of one cluster, unless files were lost.
 #[derive(Clone, Debug)]
 pub struct Generation {
-    /// Its identity.
+    /// The generation's ID.
     pub id: GenerationId,
-    /// Oldest first.
+    /// The bases, oldest first.
     pub bases: Vec<BaseName>,
-    /// Oldest first, without overlaps. Each begins where the last ends, unless files were lost.
+    /// The non-overlapping segments, oldest first. They are contiguous unless files were lost.
     pub segments: Vec<SegmentName>,
-    /// The furthest position that any file names.
+    /// The furthest position in any file name.
     pub end: Position,
-    /// All its files, also those that are no longer needed.
+    /// All of the generation's files, including obsolete ones.
     pub(crate) files: BTreeSet<Name>,
 }
 
@@ -67,8 +67,8 @@ impl Generation {
                 Name::Base(base) => {
                     bases.push(base);
 
-                    // A base proves that its writer came this far, even if all its segments are
-                    // lost. With the sequence 0, any segment or head of that writer outranks it.
+                    // A base proves that its writer got this far, even if all its segments are
+                    // lost. Sequence 0 lets any segment or head from that writer take precedence.
                     end = end.max(Position {
                         writer: base.id.writer,
                         sequence: 0,
@@ -112,8 +112,8 @@ impl Generation {
         self.chain_after(base.revision).last().map_or(base.revision, |segment| segment.to.revision)
     }
 
-    /// The revisions in the gap after `earlier` that can be restored all the same, because the
-    /// oldest base has the history since its last compaction. Their times are not known.
+    /// The revisions in the gap after `earlier` that are still restorable, because the oldest base
+    /// includes the history since its last compaction. Their timestamps are unknown.
     pub fn restorable_gap(&self, earlier: &Generation) -> Range<i64> {
         let Some(base) = self.bases.first() else { return 0..0 };
         base.compact_revision.max(earlier.last_revision() + 1)..base.revision
@@ -127,7 +127,7 @@ impl Generation {
         first..=segment.map_or(first, |segment| segment.latest)
     }
 
-    /// One error for each place at which files are missing.
+    /// Returns one error for each incomplete base and each run of missing segments.
     pub fn defects(&self) -> Vec<Error> {
         let parts = self.bases.iter().filter_map(|base| self.missing_part(base));
         let mut defects: Vec<Error> = parts.map(|part| Error::Missing(part.to_string())).collect();
@@ -193,10 +193,10 @@ impl Generation {
     }
 }
 
-/// Follows the segments backwards from `end`, and prefers the longest at each step. That leaves out
-/// the inputs of merges, and what a replaced archiver wrote after its successor had started.
+/// Follows the segments backward from `end`, preferring the longest at each step. This skips merge
+/// inputs and anything that a superseded archiver wrote after its successor started.
 fn chain(mut segments: Vec<SegmentName>, end: Position) -> Vec<SegmentName> {
-    // The latest end comes first. Among those with the same end, the longest does.
+    // Sort by descending end position, and then longest first.
     segments.sort_by_key(|segment| (Reverse(segment.to), segment.from));
 
     let mut chain = Vec::new();
@@ -204,8 +204,8 @@ fn chain(mut segments: Vec<SegmentName>, end: Position) -> Vec<SegmentName> {
     for segment in segments {
         let is_adjacent = segment.to == cursor;
 
-        // If the adjacent segment is lost, the chain goes on before the hole. A late segment of a
-        // replaced archiver also sorts lower, but its sequence or revision gives it away.
+        // If the adjacent segment is lost, continue the chain before the hole. A late segment from
+        // a superseded archiver also sorts lower, but is excluded by its sequence or revision.
         let precedes_hole = segment.to < cursor
             && segment.to.sequence < cursor.sequence
             && segment.to.revision <= cursor.revision;

@@ -1,10 +1,10 @@
-//! Small queries to a member. None fails over, so that all responses come from the same one.
+//! Small queries to one member. They never fail over, so all responses come from the same member.
 
 use crate::error::{Error, Result};
 use detcd_client::Client;
 use detcd_proto::etcdserverpb::{AuthStatusRequest, RangeRequest, ResponseHeader};
 
-/// The cluster id and the revision, by a linearizable read. A member that is cut off fails it.
+/// Gets the cluster ID and revision with a linearizable read, which fails on a partitioned member.
 pub(crate) async fn current(client: &mut Client) -> Result<ResponseHeader> {
     Ok(client.call_without_failover(probe()).await?.header.unwrap_or_default())
 }
@@ -19,7 +19,8 @@ pub(crate) async fn is_compacted(client: &mut Client, revision: i64) -> Result<b
     }
 }
 
-/// The value for `BaseName::auth_version`. Enabling authentication does not raise its revision.
+/// Gets the value for `BaseName::auth_version`. It includes the enabled flag, because enabling
+/// authentication does not increment the auth revision.
 pub(crate) async fn auth_version(client: &mut Client) -> Result<i64> {
     let status = client.call_without_failover(AuthStatusRequest {}).await?;
     Ok(status.auth_revision as i64 * 2 + i64::from(status.enabled))

@@ -1,4 +1,4 @@
-//! A store in a directory.
+//! A directory-backed archive store.
 
 use crate::name::Name;
 use crate::store::Store;
@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 const LOCK_FILE: &str = "archive.lock";
 /// A file has this suffix until it is complete and synced.
 const TEMPORARY: &str = ".tmp";
-/// The most free space that is left to others, such as a member on the same disk.
+/// The maximum free space to leave for other users of the disk, such as a member.
 const RESERVE_BYTES_MAX: u64 = 2 << 30;
 
 /// A [`Store`] in a directory. On a real disk, only the owner can read its files.
@@ -21,12 +21,12 @@ pub struct Directory {
     path: PathBuf,
     /// Held by the one process that may write.
     lock: Option<Mutex<Box<dyn Send + Sync>>>,
-    /// No file is created that would leave less than this free.
+    /// Writes that would leave less free space than this are rejected.
     reserve_bytes: u64,
 }
 
 impl Directory {
-    /// A store that only reads, and so needs no permission to write.
+    /// Creates a read-only store, which needs no write permission.
     pub fn read_only(disk: Arc<dyn Disk>, path: &Path) -> Directory {
         Directory { disk, path: path.to_path_buf(), lock: None, reserve_bytes: 0 }
     }
@@ -34,7 +34,8 @@ impl Directory {
     /// Creates the directory if needed, locks it, and removes the files of interrupted writes.
     ///
     /// # Errors
-    /// `WouldBlock` if another process writes to it, or any error of the disk.
+    ///
+    /// Returns `WouldBlock` if another process is writing to the directory, or any I/O error.
     pub async fn writable(disk: Arc<dyn Disk>, path: &Path) -> io::Result<Directory> {
         let lock = Mutex::new(create_and_lock(&*disk, path).await?);
 
@@ -55,7 +56,7 @@ impl Directory {
         Ok(())
     }
 
-    /// Makes the directory again if somebody has removed it, and with it the lock file.
+    /// Recreates the directory and its lock file if they were removed externally.
     async fn recreate_if_removed(&self) -> io::Result<()> {
         if let Some(lock) = &self.lock
             && !self.disk.exists(&self.path).await?
@@ -112,7 +113,7 @@ impl Store for Directory {
             let temporary = self.path.join(format!("{name}{TEMPORARY}"));
             let written = self.write(&temporary, &target, contents).await;
             if written.is_err() {
-                // A failed sync can't be repeated, so the next attempt must write a new file.
+                // A failed fsync can't be retried, so the next attempt must write a new file.
                 self.disk.remove(&temporary).await.ok();
                 self.disk.remove(&target).await.ok();
                 self.recreate_if_removed().await?;

@@ -1,4 +1,4 @@
-//! The errors of this crate. Each message includes its cause.
+//! Archive errors. Each message includes its cause.
 
 use crate::timestamp::Timestamp;
 use detcd_storage::BackupError;
@@ -11,10 +11,10 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 /// Why an archive can't be written, read or applied.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The store has failed or refused a call.
+    /// A store operation failed or was rejected.
     #[error("cannot {action}: {error}")]
     Store {
-        /// What was tried, with the name of the file.
+        /// The attempted action, including the file name.
         action: String,
         /// The store's error.
         error: io::Error,
@@ -24,13 +24,13 @@ pub enum Error {
     Scratch {
         /// The scratch directory.
         dir: PathBuf,
-        /// The disk's error.
+        /// The underlying I/O error.
         error: io::Error,
     },
     /// The restored snapshot can't be written.
     #[error("cannot write the snapshot: {0}")]
     Output(io::Error),
-    /// A call to the cluster has failed.
+    /// A request to the cluster failed.
     #[error(transparent)]
     Cluster(#[from] detcd_client::Error),
     /// One of the archiver's endpoints has failed, so it moves to the next.
@@ -41,7 +41,7 @@ pub enum Error {
         /// The client's error.
         error: detcd_client::Error,
     },
-    /// A snapshot is invalid, or lacks the revision of a hash.
+    /// A snapshot is invalid, or lacks the revision to be hashed.
     #[error(transparent)]
     Snapshot(#[from] BackupError),
     /// The file with this name does not exist.
@@ -56,11 +56,11 @@ pub enum Error {
     /// The chain of segments is broken.
     #[error("generation {generation} lacks files between the revisions {after} and {until}")]
     MissingSegments {
-        /// The number of the generation.
+        /// The generation number.
         generation: i64,
         /// The last revision before the missing files.
         after: i64,
-        /// The last revision in them.
+        /// The last revision in the missing files.
         until: i64,
     },
     /// The store has no generation.
@@ -77,17 +77,17 @@ pub enum Error {
     RevisionOutside {
         /// The requested revision.
         revision: i64,
-        /// What can be restored, for people.
+        /// A human-readable description of what can be restored.
         available: String,
     },
-    /// A backup file was made before the revision, or after its compaction.
+    /// A backup file was taken before the revision existed or after it was compacted.
     #[error("revision {revision} is not in the backup, which has the revisions {first} to {last}")]
     RevisionOutsideBackup {
         /// The requested revision.
         revision: i64,
-        /// The oldest revision of the file.
+        /// The oldest revision in the file.
         first: i64,
-        /// The revision at which it was made.
+        /// The revision at which the backup was taken.
         last: i64,
     },
     /// The time is before the archive, after it, or in a gap.
@@ -95,10 +95,10 @@ pub enum Error {
     TimeOutside {
         /// The requested time.
         time: Timestamp,
-        /// What can be restored, for people.
+        /// A human-readable description of what can be restored.
         available: String,
     },
-    /// The revisions around a time are archived, but not when they were written.
+    /// The revisions around the requested time are archived, but their timestamps are not.
     #[error(
         "no times were recorded between {} (revision {}) and {} (revision {}): choose a revision",
         .before.0, .before.1, .after.0, .after.1
@@ -109,13 +109,13 @@ pub enum Error {
         /// The first known time after, and its revision.
         after: (Timestamp, i64),
     },
-    /// A time has occurred more than once, at these revisions.
+    /// The requested time occurred more than once, at these revisions.
     #[error("the archiver's clock was set back, so this time fits the revisions {0:?}: choose one")]
     AmbiguousTime(Vec<i64>),
-    /// The generations with these numbers all fit, and may differ.
+    /// Several generations match, and their histories may differ.
     #[error("the generations {0:?} may hold different histories: choose one with --generation")]
     AmbiguousGeneration(Vec<i64>),
-    /// The cluster and the archive both have a revision, with different keys.
+    /// The cluster and the archive both have the revision, but with different keys.
     #[error(
         "revision {revision} differs between the cluster and the archive: give --generation \
          {generation} for the archive's, or leave out --archive for the cluster's"
@@ -123,7 +123,7 @@ pub enum Error {
     AmbiguousRevision {
         /// The requested revision.
         revision: i64,
-        /// The number of the generation that has it.
+        /// The generation that contains the revision.
         generation: i64,
     },
     /// A trial restore differs from what the cluster had.
@@ -139,12 +139,12 @@ pub enum Error {
         /// HashKV of the cluster.
         recorded: u32,
     },
-    /// The endpoints do not lead to the cluster of the archive.
+    /// The endpoints belong to a different cluster than the archive.
     #[error("the archive belongs to cluster {archived:x}, but the endpoint to cluster {found:x}")]
     OtherCluster {
-        /// The cluster id in the archive.
+        /// The cluster ID in the archive.
         archived: u64,
-        /// The cluster id in the response.
+        /// The cluster ID in the response.
         found: u64,
     },
     /// Another archiver has started on the same store.
@@ -153,10 +153,10 @@ pub enum Error {
     /// The cluster no longer has this revision.
     #[error("the cluster has compacted revision {0}")]
     Compacted(i64),
-    /// A response of the watch exceeds `Settings::response_bytes_max`.
+    /// A watch response exceeds `Settings::response_bytes_max`.
     #[error("the next revisions are too large to be received")]
     TooLarge,
-    /// The cluster lacks this archived revision, or has other changes in it.
+    /// The cluster lacks this archived revision, or has different changes at it.
     #[error("the cluster's history differs from the archive at revision {0}, as after a restore")]
     Diverged(i64),
     /// A watch has skipped or repeated a revision.
@@ -167,10 +167,10 @@ pub enum Error {
         /// The revision of the event.
         found: i64,
     },
-    /// The member has ended the watch, for this reason.
+    /// The member canceled the watch with this reason.
     #[error("the member has ended the watch: {0}")]
     WatchEnded(String),
-    /// The named stream delivers nothing, although it should.
+    /// The named stream has stopped making progress.
     #[error("the {0} makes no progress")]
     Stalled(&'static str),
     /// A new base can't be shown to belong to the current generation.
@@ -179,13 +179,13 @@ pub enum Error {
 }
 
 impl Error {
-    /// Adds the endpoint to the error of a call.
+    /// Adds the endpoint to a request error.
     pub(crate) fn at(self, endpoint: &str) -> Error {
         let Error::Cluster(error) = self else { return self };
         Error::Endpoint { endpoint: endpoint.to_string(), error }
     }
 
-    /// Whether the store or the scratch directory has no room.
+    /// Whether the store or the scratch directory is out of space.
     pub fn is_full(&self) -> bool {
         let (Error::Store { error, .. } | Error::Scratch { error, .. }) = self else {
             return false;
@@ -193,7 +193,7 @@ impl Error {
         matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
     }
 
-    /// Whether files of the archive are missing or corrupt, so that trying again will not help.
+    /// Whether archive files are missing or corrupt, in which case retrying will not help.
     pub fn is_damage(&self) -> bool {
         matches!(
             self,

@@ -1,4 +1,4 @@
-//! The contents of an archive's files.
+//! The archive file format.
 //!
 //! ```text
 //! file    body | "detcdar" | version u8 | CRC-32C of the name and all before, little-endian
@@ -6,8 +6,8 @@
 //!         version 2: the payload's length u32, little-endian | the payload as an LZ4 block
 //! ```
 //!
-//! The checksum covers the name, because the catalog trusts names. The payload of a part is a piece
-//! of a snapshot. That of a segment is the protobuf message [`Segment`].
+//! The checksum covers the file name, because the catalog trusts names. A part's payload is a piece
+//! of a snapshot, and a segment's payload is the protobuf message [`Segment`].
 
 use crate::error::{Error, Result};
 use crate::name::{GenerationId, NUMBER_MAX, Position, SegmentName};
@@ -22,8 +22,8 @@ const PLAIN: &[u8] = b"detcdar\x01";
 const COMPRESSED: &[u8] = b"detcdar\x02";
 const CHECKSUM_BYTES: usize = 4;
 
-/// Makes the contents of the file `name`. The payload is compressed if that saves an eighth, which
-/// is worth the time of a restore. With encrypted values, it does not.
+/// Encodes the contents of file `name`. The payload is compressed only if that saves an eighth of
+/// its size, which justifies the extra restore time. Encrypted values don't meet that threshold.
 pub(crate) fn seal(name: &str, payload: &[u8]) -> Bytes {
     let mut contents = lz4_flex::block::compress_prepend_size(payload);
     if contents.len() < payload.len() - payload.len() / 8 {
@@ -54,12 +54,12 @@ pub(crate) fn unseal(name: &str, contents: &Bytes) -> Result<Bytes> {
     }
 }
 
-/// The payload of a compressed body. `None` if it is not as long as the body claims.
+/// Decompresses a body, or returns `None` if the payload does not have the declared length.
 fn decompress(body: &[u8]) -> Option<Bytes> {
     let (length, block) = body.split_first_chunk()?;
     let length = u32::from_le_bytes(*length);
 
-    // The length is allocated before the block is read.
+    // Bound the declared length, because it is allocated before decompressing.
     if u64::from(length) > LZ4_RATIO_MAX * block.len() as u64 {
         return None;
     }
@@ -71,14 +71,14 @@ fn checksum(name: &str, bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
     crc32c::crc32c_append(crc32c::crc32c(name.as_bytes()), bytes).to_le_bytes()
 }
 
-/// What has happened between two positions. The last segment has all that is needed to resume.
+/// The changes between two positions. The last segment holds everything needed to resume archiving.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Segment {
     /// One encoded [`Changes`] for each revision.
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub(crate) revisions: Vec<Bytes>,
-    /// Never empty: the first one repeats the last of the previous segment. None is ahead of the
-    /// revisions.
+    /// Never empty, because the first mark repeats the previous segment's last. No mark is ahead of
+    /// the segment's revisions.
     #[prost(message, repeated, tag = "2")]
     pub(crate) marks: Vec<Mark>,
     #[prost(message, repeated, tag = "3")]
@@ -91,7 +91,7 @@ pub(crate) struct Segment {
     /// The CRC-32C of the generation's last revision so far, unless its events were never seen.
     #[prost(fixed32, optional, tag = "6")]
     pub(crate) last_digest: Option<u32>,
-    /// The first one repeats the last of the previous segment.
+    /// The first mark repeats the previous segment's last.
     #[prost(message, repeated, tag = "7")]
     pub(crate) auth_marks: Vec<AuthMark>,
     /// An index up to which the cluster's Raft log was committed.
@@ -119,8 +119,8 @@ impl Segment {
         }
     }
 
-    /// Whether its times and revisions can be computed with. They have the bounds of those in
-    /// names.
+    /// Whether the segment's times and revisions are within the same overflow-safe bounds as those
+    /// in file names.
     pub(crate) fn is_in_range(&self) -> bool {
         let is_moment =
             |time_ms, revision| (0..=NUMBER_MAX).contains(&time_ms) && is_counter(revision);
@@ -129,7 +129,7 @@ impl Segment {
             && self.hashes.iter().all(|hash| is_counter(hash.revision))
     }
 
-    /// Adds a mark. Of a run of marks with one revision, only the first and the last are kept.
+    /// Adds a mark, keeping only the first and last of consecutive marks with the same revision.
     pub(crate) fn push_mark(&mut self, mark: Mark) {
         match &mut self.marks[..] {
             [.., last] if *last == mark => {}
@@ -186,8 +186,8 @@ impl Changes {
     }
 }
 
-/// The result of a linearizable read, with the time of its response. So `revision` includes no
-/// write that was made after that time.
+/// The revision returned by a linearizable read, and the time of the response. `revision` includes
+/// no write made after that time.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct Mark {
     #[prost(int64, tag = "1")]
@@ -213,7 +213,7 @@ pub(crate) struct AuthMark {
     pub(crate) version: i64,
 }
 
-/// A lease that a put has used at `revision`. The id may be granted again later, with another TTL.
+/// A lease used by a put at `revision`. Its ID may later be reused with a different TTL.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct LeaseUse {
     #[prost(int64, tag = "1")]

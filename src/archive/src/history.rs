@@ -1,4 +1,4 @@
-//! Lists the changes of keys, and tells when they were made.
+//! Lists key changes and their timestamps.
 
 use crate::archive::Archive;
 use crate::catalog::Generation;
@@ -16,10 +16,10 @@ use detcd_state::mvcc::Record;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-/// The place of a change in a history.
+/// The position of a change in a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Moment {
-    /// The number of the generation; `None` for the cluster's own history.
+    /// The generation number, or `None` for the cluster's own history.
     pub generation: Option<i64>,
     /// The revision of the change.
     pub revision: i64,
@@ -28,9 +28,9 @@ pub struct Moment {
 /// The recorded times around a revision. They are normally a second apart.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Span {
-    /// The last time at which the cluster was seen without it.
+    /// The last time the cluster was observed before reaching the revision.
     pub after: Option<Timestamp>,
-    /// The first time at which the cluster was seen with it.
+    /// The first time the cluster was observed to have reached the revision.
     pub before: Option<Timestamp>,
 }
 
@@ -42,14 +42,14 @@ impl Span {
     }
 }
 
-/// What [`Archive::history`] has found besides the changes.
+/// The gaps, defects and timestamps found by [`Archive::history`].
 #[derive(Debug, Default)]
 pub struct History {
     /// The revisions whose changes were compacted before they could be archived, or are lost.
     pub gaps: Vec<RangeInclusive<i64>>,
-    /// The missing and damaged files that were passed over.
+    /// The missing and damaged files that were skipped.
     pub defects: Vec<Error>,
-    /// By the number of the generation, in the order of revisions.
+    /// Marks in revision order, keyed by generation number.
     marks: BTreeMap<i64, Vec<Mark>>,
 }
 
@@ -78,14 +78,15 @@ impl History {
 }
 
 impl Archive {
-    /// Passes each change of `keys` to `visit`, oldest first, as a watch event with its previous
-    /// value. It reads all generations, or the one with the number `generation`.
+    /// Passes each change to `keys` to `visit`, oldest first, as a watch event with the previous
+    /// value. Reads only `generation` if given, and otherwise all generations.
     ///
     /// The last version of each key is held in memory. With `keys_only`, values are empty.
     ///
     /// # Errors
-    /// When there is no such generation, or I/O fails. Damage is in [`History::defects`] instead,
-    /// so that the loss of an old file does not hide the recent changes.
+    ///
+    /// Fails if the generation does not exist, or on an I/O error. Damage is reported in
+    /// [`History::defects`] instead, so that losing an old file does not hide recent changes.
     pub async fn history(
         &self,
         keys: &KeySet,
@@ -132,14 +133,15 @@ struct Scanner<'a> {
     keys: Keys,
     /// The number of the generation whose base was read last.
     generation: Option<i64>,
-    /// The changes up to this revision were passed on before that base, which repeats some of them.
+    /// Changes up to this revision were already visited before that base, which repeats some of
+    /// them.
     listed: i64,
     /// The highest revision that was read.
     reached: i64,
 }
 
 impl Scanner<'_> {
-    /// Reads on from the oldest base. A later one is needed only to get past damage.
+    /// Scans forward from the oldest base. Later bases are needed only to get past damage.
     async fn scan_generation(&mut self, archive: &Archive, generation: &Generation) -> Result<()> {
         self.history.defects.extend(generation.defects());
 
@@ -166,7 +168,7 @@ impl Scanner<'_> {
             Located { generation: generation.clone(), revision, point: Point::Revision(revision) };
         let replay = Replay::from_base(archive, &target, base).await?;
 
-        // If the revisions went back, the cluster was restored, and this is another history.
+        // A lower revision means that the cluster was restored and this is a different history.
         self.listed = if base.revision < self.reached { 0 } else { self.reached };
         if self.listed > 0 && base.compact_revision > self.listed {
             self.history.gaps.push(self.listed + 1..=base.compact_revision);

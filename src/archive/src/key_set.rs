@@ -4,14 +4,15 @@ use bytes::Bytes;
 use detcd_proto::etcdserverpb::RangeRequest;
 use detcd_proto::prefix_end;
 
-/// One way to name keys.
+/// A rule that selects keys.
 #[derive(Clone, Debug)]
 pub enum Selector {
-    /// This key alone.
+    /// Exactly this key.
     Key(Bytes),
-    /// All keys that begin with these bytes, which may be none.
+    /// All keys with this prefix, which may be empty.
     Prefix(Bytes),
-    /// All keys that match as a whole. `*` stands for any bytes but `/`, and `**` for any bytes.
+    /// All keys that fully match this pattern. `*` matches any bytes except `/`, and `**` matches
+    /// any bytes.
     Glob(Bytes),
 }
 
@@ -25,7 +26,7 @@ impl Selector {
         }
     }
 
-    /// A request for all its keys. For a pattern, that is all that begin as the pattern does.
+    /// A range request that covers all selected keys. For a pattern, it covers the literal prefix.
     pub fn range(&self) -> RangeRequest {
         match self {
             Selector::Key(key) => RangeRequest { key: key.clone(), ..RangeRequest::default() },
@@ -60,8 +61,8 @@ impl KeySet {
         !key.is_empty() && self.position(key).is_some()
     }
 
-    /// Requests that together return all keys of the set, and maybe others. Patterns that begin
-    /// alike share one.
+    /// Range requests that together cover all keys in the set, and possibly others. Patterns with
+    /// the same literal prefix share a request.
     pub(crate) fn ranges(&self) -> Vec<RangeRequest> {
         let mut ranges: Vec<RangeRequest> = self.0.iter().map(Selector::range).collect();
         ranges.sort_by(|one, other| one.key.cmp(&other.key));
@@ -70,7 +71,7 @@ impl KeySet {
     }
 }
 
-/// Libraries for this match paths or text, but keys are any bytes.
+/// Matches a glob against arbitrary bytes. Existing libraries handle only paths or text.
 fn glob_matches(pattern: &[u8], key: &[u8]) -> bool {
     let Some(star) = pattern.iter().position(|byte| *byte == b'*') else { return pattern == key };
     let Some(key) = key.strip_prefix(&pattern[..star]) else { return false };

@@ -1,4 +1,4 @@
-//! Reads keys as they were at a revision, without a server, and compares two such sets.
+//! Reads the keys at a past revision without a server, and diffs two sets of keys.
 
 use crate::archive::Archive;
 use crate::error::{Error, Result};
@@ -30,7 +30,8 @@ impl Archive {
     /// The keys in `set` as they were at `target`.
     ///
     /// # Errors
-    /// As [`Archive::restore`].
+    ///
+    /// See [`Archive::restore`].
     pub async fn read_keys(&self, target: &Located, set: &KeySet) -> Result<Keys> {
         let mut collector = Collector { set, keys: Keys::new() };
         Replay::open(self, target).await?.run("revisions read", &mut collector).await?;
@@ -38,10 +39,12 @@ impl Archive {
     }
 }
 
-/// Reads the keys in `set` at `revision`, or at the snapshot's own. Returns that revision too.
+/// Reads the keys in `set` at `revision`, which defaults to the snapshot's revision. Also returns
+/// the revision used.
 ///
 /// # Errors
-/// When the snapshot is corrupt, or the revision is compacted in it or later than it.
+///
+/// Fails if the snapshot is corrupt, or the revision is compacted or newer than the snapshot.
 pub async fn read_snapshot(
     snapshot: &BackupFile,
     revision: Option<i64>,

@@ -1,14 +1,14 @@
-//! Continuous backup of a cluster through the public etcd v3 API, and what can be done with it.
+//! Continuous backup, point-in-time recovery and undo, built on the public etcd v3 API.
 //!
 //! An archive is a flat set of immutable files in a [`Store`]:
 //!
-//! - A *base* is a snapshot of the cluster, cut into parts.
-//! - A *segment* has consecutive revisions, and the times at which they were current.
+//! - A *base* is a snapshot of the cluster, split into parts.
+//! - A *segment* holds consecutive revisions and the times at which they were current.
 //! - A [`Generation`] is an unbroken history: a chain of segments, with one or more bases. A new
 //!   one begins if the cluster has compacted revisions that the archive lacks, or has been
 //!   restored.
 //!
-//! The names of the files describe them, so one listing gives the [`Catalog`]. `name.rs` and
+//! File names are self-describing, so a single listing yields the [`Catalog`]. `name.rs` and
 //! `format.rs` define the format.
 //!
 //! | to | use |
@@ -20,7 +20,7 @@
 //! | read and compare keys | [`Archive::read_keys`], [`read_snapshot`], [`diff`] |
 //! | list the changes of keys, with their times | [`Archive::history`] |
 //! | check an archive | [`Archive::verify`] |
-//! | put keys of a running cluster back | [`Undo`] |
+//! | revert keys in a running cluster | [`Undo`] |
 //!
 //! All I/O goes through [`Store`], `detcd-env` and `detcd-client`, so the simulator can run this
 //! code. No task is spawned, and any future may be dropped at any point.

@@ -1,4 +1,4 @@
-//! Finds the generation and the revision that an operator means.
+//! Resolves a point in time to a generation and revision.
 
 use crate::archive::{Archive, Event};
 use crate::catalog::Generation;
@@ -9,38 +9,39 @@ use crate::timestamp::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// A mark stands for the times up to this long after it. Marks are normally a second apart.
+/// How long after its timestamp a mark remains usable. Marks are normally a second apart.
 pub(crate) const MARK_AGE_MS_MAX: i64 = 3000;
 
-/// A moment in the history of a cluster.
+/// A point in a cluster's history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Point {
     /// The end of the newest generation.
     Latest,
     /// Just after this revision.
     Revision(i64),
-    /// The last revision that the archiver saw by this time. It includes no later write, and may
-    /// lack those of the second before (at most of the three seconds before).
+    /// The last revision that the archiver had seen by this time. It includes no later write, but
+    /// may miss writes from the preceding second (at most three seconds).
     Time(Timestamp),
 }
 
 /// A revision in an archive.
 #[derive(Clone, Debug)]
 pub struct Located {
-    /// The generation that has it.
+    /// The generation that contains the revision.
     pub generation: Generation,
     /// The revision.
     pub revision: i64,
-    /// What was asked for. It chooses among bases with different users.
+    /// The requested point, used to choose among bases with different users.
     pub point: Point,
 }
 
 impl Archive {
-    /// Finds `point` in the generation with the number `generation`, or in any.
+    /// Finds `point` in the given generation, or in any generation if `None`.
     ///
     /// # Errors
-    /// When the point is not in the archive, or has more than one meaning. A nearby point is never
-    /// taken instead.
+    ///
+    /// Fails if the point is not in the archive or is ambiguous. A nearby point is never
+    /// substituted.
     pub async fn locate(&self, point: Point, generation: Option<i64>) -> Result<Located> {
         let mut generations = self.catalog().await?.generations;
         let gaps = restorable_gaps(&generations);
@@ -58,7 +59,8 @@ impl Archive {
     }
 
     fn locate_latest(&self, generations: &[Generation], newest: &Generation) -> Result<Located> {
-        // If revisions went back, the cluster may have lost the very data that is wanted.
+        // If the revision went backward, the cluster may have lost the data that the operator
+        // wants.
         let revision = newest.last_revision();
         let further = generations.iter().filter(|generation| generation.last_revision() > revision);
         check_unambiguous(further.chain([newest]))?;
@@ -72,7 +74,7 @@ impl Archive {
     async fn locate_time(&self, generations: Vec<Generation>, time: Timestamp) -> Result<Located> {
         let mut failure = Error::TimeOutside { time, available: describe(&generations) };
 
-        // The clock may have been set back, so all places with this time are collected.
+        // The clock may have been set back, so collect every match for this time.
         let mut found = BTreeSet::new();
         for (index, generation) in generations.iter().enumerate() {
             for (before, after) in self.marks_around(generation, time).await? {
@@ -146,7 +148,8 @@ fn locate_revision(
 ) -> Result<Located> {
     let outside = Error::RevisionOutside { revision, available: describe(&generations) };
 
-    // A generation counts even if it has lost files: another history must not silently stand in.
+    // Include generations that have lost files, so that another history is never silently
+    // substituted.
     generations.retain(|generation| {
         let has_base = generation.bases.iter().any(|base| base.revision <= revision);
         let is_in_gap = gaps.get(&generation.id).is_some_and(|gap| gap.contains(&revision));

@@ -1,4 +1,4 @@
-//! The names of an archive's files. A name has all that is needed to plan a restore.
+//! Archive file names, which hold everything needed to plan a restore.
 //!
 //! ```text
 //! WRITER.writer                                   an archiver has started
@@ -8,40 +8,41 @@
 //! GENERATION_BASE_DETAILS.base                      all parts of that snapshot are written
 //! ```
 //!
-//! Each group is the fields of its type, joined by `-`. Only segments and parts have a payload. The
-//! head exists so that the loss of the last segment is noticed. A file with any other name is never
-//! read or deleted.
+//! Each group consists of its type's fields, joined by `-`. Only segments and parts have a payload.
+//! The head makes the loss of the last segment detectable. Files with any other name are never read
+//! or deleted.
 
 use crate::timestamp::Timestamp;
 use detcd_state::counter::is_counter;
 use std::fmt;
 
-/// The bound of the counts, sizes and times in a name, which keeps their sums from overflowing. It
-/// is 64 TiB, or over two thousand years in milliseconds.
+/// The upper bound on counts, sizes and times in a name, which keeps their sums from overflowing.
+/// It equals 64 TiB, or over two thousand years in milliseconds.
 pub(crate) const NUMBER_MAX: i64 = 1 << 46;
 
 /// Identifies a generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct GenerationId {
-    /// Counts the generations of the archive, from 1.
+    /// The generation number, starting at 1.
     pub number: i64,
-    /// The writer that began it, so that two archivers never begin the same generation.
+    /// The writer that started the generation, which keeps IDs unique across archivers.
     pub writer: i64,
-    /// The id of the cluster.
+    /// The cluster ID.
     pub cluster_id: u64,
 }
 
 /// The boundary between two segments. Positions ascend along a generation.
 ///
-/// The writer is compared first. So if a write of a replaced archiver arrives late, the segments of
-/// its successor take precedence.
+/// The writer is compared first, so a successor's segments take precedence over a late write from a
+/// superseded archiver.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
-    /// Counts the starts of an archiver on this archive, from 1.
+    /// The writer number, which starts at 1 and increases each time an archiver starts on this
+    /// archive.
     pub writer: i64,
-    /// How many segments were written to the generation up to here, before any merging.
+    /// The number of segments written to the generation so far, before any merging.
     pub sequence: i64,
-    /// The last revision up to here.
+    /// The last revision at this position.
     pub revision: i64,
     /// How long archivers have run on this archive in total, by their monotonic clocks. Retention
     /// uses this, so that neither a wrong wall clock nor a long outage expires files.
@@ -51,11 +52,11 @@ pub struct Position {
 /// Describes a segment, which has the revisions after `from` up to and including `to`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SegmentName {
-    /// Its generation.
+    /// The generation that contains the segment.
     pub generation: GenerationId,
     /// The end of the previous segment.
     pub from: Position,
-    /// Its own end.
+    /// The end of this segment.
     pub to: Position,
     /// The earliest time that it records.
     pub earliest: Timestamp,
@@ -75,7 +76,7 @@ impl SegmentName {
 /// Identifies a base, and its parts. Later bases of a generation compare higher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BaseId {
-    /// Its generation.
+    /// The generation that contains the base.
     pub generation: GenerationId,
     /// See [`Position::writer`].
     pub writer: i64,
@@ -88,15 +89,16 @@ pub struct BaseId {
 /// Describes a base snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BaseName {
-    /// Its identity.
+    /// The base's ID.
     pub id: BaseId,
     /// The revision of the snapshot, as read from the file.
     pub revision: i64,
     /// Its compact revision, or 0.
     pub compact_revision: i64,
-    /// Twice the auth revision, plus one if authentication is on. It changes with users and roles.
+    /// Twice the auth revision, plus one if authentication is enabled. It changes with users and
+    /// roles.
     pub auth_version: i64,
-    /// The number of its parts.
+    /// The number of parts.
     pub part_count: i64,
     /// The size of the snapshot.
     pub size_bytes: i64,

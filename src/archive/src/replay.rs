@@ -1,4 +1,4 @@
-//! Streams the records of a base, and then those of the segments after it.
+//! Streams the records of a base and its subsequent segments.
 
 use crate::archive::{Archive, Event};
 use crate::error::{Error, Result};
@@ -14,17 +14,17 @@ use prost::Message;
 use std::cmp::Reverse;
 use std::path::Path;
 
-/// How many files are requested at once, to hide the latency of the store.
+/// The number of files fetched concurrently, to hide store latency.
 const READ_AHEAD: usize = 4;
 /// Progress is reported after this many records of a base.
 const PROGRESS_RECORDS: usize = 4096;
 
 /// Receives a history.
 pub(crate) trait Visitor: Send {
-    /// Is called for each record, in the order of revisions.
+    /// Called for each record, in revision order.
     fn record(&mut self, record: Record) -> Result<()>;
 
-    /// Is called for each segment, after its records.
+    /// Called for each segment, after its records.
     fn segment(&mut self, _segment: &Segment) {}
 }
 
@@ -52,7 +52,7 @@ impl<'a> Replay<'a> {
         Err(Error::NoBase(target.generation.id.number))
     }
 
-    /// Downloads `base` into a scratch file, because a snapshot can't be read front to back.
+    /// Downloads `base` to a scratch file, because reading a snapshot requires random access.
     pub(crate) async fn from_base(
         archive: &'a Archive,
         target: &'a Located,
@@ -117,8 +117,8 @@ impl<'a> Replay<'a> {
 
 /// The bases from which `target` can be reached, the best one last.
 ///
-/// A change of users makes no revision, so several bases may have the same one. Those that were
-/// taken after the wanted moment may lack a user who was deleted since.
+/// Auth changes create no revision, so several bases may share a revision. Bases taken after the
+/// requested point may lack a user who was deleted in between.
 fn candidate_bases(target: &Located) -> Vec<BaseName> {
     let mut bases = target.generation.bases.clone();
     if bases.first().is_some_and(|oldest| oldest.revision > target.revision) {

@@ -23,7 +23,8 @@ use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-/// The TTL of a restored lease that had ended before the archiver could ask for its TTL.
+/// The TTL given to a restored lease that expired or was revoked before the archiver could look up
+/// its TTL.
 pub const FALLBACK_TTL_SECS: i64 = 60;
 /// The output is written in multiples of this size.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -31,29 +32,31 @@ const CHUNK_BYTES: usize = 1 << 20;
 /// Receives the bytes of a snapshot, in order.
 type Output<'a> = &'a mut (dyn FnMut(&[u8]) -> io::Result<()> + Send);
 
-/// What a restore has written.
+/// A summary of a restored snapshot.
 #[derive(Clone, Debug)]
 pub struct Restored {
-    /// The base that it began with. Users and roles come from it.
+    /// The base that the restore started from, which supplies the users and roles.
     pub base: BaseName,
     /// Users or roles are known to have changed between the base and the restored moment.
     pub has_stale_users: bool,
     /// The number of keys.
     pub key_count: usize,
-    /// The number of leases that these keys need.
+    /// The number of leases attached to these keys.
     pub lease_count: usize,
-    /// The leases among them that got [`FALLBACK_TTL_SECS`].
+    /// The leases that were assigned [`FALLBACK_TTL_SECS`].
     pub leases_without_ttl: Vec<i64>,
 }
 
 impl Archive {
-    /// Passes a snapshot of `target` to `output`, in pieces. detcd and etcd can both restore it.
+    /// Streams a snapshot of `target` to `output`. Both detcd and etcd can restore it.
     ///
-    /// It has the exact keys, their leases with the full TTL, the users of the base, and no alarms.
-    /// It is compacted at its revision, because a day of history may exceed any quota.
+    /// The snapshot contains the exact keys, their leases at full TTL, the base's users, and no
+    /// alarms. It is compacted at its own revision, because a day of history may exceed any quota.
     ///
     /// # Errors
-    /// When a needed file is missing or damaged, or I/O fails. The output must then be discarded.
+    ///
+    /// Fails if a required file is missing or damaged, or on an I/O error. The output must then be
+    /// discarded.
     pub fn restore<'a>(
         &'a self,
         target: &'a Located,
@@ -106,7 +109,8 @@ pub(crate) async fn write_snapshot(
     Ok(restored)
 }
 
-/// Compares the users of the base with the last ones that the archiver saw by the restored moment.
+/// Compares the base's auth version with the last one that the archiver saw up to the restore
+/// point.
 async fn has_stale_users(replay: &Replay<'_>) -> Result<bool> {
     let Replay { archive, target, base, .. } = replay;
     let time_ms = match target.point {
@@ -149,13 +153,13 @@ struct Index {
     /// The other records that the compaction keeps.
     history: Vec<Slot>,
     lease_by_key: BTreeMap<Vec<u8>, i64>,
-    /// Seconds, by lease id.
+    /// TTLs in seconds, keyed by lease ID.
     ttls: BTreeMap<i64, i64>,
     has_pending_ttls: bool,
 }
 
 impl Index {
-    /// Reads on past the restored revision, if the archiver learned of some TTLs only later.
+    /// Reads past the restored revision to find TTLs that the archiver recorded later.
     async fn find_pending_ttls(&mut self, replay: &Replay<'_>) -> Result<()> {
         let Some(last_read) = replay.segments.last() else { return Ok(()) };
         for name in &replay.target.generation.segments {
@@ -261,7 +265,7 @@ fn plan(kept: &[Slot], buckets: &[SmallBucket]) -> Plan {
     finish_database(&mut planner, buckets)
 }
 
-/// Ends the bucket of records, and adds the others.
+/// Ends the `key` bucket and writes the remaining buckets.
 fn finish_database(writer: &mut Writer, buckets: &[SmallBucket]) -> Plan {
     writer.end();
     for bucket in buckets {
@@ -274,8 +278,8 @@ fn finish_database(writer: &mut Writer, buckets: &[SmallBucket]) -> Plan {
     writer.finish()
 }
 
-/// All buckets but those of records and leases. As in detcd's own snapshots, the layout is that of
-/// etcd 3.5, which later releases accept.
+/// Builds all buckets except `key` and `lease`. Like detcd's own snapshots, they use the etcd 3.5
+/// layout, which later releases accept.
 async fn small_buckets(base: &BackupFile, compact_revision: i64) -> Result<Vec<SmallBucket>> {
     let mut meta = base.items("meta").await?;
     meta.retain(|(key, _)| key == "confState" || key == "consistent_index" || key == "term");
@@ -306,7 +310,7 @@ fn lease_bucket(ids: &BTreeSet<i64>, ttls: &BTreeMap<i64, i64>) -> SmallBucket {
         items.push((Bytes::copy_from_slice(&id.to_be_bytes()), lease.encode_to_vec().into()));
     }
 
-    // As bytes, negative ids come last.
+    // Negative IDs sort last in byte order.
     items.sort();
     SmallBucket { name: "lease", items }
 }

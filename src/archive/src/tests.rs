@@ -1,4 +1,4 @@
-//! Tests of archives that are written by hand, without a cluster.
+//! Tests that use hand-built archives instead of a cluster.
 
 use crate::archiver::cleanup::Cleanup;
 use crate::format::{AuthMark, Changes, CompactionHash, LeaseUse, Mark, Segment};
@@ -25,7 +25,7 @@ struct Fixture {
     id: GenerationId,
     end: Position,
     next: Segment,
-    /// By revision.
+    /// The expected keys, indexed by revision.
     states: Vec<Keys>,
 }
 
@@ -440,7 +440,7 @@ fn files_are_compressed_and_those_of_version_0_4_stay_usable() {
     fixture.disk.set_contents(&path, old);
     assert_eq!(block_on(fixture.archive.read(name)).unwrap(), payload);
 
-    // As when a merge is repeated after an upgrade.
+    // Simulate a merge being repeated after an upgrade.
     fixture.write(name, payload);
 }
 

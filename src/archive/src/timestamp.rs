@@ -27,7 +27,7 @@ impl fmt::Display for Timestamp {
     }
 }
 
-/// A duration in milliseconds. It saturates.
+/// Converts a duration to milliseconds, saturating on overflow.
 pub(crate) fn millis(duration: Duration) -> i64 {
     i64::try_from(duration.as_millis()).unwrap_or(i64::MAX)
 }

@@ -1,4 +1,4 @@
-//! Puts keys of a running cluster back to an earlier state, with ordinary transactions.
+//! Reverts keys in a running cluster to an earlier state, using ordinary transactions.
 
 use crate::archive::Archive;
 use crate::cluster;
@@ -18,10 +18,10 @@ use detcd_proto::etcdserverpb::{
 use detcd_storage::BackupFile;
 use std::collections::BTreeMap;
 
-/// These fit the default limits of a server. A transaction that it refuses is split.
+/// Transaction limits that fit a server's defaults. A rejected transaction is split.
 const TXN_KEYS_MAX: usize = 128;
 const TXN_BYTES_MAX: usize = 1 << 20;
-/// How many keys are read at once.
+/// The number of keys per range request.
 const PAGE_KEYS: i64 = 1024;
 
 /// Where an undo reads the earlier state.
@@ -30,54 +30,56 @@ pub enum Source {
     Cluster,
     /// An archive or, if that lacks the revision, the cluster's own history.
     Archive(Archive),
-    /// A backup file. It has the revisions since the last compaction before it was made.
+    /// A backup file, which holds the revisions since the last compaction before it was taken.
     Backup(BackupFile),
 }
 
 /// What to undo.
 #[derive(Clone, Debug)]
 pub struct UndoOptions {
-    /// The keys to put back, in the order of their selectors.
+    /// The keys to revert, in selector order.
     pub keys: KeySet,
     /// The state to return to. A time needs an archive, and `Latest` an archive or a backup.
     pub point: Point,
-    /// Takes that state from this generation of the archive, even if it is of another cluster.
+    /// Reads that state from this archive generation, even if it belongs to a different cluster.
     pub generation: Option<i64>,
-    /// Writes the keys whose lease still exists with that lease, instead of leaving them out.
+    /// Restores keys whose lease still exists and attaches them to it, instead of skipping them.
     pub with_leases: bool,
-    /// Writes the keys whose lease is gone without a lease, instead of leaving them out.
+    /// Restores keys whose lease is gone as unleased keys, instead of skipping them.
     pub detach_leases: bool,
-    /// Only brings back keys that do not exist now.
+    /// Restores only keys that don't currently exist.
     pub only_deleted: bool,
 }
 
 /// A planned undo. It holds the old and the current values in memory.
 #[derive(Clone, Debug)]
 pub struct Undo {
-    /// The revision to which the keys return.
+    /// The revision that the keys are reverted to.
     pub revision: i64,
     /// The generation from which they were read; `None` for a backup, or the cluster's own history.
     pub generation: Option<i64>,
-    /// The cluster contradicts that generation or the backup. So the cluster was restored or
-    /// emptied, or the source is that of another cluster.
+    /// Whether the cluster's history conflicts with the source. If so, the cluster was restored or
+    /// emptied, or the source belongs to a different cluster.
     pub is_of_other_history: bool,
     /// The revision of the cluster that the plan is based on.
     pub planned_at: i64,
-    /// What will be written, in that order: by selector, and then by key.
+    /// The changes in write order, which is by selector and then by key.
     pub changes: Vec<Change>,
-    /// The keys that differ, and had a lease then or have one now. They are also in `changes` only
-    /// if [`UndoOptions::allows`] their state.
+    /// The differing keys that had a lease at the target revision or have one now. They appear in
+    /// `changes` only if [`UndoOptions::allows`] their state.
     pub leased: Vec<(Bytes, LeaseState)>,
 }
 
-/// What has become of the lease of a key.
+/// The current state of a key's lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseState {
-    /// Its earlier lease still exists. It may be a lock that was released, and would block others.
+    /// The earlier lease still exists. The key may be a released lock that would block other
+    /// clients if restored.
     Alive,
-    /// Its earlier lease is gone. Without one, it would say forever that its owner is alive.
+    /// The earlier lease is gone. Restored without it, the key would indicate forever that its
+    /// owner is alive.
     Ended,
-    /// It has a lease that it did not have then. It may be a lock that is held right now.
+    /// The key has a lease that it did not have before. It may be a lock that is currently held.
     New,
 }
 
@@ -92,12 +94,12 @@ impl UndoOptions {
     }
 }
 
-/// What an undo has done.
+/// The result of an undo.
 #[derive(Clone, Debug, Default)]
 pub struct UndoOutcome {
     /// The number of changes that were written.
     pub applied: usize,
-    /// The keys that were left as they are.
+    /// The keys that were left unchanged.
     pub skipped: Vec<(Bytes, SkipReason)>,
 }
 
@@ -106,18 +108,20 @@ pub struct UndoOutcome {
 pub enum SkipReason {
     /// The key has changed since the plan was made.
     Changed,
-    /// Its lease has ended since the plan was made.
+    /// The key's lease expired or was revoked after planning.
     LeaseEnded,
-    /// It exceeds the size limit of a request.
+    /// The change exceeds the request size limit.
     TooLarge,
 }
 
 impl Undo {
-    /// Compares the cluster with its earlier state. It writes nothing.
+    /// Compares the cluster with its earlier state, without writing anything.
     ///
     /// # Errors
-    /// [`Error::Compacted`] or [`Error::Empty`] if the point needs an archive, and the source is
-    /// none. [`Error::OtherCluster`] if the archive is not this cluster's. Any error of reading.
+    ///
+    /// Returns [`Error::Compacted`] or [`Error::Empty`] if the point requires an archive and the
+    /// source is not one, or [`Error::OtherCluster`] if the archive belongs to a different cluster.
+    /// Also fails if the source or the cluster can't be read.
     pub async fn plan(client: &mut Client, source: &Source, options: &UndoOptions) -> Result<Undo> {
         let Past { revision, generation, is_of_other_history, keys: mut wanted } =
             read_past(client, source, options).await?;
@@ -125,7 +129,7 @@ impl Undo {
 
         if options.only_deleted {
             wanted.retain(|key, _| !current.contains_key(key));
-            // Without present keys, the comparison finds nothing to update or to delete.
+            // With no current keys, the diff contains no updates or deletes.
             current.clear();
         }
 
@@ -171,7 +175,9 @@ impl Undo {
     /// transactions. `progress` is called with the number of changes that are done.
     ///
     /// # Errors
-    /// When a call fails. Some changes may be written by then; a new plan has only the others.
+    ///
+    /// Fails if a request fails. Some changes may already have been written, and a new plan will
+    /// contain only the rest.
     pub async fn apply(
         &self,
         client: &mut Client,
@@ -181,7 +187,7 @@ impl Undo {
         let mut stack = batches(&self.changes);
         stack.reverse();
 
-        // A refused transaction has written nothing. Halving it isolates the keys at fault.
+        // A rejected transaction writes nothing, so bisect it to isolate the offending keys.
         while let Some(batch) = stack.pop() {
             match (write(client, batch).await?, batch) {
                 (None, _) => outcome.applied += batch.len(),
@@ -219,8 +225,8 @@ async fn read_past(client: &mut Client, source: &Source, options: &UndoOptions) 
     }
 }
 
-/// Reads a backup at `revision`, or at its own. The operator has named the file, so it is used even
-/// if the cluster contradicts it.
+/// Reads a backup at `revision`, which defaults to the backup's revision. The operator chose the
+/// file explicitly, so it is used even if it conflicts with the cluster's history.
 async fn read_backup(
     client: &mut Client,
     backup: &BackupFile,
@@ -238,8 +244,8 @@ async fn read_backup(
     Ok(Past { revision, generation: None, is_of_other_history, keys })
 }
 
-/// A backup has no cluster id. But it is probably of another cluster if it lists members, and this
-/// cluster has none of them.
+/// Whether the backup lists members but shares none with this cluster. Backups have no cluster ID,
+/// but this suggests that it came from a different cluster.
 async fn has_other_members(client: &mut Client, backup: &BackupFile) -> Result<bool> {
     let voters = backup.voters().await?;
     let members = client.call(MemberListRequest::default()).await?.members;
@@ -266,7 +272,7 @@ async fn read_archive(
         result => result?,
     };
 
-    // An operator who names the generation has decided that it is the right one.
+    // Trust a generation that the operator chose explicitly.
     let is_chosen = options.generation.is_some();
     let id = target.generation.id;
     if !is_chosen {
@@ -349,7 +355,7 @@ async fn read_pages(
     }
 }
 
-/// `None` if the key has no lease, then or now. `known` caches the lookups, by lease id.
+/// Returns `None` if neither version of the key has a lease. `known` caches lookups by lease ID.
 async fn lease_state(
     client: &mut Client,
     change: &Change,
@@ -404,7 +410,7 @@ fn is_kubernetes(change: &Change) -> bool {
         || values.any(|value| value.starts_with(b"k8s") || value.starts_with(b"{\"apiVersion\""))
 }
 
-/// Sends one transaction. Returns the reason if it was refused.
+/// Sends one transaction, and returns the reason if it was rejected.
 async fn write(client: &mut Client, batch: &[Change]) -> Result<Option<SkipReason>> {
     let request = TxnRequest {
         compare: batch.iter().map(guard).collect(),
@@ -421,8 +427,8 @@ async fn write(client: &mut Client, batch: &[Change]) -> Result<Option<SkipReaso
     }
 }
 
-/// Holds if the key is still as the plan saw it. A key that does not exist has the revision 0,
-/// so no comparison can notice that it was created and deleted again.
+/// Builds a compare that succeeds if the key is unchanged since planning. A missing key has
+/// revision 0, so no compare can detect that it was created and deleted again.
 fn guard(change: &Change) -> Compare {
     let revision = change.before.as_ref().map_or(0, |kv| kv.mod_revision);
     Compare {

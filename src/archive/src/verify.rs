@@ -16,9 +16,9 @@ use std::path::Path;
 /// Which files of a generation to verify.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
-    /// The newest base, and the segments since.
+    /// The newest base and the segments after it.
     Latest,
-    /// All that any restore may need.
+    /// Every file that a restore could need.
     All,
 }
 
@@ -27,8 +27,8 @@ pub enum Scope {
 pub struct Verified {
     /// The last revision of the generation, which was restored.
     pub revision: i64,
-    /// The revision at which a restore had the cluster's own hash. `None` if no usable hash was
-    /// recorded, so that nothing was compared with the cluster.
+    /// The revision at which a trial restore matched the cluster's hash. `None` if no usable hash
+    /// was recorded, in which case nothing was compared with the cluster.
     pub hash_revision: Option<i64>,
 }
 
@@ -45,7 +45,8 @@ impl Archive {
     /// restores the last compaction whose hash was recorded, and compares the hashes.
     ///
     /// # Errors
-    /// The first defect ([`Error::is_damage`]), [`Error::NoBase`], or a failure of I/O.
+    ///
+    /// Returns the first defect ([`Error::is_damage`]), [`Error::NoBase`], or an I/O error.
     pub fn verify<'a>(
         &'a self,
         generation: &'a Generation,
@@ -84,8 +85,8 @@ impl Archive {
                         return Ok(Verified { revision, hash_revision: Some(hashed) });
                     }
 
-                    // If a compaction leaves no key, the hash that etcd caches differs from the one
-                    // that is computed from the same data. It proves nothing.
+                    // If a compaction leaves no keys, etcd's cached hash differs from the one
+                    // computed from the same data, so a mismatch proves nothing.
                     if self.trial_restore(generation, *base, hashed, hashed).await?.key_count > 0 {
                         return Err(Error::HashMismatch {
                             revision: hashed,

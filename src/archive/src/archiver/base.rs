@@ -16,9 +16,9 @@ use futures::executor::block_on;
 use std::path::Path;
 use std::sync::Arc;
 
-/// How often the write of one file is tried before the whole base is abandoned.
+/// The number of attempts to write one file before the whole base is abandoned.
 const WRITE_ATTEMPTS: usize = 5;
-/// The scratch file is synced after this many bytes, because dirty pages count towards the memory
+/// The scratch file is synced after this many bytes, because dirty pages count toward the memory
 /// limit of a container.
 const SYNC_BYTES: u64 = 16 << 20;
 
@@ -29,7 +29,7 @@ pub(super) async fn take(
     generation: &Generation,
     endpoint: &str,
 ) -> Result<BaseName> {
-    // Users are checked first. If they change during the download, another base follows.
+    // Read the auth version first, so that a change during the download triggers another base.
     let mut client = context.connect(endpoint).await?;
     let auth_version = cluster::auth_version(&mut client).await?;
     let header = cluster::current(&mut client).await?;
@@ -56,7 +56,7 @@ pub(super) async fn take(
     };
     for index in 0..base.part_count {
         if let Err(error) = upload_part(context, &base, index, &*file).await {
-            // If the store is full, the segments need this room.
+            // Remove the uploaded parts, because segments need the space if the store is full.
             for written in 0..index {
                 if context.archive.delete(Name::Part(base.id, written)).await.is_err() {
                     break;
@@ -69,7 +69,8 @@ pub(super) async fn take(
     Ok(base)
 }
 
-/// Returns the time of the first bytes, which is after all writes in the snapshot, and its size.
+/// Downloads a snapshot. Returns the time at which its first bytes arrived, which is after every
+/// write it contains, and its size.
 async fn download(context: &Context, client: &Client, file: &dyn File) -> Result<(Timestamp, u64)> {
     let Context { archive, clock, settings, .. } = context;
     let mut stub = MaintenanceClient::new(client.channel()).max_decoding_message_size(usize::MAX);
@@ -105,7 +106,7 @@ async fn download(context: &Context, client: &Client, file: &dyn File) -> Result
     }
 }
 
-/// Checks the checksum and each record. Returns the revision and the compact revision.
+/// Verifies the checksum and every record. Returns the revision and the compact revision.
 async fn inspect(file: Arc<dyn File>) -> Result<(i64, i64)> {
     let snapshot = BackupFile::from_file(file, Path::new("the member's snapshot"), false).await?;
     let compact_revision = snapshot.decode().await?.compact_revision.max(0);
@@ -118,8 +119,8 @@ async fn inspect(file: Arc<dyn File>) -> Result<(i64, i64)> {
     Ok((revision, compact_revision))
 }
 
-/// Waits until the generation has gone on past this moment. It then spans the whole download, so
-/// the snapshot is not of a cluster that was restored in the meantime.
+/// Waits until the generation extends past the current time. It then spans the whole download,
+/// which shows that the snapshot did not come from a cluster restored in the meantime.
 async fn await_recorder(context: &Context, generation: GenerationId, revision: i64) -> Result<()> {
     let downloaded_at = context.clock.now();
 

@@ -16,10 +16,10 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) struct Cleanup<'a> {
     archive: &'a Archive,
     writer: i64,
-    /// The segments and bases that could not be read back. They are left alone from then on.
+    /// Segments and bases that could not be read back, and are skipped from then on.
     pub(crate) damaged: BTreeSet<Name>,
-    /// The bases that were seen, and have not expired. If a lifecycle rule of the bucket deletes
-    /// the oldest files, nothing in a listing shows that they are missing.
+    /// The unexpired bases seen so far. If a bucket lifecycle rule deletes the oldest files, a
+    /// listing alone would not reveal the loss.
     pub(super) expected_bases: BTreeSet<BaseName>,
 }
 
@@ -28,7 +28,7 @@ impl<'a> Cleanup<'a> {
         Cleanup { archive, writer, damaged: BTreeSet::new(), expected_bases: BTreeSet::new() }
     }
 
-    /// One error for each place at which files of `catalog` are known to be missing or damaged.
+    /// Returns one error for each known loss or corruption in `catalog`.
     pub(super) fn defects(&self, catalog: &Catalog) -> Vec<Error> {
         let is_listed = |name: &Name| {
             catalog.generations.iter().any(|generation| generation.files.contains(name))
@@ -44,7 +44,7 @@ impl<'a> Cleanup<'a> {
         defects
     }
 
-    /// Replaces runs of small segments by larger ones.
+    /// Merges runs of small segments into larger ones.
     pub(crate) async fn merge(
         &mut self,
         generation: &Generation,
@@ -69,7 +69,7 @@ impl<'a> Cleanup<'a> {
         Ok(())
     }
 
-    /// Deletes old heads, and what interrupted merges and uploads have left.
+    /// Deletes old heads and the leftovers of interrupted merges and uploads.
     pub(crate) async fn sweep(&mut self, generation: &Generation) -> Result<()> {
         let mut unneeded = Vec::new();
         let mut heads = Vec::new();
@@ -106,10 +106,10 @@ impl<'a> Cleanup<'a> {
         self.delete(unneeded).await
     }
 
-    /// Deletes what no restore to the uptime `cutoff_ms` or later needs.
+    /// Deletes files that are not needed to restore to uptime `cutoff_ms` or later.
     ///
-    /// Such a restore begins at the newest base before the cutoff, or at a later one. So all that
-    /// precedes this base goes, including older generations.
+    /// Such a restore starts from the newest base before the cutoff or from a later one, so
+    /// everything before that base is deleted, including older generations.
     pub(crate) async fn expire(&mut self, catalog: &Catalog, cutoff_ms: i64) -> Result<()> {
         let mut bases = catalog.generations.iter().flat_map(|generation| &generation.bases);
         let base = bases.rfind(|base| {
@@ -135,7 +135,7 @@ impl<'a> Cleanup<'a> {
         let checked = self.archive.check_base(base).await;
         self.record_damage(Name::Base(*base), checked)?;
 
-        // Bases sort first, so an interruption leaves none that lacks its parts or segments.
+        // Bases sort first, so an interruption never leaves a base without its parts or segments.
         let count = expired.len();
         self.delete(expired).await?;
         self.archive.report(Event::Expired(count));
@@ -174,8 +174,8 @@ fn precedes(name: &Name, base: &BaseName, generation: &Generation) -> bool {
         Name::Base(BaseName { id, .. }) | Name::Part(id, _) => *id < base.id,
         // The next archiver resumes from the last segment.
         Name::Segment(segment) if segment.to == generation.end => false,
-        // On an idle cluster, later segments have the base's revision too, and hold the times. The
-        // wall clock may have been set back, so both clocks must call the segment older.
+        // On an idle cluster, later segments share the base's revision and hold the timestamps. The
+        // wall clock may have been set back, so the segment must be older by both clocks.
         Name::Segment(segment) if segment.to.revision == base.revision => {
             segment.to.uptime_ms < base.id.uptime_ms && segment.latest < base.id.time
         }
@@ -184,16 +184,16 @@ fn precedes(name: &Name, base: &BaseName, generation: &Generation) -> bool {
     }
 }
 
-/// The runs of segments that should each become one.
+/// Selects the runs of segments to merge.
 ///
-/// A run always fills an aligned block of sequence numbers whose size is a power of two. So two
-/// segments never overlap in part, even if an interrupted merge takes effect late. For
-/// example, 8 to 12 and 8 to 16 are such blocks, but 4 to 12 is not.
+/// A run always fills an aligned, power-of-two-sized block of sequence numbers, so segments never
+/// partially overlap, even if an interrupted merge takes effect late. For example, 8 to 12 and 8 to
+/// 16 are such blocks, but 4 to 12 is not.
 fn merge_runs<'a>(generation: &'a Generation, settings: &Settings) -> Vec<&'a [SegmentName]> {
     let mut runs = Vec::new();
     let mut rest = &generation.segments[..];
     while let Some(first) = rest.first() {
-        // Waiting for a whole block of a level keeps data from being rewritten at each doubling.
+        // Wait for a complete block at each merge level, to avoid rewriting data at every doubling.
         let start = first.from.sequence;
         let mut counts = settings.merge_counts.into_iter();
         let complete = counts.rfind(|count| start / count < generation.end.sequence / count);

@@ -1,4 +1,5 @@
-//! Notices compactions, which make no event, and fetches their hashes from the member's cache.
+//! Detects compactions, which produce no watch event, and fetches their hashes from the member's
+//! cache.
 
 use crate::cluster::is_compacted;
 use crate::error::Result;
@@ -8,13 +9,13 @@ use detcd_env::Mono;
 use detcd_proto::etcdserverpb::HashKvRequest;
 use std::time::Duration;
 
-/// The compactions of one member, during one connection. Earlier ones are not hashed: the member
-/// may have restarted since, and would then have to read all its data.
+/// Tracks a member's compactions during one connection. Earlier compactions are not hashed, because
+/// a member that has restarted since would have to read all its data.
 #[derive(Default)]
 pub(super) struct Compactions {
     /// The oldest readable revision at the last poll.
     oldest: Option<i64>,
-    /// A compaction whose hash is not fetched yet, and when it was noticed.
+    /// A compaction whose hash has not been fetched yet, and when it was detected.
     unhashed: Option<(i64, Mono)>,
 }
 
@@ -32,7 +33,7 @@ impl Compactions {
             return Ok(());
         }
 
-        // No cheap call returns the compact revision, so it is found by bisection.
+        // No cheap RPC returns the compact revision, so find it by binary search.
         let mut compacted = known;
         let mut readable = current;
         while readable - compacted > 1 {
@@ -66,9 +67,9 @@ impl Compactions {
                 let compact_revision = response.compact_revision.max(0);
                 Ok(Some(CompactionHash { revision, compact_revision, hash: response.hash }))
             }
-            // Later compactions have displaced it from the cache.
+            // Later compactions have evicted the hash from the cache.
             Err(error) if error.is(detcd_proto::Error::Compacted) => Ok(None),
-            // A large store is still being hashed. That is no reason to give up the connection.
+            // A large store is still being hashed, so keep the connection.
             Err(detcd_client::Error::Timeout) => Ok(None),
             Err(error) => Err(error.into()),
         }

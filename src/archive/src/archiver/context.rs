@@ -1,4 +1,4 @@
-//! What the two loops of an archiver share.
+//! State shared by the archiver's two loops.
 
 use super::settings::Settings;
 use crate::archive::{Archive, Event};
@@ -11,10 +11,10 @@ use detcd_env::{Clock, Mono};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-/// How far an archiver has come.
+/// An archiver's progress.
 #[derive(Clone, Debug, Default)]
 pub struct Status {
-    /// The generation to which this archiver has last written.
+    /// The generation that this archiver last wrote to.
     pub generation: Option<GenerationId>,
     /// The last revision of that generation in the store.
     pub archived_revision: i64,
@@ -30,9 +30,9 @@ pub struct Status {
     pub has_base_failed: bool,
     /// The last attempt to merge and delete files has failed.
     pub has_cleanup_failed: bool,
-    /// At how many places files are known to be missing or damaged, until retention passes them.
+    /// The number of known losses or corruptions that have not yet aged out of retention.
     pub defect_count: usize,
-    /// How many steps have failed since the start.
+    /// The number of failed steps since startup.
     pub failure_count: u64,
     /// The message of the last failure.
     pub last_failure: Option<String>,
@@ -54,9 +54,9 @@ pub(super) struct Shared {
     pub(super) is_stopping: bool,
     /// Asks for a segment even if the cluster is idle, so that the time of a new base is covered.
     pub(super) wants_flush: bool,
-    /// How often the watch has stalled since it last caught up.
+    /// The number of watch stalls since the watch last caught up.
     pub(super) stall_count: u32,
-    /// A write has failed for lack of room since the start.
+    /// Whether any write has failed for lack of space since startup.
     pub(super) was_full: bool,
     /// The last verification has found damage, so older files may be the only good ones.
     pub(super) is_retention_paused: bool,
@@ -81,7 +81,8 @@ impl Context {
         self.shared().status.clone()
     }
 
-    /// The endpoint for an attempt to connect. They take turns, so a sick member is passed over.
+    /// The endpoint for a connection attempt. Endpoints are used round-robin, to move past an
+    /// unhealthy member.
     pub(super) fn endpoint(&self, attempt: usize) -> &str {
         &self.config.endpoints[attempt % self.config.endpoints.len()]
     }
@@ -90,14 +91,14 @@ impl Context {
         Ok(Client::connect_once(self.config.with_endpoint(endpoint)).await?)
     }
 
-    /// How long a watch that is behind may be silent. A large response on a slow link looks the
-    /// same as a stall, so each stall doubles this.
+    /// How long a lagging watch may be silent. A large response on a slow link looks like a stall,
+    /// so each stall doubles the timeout.
     pub(super) fn watch_timeout(&self) -> Duration {
         let factor = 2_u32.saturating_pow(self.shared().stall_count);
         self.settings.stall_timeout.saturating_mul(factor).min(self.settings.first_bytes_timeout)
     }
 
-    /// Counts a stall of the watch, and returns its error.
+    /// Records a watch stall and returns the corresponding error.
     pub(super) fn watch_stalled(&self) -> Error {
         self.shared().stall_count += 1;
         Error::Stalled("watch")
@@ -125,7 +126,7 @@ impl Context {
 pub(super) struct Claim {
     pub(super) writer: i64,
     pub(super) started_at: Mono,
-    /// The total uptime of the archivers before this one.
+    /// The total uptime of all previous archivers.
     pub(super) earlier_uptime_ms: i64,
 }
 

@@ -1,7 +1,7 @@
 //! A watch on all keys that yields whole revisions.
 //!
-//! It does not ask for `fragment`. etcd's work for that grows with the square of the number of
-//! events, and goes on after the client has left.
+//! The watch does not set `fragment`, because etcd's fragmentation cost is quadratic in the number
+//! of events and the work continues after the client disconnects.
 
 use crate::cluster;
 use crate::error::{Error, Result};
@@ -67,7 +67,7 @@ impl Feed {
         })
     }
 
-    /// Waits for the next revision. Cancelling it loses nothing.
+    /// Waits for the next revision. This method is cancel safe.
     pub(super) async fn next(&mut self) -> Result<Received> {
         loop {
             if let Some(received) = self.take_revision() {

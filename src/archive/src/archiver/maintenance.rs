@@ -1,4 +1,4 @@
-//! The loop that takes bases and cleans up. It does one thing at a time.
+//! The maintenance loop, which takes bases and cleans up, one task at a time.
 
 use super::base;
 use super::cleanup::Cleanup;
@@ -12,7 +12,7 @@ use crate::timestamp::millis;
 use detcd_env::Mono;
 use std::time::Duration;
 
-/// A snapshot burdens the cluster, so the pause after a failed base doubles, up to this many
+/// Snapshots are expensive for the cluster, so failed bases back off exponentially, up to this many
 /// maintenance intervals.
 const BACKOFF_INTERVALS_MAX: u32 = 20;
 
@@ -22,7 +22,7 @@ pub(super) struct Maintenance<'a> {
     cleanup: Cleanup<'a>,
     base_backoff: Duration,
     next_base_attempt: Mono,
-    /// Until then, a change of users causes no further base.
+    /// The earliest time at which an auth change may trigger another base.
     next_auth_base: Mono,
 }
 
@@ -49,8 +49,9 @@ impl<'a> Maintenance<'a> {
                 continue;
             }
 
-            // Until this archiver has written a segment, a late one of its predecessor may look
-            // like the end of the generation, and must not be merged. But that segment needs room.
+            // Until this archiver has written a segment, a late segment from its predecessor may
+            // look like the end of the generation and must not be merged. Retention may still have
+            // to free space for that first write.
             let was_full = self.context.shared().was_full;
             let result = match self.context.status().generation {
                 Some(generation) => self.round(generation).await,
@@ -68,7 +69,7 @@ impl<'a> Maintenance<'a> {
         }
     }
 
-    /// Applies the retention. It writes nothing, so it works on a full store.
+    /// Applies the retention policy. This writes nothing, so it works on a full store.
     pub(super) async fn make_room(&mut self) -> Result<()> {
         let catalog = self.context.archive.catalog().await?;
         self.expire(&catalog).await
@@ -94,7 +95,7 @@ impl<'a> Maintenance<'a> {
         self.check_files(&catalog);
 
         let Some(generation) = catalog.generation(id) else {
-            // Somebody has emptied the store. The next segment lets a base follow.
+            // The store was emptied externally. A base can be taken after the next segment.
             self.publish(id, None);
             self.context.shared().wants_flush = true;
             return Err(Error::NoGeneration(id.number));
@@ -118,7 +119,7 @@ impl<'a> Maintenance<'a> {
         merged
     }
 
-    /// Counts the places at which files are lost, and reports them if there are new ones.
+    /// Counts the archive's defects and reports them if there are new ones.
     fn check_files(&mut self, catalog: &Catalog) {
         let bases = catalog.generations.iter().flat_map(|generation| &generation.bases);
         self.cleanup.expected_bases.extend(bases);
@@ -159,7 +160,7 @@ impl<'a> Maintenance<'a> {
             let age_ms = self.claim.uptime_ms(clock.now()) - base.id.uptime_ms;
             let is_old = age_ms >= millis(settings.base_interval);
             if !is_old && clock.now() >= self.next_auth_base {
-                // What the recorder has seen may be older than the base.
+                // The auth version last seen by the recorder may predate the base.
                 let version = cluster::auth_version(&mut client).await?;
                 self.context.shared().status.auth_version = Some(version);
                 have_users_changed = version != base.auth_version;
@@ -204,7 +205,7 @@ impl<'a> Maintenance<'a> {
         Ok(())
     }
 
-    /// Shows the base in the status, unless the recorder has begun another generation meanwhile.
+    /// Publishes the base in the status, unless the recorder has since started another generation.
     fn publish(&self, generation: GenerationId, base: Option<BaseName>) {
         let status = &mut self.context.shared().status;
         if status.generation == Some(generation) {

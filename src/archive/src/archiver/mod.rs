@@ -1,10 +1,11 @@
 //! The archiver, which keeps an archive up to date.
 //!
-//! Two loops run side by side, so that a long upload delays no revision. `recorder` follows the
-//! cluster and writes segments. `maintenance` takes bases, merges segments and deletes old files.
+//! Two loops run concurrently, so that a long upload does not delay new revisions. `recorder`
+//! follows the cluster and writes segments, while `maintenance` takes bases, merges segments and
+//! deletes old files.
 //!
-//! Each start claims the next writer number, which is part of the names that it writes. An archiver
-//! stops when it sees a higher number, and checks for one before it deletes anything.
+//! At startup, an archiver claims the next writer number, which it includes in its file names. It
+//! stops when it sees a higher number, and checks for one before deleting anything.
 
 mod base;
 pub(crate) mod cleanup;
@@ -44,7 +45,7 @@ pub struct Archiver {
 }
 
 impl Archiver {
-    /// Prepares an archiver for the cluster of `config`, whose user needs the role `root`.
+    /// Creates an archiver for the cluster in `config`. The configured user needs the `root` role.
     pub fn new(
         archive: Archive,
         config: Config,
@@ -58,12 +59,13 @@ impl Archiver {
         Archiver { context: Arc::new(context) }
     }
 
-    /// Archives until [`Archiver::stop`], and retries through outages. Call it once.
+    /// Archives until [`Archiver::stop`] is called, retrying through outages. Call this only once.
     ///
     /// # Errors
-    /// [`Error::Superseded`], [`Error::OtherCluster`], [`Error::Diverged`] or
-    /// [`Error::NewerFormat`]. At the start also
-    /// invalid settings, and a lack of permissions in the cluster or the store.
+    ///
+    /// Returns [`Error::Superseded`], [`Error::OtherCluster`], [`Error::Diverged`],
+    /// `Error::Damaged` or [`Error::NewerFormat`]. At startup, also fails on invalid settings or
+    /// insufficient permissions in the cluster or the store.
     pub fn run(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let context = &*self.context;
@@ -95,17 +97,18 @@ impl Archiver {
         })
     }
 
-    /// How far it has come.
+    /// Returns the archiver's progress.
     pub fn status(&self) -> Status {
         self.context.status()
     }
 
-    /// Makes `run` return once all writes up to now are archived. In an outage that takes any time.
+    /// Makes `run` return once all writes so far are archived, which can take arbitrarily long
+    /// during an outage.
     pub fn stop(&self) {
         self.context.shared().is_stopping = true;
     }
 
-    /// Takes the result of a verification of the latest files. Damage causes a new base, and pauses
+    /// Records the result of verifying the latest files. Damage triggers a new base and pauses
     /// retention until a verification succeeds.
     pub fn set_damaged(&self, is_damaged: bool) {
         let mut shared = self.context.shared();
@@ -133,8 +136,9 @@ impl Archiver {
 
         let writer = catalog.last_writer + 1;
         if let Err(error) = archive.claim(writer).await {
-            // Only a directory reports that it is full, and its lock shows that the previous
-            // archiver has ended. So this one can make room in its name.
+            // Only a directory store reports being full, and holding its lock proves that the
+            // previous archiver has exited. It is therefore safe to free space under that
+            // archiver's claim.
             if error.is_full() {
                 let previous = Claim::new(catalog.last_writer, started_at, &catalog);
                 Maintenance::new(&self.context, previous).make_room().await?;
@@ -142,7 +146,7 @@ impl Archiver {
             return Err(error);
         }
 
-        // Only a listing after the claim has all the merges that the previous archiver completes.
+        // List again after the claim, to see every merge that the previous archiver completed.
         let catalog = archive.catalog().await?;
         if catalog.last_writer > writer {
             return Err(Error::Superseded);
@@ -150,8 +154,9 @@ impl Archiver {
         Ok((Claim::new(writer, clock.now(), &catalog), catalog))
     }
 
-    /// Fails with [`Error::Diverged`] if the cluster can be shown not to continue `generation`. The
-    /// id does not tell: a staging cluster with the same peer URLs and token has the same one.
+    /// Fails with [`Error::Diverged`] if the cluster provably does not continue `generation`. The
+    /// cluster ID is not enough, because a staging cluster with the same peer URLs and token has
+    /// the same ID.
     async fn check_history(&self, generation: &Generation, mut client: Client) -> Result<()> {
         // This read follows the listing, because another archiver may be extending the generation.
         if cluster::current(&mut client).await?.revision < generation.last_revision() {
@@ -175,7 +180,8 @@ impl Archiver {
 
 fn is_misconfiguration(error: &Error, config: &Config) -> bool {
     if let Error::Cluster(error) = error {
-        // With a user, this only means that authentication was turned on just after the login.
+        // If a user is configured, this only means that authentication was enabled just after the
+        // client's attempt to authenticate.
         if error.is(ApiError::UserEmpty) {
             return config.user.is_empty();
         }

@@ -1,4 +1,4 @@
-//! The loop that follows the cluster: it moves between members, and begins new generations.
+//! The loop that follows the cluster, failing over between members and starting new generations.
 
 use super::context::{Claim, Context};
 use super::session::Session;
@@ -16,16 +16,17 @@ use std::collections::BTreeSet;
 pub(super) struct Recorder<'a> {
     context: &'a Context,
     claim: Claim,
-    /// The newest generation at the start, until its last segment is read.
+    /// The newest generation at startup, kept until its last segment has been read.
     inherited: Option<Generation>,
     /// `None` between two generations.
     tail: Option<Tail>,
     /// The cluster of the newest generation.
     cluster_id: Option<u64>,
-    /// The indexes of the endpoints that have led to another cluster since ours last responded.
+    /// The indexes of endpoints that reached a different cluster since the archived cluster last
+    /// responded.
     foreign_endpoints: BTreeSet<usize>,
     last_number: i64,
-    /// The last generation has ended at a response that was too large.
+    /// Whether the last generation ended because a response was too large.
     was_too_large: bool,
 }
 
@@ -44,7 +45,7 @@ impl<'a> Recorder<'a> {
         }
     }
 
-    /// Runs one session after the other, beginning with the endpoint of `attempt`.
+    /// Runs sessions in sequence, starting with the endpoint for `attempt`.
     pub(super) async fn run(mut self, mut attempt: usize) -> Result<()> {
         let context = self.context;
         loop {
@@ -56,7 +57,7 @@ impl<'a> Recorder<'a> {
                 Err(error) => error,
             };
 
-            // The cluster may be gone for good, so save what it has sent.
+            // The cluster may be permanently lost, so flush everything received so far.
             context.shared().client = None;
             if let Some(tail) = &mut self.tail
                 && tail.has_news()
@@ -64,8 +65,8 @@ impl<'a> Recorder<'a> {
                 tail.flush(context, self.claim).await?;
             }
 
-            // A cluster that has lost its data keeps its id. If it were archived unasked, its
-            // empty bases would in time displace the only good copy.
+            // A cluster that has lost its data keeps its ID. Archiving it without the operator's
+            // consent would eventually replace the only good copy with empty bases.
             let is_replaced = match error {
                 Error::OtherCluster { .. } => self.record_foreign(attempt),
                 Error::Diverged(_) => true,
@@ -84,15 +85,16 @@ impl<'a> Recorder<'a> {
         }
     }
 
-    /// Notes that an endpoint leads to another cluster. Returns whether ours counts as replaced.
+    /// Records that an endpoint reached a different cluster. Returns whether the archived cluster
+    /// should be considered replaced.
     ///
-    /// One wrong endpoint must not end the backup, so all must agree. If the operator expects a new
-    /// cluster, it is enough that the others were tried: it may have fewer members.
+    /// One wrong endpoint must not stop the backup, so all endpoints must agree. If the operator
+    /// expects a new cluster, which may have fewer members, it is enough to have tried the others.
     fn record_foreign(&mut self, attempt: usize) -> bool {
         let endpoint_count = self.context.config.endpoints.len();
         let endpoint = attempt % endpoint_count;
 
-        // Endpoints take turns, so one comes up again only after all the others.
+        // Endpoints are tried round-robin, so a repeat means that all others have been tried.
         let has_tried_others = self.foreign_endpoints.contains(&endpoint);
         self.foreign_endpoints.insert(endpoint);
 
@@ -118,7 +120,7 @@ impl<'a> Recorder<'a> {
             return Err(Error::Diverged(revision));
         }
 
-        // The new generation may begin at the very revision that was too large. Its base has that.
+        // The new generation may start at the revision that was too large, which its base covers.
         let skips_overlap = self.was_too_large && tail.stored.sequence == 0;
         let generation = tail.generation.number;
         let session = Session::open(self.context, tail, client, skips_overlap).await?;

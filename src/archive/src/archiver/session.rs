@@ -1,4 +1,4 @@
-//! Follows one member for as long as it works.
+//! Follows a single member until an error occurs.
 
 use super::compactions::Compactions;
 use super::context::{Claim, Context};
@@ -13,9 +13,9 @@ use detcd_env::Mono;
 use detcd_proto::etcdserverpb::StatusRequest;
 use std::collections::VecDeque;
 
-/// While this many marks wait for a lagging watch, further ones are dropped.
+/// The maximum number of marks queued for a lagging watch. Further marks are dropped.
 const WAITING_MARKS_MAX: usize = 100_000;
-/// Users are checked once in this many poll intervals. In etcd, each check is a Raft entry.
+/// The number of poll intervals between auth checks. In etcd, each check is a Raft entry.
 const AUTH_POLL_INTERVALS: u32 = 5;
 
 pub(super) struct Session<'a> {
@@ -27,18 +27,20 @@ pub(super) struct Session<'a> {
     overlap: i64,
     compactions: Compactions,
     next_auth_poll: Mono,
-    /// The marks that the watch has not reached yet, each with the moment of its request.
+    /// The marks that the watch has not reached yet, each with the time it was requested.
     waiting_marks: VecDeque<(Mark, Mono)>,
     /// All writes that were acknowledged before this moment are in the store or in `tail`.
     complete_at: Option<Mono>,
 }
 
 impl<'a> Session<'a> {
-    /// Opens a watch, and checks that the member's history continues the generation. Only a new
-    /// generation may set `skips_overlap`, with which the watch does not repeat the last revision.
+    /// Opens a watch and checks that the member's history continues the generation. With
+    /// `skips_overlap`, which only a new generation may set, the watch does not repeat the last
+    /// revision.
     ///
     /// # Errors
-    /// [`Error::Compacted`] or [`Error::Diverged`] if it does not.
+    ///
+    /// Returns [`Error::Compacted`] or [`Error::Diverged`] if the history does not continue it.
     pub(super) async fn open(
         context: &'a Context,
         tail: &'a mut Tail,
@@ -72,8 +74,8 @@ impl<'a> Session<'a> {
 
     /// Checks that the cluster's Raft log has not become shorter, and records its length.
     ///
-    /// A restored or emptied cluster begins a new log. That shows even if its revision was bumped,
-    /// or happens to have the same events as the archive's.
+    /// A restored or emptied cluster starts a new log. This detects it even if its revision was
+    /// bumped or happens to have the same events as the archive's.
     async fn check_raft_index(&mut self) -> Result<()> {
         let header = cluster::current(&mut self.client).await?;
         cluster::check_id(self.tail.generation.cluster_id, header.cluster_id)?;
@@ -90,10 +92,10 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// Demands proof that the member has the generation's last revision, with the same events.
+    /// Verifies that the member has the generation's last revision, with identical events.
     ///
     /// The number alone proves nothing: two restores of different snapshots can be bumped to the
-    /// same revision, and etcd keeps its cluster id.
+    /// same revision, and etcd keeps its cluster ID.
     async fn check_overlap(&mut self) -> Result<()> {
         let revision = self.overlap;
         if cluster::is_compacted(&mut self.client, revision).await? {
@@ -125,9 +127,11 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// A new generation has nothing to compare. It records the digest for the next session.
+    /// Records the digest for the next session, since a new generation has nothing to compare it
+    /// with.
     async fn adopt_overlap(&mut self) -> Result<()> {
-        // The watch may stay silent then. If it does not, `receive` records the digest.
+        // In that case the watch may send nothing. If it does send the revision, `receive` records
+        // the digest.
         if self.may_lack_overlap().await? {
             return Ok(());
         }
@@ -149,8 +153,8 @@ impl<'a> Session<'a> {
         Ok(received.transpose()?.map(|received| received.digest()))
     }
 
-    /// In each interval: reads the cluster's revision, receives up to it, and may write a segment.
-    /// Succeeds once the archiver was asked to stop, and has caught up.
+    /// In each poll interval, reads the cluster's revision, receives events up to it, and writes a
+    /// segment if one is due. Returns once the archiver has been asked to stop and has caught up.
     pub(super) async fn run(mut self, claim: Claim) -> Result<()> {
         let Context { clock, settings, .. } = self.context;
         let mut progress_at = clock.now();
@@ -161,7 +165,7 @@ impl<'a> Session<'a> {
             let current = self.take_mark().await?;
             self.receive(current, clock.now() + settings.poll_interval / 4).await?;
 
-            // A watch can fall silent without an error, while the cluster goes on.
+            // A watch can stall without an error while the cluster keeps advancing.
             let has_caught_up = self.tail.revision() >= current;
             if has_caught_up {
                 self.context.shared().stall_count = 0;
@@ -191,13 +195,13 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Reads the cluster's revision, and records the time of it.
+    /// Reads the cluster's revision and records it with a timestamp.
     async fn take_mark(&mut self) -> Result<i64> {
         let requested_at = self.context.clock.now();
         let header = cluster::current(&mut self.client).await?;
         let time_ms = Timestamp::now(&*self.context.clock).0;
 
-        // The connection dials again by itself, so another cluster may have responded.
+        // The client reconnects automatically, so a different cluster may have responded.
         cluster::check_id(self.tail.generation.cluster_id, header.cluster_id)?;
         if header.revision < self.tail.revision() {
             return Err(Error::Diverged(self.tail.revision()));
@@ -213,8 +217,8 @@ impl<'a> Session<'a> {
         Ok(header.revision)
     }
 
-    /// Records a change of users or roles, which makes no event. If the member does not tell, the
-    /// revisions must still be archived.
+    /// Polls for user and role changes, which produce no watch event. A failure here must not stop
+    /// revisions from being archived.
     async fn poll_auth(&mut self, revision: i64) {
         let Context { clock, settings, .. } = self.context;
         self.next_auth_poll = clock.now() + settings.poll_interval * AUTH_POLL_INTERVALS;

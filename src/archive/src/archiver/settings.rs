@@ -1,8 +1,8 @@
-//! The periods and sizes of an archiver.
+//! Archiver intervals and size limits.
 
 use std::time::Duration;
 
-/// How an archiver works. Periods and sizes must not be zero.
+/// Archiver settings. Durations and sizes must be nonzero.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// How often the time is recorded.
@@ -15,26 +15,28 @@ pub struct Settings {
     pub maintenance_interval: Duration,
     /// How often a new base is taken.
     pub base_interval: Duration,
-    /// The least time between two bases that are taken because users have changed.
+    /// The minimum time between two bases triggered by auth changes.
     pub base_interval_min: Duration,
-    /// How far back a restore must be possible. Only time in which an archiver runs counts.
+    /// How far back a restore must be possible, counting only time during which an archiver was
+    /// running.
     pub retention: Duration,
-    /// The time from a compaction to the request for its hash. etcd caches the hash only once the
-    /// compaction is complete; before that, it would stop its writes to compute one.
+    /// The delay between a compaction and the request for its hash. etcd caches the hash only once
+    /// the compaction completes, and would block writes to compute it before then.
     pub hash_delay: Duration,
-    /// A watch that is behind, or a snapshot, is abandoned if it delivers nothing for this long.
+    /// A lagging watch or a snapshot download is aborted if it delivers nothing for this long.
     pub stall_timeout: Duration,
-    /// How long the first bytes of a snapshot may take. detcd first lays out the whole file, which
-    /// takes a while with millions of keys. It is also the most that a watch is waited for.
+    /// The timeout for a snapshot's first bytes. detcd lays out the whole file first, which takes a
+    /// while with millions of keys. Also caps the watch stall timeout.
     pub first_bytes_timeout: Duration,
     /// The pause after a failure.
     pub retry_pause: Duration,
-    /// The size of a part of a base, and the size at which a segment is full.
+    /// The size of each base part, and the size at which a segment is full.
     pub file_bytes: usize,
-    /// A larger response of the watch ends the generation. It is held in memory several times over.
-    /// etcd sends a lagging watch up to 1,000 revisions in one response, whatever their size.
+    /// The maximum watch response size, above which the generation ends. Several copies of a
+    /// response are held in memory. etcd sends a lagging watch up to 1,000 revisions per response,
+    /// regardless of their size.
     pub response_bytes_max: usize,
-    /// Segments are merged once this many were written. Ascending powers of two.
+    /// The segment counts at which merges occur. Must be ascending powers of two.
     pub merge_counts: [i64; 3],
     /// If the cluster was restored or replaced, begin a new generation instead of failing.
     pub allow_new_cluster: bool,

@@ -12,14 +12,15 @@ use futures::future::join_all;
 use prost::Message;
 use std::collections::BTreeSet;
 
-/// How many TTLs are requested at once.
+/// The maximum number of concurrent TTL lookups.
 const LOOKUPS_MAX: usize = 30;
-/// If more leases wait for their lookup, the oldest are dropped. A restore reports those.
+/// The maximum number of leases awaiting a TTL lookup. Beyond this the oldest are dropped, and a
+/// restore reports them.
 const PENDING_LEASES_MAX: usize = 50_000;
 
 pub(super) struct Tail {
     pub(super) generation: GenerationId,
-    /// The end of what is in the store.
+    /// The last position written to the store.
     pub(super) stored: Position,
     pub(super) segment: Segment,
     /// The size of the revisions in `segment`.
@@ -59,7 +60,7 @@ impl Tail {
         Ok(())
     }
 
-    /// Asks for the TTLs of the leases that were used. If they are many, some stay pending.
+    /// Looks up the TTLs of recently used leases. If there are many, some remain pending.
     pub(super) async fn look_up_leases(
         &mut self,
         context: &Context,
@@ -70,14 +71,14 @@ impl Tail {
         pending.retain(|lease| seen.insert(lease.id));
         pending.drain(..pending.len().saturating_sub(PENDING_LEASES_MAX));
 
-        // The revisions must not wait long for this.
+        // Limit how long the lookups can delay archiving.
         let deadline = context.clock.now() + context.settings.poll_interval / 4;
         while !pending.is_empty() && context.clock.now() < deadline {
             let count = pending.len().min(LOOKUPS_MAX);
             let lookups = (0..count).map(|index| look_up(client.clone(), pending[index]));
             let found = join_all(lookups).await.into_iter().collect::<Result<Vec<_>>>()?;
 
-            // A lease that has already ended has no TTL.
+            // An expired or revoked lease has no TTL.
             self.segment.leases.extend(found.into_iter().filter(|lease| lease.ttl_secs > 0));
             pending.drain(..count);
         }
@@ -91,7 +92,8 @@ impl Tail {
         has_new_mark || !revisions.is_empty() || !leases.is_empty() || !hashes.is_empty()
     }
 
-    /// Whether it is time to write the segment. Even one without news shows that the archiver runs.
+    /// Whether the segment should be written now. Even an empty segment shows that the archiver is
+    /// running.
     pub(super) fn is_due(&self, context: &Context, claim: Claim) -> bool {
         let settings = &context.settings;
         if self.stored.writer != claim.writer || self.size_bytes >= settings.file_bytes {
@@ -104,13 +106,13 @@ impl Tail {
             settings.flush_interval.max(settings.idle_interval)
         };
 
-        // This is asked once in each poll, so the nearest poll is taken.
+        // This is checked once per poll, so round to the nearest poll.
         let waited_ms = claim.uptime_ms(context.clock.now()) - self.stored.uptime_ms;
         waited_ms + millis(settings.poll_interval / 2) >= millis(interval)
     }
 
-    /// Writes the segment, and waits as long as the store fails. The watch is not read meanwhile,
-    /// so the backlog stays in the cluster's history and takes no memory here.
+    /// Writes the segment, retrying for as long as the store fails. The watch is not read in the
+    /// meantime, so the backlog stays in the cluster's history instead of in memory.
     pub(super) async fn flush(&mut self, context: &Context, claim: Claim) -> Result<()> {
         let to = Position {
             writer: claim.writer,
