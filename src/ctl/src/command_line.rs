@@ -1,6 +1,6 @@
-//! Reads a command line by the rules of etcd's tools (cobra and pflag): flags stand before, between
-//! or after the words, the last of two counts, and `--flag`, `--flag=true` or `--flag=false` turn
-//! something on or off.
+//! Parses command lines like etcd's tools (cobra and pflag). Flags may appear before, between or
+//! after positional arguments, the last occurrence of a flag wins, and booleans are written
+//! `--flag`, `--flag=true` or `--flag=false`.
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, ArgMatches, Command};
@@ -9,7 +9,7 @@ use std::any::TypeId;
 use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
 
-/// A command line that can't be parsed. The texts are those of etcdctl.
+/// A command-line parse error. The messages match etcdctl's.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UsageError {
     #[error(
@@ -20,13 +20,13 @@ pub(crate) enum UsageError {
     UnknownFlag(String),
     #[error("unknown shorthand flag: '{letter}' in {flag}")]
     UnknownShorthand { letter: char, flag: String },
-    /// Any other error, in clap's words.
+    /// Any other error, with clap's message.
     #[error("{0}")]
     Other(String),
 }
 
 impl UsageError {
-    /// Whether the text already points to `--help`, so that no hint is needed.
+    /// Whether the message already mentions `--help`, making a hint unnecessary.
     pub(crate) fn mentions_help(&self) -> bool {
         matches!(self, UsageError::UnknownCommand { .. } | UsageError::Other(_))
     }
@@ -55,7 +55,7 @@ pub(crate) fn parse(command: Command) -> Result<Option<ArgMatches>, UsageError> 
     }
 }
 
-/// The program and the command that the arguments of this process name: `detcdctl member add`.
+/// The invoked program and subcommand, such as `detcdctl member add`.
 pub(crate) fn called(root: &Command) -> String {
     let mut command = root;
     let mut names = vec![root.get_name()];
@@ -74,7 +74,8 @@ pub(crate) fn go_style(command: Command) -> Command {
     })
 }
 
-/// As in etcdctl, a command without arguments, such as `lease list`, ignores any that it gets.
+/// Makes a command without positional arguments, such as `lease list`, ignore any that it is given,
+/// as etcdctl does.
 fn ignore_words(command: Command) -> Command {
     if command.get_positionals().next().is_some() {
         return command;
@@ -100,7 +101,7 @@ fn go_flag(arg: Arg) -> Arg {
         return arg.num_args(0..=1).require_equals(true).default_missing_value("true");
     }
 
-    // The word after the flag is its value, whatever it looks like.
+    // The next argument is always the flag's value, even if it starts with a dash.
     let arg = arg.allow_hyphen_values(true);
     let kind = arg.get_value_parser().type_id();
     if kind == TypeId::of::<i64>() {
@@ -114,8 +115,8 @@ fn go_flag(arg: Arg) -> Arg {
     }
 }
 
-/// Moves the names of the command to the front, because clap knows a command's flags only after
-/// its name. They are found as cobra finds them (`Command.Find`).
+/// Moves subcommand names to the front, because clap recognizes a subcommand's flags only after its
+/// name. Names are located with cobra's algorithm (`Command.Find`).
 fn names_first(root: &Command, mut words: Vec<OsString>) -> Vec<OsString> {
     let mut command = root;
     let mut names = Vec::new();
@@ -136,8 +137,8 @@ fn names_first(root: &Command, mut words: Vec<OsString>) -> Vec<OsString> {
     [names, words].concat()
 }
 
-/// The position of the first word that is neither a flag nor its value. A flag that is not known
-/// yet is taken to have a value.
+/// The position of the first argument that is neither a flag nor a flag value. Unknown flags are
+/// assumed to take a value.
 fn first_word(words: &[OsString], switches: &[String]) -> Option<usize> {
     let mut at = 0;
     loop {
@@ -152,7 +153,7 @@ fn first_word(words: &[OsString], switches: &[String]) -> Option<usize> {
     }
 }
 
-/// The subcommand of this name, or the only one whose name has this prefix.
+/// Finds a subcommand by exact name or unique prefix.
 fn subcommand<'a>(command: &'a Command, name: &OsStr) -> Option<&'a Command> {
     let name = name.to_str()?;
     if let Some(exact) = command.find_subcommand(name) {
@@ -167,7 +168,7 @@ fn subcommand<'a>(command: &'a Command, name: &OsStr) -> Option<&'a Command> {
     }
 }
 
-/// Translates an error of clap into the words of etcdctl.
+/// Translates a clap error into etcdctl's wording.
 fn usage_error(error: &clap::Error, program: String) -> UsageError {
     let flag = context(error, ContextKind::InvalidArg).join(", ");
     match error.kind() {
@@ -194,7 +195,7 @@ fn usage_error(error: &clap::Error, program: String) -> UsageError {
     }
 }
 
-/// The words of one kind that clap has attached to an error.
+/// The context values of the given kind attached to a clap error.
 fn context(error: &clap::Error, kind: ContextKind) -> &[String] {
     match error.get(kind) {
         Some(ContextValue::String(word)) => std::slice::from_ref(word),

@@ -1,4 +1,4 @@
-//! The code of the two command line tools. The programs in `bin/` only call their `main`.
+//! Implements the two command-line tools. The binaries in `bin/` only call their `main` functions.
 //!
 //! [`detcdctl`] talks to a running cluster, like etcdctl. [`detcdutl`] works on files, like
 //! etcdutl. The other modules are shared by both.

@@ -1,12 +1,12 @@
-//! The errors of commands that work on local files.
+//! Errors from commands that operate on local files.
 //!
-//! These commands return `anyhow::Error`. Only its outermost text is printed, and `local_hint`
-//! chooses the hint by the types in its chain.
+//! These commands return `anyhow::Error`. Only the outermost message is printed, and `local_hint`
+//! chooses the hint from the error types in the chain.
 
 use std::fmt::Display;
 use std::path::PathBuf;
 
-/// The errors of this crate that have a hint of their own.
+/// Errors from this crate that have a specific hint.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LocalError {
     #[error("{0} is not the data directory of a member")]
@@ -17,7 +17,7 @@ pub(crate) enum LocalError {
     InsecureSettings { count: usize },
 }
 
-/// Makes the error `PREFIX: ERROR`, and keeps the original as its source.
+/// Wraps an error as `PREFIX: ERROR`, keeping the original as its source.
 pub(crate) fn prefixed(prefix: impl Display, error: impl Into<anyhow::Error>) -> anyhow::Error {
     let error = error.into();
     let text = format!("{prefix}: {error}");

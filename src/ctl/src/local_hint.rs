@@ -1,4 +1,4 @@
-//! What to do about an error that arose on this machine: in a file, or in the command line.
+//! Hints for local file and command-line errors.
 
 use crate::command_line;
 use crate::local_error::LocalError;
@@ -13,7 +13,7 @@ use std::io::{self, ErrorKind};
 
 const DATA_DIR: &str = "Name a member's --data-dir, which contains a directory called `member`.";
 
-/// Points to the help of the command that this process was called with.
+/// A hint that points to the invoked command's help.
 pub(crate) fn for_usage(root: &Command) -> String {
     format!("`{} --help` shows what it takes.", command_line::called(root))
 }
@@ -23,7 +23,7 @@ pub(crate) fn for_chain(error: &anyhow::Error) -> Option<&'static str> {
     error.chain().find_map(for_error)
 }
 
-/// The hint for an error about a file. It depends only on the error's type, never on its text.
+/// The hint for a file error. It depends only on the error's type, never on its message.
 pub(crate) fn for_error(error: &(dyn Error + 'static)) -> Option<&'static str> {
     if let Some(error) = error.downcast_ref::<io::Error>() {
         for_io(error)
@@ -80,7 +80,7 @@ fn for_storage(error: &StorageError) -> Option<&'static str> {
     match error {
         StorageError::Io { source, .. } => for_io(source),
         StorageError::NotInitialised { .. } => Some(DATA_DIR),
-        // The texts of the others already say what to do.
+        // The other errors already include advice in their messages.
         _ => None,
     }
 }

@@ -1,11 +1,11 @@
-//! Output that ends the process quietly when its reader is gone, as in `detcdctl ... | head -1`.
+//! Output helpers that exit quietly on a broken pipe, as in `detcdctl ... | head -1`.
 //!
 //! The macros here shadow those of `std`, which panic on a closed pipe. SIGPIPE stays ignored: its
 //! default action would also kill the process when a member closes a socket.
 
 use std::io::{ErrorKind, Write};
 
-/// The exit code that a shell reports after SIGPIPE (13), which is how etcd's tools end.
+/// The exit code that a shell reports for SIGPIPE (13), which is what terminates etcd's tools.
 const BROKEN_PIPE: i32 = 128 + 13;
 
 pub(crate) fn write(mut stream: impl Write, bytes: &[u8]) {

@@ -1,5 +1,5 @@
-//! `snapshot status`, `snapshot restore`, `hashkv` and `defrag`: the commands of etcdutl, which
-//! `detcdctl` and `detcdutl` both have.
+//! The etcdutl commands shared by `detcdctl` and `detcdutl`: `snapshot status`, `snapshot restore`,
+//! `hashkv` and `defrag`.
 
 pub(crate) mod table;
 
@@ -117,8 +117,8 @@ pub(crate) async fn snapshot(args: Snapshot, format: &str) -> Result<()> {
     }
 }
 
-/// Runs the offline `defrag`. detcd's files need no defragmentation, so this only checks the
-/// directory, and fails on a wrong one as etcdutl does.
+/// Runs the offline `defrag`. detcd's files need no defragmentation, so this only validates the
+/// directory, failing as etcdutl does if it is not a data directory.
 pub(crate) fn defrag(args: &Defrag) -> Result<()> {
     if !args.data_dir.join("member").is_dir() {
         bail!(LocalError::NotDataDir(args.data_dir.clone()));
@@ -126,7 +126,7 @@ pub(crate) fn defrag(args: &Defrag) -> Result<()> {
     Ok(())
 }
 
-/// Runs `snapshot status`. It skips the check of the file's checksum.
+/// Runs `snapshot status`, without verifying the file's checksum.
 async fn print_status(file: &Path, format: &str) -> Result<()> {
     let backup = BackupFile::open(&RealDisk::blocking(), file, true).await?;
     let BackupStatus { hash, revision, total_key, total_size } = backup.status().await?;
@@ -149,7 +149,7 @@ async fn print_status(file: &Path, format: &str) -> Result<()> {
     Ok(())
 }
 
-/// Runs `hashkv` on a backup. It skips the check of the file's checksum.
+/// Runs `hashkv` on a backup, without verifying the file's checksum.
 pub(crate) async fn print_hash(args: &Hashkv, format: &str) -> Result<()> {
     let backup = BackupFile::open(&RealDisk::blocking(), &args.file, true).await?;
     let HashResult { hash, compact_revision: compacted, hash_revision: revision } =
@@ -171,9 +171,9 @@ pub(crate) async fn print_hash(args: &Hashkv, format: &str) -> Result<()> {
     Ok(())
 }
 
-/// Checks the flags that raise the revision, before anything is written.
+/// Validates the revision bump flags before anything is written.
 fn check_bump_flags(args: &Restore) -> Result<()> {
-    /// Half of all revisions, so that the restored cluster never runs out of them.
+    /// Half of the revision space, so that the restored cluster never runs out of revisions.
     const BUMP_MAX: i64 = 1 << 62;
 
     let has_bump = args.bump_revision > 0;
@@ -232,8 +232,8 @@ async fn restore_member(args: Restore) -> Result<()> {
         bump_revision,
     };
 
-    // The two flags may spell this member's URLs differently, such as by name and by address. If
-    // they resolve alike, the spelling in `--initial-cluster` is used.
+    // The two flags may spell this member's URLs differently, such as by host name and by IP
+    // address. If they resolve to the same addresses, use the `--initial-cluster` spelling.
     if let Some((name, own)) =
         options.initial_cluster.iter().find(|(name, _)| *name == options.name)
     {
@@ -259,7 +259,7 @@ async fn restore_member(args: Restore) -> Result<()> {
     Ok(())
 }
 
-/// The path in a flag, for which an empty value means "not given".
+/// Converts a flag value to a path, treating an empty value as unset.
 fn optional_path(value: OsString) -> Option<PathBuf> {
     if value.is_empty() { None } else { Some(PathBuf::from(value)) }
 }
@@ -274,7 +274,7 @@ fn parse_peer_urls(list: &str) -> Result<Vec<String>> {
     Ok(urls)
 }
 
-/// Whether a data directory has a log in the usual place. A restore writes that last.
+/// Whether a data directory has a WAL in the default location. A restore writes the WAL last.
 pub(crate) async fn has_log(data_dir: &Path) -> bool {
     Wal::exists(&RealDisk::blocking(), &data_dir.join("member/wal")).await.unwrap_or(false)
 }
@@ -299,8 +299,8 @@ pub(crate) fn is_backup_name(name: &str) -> bool {
     date.len() == 8 && time.len() == 6 && has_only_digits
 }
 
-/// The revision that a cluster has when it is restored from a backup without a bump. The file's
-/// checksum is not checked.
+/// The revision of a cluster restored from this backup without a bump. Does not verify the file's
+/// checksum.
 pub(crate) async fn revision_of(file: &Path) -> Result<i64, BackupError> {
     let backup = BackupFile::open(&RealDisk::blocking(), file, true).await?;
     let revisions = backup.records().map_ok(|record| record.revision.main);
@@ -312,15 +312,15 @@ pub(crate) async fn revision_of(file: &Path) -> Result<i64, BackupError> {
 
 /// The newest backup in a directory.
 ///
-/// If the members have begun empty after a loss, the newest backups are empty too. So this fails if
-/// an older backup has a higher revision, and the operator must choose.
+/// If the members restarted empty after losing their data, the newest backups are empty too. This
+/// therefore fails if an older backup has a higher revision, leaving the choice to the operator.
 async fn newest(dir: &Path) -> Result<PathBuf> {
     let mut older = list(dir).map_err(|error| prefixed(dir.display(), error))?;
     let Some(file) = older.pop() else { bail!("{} is a directory without backups", dir.display()) };
 
     let revision = revision_of(&file).await?;
     for other in older.iter().rev() {
-        // A backup that can't be read is no better choice.
+        // Ignore unreadable backups, which could not be restored anyway.
         if let Ok(other_revision) = revision_of(other).await
             && other_revision > revision
         {
@@ -338,7 +338,7 @@ async fn newest(dir: &Path) -> Result<PathBuf> {
     Ok(file)
 }
 
-/// Prints what the operator must observe so that the restored members form a single new cluster.
+/// Prints advice on ensuring that the restored members form a single new cluster.
 async fn advise(backup: &BackupFile, options: &RestoreOptions) {
     if options.initial_cluster.len() > 1 {
         eprintln!(

@@ -1,9 +1,9 @@
-//! Tables and sizes for people.
+//! Human-readable tables and sizes.
 //!
 //! Tables are drawn with `+`, `-` and `|`, as in etcdctl up to 3.6. etcdctl 3.7 uses other
 //! characters, which breaks scripts that split the lines at `|`.
 
-/// A table with centred titles in capitals, and right-aligned cells.
+/// Formats a table with centered uppercase headers and right-aligned cells.
 pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) -> String {
     let mut widths: Vec<usize> = head.iter().map(|title| title.len()).collect();
     for row in rows {
@@ -33,7 +33,7 @@ pub(crate) fn table(head: &[&str], rows: &[Vec<String>]) -> String {
     text
 }
 
-/// A size in powers of a thousand, as etcdctl prints it: `82 MB`, `2.1 GB`.
+/// Formats a size in SI units, as etcdctl does: `82 MB`, `2.1 GB`.
 pub(crate) fn size(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     if bytes < 10 {

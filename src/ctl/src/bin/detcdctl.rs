@@ -1,4 +1,4 @@
-//! The program `detcdctl`: the command line client.
+//! `detcdctl`, the command-line client.
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -1,4 +1,4 @@
-//! The program `detcdutl`: the tool for backups and for the files of members.
+//! `detcdutl`, the offline tool for backups and data directories.
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -8,7 +8,7 @@ use clap::builder::{OsStringValueParser, TypedValueParser};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
-/// The parser of keys and values, which need not be UTF-8.
+/// A parser for keys and values, which need not be UTF-8.
 pub(crate) fn bytes() -> impl TypedValueParser<Value = Bytes> {
     OsStringValueParser::new().map(|word| Bytes::from(word.into_vec()))
 }
@@ -17,19 +17,19 @@ pub(crate) fn lossy(word: &[u8]) -> String {
     String::from_utf8_lossy(word).into_owned()
 }
 
-/// Checks the number of positional arguments. clap does not, because etcdctl has a text for each
-/// command and the exit code 128.
+/// Checks the number of positional arguments. This is not left to clap, because etcdctl has a
+/// specific message for each command and exits with code 128.
 pub(crate) fn exactly<T, const N: usize>(words: Vec<T>, error: &str) -> Result<[T; N]> {
     words.try_into().map_err(|_| Failure::misuse(error))
 }
 
-/// Parses a line of another input as if it was a command line.
+/// Parses a line of input as if it were a command line.
 pub(crate) fn parse_words<P: Parser>(words: Vec<Vec<u8>>) -> clap::error::Result<P> {
     let command = go_style(P::command()).no_binary_name(true);
     P::from_arg_matches(&command.try_get_matches_from(words.into_iter().map(OsString::from_vec))?)
 }
 
-/// An argument that is not a number. The text is that of Go's package `strconv`.
+/// A non-numeric argument. The message matches Go's `strconv`.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NumberError {
     #[error("strconv.ParseInt: parsing {0:?}: invalid syntax")]
@@ -38,7 +38,7 @@ pub(crate) enum NumberError {
     Unsigned(String),
 }
 
-/// Parses a member id, which is hexadecimal. As in Go, it may not have a sign.
+/// Parses a member ID, which is hexadecimal. As in Go, it may not have a sign.
 pub(crate) fn parse_member_id(text: &str) -> std::result::Result<u64, NumberError> {
     match u64::from_str_radix(text, 16) {
         Ok(id) if !text.starts_with('+') => Ok(id),
@@ -46,7 +46,7 @@ pub(crate) fn parse_member_id(text: &str) -> std::result::Result<u64, NumberErro
     }
 }
 
-/// Parses a lease id, which is hexadecimal and may be negative.
+/// Parses a lease ID, which is hexadecimal and may be negative.
 pub(crate) fn parse_lease_id(text: &str) -> std::result::Result<i64, NumberError> {
     i64::from_str_radix(text, 16).map_err(|_| NumberError::Signed(text.to_string()))
 }

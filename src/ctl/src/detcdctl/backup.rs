@@ -1,4 +1,4 @@
-//! `backup`: writes backups to a directory, checks each, and keeps the last ones.
+//! `backup`: writes backups to a directory, verifies each one, and keeps the most recent.
 
 use crate::backups::{PREFIX, SUFFIX, list, revision_of};
 use crate::detcdctl::archive::{continuous, target};
@@ -106,8 +106,9 @@ pub(crate) async fn backup(args: Backup, options: &Options, root: &clap::Command
 async fn make(path: &Path, options: &Options) -> Result<i64> {
     let mut client = options.connect().await?;
 
-    // A member serves a snapshot even if it has been cut off for days. After a linearizable read,
-    // it has all acknowledged writes. That read may fail over, also to a member that is worse.
+    // A member serves snapshots even after days of being partitioned. A linearizable read ensures
+    // that it has all acknowledged writes. That read may fail over, possibly to a less healthy
+    // member.
     let mut current = client.clone();
     let probe = RangeRequest { key: "\0".into(), count_only: true, ..RangeRequest::default() };
     let confirmation = current.call(probe).await;
@@ -130,7 +131,7 @@ async fn make(path: &Path, options: &Options) -> Result<i64> {
         checked.verdict = Verdict::MayBeStale;
     }
 
-    // The marker comes first, so that a crash can't make the backup look better than it is.
+    // Write the marker first, so that a crash can't make an unverified backup look verified.
     if checked.verdict != Verdict::Compared {
         fs::write(marker_of(path), "")?;
     }
@@ -140,19 +141,19 @@ async fn make(path: &Path, options: &Options) -> Result<i64> {
     Ok(checked.revision)
 }
 
-/// The empty file that exists if `backup` was not compared with the cluster. It is hidden, so that
-/// a script that takes the last file of the directory gets a backup.
+/// The path of the empty marker file for a backup that was not compared with the cluster. It is
+/// hidden, so that a script that picks the directory's last file gets a backup.
 fn marker_of(backup: &Path) -> PathBuf {
     let name = backup.file_name().unwrap_or_default().display();
     backup.with_file_name(format!(".{name}.not-compared"))
 }
 
-/// What is known of an intact backup.
+/// The verification status of an intact backup.
 #[derive(Clone, Copy, PartialEq)]
 enum Verdict {
-    /// It has the hash of the member's data.
+    /// The backup's hash matches the member's.
     Compared,
-    /// A compaction has prevented that comparison.
+    /// A compaction prevented the hash comparison.
     NotCompared,
     /// The member may have lacked acknowledged writes.
     MayBeStale,
@@ -175,7 +176,7 @@ impl fmt::Display for Checked {
     }
 }
 
-/// Reads a backup as a restore does, and compares its hash with that of the member.
+/// Reads a backup as a restore would, and compares its hash with the member's.
 pub(crate) async fn check(client: &mut Client, path: &Path) -> Result<Checked> {
     // Verify the file's checksum (`skip_hash` is false), and hash the latest revision (0).
     let backup = BackupFile::open(&RealDisk::blocking(), path, false).await;
@@ -204,7 +205,7 @@ pub(crate) async fn check(client: &mut Client, path: &Path) -> Result<Checked> {
     Ok(Checked { revision, verdict: Verdict::Compared })
 }
 
-/// `detcd-20261231-235959.db`, in universal time, so that the names sort by age.
+/// Returns a name such as `detcd-20261231-235959.db`. Uses UTC, so that names sort by age.
 fn file_name(time: SystemTime) -> String {
     let time = time::UtcDateTime::from(time);
     let (year, month, day) = time.to_calendar_date();
@@ -213,12 +214,15 @@ fn file_name(time: SystemTime) -> String {
     format!("{PREFIX}{year}{month:02}{day:02}-{hour:02}{minute:02}{second:02}{SUFFIX}")
 }
 
-/// Deletes all but the newest `keep` backups. An old backup with a higher revision than the newest
-/// one (`revision`) stays: the cluster has lost data since, and that backup may be the last copy.
-/// So does one that can't be read, because the same may be true of it, and the last one that
-/// was compared with the cluster.
+/// Deletes all but the newest `keep` backups, except for:
+///
+/// - a backup with a higher revision than the newest (`revision`), which may be the last copy of
+///   data that the cluster has since lost;
+/// - an unreadable backup, for which the same may be true;
+/// - the last backup that was compared with the cluster.
 async fn delete_old(dir: &Path, keep: usize, newest: &Path, revision: i64) -> Result<()> {
-    // Names after that of the newest backup come from a clock that was ahead, so they count as old.
+    // Names that sort after the newest backup came from a clock that was ahead, so treat them as
+    // old.
     let mut paths = list(dir)?;
     paths.sort_by_key(|path| path.as_path() <= newest);
 

@@ -1,7 +1,7 @@
-//! The hint below an error, which says what to do. etcdctl's line stays as it is, for scripts.
+//! Prints a hint below an error. The error line itself matches etcdctl's, for scripts.
 //!
-//! A timeout or a broken connection has many causes, so then the endpoints are examined. That sends
-//! no password and changes nothing.
+//! Timeouts and broken connections have many causes, so the endpoints are probed to choose a hint.
+//! Probing is read-only and sends no password.
 
 use crate::detcdctl::failure::cause::{Cause, FailedEndpoint};
 use crate::detcdctl::failure::{BAD_ARGUMENTS, BAD_FEATURE, BAD_INPUT, Failure};
@@ -85,8 +85,8 @@ async fn examine_all(config: &Config) -> String {
     with_faults(join_all(asked), config).await
 }
 
-/// The hints of the endpoints, followed by the open faults of their cluster. A lost quorum explains
-/// the failure at every endpoint, so it replaces their hints. The remedies are left to `doctor`.
+/// Combines the per-endpoint hints with the cluster's ongoing faults. A lost quorum explains every
+/// endpoint's failure, so it replaces their hints. Suggesting fixes is left to `doctor`.
 async fn with_faults(hints: impl Future<Output = Vec<(&str, String)>>, config: &Config) -> String {
     let ports = ClientPorts::new(config, config.command_timeout.min(EXAMINATION_MAX));
     let (mut hints, diagnosis) = join(hints, ports.diagnose()).await;
@@ -115,7 +115,7 @@ async fn with_faults(hints: impl Future<Output = Vec<(&str, String)>>, config: &
     text
 }
 
-/// Joins pairs of an address and its hint, and says each distinct hint once.
+/// Formats (address, hint) pairs, grouping addresses that share a hint.
 fn grouped(hints: Vec<(&str, String)>) -> String {
     let mut groups: Vec<(Vec<&str>, String)> = Vec::new();
     for (address, hint) in hints {
@@ -129,7 +129,7 @@ fn grouped(hints: Vec<(&str, String)>) -> String {
     texts.collect::<Vec<_>>().join(" ")
 }
 
-/// What is wrong at one endpoint, and what to do.
+/// Probes one endpoint and returns a hint.
 pub(crate) async fn examine(address: &str, config: &Config) -> String {
     let Ok(connector) = Connector::new(address, config) else {
         return ConnectFailure::UnknownHost.remedy().to_string();
@@ -149,7 +149,7 @@ pub(crate) async fn examine(address: &str, config: &Config) -> String {
     found.unwrap_or_else(|_| SLUGGISH.to_string())
 }
 
-/// Finds out from its HTTP pages what listens at an endpoint, and returns the matching hint.
+/// Identifies the service at an endpoint from its HTTP responses, and returns the matching hint.
 async fn identify(connector: &Connector, config: &Config) -> String {
     // detcd has a status page. For etcd, only the metrics show whether there is a leader.
     let metrics = Metrics::read(connector).await.ok();
@@ -187,7 +187,7 @@ async fn identify_wrong_port(connector: &Connector, config: &Config) -> &'static
     ConnectFailure::Protocol.remedy()
 }
 
-/// The hint that follows from a status page; `None` if the member serves, and has a quorum.
+/// The hint implied by a status page, or `None` if the member is serving and has a quorum.
 fn status_page_hint(page: &StatusPage) -> Option<String> {
     let StatusPage { connected_voters, voters, reason, .. } = page;
     let contact = format!("{connected_voters} of {voters} voting members in contact.");
@@ -202,8 +202,8 @@ fn status_page_hint(page: &StatusPage) -> Option<String> {
     }
 }
 
-/// Whether a port does not serve the client API. The call is made without a login: even an error
-/// about that proves that the API is there.
+/// Whether a port does not serve the client API. The request is unauthenticated, since even an
+/// authentication error proves that the API is there.
 async fn lacks_api(address: &str, config: &Config) -> bool {
     let config =
         Config { user: String::new(), token: String::new(), ..config.with_endpoint(address) };
@@ -211,8 +211,8 @@ async fn lacks_api(address: &str, config: &Config) -> bool {
     status.await.is_err_and(|error| ConnectFailure::of(&error) == ConnectFailure::Protocol)
 }
 
-/// Whether a port responds in TLS, if only with an alert. The server is not verified, so it does
-/// not get the client certificate.
+/// Whether a port speaks TLS, even if only to send an alert. The server is not verified, so the
+/// client certificate is not sent.
 async fn speaks_tls(address: &str, config: &Config) -> bool {
     let bare = address.rsplit("://").next().unwrap_or(address);
     let config = Config {

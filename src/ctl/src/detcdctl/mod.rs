@@ -1,11 +1,11 @@
-//! `detcdctl` reads and writes keys, and looks after a cluster. It has all commands of etcdctl,
-//! with the same options, output and exit codes, and some of its own.
+//! `detcdctl`, the command-line client. It implements every etcdctl command with the same options,
+//! output and exit codes, and adds some of its own.
 //!
-//! - `commands` has those of etcdctl. Our larger ones have a module each: `backup`, `archive`,
-//!   `doctor`, `top` and `timeline`.
+//! - `commands` holds the etcdctl commands. The larger detcd-specific ones each have a module:
+//!   `backup`, `archive`, `doctor`, `top` and `timeline`.
 //! - `options` and `args` parse the command line, and `output` prints responses in each format.
-//! - `probe` asks the members of a cluster about their state.
-//! - A command that fails returns a `failure`, below which `hint` prints what to do.
+//! - `probe` queries the state of a cluster's members.
+//! - A failed command returns a `failure`, and `hint` prints advice below it.
 
 mod archive;
 mod args;
@@ -34,10 +34,10 @@ use options::Options;
 use std::cell::OnceCell;
 use std::process::ExitCode;
 
-/// The name of this program, unless a link gives it another.
+/// The program name, unless it is invoked through a link.
 const NAME: &str = "detcdctl";
 
-/// Runs the command that the arguments of this process name. Returns etcdctl's exit code for it.
+/// Runs the command given on the command line, and returns an etcdctl-compatible exit code.
 pub fn main() -> ExitCode {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let runtime = runtime.expect("the process can open files and start threads");
@@ -49,12 +49,12 @@ pub fn main() -> ExitCode {
         ExitCode::from(failure.code)
     });
 
-    // A blocking read of the standard input can't be cancelled, so do not wait for it.
+    // A blocking read of stdin can't be canceled, so do not wait for it.
     runtime.shutdown_background();
     code
 }
 
-/// The commands in the order of the help, by what people want to do.
+/// The commands in help order, grouped by task.
 const GROUPS: [(&str, &[&str]); 6] = [
     ("Keys", &["get", "put", "del", "txn", "watch", "history", "du", "compaction"]),
     ("Leases and locks", &["lease", "lock", "elect"]),
@@ -78,7 +78,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ("This program", &["completion", "options", "version"]),
 ];
 
-/// The help of the whole program.
+/// Builds the top-level help template.
 fn overview(command: &Command) -> String {
     let mut text = "{about}\n\n{usage-heading} {usage}\n".to_string();
     for (title, names) in GROUPS {

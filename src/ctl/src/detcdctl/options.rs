@@ -1,5 +1,5 @@
-//! The options that every command has: the cluster to talk to, the user, and the form of the
-//! output. What the command line does not give comes from variables such as `ETCDCTL_ENDPOINTS`.
+//! Global options, such as the endpoints, credentials and output format. Options missing from the
+//! command line are read from environment variables such as `ETCDCTL_ENDPOINTS`.
 
 use crate::command_line::go_style;
 use crate::detcdctl::failure::cause::BadArgument;
@@ -102,8 +102,8 @@ const SECRETS: [&str; 3] = ["user", "password", "auth_jwt_token"];
 /// The known `ETCDCTL_` variables that belong to no global option.
 const OTHER_VARIABLES: [&str; 3] = ["ETCDCTL_API", "ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
 
-/// The flags, to be accepted before and after the name of any command. Their values stay texts
-/// until `Options::read`, so that an invalid one does not stop a command that needs none.
+/// The global flags, which are accepted before or after any command name. Values remain strings
+/// until `Options::read`, so that an invalid value does not break a command that needs no options.
 pub(crate) fn args() -> Vec<Arg> {
     let command = go_style(Flags::command());
     let flags = command.get_arguments().cloned();
@@ -112,12 +112,13 @@ pub(crate) fn args() -> Vec<Arg> {
         .collect()
 }
 
-/// The value of each option.
+/// The parsed global options.
 #[derive(Clone)]
 pub(crate) struct Options {
     pub(crate) client: Config,
     pub(crate) output: Output,
-    /// Whether the command timeout was given, so that it holds for long commands too.
+    /// Whether the command timeout was set explicitly, in which case it also applies to
+    /// long-running commands.
     pub(crate) limits_long_commands: bool,
 }
 
@@ -191,7 +192,8 @@ fn print_values(matches: &ArgMatches) {
     }
 }
 
-/// The path in a flag, or an empty text if the flag is not given. An empty value is an error.
+/// The path given by a flag, or an empty string if the flag is unset. An explicitly empty value is
+/// an error.
 fn file_path(flag: &str, path: Option<String>) -> Result<String> {
     if path.as_deref() == Some("") {
         return Err(Failure::misuse(format!("empty string is passed to --{flag} option")));
@@ -203,14 +205,15 @@ fn or_never(timeout: Duration) -> Duration {
     if timeout.is_zero() { NEVER } else { timeout }
 }
 
-/// Parses all options, by building a command line from their texts, wherever those came from.
+/// Parses all options by building a synthetic command line from their raw values, whatever the
+/// source.
 fn parse(matches: &ArgMatches) -> Result<Flags> {
     let command = go_style(Flags::command()).no_binary_name(true);
     let mut words = Vec::new();
     for arg in command.get_arguments().filter(|arg| arg.get_id() != "insecure_discovery") {
         let id = arg.get_id().as_str();
         let long = arg.get_long().expect("each flag has a long name");
-        // A flag that is repeated replaces the one before, but endpoints add up.
+        // The last occurrence of a flag wins, except that endpoints accumulate.
         let texts = texts(matches, id);
         let first = if id == "endpoints" { 0 } else { texts.len().saturating_sub(1) };
         words.extend(texts[first..].iter().map(|text| format!("--{long}={text}")));
@@ -220,7 +223,7 @@ fn parse(matches: &ArgMatches) -> Result<Flags> {
     Flags::from_arg_matches(&matches).map_err(invalid_value)
 }
 
-/// Rephrases clap's error for an invalid value in the words of Go's pflag.
+/// Rewrites clap's invalid-value error to match Go's pflag.
 fn invalid_value(error: clap::Error) -> Failure {
     let usage = error.get(ContextKind::InvalidArg).map(ToString::to_string).unwrap_or_default();
     let flag = usage.split([' ', '[']).next().unwrap_or_default();
@@ -238,7 +241,8 @@ fn is_given(matches: &ArgMatches, id: &str) -> bool {
     matches.value_source(id) == Some(ValueSource::CommandLine)
 }
 
-/// The values of a flag: from the command line, else from its variable, else its default.
+/// A flag's raw values from the command line, its environment variable or its default, in that
+/// order of precedence.
 fn texts(matches: &ArgMatches, id: &str) -> Vec<String> {
     match env::var(variable(id)) {
         Ok(value) if !value.is_empty() && !is_given(matches, id) => vec![value],
@@ -250,7 +254,7 @@ pub(crate) fn last_text(matches: &ArgMatches, id: &str) -> String {
     texts(matches, id).pop().unwrap_or_default()
 }
 
-/// Splits `NAME:PASSWORD`, and asks for a password that is missing.
+/// Splits `NAME:PASSWORD`, prompting for the password if it is missing.
 pub(crate) fn split_user(user: String, password: String, prompt: &str) -> Result<(String, String)> {
     if user.is_empty() || !password.is_empty() {
         return Ok((user, password));
@@ -269,7 +273,7 @@ fn variable(id: &str) -> String {
     format!("ETCDCTL_{}", id.to_uppercase())
 }
 
-/// Warns of `ETCDCTL_` variables that match no option, because a misspelled one has no effect.
+/// Warns about `ETCDCTL_` variables that match no option, because a misspelled one has no effect.
 fn warn_of_unknown_variables() {
     let mut known: Vec<String> = args().iter().map(|arg| variable(arg.get_id().as_str())).collect();
     known.extend(OTHER_VARIABLES.map(String::from));

@@ -1,8 +1,9 @@
-//! The file into which a backup is downloaded, and the removal of those that killed runs have left.
+//! Temporary files for backup downloads, and cleanup of those left by killed processes.
 //!
-//! A run writes `detcdctl-<unique>.part` beside its target. As long as that file exists, the run
-//! holds a lock on `detcdctl-<unique>.lock`, so a partial file whose lock is free is stale. The
-//! lock has a file of its own because on SMB it would keep the check from reading the backup.
+//! Each run writes `detcdctl-<unique>.part` next to its target and holds a lock on
+//! `detcdctl-<unique>.lock` while that file exists, so a partial file whose lock is free is stale.
+//! The lock uses a separate file because, on SMB, it would block verification from reading the
+//! backup.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -11,11 +12,11 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 const PREFIX: &str = "detcdctl-";
-/// The file is synced after this many bytes, because dirty pages count towards the memory limit of
+/// The file is synced after this many bytes, because dirty pages count toward the memory limit of
 /// a container, and the kernel can't drop them.
 const SYNC_BYTES: usize = 8 << 20;
 
-/// A file that gets its name with `publish`, and is removed if it is dropped before.
+/// A temporary file that `publish` renames to its target. It is removed if dropped before then.
 pub(crate) struct PartialFile {
     path: PathBuf,
     target: PathBuf,
@@ -25,10 +26,11 @@ pub(crate) struct PartialFile {
 }
 
 impl PartialFile {
-    /// Begins the file `target`, and removes this user's stale partial files from its directory.
+    /// Creates a partial file for `target`, and removes this user's stale ones from the same
+    /// directory.
     pub(crate) fn create(target: &Path) -> io::Result<PartialFile> {
         let dir = directory_of(target);
-        // The process id alone is not unique among containers.
+        // The process ID alone is not unique among containers.
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let path = dir.join(format!("{PREFIX}{}-{}.part", std::process::id(), now.as_nanos()));
 
@@ -39,7 +41,7 @@ impl PartialFile {
         Ok(PartialFile { path, target: target.to_path_buf(), file, unsynced_bytes: 0, _lock: lock })
     }
 
-    /// Where the file is until it is published.
+    /// The file's temporary path.
     pub(crate) fn path(&self) -> &Path {
         &self.path
     }
@@ -83,7 +85,8 @@ impl LockFile {
     fn create(path: PathBuf) -> io::Result<LockFile> {
         let file = create_private(&path)?;
         if file.try_lock().is_err() {
-            // The file system has no locks. An unlocked lock file would make this run look stale.
+            // The file system does not support locks. An unlocked lock file would make this run
+            // look stale.
             fs::remove_file(&path)?;
         }
         Ok(LockFile { path, file })
@@ -96,7 +99,7 @@ impl Drop for LockFile {
     }
 }
 
-/// Creates a file that only its owner can read: a backup holds all data of the cluster.
+/// Creates a file that only its owner can read, because a backup holds all of the cluster's data.
 fn create_private(path: &Path) -> io::Result<File> {
     File::options().write(true).create_new(true).mode(0o600).open(path)
 }
@@ -108,12 +111,13 @@ fn directory_of(path: &Path) -> &Path {
     }
 }
 
-/// Adds the path to the text of an error.
+/// Adds the path to an error message.
 fn with_path(path: &Path) -> impl Fn(io::Error) -> io::Error {
     move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }
 
-/// Removes the stale partial files of the user `owner`. No error here may prevent a backup.
+/// Removes stale partial files owned by `owner`. Errors are ignored, so that they can't block a
+/// backup.
 fn remove_stale(dir: &Path, owner: u32) {
     let Ok(entries) = fs::read_dir(dir) else { return };
     for entry in entries.flatten() {
@@ -124,8 +128,8 @@ fn remove_stale(dir: &Path, owner: u32) {
     }
 }
 
-/// Removes `path` if it is a partial backup of the user `owner` that no process is writing any
-/// more. Returns whether it was removed.
+/// Removes `path` if it is an abandoned partial backup owned by `owner`. Returns whether it was
+/// removed.
 fn remove_if_stale(path: &Path, owner: u32) -> io::Result<bool> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let Some(stem) = name.strip_suffix(".part") else { return Ok(false) };
@@ -147,7 +151,7 @@ fn remove_if_stale(path: &Path, owner: u32) -> io::Result<bool> {
     Ok(false)
 }
 
-/// Whether this is a regular file of that user, and not a link to one.
+/// Whether `path` is a regular file (not a symlink) owned by `owner`.
 fn is_file_of(path: &Path, owner: u32) -> bool {
     path.symlink_metadata().is_ok_and(|metadata| metadata.is_file() && metadata.uid() == owner)
 }

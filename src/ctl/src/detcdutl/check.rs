@@ -1,4 +1,4 @@
-//! `detcdutl check`: whether a server would start with these settings, and what they leave open.
+//! `detcdutl check`: validates a server configuration and reports security risks.
 
 use crate::local_error::LocalError;
 use anyhow::{Result, bail};
@@ -19,15 +19,15 @@ pub(crate) struct Check {
     flags: Vec<String>,
 }
 
-/// Prints the warnings for a server's settings. Fails if the server would not start with them, or
-/// if they leave something open to unauthenticated clients.
+/// Prints the warnings for a server configuration. Fails if the server would not start, or would be
+/// exposed to unauthenticated clients.
 pub(crate) fn check(args: &Check) -> Result<()> {
     let config = load_config(&args.flags)?;
     for warning in &config.warnings {
         println!("warning  {warning}");
     }
 
-    // Load the keys and certificates, as the server does at its start.
+    // Load the keys and certificates, as the server does at startup.
     if let AuthToken::Jwt(jwt) = &config.auth_token
         && let (_, Some(warning)) = Jwt::open(jwt)?
     {
@@ -36,7 +36,7 @@ pub(crate) fn check(args: &Check) -> Result<()> {
     let now = RealClock::new().wall();
     check_files(&config, now)?;
 
-    // Whether authentication is on is unknown here: that is stored with the data.
+    // Whether authentication is enabled is stored with the data, so it is unknown here.
     let warnings = security_warnings(&config, None, shares_ca(&config.tls, now)?);
     for warning in &warnings {
         println!("open     {warning}");

@@ -1,6 +1,6 @@
-//! detcdutl: a tool for the files of members. It inspects backups in etcd's format, restores data
-//! directories from them, and shows logs and flight recordings. Commands that etcdutl has too work
-//! like there.
+//! `detcdutl`, the offline tool for a member's files. It inspects etcd-format backups, restores
+//! data directories from them, and displays WALs and flight recordings. Commands shared with
+//! etcdutl behave the same way.
 
 mod check;
 mod move_aside;
@@ -77,7 +77,7 @@ enum Command {
     SetAside(set_aside::SetAside),
 }
 
-/// Runs the command that the arguments of this process name. The exit code is 1 after any error.
+/// Runs the command given on the command line. Returns exit code 1 on any error.
 #[tokio::main(flavor = "current_thread")]
 pub async fn main() -> ExitCode {
     let Err(error) = run().await else { return ExitCode::SUCCESS };

@@ -28,13 +28,14 @@ pub(crate) async fn move_aside(args: &MoveAside) -> Result<(), StorageError> {
         None => member.join("wal"),
     };
 
-    // Only a log that is named is moved, and none may be left behind. If the record of its location
-    // is unreadable, the member must still be able to begin again.
+    // Move only an explicitly specified WAL, and never leave one behind. Skip the check if
+    // `wal.location` is unreadable, because the member must still be able to start over.
     if wal_location::find(&disk, &member).await.is_ok() {
         wal_location::choose(&disk, &member, Some(&wal_dir)).await?;
     }
 
-    // Missing data is no error: the runbooks run this on every member, even one with a new disk.
+    // Missing data is not an error, because the runbooks run this on every member, even one with a
+    // new disk.
     if !Wal::exists(&disk, &wal_dir).await? && !member.exists() {
         println!("{} has no data. Nothing was moved.", root.display());
         if args.wal_dir.is_none() {
@@ -68,8 +69,8 @@ fn absolute(path: &Path) -> Result<PathBuf, StorageError> {
     std::path::absolute(path).map_err(|error| StorageError::io(path, "looking for", error))
 }
 
-/// Locks `dir`, so that no member starts in it. It creates no lock file: one that belongs to root
-/// would keep the member from ever starting there.
+/// Locks `dir` so that no member can start in it. Does not create the lock file, because a
+/// root-owned one would permanently block the member from starting.
 async fn lock(dir: &Path) -> Result<Box<dyn Send + Sync>, StorageError> {
     ReadOnlyDisk::default().lock(&dir.join("lock")).await.map_err(|error| match error.kind() {
         io::ErrorKind::WouldBlock => StorageError::Locked { path: dir.to_path_buf() },
@@ -77,7 +78,8 @@ async fn lock(dir: &Path) -> Result<Box<dyn Send + Sync>, StorageError> {
     })
 }
 
-/// Gives `path` and its parents below `top` to the owner of `top`, because this may run as root.
+/// Changes the owner of `path` and its parents below `top` to match `top`, because this may run as
+/// root.
 fn keep_owner(top: &Path, path: &Path) -> io::Result<()> {
     let owner = top.metadata()?;
     for path in path.ancestors().take_while(|path| *path != top) {

@@ -1,4 +1,4 @@
-//! `ReadOnlyDisk`: the real disk for commands that promise to change nothing.
+//! `ReadOnlyDisk`: a wrapper around the real disk for read-only commands.
 //!
 //! It also works on a file system that the kernel has made read-only after an error.
 
@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::{fs, io};
 
-/// Opens files only for reading, and refuses every change.
+/// Opens files read-only and rejects all modifications.
 pub(crate) struct ReadOnlyDisk(RealDisk);
 
 impl Default for ReadOnlyDisk {
@@ -21,7 +21,7 @@ impl Disk for ReadOnlyDisk {
         self.0.open_to_read(path)
     }
 
-    /// A missing directory is empty, as it is for a member, which creates it at its start.
+    /// Treats a missing directory as empty, since a member would create it at startup.
     fn list<'a>(&'a self, dir: &'a Path) -> DiskFuture<'a, Vec<String>> {
         Box::pin(async move {
             if self.0.exists(dir).await? { self.0.list(dir).await } else { Ok(Vec::new()) }

@@ -1,4 +1,4 @@
-//! `detcdutl salvage`: what is left in a damaged data directory that no other member can repair.
+//! `detcdutl salvage`: recovers data from a damaged data directory that no peer can repair.
 
 use crate::detcdutl::stopped_member::{Access, StoppedMember};
 use anyhow::{Result, bail};
@@ -25,8 +25,8 @@ pub(crate) struct Salvage {
 
 const MORE: &str = "To save all that is readable, run this with --backup FILE.";
 
-/// Reports which entries of a stopped member are intact and which are lost. With `--backup` it
-/// saves all readable keys, and with `--write` it cuts the log off before the damage.
+/// Reports which of a stopped member's entries are intact and which are lost. `--backup` saves all
+/// readable keys, and `--write` truncates the log before the damage.
 pub(crate) async fn salvage(args: &Salvage) -> Result<()> {
     let access = if args.write { Access::Write } else { Access::Read };
     let StoppedMember { dir, votes, found } = StoppedMember::open(&args.data_dir, access).await?;
@@ -80,12 +80,12 @@ pub(crate) async fn salvage(args: &Salvage) -> Result<()> {
     rewrite_log(StoppedMember { dir, votes, found }, loss).await
 }
 
-/// Replaces the log by its intact part, and says how to start the member.
+/// Replaces the log with its intact prefix, and prints how to start the member.
 async fn rewrite_log(member: StoppedMember, loss: Loss) -> Result<()> {
     let StoppedMember { dir, mut votes, found } = member;
 
-    // Recording the loss restricts the member's votes until it has recovered. The only member of a
-    // cluster has nobody to recover from, so nothing is recorded for it.
+    // Recording the loss restricts the member's votes until it has recovered. A single-member
+    // cluster has no peer to recover from, so no loss is recorded.
     let members = &found.members;
     let is_alone = found.is_alone == Some(true)
         && members.voters.iter().chain(&members.learners).eq([&found.metadata.member_id]);
@@ -108,8 +108,8 @@ async fn rewrite_log(member: StoppedMember, loss: Loss) -> Result<()> {
     Ok(())
 }
 
-/// Gives the new files and the `copy` of the old ones to the owner of the directory, because this
-/// may run as root. The member's next repair must be able to make its copy beside that one.
+/// Changes the owner of the new files and the set-aside `copy` to match the data directory, because
+/// this may run as root. The member's next repair must be able to create its own copy alongside.
 fn keep_owner(dir: &DataDir, copy: &Path) -> std::io::Result<()> {
     let owner = dir.checkpoint_dir().metadata()?;
     if owner.uid() == 0 {
@@ -163,7 +163,7 @@ fn report(found: &detcd_storage::Salvage, loss: Loss) {
     }
 }
 
-/// Says which entries a backup has.
+/// Prints which entries a salvaged backup contains.
 fn report_readable(log: &ReadableLog, loss: Loss) {
     let (term, last) = log.last();
     println!("last     entry {last} of term {term}");

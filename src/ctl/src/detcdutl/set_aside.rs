@@ -14,7 +14,7 @@ pub(crate) enum SetAside {
     Remove(Directories),
 }
 
-// `wal.location` is not followed: in a copy of a data directory, it names the original's log.
+// Don't follow `wal.location`, which in a copied data directory points to the original's WAL.
 #[derive(clap::Args)]
 pub(crate) struct Directories {
     /// The member's data directory.

@@ -1,5 +1,4 @@
-//! Formats the contents of a log entry: as text for people, or as JSON with bytes in base64, as in
-//! etcd.
+//! Formats log entry contents as human-readable text, or as JSON with base64 bytes like etcd.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use detcd_proto::etcdserverpb as pb;
@@ -11,7 +10,7 @@ use pb::request_op::Request;
 use serde_json::{Map, Value};
 use std::fmt;
 
-/// The most bytes of a value that the text shows.
+/// The maximum bytes of a value shown in text output.
 const TEXT_BYTES: usize = 64;
 
 /// A value that can be shown as text or as JSON.
@@ -20,7 +19,7 @@ pub(crate) enum Shown {
     Text(String),
     Number(i128),
     List(Vec<Shown>),
-    /// Fields by name, without empty ones.
+    /// Named fields, excluding empty ones.
     Fields(Vec<(&'static str, Shown)>),
 }
 
@@ -124,7 +123,7 @@ fn list<T>(items: &[T], shown: impl Fn(&T) -> Shown) -> Shown {
     Shown::List(items.iter().map(shown).collect())
 }
 
-/// Fields by name, without those that are empty.
+/// Builds a list of named fields, omitting empty ones.
 fn fields<const N: usize>(all: [(&'static str, Shown); N]) -> Shown {
     Shown::Fields(all.into_iter().filter(|(_, shown)| !shown.is_empty()).collect())
 }

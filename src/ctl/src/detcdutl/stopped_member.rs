@@ -1,4 +1,4 @@
-//! `StoppedMember`: the locked data directory of a member, and what is left in it.
+//! `StoppedMember`: a member's locked data directory and its recoverable contents.
 
 use crate::detcdutl::read_only_disk::ReadOnlyDisk;
 use detcd_env::RealDisk;
@@ -41,7 +41,7 @@ impl StoppedMember {
     }
 }
 
-/// Warns if `root` may be a copy, whose record of its `--wal-dir` still names the original's log.
+/// Warns if `root` may be a copy whose recorded `--wal-dir` still points to the original's WAL.
 pub(crate) async fn warn_of_foreign_log(root: &Path) {
     let disk = RealDisk::blocking();
     let member = root.join("member");

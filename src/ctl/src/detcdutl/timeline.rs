@@ -1,5 +1,5 @@
-//! `detcdutl timeline`: tells from the members' flight recordings what happened to a cluster, and
-//! draws it as a page.
+//! `detcdutl timeline`: reconstructs what happened to a cluster from its flight recordings, as text
+//! and as an HTML page.
 
 use crate::local_error::prefixed;
 use anyhow::Result;
@@ -27,10 +27,11 @@ pub(crate) struct Timeline {
     page: Option<PathBuf>,
 }
 
-/// Prints the story of the recordings, and writes their page if one is wanted.
+/// Prints the timeline, and writes the HTML page if requested.
 ///
 /// # Errors
-/// The file that can't be read or written, with the reason.
+///
+/// Fails with the path and the cause if a file can't be read or written.
 pub(crate) async fn tell(args: &Timeline) -> Result<()> {
     let observations = read(&RealDisk::blocking(), &args.recordings, |file| {
         eprintln!("{} is skipped: its first line is torn", file.display())
@@ -46,7 +47,7 @@ pub(crate) async fn tell(args: &Timeline) -> Result<()> {
     }
 
     match io::stdout().lock().write_all(text.as_bytes()) {
-        // The reader of the output has closed it.
+        // The reader closed the pipe.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         printed => printed.map_err(|error| prefixed("cannot print", error)),
     }

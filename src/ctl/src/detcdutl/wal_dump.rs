@@ -1,5 +1,4 @@
-//! `detcdutl wal dump`: shows the records in the log of a member, in the order in which they were
-//! written, as `etcd-dump-logs` does for etcd.
+//! `detcdutl wal dump`: prints a member's WAL records in write order, like `etcd-dump-logs`.
 
 use crate::detcdutl::shown::{Shown, conf_change, request};
 use crate::local_error::prefixed;
@@ -46,7 +45,8 @@ pub(crate) struct Dump {
 /// Prints the log in the format of `--write-out`.
 ///
 /// # Errors
-/// The file and the offset of the first corruption.
+///
+/// Fails at the first corruption, reporting its file and offset.
 pub(crate) async fn dump(args: &Dump, format: &str) -> Result<()> {
     let dir = wal_dir(args).await?;
     let start = args.start_index;
@@ -70,7 +70,7 @@ pub(crate) async fn dump(args: &Dump, format: &str) -> Result<()> {
     })
     .await;
     match print_result.and_then(|()| printer.out.flush()) {
-        // The reader of the output has closed it.
+        // The reader closed the pipe.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
         printed => printed.map_err(|error| prefixed("cannot print", error))?,
     }
@@ -90,7 +90,7 @@ pub(crate) async fn dump(args: &Dump, format: &str) -> Result<()> {
     Ok(())
 }
 
-/// The directory of the log.
+/// Locates the WAL directory.
 async fn wal_dir(args: &Dump) -> Result<PathBuf> {
     let dir = match &args.data_dir {
         Some(data_dir) => {
@@ -109,7 +109,7 @@ async fn wal_dir(args: &Dump) -> Result<PathBuf> {
 struct Printer<W: Write> {
     out: W,
     is_json: bool,
-    /// Only some indexes are shown, so records without an index are left out.
+    /// Whether an index range was given, in which case records without an index are omitted.
     is_bounded: bool,
     indexes: RangeInclusive<u64>,
     entries: u64,
@@ -212,7 +212,7 @@ impl<W: Write> Printer<W> {
 
 /// The decoded data of an entry.
 enum EntryData {
-    /// The empty entry with which a leader starts its term.
+    /// The empty entry that a leader appends at the start of its term.
     Nothing,
     Request {
         id: u64,

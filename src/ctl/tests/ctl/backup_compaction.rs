@@ -11,7 +11,7 @@ fn a_backup_is_kept_although_its_revision_is_compacted_before_the_check() {
     let endpoint = cluster.endpoints().remove(0);
     let dir = scratch_dir("backup-compaction").expect("a directory");
 
-    // With so much data, a backup lasts for several of the compactions below.
+    // With this much data, a backup spans several of the compactions below.
     let value = "v".repeat(1 << 20);
     let mut revision = 1;
     for number in 0..16 {
@@ -25,7 +25,8 @@ fn a_backup_is_kept_although_its_revision_is_compacted_before_the_check() {
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut backup = command.spawn().expect("it starts");
 
-        // The member keeps the hashes of compact revisions, so most revisions must be others.
+        // The member caches hashes at compact revisions, so make sure that most revisions aren't
+        // one.
         while backup.try_wait().expect("it is a child").is_none() {
             printed(&endpoint, &format!("compaction {}", revision - 1), "");
             for _ in 0..2 {

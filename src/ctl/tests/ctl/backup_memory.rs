@@ -1,4 +1,4 @@
-//! Tests that the commands for backups do not hold the values in memory.
+//! Tests that the backup commands don't hold values in memory.
 
 use crate::{printed, start};
 use harness::scratch_dir;
@@ -21,7 +21,7 @@ fn peak_mib(endpoint: &str, dir: &Path, line: &str) -> u64 {
     command.args(line.split(' ')).env("ETCDCTL_ENDPOINTS", endpoint);
     let mut child = command.current_dir(dir).stdout(Stdio::null()).spawn().expect("it starts");
 
-    // The figure of `wait4` would include the memory of this process before the `exec`.
+    // The peak reported by `wait4` would include this process's memory from before the `exec`.
     let mut peak_kib = None;
     while let Some(kib) = high_water_mark_kib(child.id()) {
         peak_kib = Some(kib);
@@ -32,7 +32,7 @@ fn peak_mib(endpoint: &str, dir: &Path, line: &str) -> u64 {
     peak_kib.expect("it was seen running") / 1024
 }
 
-/// `None` once the process has ended.
+/// Returns `None` once the process has exited.
 fn high_water_mark_kib(pid: u32) -> Option<u64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let line = status.lines().find(|line| line.starts_with("VmHWM:"))?;

@@ -1,10 +1,10 @@
-//! Tests `snapshot status`, by which scripts check that a backup is not empty.
+//! Tests `snapshot status`, which scripts use to check that a backup is not empty.
 
 use crate::{printed, start};
 use harness::scratch_dir;
 use std::fs;
 
-/// The counts are those that etcdutl 3.7.5 prints for the same files.
+/// The expected counts match etcdutl 3.7.5's output for the same files.
 #[test]
 fn only_the_keys_that_exist_are_counted() {
     let cluster = start(1, &[]);

@@ -1,4 +1,4 @@
-//! Real members in trouble: `doctor` must name the cause.
+//! Tests that `doctor` identifies faults in real members.
 
 use crate::{printed, run, start, words};
 use anyhow::ensure;
@@ -13,7 +13,7 @@ use std::time::Duration;
 /// Generous, because the machine may be busy.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What `doctor` has printed, and its exit code.
+/// The output and exit code of `doctor`.
 struct Diagnosis {
     text: String,
     code: Option<i32>,
@@ -24,7 +24,7 @@ fn diagnosis(endpoints: &str) -> Diagnosis {
     Diagnosis { text: output.stdout, code: output.status.code() }
 }
 
-/// Repeats `work` until the doctor says this.
+/// Repeats `work` until the output of `doctor` contains `words`.
 fn finds(endpoints: &str, words: &str, mut work: impl FnMut()) -> String {
     retry(Wait::up_to(TIMEOUT).pause_ms(0), || {
         work();
@@ -35,7 +35,7 @@ fn finds(endpoints: &str, words: &str, mut work: impl FnMut()) -> String {
     .unwrap()
 }
 
-/// Puts a key by the JSON gateway.
+/// Puts a key through the JSON gateway.
 fn put(endpoint: &str) {
     let body = r#"{"key": "YQ==", "value": "YQ=="}"#;
     let response =
@@ -119,7 +119,7 @@ fn it_sees_an_outage_that_has_only_just_begun() {
             printed(&url, line, "");
         }
 
-        // At first, m0 still says that it is in contact with both.
+        // Initially, m0 still reports that it is connected to both peers.
         cluster.freeze(1).expect("it runs");
         cluster.freeze(2).expect("it runs");
         let output = run(&url, &words(doctor), "");
@@ -130,12 +130,12 @@ fn it_sees_an_outage_that_has_only_just_begun() {
     }
 }
 
-/// Whether the advice could cost data.
+/// Whether following the advice could lose data.
 fn is_drastic(found: &str) -> bool {
     ["restore", "replace"].iter().any(|word| found.to_lowercase().contains(word))
 }
 
-/// Checks that the doctor admits that it sees nothing, and gives this advice.
+/// Asserts that `doctor` reports the cluster as unreachable and gives this advice.
 fn assert_sees_nothing(endpoint: &str, flags: &str, advice: &str) {
     let output = run(endpoint, &words(format!("doctor --dial-timeout=20s {flags}").trim()), "");
     let found = &output.stdout;
@@ -197,8 +197,8 @@ fn the_first_member_after_a_power_cut_is_not_called_corrupt() {
     let all = cluster.endpoints().join(",");
     let first = cluster.endpoints().remove(0);
 
-    // After its restart, m0 knows the others' client URLs only if its log says that they were
-    // committed. Without m2, it must sync the second put, and with it the commit of the first.
+    // After restarting, m0 knows its peers' client URLs only if its log shows them as committed.
+    // With m2 down, m0 must sync the second put, which also persists the first put's commit.
     cluster.kill(2).expect("it runs");
     for _ in 0..2 {
         eventually(TIMEOUT, "a put succeeds", || {
@@ -266,7 +266,7 @@ fn it_names_a_slow_disk_and_a_wrong_clock() {
     let slow = "m1: since its start, the slowest 1% of its disk's syncs";
     let found = finds(&all, slow, || (0..100).for_each(|_| put(&first)));
 
-    // The members write whole seconds.
+    // Members report their time in whole seconds.
     let says = |seconds| format!("The clock of m2 is about {seconds} s ahead of that of m");
     assert!((59..=61).any(|seconds| found.contains(&says(seconds))), "{found}");
     fs::remove_dir_all(dir).expect("it was made here");
@@ -280,7 +280,7 @@ fn it_names_frequent_elections_and_too_many_open_files() {
     let ids: Vec<&str> = ids.lines().filter_map(|line| line.split(',').next()).collect();
     finds(&all, " s since its start.", || {
         for id in &ids {
-            // The leader itself is refused.
+            // A transfer to the current leader is rejected.
             run(&all, &["move-leader".to_string(), (*id).to_string()], "");
         }
     });
@@ -289,7 +289,7 @@ fn it_names_frequent_elections_and_too_many_open_files() {
         return harness::skip("its second half needs Linux: /proc and prlimit");
     }
 
-    // Hardly more files than are open now.
+    // Set the limit just above the current number of open files.
     let pid = cluster.pids()[0].to_string();
     let open = fs::read_dir(format!("/proc/{pid}/fd")).expect("it runs").count();
     let limit = format!("--nofile={}", open + 5);
@@ -302,12 +302,12 @@ fn it_names_frequent_elections_and_too_many_open_files() {
 fn it_names_members_that_belong_to_different_clusters() {
     let mut cluster = prepare(3, &[]);
     for index in 0..3 {
-        // Each believes that it belongs to another cluster.
+        // Give each member a different cluster token.
         let token = format!("--initial-cluster-token={index}");
         cluster.spawn_with(index, &[&token]).expect("it starts");
     }
 
-    // The first member has no leader before the others have even loaded their data.
+    // The first member may report no leader before the others have even loaded their data.
     let all = cluster.endpoints().join(",");
     finds(&all, "belong to different clusters", || {});
     finds(&all, "BROKEN   No leader", || {});
@@ -332,7 +332,7 @@ fn it_names_a_corrupt_file() {
         }
         let files = fs::read_dir(&runs).into_iter().flatten().flatten();
         for file in files.filter(|file| file.path().extension().is_some_and(|end| end == "run")) {
-            // It may just have been removed.
+            // The file may have just been removed.
             if let Ok(file) = OpenOptions::new().write(true).open(file.path()) {
                 file.write_all_at(&[0x55; 10], 100).expect("the disk takes it");
             }

@@ -1,4 +1,4 @@
-//! Flags that users bring along from etcd: `--unsafe-no-fsync` and `--discovery-*`.
+//! Tests flags carried over from etcd deployments: `--unsafe-no-fsync` and `--discovery-*`.
 
 use crate::{run, words};
 use harness::{Cluster, faults, scratch_dir};
@@ -17,7 +17,7 @@ fn start_with(cluster: &mut Cluster, flags: &[&str]) {
     cluster.wait_ready(0, START_TIMEOUT).unwrap();
 }
 
-/// Runs a command of detcdctl, and returns all that it prints.
+/// Runs a detcdctl command and returns its combined output.
 fn detcdctl(cluster: &Cluster, line: &str) -> String {
     run(&cluster.endpoints()[0], &words(line), "").combined()
 }
@@ -55,7 +55,7 @@ fn discovery_is_refused_without_data_and_ignored_with_data() {
     let flags = ["--discovery-srv=example.com", "--initial-cluster="];
     let mut cluster = prepare_one_member();
 
-    // The first refusal must leave nothing that the second start takes for data.
+    // The first failed startup must leave nothing that the second mistakes for data.
     for _ in 0..2 {
         cluster.spawn_with(0, &flags).unwrap();
         let status = cluster.wait_exit(0, START_TIMEOUT).unwrap().expect("it exits");

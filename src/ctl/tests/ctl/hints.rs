@@ -1,4 +1,4 @@
-//! Each error is followed by a hint, which must name the real cause.
+//! Tests that the hint after each error identifies the real cause.
 
 use crate::{printed, run, start, words};
 use anyhow::ensure;
@@ -8,8 +8,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-/// Repeats a command until its hint has these words: on a busy machine, the endpoints may not
-/// respond in the short time for which they are examined. Returns the error output.
+/// Retries a command until its hint contains `advice`, and returns stderr. Retries are needed
+/// because endpoints on a busy machine may miss the short probe timeout.
 fn hints(endpoints: &str, line: &str, advice: &str) -> String {
     retry(Wait::up_to(Duration::from_secs(120)).pause_ms(0), || {
         let output = run(endpoints, &words(&format!("--command-timeout=1s {line}")), "");

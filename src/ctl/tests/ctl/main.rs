@@ -1,9 +1,9 @@
-//! Tests of the client `detcdctl` on real processes: what it prints, the commands of the guide that
-//! users of etcd know, and what its `doctor` finds.
+//! Tests `detcdctl` against real processes, covering its output, the commands in the guide familiar
+//! to etcd users, and `doctor` findings.
 //!
-//! `testdata/commands.txt` has commands and what they must print, in the format of
-//! `harness::transcript`. The same texts, but for the hints, came from etcdctl 3.7.1. `REWRITE=1`
-//! writes the file anew.
+//! `testdata/commands.txt` lists commands and their expected output in the `harness::transcript`
+//! format. Apart from the hints, the output matches etcdctl 3.7.1. Set `REWRITE=1` to regenerate
+//! the file.
 
 mod backup_compaction;
 mod backup_memory;
@@ -32,7 +32,7 @@ fn start(count: usize, flags: &[&str]) -> Cluster {
     Cluster::start(binary, count, flags).expect("members start")
 }
 
-/// Runs the client with some input.
+/// Runs the client with `input` on stdin.
 fn run(endpoints: &str, words: &[String], input: &str) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_detcdctl"));
     command.args(["--endpoints", endpoints]).args(words).run_with_input(input)
@@ -61,7 +61,7 @@ fn words(line: &str) -> Vec<String> {
     words
 }
 
-/// Masks what differs from run to run: ids, terms, ports, sizes and times.
+/// Masks what differs from run to run: IDs, terms, ports, sizes and times.
 fn masked(text: &str) -> String {
     let mut masked = String::new();
     let mut word = String::new();
@@ -72,9 +72,9 @@ fn masked(text: &str) -> String {
         }
 
         let is_number = word.len() > 4 && word.bytes().all(|byte| byte.is_ascii_digit());
-        // Ids are printed without leading zeros, so they may have fewer than 16 digits.
+        // IDs are printed without leading zeros, so they may have fewer than 16 digits.
         let is_id = word.len() > 8 && word.bytes().all(|byte| byte.is_ascii_hexdigit());
-        // A candidate whose vote takes long to sync campaigns again, even alone.
+        // A candidate whose vote is slow to sync campaigns again, even in a single-member cluster.
         let is_term = masked.ends_with("\"raft_term\":");
         masked.push_str(if is_number || is_id || is_term { "_" } else { &word });
         word.clear();
@@ -86,12 +86,12 @@ fn masked(text: &str) -> String {
     masked.lines().map(masked_line).collect::<Vec<_>>().join("\n")
 }
 
-/// Removes the widths of a table, which depend on the ids, and the indexes of Raft.
+/// Masks Raft indexes and table column widths, which depend on the IDs.
 fn masked_line(line: &str) -> String {
     if line.starts_with("+-") {
         "+--".to_string()
     } else if line.contains("Raft") {
-        // Members write some entries by themselves, at moments of their own.
+        // Members append internal entries at unpredictable times.
         line.split(" : ").next().unwrap_or(line).to_string()
     } else if line.starts_with('|') {
         line.split_whitespace().collect::<Vec<_>>().join(" ")
@@ -106,7 +106,7 @@ fn an_id_that_begins_with_zeros_is_masked_too() {
     assert_eq!(masked(&line), r#""cluster_id":"_","revision":2"#);
 }
 
-/// Masked output as a transcript holds it: in whole lines, without spaces at their ends.
+/// Masks output and normalizes it for a transcript, as whole lines without trailing spaces.
 fn masked_lines(printed: &str) -> String {
     masked(printed).lines().map(|line| format!("{}\n", line.trim_end())).collect()
 }
@@ -153,13 +153,14 @@ fn a_closed_pipe_ends_the_tools_quietly() {
         command.env("ETCDCTL_ENDPOINTS", &cluster.endpoints()[0]).args(words(line));
         let output = command.stdout(writer).output().expect("it starts");
 
-        // A shell reports this code for a process that SIGPIPE has ended.
+        // A shell reports this code for a process killed by SIGPIPE.
         assert_eq!(output.status.code(), Some(141), "{line}");
         assert_eq!(output.stderr, b"", "{line}");
     }
 }
 
-/// The first example of the page on users. There is no terminal, so it adds passwords to the names.
+/// Runs the first example in the users reference. There is no terminal, so passwords are appended
+/// to the user names.
 #[test]
 fn the_example_with_users_works_as_it_is_written() {
     let page = include_str!("../../../../docs/reference/users.md");
@@ -183,7 +184,7 @@ fn the_example_with_users_works_as_it_is_written() {
     printed(&endpoint, "put anybody may", "");
 }
 
-/// The commands of the guide, as they are written there.
+/// Runs the guide's commands verbatim.
 #[test]
 fn the_guide_works_as_it_is_written() {
     let cluster = start(3, &[]);
@@ -210,7 +211,7 @@ fn the_guide_works_as_it_is_written() {
     assert_eq!(ctl("get /lock/order"), "");
 
     assert!(ctl("member list -w table").contains("| started |"));
-    // Members must know each other for five seconds before another one may join.
+    // Members must be connected for five seconds before another can join.
     let add = words("member add etcd4 --peer-urls=http://127.0.0.1:1");
     let wait = Wait::up_to(Duration::from_secs(30)).pause_ms(200);
     let added =
@@ -259,7 +260,7 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // The process may have ended by itself; then both calls change nothing.
+        // Both calls are harmless if the process has already exited.
         drop(self.child.kill());
         drop(self.child.wait());
     }

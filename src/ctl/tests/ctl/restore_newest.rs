@@ -19,7 +19,7 @@ fn an_empty_backup_after_a_loss_is_not_chosen() {
         command.arg("--data-dir").arg(dir.join("restored")).run()
     };
 
-    // By their names, the backup of the empty store is the newer one.
+    // Name the empty store's backup so that it sorts as the newer one.
     save("detcd-20260102-000000.db");
     printed(&endpoint, "put account 100", "");
     save("detcd-20260101-000000.db");

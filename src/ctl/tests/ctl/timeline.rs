@@ -1,4 +1,4 @@
-//! Real members in an outage: the tools must name its cause while it lasts.
+//! Tests that the tools identify the cause of an ongoing outage in a real cluster.
 
 use crate::{WAIT, printed, run, start, words};
 use anyhow::ensure;
@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-/// Repeats a command until its output has all these texts.
+/// Retries a command until its output contains all of `texts`.
 fn says(endpoints: &str, line: &str, texts: &[&str]) -> Output {
     retry(WAIT, || {
         let output = run(endpoints, &words(line), "");
@@ -92,7 +92,7 @@ fn a_partition_is_fetched_and_saved_without_a_quorum_a_login_or_any_data() {
         printed(&url, line, "");
     }
 
-    // Each member comes back on a port that the others do not know.
+    // Restart each member on a port that its peers don't know.
     for index in 0..3 {
         cluster.kill(index).unwrap();
     }
@@ -113,7 +113,8 @@ fn a_partition_is_fetched_and_saved_without_a_quorum_a_login_or_any_data() {
     let hint = says(&url, "put a b --dial-timeout=1s", &["Hint: "]).stderr;
     assert_eq!(hint.matches("detcdctl doctor").count(), 1, "{hint}");
 
-    // After ten seconds, the reads by which members catch up have timed out. They are no writes.
+    // After ten seconds, the members' catch-up reads have timed out. They must not count as failed
+    // writes.
     let story = says(&url, "timeline", &["STILL OPEN: m0 serves no clients for 1"]).stdout;
     assert!(!http::get(&url, "/metrics").body.contains("read_indexes_failed_total 0"));
     assert!(!story.contains("failed writes"), "{story}");

@@ -1,4 +1,4 @@
-//! `top` in a terminal, while members die and hang.
+//! Tests `top` in a terminal while members crash and hang.
 
 use crate::{printed, run, start, words};
 use harness::terminal::Terminal;
@@ -53,7 +53,7 @@ fn it_sorts_by_a_column() {
     let mut top = top(&endpoints[0], 160, 24);
     top.wait_for(|screen| screen.contains("PEER p99") && has_row(screen, "m1", "B"), || {});
 
-    // The third column is that of the reads.
+    // The third column is the read rate.
     top.press("sss").expect("it runs");
     let is_first = |screen: &str| screen.lines().nth(3).is_some_and(|row| row.starts_with("m1"));
     top.wait_for(is_first, || drop(run(&endpoints[1], &words("get a"), "")));

@@ -1,4 +1,4 @@
-//! `backup --continuous`: runs the archiver, its scheduled verification, and its port.
+//! `backup --continuous`: runs the archiver, scheduled verification and the monitoring endpoint.
 
 use super::errors::DAMAGED;
 use super::moment;
@@ -22,7 +22,7 @@ use tokio::time::sleep;
 
 /// After a signal, the archiver has this long to store the last writes.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-/// A failed verification is repeated after this time at the latest.
+/// The maximum delay before a failed verification is retried.
 const VERIFY_RETRY: Duration = Duration::from_secs(30 * 60);
 
 /// The flags of `backup` for the archiver.
@@ -71,7 +71,7 @@ async fn run_archiver(
     options: &Options,
     reporter: &Arc<Reporter>,
 ) -> Result<()> {
-    // A wrong target fails here. Later failures of the store are outages, and are retried.
+    // Fail fast on an invalid target. Later store failures are treated as outages and retried.
     let mut archive = target::open_to_write(target, flags.scratch).await?;
     archive.catalog().await?;
     let scratch_dir = archive.scratch_dir.clone();
@@ -140,8 +140,8 @@ async fn stop_on_signal(archiver: &Archiver) -> Result<()> {
     Err(Failure::of("stopped, but the last writes may not be archived").explained())
 }
 
-/// Verifies the archive in a child process, because a trial restore holds all keys in memory. The
-/// archiver itself stays small, and is not delayed.
+/// Verifies the archive in a child process, because a trial restore holds all keys in memory. This
+/// keeps the archiver small and responsive.
 struct Verifier<'a> {
     target: &'a str,
     scratch_dir: &'a Path,

@@ -1,10 +1,10 @@
-//! The exit codes and hints for the errors of an archive.
+//! Exit codes and hints for archive errors.
 
 use crate::detcdctl::failure::cause::Cause;
 use crate::detcdctl::failure::{BAD_INPUT, ERROR, Failure};
 use detcd_archive::Error;
 
-/// The exit code if files of the archive are missing or corrupt.
+/// The exit code for missing or corrupt archive files.
 pub(super) const DAMAGED: u8 = BAD_INPUT;
 /// The exit code if the archive belongs to another archiver or cluster.
 pub(super) const CONFLICT: u8 = 6;

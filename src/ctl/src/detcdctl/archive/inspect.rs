@@ -1,4 +1,4 @@
-//! `archive get` and `archive diff`: keys as they were, from an archive or a snapshot file.
+//! `archive get` and `archive diff`: read historical keys from an archive or a snapshot file.
 
 use super::matching::Matching;
 use super::moment;
@@ -49,7 +49,7 @@ struct Selection {
 }
 
 impl Selection {
-    /// Drops or decodes the value, as the flags ask.
+    /// Drops or decodes the value according to the flags.
     async fn prepare(&self, kv: &mut KeyValue) -> Result<()> {
         if self.keys_only {
             kv.value.clear();
@@ -57,7 +57,7 @@ impl Selection {
         self.decoder.decode(kv).await
     }
 
-    /// Returns the revision of `point`, and the keys at it.
+    /// Returns the revision for `point` and the keys at that revision.
     async fn read(&self, point: Point) -> Result<(i64, Keys)> {
         let set = self.matching.key_set(&self.words)?;
         if !target::is_backup_file(&self.source) {
@@ -155,7 +155,7 @@ pub(super) fn verb(change: &Change) -> &'static str {
     }
 }
 
-/// A change in the form of a watch event.
+/// Converts a change to a watch event.
 fn to_event(change: Change) -> Event {
     let kind = if change.after.is_some() { EventType::Put } else { EventType::Delete };
     let kv = change.after.unwrap_or(KeyValue { key: change.key, ..KeyValue::default() });

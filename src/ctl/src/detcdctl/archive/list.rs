@@ -62,8 +62,8 @@ fn print_generation(generation: &Generation) {
     println!("  segments: {}, {}", generation.segments.len(), size(bytes));
 }
 
-/// Names the revisions between two generations. They may be lost, or a restore may have skipped
-/// them.
+/// Prints the revision gap between two generations. These revisions were either lost or skipped by
+/// a restore.
 fn print_gap(earlier: &Generation, later: &Generation) {
     let last = earlier.last_revision();
     if let Some(base) = later.bases.first()

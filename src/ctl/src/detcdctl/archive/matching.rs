@@ -1,4 +1,4 @@
-//! The flags that say which keys the arguments of a command stand for.
+//! Flags that control how key arguments are matched.
 
 use crate::detcdctl::failure::{Failure, Result};
 use bytes::Bytes;
@@ -33,7 +33,8 @@ impl Matching {
     }
 
     pub(super) fn key_set(&self, words: &[Bytes]) -> Result<KeySet> {
-        // Beside other keys, an empty one is more likely an unset variable than the whole store.
+        // Among several keys, an empty one is more likely an unset shell variable than a request
+        // for the whole store.
         if words.len() > 1 && words.iter().any(Bytes::is_empty) {
             return Err(Failure::misuse("one of the keys is empty"));
         }

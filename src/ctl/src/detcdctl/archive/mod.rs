@@ -1,7 +1,7 @@
 //! The commands for continuous backups: `backup --continuous`, `archive`, `history` and `undo`.
 //!
-//! `detcd-archive` does the work. Here are the flags and the output, and the parts that can't be
-//! simulated: S3, and the port for health and metrics.
+//! The logic lives in `detcd-archive`. This module provides the flags, the output, and the parts
+//! that can't be simulated: S3 and the health and metrics endpoint.
 
 pub(crate) mod continuous;
 mod errors;
@@ -34,7 +34,7 @@ pub(crate) enum Command {
     Verify(verify::Verify),
 }
 
-/// Runs a subcommand of `archive`. None needs a server, or changes the archive.
+/// Runs an `archive` subcommand. None of them needs a server or modifies the archive.
 pub(crate) async fn run(command: Command, options: &Options) -> Result<()> {
     match command {
         Command::List(args) => list::run(args, options.output).await,

@@ -1,4 +1,4 @@
-//! Parses the revisions, times and periods on the command line.
+//! Parses revision, time and duration arguments.
 
 use detcd_archive::{Point, Timestamp};
 use detcd_env::RealClock;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-/// A value that is not in the form that its flag needs.
+/// A malformed flag value.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ParseError {
     #[error(
@@ -18,7 +18,7 @@ pub(crate) enum ParseError {
     Period,
 }
 
-/// Parses a revision or a time. A time without a zone is refused: a guess could be hours off.
+/// Parses a revision or a time. A time zone is required, because a guess could be hours off.
 pub(crate) fn point(text: &str) -> Result<Point, ParseError> {
     if text == "latest" {
         return Ok(Point::Latest);
@@ -44,7 +44,7 @@ pub(crate) fn period_or_zero(text: &str) -> Result<Duration, ParseError> {
     detcd_config::duration::parse(text).ok_or(ParseError::Period)
 }
 
-/// Like [`period_or_zero`], but refuses zero, which could be meant as "forever".
+/// Like [`period_or_zero`], but rejects zero, which could be intended as "forever".
 pub(crate) fn period(text: &str) -> Result<Duration, ParseError> {
     let period = period_or_zero(text)?;
     if period.is_zero() { Err(ParseError::Period) } else { Ok(period) }

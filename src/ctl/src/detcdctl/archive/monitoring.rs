@@ -1,4 +1,4 @@
-//! The archiver's pages `/health` and `/metrics`.
+//! The archiver's `/health` and `/metrics` endpoints.
 
 use super::verify::Report;
 use bytes::Bytes;
@@ -15,9 +15,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 
-/// An archive is unhealthy once a flush is this late. That allows for a failover to another member.
+/// How late a flush may be before the archive is unhealthy. Allows time to fail over to another
+/// member.
 const HEALTHY_DELAY_MAX: Duration = Duration::from_secs(30);
-/// These limits keep clients of the port from using up the archiver's file descriptors.
+/// These limits keep HTTP clients from exhausting the archiver's file descriptors.
 const CONNECTIONS_MAX: usize = 64;
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -47,7 +48,7 @@ impl Monitoring {
         Monitoring { archiver, clock, flush_interval, verification: Mutex::default() }
     }
 
-    /// `None` stands for a failure.
+    /// Records a verification result, where `None` means failure.
     pub(super) fn record_verification(&self, report: Option<&Report>) {
         let mut verification = self.verification.lock().expect("no holder panics");
         verification.has_failed = report.is_none();
@@ -72,7 +73,7 @@ impl Monitoring {
         let connection =
             http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(socket), service);
 
-        // A failure concerns only that client.
+        // A failure affects only this client.
         tokio::time::timeout(CONNECTION_TIMEOUT, connection).await.ok();
     }
 
@@ -108,17 +109,18 @@ async fn accept(listener: &TcpListener) -> TcpStream {
     }
 }
 
-/// What both pages are made of.
+/// The data served by both endpoints.
 struct Page {
     status: Status,
-    /// The time since the archive last had all writes, or since the start if it never had.
+    /// The time since the archive was last up to date, or since startup if it never was.
     age: Duration,
     flush_interval: Duration,
     verification: Verification,
 }
 
 impl Page {
-    /// The details are only in the log, because anybody may read this page.
+    /// Summarizes why the archive is unhealthy. Details go only to the log, because this endpoint
+    /// is unauthenticated.
     fn problem(&self) -> Option<&'static str> {
         if self.status.complete_at.is_none() || self.age > self.flush_interval + HEALTHY_DELAY_MAX {
             Some("the archive is not up to date")
@@ -179,7 +181,7 @@ impl Page {
     }
 }
 
-/// One metric in the text format of Prometheus.
+/// Formats one metric in the Prometheus text format.
 fn metric(suffix: &str, help: &str, value: impl std::fmt::Display) -> String {
     let name = format!("detcd_archive_{suffix}");
     let kind = if suffix.ends_with("_total") { "counter" } else { "gauge" };

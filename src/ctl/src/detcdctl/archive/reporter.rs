@@ -1,4 +1,4 @@
-//! Shows the events of an archive on the standard error.
+//! Reports archive events on stderr.
 
 use crate::backups::table::size;
 use crate::detcdctl::output::progress_bar;
@@ -11,14 +11,15 @@ use std::time::{Duration, Instant};
 
 /// Without a terminal, a step prints its progress at this interval.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-/// An outage repeats the same few failures. Each is printed once in this time.
+/// The minimum interval between repeats of the same failure message during an outage.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
-/// How long the end of the archiver waits for its log.
+/// How long the archiver waits to flush its log at shutdown.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub(super) struct Reporter {
-    /// Only the archiver has one. Other commands print directly, in order with their output.
+    /// A log queue, used only by the archiver. Other commands print directly, to stay in order with
+    /// their output.
     queue: Option<Arc<Lines>>,
     step: Mutex<Option<Step>>,
     recent_failures: Mutex<Vec<(String, Instant)>>,
@@ -31,14 +32,14 @@ struct Step {
 }
 
 impl Reporter {
-    /// A reporter that never waits, so that a pipe that nobody reads can't stop the archiver.
+    /// Creates a non-blocking reporter, so that a full pipe can't stall the archiver.
     pub(super) fn queued() -> io::Result<Reporter> {
         let queue = Lines::new("stderr", |count| format!("Warning: {count} lines were lost"));
         queue.start(StreamOutput::stderr())?;
         Ok(Reporter { queue: Some(queue), ..Reporter::default() })
     }
 
-    /// Prints a line. Unlike `eprintln!`, it does not end the process if the log's disk is full.
+    /// Prints a line. Unlike `eprintln!`, this does not exit the process if the log's disk is full.
     pub(super) fn log(&self, line: &str) {
         match &self.queue {
             Some(queue) => queue.push(line.to_string()),

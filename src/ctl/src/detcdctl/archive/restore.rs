@@ -1,4 +1,4 @@
-//! `archive restore`: writes a snapshot of any archived moment.
+//! `archive restore`: writes a snapshot of any archived point in time.
 
 use super::moment;
 use super::target::{self, Scratch};
@@ -8,7 +8,7 @@ use clap::Args;
 use detcd_archive::{FALLBACK_TTL_SECS, Generation, Located, Point, Restored};
 use std::path::{Path, PathBuf};
 
-/// The advised bump goes this far past the archive, for the revisions that never reached it.
+/// How far past the archive the recommended revision bump goes, to cover unarchived revisions.
 const BUMP_MARGIN: i64 = 1_000_000_000;
 
 const AFTER_HELP: &str = "\

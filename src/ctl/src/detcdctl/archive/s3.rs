@@ -10,9 +10,9 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
 use std::io::{self, ErrorKind};
 
-/// Few, so that an outage is soon reported. The archiver then retries by itself.
+/// Kept low so that outages are reported quickly. The archiver then retries on its own.
 const RETRIES_MAX: usize = 4;
-/// Where `object_store` looks. It uses the first that is configured, and no other.
+/// The credential sources that `object_store` checks. It uses only the first configured one.
 const CREDENTIAL_SOURCES: &str = "AWS_ACCESS_KEY_ID with AWS_SECRET_ACCESS_KEY, \
     AWS_WEB_IDENTITY_TOKEN_FILE with AWS_ROLE_ARN, AWS_CONTAINER_CREDENTIALS_RELATIVE_URI, \
     AWS_CONTAINER_CREDENTIALS_FULL_URI with AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE, and the \
@@ -27,7 +27,7 @@ pub(super) struct S3 {
 }
 
 impl S3 {
-    /// Parses `s3://BUCKET/PREFIX`, and reads the `AWS_` variables. It sends no request.
+    /// Parses `s3://BUCKET/PREFIX` and reads the `AWS_` variables, without sending any request.
     pub(super) fn open(url: &str) -> Result<S3> {
         let location = url.strip_prefix("s3://").unwrap_or_default();
         let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
@@ -49,8 +49,8 @@ impl S3 {
         })
     }
 
-    /// The bucket, once there are credentials, which are cached. A request would fetch them too,
-    /// but its error would look as if S3 could not be reached.
+    /// Returns the bucket after fetching credentials, which are cached. A request would fetch them
+    /// too, but a failure would then look as if S3 were unreachable.
     async fn bucket(&self) -> io::Result<&AmazonS3> {
         if self.needs_credentials
             && let Err(error) = self.bucket.credentials().get_credential().await
@@ -113,7 +113,8 @@ fn to_io(error: object_store::Error) -> io::Error {
         _ => ErrorKind::Other,
     };
 
-    // The outer errors only count retries. A refusal is XML, of which two elements matter.
+    // The outer errors only report retry counts. An S3 error response is XML, from which only the
+    // code and message are needed.
     let text = anyhow::Error::new(error).root_cause().to_string();
     match (element(&text, "Code"), element(&text, "Message")) {
         (Some(code), Some(message)) => io::Error::new(kind, format!("S3 says {code}: {message}")),

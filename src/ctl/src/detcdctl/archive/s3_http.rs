@@ -1,4 +1,4 @@
-//! The HTTP client for `object_store`, made of the libraries that the tools already have.
+//! An HTTP client for `object_store`, built on the tools' existing dependencies.
 
 use crate::detcdctl::failure::{Failure, Result};
 use detcd_net::tls::provider;
@@ -18,7 +18,7 @@ use std::time::Duration;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long the server may be silent. An upload gets more time, by its size.
+/// The server inactivity timeout. Uploads get extra time in proportion to their size.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(20);
 const UPLOAD_BYTES_PER_SEC_MIN: u64 = 50_000;
 
@@ -44,7 +44,7 @@ impl Transport {
         Ok(Transport(Client::builder(TokioExecutor::new()).build(connector)))
     }
 
-    /// Reads the whole response, so that one that breaks off is retried like any other failure.
+    /// Reads the whole response, so that a truncated one is retried like any other failure.
     async fn send(&self, request: HttpRequest) -> anyhow::Result<HttpResponse> {
         let upload_secs = request.body().content_length() as u64 / UPLOAD_BYTES_PER_SEC_MIN;
         let limit = SILENCE_TIMEOUT + Duration::from_secs(upload_secs);
@@ -77,7 +77,7 @@ impl HttpService for Transport {
         Self: 'future,
     {
         Box::pin(async move {
-            // Errors of this kind are retried, which is safe for all requests of an archive.
+            // This error kind is retried, which is safe for all archive requests.
             self.send(request).await.map_err(|error| {
                 HttpError::new_boxed(HttpErrorKind::Request, format!("{error:#}").into())
             })
@@ -85,7 +85,7 @@ impl HttpService for Transport {
     }
 }
 
-/// The CAs in the file `AWS_CA_BUNDLE`, or else those of the system.
+/// Loads the CAs from `AWS_CA_BUNDLE`, falling back to the system's.
 fn trusted_cas() -> Result<RootCertStore> {
     let found = match std::env::var_os("AWS_CA_BUNDLE") {
         Some(path) if !path.is_empty() => {

@@ -1,4 +1,4 @@
-//! Opens the archive that a command line names.
+//! Opens the archive specified on the command line.
 
 use super::errors::CONFLICT;
 use super::reporter::Reporter;
@@ -12,7 +12,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Unlike `/tmp`, this is on a disk even where that is in memory.
+/// Disk-backed even on systems that keep `/tmp` in memory.
 const LARGE_TEMPORARY_DIR: &str = "/var/tmp";
 
 /// The flag for temporary files.
@@ -40,7 +40,8 @@ impl Scratch {
     }
 }
 
-/// A mistyped `s3:/bucket` counts too, so that it is refused and does not become a directory.
+/// Whether `target` is a URL. A mistyped `s3:/bucket` counts too, so that it is rejected instead of
+/// becoming a directory.
 pub(crate) fn is_url(target: &str) -> bool {
     target.contains("://") || target.to_ascii_lowercase().starts_with("s3:")
 }
@@ -60,7 +61,7 @@ pub(super) fn open(target: &str, scratch: &Scratch) -> Result<Archive> {
     Ok(with_store(Directory::read_only(Arc::new(RealDisk::default()), Path::new(target)), scratch))
 }
 
-/// Whether a single backup is given in the place of an archive.
+/// Whether `target` is a backup file rather than an archive.
 pub(super) fn is_backup_file(target: &str) -> bool {
     Path::new(target).is_file()
 }

@@ -1,4 +1,4 @@
-//! `undo`: puts keys of a running cluster back, after a preview.
+//! `undo`: reverts keys in a running cluster after showing a preview.
 
 use super::inspect::verb;
 use super::matching::Matching;
@@ -78,7 +78,7 @@ impl Flags {
         self.archive.as_deref().filter(|archive| target::is_backup_file(archive))
     }
 
-    /// The moment to return to. Fails unless the source can have it.
+    /// The point in time to revert to. Fails if the source does not support it.
     fn point(&self) -> Result<Point> {
         let has_backup_file = self.backup_file().is_some();
         let text = match self.to {
@@ -134,7 +134,7 @@ pub(crate) async fn run(args: Flags, options: &Options) -> Result<()> {
         apply(&undo, options).await?;
     }
 
-    // Leaving these keys alone is a failure only if the operator has asked for keys with leases.
+    // Skipping these keys is a failure only if the operator asked to include leased keys.
     let count = undo.leased.iter().filter(|(_, state)| !undo_options.allows(*state)).count();
     if count > 0 {
         let text = format!("Keys left alone because of a lease: {count}");
@@ -173,7 +173,7 @@ async fn plan(args: &Flags, undo_options: &UndoOptions, options: &Options) -> Re
     }
 }
 
-/// Shows how the values would change. Only this output is decoded, and not what is written.
+/// Shows how the values would change. Decoding affects only this output, not the values written.
 async fn print_values(undo: &Undo, args: &Flags) -> Result<()> {
     for change in undo.changes.iter().take(args.preview_limit()) {
         if let Some(after) = &change.after {
@@ -218,7 +218,7 @@ fn print_preview(undo: &Undo, args: &Flags) {
     }
 }
 
-/// Names each of several arguments that changes nothing, because it may be mistyped.
+/// Reports each of several key arguments that matches no change, since it may be a typo.
 fn note_idle_arguments(undo: &Undo, args: &Flags) -> Result<()> {
     if undo.changes.is_empty() {
         return Ok(());
@@ -265,13 +265,13 @@ fn print_keys(title: &str, keys: &[Bytes], limit: usize) {
 }
 
 async fn apply(undo: &Undo, options: &Options) -> Result<()> {
-    // The question may have been open for long, so this takes a new connection.
+    // Reconnect, because the confirmation prompt may have been open for a long time.
     let mut client = options.connect().await?;
     let reporter = Reporter::default();
     let total = undo.changes.len() as i64;
     let applied = undo.apply(&mut client, |done| reporter.progress("keys", done as i64, total));
 
-    // A time such as "10m ago" would mean another revision in the next run.
+    // A relative time such as "10m ago" would resolve to a different revision on a rerun.
     let moment = match undo.generation {
         Some(number) => format!("--to {} --generation {number}", undo.revision),
         None => format!("--to {}", undo.revision),

@@ -1,4 +1,4 @@
-//! Makes values readable, and shows how two of them differ.
+//! Decodes and diffs values for display.
 
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::output::quoting::quote;
@@ -27,8 +27,8 @@ impl Decoder {
         self.decoder.is_some()
     }
 
-    /// Replaces the value by the program's output. One that the program refuses stays as it is,
-    /// with a warning, because a prefix may hold values of several kinds.
+    /// Replaces the value with the decoder's output. If the decoder rejects it, warns and keeps the
+    /// original, because a prefix may hold values of several kinds.
     pub(super) async fn decode(&self, kv: &mut KeyValue) -> Result<()> {
         let Some(line) = &self.decoder else { return Ok(()) };
         if kv.value.is_empty() {
@@ -57,7 +57,7 @@ impl Decoder {
         Ok(())
     }
 
-    /// The indented lines in which two decoded values differ.
+    /// Returns an indented line diff of two decoded values.
     pub(super) async fn diff(&self, before: Option<&KeyValue>, after: &KeyValue) -> Result<String> {
         let mut before = before.cloned();
         let mut after = after.clone();
@@ -68,7 +68,7 @@ impl Decoder {
     }
 }
 
-/// The indented lines in which `value` differs from the value before it.
+/// Returns an indented line diff between the previous value and `value`.
 fn value_diff(before: Option<&KeyValue>, value: &[u8]) -> String {
     let old = before.map(|kv| lines(&kv.value)).unwrap_or_default();
     let new = lines(value);
@@ -82,8 +82,8 @@ fn value_diff(before: Option<&KeyValue>, value: &[u8]) -> String {
     changed.map(|line| format!("  {line}\n")).collect()
 }
 
-/// A value as lines that can be compared: JSON with one field a line, other text as it is, and the
-/// readable parts of anything else.
+/// Renders a value as lines for diffing. JSON gets one field per line, other text is unchanged, and
+/// binary data is reduced to its printable parts.
 fn lines(value: &[u8]) -> String {
     if let Ok(json) = serde_json::from_slice::<serde_json::Value>(value)
         && (json.is_object() || json.is_array())

@@ -1,4 +1,4 @@
-//! `auth`, `user` and `role`: who may read and write what.
+//! `auth`, `user` and `role`: authentication and role-based access control.
 
 use crate::detcdctl::args::{bytes, exactly, lossy};
 use crate::detcdctl::commands::keys::UNBOUNDED;
@@ -185,7 +185,7 @@ pub(crate) async fn authentication(args: Auth, options: &Options) -> Result<()> 
     Ok(())
 }
 
-/// Turns authentication on. Like etcdctl, it grants the role root to the user root if necessary.
+/// Enables authentication. Like etcdctl, grants the `root` role to the `root` user if necessary.
 async fn enable(options: &Options) -> Result<()> {
     let mut client = options.connect().await?;
     match client.call(AuthEnableRequest {}).await {
@@ -201,7 +201,7 @@ async fn enable(options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// Asks for a new password, twice on a terminal.
+/// Reads a new password, with confirmation if on a terminal.
 pub(crate) fn new_password(user: &str, from_terminal: bool) -> Result<String> {
     if !from_terminal {
         let mut line = String::new();
@@ -226,8 +226,8 @@ fn prompt_password(prompt: String) -> Result<String> {
     })
 }
 
-/// Runs `user add`. Unless `--no-password` is set, the password comes from its flag, from
-/// `NAME:PASSWORD`, or from the input, in this order.
+/// Runs `user add`. Unless `--no-password` is set, the password comes from its flag,
+/// `NAME:PASSWORD` or stdin, in that order of precedence.
 async fn add_user(args: AddUser, options: &Options) -> Result<()> {
     let word = only_name(args.words, "user", "add")?;
     let no_password = args.no_password;
@@ -350,7 +350,7 @@ fn permission_range(args: &Keys, words: &[Bytes]) -> Result<(Bytes, Bytes)> {
         return Err(Failure::misuse("--from-key and --prefix flags are mutually exclusive"));
     }
 
-    // The server accepts no empty key, so the lowest possible key stands in for it.
+    // The server rejects an empty key, so substitute the lowest possible key.
     let key = words[0].clone();
     if key.is_empty() {
         let end = if args.prefix || args.from_key { UNBOUNDED } else { Bytes::new() };
@@ -438,7 +438,8 @@ async fn grant(args: Keys, options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// etcd has one error for removing root and for an invalid range. After a grant, it is the range.
+/// etcd returns the same error for removing root and for an invalid range. For a grant, it means
+/// the latter.
 fn blame_range(failure: Failure) -> Failure {
     if matches!(failure.cause, Cause::Server(WireError::Api(Error::InvalidAuthManagement))) {
         failure.blaming(BadArgument::KeyRange)
@@ -489,12 +490,12 @@ fn print_role(options: &Options, role: &str, response: &AuthRoleGetResponse) {
     );
 }
 
-/// A role in the format `simple`: the ranges that it may read, and those that it may write.
+/// Formats a role's readable and writable ranges in the `simple` format.
 fn role_text(role: &str, response: &AuthRoleGetResponse) -> Vec<u8> {
     let mut text = format!("Role {role}\n").into_bytes();
     for (title, access) in [("KV Read:\n", Type::Read), ("KV Write:\n", Type::Write)] {
         text.extend(title.as_bytes());
-        // The role root may access all keys without any granted permission.
+        // The `root` role can access all keys without any explicit permission.
         if role == ROOT && response.perm.is_empty() {
             text.extend(b"\t[, <open ended>\n");
         }
@@ -507,7 +508,7 @@ fn role_text(role: &str, response: &AuthRoleGetResponse) -> Vec<u8> {
     text
 }
 
-/// The keys of a permission, on one line.
+/// Formats a permission's key range on one line.
 fn permission_line(Permission { key, range_end, .. }: &Permission) -> Vec<u8> {
     if range_end.is_empty() {
         return [b"\t", &key[..], b"\n"].concat();

@@ -1,4 +1,4 @@
-//! `check`: puts load on a cluster, and says whether it bears it.
+//! `check`: load-tests a cluster.
 
 use crate::detcdctl::failure::cause::Cause;
 use crate::detcdctl::failure::{BAD_FEATURE, BAD_INPUT, ERROR, Failure, INTERRUPTED, Result};
@@ -51,13 +51,13 @@ pub(crate) struct Load {
     auto_defrag: bool,
 }
 
-/// The numbers behind a value of `--load`, as in etcdctl.
+/// The workload parameters for a `--load` value, as in etcdctl.
 #[derive(Clone, Copy)]
 struct Workload {
     clients: usize,
     /// The rate of `check perf`.
     writes_per_second: u64,
-    /// The number of keys of `check datascale`.
+    /// The number of keys for `check datascale`.
     keys: u64,
 }
 
@@ -100,7 +100,7 @@ pub(crate) async fn check(command: Check, options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// Fails if any key has this prefix, because the check deletes all such keys at its end.
+/// Fails if any key has this prefix, because the check deletes all such keys when it finishes.
 async fn refuse_used_prefix(client: &mut Client, prefix: &str) -> Result<()> {
     let key = prefix.to_string().into();
     let range_end = prefix_end(prefix.as_bytes());
@@ -139,7 +139,7 @@ async fn clean_up(client: &mut Client, args: &Load, options: &Options) -> Result
     Ok(())
 }
 
-/// Writes that are under way.
+/// In-flight writes.
 struct Writes {
     /// The latency of each write, or its error.
     results: mpsc::UnboundedReceiver<detcd_client::Result<Duration>>,
@@ -155,14 +155,14 @@ const LEFT: &str = "interrupted; delete the keys of this check with `del --prefi
 /// How fast and for how long a check writes.
 #[derive(Clone, Copy)]
 enum Pace {
-    /// This many writes a second, for `TEST_SECONDS`.
+    /// This many writes per second, for `TEST_SECONDS`.
     PerSecond(u64),
-    /// This many writes in all, as fast as possible.
+    /// This many writes in total, as fast as possible.
     Total(u64),
 }
 
 impl Pace {
-    /// How long after the start the write with this number is due; `None` if the check is over.
+    /// When write `number` is due, relative to the start, or `None` if the check is over.
     fn due(self, number: u64) -> Option<Duration> {
         if number >= STOP {
             return None;
@@ -240,8 +240,8 @@ struct Measurements {
     has_errors: bool,
 }
 
-/// Collects the results, and prints the errors. After an interrupt it still waits for the writes
-/// that are under way, so that the cleanup finds all keys.
+/// Collects the results and prints any errors. Waits for in-flight writes even after an interrupt,
+/// so that the cleanup finds all keys.
 async fn collect(mut writes: Writes, expected_count: u64) -> Result<Measurements> {
     let mut times = Vec::new();
     let mut errors = BTreeMap::<String, u64>::new();
@@ -284,13 +284,13 @@ async fn collect(mut writes: Writes, expected_count: u64) -> Result<Measurements
     Ok(Measurements { times, has_errors: !errors.is_empty() })
 }
 
-/// Prints whether a criterion is met, and returns that.
+/// Prints and returns whether a criterion is met.
 fn judge(is_met: bool, if_met: String, otherwise: String) -> bool {
     println!("{}", if is_met { if_met } else { otherwise });
     is_met
 }
 
-/// Runs `check perf`, with the limits of etcdctl. Returns whether the cluster has passed.
+/// Runs `check perf` with etcdctl's thresholds, and returns whether the cluster passed.
 async fn perf(load: Workload, args: &Load, options: &Options) -> Result<bool> {
     let rate = load.writes_per_second;
     let started_at = Instant::now();
@@ -327,7 +327,7 @@ async fn perf(load: Workload, args: &Load, options: &Options) -> Result<bool> {
     Ok(passed)
 }
 
-/// The member's resident memory in bytes. `when` is for the text of the error.
+/// The member's resident memory in bytes. `when` is used in the error message.
 async fn resident_bytes(client: &Client, when: &str) -> Result<f64> {
     let metrics = Metrics::read(client.connector()).await.ok();
     let bytes = metrics.and_then(|metrics| metrics.value("process_resident_memory_bytes"));

@@ -16,7 +16,7 @@ use detcd_proto::etcdserverpb::{
 };
 use prost::Message;
 
-/// The output formats that etcdctl does not have for a change of the members.
+/// The output formats that etcdctl does not support for membership changes.
 const UNSUPPORTED_FORMATS: [Format; 2] = [Format::Table, Format::Fields];
 
 /// The members of the cluster.
@@ -151,8 +151,8 @@ pub(crate) async fn member(args: Members, options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// Prints the response to a membership change. `name` is its protobuf type. `done` is the text for
-/// the format `simple`, to which the cluster id is appended.
+/// Prints the response to a membership change. `name` is its protobuf type, and `done` is the
+/// message for the `simple` format, to which the cluster ID is appended.
 fn print_change<M: Message>(
     options: &Options,
     name: &str,
@@ -168,7 +168,7 @@ fn print_change<M: Message>(
     options.output.print(name, response, || format!("{done} {cluster:16x}\n"), |_| {});
 }
 
-/// JSON with the ids in hexadecimal.
+/// JSON with the IDs in hexadecimal.
 fn hex_json(header: Option<ResponseHeader>, added: Option<&Member>, members: &[Member]) -> String {
     let header = header.unwrap_or_default();
     let mut head = vec![
@@ -189,7 +189,7 @@ fn hex_json(header: Option<ResponseHeader>, added: Option<&Member>, members: &[M
 }
 
 fn member_hex_json(member: &Member) -> String {
-    // An id of 0 is omitted, so the hexadecimal one can be put in front of the other fields.
+    // An ID of 0 is omitted, so the hexadecimal one can be put in front of the other fields.
     let rest = json::message("Member", &Member { id: 0, ..member.clone() });
     let separator = if rest == "{}" { "" } else { "," };
     format!("{{\"ID\":\"{:x}\"{separator}{}", member.id, &rest[1..])

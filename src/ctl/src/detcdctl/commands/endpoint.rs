@@ -67,7 +67,7 @@ pub(crate) enum Alarm {
     },
 }
 
-/// The members to ask: those of `--endpoints`, or all with `--cluster`.
+/// The endpoints to query: `--endpoints`, or every member with `--cluster`.
 async fn addresses(cluster: bool, options: &Options) -> Result<Vec<String>> {
     if !cluster {
         return Ok(options.client.endpoints.clone());
@@ -103,7 +103,7 @@ impl Health {
         self.failure.is_none()
     }
 
-    /// The text of the failure; empty for a healthy member.
+    /// The failure message, or empty for a healthy member.
     fn error(&self) -> &str {
         self.failure.as_ref().map_or("", |failure| &failure.text)
     }
@@ -175,7 +175,7 @@ async fn health(addresses: &[String], options: &Options) -> Result<()> {
     fail_if_any(failed, "unhealthy cluster")
 }
 
-/// Fails with this text if any endpoint has failed.
+/// Fails with the given message if any endpoint failed.
 fn fail_if_any(failed: Vec<FailedEndpoint>, text: &str) -> Result<()> {
     if failed.is_empty() {
         return Ok(());
@@ -183,7 +183,7 @@ fn fail_if_any(failed: Vec<FailedEndpoint>, text: &str) -> Result<()> {
     Err(Failure::new(ERROR, text).because(Cause::Endpoints(failed)))
 }
 
-/// A member is healthy if a read with a quorum succeeds and no alarm is raised.
+/// A member is healthy if a quorum read succeeds and no alarm is raised.
 async fn health_of(address: &str, options: &Options) -> Health {
     let started_at = Instant::now();
     let checked = with_timeout(options.client.command_timeout, async {
@@ -286,7 +286,7 @@ async fn status(addresses: &[String], options: &Options) -> Result<()> {
     }
 
     match failure {
-        // etcdctl prints no line with `Error:` here.
+        // etcdctl prints no `Error:` line here.
         Some(failure) => Err(Failure::new(ERROR, "").because(failure.cause)),
         None => Ok(()),
     }

@@ -1,5 +1,5 @@
-//! Commands that work on the files of backups and need no server. Called as `etcdutl`, this program
-//! has only these.
+//! Offline commands for backup files. These are the only commands available when the program is
+//! invoked as `etcdutl`.
 
 use crate::backups::{self, Defrag, FileOptions, Hashkv, Snapshot};
 use crate::command_line::{self, go_style};
@@ -47,7 +47,7 @@ pub(crate) async fn run(name: String) -> Result<()> {
     Ok(())
 }
 
-/// Prints the version as this tool of etcd does.
+/// Prints the version in the format of the corresponding etcd tool.
 pub(crate) fn print_version(tool: &str) {
     let api = ETCD_VERSION.rsplit_once('.').map_or(ETCD_VERSION, |(api, _)| api);
     println!("{tool} version: {ETCD_VERSION}\nAPI version: {api}");

@@ -1,8 +1,9 @@
 //! The queue of keys behind a lock or an election, as in etcd's Go package `concurrency`.
 //!
-//! Each contender puts the key `NAME/LEASE`, and the oldest key holds the lock or leads. All state
-//! is in these keys, so each function here can be repeated at another member after a failure. The
-//! server's own Lock service does not allow that: it deletes the key of a call that was broken off.
+//! Each contender puts the key `NAME/LEASE`, and the owner of the oldest key holds the lock or is
+//! the leader. All state is in these keys, so every function here can be retried on another member
+//! after a failure. The server's Lock service does not allow that, because it deletes the key when
+//! a request is interrupted.
 
 use crate::detcdctl::commands::keys::prefix_range;
 use bytes::Bytes;
@@ -15,7 +16,7 @@ use detcd_proto::etcdserverpb::{
 };
 use std::time::Duration;
 
-/// The pause after a member has ended a watch, so that one which always does is not flooded.
+/// The delay after a member closes a watch, to avoid flooding a member that always does so.
 const WATCH_PAUSE: Duration = Duration::from_millis(100);
 
 /// The keys of one lock or election.
@@ -28,7 +29,7 @@ impl KeyQueue {
         KeyQueue { prefix: [name, b"/"].concat().into() }
     }
 
-    /// Puts the key of this lease at the end of the queue, unless it is there already. Returns it.
+    /// Appends this lease's key to the queue unless it is already there, and returns the key.
     pub(crate) async fn join(
         &self,
         client: &mut Client,
@@ -51,8 +52,8 @@ impl KeyQueue {
         Ok(key)
     }
 
-    /// Waits until `key` is the oldest of the queue. Returns the response that shows it there, or
-    /// `None` if the key is gone, because its lease has expired.
+    /// Waits until `key` is the oldest in the queue. Returns the range response for the key, or
+    /// `None` if it is gone because its lease expired.
     pub(crate) async fn wait_for_turn(
         &self,
         client: &mut Client,
@@ -78,8 +79,9 @@ impl KeyQueue {
         }
     }
 
-    /// Calls `each` with the oldest key, if there is one, now and after each change of the queue.
-    /// Returns if changes can't be followed any more; a new call then begins with the present.
+    /// Calls `each` with the oldest key (if any), initially and after every change to the queue.
+    /// Returns when changes can no longer be followed. Calling it again resumes from the current
+    /// state.
     pub(crate) async fn observe(
         &self,
         client: &mut Client,
@@ -94,7 +96,7 @@ impl KeyQueue {
             let Some(changed) = changed else { return Ok(()) };
             revision = changed;
 
-            // The read is of that revision, so that a leader is shown however briefly it led.
+            // Read at that revision, so that even a short-lived leader is reported.
             oldest = match client.call(self.first_by_age(SortOrder::Ascend, revision)).await {
                 Err(error) if error.is(detcd_proto::Error::Compacted) => return Ok(()),
                 oldest => oldest?,
@@ -102,7 +104,7 @@ impl KeyQueue {
         }
     }
 
-    /// Reads the oldest or the newest key of the queue at a revision, where 0 is the present.
+    /// Builds a request for the queue's oldest or newest key at `revision` (0 for the latest).
     fn first_by_age(&self, order: SortOrder, revision: i64) -> RangeRequest {
         let (key, range_end) = prefix_range(&self.prefix);
         RangeRequest {
@@ -117,8 +119,8 @@ impl KeyQueue {
     }
 }
 
-/// Waits for the first change of a range of keys after the revision `after`, and returns its
-/// revision. Returns `None` if the member ends the watch first, for example after a compaction.
+/// Waits for the first change to a key range after revision `after`, and returns its revision.
+/// Returns `None` if the member closes the watch first, for example after a compaction.
 async fn wait_for_change(
     client: &Client,
     (key, range_end): (Bytes, Bytes),

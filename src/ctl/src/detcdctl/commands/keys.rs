@@ -129,7 +129,7 @@ pub(crate) fn prefix_range(prefix: &Bytes) -> (Bytes, Bytes) {
     if prefix.is_empty() { (UNBOUNDED, UNBOUNDED) } else { (prefix.clone(), prefix_end(prefix)) }
 }
 
-/// The keys that the words and `--prefix` or `--from-key` name, as (key, end).
+/// The (key, end) range selected by the arguments and `--prefix` or `--from-key`.
 fn range(words: &[Bytes], prefix: bool, from_key: bool) -> Result<(Bytes, Bytes)> {
     if words.len() > 1 && (prefix || from_key) {
         return Err(Failure::misuse(
@@ -156,13 +156,13 @@ pub(crate) fn is_serializable(consistency: &str) -> Result<bool> {
     }
 }
 
-/// Refuses the mutually exclusive flags `one` and `other`. `are_set` is whether both are given.
+/// Fails if the mutually exclusive flags `one` and `other` are both given (`are_set`).
 pub(crate) fn exclude(are_set: bool, one: &str, other: &str) -> Result<()> {
     let text = format!("`--{one}` and `--{other}` cannot be set at the same time, choose one");
     if are_set { Err(Failure::misuse(text)) } else { Ok(()) }
 }
 
-/// The request of `get`.
+/// Builds the request for `get`.
 pub(crate) fn range_request(args: &Get) -> Result<RangeRequest> {
     if args.words.is_empty() {
         return Err(Failure::misuse(
@@ -212,7 +212,8 @@ fn sorting(args: &Get) -> Result<(SortOrder, SortTarget)> {
         _ => return Err(Failure::new(BAD_FEATURE, format!("bad sort target {}", args.sort_by))),
     };
 
-    // Keys come in ascending order anyway, and without a sort the server need not read all first.
+    // Keys are returned in ascending order anyway, and an explicit sort makes the server read them
+    // all first.
     if order == SortOrder::Ascend && target == SortTarget::Key {
         return Ok((SortOrder::None, target));
     }
@@ -264,7 +265,7 @@ fn range_text(output: Output, response: &RangeResponse, values_only: bool) -> Ve
     texts.bytes
 }
 
-/// Reads a range with the RPC RangeStream, and merges the chunks into one response.
+/// Reads a range with the RangeStream RPC and merges the chunks into one response.
 async fn streamed(client: &mut Client, request: RangeRequest) -> Result<RangeResponse> {
     let mut chunks = loop {
         let error = match client.kv().range_stream(client.request(request.clone())).await {
@@ -287,7 +288,7 @@ async fn streamed(client: &mut Client, request: RangeRequest) -> Result<RangeRes
     Ok(whole)
 }
 
-/// The request of `put`. With `may_read_input`, a missing value is read from the standard input.
+/// Builds the request for `put`. With `may_read_input`, a missing value is read from stdin.
 pub(crate) fn put_request(args: Put, may_read_input: bool) -> Result<PutRequest> {
     let missing = "put command needs 1 argument and input from stdin or 2 arguments";
     let mut words = args.words;
@@ -330,7 +331,7 @@ pub(crate) fn put_request(args: Put, may_read_input: bool) -> Result<PutRequest>
     })
 }
 
-/// Runs `put`. If the arguments have no value, it is read from the standard input.
+/// Runs `put`. If the arguments have no value, it is read from stdin.
 pub(crate) async fn put(args: Put, options: &Options) -> Result<()> {
     options.output.refuse_table()?;
     let request = put_request(args, true)?;
@@ -344,7 +345,7 @@ pub(crate) async fn put(args: Put, options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// The request of `del`.
+/// Builds the request for `del`.
 pub(crate) fn delete_request(args: &Del) -> Result<DeleteRangeRequest> {
     if args.words.is_empty() || args.words.len() > 2 {
         return Err(Failure::misuse(

@@ -1,4 +1,4 @@
-//! `lease`: grants leases, renews them, and shows them.
+//! `lease`: grants, renews and inspects leases.
 
 use crate::detcdctl::args::{exactly, parse_decimal, parse_lease_id};
 use crate::detcdctl::failure::cause::BadArgument;
@@ -45,7 +45,7 @@ pub(crate) enum Lease {
     },
 }
 
-/// Parses the single argument as a hexadecimal lease id. `missing` is the error message for a wrong
+/// Parses the single argument as a hexadecimal lease ID. `missing` is the error message for a wrong
 /// number of arguments.
 fn id(words: Vec<String>, missing: &str) -> Result<i64> {
     let [text] = exactly(words, missing)?;

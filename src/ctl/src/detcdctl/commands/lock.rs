@@ -1,4 +1,4 @@
-//! `lock` and `elect`: only one holder at a time, for as long as this command runs.
+//! `lock` and `elect`: hold a distributed lock or leadership for as long as the command runs.
 
 use crate::detcdctl::args::{bytes, lossy};
 use crate::detcdctl::commands::key_queue::KeyQueue;
@@ -22,10 +22,10 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-/// The TTL of a candidate's lease, and of a lock with `--ttl=0`, in seconds: how long it may stay
-/// after this process dies.
+/// The lease TTL in seconds for a candidate, or for a lock with `--ttl=0`. This is how long either
+/// can outlive the process.
 const DEFAULT_TTL: i64 = 60;
-/// The exit code of `lock` if a signal has ended its program, as in etcdctl.
+/// The exit code of `lock` if its child is killed by a signal, as in etcdctl.
 const PROGRAM_KILLED: u8 = 255;
 
 /// Holds a lock until this command is stopped, or while a program runs.
@@ -51,7 +51,8 @@ pub(crate) struct Elect {
     listen: bool,
 }
 
-/// SIGINT and SIGTERM, which stop these commands. One that comes between two waits is kept.
+/// Listens for SIGINT and SIGTERM, which stop these commands. A signal that arrives between waits
+/// is not lost.
 struct StopSignals {
     interrupt: Signal,
     terminate: Signal,
@@ -66,7 +67,7 @@ impl StopSignals {
         }
     }
 
-    /// Runs `work` until it ends. Returns `None` if a signal comes first.
+    /// Runs `work` to completion, or returns `None` if a signal arrives first.
     async fn unless_stopped<T>(&mut self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
@@ -82,7 +83,7 @@ struct Session {
     client: Client,
     lease: i64,
     ttl: Duration,
-    /// The task that renews the lease. It ends when a member says that the lease is gone.
+    /// The lease renewal task, which exits when a member reports that the lease is gone.
     renewal: JoinHandle<()>,
     /// Notified after each renewal.
     renewed: Arc<Notify>,
@@ -93,7 +94,8 @@ impl Session {
     async fn begin(options: &Options, ttl: i64) -> Result<Session> {
         let mut client = options.connect().await?;
 
-        // If an attempt that has failed is applied all the same, its lease has no key, and expires.
+        // Retrying is safe: if a failed attempt was applied anyway, its lease has no keys and
+        // simply expires.
         let grant = async |client: &mut Client| client.call(LeaseGrantRequest { ttl, id: 0 }).await;
         let granted = with_failover(&mut client, grant).await?;
         let lease = granted.id;
@@ -108,8 +110,8 @@ impl Session {
         Ok(Session { client, lease, ttl, renewal, renewed })
     }
 
-    /// Waits until this process holds the lock or leads the election `name`. Returns the read of
-    /// its key. Fails with the text `expired` if the lease has expired meanwhile.
+    /// Waits until this process holds the lock or wins the election `name`, and returns the range
+    /// response for its key. Fails with the message `expired` if the lease expires first.
     async fn acquire(&mut self, name: &[u8], value: Bytes, expired: &str) -> Result<RangeResponse> {
         let queue = KeyQueue::new(name);
         let lease = self.lease;
@@ -121,8 +123,8 @@ impl Session {
         with_failover(&mut self.client, wait).await?.ok_or_else(|| session_expired(expired))
     }
 
-    /// Completes when the lease is gone, or when no renewal has succeeded for a whole TTL. By then
-    /// somebody else may have the lock.
+    /// Completes when the lease is gone or no renewal has succeeded for a full TTL, by which time
+    /// another client may hold the lock.
     async fn lost(&mut self) {
         loop {
             let has_renewed = tokio::select! {
@@ -136,7 +138,7 @@ impl Session {
         }
     }
 
-    /// Revokes the lease and so deletes its key. The next holder need not wait for it to expire.
+    /// Revokes the lease, deleting its key, so that the next holder need not wait for it to expire.
     async fn finish(mut self, options: &Options) {
         self.renewal.abort();
 
@@ -148,7 +150,7 @@ impl Session {
     }
 }
 
-/// Repeats `attempt` after an outage or a stale token, without a time limit.
+/// Retries `attempt` indefinitely after outages and stale tokens.
 async fn with_failover<T>(
     client: &mut Client,
     mut attempt: impl AsyncFnMut(&mut Client) -> detcd_client::Result<T>,
@@ -174,7 +176,7 @@ fn session_expired(text: &str) -> Failure {
     Failure::of(text).because(Cause::Server(WireError::SessionExpired))
 }
 
-/// The result of a command that was stopped before it had its turn.
+/// The failure for a command that was stopped while still waiting in the queue.
 fn canceled() -> Failure {
     Failure::of("context canceled").explained()
 }
@@ -215,7 +217,8 @@ async fn hold_lock(
         };
     }
 
-    // As in etcdctl, the program goes on without the lock. Killing it halfway may be worse.
+    // As in etcdctl, the program keeps running if the lock is lost, since killing it midway could
+    // be worse.
     let mut running = pin!(run(program, &held));
     tokio::select! {
         biased;
@@ -227,7 +230,7 @@ async fn hold_lock(
     }
 }
 
-/// Runs a program, and tells it the key in `held`. Its exit code becomes that of this command.
+/// Runs a program with the lock key from `held` in its environment, and propagates its exit code.
 async fn run(program: &[String], held: &RangeResponse) -> Result<()> {
     let revision = held.header.unwrap_or_default().revision;
     let status = tokio::process::Command::new(&program[0])
@@ -246,7 +249,7 @@ async fn run(program: &[String], held: &RangeResponse) -> Result<()> {
     Err(Failure::new(code.unwrap_or(PROGRAM_KILLED), describe_exit(status)).explained())
 }
 
-/// Says how a program has ended, in the words of Go for the usual signals.
+/// Describes how a program exited, using Go's wording for common signals.
 fn describe_exit(status: ExitStatus) -> String {
     match status.signal() {
         None => format!("exit status {}", status.code().unwrap_or_default()),

@@ -125,7 +125,7 @@ impl Mirror {
             .into()
     }
 
-    /// Copies all keys as they are at one revision, and returns it.
+    /// Copies all keys at a single revision, and returns that revision.
     async fn copy_all(&mut self, client: &mut Client) -> Result<i64> {
         let (mut key, range_end) = prefix_range(&self.source_prefix);
         let mut revision = 0;
@@ -167,8 +167,8 @@ impl Mirror {
         Ok(())
     }
 
-    /// Sends a write to the destination, and waits while that is down. A write that was sent is not
-    /// repeated, because the first attempt could still be applied after later ones.
+    /// Sends a write to the destination, waiting while it is down. A write that was already sent is
+    /// never retried, because the first attempt could still be applied after later writes.
     async fn send(&mut self, request: TxnRequest) -> Result<()> {
         loop {
             match self.client.call(request.clone()).await {
@@ -211,7 +211,7 @@ impl Mirror {
         }
     }
 
-    /// Copies what one watch reports, until it ends. `next` is the first revision not yet copied.
+    /// Copies events until the watch ends. `next` is the first revision not yet copied.
     async fn copy_changes(&mut self, mut responses: Watch, next: &mut i64) -> Result<WatchEnd> {
         loop {
             let response = match responses.message().await {
@@ -231,7 +231,7 @@ impl Mirror {
         }
     }
 
-    /// The operation that repeats an event at the destination.
+    /// Builds the operation that replays an event on the destination.
     fn replay(&self, event: &Event) -> Request {
         let kv = event.kv.clone().unwrap_or_default();
         match event.r#type() {
@@ -248,10 +248,10 @@ fn revision(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
-/// Why a watch has ended.
+/// Why a watch ended.
 enum WatchEnd {
-    /// The stream has failed or closed. The watch can resume at another member.
+    /// The stream failed or closed. The watch can resume on another member.
     Broken(Option<WireError>),
-    /// The server has canceled the watch, for this reason.
+    /// The server canceled the watch with this reason.
     Canceled(String),
 }

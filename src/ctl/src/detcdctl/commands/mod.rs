@@ -1,4 +1,4 @@
-//! The commands that etcdctl has too, and `du`. Each file has the commands of one subject.
+//! The etcdctl-compatible commands and `du`, with one file per topic.
 
 pub(crate) mod auth;
 pub(crate) mod check;

@@ -40,7 +40,7 @@ pub(crate) async fn save(words: Vec<String>, options: &Options) -> Result<()> {
     }
 
     let client = options.connect().await?;
-    // A member that stops during the backup leaves no file that looks complete.
+    // Download to a partial file, so that an interrupted backup never looks complete.
     let written = async {
         let mut part = PartialFile::create(Path::new(&path))?;
         let version = write(&client, &mut part).await?;

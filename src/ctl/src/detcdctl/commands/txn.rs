@@ -1,9 +1,9 @@
-//! `txn`: a transaction that is read from the input.
+//! `txn`: runs a transaction read from stdin.
 //!
-//! It has three sections: comparisons, operations if all of them hold, and operations otherwise.
-//! An empty line ends a section, as in etcdctl. Or each section begins with a line that names it
-//! (`compares:`, `success:`, `failure:`); then empty lines have no meaning, and the input may end
-//! after any section.
+//! The input has three sections: comparisons, success operations and failure operations. As in
+//! etcdctl, an empty line ends each section. Alternatively, each section can start with a heading
+//! (`compares:`, `success:`, `failure:`), in which case empty lines are ignored and the input may
+//! end after any section.
 
 use crate::detcdctl::args::{exactly, parse_words};
 use crate::detcdctl::commands::keys;
@@ -193,7 +193,7 @@ pub(crate) fn comparison(line: &str) -> Result<Compare> {
         return Err(bad_input(format!("malformed comparison: {line}")));
     };
 
-    // All targets but `value` are compared with a number. Lease ids are hexadecimal.
+    // All targets but `value` are compared with a number. Lease IDs are hexadecimal.
     let radix = if target == "lease" { 16 } else { 10 };
     let number = i64::from_str_radix(&String::from_utf8_lossy(&value), radix)
         .map_err(|_| bad_input(format!("invalid txn compare request: {line}")));
@@ -229,7 +229,7 @@ fn operation(line: &str) -> Result<RequestOp> {
         parse_words(words).map_err(|_| bad_input(format!("invalid txn request: {line}")))?;
     let request = match operation {
         Operation::Get(args) => Request::RequestRange(keys::range_request(&args)?),
-        // `false`: the value can't come from the standard input, which holds the transaction.
+        // `false`: the value can't come from stdin, which holds the transaction.
         Operation::Put(args) => Request::RequestPut(keys::put_request(args, false)?),
         Operation::Del(args) => Request::RequestDeleteRange(keys::delete_request(&args)?),
     };

@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 /// The maximum number of keys per range request.
 const PAGE_KEYS: i64 = 1000;
 /// The number of path segments that are kept beyond `--depth`, so that leading segments common to
-/// all keys, such as `/registry/`, need not count towards the depth.
+/// all keys, such as `/registry/`, need not count toward the depth.
 const MORE_PARTS: usize = 4;
 
 /// Prints how much space keys take, grouped by prefix like directories.
@@ -50,7 +50,7 @@ impl Share {
 
 type Shares = BTreeMap<Vec<u8>, Share>;
 
-/// The first `prefix_len` bytes of a key, and then `parts` more parts. A part ends with a slash.
+/// The first `prefix_len` bytes of a key, plus the next `parts` slash-terminated path segments.
 fn beginning(key: &[u8], prefix_len: usize, parts: usize) -> &[u8] {
     let slashes = key.iter().enumerate().skip(prefix_len).filter(|(_, byte)| **byte == b'/');
     slashes.map(|(at, _)| at + 1).nth(parts - 1).map_or(key, |end| &key[..end])
@@ -142,7 +142,7 @@ async fn read(client: &mut Client, prefix: &Bytes, parts: usize) -> Result<Share
             range_end: range_end.clone(),
             limit: PAGE_KEYS,
             revision,
-            // A slightly stale result is good enough here, and spares the leader.
+            // A slightly stale result is acceptable and avoids load on the leader.
             serializable: true,
             ..RangeRequest::default()
         };
@@ -170,7 +170,7 @@ async fn read(client: &mut Client, prefix: &Bytes, parts: usize) -> Result<Share
     Ok(shares)
 }
 
-/// Counts the keys of a page as read.
+/// Advances the progress bar by one page of keys.
 fn advance(progress: &ProgressBar, page: &RangeResponse) {
     // `count` includes this page and all later ones.
     progress.set_length(progress.position() + u64::try_from(page.count).unwrap_or(0));

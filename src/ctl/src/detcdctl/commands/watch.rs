@@ -1,4 +1,4 @@
-//! `watch`: prints the changes of keys as they happen, or runs a program for each.
+//! `watch`: prints key changes as they happen, or runs a program for each.
 
 use crate::detcdctl::args::{bytes, parse_words};
 use crate::detcdctl::commands::keys::prefix_range;
@@ -119,10 +119,10 @@ fn variable(name: &str) -> Option<String> {
     env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// Makes the task of one watch request a progress notification.
+/// Tells a watch task to request a progress notification.
 type Progress = mpsc::UnboundedSender<()>;
 
-/// Reads commands from the standard input, and starts a task for each `watch`.
+/// Reads commands from stdin, and starts a task for each `watch`.
 async fn interactive(options: &Options, key: Option<&str>, end: Option<&str>) -> Result<()> {
     let client = options.connect().await?;
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
@@ -205,7 +205,7 @@ async fn print_stream(
             received = stream.message() => received,
         };
 
-        // A stale token shows either as an error of the stream or as the reason of a cancellation.
+        // A stale token surfaces as either a stream error or a cancel reason.
         let response = match received {
             Ok(Some(response)) => response,
             Ok(None) => return Ok(None),

@@ -1,10 +1,10 @@
-//! Decides whether a cluster has a leader, and which members serve.
+//! Determines whether a cluster has a leader and which members are serving.
 //!
-//! Findings rest only on what the members report. A member that this program can't reach may still
-//! be connected to its peers, and its data may be intact.
+//! Findings are based only on what the members report. A member that is unreachable from here may
+//! still be connected to its peers and have intact data.
 //!
-//! The causes come from the diagnosis of the flight recordings. etcd has none, so there they are
-//! guessed from which members respond.
+//! Causes come from diagnosing the flight recordings. etcd has no recordings, so its causes are
+//! inferred from which members respond.
 
 use crate::detcdctl::doctor::finding::Report;
 use crate::detcdctl::doctor::finding::Severity::{Advice, Broken, Unknown, Warning};
@@ -24,7 +24,7 @@ const START_THEM: &str = "Start the members that have stopped, on their own data
                           they run, check the network between their peer URLs, and their logs. If \
                           they can't start, delete nothing, and run `detcdutl triage`.";
 
-/// Reports on the leader, on members that serve no clients, and on those that can't be reached.
+/// Reports leader problems, members that aren't serving clients, and unreachable members.
 pub(crate) fn diagnose(probes: &[Probe], faults: Option<&Diagnosis>, report: &mut Report) {
     let lacks_quorum = faults.is_some_and(|faults| faults.quorum_obstacle().is_some());
     let has_reported_silent_members = match faults {
@@ -37,7 +37,7 @@ pub(crate) fn diagnose(probes: &[Probe], faults: Option<&Diagnosis>, report: &mu
     for probe in probes {
         report_state(probe, report);
     }
-    // A login needs a quorum, so advice on the address or the password would mislead.
+    // Authentication needs a quorum, so advice about the address or password would be misleading.
     if !lacks_quorum {
         report_unexamined(probes, report);
     }
@@ -46,7 +46,7 @@ pub(crate) fn diagnose(probes: &[Probe], faults: Option<&Diagnosis>, report: &mu
     }
 }
 
-/// Reports the open faults, and what they do to the cluster.
+/// Reports ongoing faults and their impact on the cluster.
 fn report_faults(probes: &[Probe], faults: &Diagnosis, report: &mut Report) {
     let leaderless: Vec<&Probe> =
         probes.iter().filter(|probe| probe.has_leader() == Some(false)).collect();
@@ -54,7 +54,7 @@ fn report_faults(probes: &[Probe], faults: &Diagnosis, report: &mut Report) {
         report.add(Broken, NO_LEADER, headline, remedy::for_outage(faults));
     }
     if !leaderless.is_empty() && faults.quorum_obstacle().is_none() {
-        // One member without a leader is like one that is down: the others serve.
+        // One leaderless member is no worse than one that is down, since the others keep serving.
         let has_leader = probes.iter().any(|probe| probe.has_leader() == Some(true));
         let severity = if has_leader && faults.headline().is_none() { Warning } else { Broken };
         let remedy =
@@ -62,14 +62,14 @@ fn report_faults(probes: &[Probe], faults: &Diagnosis, report: &mut Report) {
         report.add(severity, NO_LEADER, format!("No leader at {}.", names(&leaderless)), remedy);
     }
 
-    // A full disk is reported with the state of its member.
+    // A full disk is reported with the member state instead.
     for cause in faults.open().filter(|cause| cause.kind != Kind::DiskFull) {
         report.findings.push(remedy::finding(faults, cause));
     }
 }
 
-/// Reports the endpoints whose calls have failed, with one finding for each kind of failure.
-/// Members that seem to be down are left to `report_silent_members`.
+/// Reports endpoints whose requests failed, with one finding per kind of failure. Members that
+/// appear to be down are left to `report_silent_members`.
 fn report_unexamined(probes: &[Probe], report: &mut Report) {
     let mut by_failure: BTreeMap<ConnectFailure, Vec<&Probe>> = BTreeMap::new();
     for probe in probes {
@@ -112,10 +112,10 @@ fn is_listed_voter(probe: &&Probe) -> bool {
     probe.member.as_ref().is_some_and(|member| !member.is_learner)
 }
 
-/// Whether a member shows that it may not acknowledge new entries, although its process runs.
+/// Whether a running member shows signs that it may not acknowledge new entries.
 ///
-/// Operators use the count of reliable members to decide whether they can stop one. So this errs on
-/// the safe side: any doubt, or an unknown member state, makes a member unreliable.
+/// Operators use the count of reliable members to decide whether they can stop one, so this is
+/// conservative: any doubt, including an unknown member state, makes a member unreliable.
 fn is_unreliable(probe: &&Probe) -> bool {
     let replicates = matches!(probe.state(), None | Some("serving" | "verifying" | "catching-up"));
     !replicates || probe.has_full_disk() || probe.has_leader() == Some(false)
@@ -136,8 +136,8 @@ fn names(group: &[&Probe]) -> String {
     group.iter().map(|probe| probe.name()).collect::<Vec<_>>().join(", ")
 }
 
-/// Reports the members that say that they have no leader, with the likely cause. Returns whether
-/// the finding already lists the members that do not respond (the "silent" ones).
+/// Reports leaderless members and the likely cause. Returns whether the finding already lists the
+/// unresponsive ("silent") members.
 fn report_missing_leader(probes: &[Probe], report: &mut Report) -> bool {
     let leaderless: Vec<&Probe> =
         probes.iter().filter(|probe| probe.has_leader() == Some(false)).collect();
@@ -158,7 +158,8 @@ fn report_missing_leader(probes: &[Probe], report: &mut Report) -> bool {
         return false;
     }
 
-    // Nobody has a leader. The member list may be unknown, but status pages count the voters too.
+    // No member has a leader. The member list may be unknown, but status pages also report the
+    // voter count.
     let pages: Vec<_> = leaderless.iter().filter_map(|probe| probe.page.as_ref()).collect();
     let listed_voters = probes.iter().filter(is_listed_voter).count();
     let voters = pages.iter().map(|page| page.voters).fold(listed_voters, usize::max);
@@ -211,7 +212,7 @@ fn report_missing_leader(probes: &[Probe], report: &mut Report) -> bool {
     false
 }
 
-/// Reports why a member serves no clients.
+/// Reports why a member is not serving clients.
 fn report_state(probe: &Probe, report: &mut Report) {
     let Some(page) = probe.page.as_ref().filter(|page| page.refusal().is_some()) else { return };
 
@@ -219,7 +220,7 @@ fn report_state(probe: &Probe, report: &mut Report) {
         let what = format!("{} serves no clients: its disk is full.", probe.name());
         let remedy = "Free space on the file system of its data directory, and of its --wal-dir if \
                       it has one. Delete none of its own files. It then returns by itself.";
-        // A member has this state only while the others can do without it.
+        // A member is in this state only while the cluster can operate without it.
         report.add(Warning, SPACE, what, remedy);
         return;
     }
@@ -284,8 +285,8 @@ fn report_silent_members(probes: &[Probe], faults: Option<&Diagnosis>, report: &
                       again on its own data directory. Start a new member with the settings that \
                       `member add` has printed.";
 
-    // Count how many more voters may fail. Only those count that respond, acknowledge entries, and
-    // are in contact with the others.
+    // Calculate how many more voters can fail, counting only those that respond, acknowledge
+    // entries and are connected to their peers.
     let quorum = voters / 2 + 1;
     let running = probes.iter().filter(is_listed_voter).filter(|probe| !is_silent_member(probe));
     let unreliable: Vec<&Probe> = running.filter(is_unreliable).collect();

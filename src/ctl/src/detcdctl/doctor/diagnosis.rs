@@ -1,5 +1,5 @@
-//! Decides what is wrong with a cluster, from what its members say. It advises a restore only
-//! where there is proof that no member has the data.
+//! Diagnoses a cluster from what its members report. Recommends a restore only when there is proof
+//! that no member has the data.
 
 use crate::backups::table::size;
 use crate::detcdctl::doctor::availability;
@@ -41,8 +41,8 @@ const CERTIFICATE_DAYS_MIN: f64 = 30.0;
 const MEASUREMENTS_MIN: f64 = 200.0;
 
 /// Runs all checks, and returns their findings, the most severe first. `needs_login` is whether
-/// authentication is on, and `now` is the Unix time in seconds. `faults` is the diagnosis of the
-/// flight recordings, if the members serve them.
+/// authentication is enabled, and `now` is the Unix time in seconds. `faults` is the diagnosis of
+/// the flight recordings, if the members serve them.
 pub(crate) fn diagnose(
     probes: &[Probe],
     faults: Option<&Diagnosis>,
@@ -56,7 +56,7 @@ pub(crate) fn diagnose(
     check_quota(probes, &mut report);
     check_unequal_memory(probes, &mut report);
 
-    // On a bad link, dials fail at the right URL too.
+    // On a bad link, connections fail even if the URL is correct.
     let has_bad_link = faults.is_some_and(|faults| {
         faults.open().any(|cause| !cause.links.is_empty() && !cause.kind.is_cut())
     });
@@ -104,10 +104,10 @@ fn is_raised(probes: &[Probe], alarm: AlarmType) -> bool {
     probes.iter().any(|probe| probe.reports(MemberProblem::Alarm(alarm)))
 }
 
-/// Reports the alarms NOSPACE (caused by memory or by the quota) and CORRUPT.
+/// Reports the NOSPACE alarm (caused by memory or the quota) and the CORRUPT alarm.
 fn check_alarms(probes: &[Probe], report: &mut Report) {
     let has_nospace = is_raised(probes, AlarmType::Nospace);
-    // An alarm for lack of memory stays until the keys use less than 90% of their memory quota.
+    // A memory alarm stays raised until the keys use less than 90% of their memory quota.
     let out_of_memory =
         probes.iter().find(|probe| probe.metrics.as_ref().map(key_share) >= Some(0.9));
     if has_nospace && let Some(probe) = out_of_memory {
@@ -120,7 +120,7 @@ fn check_alarms(probes: &[Probe], report: &mut Report) {
         report.add(Broken, SPACE, what, remedy);
     }
 
-    // If no member takes calls, only the metrics can show the alarm.
+    // If no member accepts requests, the alarm is visible only in the metrics.
     if is_raised(probes, AlarmType::Corrupt) {
         let what = "The alarm CORRUPT is raised, so reads and writes are refused.".to_string();
         let remedy = "Compare the members: detcdctl endpoint hashkv --cluster";
@@ -142,7 +142,7 @@ fn check_alarms(probes: &[Probe], report: &mut Report) {
 fn check_full_disks(probes: &[Probe], report: &mut Report) {
     for probe in probes {
         let name = probe.name();
-        // The state `disk-full` has a finding of its own.
+        // The `disk-full` state is reported separately.
         if probe.has_full_disk() && probe.state() != Some("disk-full") {
             let remedy = "Make space on the file system of its data directory.";
             report.add(Broken, SPACE, format!("{name}: its disk is full."), remedy);
@@ -197,7 +197,7 @@ fn check_set_aside(name: &str, metrics: &Metrics, report: &mut Report) {
     }
 }
 
-/// Reports a member that does not sync its data.
+/// Reports a member that has fsync disabled.
 fn check_syncs(name: &str, metrics: &Metrics, report: &mut Report) {
     if metrics.value_or_zero("detcd_unsafe_no_fsync") > 0.0 {
         let what = format!("{name} does not sync: a power cut can lose or corrupt all its data.");
@@ -215,8 +215,8 @@ fn check_misaddressed_members(name: &str, metrics: &Metrics, report: &mut Report
     }
 }
 
-/// Reports an expected member that has another cluster id. For example, two empty members can form
-/// a cluster that looks healthy, and refuse the third, which has the data.
+/// Reports an expected member that has a different cluster ID. For example, two empty members can
+/// form a seemingly healthy cluster and reject the third, which has the data.
 fn check_foreign_members(probes: &[Probe], report: &mut Report) {
     let witness = probes.iter().find(|probe| {
         probe.metrics.as_ref().and_then(|metrics| metrics.value("detcd_foreign_members"))
@@ -261,7 +261,7 @@ fn check_two_leaders(probes: &[Probe], report: &mut Report) {
     }
 }
 
-/// The used part of a member's quota: 1 if it is full, and 0 if it has no quota.
+/// The fraction of a member's quota in use, or 0 if it has no quota.
 fn quota_share(responses: &Responses) -> f64 {
     let quota = responses.status.db_size_quota;
     if quota > 0 { responses.status.db_size as f64 / quota as f64 } else { 0.0 }
@@ -295,10 +295,10 @@ fn p99_seconds(metrics: &Metrics, name: &str) -> f64 {
     durations.quantile(0.99).unwrap_or(0.0)
 }
 
-/// Reports slow syncs and frequent leader changes. `now` is in Unix seconds.
+/// Reports slow fsyncs and frequent leader changes. `now` is in Unix seconds.
 ///
-/// The histograms cover the whole life of a process. If the cluster `is_diagnosed`, only the
-/// diagnosis says what is slow now.
+/// The histograms cover the whole process lifetime. If `is_diagnosed` is set, only the flight
+/// recording diagnosis reports what is currently slow.
 fn check_speed(name: &str, metrics: &Metrics, is_diagnosed: bool, now: f64, report: &mut Report) {
     let sync = p99_seconds(metrics, "etcd_disk_wal_fsync_duration_seconds");
     if sync > SYNC_SECONDS_MAX {
@@ -326,8 +326,8 @@ fn check_speed(name: &str, metrics: &Metrics, is_diagnosed: bool, now: f64, repo
     }
 }
 
-/// Reports slow round trips in a cluster without recordings. The histogram covers the whole life of
-/// a process, so it can't tell whether they are slow now.
+/// Reports slow round trips in a cluster without flight recordings. The histogram covers the whole
+/// process lifetime, so it can't show whether they are still slow.
 fn check_round_trips(name: &str, metrics: &Metrics, report: &mut Report) {
     let trip = p99_seconds(metrics, "etcd_network_peer_round_trip_time_seconds");
     if trip > ROUND_TRIP_SECONDS_MAX {
@@ -340,7 +340,7 @@ fn check_round_trips(name: &str, metrics: &Metrics, report: &mut Report) {
     }
 }
 
-/// Reports a member that is close to its limit of open files, of memory, or of memory for keys.
+/// Reports a member that is near its limit for open files, memory or key memory.
 fn check_resources(name: &str, metrics: &Metrics, report: &mut Report) {
     let open = metrics.value_or_zero("process_open_fds");
     let max = metrics.value_or_zero("process_max_fds");
@@ -422,7 +422,7 @@ fn check_tls_reloads(name: &str, metrics: &Metrics, report: &mut Report) {
     }
 }
 
-/// How much of the memory for keys is in use; 1 raises the alarm NOSPACE.
+/// The fraction of the key memory quota in use. The NOSPACE alarm is raised at 1.
 fn key_share(metrics: &Metrics) -> f64 {
     match metrics.value("detcd_key_memory_quota_bytes") {
         Some(quota) if quota > 0.0 => metrics.value_or_zero("detcd_key_memory_bytes") / quota,
@@ -430,7 +430,7 @@ fn key_share(metrics: &Metrics) -> f64 {
     }
 }
 
-/// Warns of unequal memory limits. The leader accepts writes according to its own limit, so a
+/// Warns about unequal memory limits. The leader accepts writes according to its own limit, so a
 /// member with a lower one may run out of memory.
 fn check_unequal_memory(probes: &[Probe], report: &mut Report) {
     let limits = probes.iter().filter_map(|probe| {
@@ -440,7 +440,8 @@ fn check_unequal_memory(probes: &[Probe], report: &mut Report) {
     let Some((least, small)) = limits.first() else { return };
     let Some((most, large)) = limits.last() else { return };
 
-    // Tolerate 10%: even equal machines differ in how much memory their kernels reserve.
+    // Tolerate 10%, because even identical machines differ in how much memory their kernels
+    // reserve.
     if *least < most / 10 * 9 {
         let what = format!(
             "The memory limits are unequal: {small} has {}, and {large} has {}.",
@@ -471,7 +472,7 @@ fn check_builds(probes: &[Probe], report: &mut Report) {
     }
 }
 
-/// Compares the members' cluster ids, versions, log positions and clocks.
+/// Compares the members' cluster IDs, versions, log positions and clocks.
 fn check_differences(probes: &[Probe], report: &mut Report) {
     let clusters: BTreeSet<u64> = probes.iter().filter_map(Probe::cluster_id).collect();
     if clusters.len() > 1 {
@@ -581,7 +582,7 @@ mod tests {
     const EVICTED: &str = "detcd_client_limited{action=\"evicted\",client=\"user:ci\"} 1\n\
                            detcd_client_limited{action=\"delayed\",client=\"user:ann\"} 1";
 
-    /// A member without a status page, such as one of etcd.
+    /// A member without a status page, such as an etcd member.
     fn member(id: u64, metrics: &str) -> Probe {
         let header = Some(ResponseHeader { member_id: id, ..ResponseHeader::default() });
         let status = StatusResponse { header, leader: 1, ..StatusResponse::default() };
@@ -614,7 +615,7 @@ mod tests {
         })
     }
 
-    /// Puts a member into one of many conditions. Returns whether it says that it has no leader.
+    /// Puts a member into the numbered condition. Returns whether it reports having no leader.
     fn put_into(probe: &mut Probe, condition: usize) -> bool {
         let states = ["verifying", "quarantined", "catching-up", "stopping"];
         match condition {
@@ -757,7 +758,7 @@ mod tests {
         assert!(hidden(None, 2).ends_with("they may only be out of reach from here."));
     }
 
-    /// The findings for five members, of which m5 is dead and something else was changed.
+    /// The findings for a five-member cluster with m5 down, after applying `change`.
     fn with_one_of_five_dead(change: impl Fn(&mut [Probe])) -> String {
         let mut probes = [1, 2, 3, 4, 5].map(|id| member(id, ""));
         probes[0].page = page("serving", "1", 4);
@@ -819,7 +820,7 @@ mod tests {
 
     type Change<'a> = &'a dyn Fn(&mut [Probe]);
 
-    /// The worst finding of a cluster of three in which something was changed.
+    /// The most severe finding for a three-member cluster, after applying `change`.
     fn worst(change: impl Fn(&mut [Probe])) -> (Severity, String) {
         let mut probes = [member(1, ""), member(2, ""), member(3, "")];
         change(&mut probes);

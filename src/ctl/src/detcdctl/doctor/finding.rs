@@ -1,25 +1,25 @@
-//! The things that `doctor` reports.
+//! The findings that `doctor` reports.
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Severity {
-    /// Requests fail, or data is in danger.
+    /// Requests are failing or data is at risk.
     Broken,
     /// The cluster could not be examined. It may be healthy.
     Unknown,
-    /// It will fail soon, or it is slow.
+    /// The cluster is slow or will fail soon.
     Warning,
-    /// It works, and could be better.
+    /// The cluster works but could be improved.
     Advice,
 }
 
-/// Something that is wrong.
+/// A problem and its suggested fix.
 #[derive(Clone, Debug)]
 pub(crate) struct Finding {
     pub(crate) severity: Severity,
     /// A sentence that describes the problem.
     pub(crate) what: String,
     pub(crate) remedy: &'static str,
-    /// The page of the documentation about it.
+    /// The relevant documentation page.
     pub(crate) page: &'static str,
 }
 

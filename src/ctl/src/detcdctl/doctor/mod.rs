@@ -1,5 +1,5 @@
-//! `doctor`: what is wrong with a cluster, the worst first, each with its remedy and the page of
-//! the documentation about it.
+//! `doctor`: lists a cluster's problems by severity, each with a suggested fix and a documentation
+//! link.
 //!
 //! `diagnosis` turns the probes of all members into `finding`s. This module prints them.
 
@@ -29,7 +29,7 @@ use std::io::IsTerminal;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 const PAST_FAULTS_MAX: usize = 3;
-/// A member notices within about this time that it has lost the others.
+/// Roughly how long a member takes to detect that it has lost contact with its peers.
 const RESPONSE_AGE_MAX: Duration = Duration::from_secs(1);
 
 /// Says what is wrong with the cluster, and what to do.
@@ -52,7 +52,8 @@ pub(crate) async fn doctor(args: Doctor, options: &Options) -> Result<()> {
 
     let has_certificate = !options.client.cert.is_empty();
     let needs_login = match is_auth_enabled(&probes, options).await {
-        // The members may demand a client certificate instead, so they are not known to be open.
+        // The members may require a client certificate instead, so they are not necessarily
+        // unprotected.
         Some(false) if has_certificate => None,
         is_enabled => is_enabled,
     };
@@ -96,13 +97,13 @@ async fn examine(options: &Options) -> Result<(Vec<Probe>, Option<Diagnosis>)> {
         return Ok(first);
     }
 
-    // Silent members have taken the whole timeout. If they fell silent just before, the others
-    // have responded before they knew of it.
+    // Unresponsive members used up the whole timeout. If they had only just failed, the others
+    // responded before detecting it, so probe again.
     ask_all().await
 }
 
-/// Whether authentication is on; `None` if that can't be read. The call needs a leader, so it goes
-/// to the first member that has one.
+/// Whether authentication is enabled, or `None` if that can't be determined. The request needs a
+/// leader, so it is sent to the first member that has one.
 async fn is_auth_enabled(probes: &[Probe], options: &Options) -> Option<bool> {
     for probe in
         probes.iter().filter(|probe| probe.responses.is_ok() && probe.has_leader() == Some(true))
@@ -115,7 +116,7 @@ async fn is_auth_enabled(probes: &[Probe], options: &Options) -> Option<bool> {
     None
 }
 
-/// Admits which members of detcd could not be diagnosed, although they respond.
+/// Reports detcd members that respond but could not be diagnosed.
 fn missing_recordings(probes: &[Probe], faults: Option<&Diagnosis>) -> Option<Finding> {
     let mut names = Vec::new();
     for probe in probes.iter().filter(|probe| probe.version.is_some() && probe.responses.is_ok()) {
@@ -136,7 +137,8 @@ fn missing_recordings(probes: &[Probe], faults: Option<&Diagnosis>) -> Option<Fi
     })
 }
 
-/// Lists the last faults that are over, because one that comes and goes is rarely open.
+/// Lists recently resolved faults, because an intermittent fault is rarely active when `doctor`
+/// runs.
 fn print_past_faults(faults: &Diagnosis) {
     let mut past: Vec<_> = faults.causes.iter().filter(|cause| !faults.is_open(cause)).collect();
     if past.is_empty() {
@@ -160,7 +162,7 @@ fn to_json(finding: &Finding) -> String {
     ])
 }
 
-/// Colours a text with an ANSI code, if the output goes to a terminal.
+/// Applies an ANSI color code if stdout is a terminal.
 fn paint(code: &str, text: &str) -> String {
     if std::io::stdout().is_terminal() {
         format!("\x1b[{code}m{text}\x1b[0m")
@@ -169,10 +171,10 @@ fn paint(code: &str, text: &str) -> String {
     }
 }
 
-/// Says how many members respond, or how many endpoints if nobody has listed the members.
+/// Summarizes how many members respond, or how many endpoints if no member list is available.
 ///
-/// Endpoints are not added to members. A member that has never started has no client URL yet, so
-/// it would be counted a second time as the endpoint at which the user expects it.
+/// Unmatched endpoints are not added to the member count. A member that has never started has no
+/// client URL, so it would be counted again as the endpoint where the user expects it.
 fn headline(probes: &[Probe]) -> String {
     let members: Vec<&Probe> = probes.iter().filter(|probe| probe.member.is_some()).collect();
     let (counted, noun) = if members.is_empty() {

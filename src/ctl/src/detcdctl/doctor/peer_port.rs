@@ -1,5 +1,5 @@
-//! Tests for `doctor` whether a client can connect to the peer ports. Members trust every
-//! connection on those ports, so such a client could bypass all permissions.
+//! Checks whether a client can connect to the peer ports. Members trust every connection on those
+//! ports, so such a client could bypass all permissions.
 
 use crate::detcdctl::doctor::finding::{Finding, Severity};
 use crate::detcdctl::options::Options;

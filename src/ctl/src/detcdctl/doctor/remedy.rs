@@ -1,10 +1,10 @@
-//! What to do about each cause that the diagnosis names.
+//! Suggested fixes for each diagnosed cause.
 
 use crate::detcdctl::doctor::finding::{Finding, Severity};
 use detcd_timeline::diagnosis::{Cause, Diagnosis, Kind};
 use detcd_timeline::record::Obstacle;
 
-/// A finding for each fault that is still open.
+/// Returns a finding for each ongoing fault.
 pub(crate) fn open_faults(diagnosis: &Diagnosis) -> Vec<Finding> {
     diagnosis.open().map(|cause| finding(diagnosis, cause)).collect()
 }
@@ -13,14 +13,14 @@ pub(crate) fn finding(diagnosis: &Diagnosis, cause: &Cause) -> Finding {
     let severity =
         if diagnosis.headline().is_some() { Severity::Broken } else { Severity::Warning };
     let mut what = format!("{}: {}.", diagnosis.describe(cause), cause.evidence);
-    // The sentence about an absent member begins with its name.
+    // Don't capitalize the message about an absent member, which starts with its name.
     if !cause.kind.is_absence() {
         what[..1].make_ascii_uppercase();
     }
     Finding { severity, what, remedy: remedy(cause.kind), page: page(cause.kind) }
 }
 
-/// What to do about the outage that `Diagnosis::headline` names.
+/// The suggested fix for the outage described by `Diagnosis::headline`.
 pub(crate) fn for_outage(diagnosis: &Diagnosis) -> &'static str {
     match diagnosis.quorum_obstacle() {
         Some(Obstacle::NoMajorityInSight(_)) => {

@@ -1,4 +1,5 @@
-//! Why a command has failed. The hint below an error depends only on this, never on the text.
+//! Why a command failed. The hint printed below an error depends only on this, never on the
+//! message.
 
 use crate::detcdctl::failure::server_hint;
 use crate::local_hint;
@@ -6,29 +7,30 @@ use detcd_client::{Config, ConfigError, Error, WireError};
 
 #[derive(Clone)]
 pub(crate) enum Cause {
-    /// Nothing is known. The hint points to `--help` or to `doctor`, depending on the exit code.
+    /// The cause is unknown. The hint points to `--help` or `doctor`, depending on the exit code.
     Unknown,
-    /// No hint is needed: the output has said what to do, or the user has ended the command.
+    /// No hint is needed, because the output already explains what to do or the user canceled the
+    /// command.
     Explained,
-    /// The command line is wrong in a way that `--help` explains.
+    /// A usage error that `--help` explains.
     Usage,
-    /// The command line is wrong in a way that needs a hint of its own.
+    /// A usage error that needs a specific hint.
     Argument(BadArgument),
-    /// A local file is the problem. `local_hint` has chosen the hint.
+    /// A problem with a local file, with the hint chosen by `local_hint`.
     File { hint: &'static str },
     /// A server or the gRPC library has returned a known error.
     Server(WireError),
-    /// A call has got no response, or has failed with an unrecognized error.
+    /// A request received no response or failed with an unrecognized error.
     Connection,
-    /// The command has asked several members, and these have failed.
+    /// The command queried several members, and these ones failed.
     Endpoints(Vec<FailedEndpoint>),
-    /// The destination of a mirror, which has these settings, does not respond.
+    /// The mirror destination with this configuration is not responding.
     Destination(Box<Config>),
-    /// A program that the user has named can't be run, or has failed.
+    /// A user-specified program could not be run or failed.
     Program,
     /// An alarm is raised.
     Alarm,
-    /// The cluster has not passed a `check`.
+    /// The cluster failed a `check`.
     TooSlow,
 }
 
@@ -38,7 +40,7 @@ pub(crate) struct FailedEndpoint {
     pub(crate) cause: Cause,
 }
 
-/// The mistakes in a command line that `--help` does not explain.
+/// Usage errors that `--help` does not explain.
 #[derive(Clone, Copy)]
 pub(crate) enum BadArgument {
     MemberId,
@@ -69,7 +71,8 @@ impl Cause {
     }
 
     fn of_config_error(error: &ConfigError) -> Cause {
-        // A certificate that can't even be read gets the hint for that, not one about its content.
+        // For an unreadable certificate, give the file access hint rather than one about its
+        // contents.
         if let ConfigError::TrustedCas(source) | ConfigError::KeyPair(source) = error
             && let Some(hint) = local_hint::for_error(source.as_ref())
         {
@@ -86,7 +89,7 @@ impl Cause {
         })
     }
 
-    /// The cause behind the reason for which a server has canceled a watch.
+    /// Derives the cause from a watch's cancel reason.
     pub(crate) fn of_cancel_reason(reason: &str) -> Cause {
         WireError::parse(reason).map_or(Cause::Unknown, Cause::Server)
     }

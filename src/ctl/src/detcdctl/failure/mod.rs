@@ -1,4 +1,4 @@
-//! A failed command: a text for people and an exit code for scripts, both as in etcdctl.
+//! Command failures, with etcdctl-compatible messages and exit codes.
 
 pub(crate) mod cause;
 mod server_hint;
@@ -22,7 +22,7 @@ pub(crate) const BAD_ARGUMENTS: u8 = 128;
 #[derive(Clone)]
 pub(crate) struct Failure {
     pub(crate) code: u8,
-    /// What follows `Error: `. If it is empty, that line is not printed.
+    /// The message printed after `Error: `. If it is empty, the line is omitted.
     pub(crate) text: String,
     pub(crate) cause: Cause,
 }
@@ -41,7 +41,7 @@ impl Failure {
         Failure { code, text: text.into(), cause: Cause::Unknown }
     }
 
-    /// A failure for missing, surplus or contradicting arguments.
+    /// A failure for missing, extra or conflicting arguments.
     pub(crate) fn misuse(text: impl Into<String>) -> Failure {
         Failure::new(BAD_ARGUMENTS, text)
     }
@@ -57,7 +57,7 @@ impl Failure {
         Failure::new(ERROR, error.to_string())
     }
 
-    /// Puts the text into a sentence, in which `{}` stands for it.
+    /// Wraps the message by substituting it for `{}` in `sentence`.
     pub(crate) fn within(self, sentence: &str) -> Failure {
         Failure { text: sentence.replace("{}", &self.text), ..self }
     }
@@ -66,12 +66,12 @@ impl Failure {
         Failure { cause, ..self }
     }
 
-    /// Replaces the cause, unless the present one already has a specific hint.
+    /// Replaces the cause, unless the current one already has a specific hint.
     pub(crate) fn or_because(self, cause: Cause) -> Failure {
         if self.cause.fixed_hint().is_some() { self } else { self.because(cause) }
     }
 
-    /// Blames an argument of the command line.
+    /// Attributes the failure to a command-line argument.
     pub(crate) fn blaming(self, argument: BadArgument) -> Failure {
         self.because(Cause::Argument(argument))
     }
@@ -86,7 +86,7 @@ impl Failure {
     }
 }
 
-/// Fails with etcdctl's text if the work takes longer than `limit`.
+/// Fails with etcdctl's timeout message if `work` takes longer than `limit`.
 pub(crate) async fn with_timeout<T>(
     limit: Duration,
     work: impl Future<Output = Result<T>>,

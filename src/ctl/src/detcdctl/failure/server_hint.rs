@@ -1,4 +1,4 @@
-//! What to do about each error that a server returns.
+//! Hints for server errors.
 
 use detcd_client::WireError;
 use detcd_proto::Error;
@@ -8,8 +8,8 @@ const LOG_IN_AGAIN: &str = "Log in again, with --user or a new --auth-jwt-token.
 const CORRUPT: &str =
     "Use another member. `detcdctl doctor` names the corrupt one: docs/runbooks/corruption.md";
 
-/// The hint for each error of the API. An error that is not listed, such as a timeout, has many
-/// possible causes, so `hint.rs` probes the endpoints instead.
+/// The hint for each API error. Unlisted errors, such as timeouts, have many possible causes, so
+/// `hint.rs` probes the endpoints instead.
 const CURES: &[(Error, &str)] = &[
     (Error::EmptyKey, "Name a key. For all keys, use \"\" with --prefix."),
     (Error::KeyNotFound, "The key must exist for --ignore-value and --ignore-lease. Put it first."),
@@ -138,7 +138,7 @@ mod tests {
         let variants = lines.filter(|line| !line.starts_with("//") && line.ends_with(','));
         let missing: Vec<&str> = variants
             .filter(|name| !examined.iter().any(|one| name.starts_with(one)))
-            // Their texts have the hint.
+            // These messages already include the hint.
             .filter(|name| !name.contains("(Shortfall)"))
             .filter(|name| !CURES.iter().any(|(error, _)| format!("{error:?},") == *name))
             .collect();

@@ -1,4 +1,4 @@
-//! The form `fields`: one line for each field, as `"Name" : value`.
+//! The `fields` output format, which prints one `"Name" : value` line per field.
 
 use crate::detcdctl::output::quoting::quote;
 use detcd_proto::LeaseId;
@@ -27,7 +27,7 @@ impl Fields {
         self.line(name, quote(value));
     }
 
-    /// The id of a member or a cluster.
+    /// Writes a member or cluster ID.
     pub(crate) fn id(&mut self, name: &str, id: u64) {
         if self.hex { self.line(name, format_args!("{id:x}")) } else { self.line(name, id) }
     }
@@ -40,7 +40,7 @@ impl Fields {
         }
     }
 
-    /// An empty line ends an element of a list.
+    /// Ends a list element with an empty line.
     pub(crate) fn end(&mut self) {
         self.text.push('\n');
     }
@@ -56,7 +56,7 @@ impl Fields {
         self.line("RaftTerm", header.raft_term);
     }
 
-    /// A version of a key; `prefix` begins the names of its fields.
+    /// Writes a key-value pair, prepending `prefix` to each field name.
     pub(crate) fn key_value(&mut self, prefix: &str, kv: &KeyValue) {
         self.quoted(&format!("{prefix}Key"), &kv.key);
         self.line(&format!("{prefix}CreateRevision"), kv.create_revision);
@@ -67,7 +67,7 @@ impl Fields {
     }
 }
 
-/// Responses that are also parts of a transaction's response.
+/// Responses that can also appear inside a transaction response.
 impl Fields {
     pub(crate) fn range(&mut self, response: &RangeResponse) {
         self.header(response.header.as_ref());

@@ -1,5 +1,5 @@
-//! The form `json`, as Go's library writes the messages of etcd: fields by their protobuf names, no
-//! zero values, plain numbers, and bytes in base64.
+//! The `json` output format, which matches Go's encoding of etcd messages: protobuf field names, no
+//! zero values, unquoted numbers and base64 bytes.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -9,7 +9,7 @@ use detcd_proto::mvccpb::Event;
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, ReflectMessage, Value};
 
-/// A message of the package `etcdserverpb`.
+/// Encodes a message from the `etcdserverpb` package.
 pub(crate) fn message<M: Message>(name: &str, message: &M) -> String {
     let pool = DescriptorPool::decode(DESCRIPTORS).expect("the descriptors were made by the build");
     let kind = pool.get_message_by_name(&format!("etcdserverpb.{name}"));
@@ -22,7 +22,7 @@ pub(crate) fn message<M: Message>(name: &str, message: &M) -> String {
 
 /// A JSON array of watch events; `None` if there are none.
 pub(crate) fn events(events: &[Event]) -> Option<String> {
-    // `Event` is not in the package `etcdserverpb`, so it is formatted within a message that is.
+    // `Event` is not in the `etcdserverpb` package, so wrap it in a message that is.
     let response = WatchResponse { events: events.to_vec(), ..WatchResponse::default() };
     let text = message("WatchResponse", &response);
     Some(text.strip_prefix("{\"events\":")?.strip_suffix('}')?.to_string())

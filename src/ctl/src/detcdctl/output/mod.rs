@@ -1,5 +1,5 @@
-//! Prints responses in each form that etcdctl has: `simple` for people, `fields`, `json`,
-//! `protobuf` (the message as it came) and, for a few commands, `table`.
+//! Prints responses in etcdctl's output formats: `simple` (human-readable), `fields`, `json`,
+//! `protobuf` (the raw message) and, for a few commands, `table`.
 
 pub(crate) mod duration;
 pub(crate) mod fields;
@@ -46,7 +46,7 @@ impl Format {
     }
 }
 
-/// The form of the output.
+/// Output settings.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Output {
     pub(crate) format: Format,
@@ -64,13 +64,13 @@ impl Output {
         Ok(())
     }
 
-    /// Refuses a table, which only lists of members and endpoints have.
+    /// Rejects the `table` format, which only member and endpoint lists support.
     pub(crate) fn refuse_table(self) -> Result<()> {
         self.refuse(&[Format::Table])
     }
 
-    /// Prints a response of the server in the chosen format. `name` is the name of its message in
-    /// the package `etcdserverpb`. `simple` and `fields` produce the formats of these names.
+    /// Prints a response in the selected format. `name` is its message name in `etcdserverpb`, and
+    /// the `simple` and `fields` closures render the corresponding formats.
     pub(crate) fn print<M: Message, S: Into<Vec<u8>>>(
         self,
         name: &str,
@@ -92,19 +92,19 @@ impl Output {
     }
 }
 
-/// Joins texts, with a newline after each.
+/// Joins strings, ending each with a newline.
 pub(crate) fn lines(texts: &[String]) -> String {
     texts.iter().map(|text| format!("{text}\n")).collect()
 }
 
-/// A progress bar on the standard error, if that is a terminal. Dropping it removes it.
+/// Creates a progress bar on stderr, if that is a terminal. The bar is cleared on drop.
 pub(crate) fn progress_bar(unit: &'static str) -> ProgressBar {
     let style = ProgressStyle::with_template("[{bar:40}] {percent:>3}%  {pos} of {len} {msg}");
     let style = style.expect("the template is valid").progress_chars("= ");
     ProgressBar::no_length().with_style(style).with_message(unit)
 }
 
-/// Writes any bytes to the standard output.
+/// Writes raw bytes to stdout.
 pub(crate) fn print(bytes: &[u8]) {
     crate::stdio::write(std::io::stdout(), bytes);
 }

@@ -1,4 +1,4 @@
-//! Texts in double quotes as Go writes and reads them, and lines that are split into words.
+//! Go-style string quoting, and splitting lines into words.
 
 /// Replaces control characters, so that text from a server, such as its name, can't control the
 /// terminal.
@@ -6,7 +6,7 @@ pub(crate) fn printable(text: &str) -> String {
     text.replace(char::is_control, "?")
 }
 
-/// Puts a text in double quotes, like `%q` in Go.
+/// Quotes bytes like Go's `%q`.
 pub(crate) fn quote(bytes: &[u8]) -> String {
     let mut quoted = String::from("\"");
     for chunk in bytes.utf8_chunks() {
@@ -38,7 +38,8 @@ pub(crate) fn quote(bytes: &[u8]) -> String {
     quoted
 }
 
-/// Reads a text in double quotes at the start of `line`. Returns its bytes and what follows.
+/// Parses a double-quoted string at the start of `line`. Returns its bytes and the rest of the
+/// line.
 pub(crate) fn unquote(line: &str) -> Option<(Vec<u8>, &str)> {
     let mut rest = line.strip_prefix('"')?;
     let mut bytes = Vec::new();
@@ -87,12 +88,13 @@ fn escape<'a>(rest: &'a str, bytes: &mut Vec<u8>) -> Option<&'a str> {
     Some(after)
 }
 
-/// A line that can't be split into words. It holds the line from the invalid word on.
+/// A line that can't be split into words. Holds the rest of the line, starting at the invalid word.
 #[derive(Debug, thiserror::Error)]
 #[error("a quote is not closed, or an escape is not known: {0}")]
 pub(crate) struct QuoteError(String);
 
-/// Splits a line into words. Single quotes keep everything as it is; double quotes are those of Go.
+/// Splits a line into words. Single-quoted text is literal, and double-quoted text uses Go's
+/// escapes.
 pub(crate) fn split(line: &str) -> Result<Vec<Vec<u8>>, QuoteError> {
     let mut words = Vec::new();
     let mut rest = line.trim_start();

@@ -1,4 +1,4 @@
-//! The form `simple`, for the messages that several commands print.
+//! The `simple` output format for messages shared by several commands.
 
 use crate::detcdctl::output::Output;
 use detcd_proto::etcdserverpb::response_op::Response;
@@ -6,7 +6,8 @@ use detcd_proto::etcdserverpb::{DeleteRangeResponse, PutResponse, RangeResponse,
 use detcd_proto::mvccpb::KeyValue;
 use std::fmt::Write;
 
-/// Writes keys and values as they are, or as `\x61` with `--hex`. They may be any bytes.
+/// Writes keys and values, which are arbitrary bytes, either verbatim or escaped like `\x61` with
+/// `--hex`.
 pub(crate) struct Texts {
     pub(crate) bytes: Vec<u8>,
     pub(crate) hex: bool,

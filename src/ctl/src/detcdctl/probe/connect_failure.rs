@@ -1,9 +1,9 @@
-//! Why this program gets no response from an endpoint, and what to try.
+//! Classifies connection failures and suggests fixes.
 
 use detcd_client::{DialError, DialErrorKind, Error, WireError};
 use tonic::Code;
 
-/// Why this program can't call a member. The member's cluster may be healthy all the same.
+/// Why this client can't reach a member. The cluster may still be healthy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ConnectFailure {
     Refused,
@@ -12,9 +12,9 @@ pub(crate) enum ConnectFailure {
     UnknownHost,
     /// The member was added, and has not published its client URLs yet.
     NotStarted,
-    /// The member says that it serves no clients now.
+    /// The member reports that it is not currently serving clients.
     NotServing,
-    /// Another member responds at its client URL.
+    /// A different member responds at this member's client URL.
     OtherMember,
     ServerCertificate,
     ClientCertificate,
@@ -23,12 +23,12 @@ pub(crate) enum ConnectFailure {
     Protocol,
     Login,
     Permission,
-    /// The member is a learner, and those log no users in.
+    /// The member is a learner, and learners don't authenticate users.
     Learner,
 }
 
 impl ConnectFailure {
-    /// Classifies a failed call or a failed attempt to connect.
+    /// Classifies a failed request or connection attempt.
     pub(crate) fn of(error: &Error) -> ConnectFailure {
         if let Some(error) = error.dial_error() {
             return ConnectFailure::of_dial_error(error);
@@ -74,19 +74,19 @@ impl ConnectFailure {
         }
     }
 
-    /// Whether a member that is down would look like this.
+    /// Whether this failure could mean that the member is down.
     pub(crate) fn may_be_down(self) -> bool {
         use ConnectFailure::{NotStarted, Refused, Silence, UnknownHost};
         [Refused, Silence, UnknownHost, NotStarted].contains(&self)
     }
 
-    /// Whether a wrong port, scheme or certificate would look like this.
+    /// Whether this failure could be caused by a wrong port, scheme or certificate.
     pub(crate) fn is_mistake(self) -> bool {
         use ConnectFailure::{ClientCertificate, NoTls, Protocol, ServerCertificate};
         [ClientCertificate, NoTls, Protocol, ServerCertificate].contains(&self)
     }
 
-    /// What the user can try.
+    /// The suggested fix.
     pub(crate) fn remedy(self) -> &'static str {
         match self {
             ConnectFailure::Refused => {
@@ -124,7 +124,7 @@ impl ConnectFailure {
         }
     }
 
-    /// The page of the documentation about this failure.
+    /// The documentation page for this failure.
     pub(crate) fn page(self) -> &'static str {
         use ConnectFailure::*;
         match self {

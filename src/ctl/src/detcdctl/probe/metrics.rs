@@ -2,10 +2,10 @@
 
 use detcd_client::Connector;
 
-/// A page in the text format of Prometheus.
+/// Metrics in the Prometheus text format.
 pub(crate) struct Metrics {
     text: String,
-    /// The HTTP header `Date` of the response: the member's time, in whole seconds.
+    /// The response's `Date` header, which gives the member's time to the second.
     pub(crate) date: Option<String>,
 }
 
@@ -34,7 +34,7 @@ impl Metrics {
         })
     }
 
-    /// The value of a metric, or the sum if it has several.
+    /// A metric's value, summed over all its series.
     pub(crate) fn value(&self, name: &str) -> Option<f64> {
         self.values(name).map(|(_, value)| value).reduce(|sum, value| sum + value)
     }
@@ -51,8 +51,7 @@ impl Metrics {
         alarms.any(|(labels, value)| labels.contains(&label) && value > 0.0)
     }
 
-    /// The label `client` and the value of each series of the metric `name`. Only series whose
-    /// labels contain the text `with` are included.
+    /// The `client` label and value of each series of metric `name` whose labels contain `with`.
     pub(crate) fn by_client<'a>(
         &'a self,
         name: &'a str,
@@ -63,7 +62,7 @@ impl Metrics {
             .filter_map(|(labels, value)| Some((label(labels, "client")?, value)))
     }
 
-    /// The clients that were refused or evicted in the last minute, each with the action.
+    /// The clients that were rejected or evicted in the last minute, each with the action taken.
     pub(crate) fn limited_clients(&self) -> impl Iterator<Item = (&str, &'static str)> {
         let actions = [("action=\"refused\"", "refused"), ("action=\"evicted\"", "evicted")];
         actions.into_iter().flat_map(|(label, action)| {
@@ -71,7 +70,7 @@ impl Metrics {
         })
     }
 
-    /// The label `file` and the value of each series of the metric `name`.
+    /// The `file` label and value of each series of metric `name`.
     pub(crate) fn by_file<'a>(&'a self, name: &'a str) -> impl Iterator<Item = (&'a str, f64)> {
         self.values(name).filter_map(|(labels, value)| Some((label(labels, "file")?, value)))
     }
@@ -126,7 +125,8 @@ impl Histogram {
         self.buckets.last().map_or(0.0, |bucket| bucket.count)
     }
 
-    /// The quantile for a share from 0 to 1, rounded up to a bucket. `None` without measurements.
+    /// The `share` quantile (0 to 1), rounded up to a bucket bound. `None` if the histogram is
+    /// empty.
     pub(crate) fn quantile(&self, share: f64) -> Option<f64> {
         let total = self.count();
         if total <= 0.0 {

@@ -1,5 +1,5 @@
-//! Probes all members of a cluster at once: their status, their metrics and their clocks. It
-//! needs no leader, and no more than one member that responds.
+//! Concurrently probes every member's status, metrics and clock. Works without a leader, as long as
+//! one member responds.
 
 pub(crate) mod connect_failure;
 pub(crate) mod metrics;
@@ -21,23 +21,23 @@ use tokio::time::timeout;
 
 /// A response that takes longer is too imprecise for estimating the member's clock offset.
 const CLOCK_RESPONSE_MAX: Duration = Duration::from_secs(1);
-/// The most that is read of `/version`. A real page is much shorter.
+/// The read limit for `/version`. Real responses are much shorter.
 const VERSION_BYTES_MAX: usize = 1 << 12;
 
-/// What was learned about one member, or about an endpoint at which no member was found.
+/// The result of probing a member, or an endpoint at which no member was found.
 pub(crate) struct Probe {
     pub(crate) address: String,
     /// Its entry in the member list; `None` if it has none, or if no list could be read.
     pub(crate) member: Option<Member>,
-    /// Its responses by gRPC, or the reason why there are none.
+    /// The gRPC responses, or the reason there are none.
     pub(crate) responses: std::result::Result<Responses, Unreached>,
-    /// The status page and the metrics need no login or leader, so they may be known even if the
-    /// gRPC calls have failed.
+    /// The status page and metrics need neither authentication nor a leader, so they may be
+    /// available even if the gRPC requests failed.
     pub(crate) page: Option<StatusPage>,
     pub(crate) metrics: Option<Metrics>,
-    /// detcd's own version, with its commit since 0.3.0. etcd has none.
+    /// The detcd version, which since 0.3.0 includes the commit. `None` for etcd.
     pub(crate) version: Option<String>,
-    /// How far the member's clock is ahead of the clock here, in seconds.
+    /// How far the member's clock is ahead of the local clock, in seconds.
     pub(crate) clock_ahead: Option<f64>,
 }
 
@@ -47,7 +47,7 @@ pub(crate) struct Responses {
     pub(crate) is_secure: bool,
 }
 
-/// Why a member gave no responses.
+/// Why a member did not respond.
 #[derive(Debug)]
 pub(crate) struct Unreached {
     pub(crate) failure: ConnectFailure,
@@ -61,7 +61,7 @@ impl Unreached {
         Unreached { failure, text, wire_error: None }
     }
 
-    /// The cause, for the hint of a command that fails because of this.
+    /// The cause used to choose a hint if this makes a command fail.
     pub(crate) fn cause(&self) -> Cause {
         self.wire_error.clone().map_or(Cause::Connection, Cause::Server)
     }
@@ -78,7 +78,7 @@ impl From<Error> for Unreached {
 }
 
 impl Probe {
-    /// An address about which nothing is known.
+    /// Creates a probe result for an unreachable address.
     pub(crate) fn unreached(address: &str, failure: ConnectFailure, text: &str) -> Probe {
         Probe {
             address: address.to_string(),
@@ -98,12 +98,12 @@ impl Probe {
         names.find(|name| !name.is_empty()).unwrap_or(&self.address)
     }
 
-    /// The member id, or 0 if it is unknown.
+    /// The member ID, or 0 if it is unknown.
     pub(crate) fn id(&self) -> u64 {
         self.member.as_ref().map(|member| member.id).or(self.own_id()).unwrap_or(0)
     }
 
-    /// The id that the server at this address gives itself.
+    /// The member ID reported by the server at this address.
     pub(crate) fn own_id(&self) -> Option<u64> {
         let header = self.responses.as_ref().ok().and_then(|responses| responses.status.header);
         header.map(|header| header.member_id).or_else(|| id(&self.page.as_ref()?.member_id))
@@ -119,7 +119,7 @@ impl Probe {
         self.page.is_some() || self.has_leader().is_some()
     }
 
-    /// Whether its status page says that it serves no clients.
+    /// Whether the status page reports that the member is not serving clients.
     pub(crate) fn refuses_clients(&self) -> bool {
         self.page.as_ref().is_some_and(|page| page.refusal().is_some())
     }
@@ -141,7 +141,7 @@ impl Probe {
         responses.status.errors.iter().any(|error| MemberProblem::parse(error) == Some(problem))
     }
 
-    /// Whether this is a probe of `member`. The id decides, or else the address.
+    /// Whether this is a probe of `member`, matching by ID if known and otherwise by address.
     fn is_of(&self, member: &Member) -> bool {
         match self.own_id() {
             Some(id) => member.id == id,
@@ -176,10 +176,12 @@ impl Probe {
     }
 }
 
-/// Asks the given endpoints, and the members that they know of. Each member is in the result once.
+/// Probes the given endpoints and all members known to them. Each member appears once in the
+/// result.
 ///
 /// # Errors
-/// When the options are wrong.
+///
+/// Fails if the client options are invalid.
 pub(crate) async fn probe_cluster(options: &Options) -> Result<Vec<Probe>> {
     let given = Connector::all(&options.client)?;
     let mut probes = join_all(given.iter().map(|connector| probe_once(connector, options))).await;
@@ -198,7 +200,8 @@ pub(crate) async fn probe_cluster(options: &Options) -> Result<Vec<Probe>> {
     Ok(probes)
 }
 
-/// The list of the member that has applied the most entries: a partitioned one may have an old one.
+/// The member list from the member with the highest applied index, since a partitioned member's may
+/// be stale.
 fn newest_member_list(probes: &[Probe]) -> Vec<Member> {
     let responses = probes.iter().filter_map(|probe| probe.responses.as_ref().ok());
     let responses = responses.filter(|responses| !responses.members.is_empty());
@@ -214,7 +217,7 @@ fn remove_duplicates(probes: &mut Vec<Probe>) {
     let mut member_ids = BTreeSet::new();
     let mut cluster_ids = BTreeSet::new();
     probes.retain(|probe| {
-        // A probe that reveals another cluster is kept even if its member id is a duplicate.
+        // A probe that reveals another cluster is kept even if its member ID is a duplicate.
         let is_new_cluster = probe.cluster_id().is_some_and(|id| cluster_ids.insert(id));
         let is_new_member = member_ids.insert(probe.id());
         let is_unidentified = probe.id() == 0;
@@ -222,7 +225,7 @@ fn remove_duplicates(probes: &mut Vec<Probe>) {
     });
 }
 
-/// An id of the status page; `None` if it is missing.
+/// Parses an ID from the status page, or returns `None` if it is missing.
 fn id(hex: &str) -> Option<u64> {
     u64::from_str_radix(hex, 16).ok()
 }
@@ -256,7 +259,7 @@ async fn probe_once(connector: &Connector, options: &Options) -> Probe {
     probe_with_client(connector, options, &mut None).await
 }
 
-/// Asks one endpoint. `client` keeps the connection and the login for the next time.
+/// Probes one endpoint. `client` caches the authenticated connection for reuse.
 pub(crate) async fn probe_with_client(
     connector: &Connector,
     options: &Options,
@@ -299,7 +302,7 @@ async fn read_status(
         responses = &mut calls => (page.await, Some(responses)),
     };
 
-    // A member that serves no clients may let the calls hang, so do not wait for them.
+    // Requests to a member that is not serving clients may hang, so don't wait for them.
     if let Some(text) = page.as_ref().and_then(StatusPage::refusal) {
         return (Err(Unreached::new(ConnectFailure::NotServing, text)), page);
     }
@@ -311,14 +314,14 @@ async fn read_status(
     (responses.unwrap_or(Err(Error::Timeout)).map_err(Unreached::from), page)
 }
 
-/// Reads `/version`, which every release has. The status of gRPC has only the version of the API.
+/// Reads `/version`, which every release serves. The gRPC status reports only the API version.
 async fn version(connector: &Connector) -> Option<String> {
     let page = connector.get("/version", VERSION_BYTES_MAX).await.ok()?;
     let page: serde_json::Value = serde_json::from_slice(page.body()).ok()?;
     Some(page["detcd"].as_str()?.escape_default().to_string())
 }
 
-/// Gets the status and the member list. It does not retry, so that no timeout hides the real error.
+/// Gets the status and member list. Does not retry, so that a timeout can't mask the real error.
 async fn call(
     address: &str,
     options: &Options,
@@ -331,7 +334,7 @@ async fn call(
 
     let status = client.call_without_failover(StatusRequest {}).await?;
     let listed = client.call_without_failover(MemberListRequest { linearizable: false }).await;
-    // A learner of etcd tells its status, and refuses the list.
+    // An etcd learner reports its status but rejects member list requests.
     let members = match listed {
         Err(_) if status.is_learner => Vec::new(),
         listed => listed?.members,
@@ -341,7 +344,7 @@ async fn call(
     Ok(Responses { status, members, is_secure })
 }
 
-/// The seconds by which the member's clock is ahead of the local one, from the HTTP header `Date`.
+/// How many seconds the member's clock is ahead of the local one, based on the HTTP `Date` header.
 fn clock_ahead(metrics: &Metrics, sent_at: SystemTime) -> Option<f64> {
     // The header is truncated to whole seconds, which loses half a second on average.
     let date = httpdate::parse_http_date(metrics.date.as_ref()?).ok()?;

@@ -9,9 +9,9 @@ use hyper::StatusCode;
 use std::io;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-/// The most that is read of one response. A member sends about 256 KiB at most.
+/// The read limit for one response. A member sends at most about 256 KiB.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
-/// How far a diagnosis of the present looks back.
+/// The lookback window for diagnosing the current state.
 pub(crate) const RECENT: Duration = Duration::from_mins(5);
 /// How long a live view waits for a member, so that one that hangs does not hold up the others.
 pub(crate) const LIVE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -19,7 +19,7 @@ pub(crate) const LIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The client ports of a cluster, with the user's TLS settings.
 pub(crate) struct ClientPorts {
     config: Config,
-    /// The limit for each request.
+    /// The per-request timeout.
     timeout: Duration,
 }
 
@@ -32,8 +32,8 @@ impl ClientPorts {
         fetch(self, &self.config.endpoints, window, depth).await
     }
 
-    /// The diagnosis of the last minutes. `None` if no endpoint serves a recording, as with etcd,
-    /// or if they belong to different clusters.
+    /// Diagnoses the last few minutes. Returns `None` if no endpoint serves a recording (as with
+    /// etcd), or if the endpoints belong to different clusters.
     pub(crate) async fn diagnose(&self) -> Option<Diagnosis> {
         let fetched = self.fetch(RECENT, Depth::Memory).await;
         let is_mixed = fetched.failures.values().any(|error| *error == FetchError::OtherCluster);
@@ -78,12 +78,13 @@ fn classify(error: &(dyn std::error::Error + 'static)) -> FetchError {
     }
 }
 
-/// A moving window of the recordings. It remembers the members, so it outlives the given endpoints.
+/// A sliding window over the recordings. It remembers the member list, so it keeps working if the
+/// given endpoints fail.
 pub(crate) struct LiveRecordings {
     pub(crate) ports: ClientPorts,
     window: Duration,
     depth: Depth,
-    /// The last fetch, with the lines of the earlier ones.
+    /// The latest fetch, merged with the lines from earlier ones.
     pub(crate) fetched: Fetched,
     fetched_at: Instant,
 }
@@ -100,7 +101,7 @@ impl LiveRecordings {
         }
     }
 
-    /// Fetches what is new. Returns false if no member has responded.
+    /// Fetches new data. Returns false if no member responded.
     pub(crate) async fn update(&mut self) -> bool {
         let listed = self.fetched.observations.members().iter();
         let mut endpoints = self.ports.config.endpoints.clone();
@@ -110,7 +111,7 @@ impl LiveRecordings {
         self.fetched_at = Instant::now();
         let mut new = fetch(&self.ports, &endpoints, missed, Depth::Memory).await;
 
-        // A member that was out of reach has more to tell.
+        // Refetch the whole window when a previously unreachable member responds.
         if new.addresses.keys().any(|name| !self.fetched.addresses.contains_key(name)) {
             new = fetch(&self.ports, &endpoints, self.window, self.depth).await;
         }

@@ -1,7 +1,7 @@
 //! Serves the timeline's page on the loopback interface, and keeps its data up to date.
 //!
-//! A request only gets the last result. So a browser can make this program do nothing with the
-//! user's certificate, and ten tabs cost the cluster no more than one.
+//! Requests are served only from the cached result, so a browser can't trigger any use of the
+//! user's certificate, and extra tabs add no load to the cluster.
 
 use super::panel::{MetricHistory, Panel};
 use crate::detcdctl::failure::{Failure, Result};
@@ -27,7 +27,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 const UPDATE_PAUSE: Duration = Duration::from_secs(1);
-/// The time for the one request of a connection.
+/// The timeout for a connection, which serves a single request.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The page may load nothing but its data, and no other page may embed it.
 const POLICY: &str = "default-src 'none'; script-src 'unsafe-inline'; style-src 'unsafe-inline'; \
@@ -76,7 +76,7 @@ async fn accept(listener: TcpListener, content: watch::Receiver<Content>) {
     loop {
         match listener.accept().await {
             Ok((stream, _)) => drop(tokio::spawn(serve_connection(stream, content.clone()))),
-            // Accepting fails while no file descriptor is free.
+            // `accept` fails while file descriptors are exhausted.
             Err(_) => sleep(UPDATE_PAUSE).await,
         }
     }
@@ -88,7 +88,7 @@ async fn serve_connection(stream: TcpStream, content: watch::Receiver<Content>) 
     });
     let served =
         http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service);
-    // After a failure, the page asks again.
+    // The page retries after a failure.
     let _failed = timeout(CONNECTION_TIMEOUT, served).await;
 }
 
@@ -106,8 +106,8 @@ fn respond<B>(request: &Request<B>, content: &Content) -> Response<Full<Bytes>> 
     }
 }
 
-/// A foreign site can point its own name at 127.0.0.1 (DNS rebinding), but can't hide that name.
-/// Any port is accepted, because a tunnel may have another.
+/// Checks the `Host` header to prevent DNS rebinding: another site can point its name at 127.0.0.1,
+/// but can't hide that name. Any port is accepted, because a tunnel may use a different one.
 fn is_for_loopback<B>(request: &Request<B>) -> bool {
     let host = request.headers().get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let name = match host.rsplit_once(':') {

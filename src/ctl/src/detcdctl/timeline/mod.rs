@@ -1,4 +1,4 @@
-//! `timeline`: fetches the flight recordings of a running cluster, and tells what has happened.
+//! `timeline`: fetches a running cluster's flight recordings and shows what happened.
 
 mod live;
 mod panel;
@@ -102,7 +102,7 @@ pub(crate) async fn timeline(args: Timeline, options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// How long ago the time is that a flag names.
+/// Parses a duration or timestamp flag as an age relative to `now`.
 fn age(flag: &str, text: &str, now: WallMicros) -> Result<Duration> {
     if let Ok(age) = moment::period_or_zero(text) {
         return Ok(age);
@@ -114,7 +114,7 @@ fn age(flag: &str, text: &str, now: WallMicros) -> Result<Duration> {
     Ok(Duration::from_millis((now / 1_000).saturating_sub(u64::try_from(time.0).unwrap_or(0))))
 }
 
-/// Warns of what is missing, and fails if that is everything.
+/// Warns about missing recordings, and fails if there are none at all.
 fn check(fetched: &Fetched) -> Result<()> {
     for (address, error) in &fetched.failures {
         eprintln!("Warning: no recording from {}: {error}", address.escape_debug());

@@ -16,12 +16,12 @@ use serde::Serialize;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-/// The time over which percentiles and changes of leader are taken.
+/// The window for computing percentiles and counting leader changes.
 const METRICS_WINDOW: Duration = Duration::from_mins(1);
 const COMMIT_SECONDS_MAX: f64 = 0.025;
 const LEADER_CHANGES_MAX: f64 = 2.0;
 
-/// Its tables are lists of rows, with headings in the first row and the first column.
+/// The panel's contents. Tables are lists of rows, with headings in the first row and column.
 #[derive(Serialize)]
 pub(super) struct Panel {
     headline: Cell,
@@ -42,7 +42,7 @@ struct Cell {
     level: Level,
 }
 
-/// The class of a cell in the page's style.
+/// A cell's CSS class.
 #[derive(Clone, Copy, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum Level {
@@ -63,7 +63,7 @@ impl Level {
     }
 }
 
-/// The recent metrics of the members that respond, by their names.
+/// Recent metrics of the responding members, keyed by name.
 #[derive(Default)]
 pub(super) struct MetricHistory(BTreeMap<String, MemberMetrics>);
 
@@ -75,7 +75,7 @@ struct MemberMetrics {
 }
 
 impl MetricHistory {
-    /// Reads the metrics of the members. `addresses` are by name.
+    /// Reads the members' metrics. `addresses` is keyed by member name.
     pub(super) async fn update(
         &mut self,
         ports: &ClientPorts,
@@ -89,7 +89,7 @@ impl MetricHistory {
             let newest = Metrics::parse(&page);
             let counters = Counters::of(&newest, Instant::now());
 
-            // Samples from before a restart give no rates.
+            // Rates can't be computed from samples taken before a restart.
             let mut samples = earlier.remove(name).map(|member| member.samples).unwrap_or_default();
             samples.retain(|sample| sample.at.elapsed() <= METRICS_WINDOW);
             let rates =
@@ -101,7 +101,7 @@ impl MetricHistory {
 }
 
 impl MemberMetrics {
-    /// Its column of the table.
+    /// This member's column in the table.
     fn cells(&self) -> [Cell; 6] {
         let MemberMetrics { newest, rates, .. } = self;
         let has_leader = newest.value_or_zero("etcd_server_has_leader") > 0.0;
@@ -110,7 +110,7 @@ impl MemberMetrics {
         let quota = newest.value_or_zero("etcd_server_quota_backend_bytes");
         let share = if quota > 0.0 { size / quota } else { 0.0 };
 
-        // A histogram does not have the sync that hangs.
+        // A hung fsync does not appear in the histogram.
         let stall = newest.value_or_zero("detcd_wal_stall_seconds");
         let sync = if stall > 0.0 {
             Level::Bad.cell(format!("over {stall} s"))
@@ -208,7 +208,7 @@ fn member_table(fetched: &Fetched, diagnosis: &Diagnosis) -> Vec<Vec<Cell>> {
     rows
 }
 
-/// The present state of a member and of its links; `None` while it loads its data.
+/// The current state of a member and its links, or `None` while it is loading its data.
 fn member_cells(recording: &Recording, member: usize, diagnosis: &Diagnosis) -> Option<Vec<Cell>> {
     let roster = &diagnosis.roster;
     let summary = recording.summaries().next_back()?;

@@ -1,5 +1,5 @@
-//! The keys that change most often. A task watches all keys, and moves to another member when its
-//! own no longer serves.
+//! Tracks the most frequently changed keys. A task watches all keys and fails over when its member
+//! stops serving.
 
 use crate::detcdctl::commands::keys::prefix_range;
 use crate::detcdctl::failure::cause::Cause;
@@ -23,7 +23,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const DEPTH: usize = 2;
 /// The maximum number of distinct prefixes that are counted in one second.
 const PREFIX_COUNT_MAX: usize = 10_000;
-/// Longer prefixes are cut, since they would not fit on a screen anyway.
+/// Longer prefixes are truncated, since they would not fit on the screen anyway.
 const PREFIX_BYTES_MAX: usize = 200;
 
 pub(super) struct Busiest {
@@ -49,7 +49,7 @@ pub(super) struct BusyPrefix {
 struct Counts {
     /// The changes by prefix, for each second of the window.
     seconds: VecDeque<(Instant, BTreeMap<Vec<u8>, u64>)>,
-    /// Why there is no watch.
+    /// Why the watch is not running.
     failure: Option<Failure>,
 }
 
@@ -61,7 +61,7 @@ impl Busiest {
         Busiest { counts, addresses }
     }
 
-    /// Names the members that may serve the watch.
+    /// Sets the members that can serve the watch.
     pub(super) fn watch_at(&self, addresses: Vec<String>) {
         self.addresses.send_replace(addresses);
     }
@@ -115,7 +115,7 @@ fn lock(counts: &Mutex<Counts>) -> MutexGuard<'_, Counts> {
     counts.lock().expect("no holder panics")
 }
 
-/// Watches at one of the serving members, and moves on to the next when that one fails.
+/// Watches one of the serving members, failing over to the next on an error.
 async fn keep_watching(
     options: Options,
     mut addresses: watch::Receiver<Vec<String>>,
@@ -140,7 +140,7 @@ async fn keep_watching(
     }
 }
 
-/// Counts changes at one member, until the watch ends.
+/// Counts changes on one member until the watch ends.
 async fn count(
     options: &Options,
     address: &str,

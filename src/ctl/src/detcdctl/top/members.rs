@@ -1,5 +1,5 @@
-//! The members as `top` knows them. The last list is kept, so that they are still asked when the
-//! given endpoints have died.
+//! Tracks members for `top`. The last known member list is kept, so that polling continues if the
+//! given endpoints fail.
 
 use super::rates::{Counters, Rates};
 use crate::detcdctl::failure::cause::FailedEndpoint;
@@ -37,7 +37,7 @@ struct Endpoint {
     /// The member that last responded here; 0 if none has.
     id: u64,
     responded_at: Option<Instant>,
-    /// The highest commit index of the cluster that was known when this sample came.
+    /// The cluster's highest known commit index when this sample arrived.
     committed_index: u64,
     lag: u64,
     counters: Option<Counters>,
@@ -51,11 +51,11 @@ pub(super) struct Cluster<'a> {
     pub(super) leader_id: Option<u64>,
     /// Whether any member says that it has no leader.
     pub(super) lacks_leader: bool,
-    /// Whether `rows` are the members, or only the given endpoints.
+    /// Whether `rows` comes from the member list rather than just the given endpoints.
     pub(super) is_listed: bool,
 }
 
-/// A member, or a given endpoint that belongs to none.
+/// A member, or a given endpoint that matches no member.
 pub(super) struct Row<'a> {
     pub(super) id: u64,
     pub(super) name: &'a str,
@@ -63,7 +63,7 @@ pub(super) struct Row<'a> {
     pub(super) sample: Result<Sample<'a>, NoSample>,
 }
 
-/// Why a row has no numbers. The text is shown in their place.
+/// Why a row has no data. The message is displayed instead.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum NoSample {
     #[error("it has not started yet")]
@@ -74,7 +74,7 @@ pub(super) enum NoSample {
     NotMember,
     #[error("no leader, {connected} of {voters} voters in contact; a login needs a quorum")]
     NoQuorum { connected: usize, voters: usize },
-    /// The last probe has failed or is overdue, as the text says.
+    /// The last probe failed or is overdue.
     #[error("{0}")]
     Failed(String),
 }
@@ -83,8 +83,8 @@ pub(super) struct Sample<'a> {
     pub(super) probe: &'a Probe,
     pub(super) status: &'a StatusResponse,
     pub(super) rates: Option<Rates>,
-    /// How many entries the member has not applied, of those that were committed at its previous
-    /// sample. Newer samples of other members are not used: they would show recent writes as lag.
+    /// The number of entries committed as of the member's previous sample that it has not applied.
+    /// Newer samples from other members are not used, because they would show recent writes as lag.
     pub(super) lag: u64,
 }
 
@@ -109,8 +109,8 @@ impl Members {
         let status = probe.responses.as_ref().ok().map(|responses| &responses.status);
         let own_commit_index = status.map_or(0, |status| status.raft_index);
         let applied_index = status.map_or(0, |status| status.raft_applied_index);
-        // Other members' commit indexes count as of this address's previous sample. Newer ones
-        // would show recent writes as lag.
+        // Use the other members' commit indexes as of this address's previous sample, since newer
+        // ones would show recent writes as lag.
         let earlier_commit_index = earlier.map_or(0, |earlier| earlier.committed_index);
         let lag = earlier_commit_index.max(own_commit_index).saturating_sub(applied_index);
 
@@ -195,7 +195,7 @@ impl Members {
         })
     }
 
-    /// The failures of all addresses; `None` if any address takes calls.
+    /// The failure for each address, or `None` if any address accepts requests.
     pub(super) fn all_failed(&self) -> Option<Vec<FailedEndpoint>> {
         let mut failed = Vec::new();
         for Endpoint { probe, .. } in self.endpoints.values() {
@@ -216,7 +216,7 @@ impl Members {
         let leader_id =
             with_leader.max_by_key(|status| status.raft_term).map(|status| status.leader);
 
-        // A probe whose calls time out is always overdue, but its status page still counts.
+        // A probe whose requests time out is always overdue, but its status page still counts.
         let lacks_leader = self.endpoints.values().any(|endpoint| {
             let is_current = endpoint.probe.responses.is_err() || !self.is_overdue(endpoint, now);
             is_current && endpoint.probe.has_leader() == Some(false)
@@ -289,7 +289,8 @@ impl Members {
     }
 }
 
-/// Explains the failed calls of a serving member that has no leader: a login waits for one.
+/// Explains failed requests to a serving but leaderless member, where authentication blocks until
+/// there is a leader.
 fn without_quorum(probe: &Probe) -> Option<NoSample> {
     if probe.has_leader() != Some(false) || probe.refuses_clients() {
         return None;

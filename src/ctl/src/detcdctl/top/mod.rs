@@ -1,8 +1,7 @@
 //! `top`: a live view of a cluster, redrawn each second.
 //!
-//! Each endpoint is asked by a task of its own, so a member that hangs delays neither the others
-//! nor the keyboard. `members` keeps what they report, `busiest` watches the keys, and `screen`
-//! draws both.
+//! Each endpoint is polled by its own task, so a hung member blocks neither the others nor keyboard
+//! input. `members` stores the results, `busiest` watches the keys, and `screen` draws both.
 
 mod busiest;
 mod members;
@@ -40,7 +39,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 
 /// The capacity of the channels that carry samples and key presses to the drawing loop.
 const INBOX_SIZE: usize = 64;
-/// The width of output that goes to no terminal.
+/// The output width when stdout is not a terminal.
 const PIPE_COLUMNS: u16 = 80;
 const INTERVAL_SECONDS_MAX: u64 = 3600;
 
@@ -77,13 +76,13 @@ pub(crate) async fn top(args: Top, options: &Options) -> Result<()> {
     ended
 }
 
-/// The tasks that ask the members, and what they have reported.
+/// The polling tasks and their results.
 struct Sampler {
     options: Options,
     pause: Duration,
     members: Members,
     busiest: Busiest,
-    /// The open faults in words.
+    /// Descriptions of the ongoing faults.
     faults: watch::Receiver<Vec<String>>,
     tasks: BTreeMap<String, AbortHandle>,
     sender: mpsc::Sender<Probe>,
@@ -95,7 +94,7 @@ impl Sampler {
         // Invalid endpoints or certificates fail here, before the screen opens.
         Connector::all(&options.client)?;
 
-        // Warnings on the standard error would garble the screen, which shows these errors anyway.
+        // Warnings on stderr would garble the screen, which shows these errors anyway.
         let mut options = options.clone();
         options.client.on_warning = |_| {};
         options.client.on_dial = |_| {};
@@ -115,8 +114,8 @@ impl Sampler {
     /// Waits for the next sample, and records it. This is cancel safe.
     async fn receive(&mut self) -> Result<()> {
         let probe = self.samples.recv().await.expect("this value holds a sender");
-        // A rejected login ends the command only at its start. Later it is just shown in the
-        // member's row, so that the screen stays open during an incident.
+        // An authentication failure is fatal only at startup. Later it is shown in the member's
+        // row, so that the screen stays open during an incident.
         if !self.members.are_listed() {
             check_login(&probe)?;
         }
@@ -125,7 +124,7 @@ impl Sampler {
         Ok(())
     }
 
-    /// Keeps one task for each known address, and the watch at a member that has a leader.
+    /// Maintains one task per known address, and keeps the watch on a member that has a leader.
     fn follow_members(&mut self) {
         let addresses = self.members.addresses();
         for (_, task) in self.tasks.extract_if(.., |address, _| !addresses.contains(address)) {
@@ -156,7 +155,7 @@ async fn follow_faults(options: Options, pause: Duration, faults: watch::Sender<
     }
 }
 
-/// Asks one endpoint in each interval.
+/// Polls one endpoint once per interval.
 async fn sample(address: String, options: Options, pause: Duration, samples: mpsc::Sender<Probe>) {
     let connector = Connector::new(&address, &options.client);
     let mut client = None;
@@ -170,7 +169,8 @@ async fn sample(address: String, options: Options, pause: Duration, samples: mps
             }
         };
 
-        // If the endpoint has never worked, a wrong port or scheme is likely. Show a hint on that.
+        // If the endpoint has never worked, show a hint, since the port or scheme is probably
+        // wrong.
         match &mut probe.responses {
             Ok(_) => has_served = true,
             Err(unreached) if !has_served && unreached.failure.is_mistake() => {
@@ -199,7 +199,7 @@ fn check_login(probe: &Probe) -> Result<()> {
 
 /// Waits until rates can be computed, and prints one screen as plain text.
 async fn print_once(sampler: &mut Sampler) -> Result<()> {
-    // Samples are timed when they are received, so that goes on until the diagnosis is there too.
+    // Samples are timestamped on receipt, so keep receiving them while waiting for the diagnosis.
     while !sampler.members.are_sampled() || sampler.faults.has_changed().is_ok_and(|is_new| !is_new)
     {
         sampler.receive().await?;
@@ -256,7 +256,7 @@ async fn draw_until_quit(sampler: &mut Sampler, terminal: &mut DefaultTerminal) 
     }
 }
 
-/// Key presses and changes of size. The channel closes when the terminal does.
+/// Returns a channel of key presses and resize events, which closes when the terminal does.
 fn terminal_events() -> mpsc::Receiver<Event> {
     let (sender, receiver) = mpsc::channel(INBOX_SIZE);
     tokio::task::spawn_blocking(move || {

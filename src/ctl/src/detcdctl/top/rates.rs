@@ -1,4 +1,4 @@
-//! What a member has done between two samples of its metrics.
+//! Computes rates from two samples of a member's metrics.
 
 use crate::detcdctl::probe::metrics::{Histogram, Metrics};
 use std::time::Instant;
@@ -6,7 +6,7 @@ use std::time::Instant;
 /// The counters of one member at one moment.
 pub(crate) struct Counters {
     pub(crate) at: Instant,
-    /// A new value means that the member has restarted, and counts from zero.
+    /// Changes when the member restarts, which resets its counters.
     start_time: f64,
     writes: f64,
     reads: f64,

@@ -18,9 +18,9 @@ use std::time::Duration;
 
 /// The number of intervals that are kept, which is enough for the widest chart.
 const HISTORY_SIZE: usize = 500;
-/// Charts cut higher latencies to this. It lies beyond the histograms' last buckets.
+/// Charts clamp latencies to this value, which is above the histograms' last buckets.
 const SECONDS_MAX: f64 = 16.0;
-/// The charts shrink before the list of keys has fewer lines than this.
+/// The minimum height of the key list, which the charts shrink to preserve.
 const KEY_LINES_MIN: u16 = 5;
 /// How many of the busiest keys `--once` prints.
 const PRINTED_KEYS: usize = 8;
@@ -30,7 +30,7 @@ struct Chart {
     title: &'static str,
     colour: Color,
     unit: fn(f64) -> String,
-    /// A member's value.
+    /// Extracts one member's value.
     value: fn(Rates) -> Option<f64>,
     /// Reduces the values of the members to one value for the cluster.
     combine: fn(f64, f64) -> f64,
@@ -69,10 +69,10 @@ const CHARTS: [Chart; 4] = [
 ];
 
 pub(super) struct Screen {
-    /// The time that one column of a chart stands for.
+    /// The time represented by one chart column.
     interval: Duration,
     table: Table,
-    /// The open faults in words.
+    /// Descriptions of the ongoing faults.
     pub(super) faults: Vec<String>,
     /// The value of each chart in each interval, the newest first.
     history: VecDeque<[Option<f64>; CHARTS.len()]>,
@@ -128,7 +128,7 @@ impl Screen {
         Text::from(busiest(keys, area.width, key_count)).render(keys_area, buffer);
     }
 
-    /// The screen without charts and colours.
+    /// Renders the screen without charts or colors.
     pub(super) fn text(&mut self, cluster: &Cluster<'_>, keys: &Keys, width: u16) -> String {
         let lines = [self.members(cluster, width), busiest(keys, width, PRINTED_KEYS)].concat();
         lines.iter().map(|line| plain_line(line, width)).collect()
@@ -173,7 +173,7 @@ impl Screen {
     }
 }
 
-/// A line without styles, cut to `width` characters.
+/// Renders a line without styles, truncated to `width` characters.
 fn plain_line(line: &Line<'_>, width: u16) -> String {
     let text = line.to_string().replace(BAR, "#").replace(char::is_control, "");
     let cut: String = text.chars().take(width.into()).collect();
@@ -232,7 +232,8 @@ struct ClientLoad {
     held_bytes: u64,
 }
 
-/// The clients of all members: first those that were limited, then by calls a second and by memory.
+/// Lists clients across all members, with limited clients first and then by request rate and
+/// memory.
 fn clients(cluster: &Cluster<'_>) -> Line<'static> {
     let mut loads = BTreeMap::<&str, ClientLoad>::new();
     for metrics in cluster.samples().filter_map(|sample| sample.probe.metrics.as_ref()) {
@@ -268,7 +269,7 @@ fn clients(cluster: &Cluster<'_>) -> Line<'static> {
     Line::from(spans)
 }
 
-/// The list of the busiest keys, with bars that are relative to the first of them.
+/// Lists the busiest keys, with bars scaled to the busiest.
 fn busiest(keys: &Keys, width: u16, key_count: usize) -> Vec<Line<'static>> {
     let width = usize::from(width);
     let name_width = width / 2;

@@ -1,18 +1,18 @@
-//! The table of members: its columns, which of them fit, and the order of its rows.
+//! The member table, including column layout and row sorting.
 
 use super::members::{Cluster, Row, Sample};
 use super::units::{bytes, count, percent, time};
 use ratatui::style::{Color, Stylize};
 use ratatui::text::{Line, Span};
 
-/// The least and the most spaces between two columns.
+/// The minimum and maximum spacing between columns.
 const GAP_MIN: usize = 2;
 const GAP_MAX: usize = 4;
 const ROLE_WIDTH: usize = 9;
 /// Longer names are shortened, unless all columns fit.
 const NAME_WIDTH: usize = 14;
 
-/// A column of numbers. `width` is in characters, and at least that of the title.
+/// A numeric column. `width` is in characters and is at least the title's width.
 struct Column {
     title: &'static str,
     width: usize,
@@ -64,24 +64,24 @@ fn quota_share(sample: &Sample<'_>) -> Option<f64> {
 /// The table, with the column that it is sorted by.
 #[derive(Default)]
 pub(super) struct Table {
-    /// An index of `COLUMNS`; `None` for the names.
+    /// An index into `COLUMNS`, or `None` to sort by name.
     sorted_by: Option<usize>,
     /// The indexes of the columns that were visible when the table was last drawn.
     shown: Vec<usize>,
 }
 
 impl Table {
-    /// Moves on to the next visible column, and from the last one back to the names.
+    /// Sorts by the next visible column, wrapping around to the name.
     pub(super) fn sort_by_next_column(&mut self) {
         self.sorted_by = self.shown.iter().copied().find(|at| Some(*at) > self.sorted_by);
     }
 
-    /// The head, and a line for each row.
+    /// Renders the header and one line per row.
     pub(super) fn lines(&mut self, cluster: &Cluster<'_>, width: usize) -> Vec<Line<'static>> {
         let longest = cluster.rows.iter().map(|row| row.name.chars().count()).max();
         let longest = longest.unwrap_or(0).max("MEMBER".len());
 
-        // The columns of numbers are chosen first. Long names then get the width that is left.
+        // Fit the numeric columns first, then give the remaining width to long names.
         let gap = self.fit(width.saturating_sub(longest.min(NAME_WIDTH) + 1 + ROLE_WIDTH));
         let width_left = width.saturating_sub(self.columns_width(gap) + 1 + ROLE_WIDTH);
         let name_width = longest.min(width_left);
@@ -104,7 +104,7 @@ impl Table {
         lines
     }
 
-    /// The line of titles. `padding` extends its background to the edge of the screen.
+    /// Renders the header line. `padding` extends its background to the edge of the screen.
     fn head(&self, name_width: usize, gap: usize, padding: usize) -> Line<'static> {
         let mut head = vec![self.title(format!("{:name_width$}", "MEMBER"), None)];
         head.push(format!(" {:ROLE_WIDTH$}", "ROLE").into());

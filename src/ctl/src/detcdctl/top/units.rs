@@ -1,4 +1,4 @@
-//! Numbers in at most six characters.
+//! Formats numbers in at most six characters.
 
 use crate::backups::table::size;
 
@@ -19,7 +19,8 @@ pub(crate) fn percent(share: f64) -> String {
     format!("{:.0}%", share * 100.0)
 }
 
-/// Formats a latency. One beyond the last bucket of its histogram is infinite, and shown as `slow`.
+/// Formats a latency. A value beyond the histogram's last bucket is infinite and is shown as
+/// `slow`.
 pub(crate) fn time(seconds: f64) -> String {
     match seconds {
         ..0.001 => format!("{:.1} ms", seconds * 1e3),

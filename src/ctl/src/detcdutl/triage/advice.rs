@@ -1,4 +1,4 @@
-//! The texts of `detcdutl triage`.
+//! The output of `detcdutl triage`.
 
 use super::report::{Condition, Report};
 use super::verdict::{Verdict, newest_intact};
@@ -82,14 +82,15 @@ pub(super) fn print_verdict(reports: &[Report]) {
     }
 }
 
-/// Advises a normal start first, because the reports can't show whether members could repair each
-/// other.
+/// Recommends trying a normal restart first, because the reports can't show whether the members
+/// could repair each other.
 fn print_try_start() {
     println!("first    Start all members that still have their data, unless you have tried that.");
     println!("         They may repair each other without loss. Go on only if none serves.");
 }
 
-/// Names the best directory, and warns of examined members that its member list lacks.
+/// Prints the best directory, and warns about examined members that are missing from its member
+/// list.
 fn print_best(best: &Report, reports: &[Report]) {
     println!("best     {best}");
 
@@ -106,7 +107,7 @@ fn print_best(best: &Report, reports: &[Report]) {
     }
 }
 
-/// Says what is lost if the cluster goes on from entry `kept` of `best`.
+/// Prints what is lost if the cluster resumes from entry `kept` of `best`.
 fn print_losses(best: &Report, kept: u64, reports: &[Report]) {
     let last = reports.iter().map(|report| report.last_index).fold(kept, u64::max);
     if last > kept {
@@ -148,7 +149,7 @@ fn print_backup_command(report: &Report) {
     println!("           detcdutl salvage --data-dir {} --backup {file}", quoted(&report.data_dir));
 }
 
-/// Quotes a word for a POSIX shell, if it needs that.
+/// Quotes a word for a POSIX shell if necessary.
 fn quoted(word: &str) -> String {
     let is_plain = word.chars().all(|it| it.is_alphanumeric() || "/._-".contains(it));
     if is_plain { word.to_string() } else { format!("'{}'", word.replace('\'', r"'\''")) }

@@ -1,7 +1,7 @@
 //! `detcdutl triage`: compares the data directories that are left after a disaster.
 //!
-//! Each directory is reduced to a small `Report`, which can travel between machines as a file. The
-//! `Verdict` is a function of the reports alone.
+//! Each directory is summarized in a small `Report`, which can be copied between machines as a
+//! file. The `Verdict` depends only on the reports.
 
 mod advice;
 mod report;
@@ -39,7 +39,7 @@ pub(crate) async fn triage(args: &Triage) -> Result<(), TriageError> {
         advice::print_report(report);
     }
 
-    // A verdict on the directory of one machine would mislead.
+    // A verdict based on only one machine's directory would be misleading.
     if let Some(path) = &args.save {
         let json = serde_json::to_vec_pretty(&reports).expect("reports are numbers and texts");
         fs::write(path, json).map_err(|error| TriageError::Save(path.clone(), error))?;

@@ -16,11 +16,11 @@ pub(super) struct Report {
     pub(super) data_dir: String,
     pub(super) cluster_id: u64,
     pub(super) member_id: u64,
-    /// The names of members, as far as they are known.
+    /// Member names, where known.
     pub(super) names: BTreeMap<u64, String>,
     pub(super) voters: BTreeSet<u64>,
     pub(super) learners: BTreeSet<u64>,
-    /// The last entry before any damage. The member can go on from here.
+    /// The last entry before any damage, from which the member can resume.
     pub(super) intact: Position,
     /// The last entry that a salvaged backup would have.
     pub(super) readable: Position,
@@ -33,7 +33,7 @@ pub(super) struct Report {
     pub(super) condition: Condition,
     /// `readable` depends on a checkpoint that has lost some keys.
     pub(super) has_corrupt_data_files: bool,
-    /// The member has stopped because it saw another history.
+    /// Whether the member halted because it detected a conflicting history.
     pub(super) has_halted: bool,
     pub(super) damage: Vec<String>,
 }
@@ -45,12 +45,12 @@ pub(super) struct Position {
     pub(super) index: Index,
 }
 
-/// Whether a member still has all that it has acknowledged. Greater is better.
+/// Whether a member still has every entry it acknowledged, ordered from worst to best.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Condition {
-    /// It has lost entries, and needs `detcdutl salvage --write` to start alone.
+    /// The member lost entries and needs `detcdutl salvage --write` to start alone.
     Damaged,
-    /// It has lost entries, and has already replaced its log.
+    /// The member lost entries and has already replaced its log.
     Recovering,
     #[default]
     Complete,
@@ -95,22 +95,23 @@ impl Report {
         })
     }
 
-    /// Whether a member can go on from this directory. One that was removed can't.
+    /// Whether a member can resume from this directory. A removed member can't.
     pub(super) fn can_start(&self) -> bool {
         self.intact.index > 0 && self.lists(self.member_id) && !self.is_set_aside()
     }
 
-    /// Whether this is a copy inside a data directory. The member's flags do not lead to it.
+    /// Whether this is a set-aside copy inside a data directory, which the member's flags don't
+    /// point to.
     pub(super) fn is_set_aside(&self) -> bool {
         Path::new(&self.data_dir).parent().is_some_and(|parent| parent.ends_with("set-aside"))
     }
 
-    /// Whether `member` belongs to the cluster, as this directory knows it.
+    /// Whether `member` is in this directory's member list.
     pub(super) fn lists(&self, member: u64) -> bool {
         self.voters.contains(&member) || self.learners.contains(&member)
     }
 
-    /// The name of a member, or else its id.
+    /// The name of a member, or else its ID.
     pub(super) fn name_of(&self, member: u64) -> String {
         match self.names.get(&member) {
             Some(name) if !name.is_empty() => name.clone(),

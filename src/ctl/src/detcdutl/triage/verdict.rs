@@ -1,4 +1,4 @@
-//! `Verdict`: the way out of a disaster that keeps the most writes.
+//! `Verdict`: selects the disaster recovery procedure that preserves the most writes.
 
 use super::report::{Condition, Report};
 use std::collections::BTreeSet;
@@ -9,8 +9,8 @@ pub(super) enum Verdict<'a> {
     NothingLeft,
     /// Each directory may have writes that the others lack. Only the operator can choose.
     SeveralHistories,
-    /// A quorum of the voters has lost nothing, as far as the logs show, so a normal restart is
-    /// enough. The report is that of the member with the newest log.
+    /// According to the logs, a quorum of voters has lost nothing, so a normal restart is enough.
+    /// Holds the report of the member with the newest log.
     Restart(&'a Report),
     /// The latest entries are in directories with corrupt data files. Those lack an unknown number
     /// of keys, so they can't be ranked.
@@ -38,7 +38,7 @@ impl Verdict<'_> {
             return Verdict::Restart(newest);
         }
 
-        // These directories have entries that a forced start would give up.
+        // These directories have entries that forcing a new cluster would discard.
         let kept = newest.map(|report| report.intact).unwrap_or_default();
         let ahead: Vec<&Report> = reports.iter().filter(|report| report.readable > kept).collect();
         if ahead.iter().any(|report| report.has_corrupt_data_files) {
@@ -70,7 +70,7 @@ fn contradicts(one: &Report, other: &Report) -> bool {
 
 /// Whether a majority of the voters that `newest` lists can restart without having lost entries.
 fn has_complete_quorum(reports: &[Report], newest: &Report) -> bool {
-    // Two copies of one directory are one voter.
+    // Two copies of the same directory count as one voter.
     let complete: BTreeSet<u64> = reports
         .iter()
         .filter(|report| report.condition == Condition::Complete && !report.has_halted)
@@ -84,7 +84,7 @@ fn has_complete_quorum(reports: &[Report], newest: &Report) -> bool {
 mod tests {
     use super::*;
 
-    /// A complete member of three, whose whole log is committed.
+    /// An intact member of a three-member cluster, with its whole log committed.
     fn member(member_id: u64, term: u64, index: u64) -> Report {
         Report {
             member_id,

@@ -1,4 +1,4 @@
-//! Groups deletions that follow each other closely, as those of one mistake do.
+//! Groups closely spaced deletions into bursts, which typically stem from a single mistake.
 
 use super::when;
 use crate::detcdctl::args::lossy;
@@ -8,9 +8,9 @@ use detcd_proto::mvccpb::{Event, event::EventType};
 use serde_json::{Value, json};
 use std::cmp::Reverse;
 
-/// A burst ends after a longer pause.
+/// The maximum time between deletions in one burst.
 const PAUSE_MS_MAX: i64 = 3000;
-/// The same, where times are not known.
+/// The maximum revision gap within a burst, used when timestamps are unknown.
 const PAUSE_REVISIONS_MAX: i64 = 10;
 
 pub(super) struct Burst {
@@ -18,7 +18,7 @@ pub(super) struct Burst {
     last: Moment,
     key_count: usize,
     first_key: Vec<u8>,
-    /// How many bytes of `first_key` all keys share.
+    /// The length of the prefix of `first_key` that all keys share.
     prefix_length: usize,
 }
 
@@ -75,7 +75,7 @@ pub(super) struct Deletions(Vec<Burst>);
 
 impl Deletions {
     pub(super) fn add(&mut self, moment: Moment, event: &Event) {
-        // Leases expire all the time, which would join everything into one burst.
+        // Ignore leased keys, whose constant expiry would merge everything into one burst.
         let had_lease = event.prev_kv.as_ref().is_some_and(|kv| kv.lease != 0);
         if event.r#type() != EventType::Delete || had_lease {
             return;
@@ -95,7 +95,7 @@ impl Deletions {
         }
     }
 
-    /// The largest first, and of equal ones the most recent.
+    /// Merges the deletions into bursts, sorted by descending size and then by recency.
     pub(super) fn into_bursts(self, time_of: impl Fn(Moment) -> Option<Timestamp>) -> Vec<Burst> {
         let mut bursts: Vec<Burst> = Vec::new();
         for next in self.0 {

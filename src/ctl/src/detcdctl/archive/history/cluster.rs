@@ -8,7 +8,7 @@ use detcd_proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchResponse}
 use detcd_proto::mvccpb::Event;
 use std::time::Duration;
 
-/// A progress notification is requested after each silence of this length.
+/// How long the watch may be idle before a progress notification is requested.
 const PROGRESS_PAUSE: Duration = Duration::from_millis(250);
 /// How long the member may search its history, unless `--command-timeout` is longer.
 const SILENCE_MAX: Duration = Duration::from_mins(1);
@@ -19,7 +19,7 @@ pub(super) async fn read(
     selector: &Selector,
     visit: &mut (dyn FnMut(Moment, Event) + Send),
 ) -> Result<()> {
-    // A watch never ends by itself, so first find out up to which revision to read.
+    // A watch never ends on its own, so first determine the revision at which to stop.
     let mut client = options.connect().await?;
     let range = selector.range();
     let counted = client.call(RangeRequest { count_only: true, ..range.clone() }).await?;
@@ -58,8 +58,8 @@ pub(super) async fn read(
     Ok(())
 }
 
-/// Only a progress notification shows that no further event will come. etcd drops the request for
-/// one while the watch is catching up, so it is repeated.
+/// Waits for the next response. Only a progress notification shows that no more events are coming,
+/// and etcd drops progress requests while a watch is catching up, so they are repeated.
 async fn next_response(watch: &mut Watch) -> Result<WatchResponse> {
     loop {
         match tokio::time::timeout(PROGRESS_PAUSE, watch.message()).await {

@@ -1,4 +1,4 @@
-//! `history`: the changes of keys, from the cluster or from an archive.
+//! `history`: lists key changes from the cluster or an archive.
 
 mod bursts;
 mod cluster;
@@ -74,7 +74,7 @@ pub(crate) async fn run(args: Flags, options: &Options) -> Result<()> {
         list_changes(&args, options).await?
     };
 
-    // An archive that lags could otherwise pass an earlier mistake off as the last one.
+    // Without this note, a lagging archive could make an earlier mistake look like the latest one.
     if let Some(end) = history.end() {
         eprintln!("Note: the archive ends at {end}. For later changes, leave out --archive.");
     }
@@ -182,7 +182,7 @@ fn print_none(what: &str, args: &Flags) {
     }
 }
 
-/// What has happened to which key, and a diff against the previous value.
+/// Describes a change, including a diff against the previous value.
 async fn describe(event: Event, args: &Flags) -> Result<String> {
     let is_delete = event.r#type() == EventType::Delete;
     let kv = event.kv.unwrap_or_default();

@@ -1,9 +1,9 @@
-//! Prints the time and the generation of a change, as far as they are known.
+//! Formats a change's timestamp and generation, where known.
 
 use detcd_archive::{History, Moment};
 use serde_json::Value;
 
-/// The columns that follow a revision, each after two spaces. Without an archive, there are none.
+/// Formats the columns after the revision, each preceded by two spaces. Empty without an archive.
 pub(super) fn describe(moment: Moment, history: &History) -> String {
     let span = history.span(moment);
     let mut text = match (span.after, span.before) {
