@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_star_stays_between_slashes_and_two_cross_them() {
+    fn only_double_star_matches_slashes() {
         for (pattern, key, expected) in [
             ("/a/shop", "/a/shop", true),
             ("/a/shop", "/a/shop-prod", false),

@@ -249,7 +249,7 @@ fn a_cleanup_can_be_interrupted_at_any_step() {
 }
 
 #[test]
-fn a_base_that_is_too_young_or_damaged_replaces_nothing() {
+fn recent_or_damaged_base_does_not_expire_older_files() {
     let mut fixture = Fixture::up_to(6);
     let base = fixture.add_base(fixture.snapshot(Point::Latest).unwrap());
     fixture.extend_to(8);
@@ -285,7 +285,7 @@ fn latest_is_ambiguous_only_while_an_older_generation_reaches_further() {
 }
 
 #[test]
-fn a_revision_in_several_generations_needs_a_choice() {
+fn revision_in_several_generations_is_ambiguous() {
     let mut fixture = Fixture::up_to(4);
     fixture.begin_generation(2, 4);
 
@@ -305,7 +305,7 @@ fn two_generations_with_one_number_are_both_reachable() {
 }
 
 #[test]
-fn a_revision_takes_its_first_base_and_latest_the_last() {
+fn revision_uses_its_first_base_and_latest_uses_the_last() {
     let mut fixture = Fixture::up_to(1);
     let first = fixture.generation().bases[0];
     fixture.end.uptime_ms += 1000;
@@ -319,7 +319,7 @@ fn a_revision_takes_its_first_base_and_latest_the_last() {
 }
 
 #[test]
-fn a_restore_tells_if_users_had_changed_since_its_base() {
+fn restore_reports_auth_changes_since_base() {
     let mut fixture = Fixture::up_to(3);
     fixture.next.auth_marks.push(AuthMark { time_ms: 3500, revision: 3, version: 5 });
     fixture.extend_to(10);
@@ -335,7 +335,7 @@ fn a_restore_tells_if_users_had_changed_since_its_base() {
 }
 
 #[test]
-fn the_hash_of_a_revision_without_keys_proves_no_corruption() {
+fn hash_mismatch_on_empty_revision_is_not_corruption() {
     let mut fixture = Fixture::up_to(1);
     fixture.next.hashes.push(CompactionHash { revision: 1, compact_revision: 1, hash: 7 });
     fixture.extend_to(2);
@@ -345,7 +345,7 @@ fn the_hash_of_a_revision_without_keys_proves_no_corruption() {
 }
 
 #[test]
-fn a_replaced_archiver_deletes_nothing_and_its_late_segments_do_not_count() {
+fn superseded_archiver_cannot_delete_and_late_segments_are_ignored() {
     let fixture = Fixture::up_to(6);
     block_on(fixture.archive.claim(2)).unwrap();
     block_on(fixture.archive.claim(2)).unwrap_err();
@@ -359,7 +359,7 @@ fn a_replaced_archiver_deletes_nothing_and_its_late_segments_do_not_count() {
 }
 
 #[test]
-fn a_time_is_never_guessed() {
+fn unknown_or_ambiguous_time_is_an_error() {
     let mut fixture = Fixture::up_to(4);
     assert_eq!(fixture.revision_at(2999).unwrap(), 2);
     assert!(matches!(fixture.revision_at(999), Err(Error::TimeOutside { .. })));
@@ -395,7 +395,7 @@ fn ttls(fixture: &Fixture, revision: i64) -> Vec<i64> {
 }
 
 #[test]
-fn a_verification_compares_the_recorded_hash_or_says_that_it_has_none() {
+fn verify_compares_recorded_hash_if_available() {
     let mut fixture = Fixture::up_to(4);
     let verified = block_on(fixture.archive.verify(&fixture.generation(), Scope::All));
     assert_eq!(verified.unwrap().hash_revision, None);
@@ -445,7 +445,7 @@ fn files_are_compressed_and_those_of_version_0_4_stay_usable() {
 }
 
 #[test]
-fn a_file_that_holds_less_than_it_claims_is_damaged_but_the_best_compression_is_not() {
+fn rejects_overstated_length_but_accepts_maximum_compression() {
     let fixture = Fixture::up_to(1);
     let name = Name::Writer(1);
     let zeros = vec![0; 4 << 20];
@@ -462,7 +462,7 @@ fn a_file_that_holds_less_than_it_claims_is_damaged_but_the_best_compression_is_
 }
 
 #[test]
-fn numbers_that_would_overflow_make_a_name_foreign_and_a_segment_damaged() {
+fn out_of_range_numbers_invalidate_names_and_segments() {
     let mut fixture = Fixture::up_to(2);
     let base = fixture.generation().bases[0];
     for name in [
@@ -482,7 +482,7 @@ fn numbers_that_would_overflow_make_a_name_foreign_and_a_segment_damaged() {
 }
 
 #[test]
-fn a_history_has_each_change_once_with_its_time_and_goes_on_after_damage() {
+fn history_lists_timestamped_changes_once_and_skips_damage() {
     let mut fixture = Fixture::up_to(6);
     fixture.add_base(fixture.snapshot(Point::Latest).unwrap());
     fixture.extend_to(8);

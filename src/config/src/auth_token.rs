@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn options_of_signed_tokens_are_read() {
+    fn parses_jwt_options() {
         let mut warnings = Vec::new();
         let mut parse = |text: &str| parse(text, &mut warnings);
         assert_eq!(parse("simple"), Ok(AuthToken::Simple));

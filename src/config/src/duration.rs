@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_those_of_etcd() {
+    fn durations_use_etcd_syntax() {
         let ms = |ms| Some(Duration::from_millis(ms));
         assert_eq!(parse("500ms"), ms(500));
         assert_eq!(parse("1m30s"), ms(90_000));

@@ -844,7 +844,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_example_is_read_again_with_the_defaults() {
+    fn example_config_parses_to_defaults() {
         let all = example().replace("\n#", "\n").replace("\n ", "\n# ");
         let mut given = crate::yaml::parse(&all).expect("it is sound");
         given.values.retain(|_, value| !value.is_empty());
@@ -867,7 +867,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_older_releases_still_mean_what_they_meant() {
+    fn deprecated_flag_names_still_work() {
         let mut given = Given::default();
         assert!(given.set("experimental-initial-corrupt-check", "true"));
         assert!(given.set("experimental-watch-progress-notify-interval", "5s"));

@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn integers_are_those_of_go() {
+    fn integers_use_go_syntax() {
         for text in ["16", "+16", "0x10", "0X1_0", "0x_10", "020", "0_20", "0o20", "0b10000", "1_6"]
         {
             assert_eq!(parse_int(text), Some(16), "{text}");

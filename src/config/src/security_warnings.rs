@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn what_strangers_may_do_is_named_until_nothing_is_left() {
+    fn warns_about_each_exposure_until_secured() {
         assert_eq!(found(&[], None), [""; 0], "only this machine reaches it");
         let open = [
             "--listen-client-urls=http://10.0.0.1:2379",

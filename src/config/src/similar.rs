@@ -23,7 +23,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_typing_error_has_one_suggestion_and_a_part_of_a_name_has_several() {
+    fn suggests_one_name_for_typo_and_several_for_substring() {
         let names = ["name", "data-dir", "listen-peer-urls", "initial-advertise-peer-urls"];
         let suggested = |word| similar(word, names.into_iter());
         assert_eq!(suggested("nam"), ["name"]);

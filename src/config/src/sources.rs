@@ -180,14 +180,14 @@ mod tests {
     }
 
     #[test]
-    fn each_default_is_of_its_type() {
+    fn defaults_parse_as_their_flag_types() {
         for flag in FLAGS {
             assert_eq!(check(flag, flag.default), Ok(()), "--{}", flag.name);
         }
     }
 
     #[test]
-    fn command_lines_follow_the_rules_of_go() {
+    fn command_line_follows_go_flag_rules() {
         let two = [("name", "a".to_string()), ("pre-vote", "true".to_string())];
         assert_eq!(values(&["--name", "a", "-pre-vote"]), two);
         assert_eq!(values(&["-name=a", "--pre-vote=true"]), two);
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_a_command_line_is_said_with_what_is_right() {
+    fn command_line_errors_suggest_a_fix() {
         assert_eq!(parse(&["help"]), Ok((Action::Help, None)));
         assert_eq!(parse(&["version"]), Ok((Action::Version, None)));
         let refusal = |args: &[&str]| parse(args).expect_err("it is wrong");
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn the_environment_speaks_where_the_command_line_is_silent() {
+    fn environment_supplies_flags_missing_from_command_line() {
         let variables = [
             ("ETCD_NAME", "b"),
             ("ETCD_PRE_VOTE", "false"),
@@ -239,7 +239,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_command_line_is_read_or_refused(
+        fn arbitrary_command_lines_do_not_panic(
             args in prop::collection::vec("-{0,2}[a-z-]{0,12}=?.{0,4}", 0..6),
         ) {
             // This only checks that there is no panic. The tests above check the results.

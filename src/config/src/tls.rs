@@ -407,7 +407,7 @@ mod tests {
     const FILES: [&str; 2] = ["--cert-file=c", "--key-file=k"];
 
     #[test]
-    fn contradictions_are_refused_in_the_words_of_etcd() {
+    fn conflicts_are_rejected_with_etcd_messages() {
         let refusal = |args: &[&str]| config(args).expect_err("refused");
         assert_eq!(
             refusal(&SECURE),
@@ -447,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_protect_nothing_is_refused() {
+    fn rejects_ineffective_security_flags() {
         for flag in
             ["--client-cert-auth", "--peer-client-cert-auth", "--client-cert-allowed-hostname=a"]
         {
@@ -471,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn suites_that_are_not_there_are_left_out() {
+    fn unsupported_cipher_suites_are_omitted() {
         let suites = |list: &str| config(&[&format!("--cipher-suites={list}")]);
         let some = "TLS_RSA_WITH_AES_128_CBC_SHA,TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305";
         let some = suites(some).expect("one is left");

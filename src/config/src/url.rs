@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_are_worded_as_etcd_words_them() {
+    fn error_messages_match_etcd() {
         let refusals = [
             ("localhost:2379", "URL scheme must be http, https, unix, or unixs: localhost:2379"),
             ("ftp://a:1", "URL scheme must be http, https, unix, or unixs: ftp://a:1"),

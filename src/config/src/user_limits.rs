@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_user_gets_the_limits_of_all_unless_it_has_its_own_or_is_root() {
+    fn wildcard_limits_apply_unless_overridden_or_root() {
         let limits = UserLimits::parse("a:b:requests=5, *:requests=9,*:watches=2").expect("valid");
         let limit =
             |requests| UserLimit { requests: Some(requests), bytes: None, watches: Some(2) };

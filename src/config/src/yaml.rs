@@ -259,7 +259,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_byte_order_mark_hides_no_key() {
+    fn byte_order_mark_is_ignored() {
         let given = parse("\u{feff}name: m1\ndata-dir: /data\n").expect("it is sound");
         assert_eq!(given.values["name"], "m1");
         assert_eq!(given.values["data-dir"], "/data");
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_map_is_refused() {
+    fn rejects_non_map_yaml() {
         assert_eq!(parse(""), Ok(Given::default()));
         assert!(parse("- a\n- b\n").is_err());
         assert!(parse("name: [\n").is_err());

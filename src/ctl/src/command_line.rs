@@ -209,7 +209,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_may_stand_before_and_between_the_names() {
+    fn flags_may_precede_or_separate_subcommand_names() {
         let member = Command::new("member").subcommand(Command::new("add"));
         let hex = Arg::new("hex").long("hex").action(ArgAction::SetTrue);
         let program =

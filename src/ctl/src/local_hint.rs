@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_truncated_backup_is_to_be_copied_again() {
+    fn truncated_backup_hint_suggests_copying_again() {
         let truncated = BboltError::Truncated { bytes: 9000, promised: 20480 };
         for defect in [BackupDefect::Database(truncated), BackupDefect::NoChecksum] {
             let error = BackupError::Invalid { path: "a.db".into(), defect: Box::new(defect) };

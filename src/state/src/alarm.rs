@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quota_is_exceeded_at_its_last_byte_and_relieved_with_a_margin() {
+    fn quota_is_exceeded_at_limit_and_disarms_with_margin() {
         let quota = Quota::new(1000);
         assert!(quota.admits(700, 299) && !quota.admits(700, 300));
         assert!(!quota.is_exceeded(999) && quota.is_exceeded(1000));
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn one_member_binds_all_until_it_is_taken_back() {
+    fn alarm_applies_cluster_wide_until_disarmed() {
         let mut alarms = Alarms::default();
         assert!(!alarms.is_raised(AlarmType::Nospace));
         assert!(alarms.activate(7, AlarmType::Nospace));
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_costs_its_dearer_branch() {
+    fn txn_cost_is_the_larger_branch_cost() {
         let nested = TxnRequest {
             success: vec![op(Request::RequestPut(put("abc", "0123456789")))],
             ..Default::default()

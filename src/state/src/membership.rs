@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_are_those_of_etcd() {
+    fn ids_match_etcd() {
         let id = member_id(&urls(&["http://localhost:2380"]), "etcd-cluster", None);
         assert_eq!(id, 0x8e9e_05c5_2164_694d);
         assert_eq!(cluster_id([id]), 0xcdf8_1819_4e3a_8c32);
@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn an_addition_needs_an_id_and_urls_of_its_own() {
+    fn new_member_requires_unique_id_and_urls() {
         let members = three();
         let taken = members.voters()[0];
         let validate = |kind, id, url: &str| members.validate(&change(kind, id, &[url]), 1);
@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_is_promoted_once_and_a_voter_never() {
+    fn only_learners_can_be_promoted() {
         let mut members = three();
         let voter = members.voters()[0];
         let add = change(ConfChangeKind::AddLearner, 9, &["http://x:1"]);
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_member_never_comes_back() {
+    fn removed_member_id_cannot_be_reused() {
         let mut members = three();
         let id = members.voters()[1];
         let remove = change(ConfChangeKind::Remove, id, &[]);
@@ -414,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn no_change_is_about_member_0() {
+    fn rejects_member_id_zero() {
         let members = three();
         for kind in 0..5 {
             let kind = ConfChangeKind::try_from(kind).expect("there are five");
@@ -462,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn a_checkpoint_holds_all_of_it() {
+    fn checkpoint_encoding_round_trips() {
         let mut members = three();
         let id = members.voters()[2];
         members.apply(&change(ConfChangeKind::Remove, id, &[]));

@@ -275,7 +275,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_changed_nothing_may_be_tried_again() {
+    fn errors_without_side_effects_are_retryable() {
         let failed = |code| {
             let error = io::Error::from_raw_os_error(code);
             StorageError::io(Path::new("x"), "making", error)
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_that_fails_for_good_is_corruption() {
+    fn permanent_read_failure_is_corruption() {
         let is_corrupt = |error| {
             matches!(StorageError::reading(Path::new("x"), 0, error), StorageError::Corrupt { .. })
         };

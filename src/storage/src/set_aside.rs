@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_attempt_is_replaced_and_a_finished_copy_never() {
+    fn failed_copy_is_replaced_but_finished_copy_is_kept() {
         let disk = MemDisk::new();
         let dir = block_on(DataDir::open(Arc::new(disk.clone()), Path::new("/data"))).unwrap();
         let set_aside = SetAside::new(&dir);

@@ -89,7 +89,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_number_comes_back(number: u64) {
+        fn varint_round_trips(number: u64) {
             let mut out = BytesMut::new();
             put(&mut out, number);
             put(&mut out, number >> 40);
@@ -101,7 +101,7 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_make_a_reader_panic(bytes: Vec<u8>) {
+        fn reader_does_not_panic_on_arbitrary_input(bytes: Vec<u8>) {
             let mut reader = Reader::new(&bytes);
             while reader.varint().is_some() {}
             prop_assert!(reader.position() <= bytes.len());

@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_whole_member_is_whole_and_a_corrupt_file_is_named() {
+    fn verifies_intact_member_and_reports_corrupt_file() {
         let mem = MemDisk::new();
         let disk: Arc<dyn Disk> = Arc::new(mem.clone());
         block_on(member(&disk));
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_ends_before_its_checkpoint_is_named() {
+    fn reports_log_that_ends_before_checkpoint() {
         let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
         block_on(member(&disk));
         let ahead = Manifest { sequence: 4, applied_index: 7, ..Manifest::default() };

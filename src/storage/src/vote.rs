@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn a_counter_beyond_the_bound_is_corrupt_although_the_checksum_matches() {
+    fn out_of_range_counter_is_corrupt_despite_valid_checksum() {
         let highest = COUNTER_MAX.unsigned_abs();
         // IDs are hashes, so they have no bound.
         let valid = Vote {

@@ -25,7 +25,7 @@ fn refusal(args: &[&str]) -> String {
 }
 
 #[test]
-fn a_member_that_adds_itself_must_be_listed_at_its_own_url() {
+fn auto_join_requires_own_url_in_initial_cluster() {
     let other = "--initial-cluster=a=http://10.0.0.1:2380";
     assert!(refusal(&["--auto-join", other]).contains("needs default in --initial-cluster"));
     assert!(refusal(&["--auto-join", "--name=a", other]).contains("http://localhost:2380"));
@@ -36,7 +36,7 @@ fn a_member_that_adds_itself_must_be_listed_at_its_own_url() {
 }
 
 #[test]
-fn without_a_word_it_is_a_member_of_its_own() {
+fn defaults_to_single_member_cluster() {
     let config = config(&[]);
     assert_eq!((config.name.as_str(), config.data_dir.as_str()), ("default", "default.etcd"));
     let initial_members = [("default".to_string(), vec!["http://localhost:2380".to_string()])];
@@ -53,7 +53,7 @@ fn without_a_word_it_is_a_member_of_its_own() {
 }
 
 #[test]
-fn a_name_names_the_data_and_the_initial_member() {
+fn name_sets_default_data_dir_and_initial_cluster() {
     let config = config(&["--name", "m1", "--initial-advertise-peer-urls", "http://10.0.0.1:1"]);
     assert_eq!(config.data_dir, "m1.etcd");
     let initial_members = [("m1".to_string(), vec!["http://10.0.0.1:1".to_string()])];
@@ -71,7 +71,7 @@ fn initial_members_may_have_several_urls() {
 }
 
 #[test]
-fn contradictions_are_refused_in_the_words_of_etcd() {
+fn conflicts_are_rejected_with_etcd_messages() {
     assert_eq!(
         refusal(&["--listen-client-urls=http://127.0.0.1:1"]),
         "--advertise-client-urls is required when --listen-client-urls is set explicitly"
@@ -123,7 +123,7 @@ fn retention_is_hours_a_duration_or_revisions() {
 }
 
 #[test]
-fn a_quota_of_nothing_is_the_default_and_one_below_is_none() {
+fn zero_quota_means_default_and_negative_means_unlimited() {
     let read = |bytes: &str| config(&[&format!("--quota-backend-bytes={bytes}")]);
     assert_eq!(config(&[]).quota_backend_bytes, 2 << 30);
     assert_eq!(read("0").quota_backend_bytes, 2 << 30);
@@ -133,7 +133,7 @@ fn a_quota_of_nothing_is_the_default_and_one_below_is_none() {
 }
 
 #[test]
-fn numbers_at_the_edge_mean_what_they_mean_to_etcd() {
+fn boundary_values_match_etcd() {
     let threads = |n: &str| config(&[&format!("--connection-threads={n}")]).connection_threads;
     assert_eq!([threads("auto"), threads("0"), threads("9999")], [None, Some(0), Some(64)]);
     assert!(refusal(&["--connection-threads=-1"]).contains("a number or auto"));
@@ -156,7 +156,7 @@ fn numbers_at_the_edge_mean_what_they_mean_to_etcd() {
 }
 
 #[test]
-fn the_file_of_the_guide_is_read() {
+fn parses_config_file_from_guide() {
     let file = "heartbeat-interval: 100\nelection-timeout: 1000\n\
                 auto-compaction-mode: periodic\nauto-compaction-retention: \"1h\"\n\
                 # the default is 2 GiB\nquota-backend-bytes: 8589934592 # 8GB\n";
@@ -169,7 +169,7 @@ fn the_file_of_the_guide_is_read() {
 }
 
 #[test]
-fn a_text_of_the_wrong_kind_is_a_usage_error() {
+fn wrong_value_type_is_a_usage_error() {
     let usage = |text: &str| Err(ConfigError::Usage(text.to_string()));
     assert_eq!(
         start(&["--election-timeout=1s"], &[], ""),
@@ -183,7 +183,7 @@ fn a_text_of_the_wrong_kind_is_a_usage_error() {
 }
 
 #[test]
-fn a_file_stands_in_for_flags_and_environment() {
+fn config_file_replaces_flags_and_environment() {
     let file = "name: f\nelection-timeout: 2000\n";
     let variables = [("ETCD_NAME", "e"), ("ETCD_CONFIG_FILE", "x.yml")];
     let Ok(Start::Run(config)) = start(&["--name=a"], &variables, file) else {
@@ -199,7 +199,7 @@ fn a_file_stands_in_for_flags_and_environment() {
 
 proptest! {
     #[test]
-    fn any_value_is_taken_or_refused(
+    fn arbitrary_flag_values_do_not_panic(
         at in 0..flags::FLAGS.len(),
         value in prop_oneof![".{0,12}", "[0-9]{1,25}", "[a-z]{0,3}=?https?://[a-z0-9:./]{0,9}"],
     ) {

@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_and_tables_are_those_of_etcdctl() {
+    fn sizes_and_tables_match_etcdctl() {
         let sizes = [(0, "0 B"), (9, "9 B"), (20_480, "20 kB"), (2_147_483_648, "2.1 GB")];
         for (bytes, text) in sizes.into_iter().chain([(999, "999 B"), (82_854_982, "83 MB")]) {
             assert_eq!(size(bytes), text);

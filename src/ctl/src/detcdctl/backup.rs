@@ -258,7 +258,7 @@ mod tests {
     use std::time::{Duration, UNIX_EPOCH};
 
     #[test]
-    fn names_tell_the_time() {
+    fn file_name_encodes_utc_time() {
         let time = UNIX_EPOCH + Duration::from_secs(1_798_761_599);
         assert_eq!(file_name(time), "detcd-20261231-235959.db");
     }
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_name_from_the_future_does_not_displace_the_new_backup() {
+    async fn future_dated_backup_does_not_displace_new_backup() {
         let dir = std::env::temp_dir().join(format!("detcd-future-{}", std::process::id()));
         let new = dir.join("detcd-20260101-000000.db");
         fs::create_dir_all(&dir).expect("made");

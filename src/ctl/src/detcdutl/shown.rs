@@ -294,7 +294,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_transaction_shows_what_it_holds_and_no_more() {
+    fn txn_output_omits_empty_fields() {
         let put =
             pb::PutRequest { key: "k".into(), value: vec![0xff].into(), ..Default::default() };
         let request_put = pb::RequestOp { request: Some(Request::RequestPut(put)) };

@@ -41,7 +41,7 @@ fn high_water_mark_kib(pid: u32) -> Option<u64> {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
-fn no_command_holds_the_values_of_a_backup() {
+fn backup_commands_do_not_hold_values_in_memory() {
     let cluster = start(1, &[]);
     let endpoint = cluster.endpoints().remove(0);
     let value = "v".repeat(1 << 20);

@@ -5,7 +5,7 @@ use harness::eventually;
 use std::{fs, io};
 
 #[test]
-fn a_backup_that_may_be_stale_says_so_and_displaces_no_compared_one() -> io::Result<()> {
+fn possibly_stale_backup_warns_and_keeps_last_compared_backup() -> io::Result<()> {
     let mut cluster = start(2, &[]);
     let endpoint = cluster.endpoints().remove(0);
     let dir = cluster.members[0].dir.with_file_name("backups");

@@ -67,7 +67,7 @@ fn put_until_refused(endpoints: &str, value_bytes: usize) {
 }
 
 #[test]
-fn it_names_an_exceeded_quota_and_members_that_are_down() {
+fn reports_exceeded_quota_and_down_members() {
     let mut cluster = start(3, &["--quota-backend-bytes=200000"]);
     let all = cluster.endpoints().join(",");
 
@@ -107,7 +107,7 @@ fn it_names_an_exceeded_quota_and_members_that_are_down() {
 }
 
 #[test]
-fn it_sees_an_outage_that_has_only_just_begun() {
+fn detects_outage_that_just_began() {
     let open: (&[&str], _) = (&["put a a"], "doctor");
     let protected: (&[&str], _) =
         (&["user add root:secret", "auth enable"], "doctor --user=root:secret");
@@ -147,7 +147,7 @@ fn assert_sees_nothing(endpoint: &str, flags: &str, advice: &str) {
 }
 
 #[test]
-fn it_does_not_call_a_cluster_broken_that_it_cannot_reach() {
+fn unreachable_cluster_is_not_reported_as_broken() {
     let ours = Certificates::new().expect("made");
     let others = Certificates::new().expect("made");
     let binary = Path::new(harness::binary("detcd"));
@@ -178,7 +178,7 @@ fn it_does_not_call_a_cluster_broken_that_it_cannot_reach() {
 }
 
 #[test]
-fn members_that_only_the_client_cannot_reach_are_not_called_down() {
+fn members_unreachable_only_from_client_are_not_reported_as_down() {
     let mut cluster = prepare(3, &[]);
     for index in 0..3 {
         let hidden = format!("--advertise-client-urls=http://127.0.0.1:{}", index + 1);
@@ -192,7 +192,7 @@ fn members_that_only_the_client_cannot_reach_are_not_called_down() {
 }
 
 #[test]
-fn the_first_member_after_a_power_cut_is_not_called_corrupt() {
+fn first_member_back_after_power_failure_is_not_reported_as_corrupt() {
     let mut cluster = start(3, &["--feature-gates=InitialCorruptCheck=true"]);
     let all = cluster.endpoints().join(",");
     let first = cluster.endpoints().remove(0);
@@ -239,7 +239,7 @@ fn a_member_that_was_added_and_not_started_is_counted_once() {
 }
 
 #[test]
-fn a_member_that_takes_no_calls_costs_no_write() {
+fn writes_fail_over_from_non_serving_member() {
     let cluster = start(1, &[]);
     let mut lonely = prepare(3, &[]);
     lonely.spawn(0).expect("it starts");
@@ -253,7 +253,7 @@ fn a_member_that_takes_no_calls_costs_no_write() {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: LD_PRELOAD")]
-fn it_names_a_slow_disk_and_a_wrong_clock() {
+fn reports_slow_disk_and_clock_skew() {
     let dir = scratch_dir("faults").expect("a directory");
     let library = faults::library(&dir).expect("a compiler");
     let mut cluster = prepare(3, &[]);
@@ -273,7 +273,7 @@ fn it_names_a_slow_disk_and_a_wrong_clock() {
 }
 
 #[test]
-fn it_names_frequent_elections_and_too_many_open_files() {
+fn reports_frequent_elections_and_too_many_open_files() {
     let cluster = start(3, &[]);
     let all = cluster.endpoints().join(",");
     let ids = run(&all, &words("member list"), "").stdout;
@@ -299,7 +299,7 @@ fn it_names_frequent_elections_and_too_many_open_files() {
 }
 
 #[test]
-fn it_names_members_that_belong_to_different_clusters() {
+fn reports_members_of_different_clusters() {
     let mut cluster = prepare(3, &[]);
     for index in 0..3 {
         // Give each member a different cluster token.
@@ -314,14 +314,14 @@ fn it_names_members_that_belong_to_different_clusters() {
 }
 
 #[test]
-fn it_names_a_full_disk() {
+fn reports_full_disk() {
     let mut cluster = prepare(1, &["--disk-reserve-bytes=1000000000000000"]);
     cluster.spawn(0).expect("it starts");
     finds(&cluster.endpoints()[0], "BROKEN   m0: its disk is full", || {});
 }
 
 #[test]
-fn it_names_a_corrupt_file() {
+fn reports_corrupt_file() {
     let cluster = start(1, &["--snapshot-count=50", "--resident-bytes=0"]);
     let endpoint = cluster.endpoints().remove(0);
     let runs = cluster.members[0].dir.join("member/runs");
@@ -343,7 +343,7 @@ fn it_names_a_corrupt_file() {
 }
 
 #[test]
-fn it_warns_of_a_certificate_that_expires_soon() {
+fn warns_about_expiring_certificate() {
     let time = Duration::from_secs(5 * 86_400 + 3600);
     let certificates = Certificates::valid_for(Some(time)).expect("certificates");
     let binary = Path::new(harness::binary("detcd"));
@@ -360,7 +360,7 @@ fn it_warns_of_a_certificate_that_expires_soon() {
 }
 
 #[test]
-fn without_a_quorum_it_does_not_advise_a_login() {
+fn does_not_suggest_authenticating_without_quorum() {
     let mut cluster = start(3, &[]);
     let all = cluster.endpoints().join(",");
     for line in ["user add root:secret", "user grant-role root root", "auth enable"] {

@@ -51,7 +51,7 @@ fn unsafe_no_fsync_skips_syncs_warns_and_loses_nothing_in_a_kill() {
 }
 
 #[test]
-fn discovery_is_refused_without_data_and_ignored_with_data() {
+fn discovery_is_rejected_without_data_and_ignored_with_data() {
     let flags = ["--discovery-srv=example.com", "--initial-cluster="];
     let mut cluster = prepare_one_member();
 

@@ -93,7 +93,7 @@ fn hints_name_a_wrong_port_or_user() {
 }
 
 #[test]
-fn words_in_an_argument_do_not_choose_the_hint() {
+fn argument_text_does_not_affect_hint() {
     let cluster = start(1, &[]);
     let url = cluster.endpoints().remove(0);
 

@@ -267,7 +267,7 @@ impl Drop for Running {
 }
 
 #[test]
-fn a_lock_is_given_up_when_its_lease_is_not_renewed() {
+fn lock_exits_when_lease_is_not_renewed() {
     let cluster = start(1, &[]);
     let mut holder = Running::spawn(&cluster.endpoints()[0], "lock --ttl=5 name");
     holder.child.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("it has the lock");
@@ -280,7 +280,7 @@ fn a_lock_is_given_up_when_its_lease_is_not_renewed() {
 }
 
 #[test]
-fn a_mirror_signs_in_again_after_a_restart_of_its_source() {
+fn mirror_reauthenticates_after_source_restart() {
     let mut source = start(1, &[]);
     let target = start(1, &[]);
     let from = source.endpoints().remove(0);
@@ -301,7 +301,7 @@ fn a_mirror_signs_in_again_after_a_restart_of_its_source() {
 }
 
 #[test]
-fn each_binary_tells_its_version_and_commit() {
+fn each_binary_prints_version_and_commit() {
     for name in ["detcd", "detcdctl", "detcdutl"] {
         let output =
             Command::new(harness::binary(name)).arg("--version").output().expect("it runs");

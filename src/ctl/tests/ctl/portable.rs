@@ -74,7 +74,7 @@ fn writes_survive_a_kill_and_a_backup() -> io::Result<()> {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: its own platform")]
-fn each_platform_continues_the_files_of_the_other() -> io::Result<()> {
+fn native_and_portable_backends_share_data_files() -> io::Result<()> {
     let mut cluster = crate::start(1, &FLAGS);
     let mut written = write(&cluster, "a");
 

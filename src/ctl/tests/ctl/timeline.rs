@@ -85,7 +85,7 @@ fn a_member_whose_disk_hangs_from_its_start_serves_its_recording() {
 }
 
 #[test]
-fn a_partition_is_fetched_and_saved_without_a_quorum_a_login_or_any_data() {
+fn partition_timeline_needs_no_quorum_or_auth_and_leaks_no_data() {
     let mut cluster = start(3, &[]);
     let url = cluster.endpoints().remove(0);
     for line in ["put private-key private-value", "user add root:private", "auth enable"] {
@@ -159,7 +159,7 @@ fn a_peer_certificate_from_another_ca_is_named_with_its_error() {
 }
 
 #[test]
-fn the_hint_tells_a_member_that_accepts_connections_from_one_that_is_out_of_reach() {
+fn hint_distinguishes_unresponsive_from_unreachable_member() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap().to_string();
     let line = "put a b --dial-timeout=1s --command-timeout=1s";
@@ -167,13 +167,13 @@ fn the_hint_tells_a_member_that_accepts_connections_from_one_that_is_out_of_reac
 }
 
 #[test]
-fn doctor_admits_that_the_recorder_is_off() {
+fn doctor_reports_disabled_flight_recorder() {
     let cluster = start(1, &["--flight-recorder-bytes=0"]);
     says(&cluster.endpoints()[0], "doctor", &["I have no flight recording of m0"]);
 }
 
 #[test]
-fn the_live_page_outlives_its_endpoint_and_refuses_foreign_hosts() {
+fn live_page_survives_endpoint_failure_and_rejects_foreign_hosts() {
     let mut cluster = start(3, &[]);
     let member = cluster.endpoints().remove(0);
     let welcome = http::Request::get(&member, "/").header("Accept", "text/html").send().unwrap();

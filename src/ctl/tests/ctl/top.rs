@@ -14,7 +14,7 @@ fn has_row(screen: &str, name: &str, words: &str) -> bool {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: script of util-linux")]
-fn it_outlives_its_endpoint_and_the_quorum() {
+fn survives_loss_of_endpoint_and_quorum() {
     let mut cluster = start(3, &[]);
     let endpoints = cluster.endpoints();
     let put = |at: usize, key: &str| drop(run(&endpoints[at], &words(&format!("put {key} v")), ""));
@@ -47,7 +47,7 @@ fn it_outlives_its_endpoint_and_the_quorum() {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: script of util-linux")]
-fn it_sorts_by_a_column() {
+fn sorts_by_column() {
     let cluster = start(2, &[]);
     let endpoints = cluster.endpoints();
     let mut top = top(&endpoints[0], 160, 24);
@@ -61,7 +61,7 @@ fn it_sorts_by_a_column() {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: script of util-linux")]
-fn it_says_why_it_sees_no_members() {
+fn explains_why_no_members_are_shown() {
     let mut cluster = start(2, &[]);
     let url = cluster.endpoints().remove(0);
     let peer_url = cluster.members[0].peer_url.clone();
@@ -78,7 +78,7 @@ fn it_says_why_it_sees_no_members() {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: script of util-linux")]
-fn it_runs_in_a_tiny_terminal_without_a_cluster() {
+fn runs_in_tiny_terminal_without_cluster() {
     let mut top = top("127.0.0.1:1", 12, 2);
     top.wait_for(|screen| screen.starts_with("0 of 1"), || {});
     top.press("s\x03").expect("it runs");
@@ -86,7 +86,7 @@ fn it_runs_in_a_tiny_terminal_without_a_cluster() {
 }
 
 #[test]
-fn a_pipe_gets_one_plain_screen() {
+fn piped_output_is_one_plain_screen() {
     let cluster = start(1, &[]);
     let screen = printed(&cluster.endpoints()[0], "top", "");
     assert!(screen.starts_with("1 of 1 members respond, led by m0"), "{screen}");

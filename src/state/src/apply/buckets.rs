@@ -480,7 +480,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_record_comes_back_with_the_length_that_was_planned(
+        fn record_round_trips_with_predicted_length(
             main in 1..=COUNTER_MAX, sub in 0..u32::MAX, tombstone: bool,
             key in prop::collection::vec(any::<u8>(), 1..9),
             numbers in (1..=COUNTER_MAX, 1..=COUNTER_MAX, any::<i64>()),
@@ -526,7 +526,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_record_is_called_by_its_revision() {
+    fn invalid_record_error_includes_revision() {
         let kv = |mod_revision, version| KeyValue {
             key: Bytes::from_static(b"k"),
             create_revision: 2,
@@ -546,7 +546,7 @@ mod tests {
     }
 
     #[test]
-    fn a_counter_that_the_next_write_would_overflow_is_refused() {
+    fn rejects_counters_that_would_overflow() {
         let (key, len) = stored_key(i64::MAX, 0, true);
         let record = decode_record(&key[..len], &Bytes::new());
         assert_eq!(record, Err(BucketError::RecordRevision { main: i64::MAX, sub: 0 }));

@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_put_needs_its_key_and_all_keys_of_its_lease() {
+    fn put_requires_permission_for_key_and_all_lease_keys() {
         let put = |key, lease| PutRequest { key, lease, prev_kv: true, ..Default::default() };
         assert!(!refused(&Needs::Put(&put(MINE, 0))));
         assert!(refused(&Needs::Put(&put(OTHER, 0))));
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_needs_all_that_is_in_it_however_deep() {
+    fn txn_requires_permission_for_nested_operations() {
         let read = |key| Request::RequestRange(RangeRequest { key, ..Default::default() });
         let nest = |request| {
             let inner = TxnRequest { failure: vec![op(request)], ..Default::default() };
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn the_previous_value_needs_the_right_to_read() {
+    fn prev_kv_requires_read_permission() {
         for prev_kv in [false, true] {
             let put = PutRequest { key: INBOX, prev_kv, ..Default::default() };
             let delete = DeleteRangeRequest { key: INBOX, prev_kv, ..Default::default() };

@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn the_log_reads_every_transaction_that_the_client_port_reads() {
+    fn log_decodes_deepest_txn_that_client_port_decodes() {
         let readable = |depth| TxnRequest::decode(&nested(depth).encode_to_vec()[..]).is_ok();
         let deepest = (1..100).take_while(|depth| readable(*depth)).last().expect("a flat one is");
         let op = Op::Txn(nested(deepest));

@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_captured_comes_back_with_the_same_hash() {
+    fn image_round_trip_preserves_state_hash() {
         let machine = machine();
         let image = machine.image();
         let mut restore = Restore::new(None);
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_or_foreign_section_is_named() {
+    fn error_names_missing_or_invalid_section() {
         let image = machine().image();
         for (at, name) in [(0, LEASES), (1, MEMBERS), (2, ALARMS)] {
             let from = |sections: &[(String, Bytes)]| {

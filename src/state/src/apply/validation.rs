@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_have_key_order_and_no_filter() {
+    fn range_stream_requires_key_order_and_no_filter() {
         let plain = RangeRequest { key: key("a"), ..Default::default() };
         assert!(matches!(check_range_stream(&plain), Ok(None)));
         let ascend = RangeRequest { sort_order: 1, ..plain.clone() };
@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn a_put_says_what_it_keeps_only_once() {
+    fn put_rejects_value_or_lease_with_ignore_flag() {
         let mut request = PutRequest::default();
         assert_eq!(check_put(&request), Err(Error::EmptyKey));
         request.key = key("a");
@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn the_budget_counts_the_longest_list_and_shrinks_inside() {
+    fn op_limit_counts_longest_list_and_shrinks_when_nested() {
         let puts = |n: usize| (0..n).map(|i| put(&format!("{i}"))).collect::<Vec<_>>();
         assert_eq!(success(puts(128)), Ok(()));
         assert_eq!(success(puts(129)), Err(Error::TooManyOps));
@@ -424,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn all_levels_together_have_a_bound() {
+    fn total_op_count_is_limited_across_nesting_levels() {
         let reads = |n: usize| vec![get("a"); n];
         // Five nested transactions and their operations. Of 4 * 100, the outermost list uses five.
         let five =
@@ -444,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_valid_can_be_read_from_the_log() {
+    fn deepest_valid_txn_decodes_from_log() {
         let deep = |levels: usize| {
             let inner = (2..levels).fold(put("a"), |op, _| nested(vec![op], vec![]));
             Op::Txn(TxnRequest { success: vec![nested(vec![inner], vec![])], ..Default::default() })
@@ -459,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_come_in_the_order_of_etcd() {
+    fn error_precedence_matches_etcd() {
         let no_key = Compare::default();
         let empty_op = RequestOp { request: None };
         let both = TxnRequest {
@@ -476,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn comparisons_name_a_known_operator_and_target() {
+    fn rejects_unknown_compare_operator_or_target() {
         let compare = |result, target| TxnRequest {
             compare: vec![Compare { result, target, key: key("a"), ..Default::default() }],
             ..Default::default()
@@ -487,7 +487,7 @@ mod tests {
     }
 
     #[test]
-    fn puts_meet_neither_puts_nor_deletes() {
+    fn rejects_put_overlapping_another_write() {
         let duplicate = Err(Error::DuplicateKey);
         assert_eq!(success(vec![put("a"), put("a")]), duplicate);
         assert_eq!(success(vec![put("a"), delete("a", "")]), duplicate);
@@ -504,7 +504,7 @@ mod tests {
     }
 
     #[test]
-    fn branches_of_one_nested_transaction_exclude_each_other() {
+    fn branches_of_nested_txn_may_write_same_key() {
         let duplicate = Err(Error::DuplicateKey);
         assert_eq!(success(vec![nested(vec![put("a")], vec![put("a")])]), Ok(()));
         let twice = vec![nested(vec![put("a")], vec![]), nested(vec![], vec![put("a")])];

@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_set_costs_one_look_for_each_range() {
+    fn contains_all_does_one_lookup_per_range() {
         let mut ranges = Ranges::default();
         ranges.insert(&bytes("a/"), &bytes("a0"));
         ranges.insert(&bytes("b/"), &bytes("b0"));
@@ -144,7 +144,7 @@ mod tests {
     proptest! {
         /// The model checks every range in turn.
         #[test]
-        fn ranges_hold_what_a_list_of_them_holds(
+        fn merged_ranges_match_linear_scan(
             ranges in prop::collection::vec(("[a-e]{1,2}", "[a-e]{0,2}|\0"), 0..12),
             probe in "[a-e]{1,3}",
         ) {

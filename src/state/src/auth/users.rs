@@ -604,7 +604,7 @@ mod tests {
     }
 
     #[test]
-    fn a_user_may_do_what_their_roles_permit_and_root_everything() {
+    fn users_are_limited_by_roles_and_root_is_unrestricted() {
         let auth = enabled();
         let now = auth.revision();
         let ann = Identity::user("ann", now);
@@ -628,7 +628,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_taken_away_is_gone_for_those_who_were_identified_before() {
+    fn revoked_permission_affects_already_authenticated_users() {
         let mut auth = enabled();
         let ann = Identity::user("ann", auth.revision());
         auth.revoke_permission("reader", b"a", b"c").expect("it was given");
@@ -641,7 +641,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_stays_ended_when_the_same_hash_is_set_again() {
+    fn token_stays_invalid_when_same_hash_is_set_again() {
         let hash = || Bytes::from_static(b"hash");
         let token = |auth: &AuthStore| {
             let revision = auth.revision();
@@ -669,7 +669,7 @@ mod tests {
     }
 
     #[test]
-    fn two_permissions_with_one_first_key_are_two() {
+    fn permissions_with_same_start_key_are_distinct() {
         let mut auth = enabled();
         auth.grant_permission("reader", Some(&permission(Type::Read, "b", "c"))).expect("given");
         auth.grant_permission("reader", Some(&permission(Type::Readwrite, "b", "d"))).expect("it");
@@ -682,7 +682,7 @@ mod tests {
     }
 
     #[test]
-    fn root_cannot_be_taken_away_while_permissions_are_checked() {
+    fn root_cannot_be_removed_while_auth_is_enabled() {
         let mut auth = enabled();
         assert_eq!(auth.delete_user(ROOT), Err(Error::InvalidAuthManagement));
         assert_eq!(auth.delete_role(ROOT), Err(Error::InvalidAuthManagement));
@@ -694,7 +694,7 @@ mod tests {
     }
 
     #[test]
-    fn users_see_themselves_and_their_roles() {
+    fn users_can_query_their_own_roles_and_permissions() {
         let auth = enabled();
         let ann = Identity::user("ann", auth.revision());
         assert_eq!(auth.roles_of(&ann, "ann"), Ok(vec!["reader".to_string()]));
@@ -704,7 +704,7 @@ mod tests {
     }
 
     #[test]
-    fn the_form_of_etcd_comes_back_unchanged() {
+    fn etcd_format_round_trips() {
         let auth = enabled();
         let kept = auth.to_stored();
         assert_eq!(AuthStore::from_stored(&kept), Ok(auth));
@@ -719,7 +719,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stored_revision_beyond_the_bound_is_refused() {
+    fn rejects_out_of_range_stored_revision() {
         let load = |revision: u64| {
             let item = StoredItem::new(REVISION, revision.to_be_bytes().to_vec());
             let stored = StoredAuth { auth: vec![item], ..StoredAuth::default() };

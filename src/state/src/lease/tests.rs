@@ -20,7 +20,7 @@ fn extended(n: u64) -> LeaderOptions {
 }
 
 #[test]
-fn a_grant_is_refused_for_what_it_says() {
+fn rejects_invalid_grants() {
     let mut lessor = Lessor::new(MIN);
     assert_eq!(lessor.granted_ttl(-5), 2);
     assert_eq!(lessor.granted_ttl(60), 60);
@@ -50,7 +50,7 @@ fn the_leader_lists_leases_by_expiry() {
 }
 
 #[test]
-fn keys_go_with_their_lease_in_order() {
+fn revoke_returns_attached_keys_in_order() {
     let mut lessor = Lessor::new(MIN);
     lessor.grant(nth(7), 60, secs(0)).expect("it is the first");
     for key in ["b", "a", "c", "a"] {
@@ -64,7 +64,7 @@ fn keys_go_with_their_lease_in_order() {
 }
 
 #[test]
-fn only_the_leader_counts_time_and_an_end_in_flight_stops_renewal() {
+fn only_leader_tracks_deadlines_and_pending_expiry_blocks_renewal() {
     let mut lessor = Lessor::new(MIN);
     lessor.grant(nth(1), 10, secs(0)).expect("granted");
     assert_eq!(lessor.renew(1, secs(1)), Err(RenewError::NotPrimary));
@@ -92,7 +92,7 @@ fn only_the_leader_counts_time_and_an_end_in_flight_stops_renewal() {
 }
 
 #[test]
-fn what_was_decided_about_one_grant_does_not_reach_the_next_of_the_same_id() {
+fn stale_decisions_do_not_affect_regranted_lease() {
     let mut lessor = Lessor::new(MIN);
     lessor.promote(secs(0), LeaderOptions::default());
     lessor.grant(nth(1), 1000, secs(0)).expect("granted");
@@ -108,7 +108,7 @@ fn what_was_decided_about_one_grant_does_not_reach_the_next_of_the_same_id() {
 }
 
 #[test]
-fn a_remainder_is_carried_over_to_the_next_leader() {
+fn remaining_ttl_survives_leader_change() {
     let mut lessor = Lessor::new(MIN);
     lessor.promote(secs(0), LeaderOptions::default());
     lessor.grant(nth(1), 1000, secs(0)).expect("granted");
@@ -144,7 +144,7 @@ fn a_new_leader_logs_nothing_for_a_lease_of_up_to_five_minutes() {
 
 /// 0.5.0 logged the remaining time of short leases too.
 #[test]
-fn a_logged_remainder_of_a_short_lease_is_honoured() {
+fn logged_remaining_ttl_of_short_lease_is_honored() {
     let mut lessor = Lessor::new(MIN);
     for id in [1, 2] {
         lessor.grant(nth(id), 10, secs(0)).expect("granted");
@@ -158,7 +158,7 @@ fn a_logged_remainder_of_a_short_lease_is_honoured() {
 }
 
 #[test]
-fn a_renewal_overtakes_a_remainder_that_is_on_its_way_into_the_log() {
+fn renewal_resets_in_flight_checkpoint() {
     let mut lessor = Lessor::new(MIN);
     lessor.promote(secs(0), LeaderOptions::default());
     lessor.grant(nth(1), 1000, secs(0)).expect("granted");
@@ -180,7 +180,7 @@ fn a_renewal_overtakes_a_remainder_that_is_on_its_way_into_the_log() {
 }
 
 #[test]
-fn fifty_thousand_ends_in_one_second_come_out_in_batches() {
+fn mass_expiry_is_batched() {
     let mut lessor = Lessor::new(MIN);
     lessor.promote(secs(0), LeaderOptions::default());
     for id in 1..=100_000 {
@@ -201,7 +201,7 @@ fn fifty_thousand_ends_in_one_second_come_out_in_batches() {
 }
 
 #[test]
-fn corrupt_bytes_are_refused() {
+fn rejects_corrupt_encoding() {
     let mut lessor = Lessor::new(MIN);
     lessor.grant(nth(1), 10, secs(0)).expect("granted");
     lessor.attach(&Bytes::from("key"), 1);
@@ -357,7 +357,7 @@ proptest! {
 }
 
 #[test]
-fn a_large_lease_counts_with_the_memory_for_deleting_its_keys() {
+fn large_lease_is_charged_for_key_deletion_memory() {
     let memory_with = |leases: i64| {
         let mut lessor = Lessor::new(1);
         for id in 1..=leases {

@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn the_two_fields_of_a_request_mean_what_etcd_says() {
+    fn key_and_range_end_follow_etcd_semantics() {
         assert_eq!(range("b", "a"), None);
         assert_eq!(range("b", "b"), None);
         assert!(range("", "a").is_some(), "an empty key is the first of all");
@@ -365,7 +365,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn finds_what_a_scan_finds(
+        fn index_matches_linear_scan(
             steps in prop::collection::vec((small_key(), small_key(), 0..4usize), 1..60)
         ) {
             let mut index = RangeIndex::default();

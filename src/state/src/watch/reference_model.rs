@@ -336,7 +336,7 @@ proptest! {
 
 /// The checks above would also pass on a hub that never sends anything.
 #[test]
-fn events_do_come() {
+fn hub_delivers_events() {
     let mut world = World::new();
     world.run(Step::Open);
     let create = Step::Create { stream: 0, key: 0, end: 7, start: 0, flags: 0, id: 0 };

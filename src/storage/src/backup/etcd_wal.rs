@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_of_initial_members_is_fresh_and_any_other_is_not() {
+    fn log_is_fresh_only_if_it_holds_just_initial_members() {
         let fresh = FreshLog {
             member_id: 7,
             cluster_id: 9,
@@ -252,7 +252,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_make_it_panic(bytes: Vec<u8>) {
+        fn parser_does_not_panic_on_arbitrary_input(bytes: Vec<u8>) {
             let _read = parse(&bytes);
         }
     }

@@ -198,7 +198,7 @@ pub(crate) mod tests {
 
     proptest! {
         #[test]
-        fn the_hash_is_that_of_the_restored_store(
+        fn hash_matches_restored_store(
             changes in prop::collection::vec((0..3_usize, prop::option::of(0..3_usize)), 0..20),
             compacted in prop::option::weighted(0.9, 0..10_i64),
         ) {

@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn the_progress_of_a_compaction_does_not_count() {
+    fn id_is_independent_of_compaction_progress() {
         let ids = [0, 1, 2, 4].map(|removed| {
             let is_left = |(at, write): &(usize, Write)| *at >= removed || write.0 == 4;
             let left = WRITES.into_iter().enumerate().filter(is_left).map(|(_, write)| write);
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn all_that_a_client_can_see_counts() {
+    fn id_depends_on_all_client_visible_state() {
         let changed = |at: usize, write: Write| {
             let mut writes = WRITES;
             writes[at] = write;

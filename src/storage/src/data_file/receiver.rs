@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_data_file_travels_in_chunks() {
+    fn receives_data_file_in_chunks() {
         let sender = disk();
         let file = write_file(&sender, dir(), (6, Format::Plain), (1..900).map(record), |_, _| {});
         let meta = block_on(file).expect("in memory").expect("there are records");

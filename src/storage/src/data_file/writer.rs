@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn a_data_file_gives_back_records_and_values() {
+    fn records_and_values_round_trip() {
         for format in [Format::Plain, Format::Compressed] {
             gives_back_records_and_values(format);
         }
@@ -478,7 +478,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_shrink_is_not_compressed() {
+    fn incompressible_blocks_are_stored_uncompressed() {
         let (_, disk) = disk();
         let mut noise = SmallRng::seed_from_u64(1);
         let mut written = records(1..300, 0);
@@ -494,7 +494,7 @@ mod tests {
     }
 
     #[test]
-    fn compression_goes_on_after_values_that_do_not_shrink() {
+    fn compression_resumes_after_incompressible_values() {
         let (_, disk) = disk();
         let mut noise = SmallRng::seed_from_u64(1);
         let mut written = records(1..3000, 1000);
@@ -510,7 +510,7 @@ mod tests {
     }
 
     #[test]
-    fn of_values_that_are_read_in_order_a_corrupt_block_costs_its_own() {
+    fn sequential_reads_lose_only_values_in_corrupt_block() {
         let (_, disk) = disk();
         let written = records(1..3000, 300);
         let data_file =
@@ -551,7 +551,7 @@ mod tests {
     }
 
     #[test]
-    fn no_records_make_no_file() {
+    fn empty_input_creates_no_file() {
         let (_, disk) = disk();
         let none =
             block_on(write_file(&disk, dir(), (1, Format::Plain), std::iter::empty(), |_, _| {}));
@@ -560,7 +560,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_is_small_in_memory_however_well_it_is_compressed() {
+    fn decompressed_part_size_is_bounded() {
         let (_, disk) = disk();
         let large = records(1..20, 1 << 20).into_iter();
         let written = write_file(&disk, dir(), (1, Format::Compressed), large, |_, _| {});
@@ -600,7 +600,7 @@ mod tests {
     }
 
     #[test]
-    fn any_changed_byte_is_found() {
+    fn detects_any_changed_byte() {
         for format in [Format::Plain, Format::Compressed] {
             finds_any_changed_byte(format);
         }
@@ -643,7 +643,7 @@ mod tests {
     }
 
     #[test]
-    fn an_index_that_claims_more_than_the_file_holds_is_refused() {
+    fn rejects_index_that_exceeds_file_contents() {
         let (mem, disk) = disk();
         let written = records(1..40, 30).into_iter();
         block_on(write_file(&disk, dir(), (1, Format::Compressed), written, |_, _| {}))
@@ -663,7 +663,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_that_no_store_could_hold_is_corruption() {
+    fn out_of_range_record_is_corruption() {
         let edits: [fn(&mut Record); 4] = [
             |record| record.sub = i64::MAX,
             |record| record.version = 0,
@@ -704,7 +704,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_gets_its_room_back() {
+    fn partial_file_is_removed_when_disk_is_full() {
         let (mem, disk) = disk();
         mem.fail_after(2, std::io::ErrorKind::StorageFull);
         let file = write_file(
@@ -720,7 +720,7 @@ mod tests {
 
     proptest! {
             #[test]
-            fn any_record_comes_back(
+            fn any_record_round_trips(
                 main: i64, sub: i64, before: i64, key: Vec<u8>, value: Vec<u8>,
                 numbers: (i64, i64, i64), tombstone: bool,
             ) {
@@ -741,7 +741,7 @@ mod tests {
             }
 
             #[test]
-            fn no_bytes_make_the_decoder_panic(bytes: Vec<u8>, before: i64) {
+            fn decoder_does_not_panic_on_arbitrary_input(bytes: Vec<u8>, before: i64) {
                 let block = Bytes::from(bytes);
                 if let Some(decoded) = Record::decode(&block, 0, before) {
                     prop_assert!(decoded.value_offset <= decoded.next_offset);

@@ -458,7 +458,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_batch_is_read_only_at_its_place() {
+    fn batch_is_valid_only_at_its_original_position() {
         let position = BatchPosition { cluster_id: 1, member_id: 2, segment: 3, offset: 64 };
         let expected = Expected { sequence: 9, chain: 77 };
         let entry = |index| Entry {

@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_elsewhere_is_found_again_without_the_flag() {
+    fn separate_wal_dir_is_remembered_without_flag() {
         let disk = disk();
         assert_eq!(located(&disk, Some("/log")), Ok("/log".into()));
         assert_eq!(located(&disk, None), Ok("/log".into()));
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_was_moved_is_taken_where_it_is() {
+    fn moved_wal_is_accepted_at_new_location() {
         let disk = disk();
         located(&disk, Some("/log")).expect("a new place");
         // The operator moved its files to /other, so /log has none.
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_inside_is_not_left_behind() {
+    fn rejects_wal_dir_if_default_wal_exists() {
         let disk = disk();
         assert_eq!(located(&disk, None), Ok("/data/member/wal".into()));
         // Repeated starts give the same result.
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_is_not_mounted_is_no_empty_log() {
+    fn unmounted_disk_is_not_treated_as_empty_wal() {
         let disk = disk();
         located(&disk, Some("/log")).expect("a new place");
         block_on(disk.remove(Path::new("/log/lock"))).expect("it was made");
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_uses_only_the_log_that_is_named() {
+    fn copied_data_dir_requires_explicit_wal_dir() {
         for location in [OF_ANOTHER, OF_0_4_0] {
             let disk = disk_with(location);
             for asked in [None, Some("/empty"), Some("/data/member/wal")] {
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn an_upgraded_member_keeps_to_its_own_log() {
+    fn upgraded_member_rejects_copy_of_its_wal() {
         let disk = disk_with(OF_0_4_0);
         assert_eq!(located(&disk, Some("/original")), Ok("/original".into()));
         assert_eq!(located(&disk, None), Ok("/original".into()));

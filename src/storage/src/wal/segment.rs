@@ -360,7 +360,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_come_back_and_sort_by_sequence() {
+    fn names_round_trip_and_sort_by_sequence() {
         let name = SegmentName { sequence: 10, first_index: 0xabc };
         assert_eq!(name.file_name(), "000000000000000a-0000000000000abc.wal");
         assert_eq!(SegmentName::parse(&name.file_name()), Some(name));
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn any_changed_byte_of_a_header_is_refused() {
+    fn rejects_header_with_any_changed_byte() {
         let header = SegmentHeader {
             name: SegmentName { sequence: 3, first_index: 7 },
             metadata: WalMetadata { cluster_id: 1, member_id: 2 },
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_that_would_overflow_are_refused() {
+    fn rejects_out_of_range_header_fields() {
         let header = |sequence, first_index, term, commit, batch| SegmentHeader {
             name: SegmentName { sequence, first_index },
             metadata: WalMetadata { cluster_id: 1, member_id: 2 },

@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_is_shown_as_it_was_written_and_up_to_the_first_corruption() {
+    fn walk_yields_records_in_write_order_until_corruption() {
         let mem = MemDisk::new();
         let disk: Arc<dyn Disk> = Arc::new(mem.clone());
         let metadata = WalMetadata { cluster_id: 1, member_id: 2 };

@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_printed_time_can_be_given_back_and_unclear_ones_are_refused() {
+    fn printed_times_round_trip_and_ambiguous_times_are_rejected() {
         let time = Timestamp(1_798_761_599_007);
         assert_eq!(point(&time.to_string()).unwrap(), Point::Time(time));
         assert_eq!(point("2027-01-01T00:59:59.007+01:00").unwrap(), Point::Time(time));

@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn comparisons_name_a_part_of_a_key() {
+    fn parses_comparison_targets() {
         let compare = comparison(r#"mod("a\x00") != "5""#).expect("it is one");
         assert_eq!((&compare.key[..], compare.result()), (&b"a\0"[..], CompareResult::NotEqual));
         assert_eq!(compare.target_union, Some(TargetUnion::ModRevision(5)));

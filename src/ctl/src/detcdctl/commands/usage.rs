@@ -182,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_told_apart_after_what_they_share() {
+    fn grouping_starts_after_common_prefix() {
         let mut all = Shares::new();
         for (key, bytes) in
             [("/registry/pods/a/1", 5), ("/registry/pods/b/1", 7), ("/registry/leases/x", 1)]

@@ -636,7 +636,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_is_named_as_the_cause_of_the_alarm_and_unequal_limits_are_found() {
+    fn reports_memory_alarm_and_unequal_limits() {
         let full = "detcd_key_memory_bytes 40\ndetcd_key_memory_quota_bytes 40\n\
                     detcd_memory_limit_bytes 100";
         let mut probes =
@@ -649,7 +649,7 @@ mod tests {
     }
 
     #[test]
-    fn no_mix_of_conditions_leads_to_a_guess() {
+    fn no_combination_of_conditions_yields_unfounded_advice() {
         for mix in 0..12_usize.pow(3) * 2 {
             let conditions = [mix % 12, mix / 12 % 12, mix / 144 % 12];
             let mut probes = [member(1, ""), member(2, ""), member(3, "")];
@@ -693,7 +693,7 @@ mod tests {
     }
 
     #[test]
-    fn one_unusable_member_beside_a_quorum_is_a_warning_whatever_it_suffers_from() {
+    fn single_unusable_member_with_quorum_is_only_a_warning() {
         let changes: [Change; 3] = [
             &|probes| block(&mut probes[2], ConnectFailure::Refused),
             &|probes| turn_clients_away(&mut probes[2], "disk-full", "1"),
@@ -708,7 +708,7 @@ mod tests {
     }
 
     #[test]
-    fn old_round_trips_are_no_reason_to_raise_timeouts_if_the_recordings_show_none() {
+    fn slow_round_trip_history_is_ignored_if_recordings_show_no_fault() {
         let trips = "etcd_network_peer_round_trip_time_seconds_bucket{le=\"0.8\"} 1000";
         let probes = [member(1, trips), member(2, ""), member(3, "")];
 
@@ -717,7 +717,7 @@ mod tests {
     }
 
     #[test]
-    fn proofs_of_lost_or_differing_data_are_reported() {
+    fn reports_evidence_of_data_loss_or_divergence() {
         let (severity, what) = worst(|probes| status(&mut probes[2]).leader = 3);
         assert!(severity == Broken && what.contains("different leaders"), "{what}");
         let violations = Metrics::parse("detcd_raft_violations_total 2");
@@ -739,7 +739,7 @@ mod tests {
     }
 
     #[test]
-    fn the_members_know_better_whom_they_reach() {
+    fn peer_connectivity_takes_precedence_over_client_reachability() {
         let hidden = |connected: Option<usize>, count: usize| {
             let (severity, what) = worst(|probes| {
                 probes[0].page = connected.and_then(|connected| page("serving", "1", connected));
@@ -773,7 +773,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_that_may_not_acknowledge_entries_is_no_spare() {
+    fn unreliable_voter_does_not_count_toward_fault_tolerance() {
         const NO_SPARE: &str = "0 more may fail before writes stop. That figure leaves out m4";
         for state in ["starting", "joining", "recovering", "quarantined", "disk-full", "stopping"] {
             let text =
@@ -807,7 +807,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_in_the_state_disk_full_has_one_finding_with_its_cure() {
+    fn disk_full_state_yields_one_finding_with_remedy() {
         let mut probes = [member(1, ""), member(2, ""), member(3, "")];
         turn_clients_away(&mut probes[2], "disk-full", "1");
         probes[2].metrics = Some(Metrics::parse("detcd_disk_full 1"));
@@ -833,7 +833,7 @@ mod tests {
     }
 
     #[test]
-    fn each_trouble_is_named() {
+    fn reports_each_kind_of_problem() {
         assert_eq!(worst(|_| {}), (Advice, String::new()));
         let (severity, what) = worst(|probes| {
             probes[..2].iter_mut().for_each(|probe| block(probe, ConnectFailure::Refused));

@@ -221,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_can_not_control_the_terminal() {
+    fn control_characters_in_findings_are_replaced() {
         let what = "x\x1b[31m\n\u{9b} is slow.".to_string();
         let finding = Finding { severity: Severity::Advice, what, remedy: "", page: "" };
         assert!(to_text(&finding).contains("  x?[31m?? is slow.\n"));

@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_error_of_the_server_has_a_cure() {
+    fn every_server_error_has_a_hint() {
         let examined = ["NoLeader", "NotServing", "Timeout", "Unimplemented", "UnknownEnum"];
         let source = include_str!("../../../../proto/src/error.rs");
         let body = source.split("pub enum Error {").nth(1).expect("the enum is there");

@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_those_of_go() {
+    fn duration_format_matches_go() {
         for (nanos, text) in [
             (0, "0s"),
             (17, "17ns"),

@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_quoted_text_is_read_again() {
+    fn quoting_round_trips() {
         for (bytes, quoted) in [
             (&b"plain"[..], r#""plain""#),
             (b"a\"b\\c\n\t\x01\x7f", r#""a\"b\\c\n\t\x01\x7f""#),

@@ -79,7 +79,7 @@ mod tests {
 
     /// The advice subtracts the count from the index, to tell how many entries are missing.
     #[test]
-    fn a_saved_report_with_more_entries_than_indexes_is_refused() {
+    fn rejects_saved_report_with_more_entries_than_indexes() {
         let dir = harness::scratch_dir("triage").expect("a directory");
         let path = dir.join("m1.json");
         let save_and_load = |readable_count| {

@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn two_of_three_restart_but_two_copies_of_one_do_not() {
+    fn quorum_can_restart_but_copies_of_one_member_count_once() {
         let quorum = [member(1, 2, 9), member(2, 2, 200)];
         assert_eq!(Verdict::of(&quorum), Verdict::Restart(&quorum[1]));
 
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn later_entries_beside_corrupt_data_files_are_neither_ranked_nor_given_up() {
+    fn newer_entries_with_corrupt_data_files_are_not_ranked_or_discarded() {
         let corrupt = |member_id| Report { member_id, has_corrupt_data_files: true, ..with_hole() };
         assert_eq!(Verdict::of(&[corrupt(1), corrupt(2)]), Verdict::CorruptData);
         assert_eq!(Verdict::of(&[corrupt(1), member(3, 2, 180)]), Verdict::CorruptData);

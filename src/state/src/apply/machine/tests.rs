@@ -41,7 +41,7 @@ fn expiry(term: Term, id: i64, granted_at: u64) -> Op {
 }
 
 #[test]
-fn a_negative_lease_id_is_granted_only_from_its_feature_version_on() {
+fn negative_lease_id_requires_feature_version() {
     let mut log = Log::new();
     let grant = Op::LeaseGrant(api::LeaseGrantRequest { id: -1, ttl: 60 });
     assert_eq!(log.apply(1, grant.clone()).result.unwrap_err(), Error::LeaseNotFound);
@@ -57,7 +57,7 @@ fn a_negative_lease_id_is_granted_only_from_its_feature_version_on() {
 }
 
 #[test]
-fn a_late_expiry_spares_a_new_lease_under_the_same_id() {
+fn stale_expiry_ignores_regranted_lease() {
     let mut log = Log::new();
     let first = log.grant(7);
     log.apply(1, Op::LeaseRevoke(api::LeaseRevokeRequest { id: 7 })).result.expect("granted");
@@ -71,7 +71,7 @@ fn a_late_expiry_spares_a_new_lease_under_the_same_id() {
 }
 
 #[test]
-fn a_state_is_whole_until_the_first_write_of_an_entry() {
+fn entry_is_not_partially_applied_before_its_first_write() {
     let mut log = Log::new();
     for key in ["a", "b", "c"] {
         log.put(key, 0).result.expect("a sound put");
@@ -101,7 +101,7 @@ fn a_state_is_whole_until_the_first_write_of_an_entry() {
 }
 
 #[test]
-fn the_end_of_a_lease_takes_a_revision_only_with_keys() {
+fn revocation_creates_a_revision_only_if_lease_has_keys() {
     let mut log = Log::new();
     log.grant(7);
     log.grant(8);

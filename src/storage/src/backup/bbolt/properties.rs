@@ -80,7 +80,7 @@ fn many() -> Vec<Items> {
 }
 
 #[test]
-fn a_tree_of_many_pages_is_read_as_it_was_written() {
+fn multi_page_tree_round_trips() {
     assert_eq!(read(write(&many())).expect("it is whole"), named(&many()));
 }
 
@@ -98,7 +98,7 @@ fn values_of_any_length_waste_little_space() {
 }
 
 #[test]
-fn a_file_that_is_cut_off_is_called_truncated() {
+fn detects_truncated_file() {
     let bytes = write(&many()[..1]);
     for length in [bytes.len() - 1, bytes.len() / 2, 2 * PAGE_BYTES] {
         let error = read(bytes[..length].to_vec()).expect_err("it was cut");
@@ -112,7 +112,7 @@ fn a_file_that_is_cut_off_is_called_truncated() {
 }
 
 #[test]
-fn another_file_is_called_foreign() {
+fn rejects_non_bbolt_file() {
     let error = read(b"not a database at all".repeat(1000)).expect_err("it is none");
     assert!(error.to_string().contains("magic"), "{error}");
     let mut other = write(&many()[..1]);
@@ -124,7 +124,7 @@ fn another_file_is_called_foreign() {
 }
 
 #[test]
-fn the_second_meta_serves_when_the_first_is_broken() {
+fn falls_back_to_second_meta_page() {
     let mut bytes = write(&many()[..1]);
     bytes[30] ^= 1;
     assert_eq!(read(bytes.clone()).expect("one meta is left"), named(&many()[..1]));
@@ -133,7 +133,7 @@ fn the_second_meta_serves_when_the_first_is_broken() {
 }
 
 #[test]
-fn a_page_that_leads_to_itself_is_found() {
+fn detects_page_cycle() {
     let mut bytes = write(&many());
     // The first child of every branch becomes the branch itself.
     for page in (0..bytes.len()).step_by(PAGE_BYTES) {
@@ -190,7 +190,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn what_is_written_is_read(buckets in prop::collection::vec(items(), 3)) {
+    fn buckets_round_trip(buckets in prop::collection::vec(items(), 3)) {
         prop_assert_eq!(read(write(&buckets)).expect("it is whole"), named(&buckets));
     }
 
@@ -211,7 +211,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_make_the_reader_panic(bytes: Vec<u8>) {
+    fn reader_does_not_panic_on_arbitrary_input(bytes: Vec<u8>) {
         drop(read(bytes));
     }
 }

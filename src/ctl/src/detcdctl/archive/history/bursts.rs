@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_ends_a_burst_in_time_or_else_in_revisions() {
+    fn bursts_split_on_time_gap_or_else_revision_gap() {
         assert_eq!(
             bursts(|moment| Some(Timestamp(moment.revision * 1000))),
             ["3 a/*", "1 c*", "1 b*"]
