@@ -133,7 +133,7 @@ impl Archive {
         let file = self.scratch_file().await?;
         let restored = write_snapshot(&replay, compact_revision, &mut |bytes| {
             let append = async { file.write_at(file.len().await?, bytes).await };
-            append.now_or_never().expect("the scratch disk completes each call at once")
+            append.now_or_never().expect("scratch disk calls complete immediately")
         })
         .await?;
 

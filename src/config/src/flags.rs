@@ -846,13 +846,13 @@ mod tests {
     #[test]
     fn example_config_parses_to_defaults() {
         let all = example().replace("\n#", "\n").replace("\n ", "\n# ");
-        let mut given = crate::yaml::parse(&all).expect("it is sound");
+        let mut given = crate::yaml::parse(&all).unwrap();
         given.values.retain(|_, value| !value.is_empty());
         assert!(given.warnings.is_empty(), "{:?}", given.warnings);
         let honoured = FLAGS.iter().filter(|flag| flag.status == Status::Honoured);
         assert_eq!(given.values.len(), honoured.filter(|flag| !flag.default.is_empty()).count());
         for (name, value) in &given.values {
-            let flag = find(name).expect("it is a flag");
+            let flag = find(name).unwrap();
             let is_same = value == flag.default || flag.kind == Kind::Duration;
             assert!(is_same, "--{name}: {value:?} is not {:?}", flag.default);
         }

@@ -51,7 +51,7 @@ pub(crate) enum FlagError {
 /// Parses raw values keyed by flag name.
 pub(crate) fn parse(mut texts: BTreeMap<&'static str, String>) -> Result<Flags, FlagError> {
     for (name, text) in &texts {
-        let flag = flags::find(name).expect("only flags of the table are given");
+        let flag = flags::find(name).expect("only known flags are stored");
         check(flag, text).map_err(|why| FlagError::Invalid { name, text: text.clone(), why })?;
     }
 

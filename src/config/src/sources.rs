@@ -196,14 +196,14 @@ mod tests {
         assert_eq!(parse(&["--name"]), Err("flag needs an argument: -name".into()));
         assert_eq!(parse(&["--version"]), Ok((Action::Version, None)));
         assert_eq!(parse(&["-h", "--nonsense"]), Ok((Action::Help, None)));
-        assert_eq!(parse(&["--config-file", "a.yml"]).expect("fine").1.as_deref(), Some("a.yml"));
+        assert_eq!(parse(&["--config-file", "a.yml"]).unwrap().1.as_deref(), Some("a.yml"));
     }
 
     #[test]
     fn command_line_errors_suggest_a_fix() {
         assert_eq!(parse(&["help"]), Ok((Action::Help, None)));
         assert_eq!(parse(&["version"]), Ok((Action::Version, None)));
-        let refusal = |args: &[&str]| parse(args).expect_err("it is wrong");
+        let refusal = |args: &[&str]| parse(args).unwrap_err();
         let commands = "the commands are local-cluster, help, version";
         assert_eq!(refusal(&["serve"]), format!("\"serve\" is not a valid flag; {commands}"));
         assert_eq!(

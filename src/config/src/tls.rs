@@ -408,7 +408,7 @@ mod tests {
 
     #[test]
     fn conflicts_are_rejected_with_etcd_messages() {
-        let refusal = |args: &[&str]| config(args).expect_err("refused");
+        let refusal = |args: &[&str]| config(args).unwrap_err();
         assert_eq!(
             refusal(&SECURE),
             "TLS key/cert (--cert-file, --key-file) must be provided for client url \
@@ -451,13 +451,13 @@ mod tests {
         for flag in
             ["--client-cert-auth", "--peer-client-cert-auth", "--client-cert-allowed-hostname=a"]
         {
-            let refused = config(&[flag]).expect_err("there is only http");
+            let refused = config(&[flag]).unwrap_err();
             assert!(refused.contains("protects nothing"), "{flag}: {refused}");
         }
         let unasked = [&SECURE[..], &FILES, &["--client-crl-file=r"]].concat();
-        assert!(config(&unasked).expect_err("no certificates").contains("protects nothing"));
+        assert!(config(&unasked).unwrap_err().contains("protects nothing"));
         let asked = [&unasked[..], &["--trusted-ca-file=a"]].concat();
-        let tls = config(&asked).expect("a CA asks for certificates").tls;
+        let tls = config(&asked).unwrap().tls;
         assert!(tls.clients.asks_for_certificates() && !tls.clients.client_cert_auth);
     }
 
@@ -465,7 +465,7 @@ mod tests {
     fn a_url_without_tls_is_served_with_a_warning() {
         let urls = "--listen-client-urls=https://127.0.0.1:1,http://127.0.0.1:2";
         let args = [&FILES[..], &[urls, SECURE[1]]].concat();
-        let warnings = config(&args).expect("both are served").warnings;
+        let warnings = config(&args).unwrap().warnings;
         assert_eq!(warnings.len(), 1);
         assert!(warnings[0].ends_with("for the client URL http://127.0.0.1:2"), "{warnings:?}");
     }
@@ -474,19 +474,19 @@ mod tests {
     fn unsupported_cipher_suites_are_omitted() {
         let suites = |list: &str| config(&[&format!("--cipher-suites={list}")]);
         let some = "TLS_RSA_WITH_AES_128_CBC_SHA,TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305";
-        let some = suites(some).expect("one is left");
+        let some = suites(some).unwrap();
         assert_eq!(some.tls.cipher_suites, ["TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256"]);
         assert_eq!(some.warnings.len(), 1);
-        let refusal = |list| suites(list).expect_err("refused");
+        let refusal = |list| suites(list).unwrap_err();
         assert_eq!(refusal("X"), "unexpected TLS cipher suite \"X\"");
         assert!(refusal("TLS_RSA_WITH_AES_128_CBC_SHA").starts_with("none of --cipher-suites"));
-        let newer = suites("TLS_AES_128_GCM_SHA256").expect("TLS 1.3 is left").tls;
+        let newer = suites("TLS_AES_128_GCM_SHA256").unwrap().tls;
         assert_eq!((newer.min, newer.cipher_suites.len()), (Version::Tls13, 0));
     }
 
     #[test]
     fn given_files_win_over_generated_ones() {
-        let config = config(&[&SECURE[..], &FILES, &["--auto-tls"]].concat()).expect("fine");
+        let config = config(&[&SECURE[..], &FILES, &["--auto-tls"]].concat()).unwrap();
         assert!(!config.tls.clients.auto);
         assert_eq!(config.warnings, ["ignoring client auto TLS since certs given"]);
     }

@@ -188,10 +188,10 @@ mod tests {
 
     #[test]
     fn urls_are_host_and_port() {
-        let url = Url::parse(" http://10.0.0.1:2380").expect("it is one");
+        let url = Url::parse(" http://10.0.0.1:2380").unwrap();
         assert_eq!((url.host.as_str(), url.port, url.is_secure()), ("10.0.0.1", 2380, false));
         assert_eq!(url.text, "http://10.0.0.1:2380");
-        let v6 = Url::parse("https://[::1]:2379").expect("it is one");
+        let v6 = Url::parse("https://[::1]:2379").unwrap();
         assert_eq!((v6.host.as_str(), v6.port, v6.is_secure()), ("::1", 2379, true));
         assert_eq!(v6.ip(), Some(IpAddr::from([0, 0, 0, 0, 0, 0, 0, 1])));
     }
@@ -218,19 +218,19 @@ mod tests {
         for (text, refusal) in refusals {
             assert_eq!(Url::parse(text).unwrap_err().to_string(), refusal);
         }
-        let named = Url::parse("http://example.com:2379").expect("it is one");
+        let named = Url::parse("http://example.com:2379").unwrap();
         assert_eq!(
             named.check_bindable().map_err(|error| error.to_string()),
             Err("expected IP in URL for binding (http://example.com:2379)".to_string())
         );
-        assert_eq!(Url::parse("http://localhost:1").expect("it is one").check_bindable(), Ok(()));
+        assert_eq!(Url::parse("http://localhost:1").unwrap().check_bindable(), Ok(()));
     }
 
     #[test]
     fn sockets_have_a_path() {
         let path = |text: &str| {
-            let url = Url::parse(text).expect("a socket");
-            (url.socket_path().expect("a path").to_string(), url.is_secure(), url.ip())
+            let url = Url::parse(text).unwrap();
+            (url.socket_path().unwrap().to_string(), url.is_secure(), url.ip())
         };
         assert_eq!(path("unix:///run/a.sock"), ("/run/a.sock".to_string(), false, None));
         assert_eq!(path("unixs:///run/a:1"), ("/run/a:1".to_string(), true, None));
@@ -241,7 +241,7 @@ mod tests {
 
     #[test]
     fn lists_are_sorted() {
-        let list = Url::parse_list("http://b:1,HTTP://a:1, http://b:1").expect("a list");
+        let list = Url::parse_list("http://b:1,HTTP://a:1, http://b:1").unwrap();
         assert_eq!(texts(&list), ["http://a:1", "http://b:1"]);
         assert!(Url::parse_list("http://a:1,").is_err());
     }

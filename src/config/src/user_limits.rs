@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn wildcard_limits_apply_unless_overridden_or_root() {
-        let limits = UserLimits::parse("a:b:requests=5, *:requests=9,*:watches=2").expect("valid");
+        let limits = UserLimits::parse("a:b:requests=5, *:requests=9,*:watches=2").unwrap();
         let limit =
             |requests| UserLimit { requests: Some(requests), bytes: None, watches: Some(2) };
         assert_eq!([limits.of("a:b"), limits.of("c")], [limit(5), limit(9)]);

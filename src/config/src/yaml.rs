@@ -260,7 +260,7 @@ mod tests {
 
     #[test]
     fn byte_order_mark_is_ignored() {
-        let given = parse("\u{feff}name: m1\ndata-dir: /data\n").expect("it is sound");
+        let given = parse("\u{feff}name: m1\ndata-dir: /data\n").unwrap();
         assert_eq!(given.values["name"], "m1");
         assert_eq!(given.values["data-dir"], "/data");
     }
@@ -279,7 +279,7 @@ mod tests {
              client-transport-security:\n  cert-file: /b\n  allowed-hostname: [a]\n\
              colour: red\n",
         )
-        .expect("it is sound");
+        .unwrap();
         assert_eq!(given.values["name"], "m1");
         assert_eq!(given.values["election-timeout"], "2000");
         assert_eq!(given.values["pre-vote"], "false");

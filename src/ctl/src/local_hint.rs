@@ -130,7 +130,7 @@ mod tests {
         let truncated = BboltError::Truncated { bytes: 9000, promised: 20480 };
         for defect in [BackupDefect::Database(truncated), BackupDefect::NoChecksum] {
             let error = BackupError::Invalid { path: "a.db".into(), defect: Box::new(defect) };
-            let hint = for_error(&RestoreError::Backup(error)).expect("it has a hint");
+            let hint = for_error(&RestoreError::Backup(error)).unwrap();
             assert!(hint.contains("Copy the backup again"), "{hint}");
         }
     }

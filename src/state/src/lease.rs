@@ -293,7 +293,7 @@ impl Lessor {
         if !self.holds(grant) {
             return;
         }
-        let lease = self.leases.get_mut(&grant.id).expect("the grant is in force");
+        let lease = self.leases.get_mut(&grant.id).expect("the grant is still valid");
         self.hash = self.hash.wrapping_sub(lease_hash(grant.id, lease));
         lease.remaining_ttl = remaining_ttl.clamp(0, lease.ttl);
         // A reset to 0 comes from a renewal, so it is not the checkpoint that is in flight.
@@ -413,7 +413,7 @@ impl Lessor {
             let left = deadline.saturating_sub(now);
             // Rounded up, so that a new leader does not shorten the lease.
             let secs = i64::try_from(left.as_nanos().div_ceil(1_000_000_000));
-            let secs = secs.expect("a TTL fits").min(lease.ttl);
+            let secs = secs.expect("a TTL fits in i64").min(lease.ttl);
 
             if secs > 0 && secs < lease.ttl && !lease.checkpoint_in_flight {
                 lease.checkpoint_in_flight = true;

@@ -417,7 +417,7 @@ mod tests {
     fn rejects_member_id_zero() {
         let members = three();
         for kind in 0..5 {
-            let kind = ConfChangeKind::try_from(kind).expect("there are five");
+            let kind = ConfChangeKind::try_from(kind).unwrap();
             let nobody = change(kind, 0, &["http://x:1"]);
             assert_eq!(members.validate(&nobody, 1), Err(Error::MemberNotFound), "{kind:?}");
         }
@@ -426,11 +426,11 @@ mod tests {
     #[test]
     fn an_update_changes_urls_and_nothing_else() {
         let mut members = three();
-        let id = members.by_name("m1").expect("it is there").id;
+        let id = members.by_name("m1").unwrap().id;
         let own = change(ConfChangeKind::Update, id, &["http://10.0.0.1:2380", "http://z:1"]);
         assert_eq!(members.validate(&own, 1), Ok(()));
         members.apply(&own);
-        let member = members.get(id).expect("it is there");
+        let member = members.get(id).unwrap();
         assert_eq!((member.name.as_str(), member.peer_urls.len()), ("m1", 2));
         assert!(!member.is_learner);
         let taken = change(ConfChangeKind::Update, id, &["http://10.0.0.2:2380"]);
@@ -450,7 +450,7 @@ mod tests {
         assert!(members.may_add_voter());
         members.apply(&change(ConfChangeKind::AddVoter, 10, &["http://y:1"]));
         assert!(!members.may_add_voter());
-        let started = members.by_name("m1").expect("it is there").id;
+        let started = members.by_name("m1").unwrap().id;
         assert!(!members.may_remove(started));
         assert!(members.may_remove(10));
         members.set_attributes(&MemberAttributes {

@@ -108,21 +108,17 @@ mod tests {
     #[test]
     fn a_reserve_is_held_spent_and_restored() {
         let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
-        block_on(disk.create_dir_all(Path::new("/m"))).expect("memory has space");
+        block_on(disk.create_dir_all(Path::new("/m"))).unwrap();
         let reserve = Reserve::new(disk.clone(), PathBuf::from("/m/reserve"));
-        let sound = |result: io::Result<bool>| result.expect("memory does not fail");
-        let missing = |reserve: &Reserve| {
-            block_on(reserve.missing_bytes(4096)).expect("memory does not fail")
-        };
+        let sound = |result: io::Result<bool>| result.unwrap();
+        let missing = |reserve: &Reserve| block_on(reserve.missing_bytes(4096)).unwrap();
         assert!(missing(&reserve) == 4096 && !sound(block_on(reserve.spend())));
         assert!(sound(block_on(reserve.restore(4096))) && missing(&reserve) == 0);
         // A crash may leave a file that is too short.
-        block_on(disk.open(Path::new("/m/reserve")))
-            .and_then(|f| block_on(f.set_len(9)))
-            .expect("it is there");
+        block_on(disk.open(Path::new("/m/reserve"))).and_then(|f| block_on(f.set_len(9))).unwrap();
         assert_eq!(missing(&reserve), 4096);
         assert!(sound(block_on(reserve.restore(4096))) && missing(&reserve) == 0);
-        assert_eq!(block_on(reserve.missing_bytes(5000)).expect("memory does not fail"), 5000);
+        assert_eq!(block_on(reserve.missing_bytes(5000)).unwrap(), 5000);
         assert!(sound(block_on(reserve.restore(5000))) && missing(&reserve) == 0);
         assert!(sound(block_on(reserve.spend())) && missing(&reserve) == 4096);
         let none = Reserve::new(disk, PathBuf::from("/m/other"));

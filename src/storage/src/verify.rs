@@ -120,7 +120,7 @@ mod tests {
     use futures::executor::block_on;
 
     async fn member(disk: &Arc<dyn Disk>) {
-        let data_dir = DataDir::open(disk.clone(), Path::new("/m")).await.expect("in memory");
+        let data_dir = DataDir::open(disk.clone(), Path::new("/m")).await.unwrap();
         let metadata = WalMetadata { cluster_id: 1, member_id: 2 };
         let hard_state = Some(HardState { term: 1, vote: 0, commit: 0 });
         let batch = WalBatch { hard_state, ..WalBatch::default() };
@@ -128,7 +128,7 @@ mod tests {
         let wal_dir = data_dir.wal_dir();
         let batches = [batch];
         let wal = Wal::create_with(disk.clone(), &wal_dir, metadata, options, &batches).await;
-        wal.expect("in memory");
+        wal.unwrap();
         let record = Record {
             main: 2,
             sub: 0,
@@ -142,9 +142,9 @@ mod tests {
         let dir = data_dir.checkpoint_dir();
         let file = (9, Format::Plain);
         let file = write_file(disk, &dir, file, [record].into_iter(), |_, _| {}).await;
-        let files = vec![file.expect("in memory").expect("there is a record")];
+        let files = vec![file.unwrap().unwrap()];
         let manifest = Manifest { sequence: 3, revision: 2, files, ..Manifest::default() };
-        manifest.store(&**disk, &data_dir.checkpoint_dir()).await.expect("in memory");
+        manifest.store(&**disk, &data_dir.checkpoint_dir()).await.unwrap();
     }
 
     #[test]
@@ -152,20 +152,20 @@ mod tests {
         let mem = MemDisk::new();
         let disk: Arc<dyn Disk> = Arc::new(mem.clone());
         block_on(member(&disk));
-        let look = || block_on(verify(disk.clone(), Path::new("/m"))).expect("nobody has the lock");
+        let look = || block_on(verify(disk.clone(), Path::new("/m"))).unwrap();
         let names: Vec<String> = look().into_iter().map(|found| found.what).collect();
         assert_eq!(names.len(), 3, "a manifest, a data file and the log: {names:?}");
         assert!(look().iter().all(|found| found.corruption.is_none()), "{:?}", look());
         for (file, number) in [("0000000000000003.manifest", 0), ("0000000000000009.run", 1)] {
             let path = Path::new("/m/member/runs").join(file);
-            let bytes = mem.contents(&path).expect("it is there");
+            let bytes = mem.contents(&path).unwrap();
             let mut corrupt = bytes.clone();
             corrupt[90] ^= 1;
             mem.set_contents(&path, corrupt);
             assert!(look()[number].corruption.is_some(), "{file}: {:?}", look());
             mem.set_contents(&path, bytes);
         }
-        let _lock = block_on(disk.lock(Path::new("/m/lock"))).expect("nobody has it");
+        let _lock = block_on(disk.lock(Path::new("/m/lock"))).unwrap();
         let locked = block_on(verify(disk.clone(), Path::new("/m")));
         assert!(matches!(locked, Err(StorageError::Locked { .. })), "{locked:?}");
     }
@@ -175,11 +175,11 @@ mod tests {
         let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
         block_on(member(&disk));
         let ahead = Manifest { sequence: 4, applied_index: 7, ..Manifest::default() };
-        block_on(ahead.store(&*disk, Path::new("/m/member/runs"))).expect("in memory");
+        block_on(ahead.store(&*disk, Path::new("/m/member/runs"))).unwrap();
 
-        let mut reports = block_on(verify(disk, Path::new("/m"))).expect("nobody has the lock");
+        let mut reports = block_on(verify(disk, Path::new("/m"))).unwrap();
 
-        let error = reports.pop().and_then(|log| log.corruption).expect("the log is too short");
+        let error = reports.pop().and_then(|log| log.corruption).unwrap();
         assert!(error.to_string().contains("reaches index 7"), "{error}");
     }
 }

@@ -361,8 +361,8 @@ mod tests {
     use detcd_state::counter::COUNTER_MAX;
 
     fn is_read(sequence: u64, vote: Vote) -> bool {
-        let bytes = vote.encode(sequence).try_into().expect("a whole file");
-        Vote::decode(&bytes, Path::new("vote.0")).expect("a known version").is_some()
+        let bytes = vote.encode(sequence).try_into().unwrap();
+        Vote::decode(&bytes, Path::new("vote.0")).unwrap().is_some()
     }
 
     #[test]

@@ -110,7 +110,7 @@ impl<'a> Recorder<'a> {
         if self.tail.is_none() {
             self.tail = Some(self.begin_generation(&header)?);
         }
-        let tail = self.tail.as_mut().expect("it was just set");
+        let tail = self.tail.as_mut().expect("the tail was just set");
         cluster::check_id(tail.generation.cluster_id, header.cluster_id)?;
         self.foreign_endpoints.clear();
 

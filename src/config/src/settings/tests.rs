@@ -214,7 +214,7 @@ proptest! {
 
 #[test]
 fn a_wrong_choice_is_quoted_once() {
-    let error = start(&["--initial-cluster-state=x"], &[], "").expect_err("x is no state");
+    let error = start(&["--initial-cluster-state=x"], &[], "").unwrap_err();
     let expected = "invalid value \"x\" for flag -initial-cluster-state: choose from new, existing";
     assert_eq!(error.to_string(), expected);
 }
@@ -222,7 +222,7 @@ fn a_wrong_choice_is_quoted_once() {
 #[test]
 fn an_error_in_a_file_names_the_file() {
     for file in ["a: [", "name: {a: 1}", "heartbeat-interval: x"] {
-        let error = start(&["--config-file=a.yml"], &[], file).expect_err("it is invalid");
+        let error = start(&["--config-file=a.yml"], &[], file).unwrap_err();
         assert!(error.to_string().starts_with("a.yml: "), "{error}");
     }
 }

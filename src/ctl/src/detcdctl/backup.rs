@@ -278,19 +278,19 @@ mod tests {
     #[tokio::test]
     async fn only_old_readable_backups_are_deleted() {
         let dir = std::env::temp_dir().join(format!("detcd-old-{}", std::process::id()));
-        fs::create_dir_all(&dir).expect("made");
+        fs::create_dir_all(&dir).unwrap();
         let files =
             ["detcd-20260101-000000.db", "detcd-20260102-000000.db", "detcd-mine.db", "a.db"];
         for name in files {
-            fs::write(dir.join(name), empty_backup()).expect("written");
+            fs::write(dir.join(name), empty_backup()).unwrap();
         }
         let unreadable = dir.join("detcd-20250101-000000.db");
-        fs::write(&unreadable, "").expect("written");
+        fs::write(&unreadable, "").unwrap();
 
-        delete_old(&dir, 1, &dir.join(files[1]), 1).await.expect("it is there");
+        delete_old(&dir, 1, &dir.join(files[1]), 1).await.unwrap();
         assert!(unreadable.exists());
         let left = files.map(|name| dir.join(name).exists());
-        fs::remove_dir_all(&dir).expect("it was made here");
+        fs::remove_dir_all(&dir).unwrap();
         assert_eq!(left, [false, true, true, true]);
     }
 
@@ -298,15 +298,15 @@ mod tests {
     async fn future_dated_backup_does_not_displace_new_backup() {
         let dir = std::env::temp_dir().join(format!("detcd-future-{}", std::process::id()));
         let new = dir.join("detcd-20260101-000000.db");
-        fs::create_dir_all(&dir).expect("made");
+        fs::create_dir_all(&dir).unwrap();
         for path in [&new, &dir.join("detcd-20300101-000000.db")] {
-            fs::write(path, empty_backup()).expect("written");
+            fs::write(path, empty_backup()).unwrap();
         }
 
-        delete_old(&dir, 1, &new, 1).await.expect("it is there");
+        delete_old(&dir, 1, &new, 1).await.unwrap();
 
-        let left = list(&dir).expect("it is there");
-        fs::remove_dir_all(&dir).expect("it was made here");
+        let left = list(&dir).unwrap();
+        fs::remove_dir_all(&dir).unwrap();
         assert_eq!(left, [new]);
     }
 }

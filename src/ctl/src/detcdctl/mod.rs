@@ -85,7 +85,7 @@ fn overview(command: &Command) -> String {
         text.push_str(&format!("\n{title}:\n"));
         for name in names {
             let found = command.find_subcommand(name);
-            let about = found.and_then(Command::get_about).expect("each command has a sentence");
+            let about = found.and_then(Command::get_about).expect("each command has a summary");
             text.push_str(&format!("  {name:11}  {about}\n"));
         }
     }

@@ -163,35 +163,35 @@ mod tests {
 
     #[test]
     fn a_running_download_keeps_its_file() {
-        let dir = scratch_dir("partial").expect("a directory");
+        let dir = scratch_dir("partial").unwrap();
         let target = dir.join("a.db");
-        let mut first = PartialFile::create(&target).expect("created");
-        first.append(b"first").expect("written");
+        let mut first = PartialFile::create(&target).unwrap();
+        first.append(b"first").unwrap();
 
-        drop(PartialFile::create(&target).expect("created"));
-        first.publish().expect("it is still there");
+        drop(PartialFile::create(&target).unwrap());
+        first.publish().unwrap();
 
-        assert_eq!(fs::read(&target).expect("published"), b"first");
-        assert_eq!(fs::read_dir(&dir).expect("listed").count(), 1);
-        fs::remove_dir_all(&dir).expect("it was made here");
+        assert_eq!(fs::read(&target).unwrap(), b"first");
+        assert_eq!(fs::read_dir(&dir).unwrap().count(), 1);
+        fs::remove_dir_all(&dir).unwrap();
     }
 
     #[test]
     fn only_stale_files_of_this_user_are_removed() {
-        let dir = scratch_dir("partial").expect("a directory");
+        let dir = scratch_dir("partial").unwrap();
         let stale = ["detcdctl-1-2.part", "detcdctl-1-2.lock"];
         let foreign = ["a.db.part", "a.db.lock", "detcd-mine.part", "detcdctl-0.3.tar.part"];
         for name in stale.iter().chain(&foreign) {
-            File::create(dir.join(name)).expect("created");
+            File::create(dir.join(name)).unwrap();
         }
 
-        let other_user = dir.metadata().expect("it exists").uid() + 1;
+        let other_user = dir.metadata().unwrap().uid() + 1;
         remove_stale(&dir, other_user);
         assert_eq!(stale.map(|name| dir.join(name).exists()), [true; 2]);
 
-        drop(PartialFile::create(&dir.join("a.db")).expect("created"));
+        drop(PartialFile::create(&dir.join("a.db")).unwrap());
         assert_eq!(stale.map(|name| dir.join(name).exists()), [false; 2]);
         assert_eq!(foreign.map(|name| dir.join(name).exists()), [true; 4]);
-        fs::remove_dir_all(&dir).expect("it was made here");
+        fs::remove_dir_all(&dir).unwrap();
     }
 }

@@ -97,7 +97,7 @@ async fn wal_dir(args: &Dump) -> Result<PathBuf> {
             super::stopped_member::warn_of_foreign_log(data_dir).await;
             wal_location::find(&RealDisk::blocking(), &data_dir.join("member")).await?
         }
-        None => args.wal_dir.clone().expect("clap wants one of the two"),
+        None => args.wal_dir.clone().expect("clap requires --data-dir or --wal-dir"),
     };
     let etcd_segments = etcd_wal::segments(&RealDisk::blocking(), &dir).await;
     if etcd_segments.is_ok_and(|segments| !segments.is_empty()) {

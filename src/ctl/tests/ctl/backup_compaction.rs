@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 fn a_backup_is_kept_although_its_revision_is_compacted_before_the_check() {
     let cluster = start(1, &[]);
     let endpoint = cluster.endpoints().remove(0);
-    let dir = scratch_dir("backup-compaction").expect("a directory");
+    let dir = scratch_dir("backup-compaction").unwrap();
 
     // With this much data, a backup spans several of the compactions below.
     let value = "v".repeat(1 << 20);
@@ -23,11 +23,11 @@ fn a_backup_is_kept_although_its_revision_is_compacted_before_the_check() {
         let mut command = Command::new(env!("CARGO_BIN_EXE_detcdctl"));
         command.args(["--endpoints", &endpoint, "backup"]).arg(&dir);
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut backup = command.spawn().expect("it starts");
+        let mut backup = command.spawn().unwrap();
 
         // The member caches hashes at compact revisions, so make sure that most revisions aren't
         // one.
-        while backup.try_wait().expect("it is a child").is_none() {
+        while backup.try_wait().unwrap().is_none() {
             printed(&endpoint, &format!("compaction {}", revision - 1), "");
             for _ in 0..2 {
                 printed(&endpoint, "put counter next", "");
@@ -35,7 +35,7 @@ fn a_backup_is_kept_although_its_revision_is_compacted_before_the_check() {
             }
         }
 
-        let output = backup.wait_with_output().expect("it has ended");
+        let output = backup.wait_with_output().unwrap();
         let notes = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(output.status.success(), "{notes}");
 
@@ -46,6 +46,6 @@ fn a_backup_is_kept_although_its_revision_is_compacted_before_the_check() {
     });
 
     overtaken.expect("a compaction overtakes some backup");
-    assert!(fs::read_dir(&dir).expect("it was made here").count() > 0);
-    fs::remove_dir_all(&dir).expect("it was made here");
+    assert!(fs::read_dir(&dir).unwrap().count() > 0);
+    fs::remove_dir_all(&dir).unwrap();
 }

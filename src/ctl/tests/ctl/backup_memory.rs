@@ -19,7 +19,7 @@ fn peak_mib(endpoint: &str, dir: &Path, line: &str) -> u64 {
     };
     let mut command = Command::new(tool);
     command.args(line.split(' ')).env("ETCDCTL_ENDPOINTS", endpoint);
-    let mut child = command.current_dir(dir).stdout(Stdio::null()).spawn().expect("it starts");
+    let mut child = command.current_dir(dir).stdout(Stdio::null()).spawn().unwrap();
 
     // The peak reported by `wait4` would include this process's memory from before the `exec`.
     let mut peak_kib = None;
@@ -28,8 +28,8 @@ fn peak_mib(endpoint: &str, dir: &Path, line: &str) -> u64 {
         std::thread::sleep(Duration::from_millis(2));
     }
 
-    assert!(child.wait().expect("it ends").success(), "{line}");
-    peak_kib.expect("it was seen running") / 1024
+    assert!(child.wait().unwrap().success(), "{line}");
+    peak_kib.unwrap() / 1024
 }
 
 /// Returns `None` once the process has exited.
@@ -50,7 +50,7 @@ fn backup_commands_do_not_hold_values_in_memory() {
     }
     printed(&endpoint, &format!("compaction {VALUES_MIB}"), "");
 
-    let dir = scratch_dir("backup-memory").expect("a directory");
+    let dir = scratch_dir("backup-memory").unwrap();
     let lines = [
         "backup backups",
         "snapshot save a.db",
@@ -59,7 +59,7 @@ fn backup_commands_do_not_hold_values_in_memory() {
         "hashkv a.db",
     ];
     let peaks = lines.map(|line| (line, peak_mib(&endpoint, &dir, line)));
-    fs::remove_dir_all(&dir).expect("it was made here");
+    fs::remove_dir_all(&dir).unwrap();
 
     assert!(peaks.iter().all(|(_, mib)| *mib < VALUES_MIB), "peaks in MiB: {peaks:?}");
 }

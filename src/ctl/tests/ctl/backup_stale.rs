@@ -27,7 +27,7 @@ fn possibly_stale_backup_warns_and_keeps_last_compared_backup() -> io::Result<()
     cluster.spawn(1)?;
     eventually(WAIT, "a compared backup replaces all other files", || {
         run(&endpoint, &words(&line), "");
-        fs::read_dir(&dir).expect("it was made here").count() == 1
+        fs::read_dir(&dir).unwrap().count() == 1
     });
     assert!(!compared.exists());
     Ok(())

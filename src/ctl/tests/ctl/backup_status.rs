@@ -9,7 +9,7 @@ use std::fs;
 fn only_the_keys_that_exist_are_counted() {
     let cluster = start(1, &[]);
     let endpoint = cluster.endpoints().remove(0);
-    let dir = scratch_dir("backup-status").expect("a directory");
+    let dir = scratch_dir("backup-status").unwrap();
     let backup = dir.join("backup.db").display().to_string();
 
     for (line, count) in [
@@ -30,5 +30,5 @@ fn only_the_keys_that_exist_are_counted() {
         let status = printed(&endpoint, &format!("snapshot status {backup} -w json"), "");
         assert!(status.contains(&format!("\"totalKey\":{count},")), "after {line}: {status}");
     }
-    fs::remove_dir_all(&dir).expect("it was made here");
+    fs::remove_dir_all(&dir).unwrap();
 }

@@ -38,26 +38,25 @@ fn finds(endpoints: &str, words: &str, mut work: impl FnMut()) -> String {
 /// Puts a key through the JSON gateway.
 fn put(endpoint: &str) {
     let body = r#"{"key": "YQ==", "value": "YQ=="}"#;
-    let response =
-        http::Request::post(endpoint, "/v3/kv/put").body(body).send().expect("it responds");
+    let response = http::Request::post(endpoint, "/v3/kv/put").body(body).send().unwrap();
     assert!(response.body.contains("revision"), "{response:?}");
 }
 
 fn prepare(count: usize, flags: &[&str]) -> Cluster {
     let binary = Path::new(harness::binary("detcd"));
-    Cluster::prepare(binary, count, flags).expect("a directory")
+    Cluster::prepare(binary, count, flags).unwrap()
 }
 
 fn start_all(cluster: &mut Cluster) {
     for index in 0..cluster.members.len() {
-        cluster.spawn(index).expect("it starts");
+        cluster.spawn(index).unwrap();
     }
     wait_for_all(cluster);
 }
 
 fn wait_for_all(cluster: &mut Cluster) {
     for index in 0..cluster.members.len() {
-        cluster.wait_ready(index, TIMEOUT).expect("it serves");
+        cluster.wait_ready(index, TIMEOUT).unwrap();
     }
 }
 
@@ -96,10 +95,10 @@ fn reports_exceeded_quota_and_down_members() {
     let mixed = diagnosis(&format!("{},{all}", other.endpoints()[0])).text;
     assert!(mixed.contains("belong to different clusters"), "{mixed}");
 
-    cluster.kill(1).expect("it runs");
+    cluster.kill(1).unwrap();
     let first = cluster.endpoints().remove(0);
     finds(&first, "0 more may fail before writes stop", || {});
-    cluster.kill(2).expect("it runs");
+    cluster.kill(2).unwrap();
     finds(&first, "BROKEN   m2 is down", || {});
     let Diagnosis { text: two_down, code } = diagnosis(&first);
     assert!(!is_drastic(&two_down), "{two_down}");
@@ -120,8 +119,8 @@ fn detects_outage_that_just_began() {
         }
 
         // Initially, m0 still reports that it is connected to both peers.
-        cluster.freeze(1).expect("it runs");
-        cluster.freeze(2).expect("it runs");
+        cluster.freeze(1).unwrap();
+        cluster.freeze(2).unwrap();
         let output = run(&url, &words(doctor), "");
 
         assert!(output.stdout.contains("BROKEN   m0 reaches no majority"), "{output}");
@@ -148,10 +147,10 @@ fn assert_sees_nothing(endpoint: &str, flags: &str, advice: &str) {
 
 #[test]
 fn unreachable_cluster_is_not_reported_as_broken() {
-    let ours = Certificates::new().expect("made");
-    let others = Certificates::new().expect("made");
+    let ours = Certificates::new().unwrap();
+    let others = Certificates::new().unwrap();
     let binary = Path::new(harness::binary("detcd"));
-    let secure = ours.start(binary, 1, true).expect("a member starts");
+    let secure = ours.start(binary, 1, true).unwrap();
     let url = secure.endpoints().remove(0);
 
     let trust = |of: &Certificates| format!("--cacert={}", of.ca());
@@ -173,7 +172,7 @@ fn unreachable_cluster_is_not_reported_as_broken() {
     assert_sees_nothing(&url, "", "Log in with --user");
     assert_sees_nothing(&url, "--user=root:wrong", "Log in with --user");
 
-    plain.kill(0).expect("it runs");
+    plain.kill(0).unwrap();
     assert_sees_nothing(&url, "", "Nothing listens there");
 }
 
@@ -182,7 +181,7 @@ fn members_unreachable_only_from_client_are_not_reported_as_down() {
     let mut cluster = prepare(3, &[]);
     for index in 0..3 {
         let hidden = format!("--advertise-client-urls=http://127.0.0.1:{}", index + 1);
-        cluster.spawn_with(index, &[&hidden]).expect("it starts");
+        cluster.spawn_with(index, &[&hidden]).unwrap();
     }
     wait_for_all(&mut cluster);
 
@@ -199,16 +198,16 @@ fn first_member_back_after_power_failure_is_not_reported_as_corrupt() {
 
     // After restarting, m0 knows its peers' client URLs only if its log shows them as committed.
     // With m2 down, m0 must sync the second put, which also persists the first put's commit.
-    cluster.kill(2).expect("it runs");
+    cluster.kill(2).unwrap();
     for _ in 0..2 {
         eventually(TIMEOUT, "a put succeeds", || {
             run(&first, &words("put a a"), "").status.success()
         });
     }
 
-    cluster.kill(0).expect("it runs");
-    cluster.kill(1).expect("it runs");
-    cluster.spawn(0).expect("it starts");
+    cluster.kill(0).unwrap();
+    cluster.kill(1).unwrap();
+    cluster.spawn(0).unwrap();
 
     let reason = "it waits for the others to compare its data";
     for endpoints in [&all, &first] {
@@ -223,7 +222,7 @@ fn first_member_back_after_power_failure_is_not_reported_as_corrupt() {
         run(&first, &status, "").stderr.contains(reason)
     });
 
-    cluster.spawn(1).expect("it starts");
+    cluster.spawn(1).unwrap();
     finds(&all, "2 of 3 members respond", || {});
 }
 
@@ -242,7 +241,7 @@ fn a_member_that_was_added_and_not_started_is_counted_once() {
 fn writes_fail_over_from_non_serving_member() {
     let cluster = start(1, &[]);
     let mut lonely = prepare(3, &[]);
-    lonely.spawn(0).expect("it starts");
+    lonely.spawn(0).unwrap();
     let closed = lonely.endpoints().remove(0);
     finds(&closed, "m0 serves no clients", || {});
 
@@ -254,8 +253,8 @@ fn writes_fail_over_from_non_serving_member() {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: LD_PRELOAD")]
 fn reports_slow_disk_and_clock_skew() {
-    let dir = scratch_dir("faults").expect("a directory");
-    let library = faults::library(&dir).expect("a compiler");
+    let dir = scratch_dir("faults").unwrap();
+    let library = faults::library(&dir).unwrap();
     let mut cluster = prepare(3, &[]);
     cluster.members[1].launcher = faults::launcher(&library, "SYNC_MS=15");
     cluster.members[2].launcher = faults::launcher(&library, "CLOCK_AHEAD_S=60");
@@ -269,7 +268,7 @@ fn reports_slow_disk_and_clock_skew() {
     // Members report their time in whole seconds.
     let says = |seconds| format!("The clock of m2 is about {seconds} s ahead of that of m");
     assert!((59..=61).any(|seconds| found.contains(&says(seconds))), "{found}");
-    fs::remove_dir_all(dir).expect("it was made here");
+    fs::remove_dir_all(dir).unwrap();
 }
 
 #[test]
@@ -291,10 +290,10 @@ fn reports_frequent_elections_and_too_many_open_files() {
 
     // Set the limit just above the current number of open files.
     let pid = cluster.pids()[0].to_string();
-    let open = fs::read_dir(format!("/proc/{pid}/fd")).expect("it runs").count();
+    let open = fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count();
     let limit = format!("--nofile={}", open + 5);
     let limited = Command::new("prlimit").args(["--pid", &pid, &limit]).status();
-    assert!(limited.expect("there is prlimit").success());
+    assert!(limited.unwrap().success());
     finds(&all, "files and connections are open, of", || {});
 }
 
@@ -304,7 +303,7 @@ fn reports_members_of_different_clusters() {
     for index in 0..3 {
         // Give each member a different cluster token.
         let token = format!("--initial-cluster-token={index}");
-        cluster.spawn_with(index, &[&token]).expect("it starts");
+        cluster.spawn_with(index, &[&token]).unwrap();
     }
 
     // The first member may report no leader before the others have even loaded their data.
@@ -316,7 +315,7 @@ fn reports_members_of_different_clusters() {
 #[test]
 fn reports_full_disk() {
     let mut cluster = prepare(1, &["--disk-reserve-bytes=1000000000000000"]);
-    cluster.spawn(0).expect("it starts");
+    cluster.spawn(0).unwrap();
     finds(&cluster.endpoints()[0], "BROKEN   m0: its disk is full", || {});
 }
 
@@ -334,7 +333,7 @@ fn reports_corrupt_file() {
         for file in files.filter(|file| file.path().extension().is_some_and(|end| end == "run")) {
             // The file may have just been removed.
             if let Ok(file) = OpenOptions::new().write(true).open(file.path()) {
-                file.write_all_at(&[0x55; 10], 100).expect("the disk takes it");
+                file.write_all_at(&[0x55; 10], 100).unwrap();
             }
         }
         run(&endpoint, &words("get a"), "");
@@ -345,9 +344,9 @@ fn reports_corrupt_file() {
 #[test]
 fn warns_about_expiring_certificate() {
     let time = Duration::from_secs(5 * 86_400 + 3600);
-    let certificates = Certificates::valid_for(Some(time)).expect("certificates");
+    let certificates = Certificates::valid_for(Some(time)).unwrap();
     let binary = Path::new(harness::binary("detcd"));
-    let cluster = certificates.start(binary, 1, false).expect("a member starts");
+    let cluster = certificates.start(binary, 1, false).unwrap();
 
     let ca = certificates.ca();
     let doctor = ["doctor".to_string(), "--cacert".to_string(), ca];
@@ -368,8 +367,8 @@ fn does_not_suggest_authenticating_without_quorum() {
         assert!(output.status.success(), "{output}");
     }
 
-    cluster.kill(1).expect("it runs");
-    cluster.kill(2).expect("it runs");
+    cluster.kill(1).unwrap();
+    cluster.kill(2).unwrap();
 
     let found = finds(&all, "BROKEN   No quorum", || {});
     assert!(!found.contains("I can't"), "{found}");

@@ -58,7 +58,7 @@ fn discovery_is_rejected_without_data_and_ignored_with_data() {
     // The first failed startup must leave nothing that the second mistakes for data.
     for _ in 0..2 {
         cluster.spawn_with(0, &flags).unwrap();
-        let status = cluster.wait_exit(0, START_TIMEOUT).unwrap().expect("it exits");
+        let status = cluster.wait_exit(0, START_TIMEOUT).unwrap().unwrap();
         assert_eq!(status.code(), Some(1));
         assert!(cluster.log(0).unwrap().contains("--discovery-srv is not supported"));
     }

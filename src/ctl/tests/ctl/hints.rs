@@ -29,7 +29,7 @@ fn hints_name_a_lost_quorum() {
     let mut cluster = start(3, &[]);
     let endpoints = cluster.endpoints();
     for index in 1..3 {
-        cluster.kill(index).expect("it runs");
+        cluster.kill(index).unwrap();
     }
 
     let errors = hints(&endpoints[0], "put a b", "1 of 3 voting members");
@@ -41,9 +41,9 @@ fn hints_name_a_lost_quorum() {
 
 #[test]
 fn hints_name_a_wrong_scheme_or_certificate() {
-    let ours = Certificates::new().expect("made");
-    let others = Certificates::new().expect("made");
-    let secure = ours.start(Path::new(harness::binary("detcd")), 1, true).expect("it starts");
+    let ours = Certificates::new().unwrap();
+    let others = Certificates::new().unwrap();
+    let secure = ours.start(Path::new(harness::binary("detcd")), 1, true).unwrap();
     let url = secure.endpoints().remove(0);
 
     hints(&url.replace("https:", "http:"), "get a", "speaks TLS. Use https://");
@@ -66,7 +66,7 @@ fn hints_name_an_invalid_token() {
 
 #[test]
 fn hints_name_a_wrong_port_or_user() {
-    let port = harness::free_ports(1).expect("a port")[0];
+    let port = harness::free_ports(1).unwrap()[0];
     let metrics = format!("http://127.0.0.1:{port}");
     let cluster = start(1, &[&format!("--listen-metrics-urls={metrics}")]);
     let url = cluster.endpoints().remove(0);

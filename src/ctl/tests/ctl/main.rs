@@ -29,7 +29,7 @@ const WAIT: Wait = Wait::up_to(Duration::from_secs(90)).pause_ms(100);
 
 fn start(count: usize, flags: &[&str]) -> Cluster {
     let binary = Path::new(harness::binary("detcd"));
-    Cluster::start(binary, count, flags).expect("members start")
+    Cluster::start(binary, count, flags).unwrap()
 }
 
 /// Runs the client with `input` on stdin.
@@ -115,9 +115,9 @@ fn masked_lines(printed: &str) -> String {
 fn commands_print_what_etcdctl_prints() {
     let cluster = start(1, &[]);
     let endpoint = cluster.endpoints().remove(0);
-    let address = endpoint.rsplit('/').next().expect("a part");
+    let address = endpoint.rsplit('/').next().unwrap();
     let expected = Transcript::read(Path::new(TESTDATA), |label| panic!("unknown label {label}"));
-    let expected = expected.expect("it is valid");
+    let expected = expected.unwrap();
 
     let mut found = Transcript::default();
     for step in &expected.steps {
@@ -126,12 +126,12 @@ fn commands_print_what_etcdctl_prints() {
             command: step.command.clone(),
             stdout: masked_lines(&output.stdout),
             stderr: masked_lines(&output.stderr),
-            exit_code: output.status.code().expect("it ends by itself"),
+            exit_code: output.status.code().unwrap(),
         });
     }
 
     if std::env::var_os("REWRITE").is_some() {
-        std::fs::write(TESTDATA, found.to_string()).expect("it can be written");
+        std::fs::write(TESTDATA, found.to_string()).unwrap();
         return;
     }
     for (expected, found) in expected.steps.iter().zip(&found.steps) {
@@ -148,10 +148,10 @@ fn a_closed_pipe_ends_the_tools_quietly() {
     for (tool, line) in
         [(ctl, "put a 1"), (ctl, "endpoint status"), (ctl, "completion bash"), (utl, "version")]
     {
-        let (_, writer) = std::io::pipe().expect("a pipe");
+        let (_, writer) = std::io::pipe().unwrap();
         let mut command = Command::new(tool);
         command.env("ETCDCTL_ENDPOINTS", &cluster.endpoints()[0]).args(words(line));
-        let output = command.stdout(writer).output().expect("it starts");
+        let output = command.stdout(writer).output().unwrap();
 
         // A shell reports this code for a process killed by SIGPIPE.
         assert_eq!(output.status.code(), Some(141), "{line}");
@@ -164,14 +164,14 @@ fn a_closed_pipe_ends_the_tools_quietly() {
 #[test]
 fn the_example_with_users_works_as_it_is_written() {
     let page = include_str!("../../../../docs/reference/users.md");
-    let example = page.split("```").nth(1).expect("an example");
+    let example = page.split("```").nth(1).unwrap();
     let cluster = start(1, &["--bcrypt-cost=4"]);
     let endpoint = cluster.endpoints().remove(0);
     printed(&endpoint, "put /config/db/url here", "");
 
     let mut output = String::new();
     for line in example.trim().lines() {
-        let command = line.trim_start_matches("etcdctl ").split('#').next().expect("a command");
+        let command = line.trim_start_matches("etcdctl ").split('#').next().unwrap();
         let mut command = command.trim().to_string();
         for login in ["user add root", "user add alice", "--user root", "--user alice"] {
             command = command.replace(login, &format!("{login}:secret"));
@@ -214,14 +214,13 @@ fn the_guide_works_as_it_is_written() {
     // Members must be connected for five seconds before another can join.
     let add = words("member add etcd4 --peer-urls=http://127.0.0.1:1");
     let wait = Wait::up_to(Duration::from_secs(30)).pause_ms(200);
-    let added =
-        retry(wait, || run(&endpoint, &add, "").into_result()).expect("the member is added");
+    let added = retry(wait, || run(&endpoint, &add, "").into_result()).unwrap();
     assert!(added.contains("ETCD_INITIAL_CLUSTER_STATE=\"existing\""), "{added}");
-    let id = added.split_whitespace().nth(1).expect("an id");
+    let id = added.split_whitespace().nth(1).unwrap();
     ctl(&format!("member update {id} --peer-urls=http://127.0.0.1:2"));
     ctl(&format!("member remove {id}"));
 
-    let dir = scratch_dir("ctl").expect("a directory");
+    let dir = scratch_dir("ctl").unwrap();
     let backup = dir.join("etcd-snapshot.db").display().to_string();
     ctl(&format!("snapshot save {backup}"));
     assert!(ctl(&format!("snapshot status {backup} -w table")).contains("| TOTAL KEYS |"));
@@ -231,12 +230,12 @@ fn the_guide_works_as_it_is_written() {
          \"etcd1=http://127.0.0.1:1,etcd2=http://127.0.0.1:2\" --initial-cluster-token t \
          --initial-advertise-peer-urls http://127.0.0.1:1 --data-dir {restored}"
     ));
-    std::fs::remove_dir_all(dir).expect("it was made here");
+    std::fs::remove_dir_all(dir).unwrap();
 
     // The guide's line of Python reads [0]['Status']['header']['revision'].
     let status = ctl("endpoint status --write-out=\"json\"");
     let revision = status.split("\"revision\":").nth(1).and_then(|rest| rest.split(',').next());
-    let revision = revision.expect("a number");
+    let revision = revision.unwrap();
     assert!(status.starts_with("[{\"Endpoint\":"), "{status}");
     assert_eq!(ctl(&format!("compact {revision}")), format!("compacted revision {revision}\n"));
     assert_eq!(ctl("defrag --cluster").lines().count(), 3);
@@ -254,7 +253,7 @@ impl Running {
         let mut command = Command::new(env!("CARGO_BIN_EXE_detcdctl"));
         command.args(["--endpoints", endpoint]).args(words(line));
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
-        Running { child: command.spawn().expect("it starts") }
+        Running { child: command.spawn().unwrap() }
     }
 }
 
@@ -270,12 +269,11 @@ impl Drop for Running {
 fn lock_exits_when_lease_is_not_renewed() {
     let cluster = start(1, &[]);
     let mut holder = Running::spawn(&cluster.endpoints()[0], "lock --ttl=5 name");
-    holder.child.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("it has the lock");
+    holder.child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
 
-    cluster.freeze(0).expect("it runs");
-    eventually(WAIT, "it ends", || holder.child.try_wait().expect("it is ours").is_some());
-    let errors =
-        std::io::read_to_string(holder.child.stderr.take().expect("a pipe")).expect("text");
+    cluster.freeze(0).unwrap();
+    eventually(WAIT, "it ends", || holder.child.try_wait().unwrap().is_some());
+    let errors = std::io::read_to_string(holder.child.stderr.take().unwrap()).unwrap();
     assert!(errors.contains("session expired"), "{errors}");
 }
 
@@ -294,17 +292,16 @@ fn mirror_reauthenticates_after_source_restart() {
         printed(&from, &format!("--user=root:secret put key {value}"), "");
         eventually(WAIT, value, || printed(&to, "get key", "").contains(value));
 
-        source.kill(0).expect("it ends");
-        source.spawn(0).expect("it starts");
-        source.wait_ready(0, Duration::from_secs(60)).expect("it serves");
+        source.kill(0).unwrap();
+        source.spawn(0).unwrap();
+        source.wait_ready(0, Duration::from_secs(60)).unwrap();
     }
 }
 
 #[test]
 fn each_binary_prints_version_and_commit() {
     for name in ["detcd", "detcdctl", "detcdutl"] {
-        let output =
-            Command::new(harness::binary(name)).arg("--version").output().expect("it runs");
+        let output = Command::new(harness::binary(name)).arg("--version").output().unwrap();
         let printed = String::from_utf8_lossy(&output.stdout);
         let commit = printed.split_once(concat!(" ", env!("CARGO_PKG_VERSION"), "+"));
         assert!(commit.is_some_and(|(_, commit)| commit.trim().len() >= 7), "{name}: {output:?}");

@@ -16,7 +16,7 @@ fn spawn_portable(cluster: &mut Cluster) -> io::Result<()> {
     cluster.wait_ready(0, Duration::from_secs(90))?;
 
     eventually(WAIT, "the member uses the fallback", || {
-        cluster.log(0).expect("a log").contains("using portable system calls")
+        cluster.log(0).unwrap().contains("using portable system calls")
     });
     Ok(())
 }

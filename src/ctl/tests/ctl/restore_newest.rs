@@ -9,7 +9,7 @@ use std::process::Command;
 fn an_empty_backup_after_a_loss_is_not_chosen() {
     let cluster = start(1, &[]);
     let endpoint = cluster.endpoints().remove(0);
-    let dir = scratch_dir("restore-newest").expect("a directory");
+    let dir = scratch_dir("restore-newest").unwrap();
     let save = |name: &str| {
         printed(&endpoint, &format!("snapshot save {}", dir.join(name).display()), "");
     };
@@ -31,5 +31,5 @@ fn an_empty_backup_after_a_loss_is_not_chosen() {
     save("detcd-20260103-000000.db");
     let restored = restore();
     assert!(restored.stdout.contains("restored 1 records up to revision 2"), "{restored:?}");
-    fs::remove_dir_all(&dir).expect("it was made here");
+    fs::remove_dir_all(&dir).unwrap();
 }

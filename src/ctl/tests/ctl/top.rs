@@ -5,7 +5,7 @@ use harness::terminal::Terminal;
 
 fn top(endpoint: &str, columns: u16, rows: u16) -> Terminal {
     let line = format!("{} --endpoints {endpoint} top", env!("CARGO_BIN_EXE_detcdctl"));
-    Terminal::start(&line, columns, rows).expect("there is script")
+    Terminal::start(&line, columns, rows).unwrap()
 }
 
 fn has_row(screen: &str, name: &str, words: &str) -> bool {
@@ -26,7 +26,7 @@ fn survives_loss_of_endpoint_and_quorum() {
         assert!(screen.contains(title), "no {title} in\n{screen}");
     }
 
-    cluster.kill(0).expect("it runs");
+    cluster.kill(0).unwrap();
     let survives = |screen: &str| {
         screen.starts_with("2 of 3 members respond, led by m")
             && has_row(screen, "m0", "no response for")
@@ -34,15 +34,15 @@ fn survives_loss_of_endpoint_and_quorum() {
     };
     top.wait_for(survives, || put(1, "/after/a"));
 
-    cluster.freeze(1).expect("it runs");
+    cluster.freeze(1).unwrap();
     let screen = top.wait_for(|s| s.starts_with("1 of 3 members respond, no leader"), || {});
     let names: Vec<&str> = screen.lines().skip(3).take(3).map(|line| &line[..2]).collect();
     assert_eq!(names, ["m0", "m1", "m2"], "{screen}");
 
-    cluster.spawn(0).expect("it starts");
+    cluster.spawn(0).unwrap();
     top.wait_for(|screen| screen.contains("/again/"), || put(2, "/again/a"));
-    top.press("q").expect("it runs");
-    assert!(top.wait_exit().expect("it ends").success());
+    top.press("q").unwrap();
+    assert!(top.wait_exit().unwrap().success());
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn sorts_by_column() {
     top.wait_for(|screen| screen.contains("PEER p99") && has_row(screen, "m1", "B"), || {});
 
     // The third column is the read rate.
-    top.press("sss").expect("it runs");
+    top.press("sss").unwrap();
     let is_first = |screen: &str| screen.lines().nth(3).is_some_and(|row| row.starts_with("m1"));
     top.wait_for(is_first, || drop(run(&endpoints[1], &words("get a"), "")));
 }
@@ -71,7 +71,7 @@ fn explains_why_no_members_are_shown() {
     for line in ["user add root:secret", "auth enable"] {
         printed(&url, line, "");
     }
-    cluster.kill(1).expect("it runs");
+    cluster.kill(1).unwrap();
     let top = top(&format!("{url} --user root:secret --command-timeout 2s"), 80, 24);
     top.wait_for(|screen| has_row(screen, "m0", "no leader, 1 of 2 voters in contact"), || {});
 }
@@ -81,8 +81,8 @@ fn explains_why_no_members_are_shown() {
 fn runs_in_tiny_terminal_without_cluster() {
     let mut top = top("127.0.0.1:1", 12, 2);
     top.wait_for(|screen| screen.starts_with("0 of 1"), || {});
-    top.press("s\x03").expect("it runs");
-    assert!(top.wait_exit().expect("it ends").success());
+    top.press("s\x03").unwrap();
+    assert!(top.wait_exit().unwrap().success());
 }
 
 #[test]

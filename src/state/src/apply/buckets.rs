@@ -254,12 +254,12 @@ fn meta(state: &StateMachine) -> Vec<(Bytes, Bytes)> {
 }
 
 fn to_json(value: &impl Serialize) -> Bytes {
-    Bytes::from(serde_json::to_vec(value).expect("numbers and texts become JSON"))
+    Bytes::from(serde_json::to_vec(value).expect("the value is serializable"))
 }
 
 /// Returns a record's key in the `key` bucket, as a buffer and its used length.
 pub fn record_key(revision: Revision, tombstone: bool) -> ([u8; 18], usize) {
-    let sub = u64::try_from(revision.sub).expect("changes are counted from 0");
+    let sub = u64::try_from(revision.sub).expect("sub-revisions are non-negative");
     stored_key(revision.main, sub, tombstone)
 }
 
@@ -540,7 +540,7 @@ mod tests {
         for wrong in
             [kv(6, 1), kv(5, 0), kv(5, i64::MAX), KeyValue { create_revision: 6, ..kv(5, 1) }]
         {
-            let error = decode(wrong).expect_err("numbers that contradict each other");
+            let error = decode(wrong).unwrap_err();
             assert!(error.to_string().starts_with("revision 5.0"), "{error}");
         }
     }
@@ -557,7 +557,7 @@ mod tests {
         assert_eq!(record, Err(BucketError::RecordRevision { main: 5, sub }));
 
         let mut decoded = Decoded::new();
-        decoded.take(b"auth", text("authRevision"), encode_u64(u64::MAX)).expect("it is kept");
+        decoded.take(b"auth", text("authRevision"), encode_u64(u64::MAX)).unwrap();
         assert!(matches!(decoded.auth_revision(), Err(BucketError::Auth(_))));
 
         let highest = i64::MAX.unsigned_abs();

@@ -227,8 +227,8 @@ impl StateMachine {
     pub fn apply(&mut self, entry: &Entry, now: Duration) -> Outcome {
         let mut applying = self.begin(entry, now).expect("tests apply valid entries");
         let mut budget = usize::MAX;
-        let outcome = self.go_on(&mut applying, &mut budget).expect("memory holds every value");
-        outcome.expect("there is no bound")
+        let outcome = self.go_on(&mut applying, &mut budget).expect("all values are in memory");
+        outcome.expect("the budget is unlimited")
     }
 
     /// Skips `count` entries that can't be read. Only for salvaging a backup: the result is a state
@@ -618,7 +618,7 @@ impl StateMachine {
             if let Some(lease) = &mut leases.ending {
                 // Only puts check whether a lease exists, so the callback is unused.
                 let step = self.store.write_on(&mut lease.deletion, &|_| false, budget);
-                let written = step.expect("a deletion is never refused")?;
+                let written = step.expect("a deletion is never rejected")?;
                 let keys = written.changes.len();
                 self.finish_write(written, outcome);
 

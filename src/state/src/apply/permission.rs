@@ -133,19 +133,19 @@ mod tests {
     fn world() -> (AuthStore, Lessor) {
         let mut auth = AuthStore::default();
         for name in [ROOT, "ann"] {
-            auth.add_user(name, Bytes::new(), None).expect("a new user");
+            auth.add_user(name, Bytes::new(), None).unwrap();
         }
-        auth.grant_role(ROOT, ROOT).expect("root exists");
-        auth.add_role("own").expect("a new role");
+        auth.grant_role(ROOT, ROOT).unwrap();
+        auth.add_role("own").unwrap();
         let all = Permission { perm_type: Type::Readwrite.into(), key: MINE, ..Default::default() };
-        auth.grant_permission("own", Some(&all)).expect("a range");
+        auth.grant_permission("own", Some(&all)).unwrap();
         let write = Permission { perm_type: Type::Write.into(), key: INBOX, ..Default::default() };
-        auth.grant_permission("own", Some(&write)).expect("a range");
-        auth.grant_role("ann", "own").expect("both exist");
-        auth.enable().expect("root is there");
+        auth.grant_permission("own", Some(&write)).unwrap();
+        auth.grant_role("ann", "own").unwrap();
+        auth.enable().unwrap();
         let mut lessor = Lessor::new(1);
         for id in [1, 2] {
-            lessor.grant(Grant { id, index: 1 }, 60, Duration::ZERO).expect("a new lease");
+            lessor.grant(Grant { id, index: 1 }, 60, Duration::ZERO).unwrap();
         }
         lessor.attach(&MINE, 1);
         lessor.attach(&OTHER, 1);

@@ -132,7 +132,7 @@ mod tests {
     #[test]
     fn log_decodes_deepest_txn_that_client_port_decodes() {
         let readable = |depth| TxnRequest::decode(&nested(depth).encode_to_vec()[..]).is_ok();
-        let deepest = (1..100).take_while(|depth| readable(*depth)).last().expect("a flat one is");
+        let deepest = (1..100).take_while(|depth| readable(*depth)).last().unwrap();
         let op = Op::Txn(nested(deepest));
         let data = encode(7, &Identity::Anonymous, op.clone());
         assert!(raftpb::Request::decode(data.clone()).is_err(), "as one message it is too deep");

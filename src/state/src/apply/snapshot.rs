@@ -177,7 +177,7 @@ mod tests {
         let initial_members = [("a".to_string(), vec!["http://a:1".to_string()])];
         let mut lessor = Lessor::new(1);
         let grant = Grant { id: 7, index: 3 };
-        lessor.grant(grant, 60, Duration::ZERO).expect("a fresh id");
+        lessor.grant(grant, 60, Duration::ZERO).unwrap();
         lessor.checkpoint(grant, 20);
         let mut alarms = Alarms::default();
         alarms.activate(3, AlarmType::Nospace);
@@ -194,13 +194,13 @@ mod tests {
                 lease: 7 * (n % 2),
                 ..Default::default()
             };
-            let put = machine.store.put(&request, &|_| true).expect("a valid put");
+            let put = machine.store.put(&request, &|_| true).unwrap();
             for change in &*put.changes {
                 machine.lessor.detach(&change.kv.key, change.prev_lease());
                 machine.lessor.attach(&change.kv.key, change.kv.lease);
             }
         }
-        machine.store.compact(4).expect("a revision that is there");
+        machine.store.compact(4).unwrap();
         machine
     }
 
@@ -216,8 +216,7 @@ mod tests {
             revision: image.revision,
             compact_revision: image.compact_revision,
         });
-        let back = StateMachine::from_image(store, image.applied, &image.sections, 1)
-            .expect("it was just captured");
+        let back = StateMachine::from_image(store, image.applied, &image.sections, 1).unwrap();
         assert_eq!(back.state_hash(), machine.state_hash());
         assert_eq!(recorded_hash(&image.sections), Some(machine.state_hash()));
         assert_eq!(recorded_hash(&image.sections[..3]), None);

@@ -454,7 +454,7 @@ mod tests {
         assert_eq!(validate(&op, 128), Ok(()));
         let data = request::encode(1, &Identity::Anonymous, op.clone());
         // Members of an earlier release decode the entry as one message.
-        let read = raftpb::Request::decode(data).expect("it is not too deep");
+        let read = raftpb::Request::decode(data).unwrap();
         assert_eq!(read.op, Some(op));
     }
 

@@ -591,15 +591,15 @@ mod tests {
     fn enabled() -> AuthStore {
         let mut auth = AuthStore::default();
         let password = || Bytes::from_static(b"hash");
-        auth.add_user(ROOT, password(), None).expect("a new user");
+        auth.add_user(ROOT, password(), None).unwrap();
         assert_eq!(auth.enable(), Err(Error::RootRoleNotExist));
-        auth.grant_role(ROOT, ROOT).expect("this role needs not exist");
-        auth.add_user("ann", password(), None).expect("a new user");
-        auth.add_role("reader").expect("a new role");
-        auth.grant_permission("reader", Some(&permission(Type::Read, "a", "c"))).expect("given");
-        auth.grant_permission("reader", Some(&permission(Type::Write, "b", ""))).expect("given");
-        auth.grant_role("ann", "reader").expect("both exist");
-        auth.enable().expect("root has the role root");
+        auth.grant_role(ROOT, ROOT).unwrap();
+        auth.add_user("ann", password(), None).unwrap();
+        auth.add_role("reader").unwrap();
+        auth.grant_permission("reader", Some(&permission(Type::Read, "a", "c"))).unwrap();
+        auth.grant_permission("reader", Some(&permission(Type::Write, "b", ""))).unwrap();
+        auth.grant_role("ann", "reader").unwrap();
+        auth.enable().unwrap();
         auth
     }
 
@@ -631,12 +631,12 @@ mod tests {
     fn revoked_permission_affects_already_authenticated_users() {
         let mut auth = enabled();
         let ann = Identity::user("ann", auth.revision());
-        auth.revoke_permission("reader", b"a", b"c").expect("it was given");
+        auth.revoke_permission("reader", b"a", b"c").unwrap();
         assert_eq!(auth.may_read(&ann, b"a", b""), Err(Error::AuthOldRevision));
         assert_eq!(auth.is_unchanged(&ann), Err(Error::AuthOldRevision));
         assert_eq!(auth.may_read(&ann.for_long(), b"a", b""), Err(Error::PermissionDenied));
         assert_eq!(auth.may_write(&ann.for_long(), b"b", b""), Ok(()));
-        auth.delete_role("reader").expect("it exists");
+        auth.delete_role("reader").unwrap();
         assert_eq!(auth.may_write(&ann.for_long(), b"b", b""), Err(Error::PermissionDenied));
     }
 
@@ -651,16 +651,16 @@ mod tests {
         for is_deleted in [false, true] {
             let mut auth = enabled();
             let old = token(&auth);
-            auth.grant_role("ann", ROOT).expect("she exists");
+            auth.grant_role("ann", ROOT).unwrap();
             assert_eq!(auth.is_admin(&old), Ok(()), "other changes do not end it");
             if is_deleted {
-                auth.delete_user("ann").expect("she exists");
-                auth.add_user("ann", hash(), None).expect("a new user");
-                auth.grant_role("ann", ROOT).expect("she exists");
+                auth.delete_user("ann").unwrap();
+                auth.add_user("ann", hash(), None).unwrap();
+                auth.grant_role("ann", ROOT).unwrap();
             } else {
-                auth.change_password("ann", hash()).expect("she exists");
+                auth.change_password("ann", hash()).unwrap();
             }
-            for auth in [AuthStore::from_stored(&auth.to_stored()).expect("it is read"), auth] {
+            for auth in [AuthStore::from_stored(&auth.to_stored()).unwrap(), auth] {
                 assert_eq!(auth.is_admin(&old), Err(Error::AuthOldRevision));
                 assert_eq!(auth.is_user(&old), Err(Error::AuthOldRevision));
                 assert_eq!(auth.is_admin(&token(&auth)), Ok(()));
@@ -671,10 +671,10 @@ mod tests {
     #[test]
     fn permissions_with_same_start_key_are_distinct() {
         let mut auth = enabled();
-        auth.grant_permission("reader", Some(&permission(Type::Read, "b", "c"))).expect("given");
-        auth.grant_permission("reader", Some(&permission(Type::Readwrite, "b", "d"))).expect("it");
+        auth.grant_permission("reader", Some(&permission(Type::Read, "b", "c"))).unwrap();
+        auth.grant_permission("reader", Some(&permission(Type::Readwrite, "b", "d"))).unwrap();
         // Updating one permission must not affect the other.
-        auth.grant_permission("reader", Some(&permission(Type::Read, "b", "d"))).expect("given");
+        auth.grant_permission("reader", Some(&permission(Type::Read, "b", "d"))).unwrap();
         let ann = Identity::user("ann", auth.revision());
         assert_eq!(auth.may_write(&ann, b"b", b""), Ok(()), "this one was not changed");
         assert_eq!(auth.may_write(&ann, b"b", b"d"), Err(Error::PermissionDenied));

@@ -36,7 +36,7 @@ fn rejects_invalid_grants() {
 fn the_leader_lists_leases_by_expiry() {
     let mut lessor = Lessor::new(MIN);
     for (id, ttl) in [(1, 30), (2, 10), (3, 20)] {
-        lessor.grant(nth(id), ttl, secs(0)).expect("a free id");
+        lessor.grant(nth(id), ttl, secs(0)).unwrap();
     }
     assert_eq!(lessor.leases_by_expiry(), [1, 2, 3]);
 
@@ -45,14 +45,14 @@ fn the_leader_lists_leases_by_expiry() {
 
     // An expired lease is listed until it is revoked.
     assert_eq!(lessor.expired(secs(15), 10), [nth(2)]);
-    lessor.renew(3, secs(15)).expect("it has not expired");
+    lessor.renew(3, secs(15)).unwrap();
     assert_eq!(lessor.leases_by_expiry(), [2, 1, 3]);
 }
 
 #[test]
 fn revoke_returns_attached_keys_in_order() {
     let mut lessor = Lessor::new(MIN);
-    lessor.grant(nth(7), 60, secs(0)).expect("it is the first");
+    lessor.grant(nth(7), 60, secs(0)).unwrap();
     for key in ["b", "a", "c", "a"] {
         lessor.attach(&Bytes::from(key), 7);
     }
@@ -66,25 +66,25 @@ fn revoke_returns_attached_keys_in_order() {
 #[test]
 fn only_leader_tracks_deadlines_and_pending_expiry_blocks_renewal() {
     let mut lessor = Lessor::new(MIN);
-    lessor.grant(nth(1), 10, secs(0)).expect("granted");
+    lessor.grant(nth(1), 10, secs(0)).unwrap();
     assert_eq!(lessor.renew(1, secs(1)), Err(RenewError::NotPrimary));
     assert_eq!(lessor.expired(secs(1000), 10), Vec::<Grant>::new());
-    assert_eq!(lessor.time_to_live(1, secs(0)).expect("it is there").remaining, None);
+    assert_eq!(lessor.time_to_live(1, secs(0)).unwrap().remaining, None);
 
     lessor.promote(secs(100), extended(1));
-    assert_eq!(lessor.time_to_live(1, secs(100)).expect("it is there").remaining, Some(11));
+    assert_eq!(lessor.time_to_live(1, secs(100)).unwrap().remaining, Some(11));
     assert_eq!(
         lessor.renew(1, secs(105)),
         Ok(Renewed { ttl: 10, grant: nth(1), must_reset: false })
     );
     assert_eq!(lessor.renew(2, secs(105)), Err(RenewError::NotFound));
     assert_eq!(lessor.expired(secs(114), 10), Vec::<Grant>::new());
-    assert_eq!(lessor.time_to_live(1, secs(106)).expect("there").remaining, Some(9));
+    assert_eq!(lessor.time_to_live(1, secs(106)).unwrap().remaining, Some(9));
     assert_eq!(lessor.renew(1, secs(115)), Err(RenewError::Expiring), "due, not yet proposed");
     assert_eq!(lessor.expired(secs(115), 10), vec![nth(1)]);
     assert_eq!(lessor.expired(secs(115), 10), Vec::<Grant>::new(), "it is in flight");
     assert_eq!(lessor.renew(1, secs(115)), Err(RenewError::Expiring));
-    assert_eq!(lessor.time_to_live(1, secs(117)).expect("there").remaining, Some(-2));
+    assert_eq!(lessor.time_to_live(1, secs(117)).unwrap().remaining, Some(-2));
     lessor.not_expired(&[nth(1), nth(44)]);
     assert_eq!(lessor.expired(secs(115), 10), vec![nth(1)]);
     assert_eq!(lessor.revoke(1), Ok(vec![]));
@@ -95,13 +95,13 @@ fn only_leader_tracks_deadlines_and_pending_expiry_blocks_renewal() {
 fn stale_decisions_do_not_affect_regranted_lease() {
     let mut lessor = Lessor::new(MIN);
     lessor.promote(secs(0), LeaderOptions::default());
-    lessor.grant(nth(1), 1000, secs(0)).expect("granted");
-    lessor.revoke(1).expect("granted above");
+    lessor.grant(nth(1), 1000, secs(0)).unwrap();
+    lessor.revoke(1).unwrap();
     let again = Grant { id: 1, index: 500 };
-    lessor.grant(again, 1000, secs(5)).expect("the first is gone");
+    lessor.grant(again, 1000, secs(5)).unwrap();
     assert!(lessor.holds(again) && !lessor.holds(nth(1)));
     lessor.checkpoint(nth(1), 10);
-    assert!(!lessor.renew(1, secs(6)).expect("it lives").must_reset, "a remainder of the old");
+    assert!(!lessor.renew(1, secs(6)).unwrap().must_reset, "a remainder of the old");
     assert_eq!(lessor.expired(secs(2000), 10), vec![again]);
     lessor.not_expired(&[nth(1)]);
     assert_eq!(lessor.expired(secs(2000), 10), vec![], "its end is still in flight");
@@ -111,8 +111,8 @@ fn stale_decisions_do_not_affect_regranted_lease() {
 fn remaining_ttl_survives_leader_change() {
     let mut lessor = Lessor::new(MIN);
     lessor.promote(secs(0), LeaderOptions::default());
-    lessor.grant(nth(1), 1000, secs(0)).expect("granted");
-    lessor.grant(nth(2), 300, secs(0)).expect("granted");
+    lessor.grant(nth(1), 1000, secs(0)).unwrap();
+    lessor.grant(nth(2), 300, secs(0)).unwrap();
     assert_eq!(lessor.due_checkpoints(secs(299), 10), vec![]);
     assert_eq!(lessor.due_checkpoints(secs(300), 10), vec![(nth(1), 700)], "2 is short");
     lessor.checkpoint(nth(1), 700);
@@ -123,23 +123,23 @@ fn remaining_ttl_survives_leader_change() {
     assert_eq!(next.expired(secs(5702), 10), Vec::<Grant>::new());
     assert_eq!(next.expired(secs(5703), 10), vec![nth(1)], "it had its checkpoint");
 
-    let renewed = lessor.renew(1, secs(301)).expect("it lives");
+    let renewed = lessor.renew(1, secs(301)).unwrap();
     assert_eq!(renewed, Renewed { ttl: 1000, grant: nth(1), must_reset: true });
     lessor.checkpoint(nth(1), 0);
-    assert!(!lessor.renew(1, secs(302)).expect("it lives").must_reset);
+    assert!(!lessor.renew(1, secs(302)).unwrap().must_reset);
     assert_eq!(lessor.due_checkpoints(secs(602), 10), vec![(nth(1), 700)]);
 }
 
 #[test]
 fn a_new_leader_logs_nothing_for_a_lease_of_up_to_five_minutes() {
     let mut lessor = Lessor::new(MIN);
-    lessor.grant(nth(1), 300, secs(0)).expect("granted");
+    lessor.grant(nth(1), 300, secs(0)).unwrap();
     lessor.promote(secs(0), extended(5));
 
     for now in (0..305).map(secs) {
         assert_eq!(lessor.due_checkpoints(now, 10), vec![]);
     }
-    assert!(!lessor.renew(1, secs(304)).expect("it was extended").must_reset);
+    assert!(!lessor.renew(1, secs(304)).unwrap().must_reset);
 }
 
 /// 0.5.0 logged the remaining time of short leases too.
@@ -147,12 +147,12 @@ fn a_new_leader_logs_nothing_for_a_lease_of_up_to_five_minutes() {
 fn logged_remaining_ttl_of_short_lease_is_honored() {
     let mut lessor = Lessor::new(MIN);
     for id in [1, 2] {
-        lessor.grant(nth(id), 10, secs(0)).expect("granted");
+        lessor.grant(nth(id), 10, secs(0)).unwrap();
         lessor.checkpoint(nth(id), 4);
     }
     lessor.promote(secs(100), extended(1));
 
-    assert!(lessor.renew(1, secs(104)).expect("it lives").must_reset);
+    assert!(lessor.renew(1, secs(104)).unwrap().must_reset);
     assert_eq!(lessor.expired(secs(104), 10), vec![]);
     assert_eq!(lessor.expired(secs(105), 10), vec![nth(2)]);
 }
@@ -161,19 +161,19 @@ fn logged_remaining_ttl_of_short_lease_is_honored() {
 fn renewal_resets_in_flight_checkpoint() {
     let mut lessor = Lessor::new(MIN);
     lessor.promote(secs(0), LeaderOptions::default());
-    lessor.grant(nth(1), 1000, secs(0)).expect("granted");
+    lessor.grant(nth(1), 1000, secs(0)).unwrap();
     assert_eq!(lessor.due_checkpoints(secs(300), 10), vec![(nth(1), 700)]);
-    assert!(lessor.renew(1, secs(301)).expect("it lives").must_reset, "in flight");
+    assert!(lessor.renew(1, secs(301)).unwrap().must_reset, "in flight");
     assert_eq!(lessor.due_checkpoints(secs(601), 10), vec![], "one at a time");
     lessor.checkpoint(nth(1), 700);
-    assert!(lessor.renew(1, secs(601)).expect("it lives").must_reset, "in the log");
+    assert!(lessor.renew(1, secs(601)).unwrap().must_reset, "in the log");
     lessor.checkpoint(nth(1), 0);
-    assert!(!lessor.renew(1, secs(602)).expect("it lives").must_reset);
+    assert!(!lessor.renew(1, secs(602)).unwrap().must_reset);
 
     // A rejected checkpoint changes nothing.
     assert_eq!(lessor.due_checkpoints(secs(902), 10), vec![(nth(1), 700)]);
     lessor.not_checkpointed([nth(1), nth(44)].into_iter());
-    assert!(!lessor.renew(1, secs(903)).expect("it lives").must_reset);
+    assert!(!lessor.renew(1, secs(903)).unwrap().must_reset);
     // The remaining time is rounded up, so that a new leader does not shorten the lease.
     let late = secs(1203) + Duration::from_millis(1);
     assert_eq!(lessor.due_checkpoints(late, 10), vec![(nth(1), 700)]);
@@ -184,7 +184,7 @@ fn mass_expiry_is_batched() {
     let mut lessor = Lessor::new(MIN);
     lessor.promote(secs(0), LeaderOptions::default());
     for id in 1..=100_000 {
-        lessor.grant(nth(id), 10 + (id % 2) * 100, secs(0)).expect("granted");
+        lessor.grant(nth(id), 10 + (id % 2) * 100, secs(0)).unwrap();
     }
     let mut gone = 0;
     loop {
@@ -193,7 +193,7 @@ fn mass_expiry_is_batched() {
             break;
         }
         for due in batch {
-            lessor.revoke(due.id).expect("it was there");
+            lessor.revoke(due.id).unwrap();
             gone += 1;
         }
     }
@@ -203,7 +203,7 @@ fn mass_expiry_is_batched() {
 #[test]
 fn rejects_corrupt_encoding() {
     let mut lessor = Lessor::new(MIN);
-    lessor.grant(nth(1), 10, secs(0)).expect("granted");
+    lessor.grant(nth(1), 10, secs(0)).unwrap();
     lessor.attach(&Bytes::from("key"), 1);
     let whole = lessor.encode();
     for len in 0..whole.len() {
@@ -339,14 +339,14 @@ proptest! {
                 }
             }
             let encoded = Bytes::from(lessor.encode());
-            let again = Lessor::restore(1, &encoded).expect("it was encoded just above");
+            let again = Lessor::restore(1, &encoded).unwrap();
             prop_assert_eq!(again.encode(), lessor.encode());
             prop_assert_eq!(again.state_hash(), lessor.state_hash());
             let mut listed = lessor.leases_by_expiry();
             listed.sort_unstable();
             prop_assert_eq!(listed, model.keys().copied().collect::<Vec<_>>());
             for (&id, l) in &model {
-                let got = lessor.time_to_live(id, secs(now)).expect("both have it");
+                let got = lessor.time_to_live(id, secs(now)).unwrap();
                 prop_assert_eq!(got.granted, l.ttl);
                 let left = l.deadline as i64 - now as i64;
                 prop_assert_eq!(got.remaining, primary.then_some(left));
@@ -361,7 +361,7 @@ fn large_lease_is_charged_for_key_deletion_memory() {
     let memory_with = |leases: i64| {
         let mut lessor = Lessor::new(1);
         for id in 1..=leases {
-            lessor.grant(Grant { id, index: 1 }, 5, Duration::ZERO).expect("a new id");
+            lessor.grant(Grant { id, index: 1 }, 5, Duration::ZERO).unwrap();
         }
         (0..5000).for_each(|key| lessor.attach(&key.to_string().into(), 1 + key % leases));
         let bytes = lessor.memory_bytes();

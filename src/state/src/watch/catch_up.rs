@@ -90,7 +90,7 @@ impl Hub {
                 break;
             }
             self.behind.pop_first();
-            let watcher = self.watchers[slot as usize].as_mut().expect("a watcher behind");
+            let watcher = self.watchers[slot as usize].as_mut().expect("a lagging watcher");
             watcher.state = WatcherState::Compacted { compact_revision };
             self.index.remove(&watcher.range, slot);
 
@@ -109,7 +109,7 @@ impl Hub {
         let taken: Vec<(i64, Slot)> = within.take(STEP_WATCHERS_MAX.get()).copied().collect();
         for &(next, slot) in &taken {
             self.behind.remove(&(next, slot));
-            let watcher = self.watchers[slot as usize].as_mut().expect("a watcher behind");
+            let watcher = self.watchers[slot as usize].as_mut().expect("a lagging watcher");
             watcher.in_step = true;
         }
         taken.into_iter().map(|(_, slot)| slot).collect()
@@ -229,7 +229,7 @@ impl Hub {
     /// synced.
     fn finish_step(&mut self, slots_in_step: &[Slot], last_queued: i64) {
         for &slot in slots_in_step {
-            let watcher = self.watchers[slot as usize].as_mut().expect("no step removes one");
+            let watcher = self.watchers[slot as usize].as_mut().expect("steps remove no watchers");
             watcher.in_step = false;
             if watcher.state != WatcherState::Behind {
                 assert!(watcher.state == WatcherState::Parked, "{:?} after a step", watcher.state);

@@ -441,7 +441,7 @@ impl Hub {
         let stream = self.streams[id as usize].as_mut().expect("a closed stream has no timer");
         let before = stream.outbox.len();
         for &slot in stream.ids.values() {
-            let watcher = self.watchers[slot as usize].as_mut().expect("an id has its watcher");
+            let watcher = self.watchers[slot as usize].as_mut().expect("each ID has a watcher");
             if !watcher.progress_notify || watcher.progress_in_outbox {
                 continue;
             }
@@ -545,7 +545,7 @@ impl Hub {
 
     /// Removes a batch from the watcher's pending items, and builds the response for it.
     fn take_events(&mut self, id: StreamId, slot: Slot, batch: Batch) -> WatchResponse {
-        let watcher = self.watchers[slot as usize].as_mut().expect("it has a batch");
+        let watcher = self.watchers[slot as usize].as_mut().expect("a watcher with a batch");
         let stream = self.streams[id.0 as usize].as_mut().expect("the stream is open");
         let Batch { revision, items, .. } = batch;
         let ResponseSize { keys: count, bytes: size } = batch.size;
@@ -553,7 +553,7 @@ impl Hub {
 
         let mut events = Vec::with_capacity(count);
         for _ in 0..items {
-            let item = watcher.pending.pop_front().expect("it was counted above");
+            let item = watcher.pending.pop_front().expect("the batch counted this item");
             events.extend(item.iter().map(|change| watcher.event(change)));
         }
 
@@ -604,7 +604,7 @@ impl Hub {
         // A cleared flag tells the client that this is the last fragment.
         current.fragment = false;
         stream.fragments.push_back(current);
-        stream.fragments.pop_front().expect("at least one was pushed")
+        stream.fragments.pop_front().expect("at least one fragment was pushed")
     }
 
     /// The progress notification for one watcher. `None` if it was canceled, or has not reached its
@@ -676,7 +676,7 @@ impl Hub {
     pub(super) fn offer(&mut self, slot: Slot, revision: i64, changes: &Arc<Vec<Change>>) {
         let bytes_max = self.queue_bytes();
         let watcher = self.watchers[slot as usize].as_mut().expect("a watcher with hits");
-        let stream = self.streams[watcher.stream as usize].as_mut().expect("its stream is open");
+        let stream = self.streams[watcher.stream as usize].as_mut().expect("the stream is open");
         let items_max =
             self.options.queue_items + self.options.queue_items_per_watcher * stream.ids.len();
 
@@ -720,8 +720,8 @@ impl Hub {
 
     /// Removes a watcher from all lists and counts, and drops its pending events.
     fn remove_watcher(&mut self, slot: Slot) {
-        let watcher = self.watchers[slot as usize].take().expect("the watcher is there");
-        let stream = self.streams[watcher.stream as usize].as_mut().expect("its stream is open");
+        let watcher = self.watchers[slot as usize].take().expect("the watcher exists");
+        let stream = self.streams[watcher.stream as usize].as_mut().expect("the stream is open");
 
         stream.queued -= watcher.pending.len();
         let bytes: usize = watcher.pending.iter().map(|item| item.size_bytes).sum();
@@ -756,7 +756,7 @@ impl Hub {
     }
 
     fn watcher(&self, slot: Slot) -> &Watcher {
-        self.watchers[slot as usize].as_ref().expect("an id has its watcher")
+        self.watchers[slot as usize].as_ref().expect("each ID has a watcher")
     }
 
     pub(super) fn stream(&mut self, id: u32) -> &mut Stream {

@@ -17,7 +17,7 @@ impl Stream {
         let mut queued = 0;
         let mut queued_bytes = 0;
         for slot in self.ids.values() {
-            let watcher = watchers[*slot as usize].as_ref().expect("an id has its watcher");
+            let watcher = watchers[*slot as usize].as_ref().expect("each ID has a watcher");
             let pending = watcher.pending.iter();
             queued += pending.len();
             queued_bytes += pending.clone().map(|item| item.size_bytes).sum::<usize>();

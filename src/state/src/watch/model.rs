@@ -84,7 +84,7 @@ impl History for ModelStore {
 
 /// Formats a response on one line, omitting fields that have their default value.
 pub(crate) fn print(response: &WatchResponse) -> String {
-    let revision = response.header.as_ref().expect("the hub sets it").revision;
+    let revision = response.header.as_ref().unwrap().revision;
     let mut line = format!("w{} rev={revision}", response.watch_id);
     if response.created {
         line += " created";
@@ -93,10 +93,10 @@ pub(crate) fn print(response: &WatchResponse) -> String {
         line += " canceled";
     }
     if response.compact_revision != 0 {
-        write!(line, " compact={}", response.compact_revision).expect("to a string");
+        write!(line, " compact={}", response.compact_revision).unwrap();
     }
     if !response.cancel_reason.is_empty() {
-        write!(line, " reason={:?}", response.cancel_reason).expect("to a string");
+        write!(line, " reason={:?}", response.cancel_reason).unwrap();
     }
     if response.fragment {
         line += " fragment";
@@ -108,7 +108,7 @@ pub(crate) fn print(response: &WatchResponse) -> String {
 }
 
 fn print_event(event: &Event) -> String {
-    let kv = event.kv.as_ref().expect("an event has a kv");
+    let kv = event.kv.as_ref().unwrap();
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
     let mut line = if event.r#type == 1 {
         format!(" [del {}@{}", text(&kv.key), kv.mod_revision)
@@ -116,7 +116,7 @@ fn print_event(event: &Event) -> String {
         format!(" [put {}={}@{} v{}", text(&kv.key), text(&kv.value), kv.mod_revision, kv.version)
     };
     if let Some(prev) = &event.prev_kv {
-        write!(line, " was {}@{}", text(&prev.value), prev.mod_revision).expect("to a string");
+        write!(line, " was {}@{}", text(&prev.value), prev.mod_revision).unwrap();
     }
     line + "]"
 }

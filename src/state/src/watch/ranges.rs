@@ -316,12 +316,12 @@ mod tests {
         assert_eq!(range("b", "a"), None);
         assert_eq!(range("b", "b"), None);
         assert!(range("", "a").is_some(), "an empty key is the first of all");
-        assert!(range("b", "").expect("one key").contains(b"b"));
-        assert!(!range("b", "").expect("one key").contains(b"b\0"));
-        assert!(range("b", "\0").expect("open").contains(b"zz"));
-        assert!(!range("b", "\0").expect("open").contains(b"a"));
-        assert!(range("", "\0").expect("all").contains(b"\0"));
-        assert!(!range("b", "c").expect("half open").contains(b"c"));
+        assert!(range("b", "").unwrap().contains(b"b"));
+        assert!(!range("b", "").unwrap().contains(b"b\0"));
+        assert!(range("b", "\0").unwrap().contains(b"zz"));
+        assert!(!range("b", "\0").unwrap().contains(b"a"));
+        assert!(range("", "\0").unwrap().contains(b"\0"));
+        assert!(!range("b", "c").unwrap().contains(b"c"));
     }
 
     impl IntervalTree {
@@ -348,7 +348,7 @@ mod tests {
         for n in 0..10_000u32 {
             let key = Bytes::from(format!("/registry/{n:05}/"));
             let end = Bytes::from(format!("/registry/{n:05}0"));
-            tree.insert(&KeyRange::of_request(&key, &end).expect("a prefix"), n);
+            tree.insert(&KeyRange::of_request(&key, &end).unwrap(), n);
         }
         let (height, _) = tree.check(tree.root);
         assert!(height < 50, "height {height}");

@@ -143,7 +143,7 @@ impl World {
                 };
                 self.hub.create(stream_id, &request, self.now);
                 let revision = self.hub.revision();
-                self.asked.get_mut(&stream).expect("open").push_back((request, revision));
+                self.asked.get_mut(&stream).unwrap().push_back((request, revision));
             }
             Step::Cancel { stream, id } => {
                 // Only cancel acknowledged watchers, so that the model knows which one has this ID.
@@ -188,14 +188,14 @@ impl World {
     fn read(&mut self, n: usize) -> bool {
         let Some((id, clients)) = self.streams.get_mut(&n) else { return false };
         let Some(response) = self.hub.next(*id) else { return false };
-        let revision = response.header.as_ref().expect("set").revision;
+        let revision = response.header.as_ref().unwrap().revision;
         if response.created {
-            let (request, at) = self.asked.get_mut(&n).expect("open").pop_front().expect("asked");
+            let (request, at) = self.asked.get_mut(&n).unwrap().pop_front().unwrap();
             if response.canceled {
                 assert_eq!(response.watch_id, NO_WATCH_ID);
                 return true;
             }
-            let range = KeyRange::of_request(&request.key, &request.range_end).expect("created");
+            let range = KeyRange::of_request(&request.key, &request.range_end).unwrap();
             let next = if request.start_revision == 0 { at + 1 } else { request.start_revision };
             let client =
                 Client { range, request, created: true, canceled: false, next, fragment_of: None };
@@ -286,19 +286,19 @@ fn check_progress(client: &Client, store: &ModelStore, revision: i64) {
 fn check_events(client: &mut Client, store: &ModelStore, response: &WatchResponse) {
     let mut got: VecDeque<(i64, String)> = VecDeque::new();
     for event in &response.events {
-        let kv = event.kv.as_ref().expect("a kv");
+        let kv = event.kv.as_ref().unwrap();
         let prev = event.prev_kv.as_ref().map(|prev| prev.mod_revision);
         got.push_back((kv.mod_revision, format!("{kv:?} {prev:?} {}", event.r#type == 1)));
     }
     if response.fragment || client.fragment_of.is_some() {
         assert!(client.request.fragment, "Atomic: a fragment that was not allowed");
-        let first = got.front().expect("events").0;
+        let first = got.front().unwrap().0;
         assert!(first >= client.next, "Unique");
         // Fragments are checked only by revision.
         for owed in client.next..first {
             assert!(client.owed(store, owed).is_empty(), "Reliable: {owed} is left out");
         }
-        let last = got.back().expect("events").0;
+        let last = got.back().unwrap().0;
         client.next = if response.fragment { last } else { last + 1 };
         client.fragment_of = response.fragment.then_some(last);
         return;
@@ -314,7 +314,7 @@ fn check_events(client: &mut Client, store: &ModelStore, response: &WatchRespons
         assert_eq!(part, owed, "Atomic: {}", print(response));
         client.next = revision + 1;
     }
-    let revision = response.header.as_ref().expect("set").revision;
+    let revision = response.header.as_ref().unwrap().revision;
     assert_eq!(client.next, revision + 1, "the header's revision is the last event's");
 }
 

@@ -224,7 +224,7 @@ mod tests {
     fn log(entries: &[(i32, u64)], hard_state: (u64, u64, u64)) -> Vec<u8> {
         let mut bytes = frame(METADATA, Metadata { node_id: 7, cluster_id: 9 }.encode_to_vec());
         for (at, (kind, term)) in entries.iter().enumerate() {
-            let member = serde_json::to_vec(&initial_member(at as u64)).expect("numbers and texts");
+            let member = serde_json::to_vec(&initial_member(at as u64)).unwrap();
             let data = Change { kind: ADD_MEMBER, member }.encode_to_vec();
             let entry = Entry { kind: *kind, term: *term, index: at as u64 + 1, data };
             bytes.extend(frame(ENTRY, entry.encode_to_vec()));

@@ -153,7 +153,7 @@ pub(crate) mod tests {
         let disk = MemDisk::new();
         let path = Path::new("/backup.db");
         disk.set_contents(path, writer.take(1).to_vec());
-        block_on(BackupFile::open(&disk, path, true)).expect("it was just written")
+        block_on(BackupFile::open(&disk, path, true)).expect("the backup was just written")
     }
 
     /// Options for restoring a single-member cluster into `/data`.
@@ -203,7 +203,7 @@ pub(crate) mod tests {
             compacted in prop::option::weighted(0.9, 0..10_i64),
         ) {
             let backup = backup_of(&changes, compacted);
-            let store = block_on(backup.store()).expect("it is intact");
+            let store = block_on(backup.store()).expect("the backup is intact");
 
             for revision in -1..14 {
                 let expected = store.hash_kv(revision);

@@ -632,7 +632,7 @@ mod tests {
             block_on(restore(Arc::new(MemDisk::new()), &backup, &options))
         };
 
-        let highest = restore_at(FIRST_REVISION_MAX - 1, Some(1)).expect("it is within the bound");
+        let highest = restore_at(FIRST_REVISION_MAX - 1, Some(1)).unwrap();
         assert_eq!(highest.revision, FIRST_REVISION_MAX);
 
         for (revision, bump) in

@@ -83,9 +83,9 @@ mod tests {
     /// Begins a restore, which is interrupted when the result is dropped.
     fn begin_restore(disk: &MemDisk, wal_dir: Option<&Path>) -> DataDir {
         let opening = DataDir::open_with_wal(Arc::new(disk.clone()), Path::new("/data"), wal_dir);
-        let data_dir = block_on(opening).expect("in memory");
-        block_on(begin(&data_dir)).expect("it is empty");
-        block_on(disk.create(Path::new(OLD_FILE))).expect("in memory");
+        let data_dir = block_on(opening).unwrap();
+        block_on(begin(&data_dir)).unwrap();
+        block_on(disk.create(Path::new(OLD_FILE))).unwrap();
         data_dir
     }
 
@@ -95,7 +95,7 @@ mod tests {
     }
 
     fn exists(disk: &MemDisk, path: &str) -> bool {
-        block_on(disk.exists(Path::new(path))).expect("in memory")
+        block_on(disk.exists(Path::new(path))).unwrap()
     }
 
     #[test]
@@ -103,11 +103,11 @@ mod tests {
         for wal_dir in [None, Some(Path::new("/log"))] {
             let disk = MemDisk::new();
             let running = begin_restore(&disk, wal_dir);
-            restore_on(&disk).expect_err("the directory is locked");
+            restore_on(&disk).unwrap_err();
             assert!(exists(&disk, OLD_FILE));
 
             drop(running);
-            restore_on(&disk).expect("the first one is gone");
+            restore_on(&disk).unwrap();
             assert!(!exists(&disk, OLD_FILE));
             assert!(!exists(&disk, "/data/member/wal.location"));
         }
@@ -116,13 +116,13 @@ mod tests {
     #[test]
     fn a_member_that_has_lost_its_log_is_not_replaced() {
         let disk = MemDisk::new();
-        restore_on(&disk).expect("it is empty");
+        restore_on(&disk).unwrap();
         let wal_dir = Path::new("/data/member/wal");
-        for name in block_on(disk.list(wal_dir)).expect("in memory") {
-            block_on(disk.remove(&wal_dir.join(name))).expect("in memory");
+        for name in block_on(disk.list(wal_dir)).unwrap() {
+            block_on(disk.remove(&wal_dir.join(name))).unwrap();
         }
 
-        let error = restore_on(&disk).expect_err("it has data files");
+        let error = restore_on(&disk).unwrap_err();
         assert!(error.to_string().contains("not empty"), "{error}");
     }
 
@@ -131,7 +131,7 @@ mod tests {
         for other in ["/data/member/vote.0", "/log/vote.0", "/data/notes"] {
             let disk = MemDisk::new();
             drop(begin_restore(&disk, Some(Path::new("/log"))));
-            block_on(disk.create(Path::new(other))).expect("in memory");
+            block_on(disk.create(Path::new(other))).unwrap();
 
             restore_on(&disk).expect_err(other);
             assert!(exists(&disk, OLD_FILE));

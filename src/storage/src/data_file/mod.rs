@@ -387,7 +387,7 @@ impl DataFile {
             return Err(StorageError::corrupt(&path, trailer_at, what));
         }
 
-        let length = usize::try_from(trailer.index_length).expect("an index fits memory");
+        let length = usize::try_from(trailer.index_length).expect("an index fits in memory");
         let index = file.read(trailer.index_offset, length).await.read_context(&path, 0)?;
         let Some(index) = decode_index(&index, format, &trailer) else {
             let what = "the index does not verify";
@@ -647,7 +647,7 @@ impl DataFile {
     fn extent(&self, blocks: Range<usize>) -> (u64, usize) {
         let offset = self.index[blocks.start].offset;
         let end = self.index[blocks.end - 1].end();
-        (offset, usize::try_from(end - offset).expect("blocks fit memory"))
+        (offset, usize::try_from(end - offset).expect("blocks fit in memory"))
     }
 
     /// Verifies a block and returns its records.
@@ -786,7 +786,7 @@ impl Part {
         scan.ahead = self.bytes;
 
         let mut records = Vec::new();
-        while let Some(stored) = scan.next().now_or_never().expect("no block has to be read")? {
+        while let Some(stored) = scan.next().now_or_never().expect("all blocks are in memory")? {
             records.push(stored);
         }
         Ok(records)

@@ -181,11 +181,11 @@ mod tests {
         for format in [Format::Plain, Format::Compressed] {
             let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
             let dir = Path::new("/d");
-            block_on(disk.create_dir_all(dir)).expect("memory has space");
+            block_on(disk.create_dir_all(dir)).unwrap();
             let written = write_file(&disk, dir, (7, format), all.iter().cloned(), |_, _| ());
-            let meta = block_on(written).expect("memory has space").expect("it has records");
-            let whole = block_on(read_sectors(&*disk, &dir.join(file_name(7)), meta.bytes))
-                .expect("it is there");
+            let meta = block_on(written).unwrap().unwrap();
+            let whole =
+                block_on(read_sectors(&*disk, &dir.join(file_name(7)), meta.bytes)).unwrap();
             let lost = |bytes: Vec<u8>| {
                 let Readable { records, gaps } = Readable::decode(&bytes.into(), &meta);
                 assert!(records.iter().all(|record| all.contains(record)));
@@ -203,12 +203,11 @@ mod tests {
                 assert!(lost(cut) < all.len() || at < whole.len() / 3, "cut at {at}");
             }
             let too_long = DataFileMeta { bytes: 1 << 44, ..meta };
-            let read = block_on(Readable::of(&*disk, dir, &too_long)).expect("it is there");
+            let read = block_on(Readable::of(&*disk, dir, &too_long)).unwrap();
             assert_eq!(read.records, all);
 
             let other = DataFileMeta { id: 8, ..meta };
-            let gone =
-                block_on(Readable::of(&*disk, dir, &other)).expect("a missing file is damage");
+            let gone = block_on(Readable::of(&*disk, dir, &other)).unwrap();
             assert_eq!((gone.records.len(), gone.gaps), (0, vec![2..=41]));
         }
     }

@@ -132,7 +132,7 @@ mod tests {
 
     fn disk() -> Arc<dyn Disk> {
         let disk = MemDisk::new();
-        block_on(disk.create_dir_all(dir())).expect("in memory");
+        block_on(disk.create_dir_all(dir())).unwrap();
         Arc::new(disk)
     }
 
@@ -153,8 +153,8 @@ mod tests {
     fn receives_data_file_in_chunks() {
         let sender = disk();
         let file = write_file(&sender, dir(), (6, Format::Plain), (1..900).map(record), |_, _| {});
-        let meta = block_on(file).expect("in memory").expect("there are records");
-        let file = block_on(DataFile::open(&*sender, dir(), 6)).expect("it was written");
+        let meta = block_on(file).unwrap().unwrap();
+        let file = block_on(DataFile::open(&*sender, dir(), 6)).unwrap();
         let disk = disk();
         let send = |corrupt: bool| {
             let mut receiver = block_on(DataFileReceiver::new(disk.clone(), dir(), meta))?;
@@ -168,18 +168,17 @@ mod tests {
             block_on(receiver.finish())
         };
         assert!(send(true).is_err(), "a corrupt chunk was taken");
-        assert_eq!(block_on(disk.list(dir())).expect("in memory"), Vec::<String>::new());
-        let mut broken_off =
-            block_on(DataFileReceiver::new(disk.clone(), dir(), meta)).expect("in memory");
-        block_on(broken_off.push(Bytes::from("a piece"))).expect("in memory");
+        assert_eq!(block_on(disk.list(dir())).unwrap(), Vec::<String>::new());
+        let mut broken_off = block_on(DataFileReceiver::new(disk.clone(), dir(), meta)).unwrap();
+        block_on(broken_off.push(Bytes::from("a piece"))).unwrap();
         drop(broken_off);
-        assert_eq!(block_on(disk.list(dir())).expect("in memory"), Vec::<String>::new());
-        let received = send(false).expect("it is whole");
+        assert_eq!(block_on(disk.list(dir())).unwrap(), Vec::<String>::new());
+        let received = send(false).unwrap();
         let mut scan = received.scan();
         for expected in (1..900).map(record) {
-            let stored = block_on(scan.next()).expect("it verified");
+            let stored = block_on(scan.next()).unwrap();
             assert_eq!(stored.map(|stored| stored.record), Some(expected));
         }
-        assert_eq!(block_on(scan.next()).expect("it verified"), None);
+        assert_eq!(block_on(scan.next()).unwrap(), None);
     }
 }

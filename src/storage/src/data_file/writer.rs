@@ -129,7 +129,7 @@ impl DataFileWriter {
         let value_start = record.encode(plain, previous_main);
         let offset = self.plain_offset + (value_start - start) as u64;
 
-        let block = blocks.last_mut().expect("a block was begun");
+        let block = blocks.last_mut().expect("a block is open");
         block.plain_length += length_u32(plain.len() - start);
         block.records += 1;
         self.plain_offset = block.plain_end();
@@ -248,7 +248,8 @@ impl Chunk {
         // Count consecutive blocks that did not shrink, to stop trying on incompressible data.
         let mut failures = 0;
         for block in &mut self.blocks {
-            let plain = rest.split_off(..block.plain_length as usize).expect("it was encoded");
+            let plain =
+                rest.split_off(..block.plain_length as usize).expect("the block was encoded");
             let tries = format == Format::Compressed && failures < FAILURES_MAX;
             let compressed = if tries { compress(plain) } else { None };
             failures = if compressed.is_some() { 0 } else { failures + 1 };
@@ -398,7 +399,7 @@ mod tests {
 
     fn disk() -> (MemDisk, Arc<dyn Disk>) {
         let disk = MemDisk::new();
-        block_on(disk.create_dir_all(dir())).expect("in memory");
+        block_on(disk.create_dir_all(dir())).unwrap();
         (disk.clone(), Arc::new(disk))
     }
 
@@ -423,12 +424,12 @@ mod tests {
     }
 
     fn open(disk: &Arc<dyn Disk>, id: u64) -> DataFile {
-        block_on(DataFile::open(&**disk, dir(), id)).expect("it was written")
+        block_on(DataFile::open(&**disk, dir(), id)).unwrap()
     }
 
     fn scanned(file: &DataFile) -> Vec<Stored> {
         let mut scan = file.scan();
-        std::iter::from_fn(|| block_on(scan.next()).expect("it is whole")).collect()
+        std::iter::from_fn(|| block_on(scan.next()).unwrap()).collect()
     }
 
     fn all(file: &DataFile) -> Vec<Record> {
@@ -449,20 +450,20 @@ mod tests {
         let on_written =
             |record: &Record, position| positions.push((record.value.clone(), position));
         let file = write_file(&disk, dir(), (4, format), written.iter().cloned(), on_written);
-        let meta = block_on(file).expect("in memory").expect("there are records");
+        let meta = block_on(file).unwrap().unwrap();
         assert_eq!(meta.records, 2999);
         let file = open(&disk, 4);
         assert_eq!((*file.meta(), file.format()), (meta, format));
         assert_eq!(meta.bytes < file.plain_bytes() / 4, format == Format::Compressed);
         assert_eq!(all(&file), written);
         for ((value, position), scanned) in positions.iter().zip(scanned(&file)) {
-            assert_eq!(block_on(file.value(*position)).expect("it is whole"), *value);
+            assert_eq!(block_on(file.value(*position)).unwrap(), *value);
             assert_eq!(*position, scanned.position);
         }
         let mut scan = file.scan();
         for (record, (_, position)) in written.iter().zip(&positions) {
-            let view = block_on(scan.next_view()).expect("it is whole");
-            let (view, at) = view.expect("one more record");
+            let view = block_on(scan.next_view()).unwrap();
+            let (view, at) = view.unwrap();
             assert_eq!(
                 (view.main, view.sub, view.tombstone),
                 (record.main, record.sub, record.tombstone)
@@ -474,7 +475,7 @@ mod tests {
             );
             assert_eq!(at, *position);
         }
-        assert_eq!(block_on(scan.next_view()).expect("it is whole"), None);
+        assert_eq!(block_on(scan.next_view()).unwrap(), None);
     }
 
     #[test]
@@ -486,8 +487,7 @@ mod tests {
             record.value = (0..300).map(|_| noise.random::<u8>()).collect();
         }
         let records = written.iter().cloned();
-        block_on(write_file(&disk, dir(), (1, Format::Compressed), records, |_, _| {}))
-            .expect("in memory");
+        block_on(write_file(&disk, dir(), (1, Format::Compressed), records, |_, _| {})).unwrap();
         let file = open(&disk, 1);
         assert!(file.meta().bytes > file.plain_bytes());
         assert_eq!(all(&file), written);
@@ -502,8 +502,7 @@ mod tests {
             record.value = record.value.iter().map(|_| noise.random::<u8>()).collect();
         }
         let records = written.iter().cloned();
-        block_on(write_file(&disk, dir(), (1, Format::Compressed), records, |_, _| {}))
-            .expect("in memory");
+        block_on(write_file(&disk, dir(), (1, Format::Compressed), records, |_, _| {})).unwrap();
         let file = open(&disk, 1);
         assert!(file.meta().bytes < file.plain_bytes() / 4);
         assert_eq!(all(&file), written);
@@ -515,15 +514,15 @@ mod tests {
         let written = records(1..3000, 300);
         let data_file =
             write_file(&disk, dir(), (4, Format::Plain), written.iter().cloned(), |_, _| {});
-        block_on(data_file).expect("in memory").expect("there are records");
+        block_on(data_file).unwrap().unwrap();
         let data_file = open(&disk, 4);
         let positions: Vec<ValuePosition> =
             scanned(&data_file).iter().map(|stored| stored.position).collect();
-        let file = block_on(disk.open(&dir().join(file_name(4)))).expect("it was written");
+        let file = block_on(disk.open(&dir().join(file_name(4)))).unwrap();
         let rotten = positions[1500];
         let mut byte = [0];
-        block_on(file.read_at(rotten.offset, &mut byte)).expect("in memory");
-        block_on(file.write_at(rotten.offset, &[byte[0] ^ 1])).expect("in memory");
+        block_on(file.read_at(rotten.offset, &mut byte)).unwrap();
+        block_on(file.write_at(rotten.offset, &[byte[0] ^ 1])).unwrap();
         let mut read_ahead = ReadAhead::default();
         let mut unread = 0;
         for (position, record) in positions.iter().zip(&written) {
@@ -555,8 +554,8 @@ mod tests {
         let (_, disk) = disk();
         let none =
             block_on(write_file(&disk, dir(), (1, Format::Plain), std::iter::empty(), |_, _| {}));
-        assert_eq!(none.expect("in memory"), None);
-        assert_eq!(block_on(disk.list(dir())).expect("in memory"), Vec::<String>::new());
+        assert_eq!(none.unwrap(), None);
+        assert_eq!(block_on(disk.list(dir())).unwrap(), Vec::<String>::new());
     }
 
     #[test]
@@ -564,7 +563,7 @@ mod tests {
         let (_, disk) = disk();
         let large = records(1..20, 1 << 20).into_iter();
         let written = write_file(&disk, dir(), (1, Format::Compressed), large, |_, _| {});
-        block_on(written).expect("in memory");
+        block_on(written).unwrap();
 
         let file = open(&disk, 1);
         let longest = file.parts_from(RecordRevision::default()).map(|part| part.len()).max();
@@ -579,7 +578,7 @@ mod tests {
         // One input uses the older format.
         for (file, part) in [((1, Format::Plain), odd), ((2, Format::Compressed), even)] {
             let written = write_file(&disk, dir(), file, part.into_iter(), |_, _| {});
-            block_on(written).expect("in memory");
+            block_on(written).unwrap();
         }
         let first = open(&disk, 1);
         let second = open(&disk, 2);
@@ -587,16 +586,15 @@ mod tests {
         let keep = |record: &Record| record.main % 3 != 0;
         let mut pace = Pace::new(Arc::new(ManualClock::new()));
         let writer = |id| {
-            block_on(DataFileWriter::new(disk.clone(), dir(), id, Format::Compressed))
-                .expect("in memory")
+            block_on(DataFileWriter::new(disk.clone(), dir(), id, Format::Compressed)).unwrap()
         };
         let merged = rewrite(writer(3), &both, keep, &mut pace);
-        let meta = block_on(merged).expect("in memory").expect("some are kept");
+        let meta = block_on(merged).unwrap().unwrap();
         let expected: Vec<_> = records(1..500, 100).into_iter().filter(keep).collect();
         assert_eq!(all(&open(&disk, 3)), expected);
         assert_eq!(meta.records, expected.len() as u64);
         let nothing = rewrite(writer(9), &both, |_| false, &mut pace);
-        assert_eq!(block_on(nothing).expect("in memory"), None);
+        assert_eq!(block_on(nothing).unwrap(), None);
     }
 
     #[test]
@@ -610,9 +608,9 @@ mod tests {
         let (mem, disk) = disk();
         let written = records(1..40, 30);
         let file = write_file(&disk, dir(), (1, format), written.iter().cloned(), |_, _| {});
-        block_on(file).expect("in memory");
+        block_on(file).unwrap();
         let path = dir().join(data_file::file_name(1));
-        let bytes = mem.contents(&path).expect("it was written");
+        let bytes = mem.contents(&path).unwrap();
         for at in 0..bytes.len() {
             let mut changed = bytes.clone();
             changed[at] ^= 1 << (at % 8);
@@ -637,7 +635,7 @@ mod tests {
             index_crc: crc32c::crc32c(&encoded),
         };
 
-        let mut bytes = mem.contents(&file.path).expect("it was written");
+        let mut bytes = mem.contents(&file.path).unwrap();
         bytes.truncate(trailer.index_offset as usize);
         mem.set_contents(&file.path, [&bytes[..], &encoded, &trailer.encode().0].concat());
     }
@@ -646,8 +644,7 @@ mod tests {
     fn rejects_index_that_exceeds_file_contents() {
         let (mem, disk) = disk();
         let written = records(1..40, 30).into_iter();
-        block_on(write_file(&disk, dir(), (1, Format::Compressed), written, |_, _| {}))
-            .expect("in memory");
+        block_on(write_file(&disk, dir(), (1, Format::Compressed), written, |_, _| {})).unwrap();
         let file = open(&disk, 1);
         let opens = |edit| {
             forge_index(&mem, &file, edit);
@@ -675,13 +672,12 @@ mod tests {
             let mut written = records(1..4, 30);
             edit(&mut written[1]);
             let written = written.into_iter();
-            block_on(write_file(&disk, dir(), (1, Format::Plain), written, |_, _| {}))
-                .expect("in memory");
+            block_on(write_file(&disk, dir(), (1, Format::Plain), written, |_, _| {})).unwrap();
 
             let file = open(&disk, 1);
             assert!(block_on(verify_file(&file)).is_err_and(|error| error.is_damage()));
             let mut scan = file.scan();
-            block_on(scan.next()).expect("the first record is intact");
+            block_on(scan.next()).unwrap();
             assert!(block_on(scan.next()).is_err());
         }
     }
@@ -690,8 +686,7 @@ mod tests {
     fn only_positions_within_a_block_are_contained() {
         let (_, disk) = disk();
         let written = records(1..4, 30).into_iter();
-        block_on(write_file(&disk, dir(), (1, Format::Compressed), written, |_, _| {}))
-            .expect("in memory");
+        block_on(write_file(&disk, dir(), (1, Format::Compressed), written, |_, _| {})).unwrap();
         let file = open(&disk, 1);
 
         for Stored { position, .. } in scanned(&file) {
@@ -714,7 +709,7 @@ mod tests {
             records(1..9000, 300).into_iter(),
             |_, _| {},
         );
-        let error = block_on(file).expect_err("the disk is full");
+        let error = block_on(file).unwrap_err();
         assert!(matches!(error, StorageError::NoSpace { .. }), "{error}");
     }
 

@@ -156,7 +156,8 @@ impl Salvage {
                 .map_err(|error| SalvageError::Entry { index: entry.index, error })?;
             let mut unlimited_budget = usize::MAX;
             let applied = state.go_on(&mut applying, &mut unlimited_budget);
-            let outcome = applied.expect("all values are in memory").expect("there is no bound");
+            let outcome =
+                applied.expect("all values are in memory").expect("the budget is unlimited");
 
             let doubt = if is_behind_hole {
                 Doubt::LostEntries

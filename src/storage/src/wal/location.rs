@@ -225,7 +225,7 @@ pub(crate) async fn write(
         wal_dir: dir.to_path_buf(),
         member_dir: absolute.to_str().map(String::from),
     };
-    let text = serde_json::to_vec(&location).expect("a path that came as text");
+    let text = serde_json::to_vec(&location).expect("the path is valid UTF-8");
     let file = disk.create(&temporary).await.context(&path, "writing")?;
     file.write_at(0, &text).await.context(&path, "writing")?;
     file.sync().await.context(&path, "writing")?;
@@ -259,7 +259,7 @@ mod tests {
 
     fn disk() -> Arc<dyn Disk> {
         let disk = MemDisk::new();
-        block_on(disk.create_dir_all(Path::new(MEMBER))).expect("in memory");
+        block_on(disk.create_dir_all(Path::new(MEMBER))).unwrap();
         Arc::new(disk)
     }
 
@@ -272,7 +272,7 @@ mod tests {
         let metadata = WalMetadata { cluster_id: 1, member_id: 2 };
         let options = WalOptions::default();
         let made = block_on(Wal::create(disk.clone(), Path::new(dir), metadata, options));
-        made.map(drop).expect("in memory");
+        made.map(drop).unwrap();
     }
 
     #[test]
@@ -282,14 +282,14 @@ mod tests {
         assert_eq!(located(&disk, None), Ok("/log".into()));
         make_log(&disk, "/log");
         assert_eq!(located(&disk, None), Ok("/log".into()));
-        let refused = located(&disk, Some("/other")).expect_err("the log is in /log");
+        let refused = located(&disk, Some("/other")).unwrap_err();
         assert!(refused.contains("/log") && refused.contains("/other"), "{refused}");
     }
 
     #[test]
     fn moved_wal_is_accepted_at_new_location() {
         let disk = disk();
-        located(&disk, Some("/log")).expect("a new place");
+        located(&disk, Some("/log")).unwrap();
         // The operator moved its files to /other, so /log has none.
         make_log(&disk, "/other");
         assert_eq!(located(&disk, Some("/other")), Ok("/other".into()));
@@ -301,11 +301,11 @@ mod tests {
         let disk = disk();
         assert_eq!(located(&disk, None), Ok("/data/member/wal".into()));
         // Repeated starts give the same result.
-        located(&disk, Some("/log")).expect("there is no log yet");
+        located(&disk, Some("/log")).unwrap();
         assert_eq!(located(&disk, Some("/data/member/wal")), Ok("/data/member/wal".into()));
         assert_eq!(located(&disk, None), Ok("/data/member/wal".into()));
         make_log(&disk, "/data/member/wal");
-        let refused = located(&disk, Some("/log")).expect_err("the log is inside");
+        let refused = located(&disk, Some("/log")).unwrap_err();
         assert!(refused.contains("/data/member/wal"), "{refused}");
         assert_eq!(located(&disk, None), Ok("/data/member/wal".into()));
     }
@@ -313,9 +313,9 @@ mod tests {
     #[test]
     fn unmounted_disk_is_not_treated_as_empty_wal() {
         let disk = disk();
-        located(&disk, Some("/log")).expect("a new place");
-        block_on(disk.remove(Path::new("/log/lock"))).expect("it was made");
-        let refused = located(&disk, None).expect_err("the disk is gone");
+        located(&disk, Some("/log")).unwrap();
+        block_on(disk.remove(Path::new("/log/lock"))).unwrap();
+        let refused = located(&disk, None).unwrap_err();
         assert!(refused.contains("mounted"), "{refused}");
     }
 
@@ -336,7 +336,7 @@ mod tests {
         for location in [OF_ANOTHER, OF_0_4_0] {
             let disk = disk_with(location);
             for asked in [None, Some("/empty"), Some("/data/member/wal")] {
-                let refused = located(&disk, asked).expect_err("no log is named");
+                let refused = located(&disk, asked).unwrap_err();
                 assert!(!refused.contains("/original"), "{refused}");
             }
 
@@ -350,7 +350,7 @@ mod tests {
         let disk = disk_with(OF_0_4_0);
         assert_eq!(located(&disk, Some("/original")), Ok("/original".into()));
         assert_eq!(located(&disk, None), Ok("/original".into()));
-        located(&disk, Some("/copied")).expect_err("a copy of its log may be outdated");
+        located(&disk, Some("/copied")).unwrap_err();
     }
 
     #[test]

@@ -310,7 +310,7 @@ impl Wal {
         options: WalOptions,
         batch: WalBatch,
     ) -> Result<Wal, StorageError> {
-        let (index, _) = batch.restart.expect("a new log says what it follows");
+        let (index, _) = batch.restart.expect("a replacement WAL starts with a reset");
         let name = SegmentName { sequence: newest + 2, first_index: index + 1 };
         Wal::create_first_segment(disk, dir, metadata, name, options, &[batch]).await
     }

@@ -479,7 +479,7 @@ pub(crate) async fn repair(
     disk.sync_dir(dir).await.context(dir, "syncing")?;
 
     let Tail { path, file, offset, last_batch, .. } = &replayed.tail;
-    let (_, length) = replayed.segments.back_mut().expect("the tail is of the last segment");
+    let (_, length) = replayed.segments.back_mut().expect("a log has at least one segment");
     *length = clear_from(disk, dir, &**file, *offset..*length).await.context(path, "repairing")?;
     file.write_at(*offset - last_batch.len() as u64, last_batch)
         .await

@@ -256,8 +256,8 @@ async fn load(
     file: Arc<dyn File>,
     name: SegmentName,
 ) -> Result<Segment, StorageError> {
-    let length =
-        usize::try_from(file.len().await.read_context(&path, 0)?).expect("a segment fits memory");
+    let length = usize::try_from(file.len().await.read_context(&path, 0)?)
+        .expect("a segment fits in memory");
     let bytes = read_sparsely(&*file, length).await.read_context(&path, 0)?;
     let header = SegmentHeader::decode(&bytes, &path)?;
     if header.name != name {
@@ -308,7 +308,7 @@ pub(crate) async fn read_damaged(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>
         Err(error) => return Err(error),
     };
 
-    let mut bytes = vec![0; usize::try_from(length).expect("a segment fits memory")];
+    let mut bytes = vec![0; usize::try_from(length).expect("a segment fits in memory")];
     for (i, block) in bytes.chunks_mut(BLOCK_BYTES).enumerate() {
         match file.read_at((i * BLOCK_BYTES) as u64, block).await.read_context(path, 0) {
             Ok(()) => {}
@@ -383,7 +383,7 @@ mod tests {
         };
         let bytes = header.encode();
         let path = Path::new("x.wal");
-        assert_eq!(SegmentHeader::decode(&bytes, path).expect("it is whole"), header);
+        assert_eq!(SegmentHeader::decode(&bytes, path).unwrap(), header);
         for at in 0..bytes.len() {
             let mut changed = bytes;
             changed[at] ^= 1 << (at % 8);

@@ -157,19 +157,19 @@ mod tests {
         let options = WalOptions::equal(4096);
         let written = [(1, 1), (2, 1), (3, 1), (2, 2), (3, 2), (4, 2), (5, 2)];
         let made = Wal::create(disk.clone(), Path::new(DIR), metadata, options);
-        let mut wal = block_on(made).expect("in memory");
+        let mut wal = block_on(made).unwrap();
         for (index, term) in written {
             let batch = WalBatch { entries: vec![entry(index, term)], ..WalBatch::default() };
-            block_on(wal.append(&[batch])).expect("in memory");
+            block_on(wal.append(&[batch])).unwrap();
         }
         drop(wal);
         let (seen, ended) = walked(&*disk);
         assert_eq!(seen, written, "with what was overwritten");
-        let end = ended.expect("it is whole").expect("nothing broke off");
+        let end = ended.unwrap().unwrap();
         assert_eq!(end.torn, None);
-        let mut names = block_on(disk.list(Path::new(DIR))).expect("it is there");
-        let last = Path::new(DIR).join(names.pop().expect("a segment"));
-        let whole = mem.contents(&last).expect("it is there");
+        let mut names = block_on(disk.list(Path::new(DIR))).unwrap();
+        let last = Path::new(DIR).join(names.pop().unwrap());
+        let whole = mem.contents(&last).unwrap();
         // The last batch lacks a sector.
         let mut torn = whole.clone();
         let size = frame::batch_bytes(frame::entry_bytes(700));
@@ -178,16 +178,16 @@ mod tests {
         mem.set_contents(&last, torn);
         let (seen, ended) = walked(&*disk);
         assert_eq!(seen, written[..written.len() - 1]);
-        assert!(ended.expect("a tear is no corruption").expect("an end").torn.is_some());
+        assert!(ended.unwrap().unwrap().torn.is_some());
         mem.set_contents(&last, whole);
         // A bit of the first segment is flipped.
         let first = Path::new(DIR).join(names.remove(0));
-        let mut rotten = mem.contents(&first).expect("it is there");
+        let mut rotten = mem.contents(&first).unwrap();
         rotten[512 + 900] ^= 1;
         mem.set_contents(&first, rotten);
         let (seen, ended) = walked(&*disk);
         assert_eq!(seen, written[..1]);
-        let corruption = ended.expect_err("it does not verify");
+        let corruption = ended.unwrap_err();
         assert!(corruption.contains(&*first.to_string_lossy()), "{corruption}");
         assert!(corruption.contains("at byte"), "{corruption}");
     }

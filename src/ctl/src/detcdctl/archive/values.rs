@@ -44,7 +44,7 @@ impl Decoder {
         })?;
 
         // The program may print before it has read everything, and need not read to the end.
-        let mut input = child.stdin.take().expect("it is piped");
+        let mut input = child.stdin.take().expect("stdin is piped");
         let value = kv.value.clone();
         tokio::spawn(async move { input.write_all(&value).await });
 

@@ -84,7 +84,7 @@ pub(super) async fn run(args: Verify, output: Output) -> Result<()> {
 
 fn print_report(report: &Report, output: Output) {
     if output.format == Format::Json {
-        println!("{}", serde_json::to_string(report).expect("numbers become JSON"));
+        println!("{}", serde_json::to_string(report).expect("a report is serializable"));
     } else {
         println!("{report}");
     }

@@ -533,10 +533,10 @@ mod tests {
     #[test]
     fn removing_root_and_granting_a_bad_range_have_their_own_hints() {
         let failure = Failure::from(detcd_proto::to_status(Error::InvalidAuthManagement));
-        let hint = failure.cause.fixed_hint().expect("it has a hint");
+        let hint = failure.cause.fixed_hint().unwrap();
         assert!(hint.contains("auth disable") && !hint.contains("range"), "{hint}");
 
-        let hint = blame_range(failure).cause.fixed_hint().expect("it has a hint");
+        let hint = blame_range(failure).cause.fixed_hint().unwrap();
         assert!(hint.contains("range") && !hint.contains("root"), "{hint}");
     }
 }

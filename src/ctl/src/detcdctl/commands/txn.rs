@@ -247,30 +247,30 @@ mod tests {
 
     #[test]
     fn sections_end_with_an_empty_line_or_begin_with_their_name() {
-        let plain = parsed("value(\"k\") = \"\"\n\nput k \"a b\"\n\nget k\n\n").expect("a txn");
+        let plain = parsed("value(\"k\") = \"\"\n\nput k \"a b\"\n\nget k\n\n").unwrap();
         let named = "compares:\nvalue(\"k\") = \"\"\nsuccess:\nput k \"a b\"\nfailure:\nget k\n";
-        assert_eq!(parsed(named).expect("a txn"), plain);
+        assert_eq!(parsed(named).unwrap(), plain);
         let sizes = (plain.compare.len(), plain.success.len(), plain.failure.len());
         assert_eq!(sizes, (1, 1, 1));
         let Some(Request::RequestPut(put)) = &plain.success[0].request else { panic!("a put") };
         assert_eq!(put.value, "a b");
-        assert_eq!(parsed("\n\nput k\n\n").expect_err("no value").code, 128);
+        assert_eq!(parsed("\n\nput k\n\n").unwrap_err().code, 128);
         // The end of the input is missing, so a part may be missing too.
-        assert_eq!(parsed("\n\nput k v\n").expect_err("cut off").text, "EOF");
+        assert_eq!(parsed("\n\nput k v\n").unwrap_err().text, "EOF");
     }
 
     #[test]
     fn parses_comparison_targets() {
-        let compare = comparison(r#"mod("a\x00") != "5""#).expect("it is one");
+        let compare = comparison(r#"mod("a\x00") != "5""#).unwrap();
         assert_eq!((&compare.key[..], compare.result()), (&b"a\0"[..], CompareResult::NotEqual));
         assert_eq!(compare.target_union, Some(TargetUnion::ModRevision(5)));
-        let lease = comparison(r#"lease("a") = "1f""#).expect("it is one");
+        let lease = comparison(r#"lease("a") = "1f""#).unwrap();
         assert_eq!(lease.target_union, Some(TargetUnion::Lease(31)));
         for text in ["mod(a) = \"5\"", "mod(\"a\") ~ \"5\"", "mod(\"a\") = 5", "mod(\"a\") = \"x\""]
         {
             assert_eq!(comparison(text).expect_err(text).code, BAD_INPUT);
         }
-        let unknown = comparison("size(\"a\") = \"5\"").expect_err("no such part");
+        let unknown = comparison("size(\"a\") = \"5\"").unwrap_err();
         assert!(unknown.text.ends_with("(unknown target size)"));
     }
 }

@@ -191,9 +191,7 @@ mod tests {
         }
         let names = |depth| -> Vec<(String, u64)> {
             let shown = group_by_depth(&all, 0, depth).into_iter();
-            shown
-                .map(|(name, share)| (String::from_utf8(name).expect("text"), share.bytes))
-                .collect()
+            shown.map(|(name, share)| (String::from_utf8(name).unwrap(), share.bytes)).collect()
         };
         assert_eq!(names(1), [("/registry/leases/".into(), 1), ("/registry/pods/".into(), 12)]);
         assert_eq!(names(2).len(), 3);

@@ -829,7 +829,7 @@ mod tests {
     }
 
     fn status(probe: &mut Probe) -> &mut StatusResponse {
-        &mut probe.responses.as_mut().expect("it responds").status
+        &mut probe.responses.as_mut().unwrap().status
     }
 
     #[test]

@@ -133,7 +133,7 @@ mod tests {
     fn every_server_error_has_a_hint() {
         let examined = ["NoLeader", "NotServing", "Timeout", "Unimplemented", "UnknownEnum"];
         let source = include_str!("../../../../proto/src/error.rs");
-        let body = source.split("pub enum Error {").nth(1).expect("the enum is there");
+        let body = source.split("pub enum Error {").nth(1).unwrap();
         let lines = body.lines().skip(1).take_while(|line| *line != "}").map(str::trim);
         let variants = lines.filter(|line| !line.starts_with("//") && line.ends_with(','));
         let missing: Vec<&str> = variants
@@ -145,7 +145,7 @@ mod tests {
         assert!(missing.is_empty(), "add these to CURES: {missing:?}");
         for (error, hint) in CURES {
             let status = detcd_proto::to_status(error.clone());
-            let parsed = WireError::parse(status.message()).expect("the client knows this text");
+            let parsed = WireError::parse(status.message()).unwrap();
             assert_eq!(for_error(&parsed), Some(*hint));
         }
     }

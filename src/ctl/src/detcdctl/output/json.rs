@@ -11,12 +11,12 @@ use prost_reflect::{DescriptorPool, DynamicMessage, ReflectMessage, Value};
 
 /// Encodes a message from the `etcdserverpb` package.
 pub(crate) fn message<M: Message>(name: &str, message: &M) -> String {
-    let pool = DescriptorPool::decode(DESCRIPTORS).expect("the descriptors were made by the build");
+    let pool = DescriptorPool::decode(DESCRIPTORS).expect("the build generates valid descriptors");
     let kind = pool.get_message_by_name(&format!("etcdserverpb.{name}"));
-    let kind = kind.expect("the name is that of a message");
+    let kind = kind.expect("the message type exists");
     let message = DynamicMessage::decode(kind, &message.encode_to_vec()[..]);
     let mut text = String::new();
-    write_message(&mut text, &message.expect("it was just encoded"));
+    write_message(&mut text, &message.expect("the message was just encoded"));
     text
 }
 

@@ -141,8 +141,8 @@ mod tests {
     #[test]
     fn lines_are_split_at_spaces_outside_of_quotes() {
         let words = |line| -> Vec<String> {
-            let words = split(line).expect("it can be split");
-            words.into_iter().map(|word| String::from_utf8(word).expect("a text")).collect()
+            let words = split(line).unwrap();
+            words.into_iter().map(|word| String::from_utf8(word).unwrap()).collect()
         };
         assert_eq!(
             words(r#" put  "a b" 'c "d' --lease=12 "#),

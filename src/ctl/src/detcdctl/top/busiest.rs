@@ -104,7 +104,7 @@ impl Counts {
             self.seconds.push_back((Instant::now(), BTreeMap::new()));
         }
 
-        let (_, second) = self.seconds.back_mut().expect("one was just added");
+        let (_, second) = self.seconds.back_mut().expect("a bucket was just added");
         if second.len() < PREFIX_COUNT_MAX || second.contains_key(prefix(key)) {
             *second.entry(prefix(key).to_vec()).or_default() += 1;
         }

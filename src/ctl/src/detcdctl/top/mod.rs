@@ -113,7 +113,7 @@ impl Sampler {
 
     /// Waits for the next sample, and records it. This is cancel safe.
     async fn receive(&mut self) -> Result<()> {
-        let probe = self.samples.recv().await.expect("this value holds a sender");
+        let probe = self.samples.recv().await.expect("the sampler holds a sender");
         // An authentication failure is fatal only at startup. Later it is shown in the member's
         // row, so that the screen stays open during an incident.
         if !self.members.are_listed() {

@@ -41,7 +41,7 @@ pub(crate) async fn triage(args: &Triage) -> Result<(), TriageError> {
 
     // A verdict based on only one machine's directory would be misleading.
     if let Some(path) = &args.save {
-        let json = serde_json::to_vec_pretty(&reports).expect("reports are numbers and texts");
+        let json = serde_json::to_vec_pretty(&reports).expect("reports are serializable");
         fs::write(path, json).map_err(|error| TriageError::Save(path.clone(), error))?;
         println!("next     Do the same on the other machines. Copy the files to one, and run:");
         println!("           detcdutl triage {} OTHER_FILES", path.display());
@@ -80,17 +80,17 @@ mod tests {
     /// The advice subtracts the count from the index, to tell how many entries are missing.
     #[test]
     fn rejects_saved_report_with_more_entries_than_indexes() {
-        let dir = harness::scratch_dir("triage").expect("a directory");
+        let dir = harness::scratch_dir("triage").unwrap();
         let path = dir.join("m1.json");
         let save_and_load = |readable_count| {
             let report = Report { readable: (2, 10).into(), readable_count, ..Report::default() };
-            fs::write(&path, serde_json::to_vec(&[report]).expect("JSON")).expect("written");
+            fs::write(&path, serde_json::to_vec(&[report]).unwrap()).unwrap();
             load(&path)
         };
 
-        save_and_load(10).expect("a log without holes");
-        let error = save_and_load(11).expect_err("one too many");
+        save_and_load(10).unwrap();
+        let error = save_and_load(11).unwrap_err();
         assert!(error.to_string().contains("more entries"), "{error}");
-        fs::remove_dir_all(&dir).expect("it is ours");
+        fs::remove_dir_all(&dir).unwrap();
     }
 }

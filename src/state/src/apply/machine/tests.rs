@@ -26,7 +26,7 @@ impl Log {
 
     fn grant(&mut self, id: i64) -> u64 {
         let op = Op::LeaseGrant(api::LeaseGrantRequest { id, ttl: 60 });
-        self.apply(1, op).result.expect("a free id");
+        self.apply(1, op).result.unwrap();
         self.machine.applied().index
     }
 
@@ -48,9 +48,9 @@ fn negative_lease_id_requires_feature_version() {
 
     let feature_version = operations::of(&grant).feature_version;
     let raise = raftpb::ClusterVersion { feature_version, ..Default::default() };
-    log.apply(1, Op::ClusterVersion(raise)).result.expect("a new feature version");
+    log.apply(1, Op::ClusterVersion(raise)).result.unwrap();
     let granted_at = log.grant(-1);
-    log.put("a", -1).result.expect("the lease is there");
+    log.put("a", -1).result.unwrap();
 
     let ended = LeaseFact::Ended { id: -1, keys: 1, revision: 3, expired: true };
     assert_eq!(log.apply(1, expiry(1, -1, granted_at)).leases, [ended]);
@@ -60,9 +60,9 @@ fn negative_lease_id_requires_feature_version() {
 fn stale_expiry_ignores_regranted_lease() {
     let mut log = Log::new();
     let first = log.grant(7);
-    log.apply(1, Op::LeaseRevoke(api::LeaseRevokeRequest { id: 7 })).result.expect("granted");
+    log.apply(1, Op::LeaseRevoke(api::LeaseRevokeRequest { id: 7 })).result.unwrap();
     let second = log.grant(7);
-    log.put("a", 7).result.expect("the lease is there");
+    log.put("a", 7).result.unwrap();
     assert_eq!(log.apply(1, expiry(1, 7, first)).leases, []);
     assert_eq!(log.apply(1, expiry(2, 7, second)).leases, [], "decided in another term");
     assert!(log.machine.lessor.exists(7));
@@ -74,7 +74,7 @@ fn stale_expiry_ignores_regranted_lease() {
 fn entry_is_not_partially_applied_before_its_first_write() {
     let mut log = Log::new();
     for key in ["a", "b", "c"] {
-        log.put(key, 0).result.expect("a sound put");
+        log.put(key, 0).result.unwrap();
     }
     let key = Bytes::from("a");
     let range_end = Bytes::from("z");
@@ -88,9 +88,9 @@ fn entry_is_not_partially_applied_before_its_first_write() {
     let index = log.machine.applied().index + 1;
     let data = request::encode(index, &Identity::Anonymous, Op::Txn(txn));
     let entry = Entry { index, term: 1, kind: EntryKind::Normal, data };
-    let mut applying = log.machine.begin(&entry, Duration::ZERO).expect("a valid entry");
+    let mut applying = log.machine.begin(&entry, Duration::ZERO).unwrap();
     let mut seen = Vec::new();
-    while log.machine.go_on(&mut applying, &mut 1).expect("in memory").is_none() {
+    while log.machine.go_on(&mut applying, &mut 1).unwrap().is_none() {
         seen.push((log.machine.is_within_entry(), log.machine.applied().index));
     }
     let whole = seen.iter().filter(|(is_within, _)| !is_within).count();
@@ -105,9 +105,9 @@ fn revocation_creates_a_revision_only_if_lease_has_keys() {
     let mut log = Log::new();
     log.grant(7);
     log.grant(8);
-    log.put("a", 7).result.expect("the lease is there");
-    log.put("b", 7).result.expect("the lease is there");
-    log.put("b", 8).result.expect("a key moves to another lease");
+    log.put("a", 7).result.unwrap();
+    log.put("b", 7).result.unwrap();
+    log.put("b", 8).result.unwrap();
     let ended = log.apply(1, Op::LeaseRevoke(api::LeaseRevokeRequest { id: 7 }));
     let gone: Vec<_> = ended.revisions[0].changes.iter().map(|c| c.kv.key.clone()).collect();
     assert_eq!((ended.revisions[0].revision, gone), (5, vec![Bytes::from("a")]));

@@ -50,7 +50,7 @@ fn file(bytes: Vec<u8>) -> (Arc<dyn File>, u64) {
     let path = Path::new("/db");
     let length = bytes.len() as u64;
     disk.set_contents(path, bytes);
-    (block_on(disk.open(path)).expect("in memory"), length)
+    (block_on(disk.open(path)).unwrap(), length)
 }
 
 fn read(bytes: Vec<u8>) -> Result<Vec<(String, Items)>, BboltError> {
@@ -81,7 +81,7 @@ fn many() -> Vec<Items> {
 
 #[test]
 fn multi_page_tree_round_trips() {
-    assert_eq!(read(write(&many())).expect("it is whole"), named(&many()));
+    assert_eq!(read(write(&many())).unwrap(), named(&many()));
 }
 
 /// Backup size determines the download time for a remote client.
@@ -101,11 +101,11 @@ fn values_of_any_length_waste_little_space() {
 fn detects_truncated_file() {
     let bytes = write(&many()[..1]);
     for length in [bytes.len() - 1, bytes.len() / 2, 2 * PAGE_BYTES] {
-        let error = read(bytes[..length].to_vec()).expect_err("it was cut");
+        let error = read(bytes[..length].to_vec()).unwrap_err();
         assert!(matches!(error, BboltError::Truncated { .. }), "{length}: {error}");
     }
     for length in [0, 1, 79, 100] {
-        let error = read(bytes[..length].to_vec()).expect_err("it was cut");
+        let error = read(bytes[..length].to_vec()).unwrap_err();
         let expected = matches!(error, BboltError::Foreign(_) | BboltError::Truncated { .. });
         assert!(expected, "{length}: {error}");
     }
@@ -113,13 +113,13 @@ fn detects_truncated_file() {
 
 #[test]
 fn rejects_non_bbolt_file() {
-    let error = read(b"not a database at all".repeat(1000)).expect_err("it is none");
+    let error = read(b"not a database at all".repeat(1000)).unwrap_err();
     assert!(error.to_string().contains("magic"), "{error}");
     let mut other = write(&many()[..1]);
     for page in 0..2 {
         other[page * PAGE_BYTES + 20] = 3;
     }
-    let error = read(other).expect_err("a version that does not exist");
+    let error = read(other).unwrap_err();
     assert!(error.to_string().contains("version 3"), "{error}");
 }
 
@@ -127,7 +127,7 @@ fn rejects_non_bbolt_file() {
 fn falls_back_to_second_meta_page() {
     let mut bytes = write(&many()[..1]);
     bytes[30] ^= 1;
-    assert_eq!(read(bytes.clone()).expect("one meta is left"), named(&many()[..1]));
+    assert_eq!(read(bytes.clone()).unwrap(), named(&many()[..1]));
     bytes[PAGE_BYTES + 30] ^= 1;
     assert!(matches!(read(bytes), Err(BboltError::Foreign(_))));
 }
@@ -144,7 +144,7 @@ fn detects_page_cycle() {
             bytes[page + 24..page + 32].copy_from_slice(&id.to_le_bytes());
         }
     }
-    let error = read(bytes).expect_err("a circle");
+    let error = read(bytes).unwrap_err();
     assert!(error.to_string().contains("circles"), "{error}");
 }
 
@@ -174,7 +174,7 @@ fn overflow_pages_count_towards_the_size_of_a_tree() {
     put_page(leaf, LEAF, &[], root - leaf - 1);
     put_page(root, BRANCH, &[leaf; 3], 0);
 
-    let error = read(bytes).expect_err("it has more pages than the file");
+    let error = read(bytes).unwrap_err();
     assert!(error.to_string().contains("circles"), "{error}");
 }
 
@@ -191,7 +191,7 @@ proptest! {
 
     #[test]
     fn buckets_round_trip(buckets in prop::collection::vec(items(), 3)) {
-        prop_assert_eq!(read(write(&buckets)).expect("it is whole"), named(&buckets));
+        prop_assert_eq!(read(write(&buckets)).unwrap(), named(&buckets));
     }
 
     #[test]

@@ -132,7 +132,7 @@ impl Database {
             return Page::parse(id, first);
         }
 
-        let length = usize::try_from((overflow + 1) * page_bytes).expect("a page fits memory");
+        let length = usize::try_from((overflow + 1) * page_bytes).expect("a page fits in memory");
         Page::parse(id, self.file.read(id * page_bytes, length).await?)
     }
 }

@@ -157,14 +157,14 @@ impl Writer {
 
     /// Adds an item to the open bucket. Keys must be pushed in strictly ascending order.
     pub fn push(&mut self, key: &[u8], value: Payload) {
-        let (name, mut tree) = self.open.take().expect("an item is in a bucket");
+        let (name, mut tree) = self.open.take().expect("a bucket is open");
         self.push_to(&mut tree, 0, key, value);
         self.open = Some((name, tree));
     }
 
     /// Ends the open bucket.
     pub fn end(&mut self) {
-        let (name, tree) = self.open.take().expect("a bucket was begun");
+        let (name, tree) = self.open.take().expect("a bucket is open");
         let value = match self.inline(&tree) {
             Some(inline) => inline,
             None => BucketValue::Bytes(bucket_header(self.finish_tree(tree)).freeze()),
@@ -306,7 +306,7 @@ impl Writer {
 fn put_page_header(out: &mut BytesMut, id: u64, flags: u16, count: usize, bytes: usize) {
     out.put_u64_le(id);
     out.put_u16_le(flags);
-    out.put_u16_le(u16::try_from(count).expect("a page holds few items"));
+    out.put_u16_le(u16::try_from(count).expect("the item count fits in u16"));
     let overflow = bytes.div_ceil(PAGE_BYTES) - 1;
     out.put_u32_le(u32::try_from(overflow).expect("an item is shorter than 4 GiB"));
 }

@@ -224,6 +224,7 @@ async fn to_json(mut event: Event, args: &Flags) -> Result<serde_json::Value> {
     }
 
     let array = json::events(&[event]).expect("there is an event");
-    let [object] = serde_json::from_str::<[serde_json::Value; 1]>(&array).expect("it is JSON");
+    let [object] = serde_json::from_str::<[serde_json::Value; 1]>(&array)
+        .expect("events are encoded as a JSON array");
     Ok(object)
 }
