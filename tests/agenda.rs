@@ -1,5 +1,5 @@
-//! Says what plain `cargo test` is about to do. Cargo runs tests in the order of their names, so
-//! this comes first.
+//! Prints what plain `cargo test` is about to do. Cargo runs test targets in alphabetical order, so
+//! this one comes first.
 
 const AGENDA: &str = "
 cargo test has three parts:
@@ -14,7 +14,7 @@ For all but the simulator:   cargo test -- --skip the_default_sweep
 ";
 
 fn main() {
-    // Whoever names some tests, or asks for their list, is not about to run them all.
+    // Arguments mean that tests are being filtered or listed, so this is not a full run.
     if std::env::args_os().len() == 1 {
         eprintln!("{AGENDA}");
     }

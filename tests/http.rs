@@ -1,5 +1,4 @@
-//! Tests of one server in this process with a real socket: the responses over plain HTTP, and gRPC
-//! on the same port.
+//! Tests plain HTTP and gRPC on the same port, using one in-process server and a real socket.
 
 use detcd_config::url::Url;
 use detcd_env::recorder::NoRecorder;
@@ -26,7 +25,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 
-/// Every step takes less time, unless it hangs.
+/// A step that takes this long is considered hung.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A server that serves clients on its own port.
@@ -79,7 +78,7 @@ async fn start_with_limits(limits: Limits, options: Options) -> Member {
     Member { server, address, listening }
 }
 
-/// The usual options of a client port: with the JSON gateway, for any host name.
+/// Typical client port options: the JSON gateway is enabled and any hostname is allowed.
 fn options() -> Options {
     Options {
         descriptors: 1024,
@@ -128,7 +127,7 @@ async fn ask(address: &str, method: &str, path: &str) -> Response {
     ask_with(address, method, path, "").await
 }
 
-/// Uses `exchange`, because the server may reset the connection after it has refused a long body.
+/// Uses `exchange` because the server may reset the connection after rejecting a large body.
 async fn ask_with(address: &str, method: &str, path: &str, body: &str) -> Response {
     let request = Request::new(method, address, path).http_1_1().host("x").body(body);
     Response::parse(&exchange(address, &request.encode()).await).expect("a response")
@@ -183,7 +182,7 @@ async fn probes_metrics_and_version_are_served_on_the_port_of_grpc() {
 async fn garbage_ends_its_own_connection_only() {
     let member = start().await;
 
-    // A HEADERS frame that announces 16 MiB, and one whose payload is no HPACK.
+    // A HEADERS frame that declares 16 MiB, and one whose payload is not valid HPACK.
     let long_frame = [PREFACE, &[0xff, 0xff, 0xff, 1, 4, 0, 0, 0, 1, 7, 7, 7]].concat();
     let bad_headers = [PREFACE, &[0, 0, 3, 1, 4, 0, 0, 0, 1, 0xff, 0xff, 0xff]].concat();
     for bytes in [&b"\0\x01\x02\xff\r\n\r\n"[..], b"GET\r\n\r\n", &long_frame, &bad_headers] {
@@ -201,7 +200,7 @@ async fn garbage_ends_its_own_connection_only() {
     member.server.stop();
 }
 
-/// Makes a call in JSON. Returns the HTTP status and the object in the response.
+/// Sends a JSON request and returns the HTTP status and response object.
 async fn post(address: &str, path: &str, body: &str) -> (u16, Value) {
     let Response { status: code, head, body } = ask_with(address, "POST", path, body).await;
     assert!(head.contains("content-type: application/json"), "{head}");
@@ -266,7 +265,7 @@ async fn check_json_errors(address: &str) {
 }
 
 async fn check_long_json_messages(address: &str) {
-    // These messages are so long that they are translated in the blocking pool, in both directions.
+    // These messages are large enough to be transcoded on the blocking pool in both directions.
     let value = "QUJD".repeat(100_000);
     let put = format!(r#"{{"key":"bG9uZw==","value":"{value}"}}"#);
     assert_eq!(post(address, "/v3/kv/put", &put).await.0, 200);
@@ -308,7 +307,7 @@ async fn a_foreign_host_is_not_served_over_http() {
     member.stop();
 }
 
-/// One chunk of a body in HTTP/1.1.
+/// Encodes one HTTP/1.1 body chunk.
 fn chunk(text: &str) -> String {
     format!("{:x}\r\n{text}\r\n", text.len())
 }
@@ -350,14 +349,14 @@ async fn a_streaming_call_sends_one_line_for_each_message() {
     assert_eq!(next_line(&mut stream).await["result"]["canceled"], json!(true));
     drop(stream);
 
-    // A refused stream has the HTTP status of its error, and a single line.
+    // A rejected stream returns its error's HTTP status and a single line.
     let odd = b"POST /v3/watch HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\
                 grpc-metadata-client-api-version: \xe9\r\ncontent-length: 2\r\n\r\n{}";
     let refused = exchange(&member.address, odd).await;
     assert!(refused.starts_with("HTTP/1.1 400 "), "{refused}");
     assert_eq!(refused.matches("invalid client api version").count(), 1, "{refused}");
 
-    // Input that can't be parsed is refused before the response begins.
+    // Unparsable input is rejected before the response begins.
     let response = ask_with(&member.address, "POST", "/v3/watch", "{]").await;
     assert_eq!(response.status, 400, "{response:?}");
     assert!(response.body.contains("\"code\":3"), "{response:?}");
@@ -411,7 +410,7 @@ async fn a_leader_that_proclaims_without_a_lease_gets_one() {
     member.stop();
 }
 
-/// A frame of HTTP/2.
+/// Encodes an HTTP/2 frame.
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let length = u32::try_from(payload.len()).expect("short").to_be_bytes();
     [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
@@ -421,7 +420,7 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEAD_BYTES: usize = 9;
 const PING_FRAME_BYTES: usize = FRAME_HEAD_BYTES + 8;
 
-// The kinds of frames.
+// Frame types.
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
@@ -429,7 +428,7 @@ const SETTINGS: u8 = 4;
 const PING: u8 = 6;
 const GOAWAY: u8 = 7;
 
-// Their flags.
+// Frame flags.
 const END_HEADERS: u8 = 4;
 const END_STREAM: u8 = 1;
 const ACK: u8 = 1;
@@ -438,12 +437,12 @@ const ACK: u8 = 1;
 const REFUSED_STREAM: u32 = 7;
 const CANCEL: u32 = 8;
 
-/// A gRPC message without fields: the flag for compression, and a length of 0.
+/// An empty gRPC message: the compression flag and a zero length.
 const EMPTY_MESSAGE: &[u8] = &[0; 5];
 
 /// The headers of a gRPC call, in HPACK without compression.
 fn call(path: &str) -> Vec<u8> {
-    // These refer to HPACK's static table: two whole headers, and two names that a value follows.
+    // HPACK static table references: two complete headers, and two names followed by a value.
     const POST_OVER_HTTP: &[u8] = &[0x83, 0x86];
     const PATH: &[u8] = &[0x04];
     const CONTENT_TYPE: &[u8] = &[0x0f, 0x10];
@@ -456,8 +455,8 @@ fn hpack_string(text: &str) -> Vec<u8> {
     [&[text.len() as u8], text.as_bytes()].concat()
 }
 
-/// Skips frames until one of this kind comes, and returns its payload. Of pings, only a response
-/// counts. Fails if the connection ends first, with the reason in the server's GOAWAY.
+/// Skips to the next frame of this type and returns its payload. For pings, only acknowledgments
+/// count. Fails with the server's GOAWAY reason if the connection closes first.
 async fn read_frame_of(stream: &mut TcpStream, wanted_kind: u8) -> io::Result<Vec<u8>> {
     loop {
         let mut head = [0; FRAME_HEAD_BYTES];
@@ -473,13 +472,13 @@ async fn read_frame_of(stream: &mut TcpStream, wanted_kind: u8) -> io::Result<Ve
             return Ok(payload);
         }
         if kind == GOAWAY {
-            // The last stream and the error code come before the text.
+            // The last stream ID and the error code precede the message.
             return Err(io::Error::other(String::from_utf8_lossy(&payload[8..])));
         }
     }
 }
 
-/// Opens a connection of HTTP/2 and sends these frames.
+/// Opens an HTTP/2 connection and sends these frames.
 async fn send_frames(address: &str, frames: &[Vec<u8>]) -> TcpStream {
     let mut stream = TcpStream::connect(address).await.expect("it listens");
     let sent = [PREFACE, &frame(SETTINGS, 0, 0, &[]), &frames.concat()].concat();
@@ -558,7 +557,7 @@ async fn a_connection_lives_as_long_as_it_responds_to_pings() {
     let mut stream = send_frames(&member.address, &[]).await;
 
     let respond_three = async {
-        // The server sends its own settings, and then confirms the client's.
+        // The server sends its own settings, then acknowledges the client's.
         for _ in 0..2 {
             read_frame_of(&mut stream, SETTINGS).await.expect("it is open");
         }
@@ -591,7 +590,7 @@ async fn cancel_thousands(member: Member) {
     const CALLS: u32 = 5_000;
     let mut stream = TcpStream::connect(&member.address).await.expect("it listens");
 
-    // Each call is cancelled at once. The ping shows whether the connection survives.
+    // Cancel each RPC immediately. The ping shows whether the connection survives.
     let mut sent = [PREFACE, &frame(SETTINGS, 0, 0, &[])].concat();
     for n in 0..CALLS {
         sent.extend(frame(HEADERS, END_HEADERS, 2 * n + 1, &call("/etcdserverpb.KV/Range")));
@@ -624,7 +623,7 @@ async fn endless_new_calls_are_refused_and_their_memory_is_released() {
     let member = start_with_limits(small_limits(), unlimited_streams()).await;
     let admission = member.server.handle().admission;
 
-    // In HPACK, one byte can stand for a whole header. With many, fewer calls use up the limit.
+    // HPACK can encode a whole header in one byte. With many headers, fewer RPCs reach the limit.
     const INDEXED_HEADER: u8 = 0x90;
     for (headers, calls) in [(0, 600), (250, 100)] {
         for path in ["/etcdserverpb.KV/Put", "/etcdserverpb.Watch/Watch"] {
@@ -660,7 +659,7 @@ fn unlimited_streams() -> Options {
     Options { max_concurrent_streams: u32::MAX, ..options() }
 }
 
-/// Its requests together need eight times the budget, and so do its responses.
+/// The client's requests total eight times the memory budget, as do the responses.
 #[tokio::test]
 async fn a_lone_client_is_slowed_down_and_none_of_its_calls_fails() {
     let limits =
@@ -693,7 +692,7 @@ async fn a_lone_client_is_slowed_down_and_none_of_its_calls_fails() {
     member.stop();
 }
 
-/// A distant client would wait a round trip for each update of a window.
+/// A high-latency client would wait one round trip for each window update.
 #[tokio::test]
 async fn a_long_put_needs_no_update_of_a_window() {
     let member = start().await;

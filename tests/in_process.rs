@@ -1,4 +1,4 @@
-//! Tests three servers in one process, with the real runtime and with disks in memory.
+//! Tests three servers in one process, using the real runtime and in-memory disks.
 
 use detcd_env::recorder::NoRecorder;
 use detcd_env::{Env, MemDisk, RealClock, SystemSecrets};
@@ -15,7 +15,7 @@ fn free_address() -> SocketAddr {
     listener.local_addr().expect("bound")
 }
 
-/// Three servers, each on a disk of its own.
+/// Starts three servers, each on its own disk.
 async fn start_all(disks: &[MemDisk; 3]) -> Vec<Server> {
     let addresses: Vec<SocketAddr> = disks.iter().map(|_| free_address()).collect();
     let cluster: Vec<_> = addresses
@@ -95,7 +95,7 @@ async fn what_one_member_acknowledges_every_member_reads() {
     }
 }
 
-/// Runs a future. Returns also the longest time in which no other task could run.
+/// Runs a future, and also returns the longest interval during which no other task could run.
 async fn longest_gap<T>(work: impl Future<Output = T>) -> (T, Duration) {
     let mut work = std::pin::pin!(work);
     let mut last = Instant::now();
@@ -138,7 +138,7 @@ fn swap(key: &str, expected: &str) -> TxnRequest {
 #[tokio::test]
 async fn a_slow_read_of_the_disk_blocks_no_other_task() {
     const READ_DELAY: Duration = Duration::from_secs(2);
-    // A value so long that two of them hardly ever share a block.
+    // Large enough that two values rarely share a block.
     let value = "v".repeat(3000);
     let disks: [MemDisk; 3] = Default::default();
     let servers = start_all(&disks).await;

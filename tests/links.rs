@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// A code span that begins like this names a path below the root of the repository.
+/// A code span with one of these prefixes is a path relative to the repository root.
 const SOURCE_DIRS: [&str; 9] =
     ["src/", "sim/", "tests/", "docs/", "proto/", "fuzz/", "benches/", "examples/", "packaging/"];
 
@@ -15,7 +15,7 @@ fn pages(dir: &Path) -> Vec<PathBuf> {
     files(dir, ".md")
 }
 
-/// The files below `dir` whose names end so, without build output and hidden directories.
+/// Lists files under `dir` with the suffix `end`, skipping build output and hidden directories.
 fn files(dir: &Path, end: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).expect("a directory") {
@@ -41,7 +41,7 @@ fn anchor(line: &str) -> Option<String> {
     Some(title.replace(' ', "-").replace(|c: char| !c.is_alphanumeric() && !"-_".contains(c), ""))
 }
 
-/// Whether the file that a link of `page` names exists, with the heading if the link names one.
+/// Whether a link on `page` points to an existing file and, if it has a fragment, heading.
 fn resolves(page: &Path, link: &str) -> bool {
     let (file, fragment) = link.split_once('#').unwrap_or((link, ""));
     let target = if file.is_empty() { page.to_path_buf() } else { page.with_file_name(file) };
@@ -86,7 +86,7 @@ fn the_manual_lists_every_page() {
     }
 }
 
-/// Errors, findings and alerts send operators to pages.
+/// Errors, findings and alerts refer operators to pages of the manual.
 #[test]
 fn pages_that_the_programs_name_exist() {
     let sources = [files(&root().join("src"), ".rs"), files(&root().join("packaging"), ".yaml")];

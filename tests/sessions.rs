@@ -1,5 +1,5 @@
-//! Tests of leases, locks and watches on one complete server. The test controls the server's clock:
-//! minutes of a lease pass at once, and nothing depends on the speed of the machine.
+//! Tests leases, locks and watches on one complete server. A manual clock lets minutes of lease
+//! time pass instantly and makes the tests independent of machine speed.
 
 use bytes::Bytes;
 use detcd_env::recorder::NoRecorder;
@@ -23,10 +23,10 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How far the clock moves before the other tasks run.
+/// How far the clock advances before other tasks run.
 const STEP: Duration = Duration::from_millis(20);
 
-/// A server, and the clock that the test moves.
+/// A server and its manual clock.
 struct Member {
     clock: Arc<ManualClock>,
     server: Server,
@@ -50,7 +50,7 @@ impl Member {
         self.server.handle()
     }
 
-    /// Moves the clock until the work is done.
+    /// Advances the clock until `work` completes.
     async fn run<T>(&self, work: impl Future<Output = T>) -> T {
         let timeout = async {
             for _ in 0..10_000 {
@@ -64,7 +64,7 @@ impl Member {
         }
     }
 
-    /// Moves the clock by `time`, and lets all tasks do what becomes due.
+    /// Advances the clock by `time`, running tasks as they become due.
     async fn pass(&self, time: Duration) {
         let until = self.clock.now() + time;
         while self.clock.now() < until {
@@ -72,7 +72,7 @@ impl Member {
         }
     }
 
-    /// Moves the clock once, and yields until a chain of tasks can have woken each other.
+    /// Advances the clock once, then yields enough times for a chain of wakeups to complete.
     async fn advance(&self, by: Duration) {
         self.clock.advance(by);
         for _ in 0..12 {
@@ -171,7 +171,7 @@ async fn a_renewed_lease_has_all_its_time_under_the_next_leader() {
     let lease = member.grant(30).await;
     member.put("key", "value", lease).await;
 
-    // The log has a remaining time of some ten seconds, and then the renewal of the lease.
+    // The log records a remaining TTL of about ten seconds, followed by the renewal.
     member.pass(Duration::from_secs(20)).await;
     assert_eq!(member.renew(lease).await, Ok(30));
     member.server.stop();
@@ -312,7 +312,7 @@ async fn locks_are_granted_in_order_and_a_caller_that_leaves_gives_up_its_place(
     assert_eq!(waiting.await, "nobody", "the lock is held");
     assert_eq!(member.count("lock/").await, 3);
 
-    // A caller that leaves while it waits leaves no key behind, and wakes no other caller.
+    // A canceled waiter leaves no key behind and wakes no other waiter.
     drop(second);
     member.pass(Duration::from_millis(100)).await;
     assert_eq!(member.count("lock/").await, 2);
@@ -321,7 +321,7 @@ async fn locks_are_granted_in_order_and_a_caller_that_leaves_gives_up_its_place(
     let third = member.run(third).await.expect("a response").expect("it gets the lock");
     assert!(third.queue_key.revision > first.queue_key.revision);
 
-    // A lease that asks again keeps its key in the queue.
+    // Locking again with the same lease reuses its queue key.
     let again = member.run(lock(2)).await.expect("a response").expect("it holds the lock");
     assert_eq!(again.queue_key, third.queue_key);
 }
@@ -335,10 +335,10 @@ async fn a_call_that_is_sent_again_keeps_the_key_of_the_one_that_was_given_up() 
     let lease = member.grant(600).await;
     let lock =
         || Box::pin(handle.lock.queues.take_turn(&caller, &prefix, lease, Bytes::new(), || ()));
-    // The caller leaves while its key is being proposed.
+    // Cancel the request while its key is being proposed.
     let give_up = || assert!(lock().now_or_never().is_none());
 
-    // Callers that leave, alone or several in a row, also leave the queue.
+    // Canceled requests are removed from the queue, even several in a row.
     for calls in 1..4 {
         for _ in 0..calls {
             give_up();
@@ -347,8 +347,8 @@ async fn a_call_that_is_sent_again_keeps_the_key_of_the_one_that_was_given_up() 
         assert_eq!(member.count("lock/").await, 0, "after {calls} calls");
     }
 
-    // The caller asks again: the second call gets the lock, whatever happens to the first and a
-    // third.
+    // The caller retries: the second request gets the lock even though the first and third are
+    // canceled.
     give_up();
     let held = member.run(lock()).await.expect("a response").expect("it is alone");
     member.pass(Duration::from_millis(100)).await;
@@ -504,7 +504,7 @@ async fn a_long_read_transaction_at_a_negative_revision_ends() {
         member.put(&format!("k{number}"), "v", 0).await;
     }
 
-    // Together, these compares look at more keys than one step of a read may.
+    // Together, these compares scan more keys than a single read step allows.
     let all_exist = Compare {
         key: "k".into(),
         range_end: "l".into(),
@@ -608,7 +608,7 @@ async fn a_long_read_transaction_does_not_fail_in_a_branch_that_it_would_no_long
         member.put(&format!("k{number}"), "v", 0).await;
     }
 
-    // Together, these compares look at more keys than one step of a read may.
+    // Together, these compares scan more keys than a single read step allows.
     let none_has_changed = Compare {
         key: "k".into(),
         range_end: "l".into(),

@@ -1,11 +1,11 @@
-//! The server, the tools and the tests share their compiled dependencies. Cargo compiles a crate
-//! once for each set of features, so all must ask for the same ones, whichever way they are built.
+//! The server, tools and tests share their compiled dependencies. Cargo compiles a crate once per
+//! feature set, so they must all enable the same features however they are built.
 
 use std::collections::BTreeSet;
 use std::process::Command;
 
-/// Each crate that a build of these packages compiles, with its features. `edges` names the kinds
-/// of dependencies.
+/// Lists each crate compiled for these packages, with its features. `edges` selects the dependency
+/// kinds.
 fn compiled(packages: &[&str], edges: &str) -> BTreeSet<String> {
     let output = Command::new(env!("CARGO"))
         .current_dir(env!("CARGO_MANIFEST_DIR"))
@@ -15,21 +15,21 @@ fn compiled(packages: &[&str], edges: &str) -> BTreeSet<String> {
         .expect("cargo is there, for it runs this test");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 
-    // A crate that is listed again ends with a mark.
+    // `cargo tree` marks repeated crates with `(*)`.
     let listing = String::from_utf8_lossy(&output.stdout);
     listing.lines().map(|line| line.trim_end_matches("(*)").trim().to_string()).collect()
 }
 
-/// Fails if `package` compiles a crate with other features than the whole workspace does, when
-/// that also has the dependencies of the kind `more_edges`.
+/// Fails if `package` compiles a crate with different features than a workspace build that also
+/// includes dependencies of kind `more_edges`.
 fn assert_shared(package: &str, more_edges: &str) {
-    // Build scripts and macros have their own copy of a crate, which can hide that the copy for the
-    // programs differs. So those are compared on their own too.
+    // Build scripts and proc macros get their own copy of a crate, which can mask a difference in
+    // the copy linked into the binaries, so compare that copy separately too.
     for edges in ["normal,build", "normal,no-proc-macro"] {
         let alone = compiled(&[package], edges);
         assert!(alone.len() > 100, "{alone:?}");
 
-        // Without `--package`, as in `cargo run`, cargo unites the features of all.
+        // Without `--package`, as in `cargo run`, Cargo unifies features across the workspace.
         let whole_workspace = compiled(&[], &format!("{edges},{more_edges}"));
         let differing: Vec<&String> = alone.difference(&whole_workspace).collect();
         assert!(

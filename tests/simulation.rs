@@ -4,7 +4,7 @@
 use harness::simulator::simulator;
 use std::path::Path;
 
-/// The simulator is another process, so its progress shows although tests capture their output.
+/// The simulator runs as a subprocess, so its progress is visible despite test output capture.
 #[test]
 fn the_default_sweep_holds_all_guarantees() {
     let mut command = simulator(Path::new(env!("CARGO_MANIFEST_DIR")), &["test"]);

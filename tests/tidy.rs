@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The crates that take inputs and return data. Storage reaches the disk only through `detcd-env`.
+/// The sans-I/O crates. Storage accesses the disk only through `detcd-env`.
 const PURE: &[&str] = &["raft", "config", "state", "storage", "timeline"];
 
 /// Words that must not occur in these crates.
@@ -84,7 +84,7 @@ const BANS: &[(&str, &[&str], &str)] = &[
     ("fastrand", &[], "a stream seeded from env.seed"),
     ("RandomState", &[], "BTreeMap, or a hasher with fixed keys"),
     ("ahash", &[], "BTreeMap, or a hasher with fixed keys"),
-    // hyper's timer is given one.
+    // hyper's timer API takes an `Instant`.
     ("Instant", &["env/", "rpc/http/settings.rs", "ctl/", "client/"], "env.clock"),
     ("SystemTime", &["env/", "ctl/", "client/"], "env.clock"),
     ("tokio::time", &["env/", "daemon/system/local_cluster.rs", "ctl/", "client/"], "env.clock"),
@@ -99,8 +99,8 @@ const BANS: &[(&str, &[&str], &str)] = &[
     ("unsafe", &["env/", "daemon/system/local_cluster.rs", "daemon/system/memory.rs"], "safe code"),
 ];
 
-/// What shipped code may use of the crate `libc` outside `env/platform/`. macOS has all of it, with
-/// the same meaning. `fsync` must never be added, because it is not durable there.
+/// The `libc` items that shipped code may use outside `env/platform/`. All have the same meaning on
+/// macOS. Never add `fsync`, which is not durable there.
 const PORTABLE_LIBC: &str = "\
     AF_INET AF_INET6 EAI_NODATA EAI_NONAME EILSEQ EINVAL EIO EMFILE ENFILE ENODATA MAP_FAILED \
     MAP_SHARED NI_NAMEREQD PIPE_BUF PROT_NONE RLIMIT_NOFILE RTLD_DEFAULT SIGALRM SIGHUP SIGIO \
@@ -109,7 +109,7 @@ const PORTABLE_LIBC: &str = "\
     if_nametoindex kill localtime_r mincore mmap munmap off_t rlimit sa_family_t setrlimit \
     sighandler_t signal sockaddr_in sockaddr_in6 socklen_t statvfs tm";
 
-/// Texts that tie code to one system or processor. They belong in `env/platform/`.
+/// Strings that tie code to one OS or architecture. They belong in `env/platform/`.
 const NOT_PORTABLE: &[&str] = &[
     "\"/proc",
     "\"/sys/",
@@ -120,8 +120,8 @@ const NOT_PORTABLE: &[&str] = &[
     "tcp_user_timeout",
 ];
 
-/// The files in which the two builds may differ, and in how many places. Anywhere else, write a
-/// wider interface in `env/`.
+/// Files in which the real and simulated builds may differ, and in how many places. Elsewhere,
+/// extend the interface in `env/` instead.
 const MADSIM_BUDGET: &[(&str, usize)] = &[
     ("src/client/src/lib.rs", 2),
     ("src/daemon/src/lib.rs", 1),
@@ -134,14 +134,14 @@ const MADSIM_BUDGET: &[(&str, usize)] = &[
     ("sim/runner/src/lib.rs", 1),
 ];
 
-/// The limits on length count only code. Blank lines and comments are free.
+/// Length limits count only code, not blank lines or comments.
 const FILE_LINES_MAX: usize = 800;
 const FUNCTION_LINES_MAX: usize = 70;
 /// A test that compares a structure with a simple model may be longer.
 const TEST_LINES_MAX: usize = 100;
 const LINE_COLUMNS_MAX: usize = 100;
 
-/// Words without a meaning, which must not occur in the names of files and types.
+/// Vague words that must not appear in file or type names.
 const EMPTY_WORDS: &[&str] = &["manager", "utils", "util", "common", "helper", "helpers", "misc"];
 
 /// One Rust file of the tree.
@@ -149,7 +149,7 @@ struct Source {
     /// Relative to the root of the repository.
     path: String,
     text: String,
-    /// The text with comments and the contents of strings blanked out. Every line keeps its place.
+    /// The text with comments and string contents blanked out, preserving line numbers.
     code: String,
     /// `code` without the unit tests at its end.
     shipped: String,
@@ -239,7 +239,7 @@ fn test_files(source: &Source) -> Vec<String> {
     names.map(|name| format!("{folder}/{name}.rs")).collect()
 }
 
-/// Blanks out comments and the contents of strings and characters. Every line keeps its place.
+/// Blanks out comments and the contents of string and character literals, preserving line numbers.
 fn blank(text: &str) -> String {
     let bytes = text.as_bytes();
     let mut out = bytes.to_vec();
@@ -263,7 +263,7 @@ fn blank(text: &str) -> String {
         }
         at = end;
     }
-    // Other letters than ASCII occur only in comments and strings, or another test reports them.
+    // Non-ASCII characters occur only in comments and strings, or another test reports them.
     String::from_utf8_lossy(&out).into_owned()
 }
 
@@ -380,7 +380,7 @@ fn raft_stands_alone_and_clients_need_no_server() {
     }
 }
 
-/// Among the files and folders of one folder, imports run one way.
+/// Imports between sibling modules must be acyclic.
 #[test]
 fn no_modules_import_each_other() {
     let edges = import_graph(&sources());
@@ -399,7 +399,7 @@ fn no_modules_import_each_other() {
     assert_none(offences);
 }
 
-/// For each file or folder, those in the same folder that it imports.
+/// Maps each module to the sibling modules that it imports.
 type ImportGraph = BTreeMap<String, BTreeSet<String>>;
 
 fn import_graph(sources: &[Source]) -> ImportGraph {
@@ -424,7 +424,7 @@ fn import_graph(sources: &[Source]) -> ImportGraph {
     edges
 }
 
-/// The file that the path of an import names: that of its longest prefix that is a module.
+/// Resolves an import path to the file of its longest module prefix.
 fn imported_file(files: &BTreeSet<&str>, crate_dir: &str, names: &[&str]) -> Option<String> {
     for count in (1..=names.len()).rev() {
         let module = format!("{crate_dir}{}", names[..count].join("/"));
@@ -546,7 +546,7 @@ fn a_test_can_replace_the_locks_of_the_server() {
     assert_none(offences);
 }
 
-/// `REWRITE=1` writes the page anew.
+/// `REWRITE=1` regenerates the page.
 #[test]
 fn the_page_of_settings_is_made_of_their_table() {
     let mut page = String::from(
@@ -688,7 +688,7 @@ fn functions_fit_a_screen() {
     assert_none(offences);
 }
 
-/// The number of lines in which [`blank`] has left something.
+/// Counts the lines that are still nonempty after [`blank`].
 fn lines_of_code(code: &str) -> usize {
     code.lines().filter(|line| !line.trim().is_empty()).count()
 }

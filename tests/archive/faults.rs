@@ -26,7 +26,7 @@ fn a_missing_directory_an_empty_one_and_an_unknown_scheme_are_refused_as_archive
 
 #[test]
 fn the_archiver_exits_if_it_may_not_write_to_its_directory() -> Result<()> {
-    // In a user namespace, the modes of files hold even for root.
+    // In a user namespace, file permissions apply even to root.
     if !Command::new("unshare").args(["--user", "true"]).succeeds() {
         skip("user namespaces are not allowed");
         return Ok(());
@@ -83,7 +83,7 @@ fn a_damaged_or_missing_file_never_gives_an_incomplete_restore() -> Result<()> {
     bed.put_archived(&archiver, "needed-in-middle")?;
     let last = bed.put_archived(&archiver, "needed-at-end")?;
 
-    // After a kill, the last segment has a write. No later segment shows that it is missing.
+    // After a kill, the last segment contains a write, and no later segment reveals its loss.
     drop(archiver);
 
     let aside = bed.path("aside");
@@ -149,16 +149,16 @@ fn a_second_archiver_of_a_directory_is_refused() -> Result<()> {
     Ok(())
 }
 
-/// A conflict with another archiver or cluster needs an operator. So the packaged unit lists that
-/// exit code as one after which systemd does not restart.
+/// A conflict with another archiver or cluster requires an operator, so the packaged unit tells
+/// systemd not to restart on that exit code.
 #[test]
 fn the_systemd_unit_does_not_restart_after_a_conflict() -> Result<()> {
     let unit = include_str!("../../packaging/detcd-archive.service");
     check_contains(unit, &format!("\nRestartPreventExitStatus={CONFLICT}\n"))
 }
 
-/// If the cluster id changes, the archiver and undo refuse to go on. `--allow-new-cluster` begins a
-/// second generation, and both can be restored.
+/// The archiver and undo both fail if the cluster ID changes. `--allow-new-cluster` starts a second
+/// generation, and either generation can be restored.
 #[test]
 fn another_cluster_at_the_same_address_is_archived_only_on_request() -> Result<()> {
     let mut bed = Testbed::start(1)?;
@@ -206,7 +206,7 @@ fn an_emptied_cluster_with_the_same_id_is_not_taken_for_the_latest_state() -> Re
 fn two_histories_with_an_equal_last_revision_are_not_spliced() -> Result<()> {
     let mut bed = Testbed::start(1)?;
 
-    // Leases make the Raft log longer, and add no revision.
+    // Lease grants extend the Raft log without creating revisions.
     for _ in 0..10 {
         bed.run("lease grant 600")?;
     }

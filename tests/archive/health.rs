@@ -1,19 +1,19 @@
-//! Failures that do not stop the archiver still show in its health and its metrics.
+//! Non-fatal archiver failures are reported by the health endpoint and metrics.
 
 use crate::testbed::{TIMEOUT, Testbed, check_contains};
 use anyhow::Result;
 use harness::{Archiver, http, retry};
 use std::fs;
 
-/// Frequent bases also make the cleanup frequent.
+/// Frequent base snapshots also trigger frequent cleanup.
 const FLAGS: [&str; 2] = ["--base-every=1s", "--verify-every=0"];
 
 fn wait_for_health(archiver: &Archiver, text: &str) -> Result<()> {
     retry(TIMEOUT, || check_contains(&http::get(&archiver.address, "/health").body, text))
 }
 
-/// Without its scratch directory, the archiver can't take a new base. `/health` and a metric say
-/// so, and it is healthy again once the directory is back.
+/// The archiver cannot take a base snapshot without its scratch directory. `/health` and a metric
+/// report the failure until the directory is restored.
 #[test]
 fn failing_bases_are_unhealthy_although_an_old_one_is_usable() -> Result<()> {
     let mut bed = Testbed::start(1)?;

@@ -1,4 +1,4 @@
-//! `detcdctl history` finds a mistake, and `--decoder` shows its values.
+//! Tests for `detcdctl history` and `--decoder`.
 
 use crate::testbed::{FAILED, Testbed, check_contains, check_failure};
 use anyhow::{Context, Result};
@@ -27,8 +27,8 @@ fn a_compacted_deletion_is_found_in_the_archive_with_a_time_that_undoes_it() -> 
     Ok(())
 }
 
-/// `history` lists the changes under a prefix or a pattern, and `--deletions` sums up keys that
-/// were deleted together. Both work from the cluster and from the archive.
+/// `history` lists the changes matching a prefix or pattern, and `--deletions` summarizes bulk
+/// deletions. Both work against either the cluster or the archive.
 #[test]
 fn a_prefix_and_its_bursts_are_read_from_the_cluster_or_the_archive() -> Result<()> {
     let mut bed = Testbed::start(1)?;
@@ -91,7 +91,7 @@ fn a_decoder_changes_what_is_shown_but_not_what_is_written() -> Result<()> {
     check_contains(&bed.run("history key --decoder false")?, "+old")?;
     check_failure(&bed.ctl("history key --decoder /missing").run(), FAILED, "cannot run")?;
 
-    // This fills both pipes.
+    // Large enough to fill the decoder's stdin and stdout pipes.
     bed.client.put("large", &"x".repeat(300_000))?;
     check_contains(&bed.run("history large --decoder cat")?, "300000 bytes")
 }

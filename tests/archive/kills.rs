@@ -1,5 +1,5 @@
-//! Kills the archiver, the leader and the store while a client writes and reads. Then restores
-//! random revisions, and compares each with what the client has read.
+//! Kills the archiver, the leader and the object store under client load, then restores random
+//! revisions and compares each with what the client read.
 
 use crate::seaweed::Seaweed;
 use crate::testbed::{BlockingClient, State, TIMEOUT, Testbed, put_request};
@@ -17,14 +17,14 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::time::Duration;
 use std::{env, thread};
 
-/// Frequent bases, so that restores begin with different ones, and kills may hit an upload.
+/// Take base snapshots often, so that restores use different ones and kills can hit an upload.
 const FLAGS: [&str; 2] = ["--base-every=5s", "--verify-every=0"];
-/// The client sees this many new revisions between two steps of the test.
+/// Number of new revisions the client must observe between test steps.
 const STEP_REVISIONS: usize = 15;
 const WRITE_PAUSE: Duration = Duration::from_millis(60);
 
-/// Although the archiver and the leader are killed under writes, 20 random revisions restore to
-/// exactly the keys that a client read at them.
+/// Kills the archiver and the leader under write load, then checks that 20 random revisions restore
+/// to exactly the keys the client read at those revisions.
 #[test]
 fn restores_from_a_directory_equal_what_a_client_saw() -> Result<()> {
     let mut bed = Testbed::start(3)?;
@@ -133,14 +133,14 @@ fn find_leader(bed: &Testbed) -> Result<usize> {
     bail!("there is no leader")
 }
 
-/// Collects the states that the client reads. Their revisions ascend.
+/// Collects the states read by the client, in revision order.
 struct Seen {
     receiver: Receiver<State>,
     states: Vec<State>,
 }
 
 impl Seen {
-    /// Waits until the client has made progress from now on. Returns its last revision.
+    /// Waits for the client to make further progress and returns its latest revision.
     fn wait_for_more(&mut self) -> Result<i64> {
         self.states.extend(self.receiver.try_iter());
         for _ in 0..STEP_REVISIONS {

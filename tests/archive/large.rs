@@ -1,4 +1,4 @@
-//! Revisions that are too large for the watch. The archiver runs in this process, with a low limit.
+//! Revisions too large for a watch response. The archiver runs in-process with a low size limit.
 
 use crate::testbed::{TIMEOUT, Testbed, check_contains};
 use anyhow::Result;
@@ -41,7 +41,7 @@ fn a_revision_that_is_too_large_makes_a_new_base_and_all_before_it_can_be_restor
     let archived = bed.client.state()?;
     bed.start_archiver(&[])?.stop()?;
 
-    // The archiver is behind, so this put comes in one response with the deletion.
+    // The archiver is lagging, so this put arrives in the same response as the deletion.
     bed.client.put("app/last", "old")?;
     let before = bed.client.state()?;
     bed.run("del app/ --prefix")?;

@@ -1,15 +1,15 @@
 //! Tests continuous backup, restore and undo with real processes: `cargo test --test archive`.
 //!
-//! The *target* is the directory or bucket of an archive. It holds *bases*, which are snapshots,
-//! and *segments* with the revisions after them. A *generation* is one unbroken history of these.
+//! The *target* is the directory or bucket that holds an archive: base snapshots (*bases*) and
+//! *segments* containing the subsequent revisions. A *generation* is an unbroken revision sequence.
 //!
-//! The ignored tests need foreign tools, which `cargo xtask nightly operations` fetches:
+//! The ignored tests need third-party tools, which `cargo xtask nightly operations` fetches:
 //! SeaweedFS's `weed` on the `PATH`, and etcd.
 //!
-//! | variable | names |
+//! | Variable | Meaning |
 //! |---|---|
-//! | `DETCD_PROGRAM` | a server to archive in the place of this build, such as etcd |
-//! | `DETCD_ETCD` | an etcd that boots restored snapshots, with `etcdutl` beside it |
+//! | `DETCD_PROGRAM` | Server to archive instead of this build, such as etcd |
+//! | `DETCD_ETCD` | etcd binary for booting restored snapshots; `etcdutl` must be next to it |
 
 mod faults;
 mod health;

@@ -1,4 +1,4 @@
-//! The archive stays true when its surroundings change: the cluster, the target, or the log.
+//! The archive stays correct across disruptions to the cluster, the target or the log output.
 
 use crate::mount::Mount;
 use crate::testbed::{FAILED, TIMEOUT, Testbed, check_contains, check_failure, noise};
@@ -12,8 +12,8 @@ use std::path::Path;
 use std::process::Command;
 
 /// After a restore with `--bump-revision`, the cluster has no events to compare with the archive. A
-/// restarted archiver can't prove that the history is the same, so it begins a new generation, and
-/// only one.
+/// restarted archiver cannot prove that the histories match, so it starts exactly one new
+/// generation.
 #[test]
 fn a_history_that_cannot_be_compared_begins_one_new_generation() -> Result<()> {
     if std::env::var_os("DETCD_PROGRAM").is_some() {
@@ -47,8 +47,8 @@ fn a_history_that_cannot_be_compared_begins_one_new_generation() -> Result<()> {
     Ok(())
 }
 
-/// After a wipe, revision 2 means one thing in the archive and another in the cluster. Undo asks
-/// for `--generation` then, but not for a revision that only the cluster has.
+/// After a wipe, revision 2 differs between the archive and the cluster. Undo then requires
+/// `--generation`, except for revisions that exist only in the cluster.
 #[test]
 fn an_undo_does_not_guess_between_the_archive_and_a_wiped_cluster() -> Result<()> {
     let mut bed = Testbed::start(1)?;
@@ -59,7 +59,7 @@ fn an_undo_does_not_guess_between_the_archive_and_a_wiped_cluster() -> Result<()
     let warning = "history differs from the backup's";
     assert!(!bed.run(preview)?.contains(warning));
 
-    // The new cluster first lacks the archive's revision, and then has other keys at it.
+    // At first the new cluster lacks the archived revision; later it has different data there.
     bed.replace_cluster(&[])?;
     check_contains(&bed.run(preview)?, warning)?;
     bed.client.put("key", "unrelated")?;
@@ -74,7 +74,7 @@ fn an_undo_does_not_guess_between_the_archive_and_a_wiped_cluster() -> Result<()
     check_contains(&bed.run("undo key --to 3 --archive TARGET -y")?, "the archive lacks")?;
     assert_eq!(bed.client.pairs()?, ["key=unarchived"]);
 
-    // The advice after an interruption must lead to the same source.
+    // The retry command suggested after an interruption must select the same source.
     for line in [
         "user add root:secret",
         "user add app:secret",
@@ -116,8 +116,8 @@ fn a_shorter_retention_heals_a_full_target() -> Result<()> {
     Ok(())
 }
 
-/// If a snapshot would not fit, the archiver says how much space it needs. It does not run into a
-/// full disk, and goes on archiving new revisions.
+/// If a snapshot would not fit, the archiver logs the required space and keeps archiving new
+/// revisions instead of filling the disk.
 #[test]
 fn a_base_that_would_fill_the_target_is_not_begun() -> Result<()> {
     let mut bed = Testbed::start(1)?;
@@ -131,8 +131,8 @@ fn a_base_that_would_fill_the_target_is_not_begun() -> Result<()> {
     Ok(())
 }
 
-/// The archive may share its disk with a member's WAL. So the archiver reports a full disk while
-/// another program can still write 200 kB of the 1 MiB.
+/// The archive may share a disk with a member's WAL, so the archiver reports a full disk while
+/// other programs can still write 200 kB of the 1 MiB.
 #[test]
 fn the_archiver_leaves_free_space_for_other_programs() -> Result<()> {
     let mut bed = Testbed::start(1)?;
@@ -156,14 +156,15 @@ fn the_archiver_rebuilds_an_archive_whose_directory_was_removed() -> Result<()> 
     Ok(())
 }
 
-/// Only a base records users and roles. The first change causes one at once, but the next must
-/// wait. If the archiver stops meanwhile, both it and a restore warn of the missing change.
+/// Only base snapshots record users and roles. The first auth change triggers one immediately, but
+/// the next is rate-limited. If the archiver stops in between, both the archiver and a later
+/// restore warn about the missing change.
 #[test]
 fn a_second_change_of_users_waits_for_its_base_and_causes_warnings() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     let archiver = bed.start_archiver(&["--verify-every=0"])?;
 
-    // This is well below the least time between two such bases.
+    // This timeout is well below the minimum interval between auth-triggered base snapshots.
     bed.run("role add first")?;
     retry(TIMEOUT / 3, || {
         ensure!(bed.files("base")?.len() == 2, "no second base");
@@ -181,8 +182,8 @@ fn a_second_change_of_users_waits_for_its_base_and_causes_warnings() -> Result<(
     Ok(())
 }
 
-/// A compaction forces a new generation, which begins right after the last archived revision.
-/// `archive list` shows no gap then, and `latest` means the new generation.
+/// A compaction forces a new generation that starts right after the last archived revision.
+/// `archive list` shows no gap, and `latest` refers to the new generation.
 #[test]
 fn a_new_generation_without_missing_revisions_is_no_gap() -> Result<()> {
     let mut bed = Testbed::start(1)?;
@@ -208,8 +209,8 @@ fn errors_explain_a_missing_archive_an_unsupported_format_and_a_malformed_url() 
     Ok(bed.spawn_archiver(&[])?.expect_exit(128, "s3://BUCKET/PREFIX")?)
 }
 
-/// One of the archiver's endpoints belongs to another cluster. While its own cluster is down, the
-/// archiver only logs that. Afterwards it continues the same generation.
+/// One endpoint belongs to a different cluster. While its own cluster is down, the archiver only
+/// logs the mismatch, and afterward it resumes the same generation.
 #[test]
 fn one_foreign_endpoint_does_not_end_the_backup() -> Result<()> {
     let mut bed = Testbed::start(1)?;
@@ -229,8 +230,8 @@ fn one_foreign_endpoint_does_not_end_the_backup() -> Result<()> {
     Ok(())
 }
 
-/// The archiver's error output is a full socket, so each write to it blocks. It still makes an
-/// archive that can be restored.
+/// The archiver's stderr is a full socket, so every write to it blocks. The archiver must still
+/// produce a restorable archive.
 #[test]
 fn a_log_that_nobody_reads_does_not_stop_the_backup() -> Result<()> {
     let bed = Testbed::start(1)?;

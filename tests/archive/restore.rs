@@ -1,12 +1,12 @@
-//! What a restored cluster has: the keys, their leases, and the users.
+//! A restore preserves keys, their leases, and users.
 
 use crate::testbed::{FAILED, TTL_SECS, Testbed, check_contains, check_failure};
 use anyhow::Result;
 use detcd_proto::etcdserverpb::{LeaseRevokeRequest, LeaseTimeToLiveRequest};
 use harness::Run;
 
-/// A watch does not show changes of authentication. So the archiver takes a new base after `auth
-/// enable`, and the restored cluster asks for a user.
+/// Auth changes are invisible to watches, so the archiver takes a new base snapshot after `auth
+/// enable`. The restored cluster must require authentication.
 #[test]
 fn changed_users_cause_a_new_base() -> Result<()> {
     let mut bed = Testbed::start(1)?;
@@ -48,7 +48,7 @@ fn a_long_flush_interval_holds_revisions_back_until_the_archiver_stops() -> Resu
     let mut bed = Testbed::start(1)?;
     let archiver = bed.start_archiver(&["--flush-every=1h", "--verify-every=0"])?;
 
-    // Each write is seen by another poll. The first ones may still be flushed for the base.
+    // Each write is seen by a separate poll. The first few may still be flushed for the base.
     for _ in 0..5 {
         archiver.wait_for_metric("cluster_revision", bed.client.put("key", "value")? as f64)?;
     }

@@ -1,12 +1,12 @@
-//! The faults that only a bucket has.
+//! Failure modes specific to S3.
 
 use crate::seaweed::Seaweed;
 use crate::testbed::{CONFLICT, FAILED, Testbed, check_failure};
 use anyhow::Result;
 use harness::{Archiver, Run, detcdctl};
 
-/// An archiver with a wrong bucket, a wrong secret or read-only access exits with the error of S3.
-/// The archiver that already runs goes on.
+/// An archiver with the wrong bucket, the wrong secret or read-only access exits with the S3 error,
+/// without affecting the archiver that is already running.
 #[test]
 #[ignore = "needs SeaweedFS"]
 fn a_wrong_bucket_or_key_is_refused_and_displaces_no_archiver() -> Result<()> {
@@ -24,7 +24,7 @@ fn a_wrong_bucket_or_key_is_refused_and_displaces_no_archiver() -> Result<()> {
         Archiver::spawn(command, &bed.target, &[])?.expect_exit(FAILED, error)?;
     }
 
-    // A restore needs no permission to write.
+    // Restoring does not require write permission.
     let state = bed.put_archived(&archiver, "key")?;
     bed.variables.push(("AWS_ACCESS_KEY_ID", "reader".to_string()));
     bed.check_restore(&state)?;

@@ -45,7 +45,7 @@ impl Seaweed {
         Ok(seaweed)
     }
 
-    /// Starts the process with the data that it has, and does not wait for it.
+    /// Starts the process on its existing data, without waiting for it to become ready.
     pub(crate) fn spawn(&mut self) -> Result<()> {
         let mut command = Command::new("weed");
         command.current_dir(&self.dir).args(["-logtostderr", "server", "-dir=."]);
@@ -70,7 +70,7 @@ impl Seaweed {
         }
     }
 
-    /// A bucket is a directory of the filer, which needs no signed request.
+    /// Creates the bucket as a filer directory, which avoids having to sign the request.
     fn create_bucket(&self, bed: &Testbed) -> Result<()> {
         let wait = Wait::up_to(TIMEOUT).pause_ms(500);
         let request = http::Request::post(&self.url("filer"), "/buckets/backups/");
@@ -92,7 +92,7 @@ impl Drop for Seaweed {
     fn drop(&mut self) {
         self.kill();
 
-        // The server always puts its Unix sockets there, and a kill leaves them behind.
+        // The server always creates its Unix sockets in `/tmp`, and a kill leaves them behind.
         for (index, service) in SERVICES.iter().enumerate() {
             let prefix = format!("/tmp/seaweedfs-{service}");
             drop(fs::remove_file(format!("{prefix}-{}.sock", self.ports[index])));

@@ -1,4 +1,4 @@
-//! A cluster with a place for its archive, and the checks that all tests share.
+//! The shared test fixture (a cluster and an archive target) and common assertions.
 
 use anyhow::{Context, Result, bail, ensure};
 use detcd_client::{Client, Config, Rpc};
@@ -22,7 +22,7 @@ use tokio::runtime::{Builder, Runtime};
 /// Generous, because the machine may be busy.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 pub(crate) const DETCD: &str = env!("CARGO_BIN_EXE_detcd");
-/// No lease expires during a test.
+/// Long enough that no lease expires during a test.
 pub(crate) const TTL_SECS: i64 = 3600;
 
 /// The exit codes of `detcdctl` that scripts and the systemd unit rely on.
@@ -37,19 +37,19 @@ pub(crate) struct State {
     pub(crate) keys: Vec<KeyValue>,
 }
 
-/// A running cluster, a client of it, and the place of its archive.
+/// A running cluster, a client connected to it, and an archive target.
 pub(crate) struct Testbed {
     pub(crate) cluster: Cluster,
     pub(crate) client: BlockingClient,
-    /// The archive: a directory at first.
+    /// The archive location, initially a directory.
     pub(crate) target: String,
-    /// The environment of each `detcdctl`.
+    /// Environment variables for every `detcdctl` invocation.
     pub(crate) variables: Vec<(&'static str, String)>,
 }
 
 impl Testbed {
     pub(crate) fn start(member_count: usize) -> Result<Testbed> {
-        // Cargo may have to build the tools. That must not happen beside running members.
+        // Cargo may have to build the tools, which must not happen while members are running.
         binary("detcdctl");
         binary("detcdutl");
 
@@ -84,7 +84,7 @@ impl Testbed {
         Ok(Testbed { cluster, client, target, variables: Vec::new() })
     }
 
-    /// Starts an empty cluster at the same address. Its id is new only if its token is.
+    /// Starts an empty cluster at the same address. The cluster ID changes only if the token does.
     pub(crate) fn replace_cluster(&mut self, flags: &[&str]) -> Result<()> {
         self.cluster.kill(0)?;
         self.cluster.wipe(0)?;
@@ -99,7 +99,7 @@ impl Testbed {
         self.cluster.members[0].dir.with_file_name(name)
     }
 
-    /// A `detcdctl` with the words of `line`, in which `TARGET` stands for the archive.
+    /// Builds a `detcdctl` command from `line`, replacing `TARGET` with the archive location.
     pub(crate) fn ctl(&self, line: &str) -> Command {
         let mut command = detcdctl(&self.cluster.endpoints().join(","));
         command.args(["--command-timeout=30s", "--dial-timeout=10s"]).envs(self.variables.clone());
@@ -112,12 +112,12 @@ impl Testbed {
         Ok(self.ctl(line).try_run_ok()?)
     }
 
-    /// Starts an archiver, and does not wait for it.
+    /// Starts an archiver without waiting for it.
     pub(crate) fn spawn_archiver(&self, flags: &[&str]) -> Result<Archiver> {
         Ok(Archiver::spawn(self.ctl(""), &self.target, flags)?)
     }
 
-    /// Starts an archiver, and waits until the present state can be restored.
+    /// Starts an archiver and waits until the current state can be restored.
     pub(crate) fn start_archiver(&mut self, flags: &[&str]) -> Result<Archiver> {
         let archiver = self.spawn_archiver(flags)?;
         archiver.wait_for_revision(self.client.state()?.revision)?;
@@ -130,7 +130,7 @@ impl Testbed {
         self.client.state()
     }
 
-    /// Runs `archive restore`. Returns the snapshot, which replaces that of the last call.
+    /// Runs `archive restore` and returns the snapshot path. Overwrites the previous snapshot.
     pub(crate) fn restore(&self, flags: &str) -> Result<PathBuf> {
         let snapshot = self.path("restored.db");
         if snapshot.exists() {
@@ -147,7 +147,7 @@ impl Testbed {
         Ok(snapshot)
     }
 
-    /// Checks that a restore fails in this way, and leaves no snapshot.
+    /// Checks that a restore fails with the given exit code and message, and leaves no snapshot.
     pub(crate) fn check_refused(&self, flags: &str, code: i32, text: &str) -> Result<()> {
         let snapshot = self.path("refused.db");
         let output = self.ctl(&format!("archive restore {flags} TARGET")).arg(&snapshot).run();
@@ -156,7 +156,7 @@ impl Testbed {
         Ok(())
     }
 
-    /// The files of the archive's directory with this extension.
+    /// Lists the archive files with the given extension.
     pub(crate) fn files(&self, extension: &str) -> Result<Vec<PathBuf>> {
         let mut files = Vec::new();
         for entry in fs::read_dir(&self.target)? {
@@ -191,7 +191,7 @@ impl BlockingClient {
         Ok(self.call(put_request(key, value))?.header.context("no header")?.revision)
     }
 
-    /// Writes a key with a new lease, and returns the id of that.
+    /// Writes a key with a new lease and returns the lease ID.
     pub(crate) fn put_leased(&mut self, key: &str) -> Result<i64> {
         let lease = self.call(LeaseGrantRequest { ttl: TTL_SECS, id: 0 })?.id;
         self.call(PutRequest { lease, ..put_request(key, "leased") })?;
@@ -221,17 +221,17 @@ pub(crate) fn put_request(key: &str, value: &str) -> PutRequest {
     }
 }
 
-/// Text that does not compress, so that it takes its full length in an archive.
+/// Generates incompressible text, which occupies its full length in an archive.
 pub(crate) fn noise(length: usize) -> String {
     Alphanumeric.sample_string(&mut StdRng::seed_from_u64(1), length)
 }
 
-/// The keys in a snapshot file, read without the code of the archive.
+/// Reads the keys in a snapshot file, independently of the archive code.
 pub(crate) fn read_snapshot(path: &Path) -> Result<Vec<KeyValue>> {
     let mut keys = BTreeMap::new();
 
-    // The check of the checksum yields. Only the runtime would wake it, and this blocks its
-    // thread. So the file is opened on another.
+    // Open the file on another thread: checksum verification yields, only the runtime would wake
+    // it, and this call blocks the runtime's thread.
     let opened = std::thread::scope(|scope| {
         scope.spawn(|| block_on(BackupFile::open(&RealDisk::blocking(), path, false))).join()
     });
@@ -258,7 +258,7 @@ pub(crate) fn read_snapshot(path: &Path) -> Result<Vec<KeyValue>> {
     Ok(keys.into_values().collect())
 }
 
-/// Checks that a program has ended with this exit code, and has printed `text`.
+/// Checks that a program exited with `code` and printed `text`.
 pub(crate) fn check_failure(output: &Output, code: i32, text: &str) -> Result<()> {
     ensure!(output.status.code() == Some(code), "expected exit code {code}, but got {output}");
     check_contains(&output.combined(), text)

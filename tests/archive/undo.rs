@@ -1,4 +1,4 @@
-//! Each promise of `detcdctl undo`.
+//! Tests for the guarantees of `detcdctl undo`.
 
 use crate::testbed::{FAILED, TIMEOUT, Testbed, check_contains, check_failure};
 use anyhow::{Context, Result, ensure};
@@ -24,7 +24,7 @@ fn make_mistake(bed: &mut Testbed) -> Result<String> {
     Ok(format!("undo app/ --prefix --to {good}"))
 }
 
-/// A `detcdctl` that runs beside the test. Dropping this value kills it.
+/// A background `detcdctl` process, killed on drop.
 struct Background {
     child: Child,
     output: PathBuf,
@@ -107,7 +107,7 @@ fn a_compacted_revision_is_read_from_the_archive() -> Result<()> {
     Ok(())
 }
 
-/// Most operators have no archive, but only the backup of last night.
+/// Most operators have no archive, only last night's backup.
 #[test]
 fn keys_return_from_a_backup_file() -> Result<()> {
     let mut bed = Testbed::start(1)?;
@@ -125,7 +125,7 @@ fn keys_return_from_a_backup_file() -> Result<()> {
     ensure!(!printed.contains("Warning"), "{printed}");
     assert_eq!(bed.client.pairs()?, UNDONE);
 
-    // The file also has the revisions before its own, but no later ones and no times.
+    // The file also contains earlier revisions, but no later ones and no timestamps.
     bed.run(&format!("{undo} --to {older}"))?;
     assert_eq!(bed.client.pairs()?, ["app/updated=older", "other=new"]);
     check_failure(&bed.ctl(&format!("{undo} --to 5")).run(), FAILED, "revisions 1 to 4")?;
@@ -141,7 +141,7 @@ fn the_preview_warns_of_the_backup_file_of_another_cluster() -> Result<()> {
     bed.run("snapshot save TARGET")?;
     bed.replace_cluster(&["--initial-cluster-token=other"])?;
 
-    // The cluster has not reached the revision, has other keys at it, and has compacted it.
+    // In turn, the revision is in the cluster's future, holds different data, and is compacted.
     for line in ["get key", "put key ours", "put key ours", "compact 3"] {
         bed.run(line)?;
         check_contains(&bed.run("undo key --archive TARGET --dry-run")?, "another cluster")?;
@@ -236,7 +236,7 @@ fn an_interrupted_undo_can_be_repeated() -> Result<()> {
     check_contains(&bed.run(&undo)?, "Nothing to change")
 }
 
-/// Whatever its flags, undo neither deletes nor overwrites a key that has got a live lease since.
+/// Regardless of flags, undo never deletes or overwrites a key that now has a new, live lease.
 #[test]
 fn a_lock_that_is_held_now_is_left_alone() -> Result<()> {
     let mut bed = Testbed::start(1)?;

@@ -1,4 +1,4 @@
-//! Verification, as a command and on the archiver's schedule.
+//! Manual and scheduled archive verification.
 
 use crate::testbed::{DAMAGED, TIMEOUT, Testbed, check_contains, check_failure, flip_bit};
 use anyhow::Result;
@@ -27,7 +27,7 @@ fn a_trial_restore_is_compared_with_the_hash_of_a_compaction() -> Result<()> {
     check_contains(&bed.run("archive verify TARGET")?, &matched)
 }
 
-/// The file has a valid checksum, and says that it has 4 GiB of compressed data.
+/// The file has a valid checksum but claims to hold 4 GiB of compressed data.
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: prlimit")]
 fn a_short_file_that_claims_a_large_size_is_damaged() -> Result<()> {

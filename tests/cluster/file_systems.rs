@@ -1,5 +1,5 @@
-//! Tests of full disks and bad sectors on ext4, xfs and btrfs, in loop devices. They need root:
-//! `cargo xtask nightly faults`. A file system that can't be mounted is skipped.
+//! Full disks and bad sectors on ext4, xfs and btrfs loop devices. These tests require root; run
+//! them with `cargo xtask nightly faults`. File systems that cannot be mounted are skipped.
 
 use crate::binary;
 use crate::support::client::{bounded, channel, kv, leader, put, status, wait_writable};
@@ -25,16 +25,16 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 const MIB: u64 = 1 << 20;
-/// A little more than the smallest xfs.
+/// Slightly above the minimum size of an xfs file system.
 const VOLUME_BYTES: u64 = 400 * MIB;
 
-/// A file system in a loop device, mounted until this value is dropped.
+/// A file system on a loop device, unmounted on drop.
 struct Volume {
     scratch: PathBuf,
 }
 
 impl Volume {
-    /// Each file system that this process can make and mount.
+    /// Yields a volume for each file system that this process can create and mount.
     fn each() -> impl Iterator<Item = Volume> {
         ["ext4", "xfs", "btrfs"].into_iter().filter_map(Volume::of)
     }
@@ -65,7 +65,7 @@ impl Volume {
         self.scratch.join("mounted")
     }
 
-    /// Writes until that fails, as a runaway log does, and then gives `free_bytes` back.
+    /// Fills the volume, as a runaway log would, then frees `free_bytes`.
     fn fill(&self, free_bytes: u64) {
         let path = self.dir().join("filler");
         let mut file = File::options().create(true).append(true).open(path).expect("a file fits");
@@ -82,7 +82,7 @@ impl Volume {
 
     /// Changes a byte of a data file on the device. btrfs then fails the read with `EIO`.
     fn change_below(&self, path: &Path) {
-        // The checksum of the first block is nowhere else.
+        // The first block's checksum uniquely identifies the file on the device.
         let mark = fs::read(path).expect("it is intact")[..96].to_vec();
 
         let image = File::options().read(true).write(true).open(self.image()).expect("it is there");
@@ -103,7 +103,7 @@ impl Volume {
         assert!(evict.succeeds());
     }
 
-    /// Breaks the inode of a file of ext4, which nobody may have open.
+    /// Corrupts a file's ext4 inode. The file must not be open.
     fn break_inode(&self, path: &Path) {
         assert!(Command::new("umount").arg(self.dir()).succeeds());
 
@@ -149,7 +149,7 @@ fn restart(cluster: &mut Cluster) {
     cluster.wait_ready(0, LONG_TIMEOUT).expect("it serves again");
 }
 
-/// Deletes one key in `step`, so that a part of each data file stays. Returns the revision.
+/// Deletes every `step`th key, leaving each data file partly live. Returns the revision.
 async fn delete_one_in(step: usize, url: &str) -> i64 {
     let keys = pb::RangeRequest {
         key: vec![0].into(),
@@ -166,7 +166,7 @@ async fn delete_one_in(step: usize, url: &str) -> i64 {
     status(url).await.expect("it runs").header.expect("a header").revision
 }
 
-/// Waits until puts are refused for lack of space, and checks that `/health` reports it.
+/// Waits until puts are rejected for lack of space, and checks that `/health` reports it.
 async fn await_refusal(url: &str) {
     eventually_async(LONG_TIMEOUT, "puts are refused", async || put(url, "a", "b").await.is_err())
         .await;
@@ -230,7 +230,7 @@ async fn defragment_fails_if_the_disk_stays_full_with_garbage() {
         let revision = delete_one_in(2, &url).await;
         defragment(&url).await;
 
-        // With the blocks that ext4 keeps for itself, the rewrite seems to fit.
+        // Counting ext4's reserved blocks, the rewrite appears to fit.
         volume.fill(10 * MIB);
         await_refusal(&url).await;
         compact(&url, revision).await;
@@ -264,7 +264,7 @@ async fn a_member_starts_reads_and_deletes_without_a_free_byte() {
         }
         compact(&url, delete_all(&url).await).await;
 
-        // The filler has taken the reserve too. On btrfs not even a manifest fits then.
+        // The filler also consumed the disk reserve, so on btrfs not even a manifest fits.
         volume.fill(4 * MIB);
         assert!(wait_writable(&url, LONG_TIMEOUT).await, "{:?}", cluster.log(0));
     }
@@ -296,7 +296,7 @@ async fn a_restart_on_a_full_disk_keeps_the_space_of_the_log() {
         }
         put_values(&url, 0..13 * MIB / VALUE_BYTES).await.expect("there is space");
 
-        // That is enough for the rest of the segment, but not for all of it.
+        // Leave enough space for the rest of the segment, but not for a whole one.
         volume.fill(4 * MIB);
         let before = newest_segment(&wal);
         restart(&mut cluster);
@@ -390,7 +390,7 @@ async fn a_transfer_that_broke_off_leaves_no_files_in_the_way() {
         let count = 80 * MIB / VALUE_BYTES;
         put_values(&urls[1], 0..count).await.expect("two members are a quorum");
 
-        // One snapshot fits, but not with a third of another.
+        // Leave room for one snapshot, but not for an additional third of another.
         volume.fill(100 * MIB);
         cluster.spawn(0).expect("it starts");
 
@@ -473,7 +473,7 @@ async fn a_needed_member_with_a_full_data_disk_refuses_writes_though_the_log_has
     }
 }
 
-/// The status code of a page. `None` if the member does not respond.
+/// Returns the HTTP status for `path`, or `None` if the member does not respond.
 fn probe(url: &str, path: &str) -> Option<u16> {
     let response = http::Request::get(url, path).send_with_timeout(Duration::from_secs(5));
     response.ok().map(|response| response.status)

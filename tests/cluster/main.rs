@@ -1,22 +1,22 @@
-//! Tests with real processes of detcd on loopback. Each module has one subject:
+//! Integration tests that run real detcd processes on loopback, with one module per topic:
 //!
-//! - [`api`]: what a client sees of gRPC, HTTP and WebSocket.
+//! - [`api`]: client-visible gRPC, HTTP and WebSocket behavior.
 //! - [`availability`]: members that crash, lag, start and stop.
 //! - [`backup`]: backups and restores.
 //! - [`file_systems`]: full disks and bad sectors on ext4, xfs and btrfs. These tests need root.
 //! - [`membership`]: members that join, leave or change their address.
 //! - [`network`]: name lookups, bad links and too many connections.
 //! - [`observability`]: logs, metrics and recordings.
-//! - [`operations`]: command lines, failed starts and downgrades.
+//! - [`operations`]: command lines, startup failures and downgrades.
 //! - [`recovery`]: corrupt and lost data.
 //! - [`starvation`]: greedy clients and the memory limit.
 //! - [`storage`]: data directories and disk space.
 //! - [`tools`]: `detcdctl` and `detcdutl`.
 //!
-//! The subjects do not import each other. What they share is in [`support`].
+//! Topic modules do not import each other; shared helpers are in [`support`].
 //!
-//! The tests are slow, so plain `cargo test` leaves them out. Run `cargo test --test cluster`, or
-//! `cargo test --test cluster recovery::` for one subject.
+//! These tests are slow, so plain `cargo test` skips them. Run `cargo test --test cluster`, or
+//! `cargo test --test cluster recovery::` for one topic.
 //!
 //! `DETCD_KILLS=20` kills 20 leaders instead of four, and `DETCD_PROGRAM` tests another server for
 //! comparison.

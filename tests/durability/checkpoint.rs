@@ -39,7 +39,7 @@ fn open_dir(disk: &SimDisk) -> impl Future<Output = Result<DataDir, StorageError
     DataDir::open(shared(disk), root())
 }
 
-/// The state machine of this test: entry `index` makes revision `index`.
+/// The test's state machine: entry `index` creates revision `index`.
 fn record(index: u64) -> Record {
     let tombstone = index.is_multiple_of(4);
     Record {
@@ -94,7 +94,7 @@ const WORKLOAD: [Step; 16] = [
     Step::Append(3),
 ];
 
-/// Old data files are not compressed, and stay beside new ones.
+/// Alternates formats, since old uncompressed data files coexist with new compressed ones.
 fn format_of(file: u64) -> Format {
     if file.is_multiple_of(2) { Format::Plain } else { Format::Compressed }
 }
@@ -102,7 +102,7 @@ fn format_of(file: u64) -> Format {
 /// The storage of a running member: its log and its newest checkpoint.
 struct Member {
     disk: SimDisk,
-    /// Keeps the lock of the data directory.
+    /// Holds the data directory lock.
     _dir: DataDir,
     wal: Wal,
     checkpoint: Option<Checkpoint>,
@@ -220,7 +220,7 @@ impl Member {
         checkpoint::clean_up(&*disk, &checkpoint_dir(), &BTreeSet::new()).await.map(drop)
     }
 
-    /// Another member has a state that is `ahead` entries further, and in a later term.
+    /// Installs a snapshot from a peer that is `ahead` entries ahead and in a later term.
     async fn install(&mut self, ahead: u64) -> Result<(), StorageError> {
         let index = self.last_index + ahead;
         let sender_disk = sim_disk(99);
@@ -344,8 +344,8 @@ async fn check_further_steps(disk: &SimDisk, mut member: Member, context: &str) 
     assert!(unfinished.iter().all(|name| !name.ends_with(".tmp")), "{context}: {unfinished:?}");
 }
 
-/// Cuts the power at each disk operation of checkpoints, rewrites and a snapshot install. Recovery
-/// finds every acknowledged entry, and the member can go on.
+/// Cuts power at each disk operation of checkpoints, rewrites and a snapshot install. Recovery must
+/// find every acknowledged entry and leave the member able to continue.
 #[test]
 fn a_power_cut_at_any_operation_of_a_checkpoint_is_survived() {
     let operations = operation_count();
@@ -390,7 +390,7 @@ fn a_kill_and_a_power_cut_in_recovery_are_survived() {
             let member = member.unwrap_or_else(|error| panic!("{context}: {error}"));
             block_on(member.check(acked, in_flight, &context));
 
-            // Recovery has ended before the second crash, so all its operations were tried.
+            // Recovery finished before the second crash, so every crash point has been tried.
             if !crashed {
                 break;
             }
@@ -454,8 +454,8 @@ fn a_flipped_bit_in_a_data_file_fails_its_verification() {
     assert!(error.contains("checksum of a block"), "{error}");
 }
 
-/// A member's own checkpoint covers only entries that were in its log. So a shorter log has lost
-/// entries, and recovery fails.
+/// A locally created checkpoint covers only entries that were in the WAL, so a shorter WAL must
+/// have lost entries and recovery fails.
 #[test]
 fn a_log_that_ends_before_its_own_checkpoint_is_refused() {
     let (disk, last) = disk_after_workload();

@@ -14,7 +14,7 @@ pub(crate) fn sim_disk(seed: u64) -> SimDisk {
     SimDisk::new(seed, "disk", DiskFaults::none())
 }
 
-/// Another handle to the same disk, as the storage code takes it.
+/// Returns another handle to the same disk, as the trait object the storage code expects.
 pub(crate) fn shared(disk: &SimDisk) -> Arc<dyn Disk> {
     Arc::new(disk.clone())
 }

@@ -1,5 +1,5 @@
-//! Tests with crashes at every disk operation, torn sectors and flipped bits. Acknowledged data
-//! must be there afterwards, and data that can't be trusted must be refused.
+//! Injects crashes at every disk operation, torn sectors and bit flips. Acknowledged data must
+//! survive, and untrustworthy data must be rejected.
 
 mod checkpoint;
 mod disk;

@@ -1,5 +1,5 @@
-//! Tests each cell of the table "Disk errors" in `docs/internals/storage-format.md`, on a member
-//! that runs.
+//! Tests each cell of the "Disk errors" table in `docs/internals/storage-format.md` against a
+//! running member.
 
 use bytes::Bytes;
 use detcd_env::recorder::NoRecorder;
@@ -14,11 +14,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// The errors of the columns: ENOSPC, EMFILE, ENOENT and EIO.
+/// The errno for each column: ENOSPC, EMFILE, ENOENT and EIO.
 const ERRORS: [i32; 4] = [28, 24, 2, 5];
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// For each row, the operations that it stands for, each with a part of its path.
+/// Maps each table row to its disk operations and the path substrings they apply to.
 const ROWS: [(&str, &[(&str, &str)]); 16] = [
     ("WAL: create a segment", &[("create", ".wal")]),
     (
@@ -52,7 +52,7 @@ struct Failure {
     errno: i32,
 }
 
-/// The failure that is injected now, if any, and how often it has occurred.
+/// The currently injected failure, if any, and its hit count.
 #[derive(Default)]
 struct Fault {
     failing: Mutex<Option<Failure>>,
@@ -225,7 +225,7 @@ fn value(number: u64) -> Bytes {
         .collect()
 }
 
-/// Puts one key after the other, with checkpoints. Counts the puts whose checkpoint is done.
+/// Writes keys sequentially, checkpointing after each, and counts the checkpointed puts.
 async fn put_and_checkpoint(server: Handle, done: Arc<AtomicU64>) {
     let caller = Caller::anonymous();
     loop {
@@ -244,7 +244,7 @@ fn is_stopped_by_disk(member: &Handle) -> bool {
     matches!(member.lifecycle.stop_reason(), Some(StopReason::Disk(_)))
 }
 
-/// Whether the member shows an outcome of the table, as far as that can be seen from outside.
+/// Whether the member exhibits the documented outcome, as far as it is externally observable.
 fn shows(member: &Handle, outcome: &str) -> bool {
     match outcome {
         "stop" => is_stopped_by_disk(member),
@@ -281,7 +281,7 @@ async fn check_cell(failure: Failure, outcome: &str) {
     })
     .await;
 
-    // Writes go on once the failure ends. If it is ignored, they go on while it lasts.
+    // Writes resume once the failure clears. An ignored failure must not interrupt them at all.
     if outcome != "ignore" {
         fault.set(None);
     }
@@ -305,8 +305,8 @@ async fn check_cell(failure: Failure, outcome: &str) {
     server.stop();
 }
 
-/// For each disk operation and each error, the manual says whether a member stops, refuses writes
-/// or goes on. A member does just that, and still has its keys after a restart.
+/// For each disk operation and error, the manual states whether a member stops, rejects writes or
+/// continues. Checks that behavior, and that the member still has its keys after a restart.
 #[tokio::test]
 async fn every_error_has_the_outcome_that_the_table_names() {
     let page = include_str!("../../docs/internals/storage-format.md");

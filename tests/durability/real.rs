@@ -25,8 +25,8 @@ impl Drop for Scratch {
     }
 }
 
-/// Takes a file on the real disk through its life: create, allocate, write, read, truncate, rename
-/// and remove. Each step has the result or the error that `Disk` and `File` promise.
+/// Creates, allocates, writes, reads, truncates, renames and removes a file on the real disk,
+/// checking each result against the `Disk` and `File` contracts.
 #[tokio::test]
 async fn files_and_names_behave_as_the_contract_says() {
     let scratch = Scratch::new("files");

@@ -1,5 +1,5 @@
-//! Tests of damaged logs: whatever is damaged, a salvage keeps a log that the member once had, and
-//! never claims less than the member has lost.
+//! Salvaging corrupt WALs. Whatever the corruption, a salvage produces a log that the member once
+//! had, and never underreports the loss.
 //!
 //! A salvage rebuilds the log from what is readable, and records a `Loss`: `None`, `Entries` if it
 //! still knows where the log ended, or `Unknown` if the end of the log or the vote may be lost too.
@@ -70,7 +70,7 @@ fn member_disk(seed: u64) -> (SimDisk, Vec<Extent>) {
     (disk, wal.extents())
 }
 
-/// Starts as a member does. Returns the loss, or None if the disk failed on the way.
+/// Runs a member's startup recovery. Returns the loss, or `None` if the disk failed partway.
 fn start(disk: &SimDisk) -> Option<Loss> {
     let dir = block_on(DataDir::open(shared(disk), Path::new("/data"))).ok()?;
     let mut votes = block_on(VoteFiles::open(shared(disk), &dir.beside_wal())).ok()?;
@@ -123,8 +123,8 @@ fn check_salvaged(log: &WalState, vote: &Vote) {
     assert!(vote.loss == Loss::Unknown || (log.hard_state.term, log.hard_state.vote) == (3, 7));
 }
 
-/// Damages each place on a fresh disk, and starts the member twice. Returns the losses in the order
-/// of the places. Equal losses in a row count once.
+/// Corrupts each location on a fresh disk and starts the member twice. Returns the losses in order,
+/// with consecutive duplicates removed.
 fn losses(
     places: impl Iterator<Item = (PathBuf, u64)>,
     damage: impl Fn(&SimDisk, &Path, u64) -> bool,
@@ -154,15 +154,15 @@ fn log_offsets(step: usize) -> impl Iterator<Item = (PathBuf, u64)> {
 fn the_loss_from_a_flipped_bit_depends_on_its_place_in_the_log() {
     let found = losses(log_offsets(11), |disk, path, offset| disk.rot(path, offset, 1));
 
-    // The header of a segment has nothing that the batches around it lack.
+    // A segment header holds no information that the surrounding batches lack.
     let (covered, after) = found.split_first().expect("many bytes");
     let (tail, holes) = after.split_last().expect("several outcomes");
     assert_eq!((*covered, *tail), (Loss::None, Loss::Unknown));
     assert!(holes.contains(&KNOWN_LOSS) && !holes.contains(&Loss::Unknown), "{found:?}");
 }
 
-/// Unreadable sectors, deleted segments and truncated segments are all salvaged. The later the
-/// damage is in the log, the worse is the recorded loss.
+/// Unreadable sectors, deleted segments and truncated segments are all salvaged. The later in the
+/// log the corruption occurs, the more severe the recorded loss.
 #[test]
 fn bad_sectors_and_lost_segments_are_noticed() {
     assert!(losses(log_offsets(256), SimDisk::make_unreadable).contains(&Loss::Unknown));
@@ -170,7 +170,7 @@ fn bad_sectors_and_lost_segments_are_noticed() {
     let found = losses(log_offsets(usize::MAX), |disk, path, _| disk.vanish(path));
     assert_eq!(found, [Loss::None, KNOWN_LOSS, Loss::Unknown]);
 
-    // A cut exactly between two batches of the last segment looks like the end of the log.
+    // Truncation at a batch boundary in the last segment looks like the end of the log.
     let within = log_offsets(40).map(|(path, offset)| (path, offset + 3));
     assert_eq!(losses(within, SimDisk::cut), [Loss::None, KNOWN_LOSS, Loss::Unknown]);
 }
@@ -204,7 +204,7 @@ fn a_crash_at_any_step_of_a_salvage_does_not_hide_the_loss() {
             disk.power_cut();
             assert_eq!(start(&disk), Some(KNOWN_LOSS), "seed {seed}, operation {operation}");
 
-            // The salvage has ended before the crash, so all its operations were tried.
+            // The salvage finished before the crash, so every crash point has been tried.
             if first.is_some() {
                 assert!(operation > 10, "only {operation} steps");
                 break;
@@ -213,8 +213,8 @@ fn a_crash_at_any_step_of_a_salvage_does_not_hide_the_loss() {
     }
 }
 
-/// A salvage writes the whole log as one batch. If that later loses a sector, it looks like a torn
-/// last write. But its entries were acknowledged, so the member must record a loss.
+/// A salvage writes the whole log as one batch, so a later lost sector looks like a torn final
+/// write. Because the entries were acknowledged, the member must still record a loss.
 #[test]
 fn the_only_batch_of_a_repaired_log_is_not_taken_for_a_torn_one() {
     let (disk, extents) = member_disk(1);
@@ -246,8 +246,8 @@ fn the_vote_files_show_that_a_log_was_longer() {
     assert_eq!(block_on(Salvage::read(&dir, &votes)).unwrap().unwrap().loss, Loss::Unknown);
 }
 
-/// Extents tell the scrub which bytes of the segments to check. Recovery finds the same ones as the
-/// writer had, also after the log was rewritten into one segment, which loses nothing.
+/// Extents tell the scrub which segment bytes to check. Recovery must find the same extents as the
+/// writer, even after the log is losslessly rewritten into one segment.
 #[test]
 fn extents_describe_the_segments_and_a_rewrite_replaces_them() {
     let (disk, written) = member_disk(1);

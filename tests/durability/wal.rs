@@ -146,7 +146,7 @@ impl Model {
     }
 }
 
-/// Runs steps until one fails. Returns the log as acknowledged, and the log as it is if the failed
+/// Runs steps until one fails. Returns the acknowledged log, and the log that results if the failed
 /// step took effect anyway.
 async fn run(disk: &SimDisk, steps: &[Step]) -> (Option<Model>, Option<Model>) {
     let bootstrap = [batch(Some((1, 0, 2)), vec![entry(1, 1, 60), entry(1, 2, 70)])];
@@ -282,8 +282,8 @@ fn a_power_cut_at_any_operation_loses_nothing_acknowledged() {
 fn a_kill_at_any_operation_loses_nothing_acknowledged() {
     let steps = workload();
     for crash in 0..operation_count(&steps) {
-        // Data that was read after a kill must also survive a later power cut. And what is appended
-        // next, before anything else is synced, must not depend on a file name that is not synced.
+        // Data recovered after a kill must also survive a later power cut. The next append, even if
+        // nothing else is fsynced first, must not depend on an unsynced directory entry.
         for (cuts_power, count) in [(true, 4), (false, 1)] {
             for seed in 0..4 {
                 let context = format!("kill at operation {crash}, cut {cuts_power}, seed {seed}");
@@ -305,8 +305,8 @@ fn a_kill_at_any_operation_loses_nothing_acknowledged() {
     }
 }
 
-/// Recovery itself writes, for example to cut off a torn batch. A second power cut at any of its
-/// operations still leaves all acknowledged steps.
+/// Recovery itself writes, for example to truncate a torn batch. A second power cut at any point
+/// during recovery must preserve all acknowledged steps.
 #[test]
 fn a_power_cut_during_recovery_loses_nothing_acknowledged() {
     let steps = workload();
@@ -330,7 +330,7 @@ fn a_power_cut_during_recovery_loses_nothing_acknowledged() {
             let found = block_on(check_recovery(&disk, acked, in_flight, &context));
             block_on(check_further_appends(&disk, found, 4, &context));
 
-            // Recovery has ended before the second crash, so all its operations were tried.
+            // Recovery finished before the second crash, so every crash point has been tried.
             if !crashed {
                 break;
             }
@@ -427,7 +427,7 @@ fn sectors(bytes: &Range<usize>) -> Range<usize> {
     bytes.start / SECTOR_BYTES..bytes.end.div_ceil(SECTOR_BYTES)
 }
 
-/// A power cut can tear the last batch, so recovery drops that. An earlier batch was synced, so the
+/// A power cut can tear the last batch, so recovery drops it. Earlier batches were fsynced, so the
 /// same damage there is corruption. Tries every combination of missing sectors in both.
 #[test]
 fn a_torn_last_batch_is_cut_and_a_torn_middle_is_refused() {
@@ -517,8 +517,8 @@ fn a_log_that_lacks_a_committed_entry_is_refused_unless_a_checkpoint_has_it() {
     assert_eq!(opened.expect("the checkpoint holds it").1.entries, vec![]);
 }
 
-/// A reset to index 30 may record the commit index 33, for entries that come in the next batch.
-/// After a crash between the two, the missing entries are no corruption.
+/// A reset to index 30 may record commit index 33 for entries that arrive in the next batch. After
+/// a crash between the two, the missing entries do not indicate corruption.
 #[test]
 fn a_log_that_ends_at_a_reset_opens_although_its_commit_index_is_higher() {
     let reset =
@@ -535,8 +535,8 @@ fn a_log_that_ends_at_a_reset_opens_although_its_commit_index_is_higher() {
     assert_eq!(wal.last_index(), 31);
 }
 
-/// If the checkpoints are lost, only the log tells what was committed. So a release up to entry 19
-/// keeps entry 4, the last one that the log records as committed.
+/// If the checkpoints are lost, only the WAL records what was committed. Releasing up to entry 19
+/// therefore keeps entry 4, the last one that the WAL marks as committed.
 #[test]
 fn a_release_leaves_an_entry_that_is_known_to_be_committed() {
     let steps = (3..20).map(|index| append(Some((1, 1, 4)), vec![entry(1, index, 600)]));
@@ -553,8 +553,8 @@ fn a_release_leaves_an_entry_that_is_known_to_be_committed() {
     assert_eq!(log.entries[0].index, 4);
 }
 
-/// After a failed sync, nobody knows what is on disk. So the log refuses further appends, even if
-/// the disk works again.
+/// After a failed fsync the on-disk state is unknown, so the WAL rejects further appends even if
+/// the disk recovers.
 #[test]
 fn a_failed_sync_poisons_the_log() {
     let disk = sim_disk(3);
@@ -568,8 +568,8 @@ fn a_failed_sync_poisons_the_log() {
     assert!(matches!(block_on(wal.append(&batches)), Err(StorageError::Poisoned { .. })));
 }
 
-/// After a failed sync, the page cache has data that is not on disk, and treats it as written. A
-/// process that starts then must not rely on this data.
+/// After a failed fsync, the page cache treats data that never reached the disk as clean. A
+/// restarted process must not rely on that data.
 #[test]
 fn after_a_failed_sync_a_start_builds_on_nothing_that_may_be_lost() {
     let steps = workload();
@@ -579,7 +579,7 @@ fn after_a_failed_sync_a_start_builds_on_nothing_that_may_be_lost() {
         let (acked, _) = block_on(run(&disk, done));
         let acked = acked.expect("the disk is healthy");
 
-        // The sync of the next step fails, and the process dies.
+        // The next step's fsync fails, and the process dies.
         let opened = open_wal(&disk, acked.checkpoint_index);
         let (mut wal, _) = opened.expect("the disk is healthy");
         let mut in_flight = acked.clone();
@@ -604,9 +604,9 @@ fn after_a_failed_sync_a_start_builds_on_nothing_that_may_be_lost() {
     }
 }
 
-/// Recovery cuts off a torn batch, but the sync of that fails. The batch is then gone from the page
-/// cache, and still on disk. The next recovery must erase it anyway, or its remains would corrupt
-/// the log after another power cut.
+/// Recovery truncates a torn batch but the fsync fails, so the batch is gone from the page cache
+/// yet still on disk. The next recovery must erase it anyway, or the remnants would corrupt the WAL
+/// after another power cut.
 #[test]
 fn a_torn_batch_that_the_page_cache_hides_is_cut_too() {
     let long = one_entry(1, 1, 1000);
@@ -637,8 +637,8 @@ fn a_torn_batch_that_the_page_cache_hides_is_cut_too() {
     }
 }
 
-/// An append that finds no space for a new segment fails without harm. It succeeds once there is
-/// space, and no entry is missing or doubled.
+/// An append fails harmlessly if there is no space for a new segment, and succeeds once space is
+/// available, with no missing or duplicate entries.
 #[test]
 fn a_full_disk_leaves_the_log_as_it_was() {
     let disk = sim_disk(3);
@@ -664,8 +664,8 @@ fn a_full_disk_leaves_the_log_as_it_was() {
     assert_eq!(state.entries.len() as u64, index);
 }
 
-/// On a copy-on-write file system, even a write into an allocated segment can run out of space
-/// halfway. The log then accepts the same batch again, but no other one on top of its remains.
+/// On a copy-on-write file system, even a write to a preallocated segment can run out of space
+/// partway. The WAL then accepts a retry of that batch, but no other batch over its remnants.
 #[test]
 fn a_batch_that_found_no_space_within_its_segment_can_only_be_repeated() {
     for repeats in [true, false] {
@@ -698,12 +698,12 @@ fn a_segment_of_a_later_format_is_refused_with_its_name_and_version() {
     let path: &Path = &wal_dir().join(&name);
     let file = block_on(disk.open(path)).expect("it is there");
 
-    // Another version in the header, with the old checksum, is only corruption.
+    // A different version with the old header checksum is just corruption.
     block_on(file.write_at(8, &9u32.to_le_bytes())).expect("the disk is healthy");
     let damage = block_on(open_and_compare(&disk, &model)).map(drop).expect_err("a bad checksum");
     assert!(damage.is_damage(), "{damage}");
 
-    // With a matching checksum, a later release has written it.
+    // With a matching checksum, the segment must come from a later release.
     let mut header = [0; 508];
     block_on(file.read_at(0, &mut header)).expect("the disk is healthy");
     block_on(file.write_at(508, &crc32c::crc32c(&header).to_le_bytes()))

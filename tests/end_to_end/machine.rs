@@ -1,5 +1,5 @@
-//! Sends requests through a complete server, and checks its state after each way in which it is
-//! stored: log, checkpoint, restart, backup and restore. The fuzzer includes this file too.
+//! Sends requests through a complete server and checks that its state survives every recovery path:
+//! WAL replay, checkpoint loading, and backup and restore. The fuzzer also includes this file.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use detcd_env::recorder::NoRecorder;
@@ -19,8 +19,8 @@ use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http;
 
-/// The calls that can be made. `MemberAdd` is missing: with a second voter that never starts,
-/// nothing more would be committed.
+/// The RPCs under test. `MemberAdd` is excluded because a second voter that never starts would
+/// block all further commits.
 pub(crate) const CALLS: [&str; 24] = [
     "/etcdserverpb.KV/Put",
     "/etcdserverpb.KV/Txn",
@@ -48,16 +48,15 @@ pub(crate) const CALLS: [&str; 24] = [
     "/etcdserverpb.Maintenance/Status",
 ];
 
-/// Longer inputs find nothing more.
+/// Maximum requests per input; longer inputs find no additional bugs.
 const CALLS_MAX: usize = 100;
-/// How long a caller waits for its response. Without a limit, a call for a held lock would wait
-/// forever.
+/// Request timeout. Without it, a request for a held lock would wait forever.
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
-/// Limit for everything that a server does by itself.
+/// Timeout for the server's internal operations.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(60);
-/// The clock moves by this much when no task has anything else to do.
+/// How far the clock advances when all tasks are idle.
 const CLOCK_STEP: Duration = Duration::from_millis(20);
-/// How often all tasks run before the clock moves.
+/// Number of times all tasks are polled before the clock advances.
 const POLLS_PER_STEP: usize = 20;
 
 /// A machine with one member. Its clock runs only while a test waits.
@@ -75,7 +74,7 @@ struct AppliedState {
 }
 
 impl Machine {
-    /// Does some work while the clock runs. None if it takes longer than `limit`.
+    /// Runs `work` while advancing the clock. Returns `None` if it takes longer than `limit`.
     async fn within<T>(&self, limit: Duration, work: impl Future<Output = T>) -> Option<T> {
         let mut work = pin!(work);
         let end = self.clock.now() + limit;
@@ -91,7 +90,7 @@ impl Machine {
         None
     }
 
-    /// Does some work that must end within the limit `SERVER_TIMEOUT`.
+    /// Runs `work`, which must finish within `SERVER_TIMEOUT`.
     pub(crate) async fn soon<T>(&self, what: &str, work: impl Future<Output = T>) -> T {
         self.within(SERVER_TIMEOUT, work)
             .await
@@ -127,11 +126,11 @@ impl Machine {
 
     pub(crate) async fn stop(&self, server: Server) {
         self.soon("a stop", async { server.stop() }).await;
-        // Its tasks end when they run next, and release the lock of the directory.
+        // The server's tasks exit when next polled, releasing the directory lock.
         self.within(CLOCK_STEP, std::future::pending::<()>()).await;
     }
 
-    /// Makes one call with any bytes as its message. None if no response comes in time.
+    /// Sends an RPC with arbitrary bytes as its message. Returns `None` on timeout.
     pub(crate) async fn call(
         &self,
         server: &Server,
@@ -165,8 +164,8 @@ impl Machine {
         self.within(CALL_TIMEOUT, reply).await
     }
 
-    /// Checks that the member's state is the same after a start from the log, after a start from a
-    /// checkpoint, and after the restore of a backup.
+    /// Checks that the member's state is unchanged after replaying the WAL, loading a checkpoint,
+    /// and restoring a backup.
     pub(crate) async fn check_every_recovery(&self, server: Server, dir: &str) {
         let before = state_of(&server);
         self.stop(server).await;
@@ -177,7 +176,7 @@ impl Machine {
         let handle = server.handle();
         self.soon("a checkpoint", handle.internals.checkpoints.wait_for(applied)).await;
 
-        // An entry after the checkpoint, so that its hash is known after the start.
+        // Append an entry after the checkpoint so that its hash is available after the restart.
         let caller = Caller::anonymous();
         let request = handle.maintenance.alarm(&caller, AlarmRequest::default());
         self.soon("a response", request).await.expect("alarms always get a response");
@@ -250,13 +249,13 @@ fn state_of(server: &Server) -> AppliedState {
     AppliedState { index: state.applied().index, hash: state.state_hash() }
 }
 
-/// The state hash after an entry that was applied since the start.
+/// Returns the state hash at an entry applied since startup.
 fn hash_at(server: &Server, index: u64) -> Option<u64> {
     server.handle().state.hashes().at(index)
 }
 
-/// Reads any bytes as a list of calls. Each has its number, the length of its message in two bytes,
-/// and the message.
+/// Parses arbitrary bytes as a list of requests, each consisting of an RPC index, a two-byte
+/// message length, and the message.
 pub(crate) fn parse_calls(mut bytes: &[u8]) -> Vec<(&'static str, &[u8])> {
     let mut calls = Vec::new();
     while let [number, low, high, rest @ ..] = bytes
@@ -270,13 +269,12 @@ pub(crate) fn parse_calls(mut bytes: &[u8]) -> Vec<(&'static str, &[u8])> {
     calls
 }
 
-/// Makes all calls of an input one after the other, and then checks the state in all its stored
-/// forms.
+/// Sends an input's requests sequentially, then checks every recovery path.
 pub(crate) async fn end_to_end(bytes: &[u8]) {
     let machine = Machine::default();
     let server = machine.start("/data").await;
     for (path, message) in parse_calls(bytes) {
-        // Any response is fine, and so is none.
+        // Any outcome is acceptable, including a timeout.
         drop(machine.call(&server, path, message).await);
     }
     machine.check_every_recovery(server, "/data").await;

@@ -1,6 +1,6 @@
-//! Tests that every accepted request can be applied: now, at every later start from the log or a
-//! checkpoint, and from a backup. The clients here send fuzzed requests. Some of the logs contain
-//! entries that only an earlier release accepted.
+//! Every accepted request must be applicable immediately and after recovery from the WAL, a
+//! checkpoint or a backup. The clients send fuzzed requests, and some logs contain entries that
+//! only an earlier release accepted.
 
 mod machine;
 
@@ -22,7 +22,7 @@ use prost::encoding::WireType;
 use std::path::Path;
 use tonic::{Code, Status};
 
-/// Runs a future with a stack as small as that of a thread in a pool.
+/// Runs a future on a stack as small as a pool thread's.
 fn on_a_short_stack(future: impl Future<Output = ()> + Send + 'static) {
     let thread = std::thread::Builder::new().stack_size(2 << 20).spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -39,7 +39,7 @@ fn field(tag: u32, message: Vec<u8>) -> Vec<u8> {
     [head, message].concat()
 }
 
-/// A put inside of this many transactions, encoded. Some are too deep to exist as a Rust value.
+/// Encodes a put nested in `depth` transactions, which may be too deep to build as a Rust value.
 fn nested_txn(depth: usize) -> Vec<u8> {
     let put = pb::PutRequest { key: "deep".into(), value: "x".into(), ..Default::default() };
     // The fields `request_put` and `request_txn` of an operation, and `success` of a transaction.
@@ -137,14 +137,14 @@ fn invalid_entries_of_an_earlier_release_survive_every_recovery() {
     });
 }
 
-/// The ids for which the alarm NOSPACE is raised.
+/// Returns the member IDs that have an active NOSPACE alarm.
 fn members_with_alarm(server: &Server) -> Vec<u64> {
     let alarms = server.handle().state.read().alarms.list(pb::AlarmType::Nospace);
     alarms.iter().map(|alarm| alarm.member_id).collect()
 }
 
-/// A removed member can't clear its NOSPACE alarm, so the cluster does. An alarm that a client has
-/// raised for an id that never was a member stays.
+/// A removed member cannot clear its NOSPACE alarm, so the cluster does. An alarm raised by a
+/// client for an ID that was never a member stays active.
 #[test]
 fn the_alarm_of_a_removed_member_is_cleared() {
     on_a_short_stack(async {

@@ -1,6 +1,6 @@
-//! No call reads or changes a chosen key, or is refused, without a line in the audit log.
+//! Every request that reads or modifies an audited key, or is denied, appears in the audit log.
 //!
-//! A key is chosen if a rule of `--audit-rules` covers it, such as `reads:/secrets/`.
+//! A key is audited if it matches an `--audit-rules` rule, such as `reads:/secrets/`.
 
 use crate::client::{Client, WAIT, base64};
 use crate::members::start;
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-/// A member with an audit log and with users.
+/// A member with audit logging and authentication enabled.
 struct AuditedMember {
     cluster: Cluster,
     dir: PathBuf,
@@ -34,7 +34,7 @@ impl AuditedMember {
         AuditedMember { cluster, dir, root, lines_read: 0 }
     }
 
-    /// The lines since the last time. A put of its own tells when all of them are written.
+    /// Returns the lines logged since the last call. A marker put shows when all have been written.
     async fn new_lines(&mut self) -> Vec<Value> {
         self.root.put("mark", "").await;
 
@@ -83,7 +83,7 @@ async fn each_way_to_a_chosen_key_is_recorded_with_its_user() {
             member.root.ok("LeaseGrant", json!({"ID": id, "TTL": 3600})).await;
         }
 
-        // More keys than a line shows come before the chosen one.
+        // Precede the audited key with more keys than fit on one audit line.
         let other_keys = (0..100).map(|number| base64(&format!("/{number}")));
         let puts = other_keys.map(|key| json!({"requestPut": {"key": key, "lease": 7}}));
         member.root.ok("Txn", json!({"success": puts.collect::<Vec<_>>()})).await;
@@ -100,8 +100,8 @@ async fn each_way_to_a_chosen_key_is_recorded_with_its_user() {
     }
 }
 
-/// With the rule `denied`, each call that is refused for lack of a user gets one line in the audit
-/// log, whatever its RPC.
+/// With the `denied` rule, every request rejected as unauthenticated produces one audit line,
+/// regardless of the RPC.
 #[tokio::test]
 async fn each_rpc_that_is_denied_is_recorded_as_denied() {
     let mut member = AuditedMember::start("denied").await;
@@ -144,7 +144,7 @@ async fn rpcs_recorded_by(rule: &str) -> BTreeSet<String> {
 
     let anonymous = Client::new(&member.cluster.endpoints()[0]);
     for method in &anonymous.methods {
-        // An open stream is recorded already, and may never respond.
+        // A stream is recorded when it opens, and may never produce a response.
         drop(anonymous.send(method, &DynamicMessage::new(method.input())).await);
     }
 
@@ -152,7 +152,7 @@ async fn rpcs_recorded_by(rule: &str) -> BTreeSet<String> {
     lines.iter().map(|line| line["call"].as_str().expect("a call").to_string()).collect()
 }
 
-/// The table of rules in `users.md`.
+/// Checks the table of rules in `users.md`.
 #[tokio::test]
 async fn each_rule_records_its_rpcs_and_no_others() {
     let users = "AuthDisable AuthEnable Authenticate RoleAdd RoleDelete RoleGrantPermission \
@@ -207,8 +207,8 @@ async fn rpcs_up_to(log: &Path, text: &str) -> Vec<String> {
     read().lines().map(rpc_of).collect()
 }
 
-/// The default rules record a login, a change of alarms, a missing permission and an invalid token,
-/// but not a permitted put. They go into a new file once the old one is renamed.
+/// The default rules record logins, alarm changes, permission denials and invalid tokens, but not a
+/// permitted put. After the audit file is renamed, lines go to a new file.
 #[tokio::test]
 async fn the_default_rules_hold_and_a_renamed_file_is_replaced() {
     let dir = scratch_dir("audit").expect("a directory");
@@ -232,8 +232,8 @@ async fn the_default_rules_hold_and_a_renamed_file_is_replaced() {
     std::fs::remove_dir_all(dir).expect("it is ours");
 }
 
-/// A Lock or Campaign writes its key at once, and may then wait for ever. So the audit log shows it
-/// while it still waits, and again when it ends.
+/// Lock and Campaign write their key immediately and may then wait indefinitely, so they are
+/// audited both while waiting and on completion.
 #[tokio::test]
 async fn a_call_that_waits_in_a_queue_is_recorded_before_it_ends() {
     let mut member = AuditedMember::start("writes:/own/").await;

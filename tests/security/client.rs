@@ -16,21 +16,21 @@ use tokio::sync::oneshot;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
 
-/// Each step takes less time, unless it hangs.
+/// A step that takes this long is considered hung.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) const WAIT: Wait = Wait::up_to(TIMEOUT).pause_ms(20);
 pub(crate) const PASSWORD: &str = "hunter2";
 
-/// Encodes a field of bytes, such as a key, for a request in JSON.
+/// Encodes a bytes field, such as a key, for a JSON request.
 pub(crate) fn base64(text: &str) -> String {
     base64::engine::general_purpose::STANDARD.encode(text)
 }
 
-/// All that a caller learns from a failed call. Unlike a `Status`, it can be compared.
+/// Everything a client learns from a failed RPC. Unlike `Status`, it implements `PartialEq`.
 #[derive(Debug, PartialEq)]
 pub(crate) enum CallError {
     Status(Code, String),
-    /// With the reason.
+    /// The watch was canceled for the given reason.
     WatchCanceled(String),
 }
 
@@ -73,7 +73,7 @@ impl Responses {
         let message = DynamicMessage::decode(self.method.output(), bytes).expect("a response");
         let value = serde_json::to_value(message).expect("JSON");
 
-        // A watcher is refused within its stream.
+        // A watch rejection is reported in-stream.
         match value["cancelReason"].as_str() {
             Some(reason) => Err(CallError::WatchCanceled(reason.to_string())),
             None => Ok(value),
@@ -94,13 +94,13 @@ impl Client {
         Client { token: Some(token.to_string()), ..self.clone() }
     }
 
-    /// Begins a call. Of two RPCs with this name, such as `Watch`, etcd's is taken.
+    /// Starts an RPC. If the name is ambiguous, as with `Watch`, uses etcd's service.
     pub(crate) async fn open(&self, name: &str, request: Value) -> Result<Responses, CallError> {
         let (method, message) = self.parse(name, request);
         self.send(method, &message).await
     }
 
-    /// Opens a stream with a request. A message to the sender repeats it on the same stream.
+    /// Opens a stream with a request. Signaling the returned sender resends it on the same stream.
     pub(crate) async fn open_repeatable(
         &self,
         name: &str,
@@ -193,7 +193,7 @@ impl Client {
         self.ok("RoleGrantPermission", json!({"name": "own", "perm": perm})).await;
     }
 
-    /// Turns authentication on, with `root`, and `ann` who has the role `own`. Returns root.
+    /// Enables authentication with users `root` and `ann` (role `own`), and returns a root client.
     pub(crate) async fn enable_auth(&self) -> Client {
         self.ok("RoleAdd", json!({"name": "own"})).await;
         self.grant_own("READWRITE").await;

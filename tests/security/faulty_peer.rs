@@ -1,4 +1,4 @@
-//! No request that a member forwards can end the others, and a removed member gets no data.
+//! No forwarded request can crash other members, and a removed member receives no data.
 
 use crate::client::{Client, TIMEOUT, WAIT};
 use crate::members::start;
@@ -22,11 +22,11 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use tonic::Code;
 
-/// The id of the faulty member. The ids of its requests begin with it.
+/// The faulty member's ID, which prefixes its request IDs.
 const SENDER: u64 = 7;
 
-/// Draws the requests of the log from their descriptors, so that a new kind needs no line here.
-/// Fields are often missing, or have extreme values.
+/// Generates Raft log requests from their descriptors, so new request types are covered
+/// automatically. Fields are often missing or set to extreme values.
 struct Requests {
     rng: StdRng,
     /// One field of `Request` for each kind of operation.
@@ -43,7 +43,7 @@ impl Requests {
         Requests { rng: StdRng::seed_from_u64(seed), operations, member }
     }
 
-    /// The bytes of a log entry. Most are by the server, whom no missing permission stops.
+    /// Generates an encoded log entry. Most are marked server-issued, bypassing permission checks.
     fn next(&mut self) -> Bytes {
         let operation = self.operations.choose(&mut self.rng).expect("some").clone();
         let mut request = DynamicMessage::new(operation.parent_message().clone());
@@ -113,12 +113,12 @@ proptest! {
     }
 }
 
-/// Reads a number that JSON has as a text.
+/// Parses a number encoded as a JSON string.
 fn number(value: &Value) -> u64 {
     value.as_str().and_then(|text| text.parse().ok()).expect("a number")
 }
 
-/// The header with which the member `from` calls the one that has sent this status.
+/// Builds the header for a request from member `from` to the member that returned `status`.
 fn header(status: &Value, from: u64) -> Option<PeerHeader> {
     Some(PeerHeader {
         cluster_id: number(&status["header"]["clusterId"]),
@@ -129,7 +129,7 @@ fn header(status: &Value, from: u64) -> Option<PeerHeader> {
     })
 }
 
-/// The same requests reach the tasks around the state machine, a checkpoint and a restart.
+/// Also exercises the tasks around the state machine, checkpointing and restart with such requests.
 #[tokio::test]
 async fn a_leader_survives_whatever_a_member_forwards() {
     let mut cluster = start(1, &["--snapshot-count=200"]);
@@ -150,7 +150,7 @@ async fn a_leader_survives_whatever_a_member_forwards() {
     let mut peer = PeerClient::connect(peer_url).await.expect("it listens");
     peer.messages(futures::stream::iter(batches)).await.expect("it takes them");
 
-    // The requests may turn authentication on, or raise an alarm. This page works regardless.
+    // The requests may enable authentication or raise an alarm, but `/status` works regardless.
     let has_applied_all = async || {
         let page = http::get_async(&client_url, "/status").await.body;
         let page: Value = serde_json::from_str(&page).expect("JSON");

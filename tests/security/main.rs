@@ -1,4 +1,4 @@
-//! Attacks on real members, each on a promise of `SECURITY.md` or `docs/reference/users.md`.
+//! Attacks real members to test the guarantees in `SECURITY.md` and `docs/reference/users.md`.
 //!
 //! `DETCD_PROGRAM` tests another server for comparison.
 

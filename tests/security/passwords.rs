@@ -1,4 +1,4 @@
-//! Only the password that was set lets a user in, and guessing is slow.
+//! Only the configured password authenticates a user, and guessing is slow.
 
 use crate::client::{Client, PASSWORD, base64};
 use crate::members::start;
@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 /// The hash of `allmine`, made by Go's bcrypt.
 const HASH: &str = "$2a$10$XajjQvNhvvRt5GSeFk1xFeyqRrsxkhBkUiQeg0dt.wU1qD4aFDcga";
 
-/// The passwords with which a user gets in.
+/// Returns the candidate passwords that authenticate this user.
 async fn accepted_passwords(client: &Client, name: &str) -> Vec<&'static str> {
     let tried = ["", PASSWORD, "allmine", HASH].map(async |password| {
         let signed = client.call("Authenticate", json!({"name": name, "password": password}));
@@ -20,8 +20,8 @@ async fn accepted_passwords(client: &Client, name: &str) -> Vec<&'static str> {
     join_all(tried).await.into_iter().flatten().collect()
 }
 
-/// After a password change that gives no password, none lets the user in, not even the empty one.
-/// After a change that gives only a hash, only the password of that hash does.
+/// A password change that omits the password disables login, even with an empty password. After a
+/// change that supplies only a hash, only the matching password works.
 #[tokio::test]
 async fn a_change_without_a_password_does_not_set_the_empty_one() {
     let cluster = start(1, &[]);

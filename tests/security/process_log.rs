@@ -1,11 +1,11 @@
-//! The log of the process holds no secrets.
+//! The server log contains no secrets.
 
 use crate::client::{Client, WAIT};
 use crate::members::binary;
 use harness::{Cluster, eventually_async};
 use serde_json::json;
 
-/// Starts a member by a shell command, in which `"$@"` is the member.
+/// Starts a member through a shell script in which `"$@"` is the member's command line.
 async fn start_in_shell(script: &str) -> (Cluster, Client) {
     let mut cluster = Cluster::prepare(&binary(), 1, &["--bcrypt-cost=4"]).expect("a directory");
     let beside = cluster.members[0].dir.with_extension("pipe").display().to_string();

@@ -48,7 +48,7 @@ async fn a_foreign_host_is_refused_on_every_route_of_every_port() {
     // Probes use an address instead of a name.
     assert_eq!(status(&metrics, "10.0.0.1:1", "GET /livez", "text/plain", ""), "200");
 
-    // Without a list too, gRPC needs HTTP/2.
+    // gRPC requires HTTP/2, regardless of the host whitelist.
     assert_eq!(
         status(clients, "good", "POST /etcdserverpb.KV/Put", "application/grpc", put),
         "404"

@@ -1,6 +1,6 @@
-//! A token that has ended stays ended, and a long call ends when its own permission does.
+//! An invalidated token stays invalid, and a long-running RPC ends when it loses its permission.
 //!
-//! A token ends when it expires, when its user is deleted, or when the password changes.
+//! A token is invalidated when it expires, its user is deleted, or the password changes.
 
 use crate::client::{CallError, Client, PASSWORD, Responses, TIMEOUT, WAIT, base64};
 use crate::members::{binary, start};
@@ -21,7 +21,7 @@ enum TokenKind {
     Jwt,
 }
 
-/// What the open calls of a user must do after a change.
+/// Expected behavior of a user's in-flight RPCs after an auth change.
 #[derive(PartialEq)]
 enum LongCalls {
     End,
@@ -52,13 +52,13 @@ fn spawn(cluster: &mut Cluster, index: usize, kind: TokenKind) {
     cluster.spawn_with(index, &[flag]).expect("it starts");
 }
 
-/// Asserts that every RPC that needs a user refuses this token as invalid or outdated.
+/// Asserts that every RPC requiring authentication rejects this token as invalid or outdated.
 async fn assert_ended(url: &str, token: &str, why: &str) {
     let client = Client::new(url).with_token(token);
     let mut generator = Generator::new(1);
     for method in guarded_rpcs(&client) {
         let mut is_refused = false;
-        // Some requests are refused earlier, because they are malformed.
+        // Some requests are rejected earlier because they are malformed.
         for _ in 0..50 {
             let request = generator.message(&method.input());
             let response = client.call_method(method, &request).await;
@@ -86,7 +86,7 @@ async fn check_that_ended_tokens_stay_ended(kind: TokenKind) {
         tokens.push((token, name));
     }
 
-    // The tokens end while member 2 is down.
+    // Invalidate the tokens while member 2 is down.
     cluster.terminate(2).expect("a signal");
     cluster.wait_exit(2, TIMEOUT).expect("it ends");
     eventually_async(WAIT, "there is a leader", async || {
@@ -99,7 +99,7 @@ async fn check_that_ended_tokens_stay_ended(kind: TokenKind) {
     }
     root.add_user("added again", "root").await;
 
-    // It falls so far behind that it learns this from a snapshot.
+    // Member 2 falls far enough behind that it receives the changes in a snapshot.
     let root = root.sign_in("root").await;
     for number in 0..400 {
         root.put("filler", &number.to_string()).await;
@@ -108,7 +108,7 @@ async fn check_that_ended_tokens_stay_ended(kind: TokenKind) {
     cluster.wait_for_log(2, "snapshot installed", WAIT).await;
     cluster.wait_ready(2, TIMEOUT).expect("it serves");
 
-    // Member 1 learns it again from its own disk.
+    // Member 1 recovers the changes from its own disk.
     cluster.terminate(1).expect("a signal");
     cluster.wait_exit(1, TIMEOUT).expect("it ends");
     spawn(&mut cluster, 1, kind);
@@ -122,22 +122,22 @@ async fn check_that_ended_tokens_stay_ended(kind: TokenKind) {
     }
 }
 
-/// A simple token is refused once its password is changed or its user is deleted, even if the user
-/// is added again. That also holds on members that have restarted or installed a snapshot.
+/// A simple token is rejected after a password change or user deletion, even if the user is
+/// recreated. This also holds on members that have restarted or installed a snapshot.
 #[tokio::test]
 async fn an_ended_simple_token_is_refused_by_each_rpc_on_each_member() {
     check_that_ended_tokens_stay_ended(TokenKind::Simple).await;
 }
 
-/// A JWT is refused once its password is changed or its user is deleted, even if the user is added
-/// again. That also holds on members that have restarted or installed a snapshot.
+/// A JWT is rejected after a password change or user deletion, even if the user is recreated. This
+/// also holds on members that have restarted or installed a snapshot.
 #[tokio::test]
 async fn an_ended_jwt_is_refused_by_each_rpc_on_each_member() {
     check_that_ended_tokens_stay_ended(TokenKind::Jwt).await;
 }
 
-/// A password changes while a follower is suspended. When it resumes, it refuses the old token,
-/// although it may not have applied the change yet.
+/// A password changes while a follower is suspended. On resuming, the follower rejects the old
+/// token even if it has not applied the change yet.
 #[tokio::test]
 async fn a_lagging_member_refuses_a_token_that_has_just_ended() {
     let cluster = start(3, &[]);
@@ -152,7 +152,7 @@ async fn a_lagging_member_refuses_a_token_that_has_just_ended() {
     lagging.ok("UserList", json!({})).await;
 
     cluster.freeze(follower).expect("a signal");
-    // The change must not be the first thing that the member reads when it goes on.
+    // Queue other entries so that the change is not the first thing the member reads on resuming.
     for _ in 0..20 {
         roots[0].put("filler", &"x".repeat(50_000)).await;
     }
@@ -165,7 +165,7 @@ async fn a_lagging_member_refuses_a_token_that_has_just_ended() {
     ];
     let sent = futures::future::join_all(calls.map(|(rpc, request)| lagging.call(rpc, request)));
     let thaw = async {
-        // The calls are refused whenever they arrive. They prove more if they are there first.
+        // The requests are rejected regardless, but the test is stronger if they arrive first.
         tokio::time::sleep(Duration::from_millis(100)).await;
         cluster.signal(follower, "-CONT").expect("a signal");
     };
@@ -173,8 +173,8 @@ async fn a_lagging_member_refuses_a_token_that_has_just_ended() {
     assert_eq!(responses.iter().map(Result::is_ok).collect::<Vec<_>>(), [false; 3]);
 }
 
-/// The RPCs that a member serves by the permissions that it knows, as `users.md` lists them.
-/// `Range` and `MemberList` are not among them, because `request_for` makes them linearizable.
+/// RPCs that a member authorizes from its local auth state, as listed in `users.md`. `Range` and
+/// `MemberList` are excluded because `request_for` makes them linearizable.
 const BY_KNOWN_PERMISSIONS: [&str; 8] = [
     "Watch",
     "Observe",
@@ -206,8 +206,8 @@ fn request_for(method: &MethodDescriptor, member: &Value) -> Value {
     }
 }
 
-/// A member is cut off, and root's password changes. The old token is sent to that member with each
-/// RPC, and then the cut heals.
+/// Root's password changes while a member is partitioned. Each RPC is sent to that member with the
+/// old token, and then the partition heals.
 #[tokio::test]
 async fn a_member_that_was_cut_off_refuses_an_ended_token_for_each_rpc() {
     let cluster = Cluster::start_apart(&binary(), 3, &["--bcrypt-cost=4"], Duration::ZERO);
@@ -218,7 +218,7 @@ async fn a_member_that_was_cut_off_refuses_an_ended_token_for_each_rpc() {
     lagging.ok("UserList", json!({})).await;
     let member = &root.ok("Status", json!({})).await["header"]["memberId"];
 
-    // Member 2 dials the others too. It is suspended while they accept connections.
+    // Member 2 also dials its peers, so it stays suspended while they accept connections.
     let cut = |members: &[usize], is_cut| {
         members.iter().for_each(|index| cluster.set_peer_port_cut(*index, is_cut));
     };
@@ -252,13 +252,13 @@ async fn a_member_that_was_cut_off_refuses_an_ended_token_for_each_rpc() {
         (method.name(), lagging.call(method.name(), request_for(method, member)).await)
     });
     let heal = async {
-        // The calls are refused whenever they arrive. They prove more if they are there first.
+        // The requests are rejected regardless, but the test is stronger if they arrive first.
         tokio::time::sleep(Duration::from_millis(300)).await;
         cut(&[0, 1, 2], false);
     };
     let (mut responses, ()) = tokio::join!(futures::future::join_all(calls), heal);
 
-    // On a slow machine, the election may take longer than a call waits.
+    // On a slow machine, the election may outlast the request timeout.
     let refusals = ["invalid auth token", "store is old", "no leader", "request timed out"];
     responses.retain(|(_, response)| {
         !response.as_ref().is_err_and(|error| refusals.iter().any(|text| error.contains(text)))
@@ -266,8 +266,8 @@ async fn a_member_that_was_cut_off_refuses_an_ended_token_for_each_rpc() {
     assert!(responses.is_empty(), "{responses:#?}");
 }
 
-/// A JWT for root at an auth revision, valid from `nbf` to `exp` in Unix seconds. Like those of
-/// other issuers, it has an audience, and a fraction in its expiry.
+/// Signs a root JWT for an auth revision, valid from `nbf` to `exp` in Unix seconds. Like
+/// third-party tokens, it has an audience and a fractional expiry.
 fn sign_jwt(revision: u64, nbf: u64, exp: u64) -> String {
     let exp = Duration::from_secs(exp).as_secs_f64() + 0.5;
     let claims =
@@ -279,8 +279,8 @@ fn sign_jwt(revision: u64, nbf: u64, exp: u64) -> String {
     format!("{signed}.{}", BASE64_URL_SAFE_NO_PAD.encode(signature))
 }
 
-/// Another program may sign JWTs with the same key. They are refused if they have expired, are not
-/// valid yet, or name another auth revision than the current one.
+/// An external issuer may sign JWTs with the same key. They are rejected if expired, not yet valid,
+/// or issued for any auth revision other than the current one.
 #[tokio::test]
 async fn a_jwt_of_another_issuer_counts_only_in_its_time_and_at_its_revision() {
     let cluster = start_with(TokenKind::Jwt, 1, &[]);
@@ -300,7 +300,7 @@ async fn a_jwt_of_another_issuer_counts_only_in_its_time_and_at_its_revision() {
     assert_ended(url, &sign_jwt(revision + 1, past, future), "a revision to come").await;
 }
 
-/// A change of another user outdates a JWT for calls on keys, but not a simple token.
+/// Changing another user makes a JWT stale for key operations, but does not affect a simple token.
 #[tokio::test]
 async fn after_a_change_of_users_only_a_jwt_is_too_old_for_keys() {
     for (kind, is_too_old) in [(TokenKind::Simple, false), (TokenKind::Jwt, true)] {
@@ -353,7 +353,8 @@ async fn a_lagging_member_accepts_a_token_that_has_just_been_issued() {
         let lagging = Client::new(&urls[follower]).sign_in("root").await;
 
         cluster.freeze(follower).expect("a signal");
-        // The login must not be the first thing that the member reads when it goes on.
+        // Queue other entries so that the login is not the first thing the member reads on
+        // resuming.
         for _ in 0..20 {
             root.put("filler", &"x".repeat(50_000)).await;
         }
@@ -361,7 +362,7 @@ async fn a_lagging_member_accepts_a_token_that_has_just_been_issued() {
         let bob = lagging.with_token(&root.sign_in("bob").await.token.expect("a token"));
 
         let thaw = async {
-            // The call succeeds whenever it arrives. It proves more if it is there first.
+            // The request succeeds regardless, but the test is stronger if it arrives first.
             tokio::time::sleep(Duration::from_millis(100)).await;
             cluster.signal(follower, "-CONT").expect("a signal");
         };
@@ -387,7 +388,7 @@ async fn a_simple_token_does_not_come_back_with_the_log_or_with_authentication()
     .await;
 
     let unused = anonymous.sign_in("root").await.token.expect("a token");
-    // Asking whether it has ended would renew it.
+    // Sleep instead of polling, since using the token would renew it.
     tokio::time::sleep(Duration::from_millis(2100)).await;
     cluster.spawn(2).expect("it starts");
     cluster.wait_ready(2, TIMEOUT).expect("it serves");
@@ -434,8 +435,8 @@ async fn wait_behind_root(
     (waiting, if rpc == "Lock" { held["key"].clone() } else { held["leader"]["key"].clone() })
 }
 
-/// Writes more below `/big/` than fits into the windows and buffers between the server and a client
-/// that does not read.
+/// Writes enough data under `/big/` to fill the flow-control windows and buffers between the server
+/// and a client that is not reading.
 async fn put_large_values(root: &Client) {
     let method = root.methods.iter().find(|method| method.name() == "Put").expect("Put");
     for number in 0..16 {
@@ -450,11 +451,11 @@ async fn put_large_values(root: &Client) {
     }
 }
 
-/// One open call of each kind that may last long.
+/// One in-flight RPC of each long-running kind.
 struct OpenCalls {
     /// Downloads that the client does not read.
     unread: Vec<(&'static str, Responses)>,
-    /// Calls in a queue, each with the key that it waits for.
+    /// Queued Lock and Campaign requests, each with the key it is waiting on.
     waiting: [(tokio::task::JoinHandle<Result<Value, CallError>>, Value); 2],
     /// Streams that report when those keys change.
     watching: Vec<(&'static str, Responses)>,
@@ -486,13 +487,13 @@ impl OpenCalls {
         OpenCalls { unread, waiting, watching }
     }
 
-    /// Checks what has become of the calls after `change`.
+    /// Checks the outcome of each RPC after `change`.
     async fn check(self, root: &Client, change: &str, expected: LongCalls) {
         let root = root.sign_in("root").await;
         let ends = expected == LongCalls::End;
 
         for (call, held) in self.waiting {
-            // A call that ends must do so without anything else to wake it.
+            // An RPC that should be terminated must end without any other wakeup.
             if !ends {
                 root.ok("DeleteRange", json!({"key": held})).await;
             }
@@ -510,8 +511,8 @@ impl OpenCalls {
     }
 }
 
-/// Opens each kind of long call as `bob`, who has the role `root`. Then makes a change, and checks
-/// what becomes of the calls.
+/// Opens each kind of long-running RPC as `bob`, who has the `root` role, then applies an auth
+/// change and checks the outcomes.
 async fn check_long_calls_after(
     kind: TokenKind,
     change_rpc: &str,
@@ -539,7 +540,7 @@ async fn long_calls_go_on_when_their_token_expires() {
     let root = anonymous.enable_auth().await;
     let calls = OpenCalls::open(url, &root, &root).await;
 
-    // Asking whether it has expired would renew it.
+    // Sleep instead of polling, since using the token would renew it.
     tokio::time::sleep(Duration::from_millis(5100)).await;
     let refusal = root.call("UserList", json!({})).await.expect_err("it has expired");
     assert!(refusal.contains("invalid auth token"), "{refusal:?}");
@@ -559,7 +560,7 @@ async fn auth_enable_ends_the_long_calls_of_anonymous_clients() {
     calls.check(&root, "AuthEnable", LongCalls::End).await;
 }
 
-/// A stream must not keep a token alive: after that has ended, the same request is refused.
+/// An open stream must not keep a token alive: after invalidation, the same request is rejected.
 #[tokio::test]
 async fn each_new_watcher_and_keep_alive_on_an_open_stream_is_checked() {
     let cluster = start(1, &[]);
@@ -585,7 +586,7 @@ async fn each_new_watcher_and_keep_alive_on_an_open_stream_is_checked() {
     }
 }
 
-/// A user's watches, downloads and waits for a lock go on when another user's password changes.
+/// A user's watches, downloads and lock waits continue when another user's password changes.
 #[tokio::test]
 async fn long_calls_go_on_when_others_are_changed() {
     for kind in [TokenKind::Simple, TokenKind::Jwt] {
@@ -594,8 +595,8 @@ async fn long_calls_go_on_when_others_are_changed() {
     }
 }
 
-/// A user's watches, downloads and waits for a lock end with an error when that user loses the
-/// role, or gets another password.
+/// A user's watches, downloads and lock waits fail when that user's role is revoked or password is
+/// changed.
 #[tokio::test]
 async fn long_calls_end_with_their_permission_or_their_password() {
     let revoked = json!({"name": "bob", "role": "root"});
@@ -616,8 +617,8 @@ async fn a_wait_for_a_lock_ends_with_the_right_to_write() {
     assert!(refusal.contains("permission denied"), "{refusal:?}");
 }
 
-/// Anybody could forge JWTs with an empty HMAC key, so the member does not start with one. With a
-/// short key it starts, and logs a warning.
+/// An empty HMAC key would let anyone forge JWTs, so it prevents startup. A short key only causes a
+/// warning.
 #[test]
 fn an_empty_key_is_refused_and_a_short_one_gets_a_warning() {
     let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("a directory");

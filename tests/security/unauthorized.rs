@@ -1,4 +1,4 @@
-//! A caller without the right learns nothing of the data, and changes nothing.
+//! An unauthorized client can neither learn anything about the data nor modify it.
 
 use crate::client::{Client, PASSWORD, base64};
 use crate::members::start;
@@ -13,9 +13,9 @@ use serde_json::{Value, json};
 
 const REQUESTS_PER_RPC: usize = 24;
 const LEASE: i64 = 77;
-/// Anybody may make these calls.
+/// RPCs that require no authentication.
 const PUBLIC: [&str; 3] = ["Authenticate", "AuthStatus", "Check"];
-/// Any user may make these calls, or may as far as the keys of a lease allow it.
+/// RPCs open to any authenticated user, subject to permissions on a lease's keys.
 const OF_USERS: [&str; 8] = [
     "LeaseGrant",
     "LeaseRevoke",
@@ -27,7 +27,7 @@ const OF_USERS: [&str; 8] = [
     "Alarm",
 ];
 
-/// The RPCs that need a right, from the descriptors: a new one is tested without a line here.
+/// Lists the RPCs that require authorization. Using descriptors covers new RPCs automatically.
 pub(crate) fn guarded_rpcs(client: &Client) -> impl Iterator<Item = &MethodDescriptor> {
     client.methods.iter().filter(|method| !is_public(method))
 }
@@ -36,7 +36,7 @@ fn is_public(method: &MethodDescriptor) -> bool {
     PUBLIC.contains(&method.name()) || method.parent_service().name() == "Health"
 }
 
-/// Draws requests whose fields name things that only one of two servers has.
+/// Generates requests that refer to objects present on only one of the two servers.
 pub(crate) struct Generator {
     rng: StdRng,
     member: u64,
@@ -50,7 +50,7 @@ impl Generator {
     pub(crate) fn message(&mut self, kind: &MessageDescriptor) -> DynamicMessage {
         let mut message = DynamicMessage::new(kind.clone());
         for field in kind.fields() {
-            // A stream sends nothing else, and a transaction without operations needs no right.
+            // A stream sends nothing else, and an empty transaction needs no permission.
             let skipped = ["cancel_request", "progress_request", "request_txn"];
             if skipped.contains(&field.name()) {
                 continue;
@@ -110,7 +110,7 @@ async fn fill(root: &Client) -> u64 {
     added["member"]["ID"].as_str().and_then(|id| id.parse().ok()).expect("an id")
 }
 
-/// The callers without the right, each with whether it is a user.
+/// Returns the unauthorized clients, each with whether it is authenticated.
 async fn callers(url: &str) -> [(Client, bool); 3] {
     let anonymous = Client::new(url);
     [
@@ -124,8 +124,8 @@ async fn raft_index(root: &Client) -> Value {
     root.ok("Status", json!({})).await["raftIndex"].clone()
 }
 
-/// Sends the same unauthorized requests to an empty server and to one with data. Both refuse each
-/// with the same error, so errors reveal nothing. No refused call reaches the Raft log.
+/// Sends the same unauthorized requests to an empty server and a populated one. Both must return
+/// identical errors, so errors leak nothing. No rejected request reaches the Raft log.
 #[tokio::test]
 async fn each_rpc_refuses_alike_whatever_the_data_is() {
     let empty_cluster = start(1, &[]);
@@ -165,8 +165,9 @@ async fn each_rpc_refuses_alike_whatever_the_data_is() {
     assert_eq!(raft_index(&root).await, before, "a refused call has put something into the log");
 }
 
-/// A transaction whose compares cover too many keys is refused. An unauthorized caller could count
-/// keys with that error, so it gets the same response as for a small transaction.
+/// A transaction whose compares cover too many keys is rejected. That error would let an
+/// unauthorized client count keys, so such a client gets the same response as for a small
+/// transaction.
 #[tokio::test]
 async fn the_limit_on_compared_keys_tells_a_stranger_nothing() {
     let cluster = start(1, &[]);
@@ -207,7 +208,7 @@ async fn an_unauthorized_put_neither_reveals_the_quota_nor_raises_its_alarm() {
     assert!(root.ok("Alarm", json!({})).await["alarms"].is_null());
 }
 
-/// `each_rpc_refuses_alike_whatever_the_data_is` leaves out what a user may do with leases.
+/// Covers the lease RPCs that `each_rpc_refuses_alike_whatever_the_data_is` skips for users.
 #[tokio::test]
 async fn a_lease_with_keys_of_others_can_be_neither_used_nor_listed() {
     let cluster = start(1, &[]);
@@ -235,8 +236,8 @@ async fn a_lease_with_keys_of_others_can_be_neither_used_nor_listed() {
     }
 }
 
-/// Pages such as `/metrics` need no login. Each call counts as slow here, in case a page tells of
-/// slow calls.
+/// Endpoints such as `/metrics` are unauthenticated. Every request counts as slow here, in case an
+/// endpoint reports slow requests.
 #[tokio::test]
 async fn no_page_shows_a_key_a_value_or_a_credential() {
     let cluster = start(1, &["--metrics=extensive", "--warning-unary-request-duration=1ns"]);

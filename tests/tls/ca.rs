@@ -19,7 +19,7 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion};
 
-/// Each step takes less time, unless it hangs.
+/// A step that takes this long is considered hung.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) struct Ca(CertifiedIssuer<'static, KeyPair>);
@@ -140,7 +140,7 @@ impl Client {
         })
     }
 
-    /// Makes a handshake. With TLS 1.3, a refusal of the client shows with the first response only.
+    /// Performs a handshake. With TLS 1.3, a rejected client only finds out on its first read.
     pub(crate) async fn connect(&self, address: &str) -> io::Result<TlsStream<TcpStream>> {
         let stream = TcpStream::connect(address).await?;
         let name = ServerName::from(IpAddr::from([127, 0, 0, 1]));
@@ -154,7 +154,7 @@ impl Client {
         session.peer_certificates().expect("a server has one")[0].clone()
     }
 
-    /// Sends these bytes. Returns what the server responds until it closes the connection.
+    /// Sends `bytes` and returns everything the server sends before closing the connection.
     pub(crate) async fn exchange(&self, address: &str, bytes: &[u8]) -> io::Result<Vec<u8>> {
         let exchange = async {
             let mut stream = self.connect(address).await?;

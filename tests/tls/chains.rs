@@ -1,4 +1,4 @@
-//! Gives a table of certificate chains to detcd, and to the etcd that `DETCD_ETCD` names.
+//! Tests a table of certificate chains against detcd and the etcd binary in `DETCD_ETCD`.
 //!
 //! `cargo test --test tls chains -- --nocapture` prints the table.
 
@@ -26,7 +26,7 @@ use tokio_rustls::rustls::version::{TLS12, TLS13};
 enum Verdict {
     Accepted,
     Refused,
-    /// etcd accepts it. detcd does not, and its reason has this remedy.
+    /// Accepted by etcd but rejected by detcd, whose error suggests this fix.
     Stricter(&'static str),
 }
 
@@ -70,7 +70,8 @@ fn self_signed(subject: &Subject) -> String {
     subject.signed_by(subject)
 }
 
-/// Each signs the next. The first is trusted, and the client sends the others.
+/// Builds a chain in which each subject signs the next. The first is trusted, and the client sends
+/// the rest.
 fn chain(subjects: &[Subject]) -> Chain {
     let root = &subjects[0];
     let leaf = subjects.last().expect("there is one");
@@ -365,7 +366,7 @@ fn irregular() -> Vec<Case> {
     cases
 }
 
-/// Made by `openssl`, each with a root, a leaf and the key of the leaf.
+/// Cases generated with `openssl`, each with a root, a leaf and the leaf's key.
 fn made_by_openssl() -> Vec<Case> {
     let sections = include_str!("testdata/chains.pem").split("== ").skip(1);
     let cases = sections.map(|section| {
@@ -400,7 +401,7 @@ fn cases() -> Vec<Case> {
     .collect()
 }
 
-/// Whether the owner of each chain is served. Both versions of TLS must agree.
+/// Returns whether a client presenting each chain is served. TLS 1.2 and 1.3 must agree.
 async fn verdicts(binary: &Path, cases: &[Case]) -> Vec<bool> {
     let files = Files::new();
     let trusted: String = cases.iter().map(|case| &case.chain.trusted[..]).collect();
@@ -443,11 +444,11 @@ fn describe(is_served: bool) -> &'static str {
     if is_served { "accepted" } else { "refused" }
 }
 
-/// A real member accepts or refuses a client with each chain of the table, as the table says. With
-/// `DETCD_ETCD`, the table is checked against etcd too.
+/// A real member accepts or rejects each client chain as the table specifies. If `DETCD_ETCD` is
+/// set, the table is also checked against etcd.
 #[tokio::test]
 async fn chains_are_checked_as_etcd_checks_them() {
-    /// Go learnt these rules after the version that Debian builds its etcd with.
+    /// These rules were added to Go after the version that Debian uses to build etcd.
     const DEPEND_ON_GO: [&str; 4] = [
         "wildcard over an excluded name",
         "requireExplicitPolicy",
@@ -477,7 +478,7 @@ async fn chains_are_checked_as_etcd_checks_them() {
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
-/// How a member checks another one that it calls as `x.a.org`.
+/// Verifies a chain as a member does when dialing a peer at `x.a.org`.
 fn verify_server(chain: &Chain) -> anyhow::Result<()> {
     let files = Files::new();
     files.write("ca.crt", &chain.trusted);
@@ -509,8 +510,8 @@ fn a_server_needs_its_name_and_a_root_that_may_sign_for_servers() {
     }
 }
 
-/// A client can sign any number of certificates with its own key, to cost the server CPU time. The
-/// check begins at the root, and stops at the first issuer that is no CA.
+/// A client can sign any number of certificates with its own key to waste server CPU time.
+/// Verification therefore starts at the root and stops at the first issuer that is not a CA.
 #[test]
 fn a_chain_is_checked_from_the_root_down() {
     let root = ca();
@@ -535,16 +536,16 @@ fn chain_of_namesakes(count: usize) -> Chain {
     chain(&subjects)
 }
 
-/// Among CAs of one name, any could be the issuer of any other, which makes the search for a path
-/// expensive. A chain of 20 is accepted, and one of 101 is given up.
+/// CAs that share a name could each have issued any other, which makes path building expensive. A
+/// chain of 20 is accepted, but the search is aborted for a chain of 101.
 #[test]
 fn the_search_among_cas_of_one_name_is_bounded() {
     verify_server(&chain_of_namesakes(20)).expect("it is accepted");
     verify_server(&chain_of_namesakes(101)).expect_err("the search ends first");
 }
 
-/// Each invented intermediate that names the root as its issuer costs a signature check. The real
-/// one is found after a few of them, but not after 48.
+/// Each forged intermediate that claims the root as its issuer costs a signature check. The genuine
+/// one is found after a few forgeries, but not after 48.
 #[test]
 fn only_a_few_invented_intermediates_are_verified() {
     let root = ca();
@@ -561,8 +562,8 @@ fn only_a_few_invented_intermediates_are_verified() {
     verify_server(&after_invented(48)).expect_err("the search ends first");
 }
 
-/// detcd refuses a few chains that etcd accepts. For each, the error says which certificate is at
-/// fault, and how to fix it.
+/// detcd rejects a few chains that etcd accepts. Each error identifies the offending certificate
+/// and how to fix it.
 #[test]
 fn where_etcd_would_accept_the_reason_names_the_certificate_and_the_remedy() {
     for Case { name, verdict, chain } in cases() {
@@ -581,8 +582,8 @@ fn detcdctl_can_put(files: &Files, url: &str, chain: &Chain) -> bool {
     command.args(["put", "a", "b"]).run().status.success()
 }
 
-/// `detcdctl` works with an X.509 certificate of version 1. Any certificate is refused if its
-/// issuer is trusted but is no CA, and the member's log names that issuer.
+/// `detcdctl` works with an X.509 v1 certificate. Any certificate whose issuer is trusted but is
+/// not a CA is rejected, and the member logs that issuer.
 #[tokio::test]
 async fn a_version_1_certificate_works_and_an_issuer_that_is_no_ca_is_logged() {
     let files = Files::new();

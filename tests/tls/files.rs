@@ -5,7 +5,7 @@ use harness::scratch_dir;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// One CA, with its files in a directory of their own.
+/// A CA and a dedicated directory for its files.
 pub(crate) struct Files {
     pub(crate) dir: PathBuf,
     pub(crate) ca: Ca,
@@ -55,7 +55,7 @@ impl Files {
     }
 }
 
-/// Replaces a file at once: nobody reads half of it.
+/// Replaces a file atomically, so readers never see partial contents.
 pub(crate) fn replace(path: &Path, bytes: &[u8]) {
     let next = path.with_extension("next");
     fs::write(&next, bytes).expect("written");

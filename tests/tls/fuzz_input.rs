@@ -1,8 +1,8 @@
-//! Turns any bytes into TLS files and a handshake, and runs the certificate checks on them. The
-//! fuzzer `fuzz_certificates` and the tests in `fuzzed.rs` share this entry point.
+//! Turns arbitrary bytes into TLS files and a handshake, and runs the certificate checks on them.
+//! The `fuzz_certificates` fuzzer and the tests in `fuzzed.rs` share this entry point.
 //!
-//! A mutated certificate would nearly always fail at a length or at its signature. So an input has
-//! neither, and both are computed here. Each of its lines is a word and then DER as text:
+//! A mutated certificate would almost always fail a length or signature check, so inputs omit both
+//! and they are computed here. Each input line is a keyword followed by DER in text form:
 //!
 //! ```text
 //! sent a0{02{02}} 02{07} ... 30{31{30{06{550403} 0c{"alice"}}}} K ...
@@ -19,7 +19,7 @@
 //! | `crl` | the file of the revocation list |
 //! | `key` | the private key of the leaf |
 //! | `signature` | the leaf's signature of [`TRANSCRIPT`], as a handshake encodes it |
-//! | `pem` | a file for the readers of PEM |
+//! | `pem` | a file for the PEM parsers |
 
 use base64::Engine;
 use detcd_config::PortTls;
@@ -48,8 +48,8 @@ const ED25519: &[u8] = &[SEQUENCE, 5, 6, 3, 43, 101, 112];
 
 type Verdict = Result<(), Box<dyn Error>>;
 
-/// Runs all checks on `bytes`, with files in the existing directory `dir`. Returns the messages of
-/// those that refuse the input.
+/// Runs all checks on `bytes`, writing files to the existing directory `dir`. Returns the error
+/// messages from the checks that reject the input.
 ///
 /// # Panics
 /// If a check panics, or accepts a forged certificate.
@@ -69,7 +69,7 @@ pub(crate) fn check(bytes: &[u8], dir: &Path) -> Vec<String> {
     verdicts.into_iter().filter_map(Result::err).map(|error| error.to_string()).collect()
 }
 
-/// The decoded lines. What the input lacks is empty.
+/// The decoded input. Fields missing from the input are empty.
 #[derive(Default)]
 struct Input {
     roots: Vec<CertificateDer<'static>>,

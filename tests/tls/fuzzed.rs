@@ -21,7 +21,7 @@ fn seed(name: &str) -> String {
     fs::read_to_string(Path::new(CORPUS).join(name)).expect("the seed exists")
 }
 
-/// Why the input is refused; empty if it passes all checks.
+/// Returns the reasons the input is rejected, or an empty string if it passes all checks.
 fn refusals(input: impl AsRef<[u8]>) -> String {
     fuzz_input::check(input.as_ref(), &Files::new().dir).join("\n")
 }
@@ -35,8 +35,8 @@ fn the_seeds_pass_all_checks() {
     }
 }
 
-/// An edited input is signed anew, so the fuzzer gets past the signatures. Three edits are refused
-/// for a name constraint, a path length and a revocation.
+/// Mutated inputs are re-signed, so the fuzzer gets past signature verification. These three edits
+/// are rejected for a name constraint, a path length and a revocation.
 #[test]
 fn mutations_reach_the_checks_behind_the_signatures() {
     for (old, new, reason) in [
@@ -52,7 +52,7 @@ fn mutations_reach_the_checks_behind_the_signatures() {
 /// The error about an unknown extension stays short, even if its identifier has 50,000 bytes.
 #[test]
 fn a_huge_identifier_does_not_flood_the_log() {
-    // It replaces the identifier of the alternative names, and is marked as critical.
+    // Replace the subjectAltName OID and mark the extension as critical.
     let huge = format!("06{{{}}} 01{{ff}}", "7f".repeat(50_000));
     let found = refusals(seed("constraints").replace("06{551d11}", &huge));
     assert!(found.contains("has the extension") && found.len() < 500, "{found:.500}");
@@ -78,7 +78,7 @@ proptest! {
             input.splice(start..end, inserted);
         }
 
-        // The assertions are in `fuzz_input`, where the fuzzer has them too.
+        // The assertions are in `fuzz_input`, so that the fuzzer shares them.
         refusals(input);
     }
 }

@@ -1,23 +1,23 @@
-//! Writes certificates byte by byte, so that tests can make those that no library would.
+//! Builds certificates byte by byte, so that tests can create ones that no library would produce.
 
 use base64::Engine;
 use rcgen::{KeyPair, PublicKeyData, SigningKey};
 use std::rc::Rc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-// The object identifiers of extended key usages.
+// Extended key usage OIDs.
 pub(crate) const SERVER_AUTH: &[u8] = &[43, 6, 1, 5, 5, 7, 3, 1];
 pub(crate) const CLIENT_AUTH: &[u8] = &[43, 6, 1, 5, 5, 7, 3, 2];
 pub(crate) const ANY_USAGE: &[u8] = &[85, 29, 37, 0];
 
-// The tags of alternative names.
+// Subject alternative name tags.
 pub(crate) const EMAIL: u8 = 0x81;
 pub(crate) const DNS: u8 = 0x82;
 pub(crate) const URI: u8 = 0x86;
 pub(crate) const IP: u8 = 0x87;
 pub(crate) const DIRECTORY: u8 = 0xa4;
 
-// The tags of DER.
+// DER tags.
 pub(crate) const BOOLEAN: u8 = 1;
 pub(crate) const INTEGER: u8 = 2;
 pub(crate) const BIT_STRING: u8 = 3;
@@ -65,7 +65,7 @@ fn encoded(tag: u8, name: &str) -> Vec<u8> {
     der(SEQUENCE, &der(SET, &der(SEQUENCE, &common)))
 }
 
-/// The first second of a year, which is given by its last two digits.
+/// Encodes the first second of a two-digit year.
 fn new_year(year: u8) -> Vec<u8> {
     der(UTC_TIME, format!("{year:02}0101000000Z").as_bytes())
 }
@@ -77,7 +77,7 @@ pub(crate) struct Subject {
     pub(crate) key: Rc<KeyPair>,
     pub(crate) serial: u32,
     version: u8,
-    /// The type of string that its name is written as.
+    /// The ASN.1 string type of the name.
     name_tag: u8,
     /// The last two digits of the first and the last year.
     years: (u8, u8),
@@ -85,7 +85,7 @@ pub(crate) struct Subject {
 }
 
 impl Subject {
-    /// Version 3, valid from 2001 to 2049, without extensions, and with a name of its own.
+    /// Creates a v3 subject with a unique name and no extensions, valid from 2001 to 2049.
     pub(crate) fn new() -> Subject {
         let serial = SERIALS.fetch_add(1, Ordering::Relaxed);
         let name = format!("n{serial:x}");
@@ -105,7 +105,7 @@ impl Subject {
         Subject { version: 1, ..self }
     }
 
-    /// Sets the common name, and the type of string that it is written as.
+    /// Sets the common name and its ASN.1 string type.
     pub(crate) fn called(self, name_tag: u8, name: &str) -> Subject {
         Subject { name_tag, name: name.to_string(), ..self }
     }
@@ -170,7 +170,7 @@ impl Subject {
         self.critical(NAME_CONSTRAINTS, &der(0xa0, &der(SEQUENCE, &der(tag, base))))
     }
 
-    /// Forbids this CA to sign for names below `base`.
+    /// Prevents this CA from signing for names under `base`.
     pub(crate) fn excludes(self, tag: u8, base: &[u8]) -> Subject {
         self.critical(NAME_CONSTRAINTS, &der(0xa1, &der(SEQUENCE, &der(tag, base))))
     }

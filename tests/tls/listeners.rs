@@ -31,7 +31,7 @@ fn config(args: &[&str]) -> Config {
     }
 }
 
-/// As in etcd, a wildcard in the flag is no pattern: it must be in the certificate too.
+/// As in etcd, a wildcard in the flag is matched literally, so the certificate must contain it too.
 #[tokio::test]
 async fn an_allowed_host_name_may_be_that_of_a_wildcard_certificate() {
     let files = Files::new();
@@ -102,7 +102,7 @@ async fn a_cluster_with_auto_tls_serves_over_self_signed_certificates() {
         use_https(&mut member.client_url);
     });
 
-    // The dialer of members accepts such a certificate, if it is told to.
+    // The peer dialer accepts self-signed certificates when configured to.
     let config = config(&["--peer-auto-tls"]);
     let checks = Arc::new(Checks::new(&config.tls.members).expect("no files"));
     let dialer =

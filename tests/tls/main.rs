@@ -1,4 +1,4 @@
-//! Tests of TLS and of unix sockets, with real processes on loopback and certificates made here.
+//! TLS and Unix socket tests, using real processes on loopback and generated certificates.
 
 mod ca;
 mod chains;

@@ -12,8 +12,8 @@ use tonic::transport::Channel;
 
 const WARNING: &str = "may act as a member";
 
-/// Members form a cluster over mutual TLS. The peer port refuses a certificate with a name that is
-/// not allowed, from another CA or for another address, and a client without one.
+/// Members form a cluster over mTLS. The peer port rejects clients with no certificate, and
+/// certificates with a disallowed name, from another CA, or for another address.
 #[tokio::test]
 async fn members_know_each_other_by_certificates() {
     let files = Files::new();
@@ -40,7 +40,7 @@ async fn members_know_each_other_by_certificates() {
     let elsewhere = rcgen::SanType::IpAddress(IpAddr::from([192, 0, 2, 1]));
     let refused = [
         Some(files.ca.sign(3, "client")),
-        // These two have an allowed name, but as a name of the other kind.
+        // These two have an allowed name in the wrong field (URI versus common name).
         Some(files.ca.sign_for(6, "alice", &[rcgen::SanType::URI("server".try_into().unwrap())])),
         Some(files.ca.sign(7, "spiffe://example.org/x")),
         Some(Ca::new("ca").sign(4, "server")),
@@ -51,7 +51,7 @@ async fn members_know_each_other_by_certificates() {
         assert!(!Client::new(&files.ca, pair.as_ref()).is_served(&address).await);
     }
 
-    // One failure a second is logged.
+    // Failures are logged at most once per second.
     let begin = Instant::now();
     let words = "client certificate authentication failed";
     while !cluster.log(0).expect("a log").contains(words) {
@@ -87,12 +87,12 @@ async fn members_may_have_keys_on_the_curve_p_521() {
     }
 }
 
-/// What `detcdutl check` prints about the flags of a member.
+/// Returns the output of `detcdutl check` for a member's flags.
 fn detcdutl_check(flags: &[String]) -> String {
     detcdutl().arg("check").args(flags).run().combined()
 }
 
-/// What `detcdctl` prints for the words of `line`, with the files `NAME.crt` and `NAME.key`.
+/// Runs `detcdctl` with `line` using `NAME.crt` and `NAME.key`, and returns its output.
 fn detcdctl_as(name: &str, files: &Files, cluster: &Cluster, line: &str) -> String {
     let mut command = detcdctl(&cluster.endpoints()[0]);
     command.arg(files.flag("cacert", "ca.crt"));
@@ -141,7 +141,7 @@ fn doctor_and_check_and_the_log_find_a_peer_port_that_accepts_clients() {
     );
 }
 
-/// What `detcdutl check` prints for a member that listens at these lists of URLs.
+/// Returns the output of `detcdutl check` for a member listening on these URLs.
 fn check_with_urls(flags: &[String], clients: &str, peers: &str) -> String {
     let urls = [
         format!("--listen-client-urls={clients}"),
@@ -151,8 +151,8 @@ fn check_with_urls(flags: &[String], clients: &str, peers: &str) -> String {
     detcdutl_check(&[flags, &urls].concat())
 }
 
-/// `detcdutl check` warns of one plain URL beside those with TLS. It also warns if the clients' CA
-/// is an intermediate of the members' CA.
+/// `detcdutl check` warns about a plaintext URL among TLS ones, and about a client CA that is an
+/// intermediate of the peer CA.
 #[test]
 fn check_judges_each_listener_and_follows_an_intermediate() {
     let files = Files::new();
@@ -197,13 +197,13 @@ fn a_missing_issuer_and_an_unreachable_port_are_not_taken_for_safe() {
         use_https(&mut member.peer_url);
     });
 
-    // No file has the intermediate that links the CA of the clients to that of the members.
+    // No file contains the intermediate that links the client CA to the peer CA.
     let doctor = detcdctl_as("server", &files, &cluster, "doctor");
     for text in [doctor, detcdutl_check(&cluster.flags(0)), cluster.log(0).expect("a log")] {
         assert!(text.contains("cannot tell") && text.contains("--peer-cert-allowed-cn"), "{text}");
     }
 
-    // With the whole chain, `doctor` gets into the peer port.
+    // With the full chain, `doctor` can connect to the peer port.
     let issuers = client_ca.signed_by(&intermediate) + &intermediate.signed_by(&root);
     files.write("server.crt", server.signed_by(&client_ca) + &issuers);
     let doctor = detcdctl_as("server", &files, &cluster, "doctor");

@@ -17,7 +17,7 @@ use std::time::Duration;
 async fn every_change_of_a_file_counts_from_the_next_connection() {
     let files = Files::new();
     files.write("crl", files.ca.revoke(&[]));
-    // The list of host names holds only without TLS, as in etcd.
+    // As in etcd, the host whitelist applies only without TLS.
     let more = vec![files.flag("client-crl-file", "crl"), "--host-whitelist=b".to_string()];
     let flags = [files.flags("", 1), more].concat();
     let cluster = start(1, &flags, |member| use_https(&mut member.client_url));
@@ -36,11 +36,11 @@ async fn every_change_of_a_file_counts_from_the_next_connection() {
     assert!(!foreigner.is_served(&address).await, "signed by another CA");
     assert!(!Client::new(&files.ca, None).is_served(&address).await, "no certificate");
 
-    // The certificate of alice is revoked.
+    // Revoke alice's certificate.
     files.write("crl", files.ca.revoke(&[2, 77]));
     assert!(!alice.is_served(&address).await && bob.is_served(&address).await);
 
-    // Another certificate, whose key comes later.
+    // Replace the server certificate before its key.
     let before = bob.server_certificate(&address).await;
     let renewed = files.ca.sign(5, "server");
     files.write("server.crt", &renewed.cert);
@@ -50,7 +50,7 @@ async fn every_change_of_a_file_counts_from_the_next_connection() {
     files.write("server.key", &renewed.key);
     assert_eq!(bob.server_certificate(&address).await, renewed.der());
 
-    // Two CAs, and then only the other one.
+    // Trust both CAs, then only the new one.
     files.write("ca.crt", files.ca.pem() + &other.pem());
     assert!(foreigner.is_served(&address).await && bob.is_served(&address).await);
     files.write("ca.crt", other.pem());
@@ -61,8 +61,8 @@ async fn every_change_of_a_file_counts_from_the_next_connection() {
     assert!(log.contains("rejected connection on client endpoint"), "{log}");
 }
 
-/// All TLS files are replaced 40 times while clients connect. At no moment is a valid client
-/// refused, or one with a revoked or foreign certificate served.
+/// All TLS files are replaced 40 times while clients connect. A valid client is never rejected, and
+/// one with a revoked or untrusted certificate is never served.
 #[tokio::test]
 async fn while_files_are_replaced_each_client_is_checked_as_before() {
     let files = Files::new();
@@ -87,7 +87,7 @@ async fn while_files_are_replaced_each_client_is_checked_as_before() {
             replace(&dir.join("crl"), &list);
             replace(&dir.join("ca.crt"), (ca.clone() + &extra_cas[turn % 2]).as_bytes());
             std::thread::sleep(Duration::from_millis(50));
-            // On a busy machine, the files wait for the clients.
+            // Wait for the clients to keep up on a busy machine.
             if turn % 3 == 0 && was_served.recv().is_err() {
                 return;
             }

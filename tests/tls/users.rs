@@ -1,4 +1,4 @@
-//! Users who are authenticated by the common name of their certificate.
+//! Authentication by client certificate common name.
 
 use crate::ca::{Client, TIMEOUT};
 use crate::files::Files;
@@ -52,7 +52,7 @@ async fn connect(files: &Files, url: &str, name: &str) -> Channel {
     endpoint.connect_with_connector(Dialer(Arc::new(client))).await.expect("a connection")
 }
 
-/// Turns authentication on, with `root` and `bob` who both have the role `root`.
+/// Enables authentication with users `root` and `bob`, both of whom have the `root` role.
 async fn enable_auth(channel: &Channel) {
     let mut auth = AuthClient::new(channel.clone());
     for name in ["root", "bob"] {
@@ -95,8 +95,8 @@ async fn auth_enable_ends_only_the_watches_of_certificates_without_the_right() {
     }
 }
 
-/// A user loses the role `root` while a follower is suspended. When it resumes, it refuses that
-/// user a snapshot, although it may not have applied the change yet.
+/// A user loses the `root` role while a follower is suspended. On resuming, the follower rejects
+/// that user's snapshot request even if it has not applied the change yet.
 #[tokio::test]
 async fn a_member_that_lags_behind_gives_no_backup_to_a_certificate_that_has_lost_root() {
     let files = Files::new();
@@ -113,7 +113,7 @@ async fn a_member_that_lags_behind_gives_no_backup_to_a_certificate_that_has_los
     AuthClient::new(bob.clone()).user_list(api::AuthUserListRequest {}).await.expect("he may");
 
     cluster.freeze(follower).expect("a signal");
-    // The change must not be the first thing that the member reads when it goes on.
+    // Queue other entries so that the change is not the first thing the member reads on resuming.
     for _ in 0..20 {
         put(root.clone(), &"x".repeat(50_000)).await.expect("root may");
     }
@@ -121,7 +121,7 @@ async fn a_member_that_lags_behind_gives_no_backup_to_a_certificate_that_has_los
     AuthClient::new(root).user_revoke_role(revoke).await.expect("he has it");
 
     let thaw = async {
-        // The call is refused whenever it arrives. It proves more if it is there first.
+        // The request is rejected regardless, but the test is stronger if it arrives first.
         tokio::time::sleep(Duration::from_millis(100)).await;
         cluster.signal(follower, "-CONT").expect("a signal");
     };
@@ -138,7 +138,7 @@ async fn a_certificate_without_a_common_name_may_check_the_health_and_no_more() 
     enable_auth(&connect(&files, url, "root").await).await;
     let monitor = connect(&files, url, "").await;
 
-    // `etcdctl endpoint health` takes this refusal for a sign of health, and then lists the alarms.
+    // `etcdctl endpoint health` treats this error as healthy, and then lists the alarms.
     let read = api::RangeRequest { key: "health".into(), ..Default::default() };
     let refusal = KvClient::new(monitor.clone()).range(read).await.expect_err("no access");
     assert_eq!(refusal.message(), "etcdserver: permission denied");
@@ -152,8 +152,8 @@ async fn a_certificate_without_a_common_name_may_check_the_health_and_no_more() 
     assert_eq!(refusal.expect_err("it is not root").message(), "etcdserver: user name is empty");
 }
 
-/// The certificate of `root` works without root's password. But with the token of another user, the
-/// client has only that user's permissions.
+/// Root's certificate works without a password, but a client that also sends another user's token
+/// gets only that user's permissions.
 #[tokio::test]
 async fn a_certificate_replaces_a_password_but_a_token_takes_precedence() {
     let files = Files::new();
@@ -179,7 +179,7 @@ async fn a_certificate_replaces_a_password_but_a_token_takes_precedence() {
     assert_eq!(refusal.message(), "etcdserver: permission denied");
 }
 
-/// Full disks can cause an outage, and nobody can log in during one.
+/// Full disks can cause an outage, during which password login is impossible.
 #[tokio::test]
 async fn without_a_leader_only_a_certificate_with_the_role_root_may_defragment() {
     let files = Files::new();
@@ -215,8 +215,8 @@ async fn post_json(client: &Client, address: &str, path: &str, token: &str, body
     String::from_utf8(response).expect("text")
 }
 
-/// As in etcd, the JSON gateway does not take a certificate's common name for the user, so even
-/// root needs a token. The audit log still names the certificate.
+/// As in etcd, the JSON gateway does not authenticate by certificate common name, so even root
+/// needs a token. The audit log still records the certificate.
 #[tokio::test]
 async fn a_client_certificate_does_not_authenticate_a_json_call() {
     let files = Files::new();

@@ -1,4 +1,4 @@
-//! What clients get from etcd's libraries for gRPC and HTTP, such as deadlines and compression.
+//! Behavior that etcd inherits from its gRPC and HTTP libraries, such as deadlines and compression.
 //! These tests also pass with etcd 3.7 as `DETCD_PROGRAM`.
 
 use crate::binary;
@@ -22,12 +22,12 @@ use tonic::{Code, Status};
 
 const PUT: &str = "etcdserverpb.KV/Put";
 const WATCH: &str = "etcdserverpb.Watch/Watch";
-/// A `PutRequest` for the key `k`, in Protocol Buffers.
+/// A protobuf-encoded `PutRequest` for the key `k`.
 const PUT_KEY: &[u8] = b"\x0a\x01k";
-/// A `WatchRequest` that creates a watcher of the key `k`.
+/// A `WatchRequest` that creates a watcher on the key `k`.
 const WATCH_KEY: &[u8] = b"\x0a\x03\x0a\x01k";
 
-/// One member, and a client of HTTP/2 that knows nothing of gRPC, and so never gives a call up.
+/// A member and a raw HTTP/2 client, which never enforces gRPC deadlines itself.
 struct Member {
     url: String,
     client: SendRequest<Full<Bytes>>,
@@ -44,7 +44,8 @@ impl Member {
         Member { url, client, _cluster: cluster }
     }
 
-    /// The status of a call. A reset with `CANCEL` counts as a deadline, as in gRPC's clients.
+    /// Sends an RPC and returns its status. As in gRPC clients, a `CANCEL` reset counts as an
+    /// exceeded deadline.
     async fn call(&self, method: &str, header: (&str, &str), body: Vec<u8>) -> Status {
         let request = Request::post(format!("{}/{method}", self.url));
         let mut request = request.body(Full::new(body.into())).expect("it is valid");
@@ -56,7 +57,7 @@ impl Member {
         let ended = bounded(async {
             let (head, body) = self.client.clone().send_request(request).await?.into_parts();
             let body = body.collect().await?;
-            // A call that fails at once has its status in the headers, and no trailers.
+            // An RPC that fails immediately has its status in the headers and no trailers.
             Ok::<_, hyper::Error>(body.trailers().cloned().unwrap_or(head.headers))
         });
         match ended.await {
@@ -66,7 +67,7 @@ impl Member {
         }
     }
 
-    /// The whole response to a call in JSON.
+    /// Sends a JSON gateway request and returns the full response.
     async fn json(&self, path: &str, timeout: &str, body: &str) -> http::Response {
         let request = http::Request::post(&self.url, &format!("/v3/{path}"))
             .http_1_1()
@@ -75,7 +76,7 @@ impl Member {
         bounded(request.send_async()).await.expect("a response")
     }
 
-    /// Waits until the store has this revision and so many keys.
+    /// Waits until the store is at `revision` and holds `count` keys.
     async fn wait_for(&self, revision: i64, count: i64) {
         let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
         let wait = async {
@@ -123,7 +124,7 @@ async fn a_caller_leaves_its_queue_at_its_deadline() {
     assert_eq!([lock.code(), campaign.code()], [Code::DeadlineExceeded; 2]);
     assert_eq!(json.status, 504, "{json:?}");
 
-    // Each of the three has written its key and deleted it.
+    // Each of the three waiters created and then deleted its key.
     member.wait_for(2 + 3 * 2, 1).await;
 }
 
@@ -159,7 +160,7 @@ fn gzip(message: &[u8]) -> Vec<u8> {
     framed(1, &encoder.finish().expect("it is in memory"))
 }
 
-/// A compressed put whose value has this many bytes.
+/// Builds a compressed put with a value of the given size.
 fn compressed_put(bytes: usize) -> Vec<u8> {
     let put = PutRequest { key: "k".into(), value: vec![7; bytes].into(), ..Default::default() };
     gzip(&put.encode_to_vec())
@@ -233,12 +234,12 @@ async fn no_limit_of_streams_is_announced_by_default() {
     let mut settings = vec![0; length.into()];
     bounded(socket.read_exact(&mut settings)).await.expect("its settings");
 
-    // A setting is an id of two bytes and a value of four.
+    // Each setting is a 2-byte ID followed by a 4-byte value.
     let has_limit = settings.chunks(6).any(|setting| setting[1] == MAX_CONCURRENT_STREAMS);
     assert!(kind == SETTINGS && !has_limit, "{settings:?}");
 }
 
-/// A probe with `nc` closes its sending side, and an endpoint may end with a slash.
+/// Probes that use `nc` half-close the connection, and endpoints may have a trailing slash.
 #[tokio::test]
 async fn pages_are_served_to_simple_scripts() {
     let member = Member::start().await;

@@ -11,7 +11,7 @@ use std::net::TcpStream;
 use std::time::Duration;
 use tonic::Code;
 
-/// Limit for a start or an end on a busy machine.
+/// Timeout for startup or shutdown on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Sends invalid bytes, and reads until the server closes the connection or stays silent.
@@ -73,7 +73,7 @@ async fn a_member_of_another_cluster_is_not_heard() {
     put(&url, "key", "value").await.expect("a put");
     let term = status(&url).await.expect("a status").raft_term;
 
-    // The other cluster has two members, and takes our member for its second one.
+    // Configure a separate two-member cluster that lists our member as its second peer.
     let mut foreign = Cluster::prepare(&binary(), 2, &[]).expect("another cluster is prepared");
     foreign.members[1].peer_url.clone_from(&ours.members[0].peer_url);
     foreign.spawn(0).expect("the other cluster starts");
@@ -150,7 +150,7 @@ async fn bad_requests_get_the_texts_of_etcd() {
     assert_eq!(status.code(), Code::Unimplemented, "{status:?}");
 }
 
-/// Calls a method that no service has.
+/// Calls a nonexistent method.
 async fn call_nonsense(
     mut client: tonic::client::Grpc<tonic::transport::Channel>,
 ) -> tonic::Status {

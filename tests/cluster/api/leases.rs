@@ -1,4 +1,4 @@
-//! A renewal needs no disk, and a lease may have a negative id.
+//! Lease renewals do not depend on disk I/O, and lease IDs may be negative.
 
 use crate::binary;
 use crate::support::client::{CALL_MAX, bounded, channel, put};
@@ -25,7 +25,7 @@ async fn write_for_ever(url: &str) {
     }
 }
 
-/// The first renewal after a change of leader must not wait for a commit, as in etcd.
+/// As in etcd, the first renewal after a leader change must not wait for a commit.
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: LD_PRELOAD")]
 async fn a_lease_is_kept_by_a_new_leader_that_can_commit_nothing() {
@@ -55,7 +55,7 @@ async fn a_lease_is_kept_by_a_new_leader_that_can_commit_nothing() {
     assert_eq!(renew(&urls[0], 1).await, TTL);
 }
 
-/// The leader's disk is not so much slower that it would step aside.
+/// The leader's disk is slower than its peers', but not enough to trigger a leadership transfer.
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: LD_PRELOAD")]
 async fn a_leader_that_applies_late_renews_all_leases_but_those_that_were_revoked() {

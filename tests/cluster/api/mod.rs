@@ -1,9 +1,9 @@
-//! What a client sees of the API, beyond the results of ordinary calls.
+//! Client-visible API behavior beyond the results of ordinary requests.
 //!
 //! - [`grpc`]: deadlines, compression and other details of gRPC and HTTP.
 //! - [`invalid_input`]: invalid bytes and invalid requests.
 //! - [`leases`]: leases across leader changes and restores.
-//! - [`require_leader`]: streams that end without a leader.
+//! - [`require_leader`]: streams that close when the leader is lost.
 //! - [`websocket`]: the JSON gateway over WebSocket.
 
 mod grpc;

@@ -1,5 +1,4 @@
-//! A stream with the metadata `hasleader` ends when its member loses the leader. Other streams stay
-//! open.
+//! Streams with `hasleader` metadata close when the member loses its leader; others stay open.
 
 use crate::binary;
 use crate::support::client::{CALL_MAX, bounded, channel, put, status, wait_writable};
@@ -61,7 +60,7 @@ async fn only_streams_that_require_a_leader_end_without_one() {
     timeout(ELECTION_TIMEOUT, plain_watch.message()).await.expect_err("it stays open");
 }
 
-/// A client behind a proxy opens its watch again as soon as its member has died.
+/// A client behind a proxy reopens its watch as soon as its member dies.
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: LD_PRELOAD")]
 async fn a_stream_that_requires_a_leader_opens_during_a_short_election() {
@@ -69,7 +68,7 @@ async fn a_stream_that_requires_a_leader_opens_during_a_short_election() {
     let urls = cluster.endpoints();
     move_leader(&urls, 0).await;
 
-    // The election can't end, so the watch is certain to be opened during it.
+    // Stall the election to guarantee that the watch is opened during it.
     disks[1].hang();
     disks[2].hang();
     cluster.kill(0).expect("the leader dies");
@@ -81,7 +80,7 @@ async fn a_stream_that_requires_a_leader_opens_during_a_short_election() {
     let mut watches = WatchClient::new(channel(&urls[1]));
     let watch = open(watches.watch(require_leader(unending(create.clone())))).await;
 
-    // After a long one, open streams end, and new ones are refused.
+    // After a prolonged election, open streams close and new ones are rejected.
     expect_no_leader("watch", watch).await;
     let refusal = bounded(watches.watch(require_leader(unending(create)))).await;
     assert_eq!(refusal.expect_err("there is no leader").message(), NO_LEADER);

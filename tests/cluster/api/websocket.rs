@@ -1,4 +1,4 @@
-//! Calls of the JSON gateway over WebSocket. The tests named `as_in_etcd_...` pass on etcd 3.7 too.
+//! The JSON gateway over WebSocket. Tests named `as_in_etcd_...` also pass on etcd 3.7.
 
 use crate::binary;
 use crate::support::client::{channel, put};
@@ -17,7 +17,7 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data, O
 use tokio_tungstenite::tungstenite::{Error, Message};
 use tokio_tungstenite::{WebSocketStream, client_async};
 
-/// Every step takes less time, unless it hangs.
+/// A step that takes this long is considered hung.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
 type Socket = WebSocketStream<TcpStream>;
@@ -29,7 +29,7 @@ fn start(flags: &[&str]) -> (Cluster, String) {
     (cluster, url)
 }
 
-/// The error is the HTTP status of a refused handshake.
+/// Opens a WebSocket, or returns the HTTP status if the handshake is rejected.
 async fn open(url: &str, path: &str, headers: Headers<'_>) -> Result<Socket, u16> {
     let address = url.trim_start_matches("http://");
     let mut request = format!("ws://{address}/v3/{path}").into_client_request().unwrap();
@@ -61,7 +61,7 @@ async fn close_code(socket: &mut Socket) -> CloseCode {
     frame.code
 }
 
-/// A pong also proves that the member has read all that was sent before.
+/// Pings the member. A pong also proves that it has read everything sent earlier.
 async fn is_open(socket: &mut Socket) -> bool {
     if socket.send(Message::Ping("".into())).await.is_err() {
         return false;
@@ -87,7 +87,7 @@ async fn post(url: &str, path: &str, body: Value) -> Value {
     serde_json::from_str(&response.body).unwrap()
 }
 
-/// Returns a token of `root`.
+/// Enables authentication and returns a token for `root`.
 async fn enable_auth(url: &str) -> String {
     let root = json!({ "name": "root", "password": "secret" });
     post(url, "auth/user/add", root.clone()).await;
@@ -119,7 +119,7 @@ async fn as_in_etcd_a_watch_streams_both_ways_and_ends_with_its_client() {
     socket.send(Message::binary(watch("b").to_string())).await.unwrap();
     assert_eq!(next_json(&mut socket).await["result"]["watch_id"], "1");
 
-    // An event is one message, however long it is.
+    // Each event arrives as a single message, regardless of size.
     for length in [1, 1_000_000, 2] {
         let value = "v".repeat(length);
         put(&url, "b", &value).await.unwrap();
@@ -233,7 +233,7 @@ async fn unfinished_messages_count_against_the_memory_of_their_client() {
         }
     }
 
-    // The member refuses new ones, or closes old ones.
+    // The member either rejects new connections or closes old ones.
     let mut held = 0;
     for socket in &mut sockets {
         held += usize::from(is_open(socket).await);

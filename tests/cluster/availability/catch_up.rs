@@ -1,5 +1,5 @@
-//! Tests that a member that was down while the log was released catches up with a snapshot, and
-//! that its watchers miss nothing.
+//! A member that was down while the log was compacted catches up from a snapshot, and its watchers
+//! miss no events.
 
 use crate::binary;
 use crate::support::client::{CALL_MAX, bounded, channel, kv};
@@ -16,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// Far more entries than the log keeps.
 const WRITES: usize = 400;
 
-/// The revisions that a watch of `w/` from `start` on receives, up to `end`.
+/// Watches `w/` from revision `start` and returns the revisions received, up to `end`.
 async fn watched_revisions(url: &str, start: i64, end: i64) -> Vec<i64> {
     let create = pb::WatchCreateRequest {
         key: "w/".into(),
@@ -54,7 +54,7 @@ async fn a_member_that_fell_behind_the_log_comes_back_by_a_snapshot() {
     let lagging = (leader_index + 1) % urls.len();
     cluster.kill(lagging).expect("the member dies");
 
-    // The leader releases the entries that the stopped member lacks.
+    // Write enough that the leader discards the entries the stopped member needs.
     let mut last = first;
     for number in 0..WRITES {
         let value = format!("{number:0>100}");
@@ -79,7 +79,7 @@ async fn a_member_that_fell_behind_the_log_comes_back_by_a_snapshot() {
         "every event once, in order"
     );
 
-    // The member has stored its new state, so it also survives a kill.
+    // The installed state is durable, so it survives a kill.
     cluster.kill(lagging).expect("the member dies");
     cluster.spawn(lagging).expect("the member starts again");
     cluster.wait_ready(lagging, TIMEOUT).expect("the member serves again");

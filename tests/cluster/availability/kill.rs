@@ -1,5 +1,4 @@
-//! Tests that leaders killed under load lose no acknowledged write, and that writes soon succeed
-//! again.
+//! Killing the leader under load loses no acknowledged writes, and writes resume quickly.
 
 use crate::binary;
 use crate::support::client::{CALL_MAX, get_request, kv};
@@ -13,9 +12,9 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tonic::transport::Channel;
 
-/// Number of clients that write all the time.
+/// Number of continuously writing clients.
 const WRITERS: usize = 8;
-/// A writer gives up a put after this time. The outcome is then unknown, and the writer continues.
+/// Timeout for a put. The writer treats the outcome as unknown and continues.
 const PUT_MAX: Duration = Duration::from_secs(5);
 /// How often a put is sent to each surviving member while the test waits for a success.
 const PERIOD: Duration = Duration::from_millis(10);
@@ -49,17 +48,15 @@ async fn writer(
                 all.lock().expect("no writer panics").insert(key, header.revision);
             }
 
-            // The call was refused at once, as by a dead member. Wait, instead of using all CPU
-            // time.
+            // The request failed fast, for example on a dead member. Back off to avoid spinning.
             Ok(Err(_)) => tokio::time::sleep(Duration::from_millis(5)).await,
             Err(_) => {}
         }
     }
 }
 
-/// Sends puts to the surviving members until one succeeds. Returns the time since `killed`. The
-/// writers can't measure this, because all of them may be waiting for a response of the dead
-/// leader.
+/// Sends puts to the surviving members until one succeeds, and returns the time since `killed`. The
+/// writers cannot measure this because they may all be blocked on the dead leader.
 async fn next_success(killed: Instant, survivors: &[KvClient<Channel>]) -> Option<Duration> {
     let (sender, mut first) = mpsc::channel::<Duration>(1);
     while killed.elapsed() < GAP_MAX {
@@ -90,7 +87,7 @@ async fn check(url: &str, all: &BTreeMap<String, i64>) {
     }
 }
 
-/// The revision of the last change of a key. `None` if the key does not exist.
+/// Returns the key's mod revision, or `None` if the key does not exist.
 async fn mod_revision(url: &str, key: &str) -> Option<i64> {
     let mut client = kv(url);
     let call = client.range(get_request(key, false));
@@ -104,7 +101,7 @@ async fn no_acknowledged_write_is_lost_when_leaders_are_killed() {
     kill_leaders(kills, &[]).await;
 }
 
-/// Most kills happen while a checkpoint is made and while values are read from disk.
+/// With these flags, most kills occur during a checkpoint and while values are read from disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_acknowledged_write_is_lost_around_checkpoints() {
     kill_leaders(4, &["--snapshot-count=20", "--resident-bytes=1000"]).await;

@@ -1,5 +1,4 @@
-//! Tests thousands of clients at once while nothing can be committed: all of them wait, and all
-//! succeed afterwards.
+//! Thousands of concurrent writes wait while nothing can be committed, and all succeed afterward.
 
 use crate::binary;
 use crate::support::client::{CALL_MAX, channel, kv};
@@ -12,9 +11,9 @@ use tonic::Status;
 const CLIENTS: usize = 8_000;
 const CONNECTIONS: usize = 50;
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Shorter than the leader needs to notice that the others are gone.
+/// Less than the time it takes the leader to detect quorum loss.
 const STOPPED_MAX: Duration = Duration::from_secs(7);
-/// About 30 KiB for each client, in a build without optimisation.
+/// Allows about 30 KiB per client in an unoptimized build.
 const MEMORY_MIB_MAX: f64 = 300.0;
 
 fn signal(pids: &[u32], name: &str) {
@@ -23,7 +22,7 @@ fn signal(pids: &[u32], name: &str) {
     }
 }
 
-/// The number of requests that wait for their outcome.
+/// Returns the number of pending proposals.
 fn pending_proposals(url: &str) -> usize {
     let metrics = http::get(url, "/metrics").body;
     let mut lines = metrics.lines();
@@ -44,7 +43,7 @@ async fn thousands_of_puts_wait_for_a_quorum_and_are_served() {
     let others: Vec<u32> =
         (0..3).filter(|member| *member != leader_index).map(|m| pids[m]).collect();
 
-    // Without the others nothing is committed.
+    // Pause both followers so that nothing can be committed.
     signal(&others, "-STOP");
 
     let channels: Vec<_> = (0..CONNECTIONS).map(|_| channel(&urls[leader_index])).collect();

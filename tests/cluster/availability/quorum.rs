@@ -1,4 +1,4 @@
-//! Tests the responses of a member that is the only one left of three.
+//! Behavior of the only running member in a three-member cluster.
 
 use crate::binary;
 use crate::support::client::{bounded, get_request, kv, put, put_request, status, wait_writable};
@@ -7,14 +7,14 @@ use harness::{Cluster, eventually_async};
 use std::time::{Duration, Instant};
 use tonic::{Code, Status};
 
-/// Five seconds and two election timeouts, as in etcd.
+/// Five seconds plus two election timeouts, as in etcd.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
-/// Added to the server's time limits, for a busy machine.
+/// Margin added to the server's timeouts to allow for a busy machine.
 const SLACK: Duration = Duration::from_secs(4);
 /// The limit for an immediate response on a busy machine.
 const IMMEDIATE: Duration = Duration::from_secs(1);
 
-/// Waits until the member knows no leader.
+/// Waits until the member reports no leader.
 async fn without_leader(url: &str) {
     eventually_async(Duration::from_secs(15), &format!("{url} has no leader"), async || {
         status(url).await.is_ok_and(|status| status.leader == 0)
@@ -22,7 +22,7 @@ async fn without_leader(url: &str) {
     .await;
 }
 
-/// Checks code and text of a response, and that it took a time between these limits.
+/// Checks a response's status code and message, and that its latency is within `between`.
 fn expect<T: std::fmt::Debug>(
     what: &str,
     response: Result<T, Status>,
@@ -55,7 +55,7 @@ async fn a_member_alone_refuses_and_says_why() {
     assert!(errors.iter().any(|text| text == "etcdserver: no leader"), "{errors:?}");
     assert!(begin.elapsed() < 2 * IMMEDIATE, "what needs no quorum does not wait");
 
-    // Calls that require a leader are refused once an election has taken an election timeout.
+    // Requests that require a leader are rejected once an election outlasts the election timeout.
     tokio::time::sleep(Duration::from_millis(1500)).await;
     let begin = Instant::now();
     let mut request = tonic::Request::new(put_request("key", "value"));

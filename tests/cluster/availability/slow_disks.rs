@@ -1,4 +1,4 @@
-//! A member gives up its leadership only if the others have better disks.
+//! A leader transfers leadership only if its peers have healthier disks.
 
 #![cfg(target_os = "linux")]
 
@@ -14,7 +14,7 @@ async fn term(url: &str) -> u64 {
     status(url).await.expect("it runs").raft_term
 }
 
-/// Makes a few puts at each member, and returns whether all have succeeded.
+/// Sends a few puts to each member and returns whether they all succeeded.
 async fn write_at_all(urls: &[String]) -> bool {
     let writers = urls.iter().map(async |url| {
         for _ in 0..3 {

@@ -1,4 +1,4 @@
-//! Tests what a member does while it joins, is cut off, comes back from the past, or stops
+//! Member behavior while joining, isolated, restarted from stale data, or shutting down
 //! (`docs/reference/member-states.md`).
 
 use crate::binary;
@@ -57,7 +57,7 @@ async fn a_joiner_without_data_raises_no_alarm_and_refuses_unauthenticated_clien
     let id = added.expect("a learner is added").member.expect("it is named").id;
     enable_authentication(&first).await;
 
-    // A slow disk keeps it without data for seconds, while it hears from its leader.
+    // A slow disk leaves the new member without data for seconds while in contact with the leader.
     let dir = scratch_dir("joiner").expect("a directory");
     let library = faults::library(&dir).expect("the library is built");
     cluster.members[joiner].launcher = faults::launcher(&library, "SYNC_MS=300");
@@ -102,7 +102,7 @@ async fn a_member_that_starts_alone_turns_clients_away_and_says_why() {
         let url = &urls[0];
         wait_state(url, name).await;
 
-        // No response of the server comes, so a client with several endpoints uses another.
+        // The server sends no response, so a client with several endpoints fails over.
         let refused = status(url).await.expect_err("it takes no gRPC connection");
         assert!(!refused.message().contains("etcdserver"), "{refused:?}");
         http::Request::post(url, "/v3/kv/range").send_async().await.expect_err("no response");
@@ -145,7 +145,7 @@ async fn a_member_that_takes_long_to_start_responds_to_its_probes() {
     std::fs::remove_dir_all(dir).expect("it is ours");
 }
 
-/// Puts keys over one connection until a put fails. Returns those that were acknowledged.
+/// Puts keys over one connection until a put fails, and returns the acknowledged keys.
 async fn write_until_refused(url: &str, client: usize) -> Vec<String> {
     let mut kv = kv(url);
     let mut written = Vec::new();
@@ -182,7 +182,7 @@ async fn a_member_that_stops_responds_to_every_write_that_it_has_taken() {
         let ended = watch.expect("a watch").next().await.expect("an error");
         assert_eq!(ended.expect_err("it has no events").code(), Code::Unavailable);
 
-        // The connections of this test end only while its runtime runs.
+        // Keep yielding: this test's connections close only while its runtime is running.
         let mut status = None;
         while status.is_none() {
             status = cluster.wait_exit(member, Duration::from_millis(10)).expect("it is ours");
@@ -210,7 +210,7 @@ async fn a_first_member_that_bootstraps_its_cluster_again_halts_when_the_real_on
     let second = cluster.members[1].client_url.clone();
     assert_eq!(keys_with_prefix(&second, "key/").await.len(), 1);
 
-    // The first member loses its data while the others are down, and founds the cluster again.
+    // The first member loses its data while its peers are down, and bootstraps the cluster again.
     for member in 0..3 {
         cluster.kill(member).expect("the member dies");
     }
@@ -237,7 +237,7 @@ fn copy(from: &Path, to: &Path) {
 
 #[tokio::test]
 async fn a_member_from_an_older_copy_recovers_and_no_write_is_lost() {
-    // The leader must outlast the restart of its only follower, on a busy machine too.
+    // The leader must survive the restart of its only follower, even on a busy machine.
     let (mut cluster, urls) = start_three(&["--election-timeout=4000"]).await;
     let first = leader(&urls, TIMEOUT).await.expect("a leader");
     let rolled_back = (first + 1) % 3;
@@ -264,7 +264,7 @@ async fn a_member_from_an_older_copy_recovers_and_no_write_is_lost() {
     assert!(cluster.log(rolled_back).expect("its log").contains("has lost log entries"));
     put(&urls[first], "alone", "value").await.expect_err("it counts for no quorum");
 
-    // The second start has no leader that could prove the loss.
+    // On the second restart, there is no leader to reveal the data loss.
     for member in [first, rolled_back] {
         cluster.kill(member).expect("it dies");
     }

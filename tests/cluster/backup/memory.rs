@@ -11,7 +11,7 @@ use std::time::Duration;
 const VALUES: usize = 128;
 const VALUE_BYTES: usize = 1 << 20;
 
-/// Waits for the end of checkpoints and rewrites, which take memory too.
+/// Waits for checkpoints and data file rewrites to finish, since they also use memory.
 async fn wait_idle(pids: &[u32]) {
     for _ in 0..30 {
         let before = usage::cpu_seconds(pids);

@@ -1,8 +1,8 @@
 //! Backups, and the clusters that are restored from them.
 //!
-//! - [`memory`]: the memory that a backup takes.
-//! - [`options`]: revision bumps, and which backup is kept.
-//! - [`restore`]: a restored cluster beside old, empty or differently restored members.
+//! - [`memory`]: memory usage during a backup.
+//! - [`options`]: revision bumps and backup retention.
+//! - [`restore`]: restored members mixed with old, empty or differently restored ones.
 
 mod memory;
 mod options;

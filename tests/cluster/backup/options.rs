@@ -1,4 +1,4 @@
-//! The options of a restore and of scheduled backups: revision bumps, and which backup is kept.
+//! Restore and scheduled backup options: revision bumps and retention.
 
 use crate::binary;
 use crate::support::members::wait_voters_ready;

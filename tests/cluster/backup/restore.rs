@@ -1,4 +1,4 @@
-//! A restored cluster is a new cluster, and no start destroys or replaces one that runs.
+//! A restore creates a new cluster, and starting a member never destroys or replaces a running one.
 
 use crate::binary;
 use crate::support::client::{bounded, get_request, kv, put, status, wait_writable};
@@ -17,7 +17,7 @@ fn start(cluster: &mut Cluster, members: &[usize], flags: &[&str]) {
     }
 }
 
-/// Waits until a member takes writes, and reads the key `key`. Empty if the key does not exist.
+/// Waits until a member accepts writes, then returns the value of `key` (empty if it is absent).
 async fn value(cluster: &Cluster, index: usize) -> String {
     let url = &cluster.members[index].client_url;
     assert!(wait_writable(url, TIMEOUT).await, "m{index} takes writes");
@@ -62,7 +62,7 @@ async fn the_same_settings_give_another_cluster_id_and_the_same_member_ids() {
     assert!(new.cluster != old.cluster && new.member == old.member, "{old:x?} {new:x?}");
     assert_eq!(value(&cluster, 2).await, "saved");
 
-    // The same backup once more would take a member back in time.
+    // Restoring the same backup again would roll the member back.
     wipe(&mut cluster, &[0]);
     restore(&cluster, 0, &file, &[]);
     assert_start_fails(&mut cluster, 0, &[], "with a new --initial-cluster-token");
@@ -97,7 +97,7 @@ async fn a_restored_member_does_not_start_beside_the_old_cluster_or_an_empty_one
 
     wipe(&mut cluster, &[0]);
 
-    // As a restore with nothing but `--data-dir` does.
+    // These are the defaults for a restore with only `--data-dir`.
     let url = "http://localhost:2380";
     let defaults =
         [format!("--initial-cluster=m0={url}"), format!("--initial-advertise-peer-urls={url}")];
@@ -141,7 +141,7 @@ async fn members_of_different_backups_refuse_each_other_and_both_say_why() {
         let log = wait_logged(&cluster, index, &[lines[0], lines[1], "no quorum yet"]);
         assert!(log.contains("restore the same backup on each"), "{log}");
 
-        // Each line is repeated once in ten seconds at most.
+        // Each message is logged at most once every ten seconds.
         let most = 1 + begin.elapsed().as_secs() as usize / 10;
         assert!(lines.iter().all(|line| log.matches(line).count() <= most), "{log}");
     }
@@ -153,7 +153,7 @@ async fn no_member_is_forced_out_of_a_cluster_that_can_work() {
     cluster.kill(0).expect("a member dies");
     assert_eq!(value(&cluster, 1).await, "");
 
-    // As in the manifest of kubeadm's first node, the settings name nobody else.
+    // As in the manifest of kubeadm's first node, the configuration lists no other members.
     let alone = format!("--initial-cluster=m0={}", cluster.members[0].peer_url);
     let flags = ["--force-new-cluster", &alone];
     assert_start_fails(&mut cluster, 0, &flags, "would destroy a running cluster");

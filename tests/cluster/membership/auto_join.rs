@@ -10,11 +10,11 @@ use harness::certificates::Certificates;
 use harness::{Cluster, Run, Wait, detcdctl, eventually_async, http, scratch_dir};
 use pb::cluster_client::ClusterClient;
 
-/// Long enough for a change of the members on a busy machine.
+/// Long enough for a membership change on a busy machine.
 const WAIT: Wait = Wait::up_to(LONG_TIMEOUT).pause_ms(100);
 const JOIN: &str = "--auto-join";
 
-/// A field of the page `/status`, which needs no login.
+/// Reads a field from the unauthenticated `/status` endpoint.
 async fn status_field(url: &str, field: &str) -> serde_json::Value {
     let page = http::get_async(url, "/status").await.body;
     serde_json::from_str::<serde_json::Value>(&page).expect("JSON")[field].clone()
@@ -26,14 +26,14 @@ struct ListedMember {
     is_learner: bool,
 }
 
-/// The members of the cluster, as the member at `url` knows them.
+/// Returns the member list as seen by the member at `url`.
 async fn members(url: &str) -> Vec<ListedMember> {
     let request = pb::MemberListRequest::default();
     let listed = bounded(ClusterClient::new(channel(url)).member_list(request)).await.unwrap();
     listed.members.iter().map(|it| ListedMember { id: it.id, is_learner: it.is_learner }).collect()
 }
 
-/// Restarts a cluster of one with the flag, as the manual says.
+/// Starts a single-member cluster and restarts it with `--auto-join`, as the manual describes.
 async fn start_founder(flags: &[&str]) -> Cluster {
     let mut cluster = Cluster::start(&binary(), 1, flags).expect("it starts");
     cluster.kill(0).expect("it runs");
@@ -62,7 +62,7 @@ async fn a_learner_promotes_itself_if_the_leader_has_the_flag_too() {
     let urls = cluster.endpoints();
     add_member(&urls[0], &cluster.members[new].peer_url, true).await;
 
-    // The leader runs without the flag, so it refuses the promotion.
+    // The leader runs without the flag, so it rejects the promotion.
     let flags = ["--auto-promote", "--initial-cluster-state=existing"];
     cluster.spawn_with(new, &flags).expect("it starts");
     cluster.wait_for_log(new, "PermissionDenied", WAIT).await;
@@ -88,7 +88,7 @@ async fn members_join_and_one_that_has_lost_its_data_never_founds_a_cluster() {
     let cluster_id = status_field(&urls[0], "cluster_id").await;
     let id = status_field(&urls[0], "member_id").await;
 
-    // The first member comes back empty, with the list that it had before the cluster grew.
+    // The first member restarts empty, with its original single-member `--initial-cluster`.
     for member in 0..2 {
         cluster.kill(member).expect("it runs");
     }
@@ -96,7 +96,7 @@ async fn members_join_and_one_that_has_lost_its_data_never_founds_a_cluster() {
     cluster.spawn_with(0, &[JOIN, &alone]).expect("it starts");
     cluster.wait_for_log(0, "no member of --initial-cluster runs a cluster", WAIT).await;
 
-    // With the full list it finds no quorum, and says so.
+    // Given the full member list, it reports that there is no quorum.
     cluster.kill(0).expect("it runs");
     cluster.spawn_with(0, &[JOIN]).expect("it starts");
     cluster.wait_for_log(0, "has no data", WAIT).await;
@@ -139,13 +139,13 @@ async fn a_copy_of_the_settings_of_a_member_does_not_replace_it() {
     let copy = join(&mut cluster, &["--name=m2", &advertised, &listed]);
     cluster.wait_for_log(copy, "another member runs at its peer URL", WAIT).await;
 
-    // The copy does not reach the member, which has all its data.
+    // The duplicate can no longer reach the real member, whose data is still intact.
     cluster.kill(2).expect("it runs");
     cluster.wait_for_log(copy, "the leader does not reach this process", WAIT).await;
     assert_eq!(members(&urls[0]).await, before);
 }
 
-/// Waits until the page `/status` of a member that tries to join gives this reason.
+/// Waits until a joining member's `/status` reports `reason`.
 async fn wait_refusal(cluster: &Cluster, index: usize, reason: &str) {
     let request = http::Request::get(&cluster.members[index].client_url, "/status");
     eventually_async(WAIT, reason, async || {

@@ -1,5 +1,5 @@
-//! Tests that add and remove members while clients write. The history of the clients must be
-//! linearizable, and a removed member must report its removal and end.
+//! Adds and removes members under write load. The client history must be linearizable, and a
+//! removed member must log its removal and exit.
 
 use crate::binary;
 use crate::support::client::{bounded, channel, kv, leader, put, wait_writable};
@@ -16,13 +16,13 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tonic::{Code, Status};
 
-/// How a refused membership change is repeated.
+/// Retry policy for rejected membership changes.
 const RETRY: Wait = Wait::up_to(TIMEOUT).pause_ms(200);
 /// How long a client waits for a response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const CLIENTS: u64 = 4;
 
-/// The data that the clients share: the addresses of the members, and the history.
+/// State shared by the clients: the member addresses and the history.
 struct Load {
     begin: Instant,
     urls: Mutex<Vec<String>>,
@@ -56,7 +56,7 @@ impl Load {
     }
 }
 
-/// A client that sends one request after the other to the present members.
+/// Sends sequential requests to the current members.
 async fn client(load: Arc<Load>, client: u64) {
     let weights = Weights { put: 3, get: 9, range: 0, delete: 2, transaction: 6 };
     let workload = Workload { keys: 5, weights };
@@ -85,7 +85,7 @@ async fn promote(url: &str, id: u64) {
         .expect("the learner is promoted");
 }
 
-/// Removes a member. Repeats the request while a member has been connected for too short a time.
+/// Removes a member, retrying until all members have been connected for long enough.
 async fn remove(url: &str, id: u64) {
     retry_async(RETRY, async || {
         let request = pb::MemberRemoveRequest { id };
@@ -107,7 +107,7 @@ async fn id_of(url: &str, name: &str) -> u64 {
     member.unwrap_or_else(|| panic!("{name} is no member")).id
 }
 
-/// Adds a member to the running ones, as a voter or first as a learner.
+/// Adds a member to the cluster, either directly as a voter or by promoting a learner.
 async fn grow(cluster: &mut Cluster, load: &Load, running: &mut Vec<usize>, by_learner: bool) {
     let url = cluster.members[running[0]].client_url.clone();
 
@@ -122,7 +122,7 @@ async fn grow(cluster: &mut Cluster, load: &Load, running: &mut Vec<usize>, by_l
     load.urls.lock().expect("no client panics").push(cluster.members[index].client_url.clone());
 }
 
-/// Removes one of the running members, and waits until it ends.
+/// Removes a running member and waits for it to exit.
 async fn shrink(cluster: &mut Cluster, load: &Load, running: &mut Vec<usize>, victim: usize) {
     let gone = cluster.members[victim].client_url.clone();
     running.retain(|index| *index != victim);
@@ -169,8 +169,8 @@ async fn what_clients_see_is_linearizable_while_members_come_and_go() {
         client.await.expect("a client does not panic");
     }
 
-    // Writes with an unknown outcome may have made the revisions that no other write made. Reads at
-    // these revisions show what they did.
+    // Unexplained revisions may come from writes with an unknown outcome. Read at those revisions
+    // to determine their effects.
     let gaps = load.history.lock().expect("no client panics").unexplained_revisions();
     for revision in gaps {
         let mut range = Range::of(Span::all());
@@ -187,7 +187,7 @@ async fn what_clients_see_is_linearizable_while_members_come_and_go() {
     }
 }
 
-/// Waits until a member ends by itself. Returns its log.
+/// Waits for a member to exit on its own and returns its log.
 fn log_after_exit(cluster: &mut Cluster, index: usize) -> String {
     let status = cluster.wait_exit(index, TIMEOUT).expect("its process can be asked");
     let log = cluster.log(index).expect("its log");
@@ -210,7 +210,7 @@ async fn a_member_without_its_data_is_refused_and_replaced() {
     let id = id_of(&url, "m2").await;
     remove(&url, id).await;
 
-    // The id of an initial member can be computed from its address, so it stays refused forever.
+    // An initial member's ID is derived from its address, so it is rejected permanently.
     cluster.spawn(2).expect("it starts under its old id again");
     let log = log_after_exit(&mut cluster, 2);
     assert!(log.contains("permanently removed from the cluster"), "{log}");
@@ -328,7 +328,7 @@ async fn a_removed_member_that_is_killed_while_it_waits_comes_back_to_wait() {
     assert!(log.contains("permanently removed from the cluster"), "{log}");
     assert!(wait_writable(&cluster.members[stays].client_url, TIMEOUT).await, "the others go on");
 
-    // All members know of the removal now, so this member ends at once.
+    // All members now know of the removal, so this member exits immediately.
     cluster.spawn(leader_index).expect("it starts once more");
     let log = log_after_exit(&mut cluster, leader_index);
     assert!(log.contains("permanently removed from the cluster"), "{log}");
@@ -376,7 +376,7 @@ async fn a_survivor_goes_on_alone_and_the_others_cannot_come_back() {
     }
 }
 
-/// Puts until one succeeds. Returns how many failed before.
+/// Retries a put until it succeeds, and returns the number of failed attempts.
 async fn count_failed_puts(url: &str) -> Result<usize, Status> {
     for failed in 0..3 {
         match put(url, "key", "value").await {
@@ -388,7 +388,7 @@ async fn count_failed_puts(url: &str) -> Result<usize, Status> {
     unreachable!("the third attempt returns")
 }
 
-/// Waits for a moment for a member to exit.
+/// Waits briefly for a member to exit.
 fn has_exited(cluster: &mut Cluster, index: usize) -> bool {
     let status = cluster.wait_exit(index, Duration::from_millis(20)).expect("it can be asked");
     status.is_some() || !cluster.is_running(index)

@@ -1,4 +1,4 @@
-//! Members whose peer URLs are wrong for a while, and members whose connections are slow to open.
+//! Members with temporarily incorrect peer URLs or slow connection setup.
 
 use crate::binary;
 use crate::support::client::{bounded, channel, put, status};
@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 
-/// Longer than the election timeout, with which all timeouts between members begin.
+/// Longer than the election timeout, which is the initial value of all peer timeouts.
 const STALL: Duration = Duration::from_millis(1500);
 
 /// Changes the peer URL of a member through that member itself.
@@ -35,7 +35,7 @@ async fn urls_at_which_nobody_listens_stop_nothing_and_can_be_undone() {
     wait_logged(&cluster, 2, &["cannot reach another member"]);
     wait_all_serve(&cluster).await;
 
-    // This process can dial nobody, and is only dialed.
+    // After the restart, this member cannot dial any peer and relies on inbound connections.
     restart_with(&mut cluster, 2, &[]);
     for index in 0..2 {
         update(&cluster, index, &cluster.members[index].peer_url).await;
@@ -95,7 +95,7 @@ async fn a_crash_does_not_bring_back_a_url_that_was_corrected() {
     update(&cluster, 0, &unused_url()).await;
     update(&cluster, 0, &cluster.members[0].peer_url).await;
 
-    // No later entry carries the commit index to the disk.
+    // There is no later entry whose write would also persist the commit index.
     tokio::time::sleep(Duration::from_secs(5)).await;
     make_undialable(&mut cluster, 1);
     wait_all_serve(&cluster).await;
@@ -115,7 +115,7 @@ async fn a_leader_that_nobody_can_dial_replicates() {
     move_leader(&urls, 0).await;
     put(&urls[1], "long", &"v".repeat(1 << 20)).await.expect("the leader pulls it");
 
-    // A follower can't forward a renewal. It says so instead of waiting for another leader.
+    // The follower cannot forward a renewal, and fails it instead of waiting for another leader.
     let error = renew(&urls[1]).await.expect_err("the leader is out of reach");
     assert!(error.message().ends_with("possibly due to connection lost"), "{error}");
 }
@@ -175,8 +175,8 @@ async fn a_member_that_waits_for_a_snapshot_learns_of_an_update_of_its_leaders_u
     wait_logged(&cluster, 2, &["snapshot installed"]);
 }
 
-/// Puts a proxy in front of a member's peer port that stalls each new connection. Returns the flag
-/// with which the member listens behind it.
+/// Puts a proxy that stalls each new connection in front of a member's peer port. Returns the flag
+/// that makes the member listen behind the proxy.
 async fn stall_handshakes(cluster: &mut Cluster, index: usize) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let member = &mut cluster.members[index];

@@ -1,4 +1,4 @@
-//! Tests with more connections than a process may have: disk and operator must still be served.
+//! Disk I/O and operator access must keep working when connections exceed the descriptor limit.
 
 use crate::binary;
 use crate::support::client::{bounded, kv, put_request, wait_writable};
@@ -11,7 +11,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 const TIMEOUT: Duration = Duration::from_secs(40);
-/// A limit on open files and sockets that is enough for a member, and for some clients.
+/// A file descriptor limit large enough for a member and a few clients.
 const DESCRIPTORS: usize = 400;
 /// More connections than a member with that limit can accept.
 const IDLE: usize = 600;
@@ -30,7 +30,7 @@ async fn idle_connections_leave_room_for_the_disk_and_the_operator() {
     assert!(wait_writable(&url, TIMEOUT).await, "it takes writes");
     let host = url.strip_prefix("http://").expect("a plain address").to_string();
 
-    // Beyond the limit, the oldest of them are closed.
+    // Once the limit is reached, the oldest idle connections are closed.
     let idle: Vec<_> = (0..IDLE).filter_map(|_| TcpStream::connect(&host).ok()).collect();
     let metrics = retry_async(Wait::up_to(TIMEOUT).pause_ms(100), async || {
         let response =
@@ -61,7 +61,7 @@ async fn idle_connections_leave_room_for_the_disk_and_the_operator() {
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc and prlimit")]
 async fn a_member_with_too_many_open_files_says_so_and_goes_on() {
-    // A new segment of the log needs two descriptors: one for itself, and one for its directory.
+    // A new WAL segment needs two descriptors: one for the file and one for its directory.
     for (free_count, warning) in [(0, "too many open files"), (1, "cannot sync a directory now")] {
         let cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
         let url = cluster.endpoints().remove(0);
@@ -75,10 +75,10 @@ async fn a_member_with_too_many_open_files_says_so_and_goes_on() {
         while !cluster.log(0).expect("it has a log").contains(warning) {
             assert!(begin.elapsed() < TIMEOUT, "no {warning:?} in {:?}", cluster.log(0));
 
-            // Count again each time: the member opens other files now and then.
+            // Recount each time, since the member occasionally opens other files.
             limit_descriptors(pid, free_descriptors(pid)[free_count]);
 
-            // The log waits until it has its next segment, and this put waits with it.
+            // This put blocks while the WAL waits for its next segment.
             let put = writer.put(put_request("more", &"v".repeat(1 << 20)));
             let _unknown = tokio::time::timeout(Duration::from_secs(1), put).await;
         }
@@ -88,7 +88,7 @@ async fn a_member_with_too_many_open_files_says_so_and_goes_on() {
     }
 }
 
-/// The numbers of the descriptors that a process does not use, the lowest first.
+/// Returns a process's unused descriptor numbers in ascending order.
 fn free_descriptors(pid: u32) -> Vec<usize> {
     let is_free = |number: &usize| fs::read_link(format!("/proc/{pid}/fd/{number}")).is_err();
     (0..DESCRIPTORS).filter(is_free).collect()

@@ -5,7 +5,7 @@ use crate::support::client::{bounded, get_request, kv};
 use harness::Cluster;
 use std::time::Duration;
 
-/// A follower's read takes two round trips, which is longer than the pause before it asks again.
+/// A follower read takes two round trips, which is longer than its retry interval.
 #[tokio::test]
 async fn distant_followers_become_ready_and_serve_linearizable_reads() {
     let cluster = Cluster::start_apart(&binary(), 3, &[], Duration::from_millis(300));

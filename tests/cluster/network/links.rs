@@ -1,5 +1,5 @@
-//! Links between members that are slow, lose one connection or damage bytes, and what
-//! `--election-timeout` promises.
+//! Peer links that are slow, lose a connection or corrupt data, and the guarantees of
+//! `--election-timeout`.
 
 use crate::binary;
 use crate::support::client::{bounded, get_request, kv, leader, put, status};
@@ -20,15 +20,15 @@ const MARKER: &str = "MARKER-MARKER";
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Fault {
-    /// Each connection carries about 400 kB a second.
+    /// Throttles each connection to about 400 kB/s.
     Slow,
-    /// One connection stays open, and delivers nothing more.
+    /// One connection stays open but stops delivering data.
     Silence,
     /// One bit flips.
     Flip,
 }
 
-/// The fault of all proxies. One that happens only once is taken out when it does.
+/// The active fault, shared by all proxies. One-shot faults are cleared when they fire.
 type SharedFault = Arc<Mutex<Option<Fault>>>;
 
 /// Starts three members that reach each other through proxies.
@@ -59,7 +59,7 @@ fn start_each_with(cluster: &mut Cluster, flags: &[String]) {
     }
 }
 
-/// Forwards each connection to `target`, with the fault that is set at the time.
+/// Forwards each connection to `target`, applying the active fault.
 async fn proxy(listener: TcpListener, target: String, fault: SharedFault) {
     while let Ok((mut client, _)) = listener.accept().await {
         let Ok(mut server) = TcpStream::connect(&target).await else { continue };
@@ -212,7 +212,7 @@ async fn a_leader_may_pause_for_less_than_the_election_timeout() {
 async fn a_member_with_a_long_election_timeout_does_not_replace_a_killed_leader() {
     let mut cluster = Cluster::start(&binary(), 3, &[]).expect("it starts");
 
-    // Among equals, the member with the lowest id would go first.
+    // All else being equal, the member with the lowest ID would campaign first.
     let mut ids = Vec::new();
     for url in cluster.endpoints() {
         ids.push(status(&url).await.expect("it runs").header.expect("a header").member_id);
@@ -225,7 +225,7 @@ async fn a_member_with_a_long_election_timeout_does_not_replace_a_killed_leader(
     cluster.spawn_with(remote, &flags).expect("it starts");
     cluster.wait_ready(remote, TIMEOUT).expect("it serves");
 
-    // It must have been heard by both others, and have no longer log than they.
+    // Both peers must have received a message from it, and its log must be no longer than theirs.
     sleep(Duration::from_secs(1)).await;
     replicate(&cluster, "key", "value").await;
     cluster.kill(leader_of(&cluster).await).expect("it runs");
@@ -239,13 +239,13 @@ async fn an_idle_link_to_a_member_with_a_long_election_timeout_stays() {
     start_each_with(&mut cluster, &flags);
     let urls = cluster.endpoints();
 
-    // Followers send each other no messages. A link that is replaced counts as a failure to send.
+    // Followers exchange no messages. Replacing a link counts as a send failure.
     move_leader(&urls, 0).await;
     let failures = async || metric(&urls[1], "etcd_network_peer_sent_failures_total").await;
     let before = failures().await;
     sleep(Duration::from_secs(8)).await;
 
-    // A busy machine may cause one.
+    // Tolerate one replacement on a busy machine.
     let replaced = failures().await - before;
     assert!(replaced <= 1.0, "the link was replaced {replaced} times");
 }

@@ -1,5 +1,5 @@
-//! How members reach each other: slow and failing name lookups, several peer URLs, connections that
-//! go silent, the causes in the log, and listening sockets.
+//! Peer connectivity: slow or failing DNS lookups, multiple peer URLs, stalled connections, logged
+//! failure causes, and listening sockets.
 
 use crate::binary;
 use crate::support::client::{bounded, channel, leader, put};
@@ -22,7 +22,7 @@ fn port(url: &str) -> &str {
     url.rsplit(':').next().expect("a port")
 }
 
-/// Members with peer URLs like `http://m0.test:1234`, each with a file of host names of its own.
+/// Members with peer URLs like `http://m0.test:1234`, each with its own hosts file.
 struct Named {
     cluster: Cluster,
     library: PathBuf,
@@ -39,7 +39,7 @@ impl Named {
         named
     }
 
-    /// Gives a member a peer URL with a host name, and its own file of host names.
+    /// Gives a member a hostname-based peer URL and its own hosts file.
     fn name(&mut self, index: usize, scheme: &str) {
         let member = &mut self.cluster.members[index];
         member.peer_url = format!("{scheme}://m{index}.test:{}", port(&member.peer_url));
@@ -47,8 +47,8 @@ impl Named {
         member.launcher = faults::launcher(&self.library, &hosts);
     }
 
-    /// Makes each lookup of a member take `ms` milliseconds, and return these addresses. Without
-    /// addresses, the lookup fails.
+    /// Makes a member's DNS lookups take `ms` milliseconds and return `addresses`, or fail if
+    /// `addresses` is empty.
     fn resolve(&self, index: usize, ms: u64, addresses: &str) {
         let mut hosts = String::new();
         for other in 0..3 {
@@ -79,7 +79,7 @@ fn members_find_each_other_while_lookups_are_slow_or_fail_and_addresses_change()
     let flags = certificates.peer_flags();
     let mut named = Named::prepare(3, "https", &flags.each_ref().map(String::as_str));
     for index in 0..3 {
-        // Nobody listens at the first two addresses.
+        // Nothing is listening on the first two addresses.
         named.resolve(index, 1200, "::1 127.0.0.9 127.0.0.1");
         named.spawn(index, "127.0.0.1", &[]);
     }
@@ -88,7 +88,7 @@ fn members_find_each_other_while_lookups_are_slow_or_fail_and_addresses_change()
     }
     wait_logged(&named.cluster, 0, &["a name lookup was slow", "/etc/resolv.conf"]);
 
-    // The lookups of one member fail, and those of the other hang.
+    // DNS lookups fail on one member and hang on the other.
     named.resolve(0, 0, "");
     named.resolve(1, 3_600_000, "");
     named.resolve(2, 0, "127.0.0.1");
@@ -255,7 +255,7 @@ fn both_sides_say_that_a_certificate_is_used_from_another_address() {
     wait_logged(&cluster, 0, &[causes[0], causes[1], "--peer-skip-client-san-verification"]);
 }
 
-/// Passes connections on to a member, until it is told to drop their data.
+/// A TCP proxy in front of a member that can be told to blackhole connections.
 #[derive(Default)]
 struct Forwarder {
     /// Silences the connections that are open.
@@ -341,7 +341,8 @@ async fn either_peer_url_may_go_silent_later() {
     let (cluster, forwarders) = start_forwarded(&["127.0.0.3", "127.0.0.4"], &[]).await;
     wait_all_serve(&cluster).await;
 
-    // First one member loses a URL, and its own streams go on. Then all lose one, and the other.
+    // First blackhole one URL of one member, leaving its outbound streams intact. Then blackhole
+    // each of the two URLs in turn on all members.
     for (members, lost) in [(&forwarders[..1], 0), (&forwarders[..], 0), (&forwarders[..], 1)] {
         for own in members {
             own[1 - lost].is_down.store(false, Ordering::SeqCst);
@@ -358,7 +359,7 @@ async fn a_silent_stream_is_opened_again_although_its_sender_hears_heartbeats() 
     wait_all_serve(&cluster).await;
     let leader = leader(&cluster.endpoints(), TIMEOUT).await.expect("a leader");
 
-    // One follower gets new connections, with which the leader keeps its quorum.
+    // One follower gets new, unaffected connections, so the leader keeps its quorum.
     let forwarder = &forwarders[leader][0];
     let spared = (leader + 1) % 3;
 

@@ -1,4 +1,4 @@
-//! Tests the audit log of a real member: it names users and keys, and holds no secrets.
+//! A real member's audit log records users and keys, but no secrets.
 
 use crate::binary;
 use crate::support::auth::{SECRET, enable_auth};
@@ -10,7 +10,7 @@ use std::time::Duration;
 use tonic::Request;
 
 const TIMEOUT: Duration = Duration::from_secs(40);
-/// The call, the user, the first written key and the outcome in a line of the audit log.
+/// Summarizes an audit log line as its RPC, user, first written key and outcome.
 fn summarize(line: &str) -> String {
     let line: Value = serde_json::from_str(line).expect("a line of JSON");
     let field = |name: &str| line[name].as_str().unwrap_or("-");

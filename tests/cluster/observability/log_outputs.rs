@@ -1,5 +1,5 @@
-//! The outputs of the log, their formats and their rotation. With `DETCD_PROGRAM`, the tests named
-//! `as_in_etcd` pass on etcd 3.7.
+//! Log outputs, formats and rotation. Tests named `as_in_etcd` also pass with etcd 3.7 as
+//! `DETCD_PROGRAM`.
 
 use super::script::{TIMEOUT, WAIT, prepare_script, start_script};
 use harness::{Run, eventually, skip};
@@ -59,7 +59,7 @@ fn wrong_settings_are_refused_as_in_etcd() {
     }
 }
 
-/// How the name of a rotated file begins in the current hour of this time zone.
+/// Returns the name prefix of files rotated during the current hour in `zone`.
 fn rotated_prefix(zone: &str) -> String {
     let date = Command::new("date").arg("+e-%FT%H-").env("TZ", zone).output();
     String::from_utf8(date.expect("a date").stdout).expect("a text").trim().to_string()

@@ -1,5 +1,5 @@
-//! Members log every text that docs/reference/compatibility.md lists for tools, with the listed
-//! fields.
+//! Members emit every log message that docs/reference/compatibility.md lists for third-party tools,
+//! with the documented fields.
 
 use crate::binary;
 use crate::support::timeouts::TIMEOUT;
@@ -8,14 +8,14 @@ use harness::{Cluster, Run, detcdctl, retry};
 
 const PAGE: &str = include_str!("../../../docs/reference/compatibility.md");
 
-/// For each row of the table, the parts of a line: its text and its fields.
+/// Returns the expected message and fields for each row of the table.
 fn listed() -> Vec<Vec<String>> {
     let (_, section) = PAGE.split_once("## Log messages").expect("the page has the section");
     let rows = section.lines().skip_while(|line| !line.starts_with("| `"));
     rows.take_while(|line| line.starts_with('|')).map(parts_of_row).collect()
 }
 
-/// What a log line must contain to match a row: each field as a JSON key, and the text.
+/// Returns the substrings a log line needs to match a row: each field's JSON key, and the message.
 fn parts_of_row(row: &str) -> Vec<String> {
     let cells: Vec<&str> = row.split('|').collect();
     let text = cells[1].trim().trim_matches('`').to_string();
@@ -34,7 +34,7 @@ fn the_listed_texts_are_logged_with_their_fields() {
     let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
     let second = cluster.add().expect("ports are free");
 
-    // The life of a second member makes the cluster log every listed text.
+    // Taking a second member through its lifecycle triggers every documented message.
     let urls = format!("--peer-urls={}", cluster.members[second].peer_url);
     let added = ctl(&cluster, &format!("member add m1 --learner {urls}"));
     let id = added.split_whitespace().nth(1).expect("the id is printed");

@@ -1,5 +1,5 @@
-//! Compares all metrics with those of etcd after the same workload: types, labels, buckets, and how
-//! far the leader and a follower have counted.
+//! Compares all metrics with etcd's after the same workload: types, labels, buckets, and the values
+//! on the leader and a follower.
 //!
 //! `REWRITE=1` with etcd 3.7.1 in `DETCD_PROGRAM` records the expected lines.
 
@@ -19,7 +19,7 @@ use tonic::transport::Channel;
 
 const RECORDED: &str = "tests/cluster/observability/testdata/metrics.txt";
 
-/// What detcd lacks on purpose, by the beginning of the name (`docs/reference/compatibility.md`).
+/// Prefixes of metrics that detcd intentionally omits (`docs/reference/compatibility.md`).
 const MISSING: [&str; 10] = [
     "go_",
     "promhttp_",
@@ -49,8 +49,8 @@ const UNEQUAL: [&str; 12] = [
     "detcd_",
 ];
 
-/// The same, by any part of a series. Expiry is an operation of its own in detcd, and etcd counts
-/// the end of a stream as a message.
+/// Like `UNEQUAL`, but matched as substrings. Lease expiry is a separate operation in detcd, and
+/// etcd counts the end of a stream as a message.
 const UNEQUAL_PARTS: [&str; 6] = [
     "_bucket{",
     "seconds_sum",
@@ -60,7 +60,7 @@ const UNEQUAL_PARTS: [&str; 6] = [
     "msg_received_total{grpc_method=\"LeaseKeepAlive",
 ];
 
-/// Reads and writes as Kubernetes does, and fails in a few ways.
+/// Issues Kubernetes-style reads and writes, plus a few failing requests.
 async fn use_keys(channel: &Channel) {
     let mut kv = pb::kv_client::KvClient::new(channel.clone());
     let is_absent = |key: &'static str| pb::Compare { key: key.into(), ..Default::default() };
@@ -114,7 +114,7 @@ async fn use_leases(channel: &Channel) {
     bounded(leases.lease_revoke(pb::LeaseRevokeRequest { id: 7 })).await.expect("a revocation");
 }
 
-/// Makes the calls whose effects on the metrics are compared.
+/// Sends the requests whose effects on the metrics are compared.
 async fn workload(url: &str) {
     let channel = channel(url);
     let create = pb::WatchCreateRequest { key: "w".into(), prev_kv: true, ..Default::default() };
@@ -144,7 +144,7 @@ async fn workload(url: &str) {
     tokio::spawn(async move { while events.message().await.is_ok_and(|next| next.is_some()) {} });
 }
 
-/// The samples of a page, by their names with labels.
+/// Parses a metrics page into samples, keyed by name and labels.
 fn samples(page: &str) -> BTreeMap<&str, f64> {
     let lines =
         page.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.rsplit_once(' '));
@@ -212,7 +212,7 @@ fn changes(before: &str, after: &str, who: &str) -> Vec<String> {
 
 #[tokio::test]
 async fn the_same_workload_gives_the_metrics_of_etcd() {
-    // A change of the leader would be counted.
+    // Use a long election timeout, since a leader change would skew the counters.
     let flags = ["--metrics=extensive", "--election-timeout=2000"];
     let cluster = Cluster::start(&binary(), 3, &flags).expect("three members start");
     let urls = cluster.endpoints();
@@ -223,7 +223,7 @@ async fn the_same_workload_gives_the_metrics_of_etcd() {
         eventually(WAIT, "a version", || metrics_page(url).contains("cluster_version=\"3.7\"} 1"));
     }
 
-    // etcd's gauges of the log are only right after a write.
+    // etcd's Raft log gauges are accurate only after a write.
     put(&urls[leader_index], "first", "").await.expect("a put");
     eventually(WAIT, "both have it", || {
         members.iter().all(|(_, url)| {
@@ -259,7 +259,7 @@ async fn the_same_workload_gives_the_metrics_of_etcd() {
         let ours = lines();
         let lacking: Vec<_> = theirs.difference(&ours).collect();
 
-        // detcd may have more metrics, but counts nothing else in those of etcd.
+        // detcd may export extra metrics, but must not record extra counts in etcd's.
         let is_count = |line: &&String| line.contains(" leader ") || line.contains(" follower ");
         let more: Vec<_> = ours.difference(&theirs).filter(is_count).collect();
         ensure!(
@@ -295,7 +295,7 @@ async fn calls_that_are_given_up_or_refused_are_counted() {
 
     eventually_async(wait, "no leader", async || count("etcd_server_has_leader") == 0.0).await;
 
-    // Calls that require a leader are refused once an election has taken an election timeout.
+    // Requests that require a leader are rejected once an election outlasts the election timeout.
     tokio::time::sleep(Duration::from_millis(1500)).await;
     let mut request = tonic::Request::new(pending::<pb::WatchRequest>());
     request.metadata_mut().insert("hasleader", "true".parse().expect("a value"));

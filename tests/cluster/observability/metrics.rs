@@ -1,4 +1,4 @@
-//! Tests that every declared metric gets values, with three busy members.
+//! Checks that every declared metric is updated in a busy three-member cluster.
 
 use crate::binary;
 use crate::support::client::{bounded, channel, get_request, kv};
@@ -82,7 +82,7 @@ const NOT_HERE: [&str; 55] = [
     "process_max_fds",
 ];
 
-/// The metrics with a sample that is not 0. For a histogram, its count matters.
+/// Returns the metrics that have a nonzero sample. Histograms are judged by their count.
 fn nonzero_metrics(text: &str) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     for line in text.lines().filter(|line| !line.starts_with('#')) {
@@ -96,7 +96,7 @@ fn nonzero_metrics(text: &str) -> BTreeSet<String> {
     found
 }
 
-/// Makes one call of every kind that a metric counts.
+/// Sends one request of every kind that a metric counts.
 async fn use_everything(url: &str) {
     put(url, "a", "b").await.expect("a put");
     bounded(kv(url).range(get_request("a", false))).await.expect("a read");
@@ -140,7 +140,7 @@ async fn use_everything(url: &str) {
     bounded(kv(url).compact(compaction)).await.expect("a compaction");
 }
 
-/// Opens a watch of the key `w`, and waits until the watcher is created.
+/// Watches the key `w` and waits until the watcher is created.
 async fn watch(url: &str) -> tonic::Streaming<pb::WatchResponse> {
     let key = "w".into();
     let create = pb::WatchCreateRequest { key, ..Default::default() };
@@ -164,7 +164,7 @@ async fn every_declared_metric_moves_or_is_known_not_to() {
     put(&urls[0], "w", "seen").await.expect("a put");
     events.message().await.expect("an event");
 
-    // So much data that the log needs a checkpoint.
+    // Write enough data to trigger a checkpoint.
     let value = "v".repeat(1 << 20);
     for _ in 0..70 {
         put(&urls[0], "large", &value).await.expect("a put of a mebibyte");

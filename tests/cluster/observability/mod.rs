@@ -1,9 +1,9 @@
-//! What a member tells its operator: logs, metrics and recordings.
+//! Logs, metrics and flight recordings.
 //!
 //! - [`audit`]: the audit log.
-//! - [`log_outputs`]: where the log goes, and its rotation.
+//! - [`log_outputs`]: log destinations and rotation.
 //! - [`log_texts`]: the log lines that tools search for.
-//! - [`metric_values`]: the metrics in comparison with those of etcd.
+//! - [`metric_values`]: metrics compared with etcd's.
 //! - [`metrics`]: every declared metric gets a value.
 //! - [`recording`]: the timeline of an outage.
 //! - [`script`]: starts a member with redirected outputs, for these tests.

@@ -1,5 +1,5 @@
-//! Tests that `detcdutl timeline` shows an outage from the recordings of real members, and that the
-//! simulator can repeat it.
+//! `detcdutl timeline` reconstructs an outage from real members' flight recordings, and the
+//! simulator can reproduce it.
 
 use crate::binary;
 use crate::support::client::wait_writable;
@@ -18,16 +18,16 @@ const TIMEOUT: Duration = Duration::from_secs(40);
 /// How long two of the three members are down.
 const OUTAGE: Duration = Duration::from_secs(6);
 
-/// An outage, as the recordings of members show it.
+/// An outage as seen in the members' recordings.
 struct Outage {
     /// The longest time without a leader.
     gap_ms: u64,
-    /// The number of members that were away for long. On a busy machine, members may lose each
-    /// other for a moment too.
+    /// Number of members that were down for a long time. Brief disconnections, which can occur on a
+    /// busy machine, are not counted.
     down: usize,
 }
 
-/// The longest outage in a recording, and in the simulation that is made from it.
+/// The longest outage in a recording and in the simulation derived from it.
 struct Replay {
     recorded_ms: u64,
     replayed_ms: u64,
@@ -70,7 +70,7 @@ async fn an_outage_is_read_off_the_recordings_and_repeated() {
     let urls = cluster.endpoints();
     assert!(wait_writable(&urls[0], TIMEOUT).await, "a fresh cluster takes writes");
 
-    // A second without trouble, so that the recordings also contain summaries.
+    // Run fault-free for a second so that the recordings also contain summaries.
     tokio::time::sleep(Duration::from_millis(1_500)).await;
 
     // The write shows that there is a leader, so the gap can't begin earlier.
@@ -96,7 +96,7 @@ async fn an_outage_is_read_off_the_recordings_and_repeated() {
         assert_eq!(down, 2, "two members were down");
         let shortest = u64::try_from(OUTAGE.as_millis()).expect("a short test") - 2_500;
 
-        // A death is dated to the last heartbeat, which is less than an election timeout earlier.
+        // A crash is dated to the last heartbeat, less than one election timeout earlier.
         let longest = outage_ms + 1_000;
         assert!((shortest..=longest).contains(&gap_ms), "{gap_ms} of {outage_ms} ms: {dirs:?}");
     }
@@ -116,7 +116,7 @@ async fn detcdutl_tells_when_a_member_was_down_and_draws_a_page() {
     let url = cluster.endpoints().remove(0);
     assert!(wait_writable(&url, TIMEOUT).await, "a fresh member takes writes");
 
-    // What happened in the last second before a kill is not in the file yet.
+    // Events from the last second before a kill have not been flushed to the file.
     tokio::time::sleep(Duration::from_secs(2)).await;
     cluster.kill(0).expect("the member dies");
     tokio::time::sleep(Duration::from_secs(1)).await;

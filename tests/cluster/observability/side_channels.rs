@@ -1,5 +1,5 @@
-//! A blocked log, a hanging file, a slow reader of the metrics or a stray signal never stops or
-//! stalls a member.
+//! A blocked log, hung file I/O, a slow metrics scraper or a stray signal never stops or stalls a
+//! member.
 
 use super::script::{TIMEOUT, WAIT, prepare_script, start_script};
 use crate::support::client::{put, wait_writable};
@@ -14,7 +14,7 @@ use std::os::unix::process::ExitStatusExt;
 const FULL_PIPE: &str =
     "mkfifo p; exec 3<>p; dd if=/dev/zero of=p bs=512 count=9000 oflag=nonblock 2>/dev/null";
 
-/// Checks that the member takes writes, responds to its probe, and ends on SIGTERM.
+/// Checks that the member accepts writes, passes its liveness probe, and exits on SIGTERM.
 async fn serves_and_stops(cluster: &mut Cluster, url: &str) {
     for _ in 0..20 {
         put(url, "a", "b").await.expect("a put");
@@ -26,7 +26,7 @@ async fn serves_and_stops(cluster: &mut Cluster, url: &str) {
     assert!(status.is_some_and(|status| status.success()), "{status:?}");
 }
 
-/// Checks that a member that this script starts serves, and stops when it is told to.
+/// Checks that a member started by `script` serves requests and shuts down cleanly.
 async fn survives(script: &str) {
     let (mut cluster, _) = prepare_script(script);
     let url = start_script(&mut cluster).await;
@@ -127,14 +127,14 @@ fn request_metrics(stream: &mut TcpStream, id: u8) {
     }
 }
 
-/// While many pages wait for their readers, the member serves the same text again, instead of
-/// keeping a new one in memory for each request.
+/// When many metrics responses are waiting to be read, the member reuses one rendered body instead
+/// of buffering a new one per request.
 #[tokio::test]
 async fn pages_of_metrics_that_nobody_reads_come_to_share_their_text() {
     let (mut cluster, _) = prepare_script(r#"exec "$@""#);
     let url = start_script(&mut cluster).await;
 
-    // The count of these requests grows with each new text.
+    // The health check counter increases in every freshly rendered body.
     let checks = || {
         http::get(&url, "/health");
         metric_value(&http::get(&url, "/metrics").body, "etcd_server_health_success")
@@ -161,7 +161,7 @@ async fn a_supervisor_that_does_not_read_stops_nothing() {
     let (mut cluster, dir) = prepare_script(r#"NOTIFY_SOCKET="$0/notify" exec "$@""#);
     let _supervisor = UnixDatagram::bind(dir.join("notify")).expect("a socket");
 
-    // A new sender is refused only when the queue of the receiver is full.
+    // A send from a new socket fails only when the receiver's queue is full.
     let send = || {
         let sender = UnixDatagram::unbound().expect("a socket");
         sender.set_nonblocking(true).expect("a socket");

@@ -1,4 +1,4 @@
-//! The command lines with which others start etcd also start detcd, when it is called `etcd`.
+//! detcd, invoked as `etcd`, accepts the command lines that third-party projects use to start etcd.
 
 use crate::binary;
 use harness::certificates::Certificates;
@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// In these, `CLIENT`, `PEER` and `METRICS` are free ports, and `CRT`, `KEY` and `CA` are files.
+/// Command templates: `CLIENT`, `PEER` and `METRICS` are ports; `CRT`, `KEY` and `CA` are files.
 const LINES: [(&str, &str); 7] = [
     (
         "kubeadm up to 1.33",
@@ -101,7 +101,7 @@ fn fill_in(text: &str, ports: &[u16], data_dir: &str, certificates: &Certificate
         .replace("=CA", &format!("={}", certificates.ca()))
 }
 
-/// Starts a member, and ends it once it serves. Returns false if it does not.
+/// Starts a member and kills it once it is ready. Returns false if it never becomes ready.
 fn start(etcd: &Path, line: &str, log: &Path) -> bool {
     let mut child = Command::new(etcd)
         .args(line.split_whitespace())

@@ -1,5 +1,5 @@
-//! A member that can't start exits with an error that names the cause: a port in use, a directory
-//! of etcd, or a corrupt WAL. A torn write at the end of the WAL is no such cause.
+//! A member that cannot start exits with an error naming the cause: a port in use, an etcd data
+//! directory, or a corrupt WAL. A torn write at the end of the WAL does not prevent startup.
 
 use crate::binary;
 use crate::support::client::{bounded, get_request, host, kv, put};
@@ -8,10 +8,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The timeout for a start or an exit on a busy machine.
+/// Timeout for startup or shutdown on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Checks that a member ends by itself with a failure. Returns its log.
+/// Checks that a member exits with an error during startup, and returns its log.
 fn fails_to_start(cluster: &mut Cluster, index: usize) -> String {
     cluster.spawn(index).expect("the binary runs");
     let status = cluster.wait_exit(index, TIMEOUT).expect("a process to wait for");
@@ -63,7 +63,7 @@ fn a_log_of_etcd_is_not_reported_as_corrupt() {
     let wal = cluster.members[0].dir.with_extension("wal");
     fs::create_dir_all(&wal).expect("a directory for the log");
 
-    // A checksum of 0, with which every log segment of etcd begins.
+    // Every etcd WAL segment starts with a zero checksum record.
     let begin = [4, 0, 0, 0, 0, 0, 0, 0x84, 8, 4, 16, 0, 0, 0, 0, 0];
     let segment = wal.join("0000000000000000-0000000000000000.wal");
     fs::write(&segment, begin).expect("a file");
@@ -106,7 +106,7 @@ fn find(dir: &Path, needle: &[u8]) -> (PathBuf, usize) {
     panic!("no file below {} holds {:?}", dir.display(), String::from_utf8_lossy(needle));
 }
 
-/// A member with some keys, which was killed.
+/// Starts a member, writes some keys, and kills it.
 async fn killed_member() -> Cluster {
     let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
     let url = cluster.endpoints().remove(0);
@@ -130,7 +130,7 @@ async fn corruption_before_the_end_of_the_log_stops_the_member() {
     let name = path.file_name().expect("a file").to_string_lossy().into_owned();
     assert!(log.contains(&name), "the log names {name}:\n{log}");
 
-    // The failed start has changed nothing, so the member starts once the byte is right again.
+    // The failed startup modified nothing, so the member starts once the byte is restored.
     bytes[at] ^= 0x40;
     fs::write(&path, &bytes).expect("a writable file");
     cluster.spawn(0).expect("the member starts");

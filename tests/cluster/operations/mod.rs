@@ -1,8 +1,8 @@
-//! Starting a member, and changing the version of a cluster.
+//! Member startup and cluster version changes.
 //!
 //! - [`deployments`]: the command lines of kubeadm, k3s and others.
 //! - [`downgrade`]: a downgrade and its cancellation.
-//! - [`failed_starts`]: the errors of a member that can't start.
+//! - [`failed_starts`]: startup errors.
 
 mod deployments;
 mod downgrade;

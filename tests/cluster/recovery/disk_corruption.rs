@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 /// Generous, because the machine may be busy.
 const TIMEOUT: Duration = Duration::from_secs(180);
 const KEYS: usize = 200;
-/// Bytes among the records of the first block, whatever these records are.
+/// Offsets that fall within the first block's records, regardless of their contents.
 const CORRUPT_BYTES: std::ops::Range<u64> = 100..110;
 
 /// The data files of a member, oldest first.
@@ -55,7 +55,7 @@ fn corrupt_file(data_file: &Path) {
     }
 }
 
-/// Three members, of which one follower has a corrupt data file.
+/// A three-member cluster in which one follower has a corrupt data file.
 struct Corrupted {
     cluster: Cluster,
     leader_index: usize,
@@ -81,8 +81,7 @@ async fn corrupt_cluster(flag: &str) -> Corrupted {
     let begin = Instant::now();
     let mut before = Vec::new();
 
-    // When no new data files appear any more, the largest one has values that no other data file
-    // has.
+    // Once new data files stop appearing, the largest one holds values found in no other file.
     let largest = loop {
         tokio::time::sleep(Duration::from_millis(500)).await;
         let now = data_files(data_dir);
@@ -114,7 +113,7 @@ fn corrupt_blocks(data_file: &Path) {
     }
 }
 
-/// Replaces the value `old` by `new`. The result depends on the value that the member has.
+/// Swaps `old` for `new` in a transaction, whose result depends on the member's stored value.
 async fn swap(url: &str, key: &str, old: &str, new: &str) {
     let compare = pb::Compare {
         result: CompareResult::Equal.into(),
@@ -234,8 +233,8 @@ async fn a_member_that_lacks_a_value_which_all_others_have_compacted_is_rebuilt(
     assert_eq!(read_all(&urls[victim]).await, expected);
 }
 
-/// Values of this size fill more than one segment of the log. So its beginning is released, and
-/// only the checkpoints have the state there.
+/// These values fill more than one WAL segment, so the start of the WAL is released and its state
+/// survives only in checkpoints.
 const LARGE_BYTES: usize = 1 << 20;
 const LARGE_COUNT: usize = 110;
 const LARGE_KEYS: usize = 20;
@@ -270,7 +269,7 @@ async fn put_large(cluster: &Cluster, numbers: std::ops::Range<usize>) {
     }
 }
 
-/// Waits until no running member has this entry in its log any more.
+/// Waits until every running member has released this entry from its WAL.
 async fn wait_for_release(cluster: &Cluster, entry: u64) {
     let begin = Instant::now();
     let log = |index: usize| cluster.members[index].dir.join("member/wal");
@@ -278,7 +277,7 @@ async fn wait_for_release(cluster: &Cluster, entry: u64) {
     while (0..cluster.members.len()).any(holds) {
         assert!(begin.elapsed() < TIMEOUT, "no log was released");
 
-        // A log is released by checkpoints, and these need writes. A failed one does no harm.
+        // Writes trigger the checkpoints that release the WAL. A failed write is harmless.
         let _written = put(&cluster.endpoints()[0], "more", "writes").await;
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
@@ -291,7 +290,7 @@ fn holds_entry(dir: &Path, entry: u64) -> bool {
     segments.any(|segment| segment.first_index <= entry)
 }
 
-/// Flips bits in all checkpoint files of a member with this extension.
+/// Flips bits in each of a member's checkpoint files that has the given extension.
 fn corrupt_all(data_dir: &Path, ending: &str) {
     let paths = checkpoint_files(data_dir, ending);
     assert!(!paths.is_empty(), "there is nothing to corrupt");
@@ -452,12 +451,12 @@ async fn entries_that_no_member_has_any_more_are_given_up_with_a_forced_cluster(
     lose_two_states(&mut cluster);
     start_all(&mut cluster);
 
-    // No member's state reaches the first entry in the logs of the others.
+    // No member's state is recent enough to continue from the first entry in its peers' logs.
     cluster.wait_for_log(0, "cannot rebuild this member's state", TIMEOUT).await;
     wait_state(&urls[2], "catching-up").await;
     put(&urls[2], "key", "value").await.expect_err("nobody leads");
 
-    // The operator makes a backup of the member that lags, and restores all members from it.
+    // The operator backs up the lagging member and restores all members from that backup.
     for index in 0..3 {
         cluster.kill(index).expect("the member dies");
     }

@@ -1,5 +1,5 @@
-//! Tests of damage to the write-ahead log. A member of a cluster heals by itself. A single member
-//! and a damaged majority stop, and `detcdutl salvage` keeps what is left.
+//! WAL corruption. A member with healthy peers repairs itself. A single-member cluster or a corrupt
+//! majority stops, and `detcdutl salvage` recovers the remaining data.
 
 use crate::binary;
 use crate::support::client::{bounded, channel, get_request, keys_with_prefix, kv};
@@ -29,7 +29,7 @@ async fn fill(url: &str) {
     }
 }
 
-/// Zeroes the last 4 KiB of the WAL, as a disk does that loses synced writes.
+/// Zeroes the last 4 KiB of the WAL, simulating a disk that loses fsynced writes.
 fn zero_tail(dir: &Path) {
     edit_wal(dir, |bytes, end| bytes[end / 512 * 512 - 4096..].fill(0));
 }
@@ -172,7 +172,7 @@ async fn a_single_member_stops_and_is_salvaged() {
     assert_eq!(keys_with_prefix(&url, "key/").await.len(), 30);
 }
 
-/// Has a single member drop the entries that its checkpoint covers, by damage to one of them.
+/// Makes a single member discard the entries covered by its checkpoint by corrupting one of them.
 fn drop_covered_log(cluster: &mut Cluster, covered_key: &str) {
     cluster.kill(0).expect("it dies");
     flip_wal_value(&cluster.members[0].dir, covered_key);
@@ -198,7 +198,7 @@ fn corrupt_largest_data_file(dir: &Path) {
     fs::write(&path, bytes).expect("it is ours");
 }
 
-/// The revisions that a line in the report of a salvage names as lost.
+/// Parses the range of lost revisions from a line of a salvage report.
 fn lost_revisions(line: &str) -> Option<std::ops::RangeInclusive<i64>> {
     let (_, revisions) = line.split_once("changes of revisions ")?;
     let (first, last) = revisions.split_once(" to ")?;
@@ -271,7 +271,7 @@ async fn a_salvaged_backup_names_the_keys_whose_transactions_are_in_doubt() {
     defragment(&url).await;
     drop_covered_log(&mut cluster, "key/38");
 
-    // Without its key the delete takes no revision, so the compare fails.
+    // If its key is lost, this delete creates no revision, so the compare fails on replay.
     let delete = pb::DeleteRangeRequest { key: "key/00".into(), ..Default::default() };
     bounded(kv(&url).delete_range(delete)).await.expect("a delete");
     put(&url, "later", "old").await.expect("a put");
@@ -306,7 +306,7 @@ async fn a_damaged_majority_stops_unless_it_can_prove_that_nothing_is_lost() {
     let intact = leader(&urls, TIMEOUT).await.expect("a leader");
     let damaged = [(intact + 1) % 3, (intact + 2) % 3];
 
-    // All members stop with equal logs, and two of them come back with damage.
+    // Stop all members with identical logs, then restart them with two of the logs corrupted.
     let mut restart = async |damage: fn(&Path)| {
         fill(&urls[intact]).await;
         for url in &urls {

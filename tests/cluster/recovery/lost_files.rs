@@ -1,4 +1,4 @@
-//! Tests of checkpoint files that are deleted, cut, zeroed or replaced.
+//! Checkpoint files that are deleted, truncated, zeroed or replaced.
 
 use crate::binary;
 use crate::support::client::leader;

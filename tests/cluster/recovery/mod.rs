@@ -1,9 +1,9 @@
-//! Members whose data is corrupt or lost. They repair it from other members where they can, and
-//! otherwise stop and say why.
+//! Members with corrupt or lost data repair it from their peers if possible, and otherwise exit
+//! with an explanation.
 //!
 //! - [`disk_corruption`]: corrupt data files and manifests.
 //! - [`log_damage`]: a damaged WAL, and `detcdutl salvage`.
-//! - [`lost_files`]: checkpoint files that are deleted or cut.
+//! - [`lost_files`]: deleted or truncated checkpoint files.
 //! - [`second_faults`]: faults that Raft does not tolerate.
 //! - [`state_hash`]: wrong data with correct checksums.
 

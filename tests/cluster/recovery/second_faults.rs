@@ -1,5 +1,5 @@
-//! Faults that Raft does not survive: a majority goes back to old copies, or a member is wiped
-//! beside one without a quorum. No member may destroy data then, and the operator must be told.
+//! Faults outside Raft's fault model: a majority is rolled back to old copies, or a member is wiped
+//! while its peer has no quorum. Members must preserve their data and alert the operator.
 
 use crate::binary;
 use crate::support::client::{bounded, channel, keys_with_prefix, put, status};
@@ -36,8 +36,8 @@ fn stop(cluster: &mut Cluster, member: usize) {
     cluster.wait_exit(member, LONG_TIMEOUT).expect("it is ours").expect("it ends");
 }
 
-/// Runs members 0 and 1 from old copies, in the same term in which member 2, which is down, has
-/// committed 50 keys that they lack.
+/// Restarts members 0 and 1 from old copies of their data. Member 2 is left down, having committed
+/// 50 keys that they lack in the same term.
 async fn rolled_back_majority() -> Cluster {
     // A split vote gives the two histories different terms, which is an easier case.
     for _ in 0..10 {
@@ -80,7 +80,7 @@ async fn a_member_that_has_committed_beyond_its_leader_halts_and_keeps_its_data(
     wait_logged(&cluster, 2, &["two histories"]);
     assert!(doctor(&cluster.members[0].client_url).contains("has lost entries"));
 
-    // After a fatal line, Bitnami's image would delete the directory.
+    // Bitnami's image deletes the data directory after a `fatal` log line.
     assert!(!cluster.log(2).expect("its log").contains("fatal"));
     assert_start_fails(&mut cluster, 2, &[], "has halted");
     assert!(!cluster.log(2).expect("its log").contains("fatal"));
@@ -200,7 +200,7 @@ async fn a_vote_request_halts_a_wiped_founder_unless_it_was_forced() {
     cluster.wait_exit(0, LONG_TIMEOUT).expect("it is ours").expect("it halts");
     wait_logged(&cluster, 0, &["by its log it is the only voter"]);
 
-    // The operator chooses this history. That also holds for the starts without the flag.
+    // The operator picks this history, and the choice persists across restarts without the flag.
     cluster.spawn_with(0, &["--force-new-cluster"]).expect("it starts");
     cluster.wait_ready(0, LONG_TIMEOUT).expect("it serves");
 

@@ -1,5 +1,5 @@
-//! Tests a member with wrong data and correct checksums: it must be detected, return no data, and
-//! get its state from the others, which continue to work.
+//! A member with wrong data but valid checksums must be detected, stop serving data, and be rebuilt
+//! from its peers, which remain available.
 
 use crate::binary;
 use crate::support::client::{bounded, channel, get_request, kv, put, wait_writable};
@@ -165,10 +165,10 @@ async fn a_member_that_differs_from_the_others_is_found_and_rebuilt() {
         assert!(!responses[found..].iter().any(is_altered), "{responses:?}");
     }
 
-    // No client is told of corruption: it would give up instead of asking another member.
+    // Clients never see a corruption error, which would make them abort instead of failing over.
     assert!(!responses.iter().any(is_data_loss), "{responses:?}");
 
-    // The member has stored its new state, so it also survives a kill.
+    // The rebuilt state is durable, so it survives a kill.
     cluster.kill(2).expect("the member dies");
     cluster.spawn(2).expect("the member starts again");
     cluster.wait_ready(2, TIMEOUT).expect("the member serves again");

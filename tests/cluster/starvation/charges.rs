@@ -1,8 +1,8 @@
-//! Keeps each charge of admission control between the real cost and twice that. A lower one would
-//! break the memory limit, and a higher one would refuse clients while memory is free.
+//! Checks that admission control charges between one and two times the real memory cost.
+//! Undercharging would exceed the memory limit; overcharging would reject clients needlessly.
 //!
-//! Each test makes a fresh member hold many things of one kind, and compares the growth of its
-//! resident memory with the growth of what it has charged.
+//! Each test makes a fresh member hold many objects of one kind, and compares the growth in
+//! resident memory with the growth in charged memory.
 
 use super::greedy::{self, frame, head, http2, message, send};
 use super::greedy::{DATA, END_HEADERS, END_STREAM, HEADERS, connect};
@@ -20,11 +20,11 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// The memory of a member, in bytes.
+/// A member's memory usage, in bytes.
 struct Usage {
-    /// What admission control has charged.
+    /// Memory charged by admission control.
     charged: f64,
-    /// What the kernel reports.
+    /// Memory reported by the kernel.
     resident: f64,
 }
 
@@ -47,7 +47,7 @@ impl Member {
         let mut url = cluster.endpoints().remove(0);
         let metrics_url = format!("http://127.0.0.1:{}", ports[0]);
 
-        // Caches, the log, and what the allocator keeps for later would blur the measurement.
+        // Caches, the log and memory retained by the allocator would skew the measurement.
         cluster.members[0].launcher = vec!["env".into(), "MIMALLOC_PURGE_DELAY=0".into()];
         let mut flags = vec![
             format!("--listen-metrics-urls={metrics_url}"),
@@ -69,7 +69,7 @@ impl Member {
         Member { cluster, url, metrics_url }
     }
 
-    /// Its resident memory without the program's file, whose pages the kernel drops as it likes.
+    /// Returns resident memory excluding file-backed pages, which the kernel may evict at any time.
     fn anonymous_bytes(&self) -> f64 {
         let path = format!("/proc/{}/status", self.cluster.pids()[0]);
         let status = std::fs::read_to_string(path).expect("it runs");
@@ -77,7 +77,7 @@ impl Member {
         1024.0 * line.trim_end_matches("kB").trim().parse::<f64>().expect("a number")
     }
 
-    /// The usage of memory, once it has stopped changing.
+    /// Waits for memory usage to stabilize and returns it.
     async fn usage(&self) -> Usage {
         let mut last = Usage { charged: 0.0, resident: 0.0 };
         loop {
@@ -94,11 +94,11 @@ impl Member {
         }
     }
 
-    /// Compares the cost of `count` things with their charge. Some more come first, which load the
-    /// code and fill the caches.
+    /// Compares the real cost of `count` objects with their charge, after a warm-up batch that
+    /// pages in the code and fills the caches.
     ///
-    /// A buffer or a thread that appears meanwhile can add two megabytes once. So `count` must be
-    /// large enough for the things to take many times that.
+    /// A new buffer or thread can add a one-time 2 MB, so `count` must be large enough that the
+    /// objects use many times that amount.
     async fn check<T>(&self, count: usize, make: impl AsyncFn(usize) -> T) {
         let mut held = Vec::new();
         for _ in 0..count / 2 {
@@ -118,7 +118,7 @@ impl Member {
         assert!(charge <= 2.0 * cost, "the charge is over twice the cost");
     }
 
-    /// Opens a connection with `count` calls of a method. Each sends `body`, and stays open.
+    /// Opens a connection with `count` RPCs to `method`, each of which sends `body` and stays open.
     async fn calls(&self, method: &str, count: usize, body: &[u8]) -> TcpStream {
         send(http2(&self.url, true).await, &call_frames(method, count, body)).await
     }
@@ -139,7 +139,7 @@ impl Member {
     }
 }
 
-/// The frames of `count` calls, on the streams 3, 5, 7 and so on. None of them ends.
+/// Builds frames for `count` RPCs on streams 3, 5, 7 and so on, leaving every stream open.
 fn call_frames(method: &str, count: usize, body: &[u8]) -> Vec<u8> {
     let mut frames = Vec::new();
     for id in (3..).step_by(2).take(count) {
@@ -149,7 +149,7 @@ fn call_frames(method: &str, count: usize, body: &[u8]) -> Vec<u8> {
     frames
 }
 
-/// A gRPC message that creates a watcher of a key of its own.
+/// Builds a gRPC message that creates a watcher on a unique key.
 fn create_watcher(number: usize) -> Vec<u8> {
     let key = format!("/services/{number:08}").into();
     let create = RequestUnion::CreateRequest(pb::WatchCreateRequest { key, ..Default::default() });
@@ -186,10 +186,11 @@ async fn a_watch_in_json() {
 
 #[tokio::test]
 async fn a_hundred_puts_on_the_fast_path() {
-    // With this, writes without a quorum wait for longer than the test takes.
+    // The long timeout keeps writes without a quorum pending for the whole test.
     let member = Member::start_with(None, &["--election-timeout=50000"]);
 
-    // A put takes the most memory in its handler. A second voter that never starts keeps it there.
+    // A put uses the most memory inside its handler. Hold it there by adding a second voter that
+    // never starts.
     let add = ["member", "add", "absent", "--peer-urls=http://127.0.0.1:1"];
     assert!(harness::detcdctl(&member.url).args(add).output().expect("it runs").status.success());
 

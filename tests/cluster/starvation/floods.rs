@@ -1,5 +1,5 @@
-//! Each test floods a member in one way. A quiet client must be served meanwhile, the leader must
-//! not change, and the member must stay below its memory limit.
+//! Each test floods a member in a different way. Throughout, a well-behaved ("quiet") client must
+//! be served, the leader must not change, and the member must stay below its memory limit.
 
 use super::greedy::{self, connect, data, frame, head, http2, message, send, size};
 use super::greedy::{AGAIN, DATA, END_HEADERS, END_STREAM, HEADERS, RST_STREAM, WINDOW_UPDATE};
@@ -43,7 +43,7 @@ async fn send_unfinished_json(url: &str) -> TcpStream {
 async fn unfinished_requests_hold_up_nobody_else() {
     let target = Target::start(&[]).await;
 
-    // The frames are made first: that takes long, and the quiet client has the same thread.
+    // Build the frames up front: this is slow, and the quiet client shares the thread.
     let body = message(false, &vec![0; 1 << 20]);
     let put = |id| {
         [frame(HEADERS, END_HEADERS, id, &head("KV/Put")), data(id, &body[..1 << 20])].concat()
@@ -103,7 +103,7 @@ async fn silent_connections_to_the_peer_ports_keep_no_member_out() {
     cluster.spawn(1).expect("it starts");
     leader(&urls[..2], TIMEOUT).await.expect("a leader");
 
-    // A new connection takes the place of each that is closed.
+    // Reconnect whenever the member closes a connection.
     let keep_silent = async |url: String| {
         loop {
             greedy::until(&mut connect(&url).await, DATA).await;
@@ -241,7 +241,7 @@ async fn logins_that_are_wrong_or_cancelled_do_not_starve_a_real_one() {
             (0..400).map(|_| login("root".into(), 10 * TIMEOUT)).collect();
         wrong.next().await;
 
-        // The real login must overtake most of the wrong ones that wait.
+        // The valid login must overtake most of the queued invalid ones.
         let name = "root".to_string();
         let password = SECRET.to_string();
         let mut auth = AuthClient::new(channel(&target.url));
@@ -273,7 +273,8 @@ async fn long_reads_that_are_sent_together_wait_for_each_other_and_all_succeed()
     let counts = target.withstands(join_all((0..size(20, 60)).map(read))).await;
     assert!(counts.iter().all(|count| matches!(count, Ok(20))), "{counts:?}");
 
-    // Now it reads none of its responses. A read beyond the quiet client's share is served too.
+    // Now the greedy client reads no responses. The quiet client is still served, even for a read
+    // that exceeds its share.
     let body = message(false, &prost::Message::encode_to_vec(&all));
     let call = |id| {
         [frame(HEADERS, END_HEADERS, id, &head("KV/Range")), frame(DATA, END_STREAM, id, &body)]
@@ -289,7 +290,7 @@ async fn long_reads_that_are_sent_together_wait_for_each_other_and_all_succeed()
     target.withstands(flood).await;
 }
 
-/// Their requests together are larger than the budget, and their connections are new.
+/// The requests arrive on new connections, and their total size exceeds the memory budget.
 #[tokio::test]
 async fn many_long_writes_that_are_sent_together_wait_for_each_other() {
     let target = Target::start(&[]).await;
@@ -299,12 +300,12 @@ async fn many_long_writes_that_are_sent_together_wait_for_each_other() {
         bounded(connection.clone().range(get_request("k", true))).await.expect("it connects");
     }
 
-    // These puts go through the log, and then find no lease. Storing them would take a debug build
-    // half a minute.
+    // These puts are replicated and then fail on the missing lease. Storing them would take half a
+    // minute in a debug build.
     let request = pb::PutRequest { lease: 7, ..put_request("long", &"v".repeat(1_000_000)) };
     let write = async |writer: usize| connections[writer % 40].clone().put(request.clone()).await;
 
-    // In a debug build, the writers are slower than the member. So they get a head start.
+    // In a debug build the writers are slower than the member, so give them a head start.
     target.cluster.freeze(target.member).expect("a signal");
     let thaw = async {
         sleep(Duration::from_secs(1)).await;
@@ -345,7 +346,7 @@ async fn watch_streams_keep_nothing_of_long_events_or_of_cancelled_watchers() {
         let mut open = Vec::new();
         let mut greedy = KvClient::new(channel.clone());
 
-        // Together they would take much of the budget.
+        // If retained, these canceled watchers would use much of the budget.
         for _ in 0..10 {
             let creates = (1..5000).map(|id| create("k", id));
             open.push(watch(creates.chain((1..5000).map(cancel)).collect()).await);

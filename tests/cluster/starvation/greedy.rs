@@ -1,5 +1,5 @@
-//! A greedy client: it writes raw HTTP/2 frames, and connects from an address of its own, so that a
-//! member can tell it from the quiet client.
+//! A greedy client that writes raw HTTP/2 frames. It connects from a dedicated address so that the
+//! member can distinguish it from the quiet client.
 
 use crate::support::client::CALL_MAX;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -9,7 +9,7 @@ use tonic::transport::{Channel, Endpoint};
 
 const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
 
-// Types of HTTP/2 frames (RFC 9113, section 6).
+// HTTP/2 frame types (RFC 9113, section 6).
 pub(super) const DATA: u8 = 0;
 pub(super) const HEADERS: u8 = 1;
 pub(super) const RST_STREAM: u8 = 3;
@@ -17,12 +17,12 @@ pub(super) const SETTINGS: u8 = 4;
 const PING: u8 = 6;
 pub(super) const WINDOW_UPDATE: u8 = 8;
 
-// Flags of HTTP/2 frames.
+// HTTP/2 frame flags.
 const ACK: u8 = 1;
 pub(super) const END_STREAM: u8 = 1;
 pub(super) const END_HEADERS: u8 = 4;
 
-/// The size of a flood: `full` with `DETCD_FLOOD=full`, and otherwise one that a debug build takes.
+/// Returns the flood size: `full` with `DETCD_FLOOD=full`, or else one a debug build can handle.
 pub(super) fn size(usual: usize, full: usize) -> usize {
     if std::env::var_os("DETCD_FLOOD").is_some() { full } else { usual }
 }
@@ -53,22 +53,22 @@ pub(super) fn frame(kind: u8, flags: u8, stream: usize, payload: &[u8]) -> Vec<u
     [&length[1..], &[kind, flags], &stream, payload].concat()
 }
 
-/// The head of a call in HPACK. It enters its fields into the table, for `AGAIN`.
+/// Encodes request headers in HPACK, adding them to the dynamic table for use by `AGAIN`.
 pub(super) fn head(method: &str) -> Vec<u8> {
     let path = format!("/etcdserverpb.{method}");
     let length = [path.len() as u8];
     [b"\x83\x86\x44", &length[..], path.as_bytes(), b"\x5f\x10application/grpc"].concat()
 }
 
-/// The same head as the last one, in four bytes.
+/// Repeats the previous headers in four bytes.
 pub(super) const AGAIN: &[u8] = b"\x83\x86\xbf\xbe";
 
-/// The frames of a body, which does not end with them.
+/// Encodes a body as DATA frames without ending the stream.
 pub(super) fn data(stream: usize, body: &[u8]) -> Vec<u8> {
     Vec::from_iter(body.chunks(16 << 10).map(|part| frame(DATA, 0, stream, part))).concat()
 }
 
-/// A message with its prefix.
+/// Encodes a length-prefixed gRPC message.
 pub(super) fn message(is_compressed: bool, bytes: &[u8]) -> Vec<u8> {
     [&[is_compressed.into()][..], &(bytes.len() as u32).to_be_bytes(), bytes].concat()
 }
@@ -100,14 +100,14 @@ pub(super) async fn until(stream: &mut (impl AsyncReadExt + Unpin), kind: u8) ->
         let mut payload = vec![0; u32::from_be_bytes([0, high, middle, low]) as usize];
         stream.read_exact(&mut payload).await.ok()?;
 
-        // A ping of the server is no response to ours.
+        // Skip the server's own pings, which are not acknowledgments of ours.
         if found_kind == kind && (kind != PING || flags == ACK) {
             return Some(payload);
         }
     }
 }
 
-/// Sends frames, and waits until the server has taken them or has closed the connection.
+/// Sends frames and waits until the server has consumed them or closed the connection.
 pub(super) async fn send(mut stream: TcpStream, frames: &[u8]) -> TcpStream {
     let (mut reading, mut writing) = stream.split();
     let write = async {

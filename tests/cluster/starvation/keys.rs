@@ -10,7 +10,7 @@ pub(super) fn prefix_request(prefix: &str) -> pb::RangeRequest {
     pb::RangeRequest { range_end: prefix.replace('/', "0").into(), ..get_request(prefix, false) }
 }
 
-/// Like [`put_keys`], but returns the first refusal.
+/// Like [`put_keys`], but returns the first error.
 pub(super) async fn try_put_keys(
     url: &str,
     prefix: &str,

@@ -1,5 +1,5 @@
-//! Tests what happens at the memory limit: a response is complete or an error, and keys that
-//! outgrow the limit stop the writes instead of the process. `tests/compat/fleets` uses real
+//! Behavior at the memory limit: a response is either complete or an error, and when keys outgrow
+//! the limit, writes are rejected but the process survives. `tests/compat/fleets` uses real
 //! cgroups.
 
 use super::keys::{prefix_request, put_keys, try_put_keys};
@@ -12,7 +12,7 @@ use detcd_proto::etcdserverpb as pb;
 use detcd_proto::etcdserverpb::request_op::Request;
 use harness::{Cluster, eventually_async};
 
-/// It leaves about 27 MiB for one call, and 18 MiB for keys.
+/// Leaves about 27 MiB for a single request and 18 MiB for keys.
 const LITTLE_MEMORY: &str = "--memory-limit-bytes=67108864";
 
 fn deletion(prefix: &str, prev_kv: bool) -> pb::DeleteRangeRequest {
@@ -134,7 +134,7 @@ async fn a_follower_whose_keys_do_not_fit_stops_and_names_a_limit_that_is_enough
         .await;
 }
 
-/// The kernel's own figure, so it includes whatever nobody has counted.
+/// Returns the peak RSS reported by the kernel, which includes any untracked memory.
 fn peak_mib(cluster: &Cluster) -> f64 {
     harness::usage::peak_rss_mib(&cluster.pids())
 }
@@ -145,7 +145,7 @@ async fn short_writes_do_not_bring_all_values_into_memory() {
     put_keys(&url, "a/", 100, 0, 1_000_000).await;
     let before = peak_mib(&cluster);
 
-    // Nor does a restart, which reads each segment of the log as a whole.
+    // A restart reads each WAL segment in full, so segments must stay small too.
     let segments = std::fs::read_dir(cluster.members[0].dir.join("member/wal")).expect("a log");
     let segments =
         segments.flatten().filter(|file| file.path().extension() == Some("wal".as_ref()));
@@ -169,7 +169,7 @@ async fn short_writes_do_not_bring_all_values_into_memory() {
         target_union: Some(pb::compare::TargetUnion::Value("x".into())),
     });
 
-    // On a slow machine the call may time out, and is applied all the same.
+    // On a slow machine the request may time out but still be applied.
     let _may_time_out = client.call(txn).await;
     eventually_async(LONG_TIMEOUT, "it is applied", async || {
         let read = bounded(kv(&url).range(get_request("a/0", false))).await;

@@ -1,14 +1,14 @@
-//! Tests that no client starves another (`docs/reference/limits.md`). `DETCD_FLOOD=full` gives the
-//! floods their full size.
+//! Tests that no client starves another (`docs/reference/limits.md`). Set `DETCD_FLOOD=full` to run
+//! the floods at full size.
 //!
 //! - [`charges`]: what admission control charges, compared with the real cost.
-//! - [`floods`]: floods of calls and connections, with a quiet client beside them.
+//! - [`floods`]: request and connection floods alongside a well-behaved client.
 //! - [`greedy`]: the client that sends the floods.
 //! - [`keys`]: writes many keys, for `charges` and `memory`.
 //! - [`memory`]: responses and keys at the memory limit.
-//! - [`sockets`]: the buffers of the kernel, with clients that do not read.
-//! - [`target`]: the member that gets the floods.
-//! - [`unauthenticated`]: every route of every port, for a caller without a login.
+//! - [`sockets`]: kernel socket buffers for clients that stop reading.
+//! - [`target`]: the member being flooded.
+//! - [`unauthenticated`]: unauthenticated floods on every route of every port.
 
 mod charges;
 mod floods;

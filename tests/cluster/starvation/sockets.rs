@@ -1,5 +1,5 @@
-//! Tests that clients which stop reading can't fill the kernel's socket buffers. Under cgroups v2,
-//! those count against the memory limit. `tests/compat/vm` tries such a limit itself.
+//! Clients that stop reading must not fill the kernel's socket buffers, which count against the
+//! memory limit under cgroups v2. `tests/compat/vm` tests against a real cgroup limit.
 
 use super::greedy;
 use crate::binary;
@@ -11,15 +11,15 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 const LIMIT_BYTES: usize = 64 << 20;
-/// While they are idle, they fit into the limit. With full buffers they would not.
+/// This many watchers fit within the limit while idle, but not with full buffers.
 const WATCHERS: usize = 400;
 
-/// The output that the kernel holds for the sockets of one port, in bytes.
+/// Kernel send queue sizes for the sockets on one port, in bytes.
 #[derive(Debug, Default)]
 struct Queues {
-    /// In the fullest socket.
+    /// The largest queue of any socket.
     longest: usize,
-    /// In all sockets that the member has closed.
+    /// The total across sockets that the member has closed.
     closed: usize,
 }
 
@@ -54,7 +54,7 @@ async fn begin_call(url: &str, path: &str, body: &str) -> TcpStream {
     let request =
         format!("POST /v3/{path} HTTP/1.1\r\nhost: x\r\ncontent-length: {length}\r\n\r\n{body}");
 
-    // With a small buffer on this side, less output fills that of the member.
+    // A small receive buffer makes the member's send buffer fill up sooner.
     let socket = greedy::socket();
     socket.set_recv_buffer_size(8 << 10).expect("any size is allowed");
     let address = url.trim_start_matches("http://").parse().expect("an address");

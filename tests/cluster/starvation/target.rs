@@ -1,4 +1,4 @@
-//! The member that gets a flood, and the quiet client that it must serve meanwhile.
+//! The member being flooded, and the well-behaved ("quiet") client that it must keep serving.
 
 use super::greedy::size;
 use crate::binary;
@@ -19,7 +19,7 @@ const FLOOD_MAX: Duration = Duration::from_secs(300);
 /// The memory limit of each member.
 const MEMORY_MIB: usize = 256;
 
-/// The leader of a cluster, which gets the floods.
+/// The cluster leader, which receives the floods.
 pub(super) struct Target {
     pub(super) cluster: Cluster,
     /// The index of the leader in `cluster`.
@@ -27,7 +27,7 @@ pub(super) struct Target {
     pub(super) url: String,
     /// The URL for probes and metrics.
     pub(super) probes: String,
-    /// The token of root, once authentication is on.
+    /// The root token, once authentication is enabled.
     pub(super) token: Option<String>,
 }
 
@@ -59,7 +59,7 @@ impl Target {
         signed(self.token.as_deref(), message)
     }
 
-    /// Everything that a quiet client does, over new connections. Nothing may fail.
+    /// Runs the quiet client's workload once over new connections. Every request must succeed.
     async fn use_once(&self) {
         let mut kv = kv(&self.url);
         for value in ["short".to_string(), "v".repeat(200_000)] {
@@ -85,7 +85,7 @@ impl Target {
         assert!(json.status == 200 || self.token.is_some(), "{json:?}");
     }
 
-    /// Runs the quiet client during a flood, and while what it has left behind is still open.
+    /// Runs the quiet client during a flood, and again while the flood's connections remain open.
     pub(super) async fn withstands<T>(&self, flood: impl Future<Output = T>) -> T {
         let term_before = self.term().await;
 

@@ -1,4 +1,4 @@
-//! Whatever a caller without a login can ask for costs little, however often it is asked.
+//! Unauthenticated requests must be cheap to serve, no matter how many arrive.
 
 use super::greedy::{DATA, END_HEADERS, END_STREAM, HEADERS, SETTINGS};
 use super::greedy::{frame, head, http2, message, send, size, until};
@@ -20,7 +20,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-/// The most memory that one request may add. An open call takes about 20 KiB by itself.
+/// Maximum memory per request. An open RPC alone uses about 20 KiB.
 const REQUEST_KIB_MAX: f64 = 64.0;
 
 /// A request without credentials.
@@ -39,7 +39,7 @@ impl Route {
         Route { path: format!("/v3/{path}"), post: Some(("application/json", b"{}".to_vec())) }
     }
 
-    /// The frames of the request on this stream. The heads are in HPACK.
+    /// Encodes the request as frames on `stream`, with HPACK headers.
     fn frames(&self, stream: usize) -> Vec<u8> {
         let path = [&[0x04, self.path.len() as u8], self.path.as_bytes()].concat();
         let Some((content_type, body)) = &self.post else {
@@ -60,7 +60,7 @@ impl Route {
 
 /// All routes of a port, from the server's own tables.
 fn routes(port: Port) -> Vec<Route> {
-    // The numbers are those of the first piece of the first file of the recording.
+    // `1/0` selects the first chunk of the first flight recording file.
     let pages = page_paths(port).map(|path| Route { path: path.replace("*/*", "1/0"), post: None });
     let mut routes = Vec::from_iter(pages);
 
@@ -82,7 +82,7 @@ fn routes(port: Port) -> Vec<Route> {
     routes
 }
 
-/// Raises and disarms alarms, of which each is a line, until the recording in memory is full.
+/// Raises and disarms alarms, each recorded as one line, until the in-memory recording is full.
 async fn fill_recording(url: &str) {
     let maintenance = MaintenanceClient::new(channel(url));
     let alarm = async |action: AlarmAction, member_id| {
@@ -99,14 +99,14 @@ async fn fill_recording(url: &str) {
     assert!(http::get_async(url, "/flight/files/1/0").await.body.len() > 200_000);
 }
 
-/// Sends a request `count` times on one connection, which accepts no byte of any response.
+/// Sends a request `count` times on one connection with a zero receive window.
 async fn send_unread(url: &str, route: &Route, count: usize) -> TcpStream {
     const NO_WINDOW: [u8; 6] = [0, 4, 0, 0, 0, 0];
     let mut frames = frame(SETTINGS, 0, 0, &NO_WINDOW);
     frames.extend((0..count).flat_map(|n| route.frames(2 * n + 1)));
     let stream = send(http2(url, false).await, &frames).await;
 
-    // The member reads pieces of its recording at a limited pace, for up to two seconds.
+    // The member throttles reads of its recording, for up to two seconds.
     if route.path.starts_with("/flight/") {
         sleep(Duration::from_secs(2)).await;
     }
@@ -115,7 +115,7 @@ async fn send_unread(url: &str, route: &Route, count: usize) -> TcpStream {
 
 #[tokio::test]
 async fn each_route_of_each_port_costs_little_without_a_login() {
-    // With this limit, eviction would not hide what the requests cost.
+    // Set the limit high enough that eviction does not mask the cost of the requests.
     let mut target = Target::start(&["--memory-limit-bytes=17179869184", "--bcrypt-cost=4"]).await;
     fill_recording(&target.url).await;
     target.token = Some(enable_auth(&target.url).await);
@@ -139,8 +139,8 @@ async fn each_route_of_each_port_costs_little_without_a_login() {
     }
 }
 
-/// More logins arrive than two cores can check, and each is given up after two seconds. In the
-/// order of their arrival, none would succeed after the first seconds.
+/// Logins arrive faster than two cores can verify them, and each times out after two seconds. In
+/// FIFO order, none would succeed after the first few seconds.
 #[tokio::test]
 async fn logins_succeed_although_too_many_arrive() {
     let target = Target::start(&[]).await;
@@ -161,8 +161,8 @@ async fn logins_succeed_although_too_many_arrive() {
     assert!(in_overload >= 2, "{in_overload}");
 }
 
-/// Each signature takes milliseconds, and a few bytes repeat a token. The member must turn to its
-/// other work between them, such as the response to a ping.
+/// Verifying a signature takes milliseconds, but resending a token takes only a few bytes. The
+/// member must yield to other work, such as answering a ping, between verifications.
 #[tokio::test]
 async fn forged_signatures_are_checked_a_few_at_a_time() {
     const CALLS: usize = 250;
@@ -174,8 +174,8 @@ async fn forged_signatures_are_checked_a_few_at_a_time() {
     let target = Target::start(&[&flag]).await;
     std::fs::remove_dir_all(dir).expect("removed");
 
-    // The token enters the table of HPACK, as its newest entry. The header and the signature are
-    // real, so only the last step of the verification fails.
+    // The token becomes the newest entry in the HPACK table. Its header and signature are genuine,
+    // so verification fails only at the last step.
     let real = enable_auth(&target.url).await;
     let parts: Vec<&str> = real.split('.').collect();
     let forged = format!("{}.e30.{}", parts[0], parts[2]);
@@ -194,7 +194,7 @@ async fn forged_signatures_are_checked_a_few_at_a_time() {
     let refusal = until(&mut stream, HEADERS).await.expect("a response");
     assert!(String::from_utf8_lossy(&refusal).contains("invalid%20auth%20token"));
 
-    // This skips the responses that come before that to its ping.
+    // `send` discards all responses that precede its ping acknowledgment.
     let mut stream = send(stream, &[]).await;
     let later = timeout(TIMEOUT, until(&mut stream, HEADERS)).await;
     assert!(later.is_ok(), "all signatures were checked before the ping");

@@ -11,7 +11,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
-/// Starts the only member, and checks that it takes a write.
+/// Starts the only member and checks that it accepts a write.
 async fn start(cluster: &mut Cluster) {
     cluster.spawn(0).expect("the process starts");
     cluster.wait_ready(0, TIMEOUT).expect("it is ready");
@@ -33,7 +33,7 @@ fn restore(cluster: &Cluster, file: &Path) -> Output {
     command.args(["snapshot", "restore", "--skip-hash-check"]).arg(file).args(flags).run()
 }
 
-/// The log of a member that ends with an error.
+/// Waits for the member to exit with an error and returns its log.
 fn failure(cluster: &mut Cluster) -> String {
     let ended = cluster.wait_exit(0, TIMEOUT).expect("it can be asked");
     let log = cluster.log(0).expect("its log");
@@ -41,7 +41,7 @@ fn failure(cluster: &mut Cluster) -> String {
     log
 }
 
-/// Bitnami's image deletes the data directory if the log has a line of the level `fatal`.
+/// Bitnami's image deletes the data directory after a `fatal` log line.
 #[test]
 fn the_refusal_of_a_directory_of_etcd_is_not_fatal() {
     let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("ports are free");
@@ -108,7 +108,7 @@ async fn a_small_volume_takes_more_writes_than_its_size() {
     }
 }
 
-/// `/proc` refuses a sync just like a root of squashfs or EROFS.
+/// `/proc` rejects fsync, just like a squashfs or EROFS root file system.
 #[tokio::test]
 async fn a_parent_directory_need_not_support_a_sync() {
     let dir = harness::scratch_dir("parents").expect("a directory");
@@ -184,7 +184,7 @@ async fn a_member_names_files_of_another_user_and_suggests_chown() {
     let set_mode = |mode| fs::set_permissions(&member, fs::Permissions::from_mode(mode));
     set_mode(0).expect("it is ours");
     if fs::read_dir(&member).is_ok() {
-        // Root loses its right to ignore modes.
+        // Drop the capabilities that let root bypass file permissions.
         let launcher = ["setpriv", "--bounding-set=-dac_override,-dac_read_search"];
         cluster.members[0].launcher = launcher.map(String::from).into();
     }
@@ -196,7 +196,7 @@ async fn a_member_names_files_of_another_user_and_suggests_chown() {
     set_mode(0o700).expect("it is ours");
 }
 
-/// The member adds the size of a segment to that of the reserve, which must not overflow.
+/// Adding the WAL segment size to the reserve size must not overflow.
 #[tokio::test]
 async fn a_reserve_of_the_highest_size_is_a_full_disk_and_no_crash() {
     let flag = format!("--disk-reserve-bytes={}", u64::MAX);

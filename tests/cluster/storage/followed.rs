@@ -1,4 +1,4 @@
-//! The data directory of a cluster that has used `--follow` of 0.5.0 is refused, and not changed.
+//! A data directory from a cluster that used 0.5.0's `--follow` is rejected and left unmodified.
 
 use crate::binary;
 use crate::support::client::put;
@@ -15,7 +15,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// A request with the field 50, which holds the step `begin`.
+/// A request whose field 50 holds the `begin` step.
 const FIRST_STEP: &[u8] = &[0x92, 0x03, 0x02, 0x10, 0x07];
 
 /// The contents of all files below a directory.
@@ -39,7 +39,7 @@ fn assert_refused_untouched(cluster: &mut Cluster) {
     assert_start_fails(cluster, 0, &[], "detcdutl snapshot restore");
 
     assert!(files_in(&dir) == before, "the directory has changed");
-    // Bitnami's image deletes the data directory after a line of that level.
+    // Bitnami's image deletes the data directory after a `fatal` log line.
     assert!(!cluster.log(0).expect("its log").contains("fatal"));
 }
 

@@ -1,4 +1,4 @@
-//! Tests that the space of compacted data comes back without further writes.
+//! Disk space is reclaimed after compaction without requiring further writes.
 
 use crate::binary;
 use crate::support::client::{bounded, get_request, kv, wait_writable};
@@ -10,7 +10,7 @@ use detcd_proto::etcdserverpb as pb;
 use harness::{Cluster, eventually_async};
 use std::fs;
 
-/// A member with 48 values, of which most are in data files.
+/// Starts a member with 48 values, most of them in data files.
 async fn start_filled() -> (Cluster, String) {
     let flags = ["--snapshot-count=20", "--resident-bytes=0"];
     let cluster = Cluster::start(&binary(), 1, &flags).expect("it starts");
@@ -46,7 +46,7 @@ async fn compacted_data_leaves_the_disk_without_writes_and_also_after_a_restart(
 #[tokio::test]
 async fn defragment_returns_when_the_space_is_free() {
     let (mut cluster, url) = start_filled().await;
-    // Without a defragment, so little garbage is not worth a rewrite.
+    // This is too little garbage to trigger a rewrite without an explicit defragment.
     let mut revision = 0;
     for number in (0..48).step_by(4) {
         let delete = pb::DeleteRangeRequest { key: value_key(number).into(), ..Default::default() };

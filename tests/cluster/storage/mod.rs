@@ -1,10 +1,10 @@
-//! Where a member keeps its data, and how it manages the space.
+//! Data directories and disk space management.
 //!
 //! - [`directories`]: unusual data directories and volumes.
 //! - [`followed`]: directories that have used `--follow`.
-//! - [`garbage`]: the space of compacted data.
+//! - [`garbage`]: reclaiming space after compaction.
 //! - [`space`]: the quota and full disks.
-//! - [`wal_dir`]: a WAL in a directory of its own.
+//! - [`wal_dir`]: a dedicated WAL directory.
 
 mod directories;
 mod followed;

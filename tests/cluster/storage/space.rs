@@ -1,5 +1,4 @@
-//! Tests of an exceeded quota and of a full disk: what is refused, what still works, and how the
-//! member recovers.
+//! Exceeded quotas and full disks: what is rejected, what still works, and how the member recovers.
 
 use crate::binary;
 use crate::support::client::{bounded, channel, get_request, kv};
@@ -30,7 +29,7 @@ fn txn(op: Request) -> pb::TxnRequest {
     pb::TxnRequest { success, ..Default::default() }
 }
 
-/// Puts until one is refused. Returns the number of successful puts.
+/// Writes until a put is rejected, and returns the number of successful puts.
 async fn fill(url: &str, bytes: usize) -> usize {
     for number in 0.. {
         match put(url, &format!("fill/{number}"), &value(bytes)).await {
@@ -100,7 +99,7 @@ async fn a_quota_refuses_what_takes_room_and_is_cleared_by_compaction() {
     }
 }
 
-/// Deletes keys that do not exist, with names of a mebibyte, so that only the log grows.
+/// Deletes nonexistent 1 MiB keys, so that only the WAL grows.
 async fn grow_log(url: &str, mebibytes: usize) {
     for number in 0..mebibytes {
         let key = format!("{number}/{}", value(1 << 20)).into();
@@ -109,7 +108,7 @@ async fn grow_log(url: &str, mebibytes: usize) {
     }
 }
 
-/// The page `/status` of a member, which it serves in every state.
+/// Fetches `/status`, which a member serves in every state.
 async fn status_page(url: &str) -> serde_json::Value {
     let response = http::Request::get(url, "/status").send_async().await;
     let body = response.map(|response| response.body).unwrap_or_default();
@@ -141,7 +140,7 @@ async fn a_full_member_steps_aside_unless_the_cluster_needs_it() {
     put(&urls[0], "kept", "value").await.expect("there is space");
     move_leader(&urls, 0).await;
 
-    // The first put that fails is turned away with its connection, and none is refused for space.
+    // The first failed put must be a connection error, not an out-of-space error.
     let filler = disk.fill(1 << 20);
     eventually_async(LONG_TIMEOUT, "it turns clients away", async || {
         let Err(status) = put(&urls[0], "a", "b").await else { return false };
@@ -164,7 +163,7 @@ async fn a_full_member_steps_aside_unless_the_cluster_needs_it() {
     let read = bounded(kv(&urls[0]).range(get_request("kept", false))).await;
     assert_eq!(read.expect("reads go on").kvs.len(), 1);
 
-    // More than the free part of a segment, so that the log needs the reserve.
+    // Write more than fits in the current segment, so that the WAL needs the reserve.
     grow_log(&urls[0], 80).await;
     let errors = status(&urls[0]).await.expect("the status goes on").errors;
     assert!(errors.iter().any(|text| text.contains("disk of this member is full")), "{errors:?}");
@@ -192,7 +191,7 @@ async fn a_follower_without_checkpoints_raises_no_alarm_and_bounds_its_entries()
     put_values(&urls[1], 0..count).await.expect("the others have space");
     assert!(alarms(&urls[1], AlarmAction::Get, 0).await.is_empty());
 
-    // Without the third member, the quorum would depend on one that takes no entries.
+    // Without the third member, quorum would depend on a member that accepts no entries.
     let id = status(&urls[2]).await.expect("it serves").header.expect("a header").member_id;
     let mut client = pb::cluster_client::ClusterClient::new(channel(&urls[1]));
     let removed = bounded(client.member_remove(pb::MemberRemoveRequest { id })).await;

@@ -1,4 +1,4 @@
-//! A WAL in a directory of its own (`--wal-dir`): the member finds it again, and a copy of the
+//! A dedicated WAL directory (`--wal-dir`): the member remembers its location, and a copy of the
 //! member never writes to it.
 
 use crate::binary;
@@ -25,8 +25,8 @@ async fn a_log_on_a_disk_of_its_own_is_never_left_behind() {
 
     cluster.kill(0).expect("the member dies");
 
-    // Without the flag it finds its log. With another directory in the flag, it refuses to begin a
-    // new log.
+    // Without the flag, the member still finds its WAL. Given a different directory, it fails
+    // instead of starting a new WAL.
     cluster.spawn(0).expect("the member starts again");
     cluster.wait_ready(0, TIMEOUT).expect("the member serves again");
     assert_eq!(written_keys(&url).await.len(), 1);

@@ -1,4 +1,4 @@
-//! Calls one member by its address, with a time limit for each call.
+//! Sends requests to a single member, with a timeout on each.
 
 use detcd_proto::etcdserverpb as pb;
 use harness::{Wait, retry_async};
@@ -12,7 +12,7 @@ use tonic::{Code, Status};
 /// Longer than any response may take, so that only a call that hangs exceeds it.
 pub(crate) const CALL_MAX: Duration = Duration::from_secs(20);
 
-/// A channel that connects when it is first used, and again after a loss.
+/// Creates a channel that connects lazily and reconnects after a failure.
 pub(crate) fn channel(url: &str) -> Channel {
     let endpoint = Endpoint::from_shared(url.to_string()).expect("an address of a member");
     endpoint.connect_timeout(Duration::from_secs(1)).connect_lazy()
@@ -23,7 +23,7 @@ pub(crate) fn kv(url: &str) -> KvClient<Channel> {
     KvClient::new(channel(url)).max_decoding_message_size(usize::MAX)
 }
 
-/// Limits the time of a call. A call without a response fails with an error of its own.
+/// Applies a timeout to an RPC, returning a distinct error if it expires.
 pub(crate) async fn bounded<T>(
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,
 ) -> Result<T, Status> {
@@ -33,14 +33,14 @@ pub(crate) async fn bounded<T>(
     }
 }
 
-/// A put of text.
+/// Builds a put request from strings.
 pub(crate) fn put_request(key: &str, value: &str) -> pb::PutRequest {
     let key = key.to_string().into();
     let value = value.to_string().into();
     pb::PutRequest { key, value, ..Default::default() }
 }
 
-/// A read of one key.
+/// Builds a single-key range request.
 pub(crate) fn get_request(key: &str, serializable: bool) -> pb::RangeRequest {
     pb::RangeRequest { key: key.to_string().into(), serializable, ..Default::default() }
 }
@@ -60,7 +60,7 @@ pub(crate) async fn status(url: &str) -> Result<pb::StatusResponse, Status> {
 #[derive(Debug)]
 struct NoLeader;
 
-/// Waits until one of these members leads. Returns its position in the list.
+/// Waits until one of these members is the leader, and returns its index.
 pub(crate) async fn leader(urls: &[String], limit: Duration) -> Option<usize> {
     retry_async(Wait::up_to(limit).pause_ms(20), async || {
         for (index, url) in urls.iter().enumerate() {
@@ -92,7 +92,7 @@ pub(crate) fn op(request: pb::request_op::Request) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
 }
 
-/// The keys below `w/` that one member has, with the revisions of their last changes.
+/// Returns a member's keys under `w/` with their mod revisions.
 pub(crate) async fn written_keys(url: &str) -> BTreeMap<String, i64> {
     let mut request = get_request("w/", false);
     request.range_end = "w0".into();
@@ -103,7 +103,7 @@ pub(crate) async fn written_keys(url: &str) -> BTreeMap<String, i64> {
     call.kvs.iter().map(|kv| (text(&kv.key), kv.mod_revision)).collect()
 }
 
-/// The keys with this prefix, by a linearizable read.
+/// Lists the keys with this prefix using a linearizable read.
 pub(crate) async fn keys_with_prefix(url: &str, prefix: &str) -> BTreeSet<String> {
     let request = pb::RangeRequest { range_end: "\x7f".into(), ..get_request(prefix, false) };
     let kvs = bounded(kv(url).range(request)).await.expect("a read").kvs;

@@ -1,4 +1,4 @@
-//! Starts members whose syncs a test can hold up while they run.
+//! Starts members whose fsyncs can be delayed or blocked at run time.
 
 use super::timeouts::LONG_TIMEOUT;
 use crate::binary;
@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 /// The disk of one member.
 pub(crate) struct FaultyDisk {
-    /// The member's syncs hang while this file exists.
+    /// The member's fsyncs hang while this file exists.
     fault_file: PathBuf,
 }
 
@@ -17,7 +17,7 @@ impl FaultyDisk {
         fs::write(&self.fault_file, "").expect("a file");
     }
 
-    /// Makes each sync take this long.
+    /// Makes each fsync take `sync_ms` milliseconds.
     pub(crate) fn slow_down(&self, sync_ms: u64) {
         fs::write(&self.fault_file, sync_ms.to_string()).expect("a file");
     }
@@ -27,7 +27,7 @@ impl FaultyDisk {
     }
 }
 
-/// Starts three members, and waits until they serve. Returns also their disks.
+/// Starts three members, waits until they are ready, and returns the cluster and its disks.
 pub(crate) fn start_on_faulty_disks() -> (Cluster, Vec<FaultyDisk>) {
     let mut cluster = Cluster::prepare(&binary(), 3, &[]).expect("ports are free");
     let dir = cluster.members[0].dir.parent().expect("the cluster's directory").to_path_buf();

@@ -1,4 +1,4 @@
-//! Inspects and damages the files in the data directory of a member.
+//! Inspects and corrupts files in a member's data directory.
 
 use detcd_env::RealDisk;
 use detcd_storage::checkpoint::Checkpoint;
@@ -7,7 +7,7 @@ use detcd_storage::verify_file;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The length of all files below a directory.
+/// Returns the total size of all files under a directory.
 pub(crate) fn bytes_in(dir: &Path) -> u64 {
     let mut bytes = 0;
     for entry in fs::read_dir(dir).expect("it is there").flatten() {

@@ -13,7 +13,7 @@ use pb::maintenance_client::MaintenanceClient;
 const READINESS_WAIT: Wait = Wait::up_to(LONG_TIMEOUT).pause_ms(100);
 const ADD_MEMBER_WAIT: Wait = Wait::up_to(TIMEOUT).pause_ms(200);
 
-/// Waits until these members are voters that serve.
+/// Waits until these members are voters and ready to serve.
 pub(crate) async fn wait_voters_ready(urls: &[String]) {
     for url in urls {
         let probe = http::Request::get(url, "/readyz");
@@ -24,8 +24,7 @@ pub(crate) async fn wait_voters_ready(urls: &[String]) {
     }
 }
 
-/// Adds a member. Repeats the request while the cluster refuses it because a member has been
-/// connected for too short a time.
+/// Adds a member, retrying until the existing members have been connected for long enough.
 pub(crate) async fn add_member(url: &str, peer_url: &str, is_learner: bool) -> u64 {
     let added = retry_async(ADD_MEMBER_WAIT, async || {
         let request = pb::MemberAddRequest { peer_ur_ls: vec![peer_url.to_string()], is_learner };
@@ -40,7 +39,7 @@ pub(crate) async fn add_member(url: &str, peer_url: &str, is_learner: bool) -> u
     added.member.expect("the member that was added").id
 }
 
-/// A URL at which nobody listens.
+/// Returns a URL on which nothing is listening.
 pub(crate) fn unused_url() -> String {
     format!("http://127.0.0.1:{}", free_ports(1).expect("a port")[0])
 }
@@ -57,7 +56,7 @@ pub(crate) fn make_undialable(cluster: &mut Cluster, index: usize) {
     restart_with(cluster, index, &[&format!("--listen-peer-urls={}", unused_url())]);
 }
 
-/// Waits until each member takes writes, and gets a response to a call that it forwards.
+/// Waits until each member accepts writes and can forward a request to the leader.
 pub(crate) async fn wait_all_serve(cluster: &Cluster) {
     for url in cluster.endpoints() {
         assert!(wait_writable(&url, TIMEOUT).await, "{url} takes no writes");
@@ -77,7 +76,7 @@ pub(crate) fn wipe(cluster: &mut Cluster, members: &[usize]) {
     }
 }
 
-/// Waits until the member's log has all these words. Returns the log.
+/// Waits until the member's log contains all of `words`, and returns the log.
 pub(crate) fn wait_logged(cluster: &Cluster, index: usize, words: &[&str]) -> String {
     retry(Wait::up_to(TIMEOUT).pause_ms(20), || {
         let log = cluster.log(index).expect("its log");
@@ -88,7 +87,7 @@ pub(crate) fn wait_logged(cluster: &Cluster, index: usize, words: &[&str]) -> St
     .unwrap()
 }
 
-/// Starts a member, which must exit with these words.
+/// Starts a member and asserts that it fails with `words` in its log.
 pub(crate) fn assert_start_fails(cluster: &mut Cluster, index: usize, flags: &[&str], words: &str) {
     // A member that responds too late counts as absent, and the machine may be busy.
     let flags = [flags, &["--election-timeout=20000"]].concat();
@@ -136,7 +135,7 @@ pub(crate) async fn wait_state(url: &str, wanted: &str) {
     .unwrap();
 }
 
-/// Starts three members, and waits until they take writes. Returns also their client URLs.
+/// Starts three members, waits until they accept writes, and returns the cluster and client URLs.
 pub(crate) async fn start_three(flags: &[&str]) -> (Cluster, Vec<String>) {
     let cluster = Cluster::start(&binary(), 3, flags).expect("three members start");
     let urls = cluster.endpoints();

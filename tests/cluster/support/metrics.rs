@@ -2,7 +2,7 @@
 
 use harness::http;
 
-/// The page of metrics.
+/// Fetches the body of `/metrics`.
 pub(crate) fn metrics_page(url: &str) -> String {
     http::get(url, "/metrics").body
 }

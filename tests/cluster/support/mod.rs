@@ -1,7 +1,7 @@
-//! What the tests of several subjects share. There are no tests here.
+//! Helpers shared by the topic modules. Contains no tests.
 //!
 //! - [`auth`]: enables authentication.
-//! - [`client`]: calls to one member.
+//! - [`client`]: requests to a single member.
 //! - [`disks`]: disks that become slow, or hang.
 //! - [`files`]: the files in a data directory.
 //! - [`members`]: starts, changes and observes members.

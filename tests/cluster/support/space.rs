@@ -11,17 +11,17 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use tonic::{Code, Status};
 
-/// The error of a write that is refused for lack of space.
+/// The error message for a write rejected for lack of space.
 pub(crate) const EXCEEDED: &str = "etcdserver: mvcc: database space exceeded";
 
-/// Checks that a call was refused for lack of space.
+/// Asserts that a request was rejected for lack of space.
 pub(crate) fn assert_refused<T: std::fmt::Debug>(what: &str, response: Result<T, Status>) {
     let status = response.expect_err(what);
     assert_eq!(status.code(), Code::ResourceExhausted, "{what}: {status:?}");
     assert_eq!(status.message(), EXCEEDED, "{what}");
 }
 
-/// Lists all alarms, or raises or clears the alarm `NOSPACE` of one member.
+/// Lists all alarms, or raises or clears one member's `NOSPACE` alarm.
 pub(crate) async fn alarms(url: &str, action: AlarmAction, member_id: u64) -> Vec<pb::AlarmMember> {
     let alarm = if action == AlarmAction::Get { 0 } else { pb::AlarmType::Nospace as i32 };
     let request = pb::AlarmRequest { action: action.into(), member_id, alarm };
@@ -35,7 +35,7 @@ pub(crate) struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// None if this process may not mount file systems.
+    /// Mounts a tmpfs, or returns `None` if this process lacks permission.
     pub(crate) fn mount(label: &str, mebibytes: u64) -> Option<SmallDisk> {
         let dir = scratch_dir(label).expect("a scratch directory");
         let size = format!("size={mebibytes}m");
@@ -48,7 +48,7 @@ impl SmallDisk {
         Some(SmallDisk { dir })
     }
 
-    /// Uses all of its space except this many bytes. Returns the file that takes the space.
+    /// Fills the file system until only `free_bytes` remain, and returns the filler file.
     pub(crate) fn fill(&self, free_bytes: u64) -> PathBuf {
         let path = self.dir.join("filler");
         let mut file = File::create(&path).expect("a file fits");

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-/// For a start, an election or a change of the members.
+/// Timeout for startup, an election or a membership change.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// For steps that move much data, such as a snapshot or a defragment.
+/// Timeout for data-heavy steps, such as a snapshot or defragmentation.
 pub(crate) const LONG_TIMEOUT: Duration = Duration::from_secs(120);

@@ -7,7 +7,7 @@ use harness::{Cluster, Run, detcdctl, detcdutl};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Runs a command of `detcdctl` that must succeed, and returns its output.
+/// Runs a `detcdctl` command that must succeed, and returns its output.
 pub(crate) fn ctl(url: &str, words: &str) -> String {
     detcdctl(url).arg("--command-timeout=60s").args(words.split(' ')).run_ok()
 }
@@ -17,7 +17,7 @@ pub(crate) fn salvage(dir: &Path, flags: &[&str]) -> String {
     detcdutl().args(["salvage", "--data-dir"]).arg(dir).args(flags).run_ok()
 }
 
-/// A cluster of three with one key, and a backup of it.
+/// Starts a three-member cluster, writes one key, and takes a backup.
 pub(crate) async fn with_backup() -> (Cluster, PathBuf) {
     let cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
     let file = cluster.members[0].dir.with_file_name("backup.db");
@@ -33,7 +33,7 @@ pub(crate) async fn put_and_save(cluster: &Cluster, value: &str, file: &Path) {
     detcdctl(url).args(["snapshot", "save"]).arg(file).run_ok();
 }
 
-/// Restores with the member's own settings, and with more flags. Returns the error output.
+/// Restores a backup using the member's own flags plus `more`, and returns stderr.
 pub(crate) fn restore(cluster: &Cluster, index: usize, file: &Path, more: &[&str]) -> String {
     let mut flags = cluster.flags(index);
     flags.retain(|flag| is_restore_flag(flag));
@@ -44,7 +44,7 @@ pub(crate) fn restore(cluster: &Cluster, index: usize, file: &Path, more: &[&str
     output.stderr
 }
 
-/// Whether a restore takes this flag of a member too.
+/// Whether this server flag also applies to `snapshot restore`.
 fn is_restore_flag(flag: &str) -> bool {
     !["listen", "client", "state"].iter().any(|word| flag_name(flag).contains(word))
 }

@@ -36,7 +36,7 @@ pub(crate) async fn put_values(url: &str, numbers: Range<u64>) -> Result<(), Sta
     Ok(())
 }
 
-/// Checks these values at one member. A read that fails is repeated, but a wrong value is an error.
+/// Verifies these values on one member. Failed reads are retried, but a wrong value fails the test.
 pub(crate) async fn check_values(url: &str, numbers: impl Iterator<Item = u64>) {
     for number in numbers {
         let is_right = || async {

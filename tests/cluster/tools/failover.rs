@@ -1,4 +1,4 @@
-//! The commands of `detcdctl` that run for long outlive the member to which they are connected.
+//! Long-running `detcdctl` commands survive the failure of the member they are connected to.
 
 use crate::binary;
 use harness::{Cluster, Run, detcdctl, retry, signal, wait_or_kill};
@@ -12,7 +12,7 @@ use std::time::Duration;
 /// Generous, because the machine may be busy.
 const TIMEOUT: Duration = Duration::from_secs(50);
 
-/// A command of `detcdctl` in the background. It is killed when it is dropped.
+/// A background `detcdctl` process, killed on drop.
 struct Background {
     child: Child,
     lines: Receiver<String>,
@@ -37,7 +37,7 @@ impl Background {
         Background { child, lines }
     }
 
-    /// Waits for the next lines of its output, and returns the last of them.
+    /// Reads `count` lines of output and returns the last one.
     #[track_caller]
     fn read(&self, count: usize) -> String {
         let mut last = String::new();
@@ -57,13 +57,13 @@ impl Background {
 
 impl Drop for Background {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may already have exited.
         drop(self.child.kill());
         drop(self.child.wait());
     }
 }
 
-/// Writes the key `key`, and retries until the cluster takes it.
+/// Writes `key`, retrying until the cluster accepts it.
 fn put(url: &str, value: &str) {
     retry(TIMEOUT, || detcdctl(url).args(["put", "key", value]).try_run_ok())
         .expect("it is written");
@@ -117,7 +117,7 @@ fn locks_and_elections_go_on_after_a_freeze() {
     locks_and_elections_go_on_after("-STOP");
 }
 
-/// Sends a signal to the member at which a lock and an election are held, awaited and observed.
+/// Signals the member that serves a lock's holder and waiter and an election's leader and observer.
 fn locks_and_elections_go_on_after(fault: &str) {
     let mut cluster = Cluster::start(&binary(), 3, &[]).expect("they start");
     let urls = cluster.endpoints();
@@ -127,7 +127,7 @@ fn locks_and_elections_go_on_after(fault: &str) {
     cluster.kill(1).expect("it runs");
     put(&urls[0], "there is a leader");
 
-    // No lease expires during this test, so only its release can end the lock.
+    // No lease expires during this test, so the lock can only be released explicitly.
     let holder = Background::start(&endpoints, "lock --ttl=600 jobs");
     holder.read(1);
     let waiter = Background::start(&endpoints, "lock --ttl=600 jobs echo entered");
@@ -189,7 +189,7 @@ fn a_waiter_whose_lease_has_expired_does_not_run_its_program() {
     let mut waiter = Background::start(&url, "lock --ttl=10 jobs echo entered");
     wait_for_keys(&url, "jobs", 2);
 
-    // Its turn comes and goes while it is suspended.
+    // The waiter acquires the lock and loses it again while suspended.
     signal(waiter.child.id(), "-STOP");
     holder.stop();
     wait_for_keys(&url, "jobs", 0);
@@ -235,7 +235,7 @@ fn a_mirror_waits_for_its_destination() {
     let mut mirror = Background::start(&source_url, &format!("make-mirror {destination_url}"));
     wait_for_keys(&destination_url, "key", 1);
 
-    // No write may be under way when the destination dies, and the next one must find it dead.
+    // No write may be in flight when the destination dies, and the next write must find it down.
     thread::sleep(SETTLE);
     destination.kill(0).expect("it runs");
     thread::sleep(SETTLE);

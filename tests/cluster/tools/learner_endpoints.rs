@@ -1,4 +1,4 @@
-//! `detcdctl` works if some of its endpoints are learners, which refuse most requests.
+//! `detcdctl` works when some of its endpoints are learners, which reject most requests.
 
 use crate::binary;
 use crate::support::timeouts::TIMEOUT;
@@ -24,7 +24,7 @@ fn a_command_leaves_a_learner_for_a_voter() {
     let read = ["get", "key", "--consistency=s"];
     retry(TIMEOUT, || detcdctl(&learner).args(read).try_run_ok()).expect("the learner serves");
 
-    // Without a voter among the endpoints, the refusal is the result.
+    // With no voter among the endpoints, the learner's error is returned.
     let refused = detcdctl(&format!("{learner},{learner}")).args(["put", "key", "lost"]).run();
     assert!(refused.combined().contains(REFUSAL), "{refused}");
 
@@ -54,7 +54,7 @@ fn a_command_leaves_a_learner_for_a_voter() {
     let fields = detcdctl(&voter).args(["get", "key", "--write-out=fields"]).run_ok();
     assert!(fields.contains(&format!("\"Version\" : {ROUNDS}\n")), "{fields}");
 
-    // If the only other endpoint is dead, the refusal is not hidden behind a timeout.
+    // If the only other endpoint is down, a timeout must not mask the learner's error.
     let absent = cluster.add().expect("ports are free");
     let endpoints = format!("{learner},{}", cluster.members[absent].client_url);
     for line in ["get key --stream", "put key lost"] {
@@ -62,13 +62,13 @@ fn a_command_leaves_a_learner_for_a_voter() {
         assert!(refused.combined().contains(REFUSAL), "{refused}");
     }
 
-    // A learner logs nobody in, which is no reason for a warning.
+    // Learners cannot authenticate users, which does not warrant a warning.
     let report = detcdctl(&voter).args(["doctor", "--user=root:secret"]).run().stdout;
     let finding = report.lines().find(|line| line.contains("I can't examine"));
     assert!(finding.is_some_and(|line| line.starts_with("ADVICE")), "{report}");
 }
 
-/// Runs a command that does not end by itself, until it has printed a line.
+/// Runs a long-running command until it prints its first line.
 fn first_line(endpoints: &str, args: &[&str]) -> String {
     let mut child =
         detcdctl(endpoints).args(args).stdout(Stdio::piped()).spawn().expect("it starts");
