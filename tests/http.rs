@@ -134,7 +134,7 @@ async fn ask_with(address: &str, method: &str, path: &str, body: &str) -> Respon
 }
 
 #[tokio::test]
-async fn probes_metrics_and_version_are_served_on_the_port_of_grpc() {
+async fn probes_metrics_and_version_are_served_on_the_grpc_port() {
     let member = start().await;
     let get = |path| ask(&member.address, "GET", path);
 
@@ -179,7 +179,7 @@ async fn probes_metrics_and_version_are_served_on_the_port_of_grpc() {
 }
 
 #[tokio::test]
-async fn garbage_ends_its_own_connection_only() {
+async fn invalid_input_closes_only_its_own_connection() {
     let member = start().await;
 
     // A HEADERS frame that declares 16 MiB, and one whose payload is not valid HPACK.
@@ -209,7 +209,7 @@ async fn post(address: &str, path: &str, body: &str) -> (u16, Value) {
 }
 
 #[tokio::test]
-async fn calls_in_json_are_those_of_grpc() {
+async fn json_gateway_mirrors_the_grpc_api() {
     let member = start().await;
     check_json_responses(&member.address).await;
     check_json_errors(&member.address).await;
@@ -365,7 +365,7 @@ async fn a_streaming_call_sends_one_line_for_each_message() {
 }
 
 #[tokio::test]
-async fn a_watch_ends_with_a_client_that_leaves_in_the_middle_of_its_body() {
+async fn watch_ends_when_its_client_disconnects_mid_body() {
     let member = start().await;
     let create = r#"{"create_request":{"key":"Zm9v"}}"#;
     let head = "POST /v3/watch HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n";
@@ -493,7 +493,7 @@ async fn first_data(stream: &mut TcpStream) -> Vec<u8> {
 
 /// etcdctl 3.4 does this for the endpoints of a member list.
 #[tokio::test]
-async fn the_authority_of_a_call_may_be_a_whole_url() {
+async fn authority_header_may_be_a_full_url() {
     let member = start().await;
     for path in ["/etcdserverpb.KV/Txn", "/etcdserverpb.Maintenance/Status"] {
         // 0x01 is the name `:authority`, and 0x0f the length of its value.
@@ -533,7 +533,7 @@ async fn a_watch_whose_client_goes_away_counts_as_cancelled() {
 }
 
 #[tokio::test]
-async fn a_page_in_http2_is_served_only_under_an_allowed_name() {
+async fn host_whitelist_applies_to_http2_endpoints() {
     let policy = HostPolicy::new(&[], &["good".to_string()]);
     let member = start_with(Options { policy, ..options() }).await;
 
@@ -619,7 +619,7 @@ fn small_limits() -> Limits {
 }
 
 #[tokio::test]
-async fn endless_new_calls_are_refused_and_their_memory_is_released() {
+async fn excess_streams_are_rejected_and_their_memory_is_released() {
     let member = start_with_limits(small_limits(), unlimited_streams()).await;
     let admission = member.server.handle().admission;
 
@@ -661,7 +661,7 @@ fn unlimited_streams() -> Options {
 
 /// The client's requests total eight times the memory budget, as do the responses.
 #[tokio::test]
-async fn a_lone_client_is_slowed_down_and_none_of_its_calls_fails() {
+async fn single_client_gets_backpressure_instead_of_errors() {
     let limits =
         Limits { memory_bytes: detcd_config::settings::MEMORY_BYTES_MIN, ..Limits::default() };
     let member = start_with_limits(limits, unlimited_streams()).await;
@@ -694,7 +694,7 @@ async fn a_lone_client_is_slowed_down_and_none_of_its_calls_fails() {
 
 /// A high-latency client would wait one round trip for each window update.
 #[tokio::test]
-async fn a_long_put_needs_no_update_of_a_window() {
+async fn large_put_needs_no_window_update() {
     let member = start().await;
     let put = PutRequest { key: "k".into(), value: vec![7; 1 << 20].into(), ..Default::default() };
     let put = prost::Message::encode_to_vec(&put);
@@ -758,7 +758,7 @@ async fn keep_thousands_alive(member: Member) {
 }
 
 #[tokio::test]
-async fn the_peer_port_has_two_pages_and_reads_little_from_an_unknown_peer() {
+async fn peer_port_serves_its_endpoints_and_limits_input_from_unknown_peers() {
     let member = start().await;
     let service = detcd_server::peer_http_service(member.server.peer_service());
     let options = Options { gateway: false, ..options() };

@@ -63,7 +63,7 @@ async fn start(name: &str, cluster: &[(String, Vec<String>)], disk: MemDisk, see
 }
 
 #[tokio::test]
-async fn what_one_member_acknowledges_every_member_reads() {
+async fn acknowledged_writes_are_visible_on_every_member() {
     let servers = start_all(&Default::default()).await;
     let caller = Caller::anonymous();
 
@@ -136,7 +136,7 @@ fn swap(key: &str, expected: &str) -> TxnRequest {
 }
 
 #[tokio::test]
-async fn a_slow_read_of_the_disk_blocks_no_other_task() {
+async fn slow_disk_read_does_not_block_other_tasks() {
     const READ_DELAY: Duration = Duration::from_secs(2);
     // Large enough that two values rarely share a block.
     let value = "v".repeat(3000);

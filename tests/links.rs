@@ -88,7 +88,7 @@ fn the_manual_lists_every_page() {
 
 /// Errors, findings and alerts refer operators to pages of the manual.
 #[test]
-fn pages_that_the_programs_name_exist() {
+fn pages_referenced_by_programs_exist() {
     let sources = [files(&root().join("src"), ".rs"), files(&root().join("packaging"), ".yaml")];
     for source in sources.concat() {
         let text = fs::read_to_string(&source).expect("a text");

@@ -133,7 +133,7 @@ fn watch(key: &str, start_revision: i64) -> WatchCreateRequest {
 }
 
 #[tokio::test]
-async fn a_lease_ends_when_nobody_keeps_it_alive_and_not_before() {
+async fn lease_expires_only_after_keep_alives_stop() {
     let member = Member::new().await;
     let lease = member.grant(5).await;
     let put = member.put("key", "value", lease).await;
@@ -163,7 +163,7 @@ async fn a_lease_ends_when_nobody_keeps_it_alive_and_not_before() {
 }
 
 #[tokio::test]
-async fn a_renewed_lease_has_all_its_time_under_the_next_leader() {
+async fn renewed_lease_keeps_its_full_ttl_under_the_next_leader() {
     let disk = Arc::new(MemDisk::new());
     let lease_checkpoint_interval = Duration::from_secs(2);
     let config = ServerConfig { lease_checkpoint_interval, ..ServerConfig::default() };
@@ -216,7 +216,7 @@ async fn a_response_names_the_revision_at_which_its_request_was_applied() {
 }
 
 #[tokio::test]
-async fn a_jump_of_the_wall_clock_ends_nothing() {
+async fn wall_clock_jump_does_not_expire_leases() {
     let member = Member::new().await;
     let lease = member.grant(60).await;
 
@@ -230,7 +230,7 @@ async fn a_jump_of_the_wall_clock_ends_nothing() {
 }
 
 #[tokio::test]
-async fn lease_requests_get_the_responses_of_etcd() {
+async fn lease_responses_match_etcd() {
     let member = Member::new().await;
     let handle = member.handle();
     let caller = Caller::anonymous();
@@ -250,7 +250,7 @@ async fn lease_requests_get_the_responses_of_etcd() {
 }
 
 #[tokio::test]
-async fn leases_that_fall_due_together_are_gone_soon_and_writes_go_on() {
+async fn mass_lease_expiry_is_prompt_and_does_not_block_writes() {
     const LEASES: i64 = 1_000;
     let member = Member::new().await;
     let handle = member.handle();
@@ -280,7 +280,7 @@ async fn leases_that_fall_due_together_are_gone_soon_and_writes_go_on() {
 }
 
 #[tokio::test]
-async fn locks_are_granted_in_order_and_a_caller_that_leaves_gives_up_its_place() {
+async fn locks_are_granted_in_order_and_canceled_waiters_are_dequeued() {
     let member = Member::new().await;
     let handle = member.handle();
     let caller = Caller::anonymous();
@@ -327,7 +327,7 @@ async fn locks_are_granted_in_order_and_a_caller_that_leaves_gives_up_its_place(
 }
 
 #[tokio::test]
-async fn a_call_that_is_sent_again_keeps_the_key_of_the_one_that_was_given_up() {
+async fn retried_lock_request_keeps_the_key_of_the_canceled_one() {
     let member = Member::new().await;
     let handle = member.handle();
     let caller = Caller::anonymous();
@@ -360,7 +360,7 @@ async fn a_call_that_is_sent_again_keeps_the_key_of_the_one_that_was_given_up() 
 }
 
 #[tokio::test]
-async fn a_waiter_whose_lease_ran_out_is_refused_at_once() {
+async fn waiter_fails_promptly_when_its_lease_expires() {
     let member = Member::new().await;
     let handle = member.handle();
     let caller = Caller::anonymous();
@@ -381,7 +381,7 @@ async fn a_waiter_whose_lease_ran_out_is_refused_at_once() {
 }
 
 #[tokio::test]
-async fn an_observer_hears_once_of_a_leader_that_is_older_than_the_compaction() {
+async fn observer_is_notified_once_of_a_leader_elected_before_compaction() {
     let member = Member::new().await;
     let handle = member.handle();
     let caller = Caller::anonymous();
@@ -405,7 +405,7 @@ async fn an_observer_hears_once_of_a_leader_that_is_older_than_the_compaction() 
 }
 
 #[tokio::test]
-async fn an_alarm_of_an_unknown_type_is_refused() {
+async fn unknown_alarm_type_is_rejected() {
     let member = Member::new().await;
     let handle = member.handle();
     let caller = Caller::anonymous();
@@ -456,7 +456,7 @@ async fn streams_end_when_the_server_stops() {
 }
 
 #[tokio::test]
-async fn salts_and_tokens_do_not_follow_from_the_seed() {
+async fn salts_and_tokens_are_not_derived_from_the_seed() {
     let first = draw_secrets().await;
     let second = draw_secrets().await;
 
@@ -523,7 +523,7 @@ async fn a_long_read_transaction_at_a_negative_revision_ends() {
 }
 
 #[tokio::test]
-async fn the_alarm_corrupt_refuses_reads() {
+async fn corrupt_alarm_rejects_reads() {
     let member = Member::new().await;
     let handle = member.handle();
     let caller = Caller::anonymous();
@@ -552,7 +552,7 @@ fn earlier_version() -> ServerConfig {
 }
 
 #[tokio::test]
-async fn the_feature_version_rises_only_after_the_time_for_going_back() {
+async fn feature_version_increases_only_after_the_rollback_window() {
     let disk = Arc::new(MemDisk::new());
     let earlier = earlier_version().feature_version;
     Member::start(earlier_version(), disk.clone()).await.server.stop();
@@ -570,7 +570,7 @@ async fn the_feature_version_rises_only_after_the_time_for_going_back() {
 }
 
 #[tokio::test]
-async fn going_back_too_late_is_refused_and_keeps_the_data() {
+async fn late_rollback_is_rejected_and_preserves_data() {
     let disk = Arc::new(MemDisk::new());
     let member = Member::start(ServerConfig::default(), disk.clone()).await;
     member.put("key", "value", 0).await;
@@ -591,7 +591,7 @@ async fn going_back_too_late_is_refused_and_keeps_the_data() {
 }
 
 #[tokio::test]
-async fn a_password_whose_end_bcrypt_would_ignore_is_refused() {
+async fn password_over_the_bcrypt_limit_is_rejected() {
     let member = Member::new().await;
 
     let hash = member.handle().auth.hash_password("x".repeat(73)).await;
@@ -600,7 +600,7 @@ async fn a_password_whose_end_bcrypt_would_ignore_is_refused() {
 }
 
 #[tokio::test]
-async fn a_long_read_transaction_does_not_fail_in_a_branch_that_it_would_no_longer_take() {
+async fn long_read_transaction_ignores_errors_from_a_stale_branch() {
     let member = Member::new().await;
     let handle = member.handle();
     let caller = Caller::anonymous();

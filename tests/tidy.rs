@@ -467,7 +467,7 @@ fn occurs_at(code: &str, at: usize, word: &str) -> bool {
 }
 
 #[test]
-fn what_is_banned_does_not_occur() {
+fn banned_constructs_are_not_used() {
     let mut offences = Vec::new();
     for source in sources() {
         let Some(path) = source.in_src() else { continue };
@@ -492,7 +492,7 @@ fn what_is_banned_does_not_occur() {
 }
 
 #[test]
-fn only_one_module_knows_linux() {
+fn linux_specific_code_is_confined_to_the_platform_module() {
     let mut outside = Vec::new();
     let mut inside = Vec::new();
     for source in sources() {
@@ -527,7 +527,7 @@ fn not_portable(source: &Source) -> Vec<(usize, &str)> {
 }
 
 #[test]
-fn a_test_can_replace_the_locks_of_the_server() {
+fn server_uses_only_replaceable_locks() {
     let mut offences = Vec::new();
     for source in sources() {
         let path = source.in_src().unwrap_or_default();
@@ -548,7 +548,7 @@ fn a_test_can_replace_the_locks_of_the_server() {
 
 /// `REWRITE=1` regenerates the page.
 #[test]
-fn the_page_of_settings_is_made_of_their_table() {
+fn settings_page_matches_the_flag_table() {
     let mut page = String::from(
         "# Settings
 
@@ -602,7 +602,7 @@ fn every_select_is_biased() {
 }
 
 #[test]
-fn the_two_builds_differ_in_few_places() {
+fn madsim_conditionals_stay_within_budget() {
     let mut offences = Vec::new();
     for Source { path, code, .. } in sources() {
         // The crate's name is followed by `::`. Any other use is in `cfg`, `cfg!` or `cfg_attr`.
@@ -620,7 +620,7 @@ fn the_two_builds_differ_in_few_places() {
 }
 
 #[test]
-fn files_open_with_a_sentence_and_stay_short() {
+fn files_have_module_docs_and_stay_short() {
     let mut offences = Vec::new();
     for source in sources() {
         let path = &source.path;

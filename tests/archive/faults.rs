@@ -12,7 +12,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
 #[test]
-fn a_missing_directory_an_empty_one_and_an_unknown_scheme_are_refused_as_archives() -> Result<()> {
+fn missing_empty_or_unsupported_target_is_rejected() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     bed.check_refused("", FAILED, "No such file")?;
 
@@ -114,7 +114,7 @@ fn a_damaged_or_missing_file_never_gives_an_incomplete_restore() -> Result<()> {
 /// A compaction while the archiver is down leaves a gap. A restore to a point before the archive,
 /// in the gap or after the archive fails. Revisions on both sides of the gap can be restored.
 #[test]
-fn a_moment_outside_the_archive_or_in_a_gap_is_refused() -> Result<()> {
+fn restore_outside_the_archive_or_in_a_gap_is_rejected() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     bed.client.put("early", "value")?;
     let archiver = bed.start_archiver(&[])?;
@@ -138,7 +138,7 @@ fn a_moment_outside_the_archive_or_in_a_gap_is_refused() -> Result<()> {
 }
 
 #[test]
-fn a_second_archiver_of_a_directory_is_refused() -> Result<()> {
+fn second_archiver_on_a_directory_is_rejected() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     let first = bed.start_archiver(&[])?;
 
@@ -185,7 +185,7 @@ fn another_cluster_at_the_same_address_is_archived_only_on_request() -> Result<(
 /// A wiped cluster keeps its id, but the archiver notices and exits. Even if the empty cluster is
 /// then archived, a restore asks for the generation instead of returning the empty state.
 #[test]
-fn an_emptied_cluster_with_the_same_id_is_not_taken_for_the_latest_state() -> Result<()> {
+fn wiped_cluster_with_the_same_id_is_not_restored_as_latest() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     let archiver = bed.start_archiver(&[])?;
     let old = bed.put_archived(&archiver, "old")?;
@@ -223,7 +223,7 @@ fn two_histories_with_an_equal_last_revision_are_not_spliced() -> Result<()> {
 /// Staging may have the same cluster id as production. Its archiver exits without writing a claim
 /// (a `.writer` file), which would displace the rightful archiver.
 #[test]
-fn a_cluster_with_the_same_id_is_refused_before_it_claims_the_archive() -> Result<()> {
+fn cluster_with_the_same_id_is_rejected_before_claiming_the_archive() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     bed.client.put("owner", "production")?;
     bed.start_archiver(&[])?.stop()?;

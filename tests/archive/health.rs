@@ -15,7 +15,7 @@ fn wait_for_health(archiver: &Archiver, text: &str) -> Result<()> {
 /// The archiver cannot take a base snapshot without its scratch directory. `/health` and a metric
 /// report the failure until the directory is restored.
 #[test]
-fn failing_bases_are_unhealthy_although_an_old_one_is_usable() -> Result<()> {
+fn base_snapshot_failure_makes_the_archiver_unhealthy() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     let scratch = bed.path("scratch");
     fs::create_dir(&scratch)?;

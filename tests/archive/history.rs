@@ -6,7 +6,7 @@ use harness::Run;
 use serde_json::Value;
 
 #[test]
-fn a_compacted_deletion_is_found_in_the_archive_with_a_time_that_undoes_it() -> Result<()> {
+fn archive_history_shows_compacted_deletion_with_a_timestamp_for_undo() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     let archiver = bed.start_archiver(&[])?;
     bed.put_archived(&archiver, "key")?;
@@ -30,7 +30,7 @@ fn a_compacted_deletion_is_found_in_the_archive_with_a_time_that_undoes_it() -> 
 /// `history` lists the changes matching a prefix or pattern, and `--deletions` summarizes bulk
 /// deletions. Both work against either the cluster or the archive.
 #[test]
-fn a_prefix_and_its_bursts_are_read_from_the_cluster_or_the_archive() -> Result<()> {
+fn history_lists_changes_and_bulk_deletions_from_cluster_or_archive() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     let archiver = bed.start_archiver(&[])?;
     bed.client.put_leased("app/lock")?;
@@ -97,7 +97,7 @@ fn a_decoder_changes_what_is_shown_but_not_what_is_written() -> Result<()> {
 }
 
 #[test]
-fn history_says_what_it_does_not_show() -> Result<()> {
+fn history_explains_omitted_changes() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     bed.client.put_leased("app/lock")?;
     for line in ["put key 1", "put key 2", "del app/lock", "compact 4"] {

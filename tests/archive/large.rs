@@ -33,7 +33,7 @@ fn start_limited_archiver(bed: &Testbed) -> Result<Runtime> {
 }
 
 #[test]
-fn a_revision_that_is_too_large_makes_a_new_base_and_all_before_it_can_be_restored() -> Result<()> {
+fn oversized_revision_triggers_a_new_base_and_keeps_earlier_revisions() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     for number in 0..20 {
         bed.client.put(&format!("app/{number}/{}", "x".repeat(RESPONSE_BYTES_MAX / 10)), "old")?;

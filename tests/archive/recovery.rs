@@ -50,7 +50,7 @@ fn a_history_that_cannot_be_compared_begins_one_new_generation() -> Result<()> {
 /// After a wipe, revision 2 differs between the archive and the cluster. Undo then requires
 /// `--generation`, except for revisions that exist only in the cluster.
 #[test]
-fn an_undo_does_not_guess_between_the_archive_and_a_wiped_cluster() -> Result<()> {
+fn undo_rejects_an_ambiguous_revision_after_a_wipe() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     bed.client.put("key", "archived")?;
     bed.start_archiver(&[])?.stop()?;
@@ -92,7 +92,7 @@ fn an_undo_does_not_guess_between_the_archive_and_a_wiped_cluster() -> Result<()
 /// An archiver that starts on a full disk with a shorter `--retention` deletes old bases, and then
 /// archives again.
 #[test]
-fn a_shorter_retention_heals_a_full_target() -> Result<()> {
+fn shorter_retention_frees_space_on_a_full_target() -> Result<()> {
     // With one free page, the claim fits but the first segment does not.
     for free_bytes in [0, 4096] {
         let mut bed = Testbed::start(1)?;
@@ -119,7 +119,7 @@ fn a_shorter_retention_heals_a_full_target() -> Result<()> {
 /// If a snapshot would not fit, the archiver logs the required space and keeps archiving new
 /// revisions instead of filling the disk.
 #[test]
-fn a_base_that_would_fill_the_target_is_not_begun() -> Result<()> {
+fn base_snapshot_is_skipped_if_it_would_fill_the_target() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     let Some(_mount) = Mount::tmpfs(&bed.target, "1m")? else { return Ok(()) };
     bed.client.put("large", &noise(600_000))?;
@@ -160,7 +160,7 @@ fn the_archiver_rebuilds_an_archive_whose_directory_was_removed() -> Result<()> 
 /// the next is rate-limited. If the archiver stops in between, both the archiver and a later
 /// restore warn about the missing change.
 #[test]
-fn a_second_change_of_users_waits_for_its_base_and_causes_warnings() -> Result<()> {
+fn auth_change_awaiting_a_base_snapshot_causes_warnings() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     let archiver = bed.start_archiver(&["--verify-every=0"])?;
 
@@ -185,7 +185,7 @@ fn a_second_change_of_users_waits_for_its_base_and_causes_warnings() -> Result<(
 /// A compaction forces a new generation that starts right after the last archived revision.
 /// `archive list` shows no gap, and `latest` refers to the new generation.
 #[test]
-fn a_new_generation_without_missing_revisions_is_no_gap() -> Result<()> {
+fn contiguous_generations_report_no_gap() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     bed.client.put("key", "first")?;
     bed.start_archiver(&[])?.stop()?;
@@ -212,7 +212,7 @@ fn errors_explain_a_missing_archive_an_unsupported_format_and_a_malformed_url() 
 /// One endpoint belongs to a different cluster. While its own cluster is down, the archiver only
 /// logs the mismatch, and afterward it resumes the same generation.
 #[test]
-fn one_foreign_endpoint_does_not_end_the_backup() -> Result<()> {
+fn endpoint_of_another_cluster_does_not_stop_the_archiver() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     let foreign = Testbed::start(1)?;
     let endpoints = [bed.cluster.endpoints(), foreign.cluster.endpoints()].concat();
@@ -233,7 +233,7 @@ fn one_foreign_endpoint_does_not_end_the_backup() -> Result<()> {
 /// The archiver's stderr is a full socket, so every write to it blocks. The archiver must still
 /// produce a restorable archive.
 #[test]
-fn a_log_that_nobody_reads_does_not_stop_the_backup() -> Result<()> {
+fn blocked_stderr_does_not_stall_the_archiver() -> Result<()> {
     let bed = Testbed::start(1)?;
     let (mut log, _unread) = UnixStream::pair()?;
     log.set_nonblocking(true)?;

@@ -8,7 +8,7 @@ use harness::Run;
 /// Auth changes are invisible to watches, so the archiver takes a new base snapshot after `auth
 /// enable`. The restored cluster must require authentication.
 #[test]
-fn changed_users_cause_a_new_base() -> Result<()> {
+fn auth_change_triggers_a_new_base_snapshot() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     bed.run("user add root:secret")?;
     bed.run("role add root")?;
@@ -27,7 +27,7 @@ fn changed_users_cause_a_new_base() -> Result<()> {
 }
 
 #[test]
-fn a_restored_key_has_its_lease_although_that_was_revoked_since() -> Result<()> {
+fn restored_key_keeps_a_lease_that_was_revoked_later() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     let archiver = bed.start_archiver(&[])?;
     let id = bed.client.put_leased("lock")?;

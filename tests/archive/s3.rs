@@ -9,7 +9,7 @@ use harness::{Archiver, Run, detcdctl};
 /// without affecting the archiver that is already running.
 #[test]
 #[ignore = "needs SeaweedFS"]
-fn a_wrong_bucket_or_key_is_refused_and_displaces_no_archiver() -> Result<()> {
+fn bad_bucket_or_credentials_do_not_displace_the_running_archiver() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     let _store = Seaweed::start(&mut bed)?;
     let archiver = bed.start_archiver(&[])?;

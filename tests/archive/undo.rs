@@ -109,7 +109,7 @@ fn a_compacted_revision_is_read_from_the_archive() -> Result<()> {
 
 /// Most operators have no archive, only last night's backup.
 #[test]
-fn keys_return_from_a_backup_file() -> Result<()> {
+fn undo_restores_keys_from_a_backup_file() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     let older = bed.client.put("app/updated", "older")?;
     bed.client.put("app/updated", "old")?;
@@ -135,7 +135,7 @@ fn keys_return_from_a_backup_file() -> Result<()> {
 }
 
 #[test]
-fn the_preview_warns_of_the_backup_file_of_another_cluster() -> Result<()> {
+fn preview_warns_if_the_backup_is_from_another_cluster() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     bed.client.put("key", "theirs")?;
     bed.run("snapshot save TARGET")?;
@@ -183,7 +183,7 @@ fn with_only_deleted_an_undo_leaves_existing_keys_alone() -> Result<()> {
 /// By default, undo skips deleted keys that had a lease. `--with-leases` restores those whose lease
 /// still exists, and `--detach-leases` restores the others without one.
 #[test]
-fn a_key_with_a_lease_returns_only_on_request() -> Result<()> {
+fn leased_keys_are_restored_only_on_request() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     let alive = bed.client.put_leased("app/alive")?;
     let gone = bed.client.put_leased("app/gone")?;
@@ -256,7 +256,7 @@ fn a_lock_that_is_held_now_is_left_alone() -> Result<()> {
 /// Undo restores only the keys that match its arguments, each once, and writes them in the order of
 /// the arguments.
 #[test]
-fn several_keys_and_patterns_return_in_the_order_given() -> Result<()> {
+fn keys_and_patterns_are_restored_in_argument_order() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     let archiver = bed.start_archiver(&[])?;
     for key in ["a/shop/1", "a/shop-prod/1", "b/deep/er", "z/shop", "z/shop-prod"] {
@@ -277,7 +277,7 @@ fn several_keys_and_patterns_return_in_the_order_given() -> Result<()> {
 }
 
 #[test]
-fn an_argument_that_changes_nothing_is_named_and_an_empty_one_is_refused() -> Result<()> {
+fn undo_reports_no_op_arguments_and_rejects_empty_ones() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     bed.client.put("key", "value")?;
     bed.run("del key")?;

@@ -199,7 +199,7 @@ async fn the_runbook_frees_space_on_a_disk_that_stays_full() {
 
 #[tokio::test]
 #[ignore = "it needs root"]
-async fn a_full_member_does_not_stay_leader() {
+async fn leader_with_a_full_disk_steps_down() {
     for volume in Volume::each() {
         let (cluster, url) = volume.start(3, &[]).await;
         let urls = cluster.endpoints();
@@ -286,7 +286,7 @@ fn newest_segment(wal: &Path) -> Segment {
 
 #[tokio::test]
 #[ignore = "it needs root"]
-async fn a_restart_on_a_full_disk_keeps_the_space_of_the_log() {
+async fn restart_on_a_full_disk_keeps_preallocated_wal_space() {
     for volume in Volume::each() {
         let (mut cluster, url) = volume.start(1, &[]).await;
 
@@ -306,7 +306,7 @@ async fn a_restart_on_a_full_disk_keeps_the_space_of_the_log() {
 
 #[tokio::test]
 #[ignore = "it needs root"]
-async fn a_byte_that_changes_below_a_data_file_is_repaired() {
+async fn device_level_data_file_corruption_is_repaired() {
     for volume in Volume::each() {
         let (mut cluster, _) = volume.start(3, &["--resident-bytes=0"]).await;
         let url = fill_data_files(&cluster, 0).await;
@@ -342,7 +342,7 @@ fn last_file_with_ending(dir: &Path, ending: &str) -> PathBuf {
 
 #[tokio::test]
 #[ignore = "it needs root"]
-async fn a_bad_inode_of_any_file_needs_no_operator() {
+async fn member_recovers_automatically_from_any_bad_inode() {
     let Some(volume) = Volume::of("ext4") else { return };
     let (mut cluster, _) = volume.start(3, &["--resident-bytes=0"]).await;
     let url = fill_data_files(&cluster, 0).await;
@@ -376,7 +376,7 @@ async fn a_bad_inode_of_any_file_needs_no_operator() {
 
 #[tokio::test]
 #[ignore = "it needs root"]
-async fn a_transfer_that_broke_off_leaves_no_files_in_the_way() {
+async fn interrupted_snapshot_transfer_leaves_no_stale_files() {
     for volume in Volume::each() {
         // The rest of the first snapshot may have arrived already. The next leader must then have
         // the entries after it, because a second snapshot does not fit.
@@ -445,7 +445,7 @@ async fn a_snapshot_that_does_not_fit_beside_the_old_state_waits_for_space() {
 
 #[tokio::test]
 #[ignore = "it needs root"]
-async fn a_needed_member_with_a_full_data_disk_refuses_writes_though_the_log_has_space() {
+async fn full_data_disk_on_a_quorum_critical_member_rejects_writes() {
     for (volume, members) in Volume::each().zip([2, 1, 2]) {
         let mut cluster = Cluster::prepare(&binary(), members, &[]).expect("ports are free");
         let wal_dir = format!("--wal-dir={}", volume.scratch.join("wal").display());
@@ -481,7 +481,7 @@ fn probe(url: &str, path: &str) -> Option<u16> {
 
 #[tokio::test]
 #[ignore = "it needs root"]
-async fn probes_and_heartbeats_go_on_while_the_disk_is_frozen() {
+async fn probes_and_heartbeats_continue_while_the_disk_is_frozen() {
     for volume in Volume::each() {
         // With two members, the leader steps down unless the other responds to its heartbeats.
         let (cluster, url) = volume.start(2, &[]).await;

@@ -423,7 +423,7 @@ fn recovery_falls_back_to_the_older_manifest_if_the_newest_is_corrupt() {
 /// The newest manifest is corrupt, and the log no longer reaches back to the older one. Falling
 /// back would skip entries, so recovery fails and names the corrupt file.
 #[test]
-fn a_manifest_that_the_log_does_not_continue_is_not_used() {
+fn recovery_rejects_a_gap_between_manifest_and_wal() {
     let (disk, _) = disk_after_workload();
 
     // The log releases entries that the older manifest needs.
@@ -457,7 +457,7 @@ fn a_flipped_bit_in_a_data_file_fails_its_verification() {
 /// A locally created checkpoint covers only entries that were in the WAL, so a shorter WAL must
 /// have lost entries and recovery fails.
 #[test]
-fn a_log_that_ends_before_its_own_checkpoint_is_refused() {
+fn wal_ending_before_a_local_checkpoint_is_rejected() {
     let (disk, last) = disk_after_workload();
     let mut member = block_on(Member::recover(&disk)).expect("it is healthy");
     let mut manifest = member.manifest();
@@ -503,7 +503,7 @@ fn recovery_discards_a_log_that_conflicts_with_an_installed_snapshot() {
 /// A member crashes after an installed snapshot has filled its disk. Recovery must still reset the
 /// log, even if that needs a new segment. The sizes of the entries vary, so that some runs do.
 #[test]
-fn a_start_completes_an_install_that_has_taken_the_last_space() {
+fn recovery_completes_a_snapshot_install_on_a_full_disk() {
     let mut resets_with_a_segment = 0;
     for bytes in (1500..1900).step_by(10) {
         let disk = sim_disk(2);
@@ -549,7 +549,7 @@ fn two_processes_do_not_share_a_directory() {
 
 /// A member that has lost its whole log must not start as a new one.
 #[test]
-fn a_directory_with_checkpoints_but_no_log_is_refused() {
+fn directory_with_checkpoints_but_no_wal_is_rejected() {
     let (disk, _) = disk_after_workload();
     let wal_dir = root().join("member/wal");
     for name in block_on(disk.list(&wal_dir)).expect("it is healthy") {

@@ -308,7 +308,7 @@ async fn check_cell(failure: Failure, outcome: &str) {
 /// For each disk operation and error, the manual states whether a member stops, rejects writes or
 /// continues. Checks that behavior, and that the member still has its keys after a restart.
 #[tokio::test]
-async fn every_error_has_the_outcome_that_the_table_names() {
+async fn every_disk_error_has_its_documented_outcome() {
     let page = include_str!("../../docs/internals/storage-format.md");
     let table = page.lines().skip_while(|line| !line.starts_with("| operation | full")).skip(2);
     let rows: Vec<&str> = table.take_while(|line| line.starts_with('|')).collect();

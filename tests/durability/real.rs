@@ -28,7 +28,7 @@ impl Drop for Scratch {
 /// Creates, allocates, writes, reads, truncates, renames and removes a file on the real disk,
 /// checking each result against the `Disk` and `File` contracts.
 #[tokio::test]
-async fn files_and_names_behave_as_the_contract_says() {
+async fn real_disk_satisfies_the_disk_and_file_contracts() {
     let scratch = Scratch::new("files");
     let dir: &Path = &scratch.0.join("a/b");
     let disk = RealDisk::default();
@@ -101,7 +101,7 @@ async fn a_log_on_the_real_disk_is_read_back() {
 /// `remove_later` works in the background. It still takes effect before a later `create` of the
 /// same path, and so never deletes the new file.
 #[tokio::test]
-async fn a_removal_that_nobody_awaits_never_hits_a_newer_file() {
+async fn background_removal_never_deletes_a_newer_file() {
     let scratch = Scratch::new("order");
     let path = scratch.0.join("file.tmp");
     let disk = RealDisk::default();

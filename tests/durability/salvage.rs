@@ -216,7 +216,7 @@ fn a_crash_at_any_step_of_a_salvage_does_not_hide_the_loss() {
 /// A salvage writes the whole log as one batch, so a later lost sector looks like a torn final
 /// write. Because the entries were acknowledged, the member must still record a loss.
 #[test]
-fn the_only_batch_of_a_repaired_log_is_not_taken_for_a_torn_one() {
+fn corruption_in_a_salvaged_wal_is_not_mistaken_for_a_torn_write() {
     let (disk, extents) = member_disk(1);
     assert!(disk.rot(&extents[0].path, 20, 0));
     assert_eq!(start(&disk), Some(Loss::None));
@@ -234,7 +234,7 @@ fn the_only_batch_of_a_repaired_log_is_not_taken_for_a_torn_one() {
 /// A log that is truncated between two batches looks whole. The vote files record where it ended,
 /// and so reveal the loss.
 #[test]
-fn the_vote_files_show_that_a_log_was_longer() {
+fn vote_files_reveal_wal_truncation() {
     let (disk, extents) = member_disk(1);
     let (dir, mut votes) = open(&disk);
     let end = block_on(recover(&dir, OPTIONS)).unwrap().wal.end();

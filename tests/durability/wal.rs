@@ -430,7 +430,7 @@ fn sectors(bytes: &Range<usize>) -> Range<usize> {
 /// A power cut can tear the last batch, so recovery drops it. Earlier batches were fsynced, so the
 /// same damage there is corruption. Tries every combination of missing sectors in both.
 #[test]
-fn a_torn_last_batch_is_cut_and_a_torn_middle_is_refused() {
+fn torn_last_batch_is_truncated_but_torn_earlier_batch_is_rejected() {
     let first = one_entry(1, 1, 1400);
     let second = [batch(None, vec![entry(1, 2, 1400), entry(1, 3, 700)])];
     let mut only_first = Model::default();
@@ -473,7 +473,7 @@ fn a_torn_last_batch_is_cut_and_a_torn_middle_is_refused() {
 /// If no checkpoint is readable, `open_rest` returns all remaining entries, and the position that
 /// they follow.
 #[test]
-fn without_a_checkpoint_all_that_a_log_holds_is_read() {
+fn open_rest_reads_all_entries_without_a_checkpoint() {
     let steps = workload();
     let reset =
         steps.iter().position(|step| matches!(step, Step::Reset { .. })).expect("one of them");
@@ -497,7 +497,7 @@ fn without_a_checkpoint_all_that_a_log_holds_is_read() {
 }
 
 #[test]
-fn a_log_that_lacks_a_committed_entry_is_refused_unless_a_checkpoint_has_it() {
+fn missing_committed_entry_is_an_error_unless_checkpointed() {
     let steps = [append(Some((1, 1, 2)), vec![]), append(None, vec![entry(1, 3, 1000)])];
     let (disk, _) = synced_log(&steps);
 
@@ -571,7 +571,7 @@ fn a_failed_sync_poisons_the_log() {
 /// After a failed fsync, the page cache treats data that never reached the disk as clean. A
 /// restarted process must not rely on that data.
 #[test]
-fn after_a_failed_sync_a_start_builds_on_nothing_that_may_be_lost() {
+fn recovery_after_a_failed_fsync_relies_only_on_durable_data() {
     let steps = workload();
     for seed in 0..20 * SEEDS_PER_CRASH {
         let disk = sim_disk(seed);
@@ -608,7 +608,7 @@ fn after_a_failed_sync_a_start_builds_on_nothing_that_may_be_lost() {
 /// yet still on disk. The next recovery must erase it anyway, or the remnants would corrupt the WAL
 /// after another power cut.
 #[test]
-fn a_torn_batch_that_the_page_cache_hides_is_cut_too() {
+fn torn_batch_hidden_by_the_page_cache_is_truncated() {
     let long = one_entry(1, 1, 1000);
     for seed in 0..4 * SEEDS_PER_CRASH {
         let disk = sim_disk(seed);
@@ -667,7 +667,7 @@ fn a_full_disk_leaves_the_log_as_it_was() {
 /// On a copy-on-write file system, even a write to a preallocated segment can run out of space
 /// partway. The WAL then accepts a retry of that batch, but no other batch over its remnants.
 #[test]
-fn a_batch_that_found_no_space_within_its_segment_can_only_be_repeated() {
+fn only_the_same_batch_can_be_retried_after_enospc_within_a_segment() {
     for repeats in [true, false] {
         let disk = sim_disk(3);
         let mut wal = create_wal(&disk);
@@ -692,7 +692,7 @@ fn a_batch_that_found_no_space_within_its_segment_can_only_be_repeated() {
 }
 
 #[test]
-fn a_segment_of_a_later_format_is_refused_with_its_name_and_version() {
+fn newer_segment_format_is_rejected_with_file_name_and_version() {
     let (disk, model) = synced_log(&workload());
     let name = block_on(disk.list(&wal_dir())).expect("the log is there").remove(0);
     let path: &Path = &wal_dir().join(&name);

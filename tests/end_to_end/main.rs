@@ -55,7 +55,7 @@ async fn status_of(machine: &Machine, server: &Server, path: &str, message: &[u8
 /// Transactions nested deeper than 32, empty keys and the removal of member 0 get an error. The
 /// member still recovers from its log, a checkpoint and a backup.
 #[test]
-fn requests_that_could_not_be_applied_are_refused() {
+fn inapplicable_requests_are_rejected() {
     on_a_short_stack(async {
         let machine = Machine::default();
         let server = machine.start("/data").await;
@@ -282,7 +282,7 @@ proptest! {
     /// After random calls, valid or not, the member has the same state when it restarts from its
     /// log, restarts from a checkpoint, or is restored from a backup.
     #[test]
-    fn whatever_clients_send_survives_every_recovery(
+    fn state_after_arbitrary_requests_survives_every_recovery(
         calls in prop::collection::vec(fuzzed_call(), 1..40),
     ) {
         on_a_short_stack(async move { end_to_end(&calls.concat()).await });

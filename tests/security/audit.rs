@@ -56,7 +56,7 @@ impl AuditedMember {
 /// Each RPC that reads or changes an audited key writes one line with its user. That includes
 /// indirect ways, such as a snapshot, an election, or revoking the lease of the key.
 #[tokio::test]
-async fn each_way_to_a_chosen_key_is_recorded_with_its_user() {
+async fn every_access_to_an_audited_key_is_recorded_with_its_user() {
     let key = base64("/secrets/a");
     let name = base64("/secrets");
     let leader = json!({"key": key, "lease": 7});
@@ -210,7 +210,7 @@ async fn rpcs_up_to(log: &Path, text: &str) -> Vec<String> {
 /// The default rules record logins, alarm changes, permission denials and invalid tokens, but not a
 /// permitted put. After the audit file is renamed, lines go to a new file.
 #[tokio::test]
-async fn the_default_rules_hold_and_a_renamed_file_is_replaced() {
+async fn default_rules_apply_and_a_renamed_audit_file_is_recreated() {
     let dir = scratch_dir("audit").expect("a directory");
     let log = dir.join("log");
     let cluster = start(1, &[&format!("--audit-log={}", log.display())]);
@@ -235,7 +235,7 @@ async fn the_default_rules_hold_and_a_renamed_file_is_replaced() {
 /// Lock and Campaign write their key immediately and may then wait indefinitely, so they are
 /// audited both while waiting and on completion.
 #[tokio::test]
-async fn a_call_that_waits_in_a_queue_is_recorded_before_it_ends() {
+async fn queued_lock_or_campaign_is_recorded_before_it_completes() {
     let mut member = AuditedMember::start("writes:/own/").await;
     for rpc in ["Lock", "Campaign"] {
         let request = json!({"name": base64(&format!("/own/{rpc}"))});
@@ -270,7 +270,7 @@ async fn a_call_that_waits_in_a_queue_is_recorded_before_it_ends() {
 /// A transaction reads 100 other audited keys first, to push `/s/db` out of its line. The audit log
 /// still shows each distinct key.
 #[tokio::test]
-async fn no_decoys_hide_a_chosen_key() {
+async fn decoy_keys_cannot_hide_an_audited_key() {
     let mut member = AuditedMember::start("reads:/s/").await;
     for distinct in [1, 100] {
         let decoys = (0..100).map(|number| format!("/s/{}", number % distinct));

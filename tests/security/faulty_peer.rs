@@ -93,7 +93,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(40))]
 
     #[test]
-    fn whatever_passes_the_check_of_forwarded_requests_can_be_applied(seed: u64) {
+    fn every_validated_forwarded_request_can_be_applied(seed: u64) {
         let members = Members::bootstrap(&[("m".into(), vec!["http://a:1".into()])], "token");
         let voters = members.voters();
         let mut requests = Requests::new(seed, voters[0]);
@@ -131,7 +131,7 @@ fn header(status: &Value, from: u64) -> Option<PeerHeader> {
 
 /// Also exercises the tasks around the state machine, checkpointing and restart with such requests.
 #[tokio::test]
-async fn a_leader_survives_whatever_a_member_forwards() {
+async fn leader_survives_arbitrary_forwarded_requests() {
     let mut cluster = start(1, &["--snapshot-count=200"]);
     let (client_url, peer_url) = cluster.addresses().remove(0);
     let status = Client::new(&client_url).ok("Status", json!({})).await;

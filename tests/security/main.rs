@@ -34,7 +34,7 @@ fn rows<'a>(page: &'a str, heading: &str) -> Vec<&'a str> {
 /// Each row of these tables names, in its last column, the tests that back it. This fails if one of
 /// them is renamed or deleted.
 #[test]
-fn each_promise_names_tests_that_exist() {
+fn documented_guarantees_reference_existing_tests() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let code = sources(&root.join("src")) + &sources(&root.join("tests"));
 

@@ -39,7 +39,7 @@ async fn a_change_without_a_password_does_not_set_the_empty_one() {
 }
 
 #[tokio::test]
-async fn a_user_can_be_added_by_hash_and_an_unknown_permission_type_is_refused() {
+async fn user_can_be_added_by_hash_and_unknown_permission_type_is_rejected() {
     let cluster = start(1, &[]);
     let anonymous = Client::new(&cluster.endpoints()[0]);
     let root = anonymous.enable_auth().await;
@@ -54,7 +54,7 @@ async fn a_user_can_be_added_by_hash_and_an_unknown_permission_type_is_refused()
 /// A failed login takes at least a second, and its error does not tell whether the user exists. The
 /// data directory has only the hash of a password, and the debug log has no password.
 #[tokio::test]
-async fn a_wrong_password_takes_a_second_and_no_file_holds_the_right_one() {
+async fn failed_logins_are_delayed_and_passwords_are_never_stored() {
     let cluster = start(1, &["--log-level=debug"]);
     let anonymous = Client::new(&cluster.endpoints()[0]);
     let root = anonymous.enable_auth().await;
@@ -81,7 +81,7 @@ async fn a_wrong_password_takes_a_second_and_no_file_holds_the_right_one() {
 /// bcrypt ignores what follows the first 72 bytes, so a longer password would be weaker than it
 /// looks.
 #[tokio::test]
-async fn each_of_72_bytes_of_a_password_counts_and_more_are_refused() {
+async fn all_72_password_bytes_count_and_longer_passwords_are_rejected() {
     let cluster = start(1, &[]);
     let anonymous = Client::new(&cluster.endpoints()[0]);
     let root = anonymous.enable_auth().await;

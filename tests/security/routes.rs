@@ -20,7 +20,7 @@ fn status(url: &str, host: &str, route: &str, content_type: &str, body: &str) ->
 /// A request whose `Host` is not in `--host-whitelist` gets status 421 on the client, peer and
 /// metrics ports, and writes nothing.
 #[tokio::test]
-async fn a_foreign_host_is_refused_on_every_route_of_every_port() {
+async fn unlisted_host_is_rejected_on_every_route_of_every_port() {
     let metrics = format!("http://127.0.0.1:{}", harness::free_ports(1).expect("a port")[0]);
     let cluster = start(1, &["--host-whitelist=good", &format!("--listen-metrics-urls={metrics}")]);
     let (clients, peers) = &cluster.addresses()[0];

@@ -125,21 +125,21 @@ async fn check_that_ended_tokens_stay_ended(kind: TokenKind) {
 /// A simple token is rejected after a password change or user deletion, even if the user is
 /// recreated. This also holds on members that have restarted or installed a snapshot.
 #[tokio::test]
-async fn an_ended_simple_token_is_refused_by_each_rpc_on_each_member() {
+async fn revoked_simple_token_is_rejected_by_every_rpc_on_every_member() {
     check_that_ended_tokens_stay_ended(TokenKind::Simple).await;
 }
 
 /// A JWT is rejected after a password change or user deletion, even if the user is recreated. This
 /// also holds on members that have restarted or installed a snapshot.
 #[tokio::test]
-async fn an_ended_jwt_is_refused_by_each_rpc_on_each_member() {
+async fn revoked_jwt_is_rejected_by_every_rpc_on_every_member() {
     check_that_ended_tokens_stay_ended(TokenKind::Jwt).await;
 }
 
 /// A password changes while a follower is suspended. On resuming, the follower rejects the old
 /// token even if it has not applied the change yet.
 #[tokio::test]
-async fn a_lagging_member_refuses_a_token_that_has_just_ended() {
+async fn lagging_member_rejects_a_newly_revoked_token() {
     let cluster = start(3, &[]);
     let urls = cluster.endpoints();
     let token = Client::new(&urls[0]).enable_auth().await.token.expect("a token");
@@ -209,7 +209,7 @@ fn request_for(method: &MethodDescriptor, member: &Value) -> Value {
 /// Root's password changes while a member is partitioned. Each RPC is sent to that member with the
 /// old token, and then the partition heals.
 #[tokio::test]
-async fn a_member_that_was_cut_off_refuses_an_ended_token_for_each_rpc() {
+async fn partitioned_member_rejects_a_revoked_token_for_every_rpc() {
     let cluster = Cluster::start_apart(&binary(), 3, &["--bcrypt-cost=4"], Duration::ZERO);
     let cluster = cluster.expect("the members start");
     let urls = cluster.endpoints();
@@ -282,7 +282,7 @@ fn sign_jwt(revision: u64, nbf: u64, exp: u64) -> String {
 /// An external issuer may sign JWTs with the same key. They are rejected if expired, not yet valid,
 /// or issued for any auth revision other than the current one.
 #[tokio::test]
-async fn a_jwt_of_another_issuer_counts_only_in_its_time_and_at_its_revision() {
+async fn external_jwt_requires_valid_times_and_the_current_auth_revision() {
     let cluster = start_with(TokenKind::Jwt, 1, &[]);
     let url = &cluster.endpoints()[0];
     let root = Client::new(url).enable_auth().await;
@@ -302,7 +302,7 @@ async fn a_jwt_of_another_issuer_counts_only_in_its_time_and_at_its_revision() {
 
 /// Changing another user makes a JWT stale for key operations, but does not affect a simple token.
 #[tokio::test]
-async fn after_a_change_of_users_only_a_jwt_is_too_old_for_keys() {
+async fn user_change_makes_jwts_stale_but_not_simple_tokens() {
     for (kind, is_too_old) in [(TokenKind::Simple, false), (TokenKind::Jwt, true)] {
         let cluster = start_with(kind, 1, &[]);
         let root = Client::new(&cluster.endpoints()[0]).enable_auth().await;
@@ -328,7 +328,7 @@ async fn after_a_change_of_users_only_a_jwt_is_too_old_for_keys() {
 }
 
 #[tokio::test]
-async fn turning_authentication_off_outdates_a_jwt() {
+async fn disabling_authentication_invalidates_jwts() {
     let cluster = start_with(TokenKind::Jwt, 1, &[]);
     let anonymous = Client::new(&cluster.endpoints()[0]);
     let root = anonymous.enable_auth().await;
@@ -374,7 +374,7 @@ async fn a_lagging_member_accepts_a_token_that_has_just_been_issued() {
 /// An expired token is not revived on a member that applies its login late. Nor does a token
 /// survive turning authentication off and on again.
 #[tokio::test]
-async fn a_simple_token_does_not_come_back_with_the_log_or_with_authentication() {
+async fn simple_token_is_not_revived_by_log_replay_or_reenabling_auth() {
     let mut cluster = start(3, &["--auth-token-ttl=2"]);
     let urls = cluster.endpoints();
     let anonymous = Client::new(&urls[0]);
@@ -532,7 +532,7 @@ async fn check_long_calls_after(
 }
 
 #[tokio::test]
-async fn long_calls_go_on_when_their_token_expires() {
+async fn long_running_rpcs_survive_token_expiry() {
     let cluster = start(1, &["--auth-token-ttl=5"]);
     let url = &cluster.endpoints()[0];
     let anonymous = Client::new(url);
@@ -549,7 +549,7 @@ async fn long_calls_go_on_when_their_token_expires() {
 }
 
 #[tokio::test]
-async fn auth_enable_ends_the_long_calls_of_anonymous_clients() {
+async fn auth_enable_terminates_anonymous_long_running_rpcs() {
     let cluster = start(1, &[]);
     let url = &cluster.endpoints()[0];
     let anonymous = Client::new(url);
@@ -588,7 +588,7 @@ async fn each_new_watcher_and_keep_alive_on_an_open_stream_is_checked() {
 
 /// A user's watches, downloads and lock waits continue when another user's password changes.
 #[tokio::test]
-async fn long_calls_go_on_when_others_are_changed() {
+async fn long_running_rpcs_survive_changes_to_other_users() {
     for kind in [TokenKind::Simple, TokenKind::Jwt] {
         let change = json!({"name": "ann", "password": "another"});
         check_long_calls_after(kind, "UserChangePassword", change, LongCalls::GoOn).await;
@@ -598,7 +598,7 @@ async fn long_calls_go_on_when_others_are_changed() {
 /// A user's watches, downloads and lock waits fail when that user's role is revoked or password is
 /// changed.
 #[tokio::test]
-async fn long_calls_end_with_their_permission_or_their_password() {
+async fn long_running_rpcs_end_on_role_revocation_or_password_change() {
     let revoked = json!({"name": "bob", "role": "root"});
     check_long_calls_after(TokenKind::Simple, "UserRevokeRole", revoked, LongCalls::End).await;
 
@@ -607,7 +607,7 @@ async fn long_calls_end_with_their_permission_or_their_password() {
 }
 
 #[tokio::test]
-async fn a_wait_for_a_lock_ends_with_the_right_to_write() {
+async fn lock_wait_fails_when_write_permission_is_revoked() {
     let cluster = start(1, &[]);
     let root = Client::new(&cluster.endpoints()[0]).enable_auth().await;
     let (waiting, _) = wait_behind_root(&root, &root.sign_in("ann").await, "Lock").await;
@@ -620,7 +620,7 @@ async fn a_wait_for_a_lock_ends_with_the_right_to_write() {
 /// An empty HMAC key would let anyone forge JWTs, so it prevents startup. A short key only causes a
 /// warning.
 #[test]
-fn an_empty_key_is_refused_and_a_short_one_gets_a_warning() {
+fn empty_hmac_key_is_rejected_and_short_key_logs_a_warning() {
     let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("a directory");
     let file = cluster.members[0].dir.with_extension("key");
     let flag = format!("--auth-token=jwt,sign-method=HS256,priv-key={}", file.display());

@@ -127,7 +127,7 @@ async fn raft_index(root: &Client) -> Value {
 /// Sends the same unauthorized requests to an empty server and a populated one. Both must return
 /// identical errors, so errors leak nothing. No rejected request reaches the Raft log.
 #[tokio::test]
-async fn each_rpc_refuses_alike_whatever_the_data_is() {
+async fn auth_errors_do_not_depend_on_stored_data() {
     let empty_cluster = start(1, &[]);
     let full_cluster = start(1, &[]);
     let empty = &empty_cluster.endpoints()[0];
@@ -169,7 +169,7 @@ async fn each_rpc_refuses_alike_whatever_the_data_is() {
 /// unauthorized client count keys, so such a client gets the same response as for a small
 /// transaction.
 #[tokio::test]
-async fn the_limit_on_compared_keys_tells_a_stranger_nothing() {
+async fn compare_limit_does_not_leak_key_counts_to_unauthorized_clients() {
     let cluster = start(1, &[]);
     let url = &cluster.endpoints()[0];
     let root = Client::new(url).enable_auth().await;
@@ -208,9 +208,9 @@ async fn an_unauthorized_put_neither_reveals_the_quota_nor_raises_its_alarm() {
     assert!(root.ok("Alarm", json!({})).await["alarms"].is_null());
 }
 
-/// Covers the lease RPCs that `each_rpc_refuses_alike_whatever_the_data_is` skips for users.
+/// Covers the lease RPCs that `auth_errors_do_not_depend_on_stored_data` skips for users.
 #[tokio::test]
-async fn a_lease_with_keys_of_others_can_be_neither_used_nor_listed() {
+async fn lease_with_inaccessible_keys_cannot_be_used_or_listed() {
     let cluster = start(1, &[]);
     let root = Client::new(&cluster.endpoints()[0]).enable_auth().await;
     let ann = root.sign_in("ann").await;
@@ -239,7 +239,7 @@ async fn a_lease_with_keys_of_others_can_be_neither_used_nor_listed() {
 /// Endpoints such as `/metrics` are unauthenticated. Every request counts as slow here, in case an
 /// endpoint reports slow requests.
 #[tokio::test]
-async fn no_page_shows_a_key_a_value_or_a_credential() {
+async fn http_endpoints_expose_no_keys_values_or_credentials() {
     let cluster = start(1, &["--metrics=extensive", "--warning-unary-request-duration=1ns"]);
     let url = &cluster.endpoints()[0];
     let root = Client::new(url).enable_auth().await;

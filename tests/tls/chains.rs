@@ -494,7 +494,7 @@ fn verify_server(chain: &Chain) -> anyhow::Result<()> {
 /// A member that dials another accepts its certificate only if it has the dialed name, may be used
 /// by a server, and comes from a valid CA that may sign for servers.
 #[test]
-fn a_server_needs_its_name_and_a_root_that_may_sign_for_servers() {
+fn server_certificate_needs_a_matching_name_and_server_auth_root() {
     verify_server(&chain(&[ca().usage(SERVER_AUTH), named(DNS, "x.a.org").ca()]))
         .expect("it is accepted");
 
@@ -539,7 +539,7 @@ fn chain_of_namesakes(count: usize) -> Chain {
 /// CAs that share a name could each have issued any other, which makes path building expensive. A
 /// chain of 20 is accepted, but the search is aborted for a chain of 101.
 #[test]
-fn the_search_among_cas_of_one_name_is_bounded() {
+fn path_building_among_identically_named_cas_is_bounded() {
     verify_server(&chain_of_namesakes(20)).expect("it is accepted");
     verify_server(&chain_of_namesakes(101)).expect_err("the search ends first");
 }
@@ -547,7 +547,7 @@ fn the_search_among_cas_of_one_name_is_bounded() {
 /// Each forged intermediate that claims the root as its issuer costs a signature check. The genuine
 /// one is found after a few forgeries, but not after 48.
 #[test]
-fn only_a_few_invented_intermediates_are_verified() {
+fn signature_checks_on_forged_intermediates_are_bounded() {
     let root = ca();
     let real = ca();
     let forger = ca().called(UTF8, &root.name);
@@ -565,7 +565,7 @@ fn only_a_few_invented_intermediates_are_verified() {
 /// detcd rejects a few chains that etcd accepts. Each error identifies the offending certificate
 /// and how to fix it.
 #[test]
-fn where_etcd_would_accept_the_reason_names_the_certificate_and_the_remedy() {
+fn errors_stricter_than_etcd_name_the_certificate_and_the_fix() {
     for Case { name, verdict, chain } in cases() {
         let Stricter(remedy) = verdict else { continue };
         let reason = verify_server(&chain).expect_err(name).to_string();
@@ -585,7 +585,7 @@ fn detcdctl_can_put(files: &Files, url: &str, chain: &Chain) -> bool {
 /// `detcdctl` works with an X.509 v1 certificate. Any certificate whose issuer is trusted but is
 /// not a CA is rejected, and the member logs that issuer.
 #[tokio::test]
-async fn a_version_1_certificate_works_and_an_issuer_that_is_no_ca_is_logged() {
+async fn v1_certificate_is_accepted_and_non_ca_issuer_is_logged() {
     let files = Files::new();
     let root = plain().no_ca();
     let old = chain(&[ca(), plain().version_1()]);

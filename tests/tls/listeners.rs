@@ -33,7 +33,7 @@ fn config(args: &[&str]) -> Config {
 
 /// As in etcd, a wildcard in the flag is matched literally, so the certificate must contain it too.
 #[tokio::test]
-async fn an_allowed_host_name_may_be_that_of_a_wildcard_certificate() {
+async fn allowed_hostname_can_match_a_wildcard_certificate() {
     let files = Files::new();
     let allowed = "--client-cert-allowed-hostname=*.a.example,x.b.example".to_string();
     let flags = [files.flags("", 1), vec![allowed]].concat();
@@ -56,7 +56,7 @@ async fn an_allowed_host_name_may_be_that_of_a_wildcard_certificate() {
 /// While 60 connections stall in their handshakes, other clients are served. The server closes the
 /// stalled ones after a timeout.
 #[tokio::test]
-async fn a_handshake_that_hangs_delays_nobody() {
+async fn stalled_handshakes_do_not_delay_other_clients() {
     let files = Files::new();
     let flags = [files.flags("", 1), vec!["--tls-min-version=TLS1.3".to_string()]].concat();
     let cluster = start(1, &flags, |member| use_https(&mut member.client_url));

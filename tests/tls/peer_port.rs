@@ -15,7 +15,7 @@ const WARNING: &str = "may act as a member";
 /// Members form a cluster over mTLS. The peer port rejects clients with no certificate, and
 /// certificates with a disallowed name, from another CA, or for another address.
 #[tokio::test]
-async fn members_know_each_other_by_certificates() {
+async fn peers_authenticate_each_other_with_mtls() {
     let files = Files::new();
     let flags = [
         files.flags("peer-", 1),
@@ -154,7 +154,7 @@ fn check_with_urls(flags: &[String], clients: &str, peers: &str) -> String {
 /// `detcdutl check` warns about a plaintext URL among TLS ones, and about a client CA that is an
 /// intermediate of the peer CA.
 #[test]
-fn check_judges_each_listener_and_follows_an_intermediate() {
+fn check_inspects_every_listener_and_intermediate_ca() {
     let files = Files::new();
     let peer_files = Files::new();
     let flags = [files.flags("", 1), peer_files.flags("peer-", 2)].concat();
@@ -179,7 +179,7 @@ fn check_judges_each_listener_and_follows_an_intermediate() {
 /// If the tools can't tell whether a peer port accepts clients, they say so instead of staying
 /// silent.
 #[test]
-fn a_missing_issuer_and_an_unreachable_port_are_not_taken_for_safe() {
+fn missing_issuer_and_unreachable_port_are_not_assumed_safe() {
     let files = Files::new();
     let peer_files = Files::new();
     let root = Subject::new().ca();

@@ -14,7 +14,7 @@ use std::time::Duration;
 /// The revocation list, the server's certificate and the CA file are reloaded without a restart. A
 /// certificate whose key is still missing or incomplete is not used.
 #[tokio::test]
-async fn every_change_of_a_file_counts_from_the_next_connection() {
+async fn tls_file_changes_take_effect_on_the_next_connection() {
     let files = Files::new();
     files.write("crl", files.ca.revoke(&[]));
     // As in etcd, the host whitelist applies only without TLS.
@@ -64,7 +64,7 @@ async fn every_change_of_a_file_counts_from_the_next_connection() {
 /// All TLS files are replaced 40 times while clients connect. A valid client is never rejected, and
 /// one with a revoked or untrusted certificate is never served.
 #[tokio::test]
-async fn while_files_are_replaced_each_client_is_checked_as_before() {
+async fn client_verification_stays_correct_during_reloads() {
     let files = Files::new();
     let other = Ca::new("other");
     let lists: Vec<Vec<u8>> = (4..44).map(|n| files.ca.revoke(&[3, n])).collect();
@@ -159,7 +159,7 @@ async fn doctor_names_each_unusable_file_until_it_is_corrected() {
 }
 
 #[test]
-fn all_revocation_lists_in_one_der_file_count_and_a_truncated_one_is_an_error() {
+fn concatenated_der_crls_all_apply_and_truncation_is_an_error() {
     let files = Files::new();
     let both = [files.ca.revoke(&[3]), files.ca.revoke(&[4]), b"\n".to_vec()].concat();
 
@@ -168,7 +168,7 @@ fn all_revocation_lists_in_one_der_file_count_and_a_truncated_one_is_an_error() 
 }
 
 #[tokio::test]
-async fn handshakes_go_on_while_the_read_of_a_file_hangs() {
+async fn handshakes_continue_while_a_file_read_hangs() {
     let files = Files::new();
     let alice = files.client(3, "alice");
     let cluster = start(1, &files.flags("", 1), |member| use_https(&mut member.client_url));

@@ -68,7 +68,7 @@ async fn enable_auth(channel: &Channel) {
 /// Two watches are open when authentication is turned on. The one whose certificate names a user
 /// with access gets the next event, and the other is canceled.
 #[tokio::test]
-async fn auth_enable_ends_only_the_watches_of_certificates_without_the_right() {
+async fn auth_enable_cancels_only_watches_with_unauthorized_certificates() {
     let files = Files::new();
     let cluster = start(1, &files.flags("", 1), |member| use_https(&mut member.client_url));
     let url = &cluster.members[0].client_url;
@@ -98,7 +98,7 @@ async fn auth_enable_ends_only_the_watches_of_certificates_without_the_right() {
 /// A user loses the `root` role while a follower is suspended. On resuming, the follower rejects
 /// that user's snapshot request even if it has not applied the change yet.
 #[tokio::test]
-async fn a_member_that_lags_behind_gives_no_backup_to_a_certificate_that_has_lost_root() {
+async fn lagging_member_denies_snapshot_after_root_role_is_revoked() {
     let files = Files::new();
     let cluster = start(3, &files.flags("", 1), |member| use_https(&mut member.client_url));
     let urls = cluster.endpoints();
@@ -131,7 +131,7 @@ async fn a_member_that_lags_behind_gives_no_backup_to_a_certificate_that_has_los
 }
 
 #[tokio::test]
-async fn a_certificate_without_a_common_name_may_check_the_health_and_no_more() {
+async fn certificate_without_common_name_is_limited_to_health_checks() {
     let files = Files::new();
     let cluster = start(1, &files.flags("", 1), |member| use_https(&mut member.client_url));
     let url = &cluster.members[0].client_url;

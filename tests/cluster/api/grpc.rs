@@ -107,7 +107,7 @@ fn framed(flag: u8, message: &[u8]) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn a_caller_leaves_its_queue_at_its_deadline() {
+async fn lock_and_election_waiters_are_dequeued_at_their_deadline() {
     let member = Member::start().await;
     let lock = LockRequest { name: "foo".into(), lease: 0 }.encode_to_vec();
     let campaign = CampaignRequest { name: "foo".into(), ..Default::default() }.encode_to_vec();
@@ -129,7 +129,7 @@ async fn a_caller_leaves_its_queue_at_its_deadline() {
 }
 
 #[tokio::test]
-async fn streams_and_frequent_calls_have_deadlines_too() {
+async fn deadlines_apply_to_watches_and_puts() {
     let member = Member::start().await;
     let (watch, json) = tokio::join!(
         member.call(WATCH, ("grpc-timeout", "300m"), framed(0, WATCH_KEY)),
@@ -195,7 +195,7 @@ async fn compressed_requests_are_served_up_to_the_limit() {
 }
 
 #[tokio::test]
-async fn only_a_post_of_grpcs_content_type_is_a_call() {
+async fn grpc_requires_post_and_a_grpc_content_type() {
     let member = Member::start().await;
     for (kind, is_call) in [("+proto", true), (";charset=utf-8", true), ("-web", false)] {
         let kind = format!("application/grpc{kind}");
@@ -219,7 +219,7 @@ async fn unknown_metadata_is_ignored() {
 
 /// grpc-java over OkHttp reads 2^32 - 1 as -1, and never opens a stream.
 #[tokio::test]
-async fn no_limit_of_streams_is_announced_by_default() {
+async fn no_stream_limit_is_advertised_by_default() {
     const SETTINGS: u8 = 4;
     const MAX_CONCURRENT_STREAMS: u8 = 3;
 
@@ -241,7 +241,7 @@ async fn no_limit_of_streams_is_announced_by_default() {
 
 /// Probes that use `nc` half-close the connection, and endpoints may have a trailing slash.
 #[tokio::test]
-async fn pages_are_served_to_simple_scripts() {
+async fn http_endpoints_work_with_minimal_clients() {
     let member = Member::start().await;
     let cases = [
         ("GET /health HTTP/1.0\r\n", "{\"health\":"),
@@ -261,7 +261,7 @@ async fn pages_are_served_to_simple_scripts() {
 }
 
 #[tokio::test]
-async fn a_call_may_have_long_metadata() {
+async fn large_request_metadata_is_accepted() {
     let member = Member::start().await;
     for bytes in [20_000, 60_000] {
         let status = member.call(PUT, ("baggage", &"x".repeat(bytes)), framed(0, PUT_KEY)).await;
@@ -270,7 +270,7 @@ async fn a_call_may_have_long_metadata() {
 }
 
 #[tokio::test]
-async fn a_unary_call_is_served_without_the_end_of_its_request() {
+async fn unary_rpc_is_served_without_end_of_stream() {
     let member = Member::start().await;
     let socket = TokioIo::new(connect(&member.url).await);
     let (mut client, connection) = handshake(TokioExecutor::new(), socket).await.expect("HTTP/2");
@@ -300,7 +300,7 @@ async fn a_unary_call_is_served_without_the_end_of_its_request() {
 }
 
 #[tokio::test]
-async fn a_stream_of_responses_takes_only_one_request() {
+async fn server_streaming_rpc_rejects_a_second_request() {
     let member = Member::start().await;
     let two_requests = [framed(0, b"\x0a\x01k"), framed(0, b"\xff")].concat();
 

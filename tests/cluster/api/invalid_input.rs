@@ -67,7 +67,7 @@ async fn garbage_on_either_port_changes_nothing() {
 }
 
 #[tokio::test]
-async fn a_member_of_another_cluster_is_not_heard() {
+async fn peer_from_another_cluster_is_rejected() {
     let ours = Cluster::start(&binary(), 1, &[]).expect("a member starts");
     let url = ours.endpoints().remove(0);
     put(&url, "key", "value").await.expect("a put");
@@ -94,7 +94,7 @@ async fn a_member_of_another_cluster_is_not_heard() {
 }
 
 #[tokio::test]
-async fn bad_requests_get_the_texts_of_etcd() {
+async fn invalid_requests_return_etcd_error_messages() {
     let cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
     let url = cluster.endpoints().remove(0);
     assert!(wait_writable(&url, TIMEOUT).await, "a fresh member takes writes");

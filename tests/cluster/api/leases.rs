@@ -28,7 +28,7 @@ async fn write_for_ever(url: &str) {
 /// As in etcd, the first renewal after a leader change must not wait for a commit.
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: LD_PRELOAD")]
-async fn a_lease_is_kept_by_a_new_leader_that_can_commit_nothing() {
+async fn new_leader_renews_leases_while_commits_are_stalled() {
     const TTL: i64 = 9;
     let (cluster, disks) = start_on_faulty_disks();
     let urls = cluster.endpoints();
@@ -58,7 +58,7 @@ async fn a_lease_is_kept_by_a_new_leader_that_can_commit_nothing() {
 /// The leader's disk is slower than its peers', but not enough to trigger a leadership transfer.
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: LD_PRELOAD")]
-async fn a_leader_that_applies_late_renews_all_leases_but_those_that_were_revoked() {
+async fn leader_with_apply_lag_renews_live_leases_but_not_revoked_ones() {
     const TTL: i64 = 5;
     let (cluster, disks) = start_on_faulty_disks();
     let urls = cluster.endpoints();

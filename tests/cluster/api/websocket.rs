@@ -152,7 +152,7 @@ async fn as_in_etcd_each_renewal_of_a_lease_gets_a_response() {
 }
 
 #[tokio::test]
-async fn as_in_etcd_a_token_is_a_subprotocol_or_a_cookie() {
+async fn as_in_etcd_token_is_accepted_as_subprotocol_or_cookie() {
     let (_cluster, url) = start(&["--bcrypt-cost=4"]);
     let token = enable_auth(&url).await;
 
@@ -163,14 +163,14 @@ async fn as_in_etcd_a_token_is_a_subprotocol_or_a_cookie() {
 }
 
 #[tokio::test]
-async fn as_in_etcd_a_foreign_host_and_an_unknown_version_are_refused() {
+async fn as_in_etcd_unlisted_host_and_unknown_version_are_rejected() {
     let (_cluster, url) = start(&["--host-whitelist=127.0.0.1"]);
     assert_eq!(open(&url, "watch", &[("host", "evil.example")]).await.err(), Some(421));
     assert_eq!(open(&url, "watch", &[("sec-websocket-version", "8")]).await.err(), Some(400));
 }
 
 #[tokio::test]
-async fn a_foreign_page_needs_the_token_itself_and_not_its_cookie() {
+async fn cross_origin_requests_cannot_authenticate_with_a_cookie() {
     let (_cluster, url) = start(&["--bcrypt-cost=4"]);
     let token = enable_auth(&url).await;
     let cookie = format!("token={token}");
@@ -182,7 +182,7 @@ async fn a_foreign_page_needs_the_token_itself_and_not_its_cookie() {
 }
 
 #[tokio::test]
-async fn only_the_pages_of_cors_may_connect() {
+async fn only_allowed_cors_origins_can_connect() {
     let (_cluster, url) = start(&["--cors=http://good.example:8080"]);
     assert!(may_watch(&url, &[]).await);
     assert!(may_watch(&url, &[("origin", &url)]).await);
@@ -194,7 +194,7 @@ async fn only_the_pages_of_cors_may_connect() {
 }
 
 #[tokio::test]
-async fn a_single_response_or_an_error_is_the_last_message() {
+async fn socket_closes_after_a_unary_response_or_an_error() {
     let (_cluster, url) = start(&[]);
     let mut socket = open(&url, "kv/put", &[]).await.unwrap();
     let put = json!({ "key": "YQ==", "value": "dnZ2".repeat(300_000) });
@@ -208,7 +208,7 @@ async fn a_single_response_or_an_error_is_the_last_message() {
 }
 
 #[tokio::test]
-async fn a_frame_beyond_the_size_limit_is_refused_by_its_header() {
+async fn oversized_frame_is_rejected_before_its_payload_arrives() {
     let (_cluster, url) = start(&[]);
     let mut socket = open(&url, "watch", &[]).await.unwrap();
 
@@ -242,7 +242,7 @@ async fn unfinished_messages_count_against_the_memory_of_their_client() {
 }
 
 #[tokio::test]
-async fn a_stopping_member_ends_its_websockets() {
+async fn shutdown_closes_websockets() {
     let (mut cluster, url) = start(&[]);
     let mut idle = open(&url, "watch", &[]).await.unwrap();
     let mut watching = open(&url, "watch", &[]).await.unwrap();

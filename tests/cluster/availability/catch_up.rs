@@ -42,7 +42,7 @@ async fn watched_revisions(url: &str, start: i64, end: i64) -> Vec<i64> {
 }
 
 #[tokio::test]
-async fn a_member_that_fell_behind_the_log_comes_back_by_a_snapshot() {
+async fn lagging_member_catches_up_from_a_snapshot() {
     let flags = ["--snapshot-count=50", "--snapshot-catchup-entries=5", "--resident-bytes=1000"];
     let mut cluster = Cluster::start(&binary(), 3, &flags).expect("three members start");
     let urls = cluster.endpoints();

@@ -37,7 +37,7 @@ fn expect<T: std::fmt::Debug>(
 }
 
 #[tokio::test]
-async fn a_member_alone_refuses_and_says_why() {
+async fn member_without_quorum_rejects_requests_and_logs_missing_peers() {
     let mut cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
     let urls = cluster.endpoints();
     let url = urls[0].clone();
@@ -85,7 +85,7 @@ async fn a_member_alone_refuses_and_says_why() {
 }
 
 #[tokio::test]
-async fn the_first_member_of_three_names_the_others_and_is_ready_when_one_has_come() {
+async fn first_member_logs_missing_peers_and_becomes_ready_with_quorum() {
     let mut cluster = Cluster::prepare(&binary(), 3, &[]).expect("ports are free");
     cluster.spawn(0).expect("the first one starts");
     cluster.wait_for_log(0, "no quorum yet: waiting for m1 http://", REQUEST_TIMEOUT + SLACK).await;

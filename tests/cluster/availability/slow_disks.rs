@@ -44,7 +44,7 @@ async fn equally_slow_disks_keep_their_leader_and_elect_the_next_in_one_term() {
 }
 
 #[tokio::test]
-async fn a_leader_whose_disk_alone_hangs_gives_up_its_office() {
+async fn leader_transfers_leadership_when_only_its_disk_hangs() {
     let (cluster, disks) = start_on_faulty_disks();
     let urls = cluster.endpoints();
     move_leader(&urls, 0).await;
@@ -64,7 +64,7 @@ async fn a_leader_whose_disk_alone_hangs_gives_up_its_office() {
 }
 
 #[tokio::test]
-async fn nobody_steps_aside_while_all_disks_hang() {
+async fn leader_is_unchanged_when_all_disks_hang() {
     let (cluster, disks) = start_on_faulty_disks();
     let urls = cluster.endpoints();
     move_leader(&urls, 0).await;

@@ -42,7 +42,7 @@ async fn enable_authentication(url: &str) {
 }
 
 #[tokio::test]
-async fn a_joiner_without_data_raises_no_alarm_and_refuses_unauthenticated_clients() {
+async fn joining_member_raises_no_alarm_and_rejects_unauthenticated_clients() {
     let flags = [KUBEADM, NO_WAIT, "--snapshot-count=20", "--snapshot-catchup-entries=1"];
     let mut cluster = Cluster::start(&binary(), 1, &flags).expect("a member starts");
     let first = cluster.members[0].client_url.clone();
@@ -86,7 +86,7 @@ async fn a_joiner_without_data_raises_no_alarm_and_refuses_unauthenticated_clien
 }
 
 #[tokio::test]
-async fn a_member_that_starts_alone_turns_clients_away_and_says_why() {
+async fn member_started_without_quorum_rejects_clients_and_reports_why() {
     let (mut cluster, urls) = start_three(&[NO_WAIT]).await;
     for member in 0..3 {
         cluster.kill(member).expect("the member dies");
@@ -125,7 +125,7 @@ async fn a_member_that_starts_alone_turns_clients_away_and_says_why() {
 }
 
 #[tokio::test]
-async fn a_member_that_takes_long_to_start_responds_to_its_probes() {
+async fn probes_respond_during_slow_startup() {
     let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("ports are free");
     let dir = scratch_dir("starting").expect("a directory");
     let library = faults::library(&dir).expect("the library is built");
@@ -162,7 +162,7 @@ async fn write_until_refused(url: &str, client: usize) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_member_that_stops_responds_to_every_write_that_it_has_taken() {
+async fn graceful_shutdown_completes_all_accepted_writes() {
     let (mut cluster, urls) = start_three(&[]).await;
     let first_leader = leader(&urls, TIMEOUT).await.expect("a leader");
 
@@ -197,7 +197,7 @@ async fn a_member_that_stops_responds_to_every_write_that_it_has_taken() {
 }
 
 #[tokio::test]
-async fn a_first_member_that_bootstraps_its_cluster_again_halts_when_the_real_one_reaches_it() {
+async fn rebootstrapped_member_halts_on_contact_with_the_original_cluster() {
     let mut cluster = Cluster::start(&binary(), 1, &[KUBEADM]).expect("a member starts");
     let first = cluster.members[0].client_url.clone();
     for others in [&[0][..], &[0, 1]] {

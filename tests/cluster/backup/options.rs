@@ -41,7 +41,7 @@ async fn a_restore_can_begin_at_a_given_revision() {
 }
 
 #[test]
-fn a_restore_refuses_a_bump_that_is_incomplete_or_too_large() {
+fn restore_rejects_an_incomplete_or_excessive_revision_bump() {
     let dir = scratch_dir("refused").expect("a directory");
     let data_dir = dir.join("data");
     let cases = [
@@ -65,7 +65,7 @@ fn a_restore_refuses_a_bump_that_is_incomplete_or_too_large() {
 }
 
 #[tokio::test]
-async fn the_newest_backup_is_restored_once_and_outlives_those_of_an_emptied_member() {
+async fn newest_backup_is_restored_once_and_not_pruned_after_a_wipe() {
     let mut cluster = Cluster::start(&binary(), 1, &[]).expect("it starts");
 
     let url = cluster.endpoints().remove(0);

@@ -39,7 +39,7 @@ async fn ids(cluster: &Cluster) -> Ids {
 }
 
 #[tokio::test]
-async fn the_same_settings_give_another_cluster_id_and_the_same_member_ids() {
+async fn restore_changes_the_cluster_id_but_keeps_member_ids() {
     let (mut cluster, file) = with_backup().await;
     let old = ids(&cluster).await;
     wipe(&mut cluster, &[0, 1, 2]);
@@ -69,7 +69,7 @@ async fn the_same_settings_give_another_cluster_id_and_the_same_member_ids() {
 }
 
 #[tokio::test]
-async fn empty_members_found_no_cluster_beside_a_restored_one_but_can_join_it() {
+async fn empty_members_must_join_a_restored_member_instead_of_bootstrapping() {
     let (mut cluster, file) = with_backup().await;
     wipe(&mut cluster, &[0, 1, 2]);
 
@@ -91,7 +91,7 @@ async fn empty_members_found_no_cluster_beside_a_restored_one_but_can_join_it() 
 }
 
 #[tokio::test]
-async fn a_restored_member_does_not_start_beside_the_old_cluster_or_an_empty_one() {
+async fn restored_member_fails_to_start_if_its_peers_run_another_cluster() {
     let (mut cluster, file) = with_backup().await;
     put(&cluster.members[1].client_url, "key", "newer").await.expect("a put");
 
@@ -124,7 +124,7 @@ async fn a_restored_member_does_not_start_beside_the_old_cluster_or_an_empty_one
 }
 
 #[tokio::test]
-async fn members_of_different_backups_refuse_each_other_and_both_say_why() {
+async fn members_restored_from_different_backups_reject_each_other() {
     let (mut cluster, file) = with_backup().await;
     let later = file.with_file_name("later.db");
     put_and_save(&cluster, "later", &later).await;
@@ -148,7 +148,7 @@ async fn members_of_different_backups_refuse_each_other_and_both_say_why() {
 }
 
 #[tokio::test]
-async fn no_member_is_forced_out_of_a_cluster_that_can_work() {
+async fn force_new_cluster_is_rejected_while_quorum_is_possible() {
     let mut cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
     cluster.kill(0).expect("a member dies");
     assert_eq!(value(&cluster, 1).await, "");

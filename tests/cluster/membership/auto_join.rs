@@ -74,7 +74,7 @@ async fn a_learner_promotes_itself_if_the_leader_has_the_flag_too() {
 }
 
 #[tokio::test]
-async fn members_join_and_one_that_has_lost_its_data_never_founds_a_cluster() {
+async fn wiped_member_rejoins_instead_of_bootstrapping_a_cluster() {
     let mut cluster = start_founder(&[]).await;
     let alone = format!("--initial-cluster=m0={}", cluster.members[0].peer_url);
     for _ in 0..2 {
@@ -121,7 +121,7 @@ async fn members_join_and_one_that_has_lost_its_data_never_founds_a_cluster() {
 }
 
 #[tokio::test]
-async fn a_copy_of_the_settings_of_a_member_does_not_replace_it() {
+async fn process_with_duplicate_config_does_not_replace_a_member() {
     let mut cluster = Cluster::start(&binary(), 3, &[]).expect("they start");
     for member in 0..3 {
         cluster.kill(member).expect("it runs");
@@ -183,7 +183,7 @@ async fn a_server_without_the_token_or_a_certificate_does_not_join() {
 }
 
 #[tokio::test]
-async fn a_member_with_a_certificate_joins_although_clients_need_a_login() {
+async fn member_with_a_peer_certificate_joins_when_auth_is_enabled() {
     let certificates = Certificates::new().expect("they are made");
     let files = certificates.peer_flags();
     let flags = [&files[0], &files[1], &files[2], "--peer-client-cert-auth"];
@@ -205,7 +205,7 @@ async fn a_member_with_a_certificate_joins_although_clients_need_a_login() {
 }
 
 #[tokio::test]
-async fn a_dead_learner_keeps_nobody_out_unless_a_limit_is_given() {
+async fn dead_learner_blocks_joins_only_with_explicit_max_learners() {
     let mut cluster = start_founder(&[]).await;
     let url = cluster.endpoints().remove(0);
     add_member(&url, "http://127.0.0.1:1", true).await;

@@ -139,7 +139,7 @@ async fn shrink(cluster: &mut Cluster, load: &Load, running: &mut Vec<usize>, vi
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_clients_see_is_linearizable_while_members_come_and_go() {
+async fn history_is_linearizable_during_membership_changes() {
     let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
     let load = Arc::new(Load {
         begin: Instant::now(),
@@ -196,7 +196,7 @@ fn log_after_exit(cluster: &mut Cluster, index: usize) -> String {
 }
 
 #[tokio::test]
-async fn a_member_without_its_data_is_refused_and_replaced() {
+async fn wiped_member_is_rejected_and_can_be_replaced() {
     let mut cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
     let url = cluster.members[0].client_url.clone();
     put(&url, "key", "value").await.expect("a put");
@@ -227,7 +227,7 @@ async fn a_member_without_its_data_is_refused_and_replaced() {
 }
 
 #[tokio::test]
-async fn a_member_removed_while_it_was_down_ends_when_it_comes_back() {
+async fn member_removed_while_down_exits_on_restart() {
     let mut cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
     let url = cluster.members[0].client_url.clone();
 
@@ -242,7 +242,7 @@ async fn a_member_removed_while_it_was_down_ends_when_it_comes_back() {
 }
 
 #[tokio::test]
-async fn a_removed_member_stays_until_a_quorum_of_the_others_knows() {
+async fn removed_member_runs_until_a_quorum_applies_the_removal() {
     let flags = ["--strict-reconfig-check=false"];
     let mut cluster = Cluster::start(&binary(), 3, &flags).expect("three members start");
     let leader_index = leader(&cluster.endpoints(), TIMEOUT).await.expect("a leader");
@@ -265,7 +265,7 @@ async fn a_removed_member_stays_until_a_quorum_of_the_others_knows() {
 }
 
 #[tokio::test]
-async fn a_removed_member_stops_although_the_quorum_needs_one_that_it_never_knew() {
+async fn removed_member_exits_even_if_quorum_includes_an_unknown_member() {
     let flags = ["--strict-reconfig-check=false"];
     let mut cluster = Cluster::start(&binary(), 3, &flags).expect("three members start");
     let url = cluster.members[0].client_url.clone();
@@ -298,7 +298,7 @@ fn checkpoints(cluster: &Cluster, index: usize) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_removed_member_that_is_killed_while_it_waits_comes_back_to_wait() {
+async fn removed_member_resumes_waiting_for_quorum_after_a_crash() {
     let flags = ["--strict-reconfig-check=false", "--snapshot-count=1"];
     let mut cluster = Cluster::start(&binary(), 3, &flags).expect("three members start");
     let leader_index = leader(&cluster.endpoints(), TIMEOUT).await.expect("a leader");
@@ -335,7 +335,7 @@ async fn a_removed_member_that_is_killed_while_it_waits_comes_back_to_wait() {
 }
 
 #[tokio::test]
-async fn the_data_of_another_member_is_refused_by_name() {
+async fn data_directory_of_another_member_is_rejected() {
     let mut cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
 
     cluster.kill(1).expect("a member dies");
@@ -348,7 +348,7 @@ async fn the_data_of_another_member_is_refused_by_name() {
 }
 
 #[tokio::test]
-async fn a_survivor_goes_on_alone_and_the_others_cannot_come_back() {
+async fn force_new_cluster_permanently_removes_the_other_members() {
     let mut cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
     let url = cluster.members[0].client_url.clone();
     let learner = add_member(&url, "http://127.0.0.1:1", true).await;
@@ -395,7 +395,7 @@ fn has_exited(cluster: &mut Cluster, index: usize) -> bool {
 }
 
 #[tokio::test]
-async fn a_rolling_restart_costs_a_client_a_retry_at_the_most() {
+async fn rolling_restart_requires_at_most_one_client_retry() {
     let mut cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
     let urls = cluster.endpoints();
     assert!(wait_writable(&urls[0], TIMEOUT).await, "a fresh cluster takes writes");

@@ -27,7 +27,7 @@ async fn update(cluster: &Cluster, index: usize, peer_url: &str) {
 }
 
 #[tokio::test]
-async fn urls_at_which_nobody_listens_stop_nothing_and_can_be_undone() {
+async fn unreachable_peer_urls_cause_no_outage_and_can_be_reverted() {
     let mut cluster = Cluster::start(&binary(), 3, &[]).expect("it starts");
     for index in 0..2 {
         update(&cluster, index, &unused_url()).await;
@@ -108,7 +108,7 @@ async fn renew(url: &str) -> Result<(), tonic::Status> {
 }
 
 #[tokio::test]
-async fn a_leader_that_nobody_can_dial_replicates() {
+async fn undialable_leader_still_replicates() {
     let mut cluster = Cluster::start(&binary(), 3, &[]).expect("it starts");
     let urls = cluster.endpoints();
     make_undialable(&mut cluster, 0);
@@ -121,7 +121,7 @@ async fn a_leader_that_nobody_can_dial_replicates() {
 }
 
 #[tokio::test]
-async fn a_member_that_has_missed_the_move_of_its_leader_fetches_a_snapshot() {
+async fn member_fetches_a_snapshot_after_missing_a_leader_url_change() {
     miss_the_move_of_the_leader(/* changes_initial_flags */ true).await;
 }
 
@@ -156,7 +156,7 @@ async fn miss_the_move_of_the_leader(changes_initial_flags: bool) {
 
 /// The update is in the log, but the member can't follow the log without its snapshot.
 #[tokio::test]
-async fn a_member_that_waits_for_a_snapshot_learns_of_an_update_of_its_leaders_url() {
+async fn member_awaiting_a_snapshot_learns_the_new_leader_url() {
     let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=1"];
     let mut cluster = Cluster::start(&binary(), 3, &flags).expect("it starts");
     let urls = cluster.endpoints();
@@ -197,7 +197,7 @@ async fn stall_handshakes(cluster: &mut Cluster, index: usize) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_elect_compare_join_and_fetch_snapshots_although_each_handshake_stalls() {
+async fn cluster_operates_despite_slow_peer_handshakes() {
     let certificates = Certificates::new().expect("files");
     let peer_flags = certificates.peer_flags();
     let mut flags: Vec<&str> = peer_flags.iter().map(String::as_str).collect();

@@ -17,7 +17,7 @@ const DESCRIPTORS: usize = 400;
 const IDLE: usize = 600;
 
 #[tokio::test]
-async fn idle_connections_leave_room_for_the_disk_and_the_operator() {
+async fn idle_connections_do_not_starve_disk_io_or_metrics() {
     let dir = scratch_dir("descriptors").expect("a directory");
     let script = dir.join("detcd");
     let server = binary();
@@ -60,7 +60,7 @@ async fn idle_connections_leave_room_for_the_disk_and_the_operator() {
 
 #[tokio::test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc and prlimit")]
-async fn a_member_with_too_many_open_files_says_so_and_goes_on() {
+async fn member_logs_and_survives_descriptor_exhaustion() {
     // A new WAL segment needs two descriptors: one for the file and one for its directory.
     for (free_count, warning) in [(0, "too many open files"), (1, "cannot sync a directory now")] {
         let cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");

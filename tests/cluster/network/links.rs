@@ -144,7 +144,7 @@ fn count_in_logs(cluster: &Cluster, text: &str) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_put_that_travels_for_longer_than_the_election_timeout_deposes_no_leader() {
+async fn replication_slower_than_the_election_timeout_causes_no_election() {
     let (cluster, fault) = start_behind_proxies(&["--election-timeout=2000"]).await;
     let term = highest_term(&cluster).await;
 
@@ -156,7 +156,7 @@ async fn a_put_that_travels_for_longer_than_the_election_timeout_deposes_no_lead
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_silent_connection_for_entries_is_replaced_although_heartbeats_arrive() {
+async fn stalled_bulk_lane_is_replaced_despite_heartbeats() {
     let (mut cluster, fault) = start_behind_proxies(&["--election-timeout=3000"]).await;
 
     // With one follower, both faults hit the same link.
@@ -233,7 +233,7 @@ async fn a_member_with_a_long_election_timeout_does_not_replace_a_killed_leader(
 }
 
 #[tokio::test]
-async fn an_idle_link_to_a_member_with_a_long_election_timeout_stays() {
+async fn idle_link_to_a_member_with_a_long_election_timeout_stays_open() {
     let mut cluster = Cluster::prepare(&binary(), 3, &[]).expect("ports");
     let flags = [1000, 1000, 10_000].map(|timeout| format!("--election-timeout={timeout}"));
     start_each_with(&mut cluster, &flags);

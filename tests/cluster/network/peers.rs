@@ -107,7 +107,7 @@ fn members_find_each_other_while_lookups_are_slow_or_fail_and_addresses_change()
 }
 
 #[tokio::test]
-async fn a_name_in_one_setting_matches_its_address_in_another() {
+async fn hostname_and_its_ip_address_match_across_flags() {
     let mut named = Named::prepare(1, "http", &[]);
     let by_address = |url: &str| format!("http://127.0.0.1:{}", port(url));
     let first = by_address(&named.cluster.members[0].peer_url);
@@ -155,7 +155,7 @@ async fn a_name_in_one_setting_matches_its_address_in_another() {
 }
 
 #[tokio::test]
-async fn a_member_joins_although_the_check_of_its_certificate_takes_long() {
+async fn member_joins_despite_slow_certificate_verification() {
     let certificates = Certificates::for_hosts(&["m0.test", "m1.test"]).expect("files");
     let flags = certificates.peer_flags();
     let mut named = Named::prepare(1, "https", &flags.each_ref().map(String::as_str));
@@ -178,7 +178,7 @@ async fn a_member_joins_although_the_check_of_its_certificate_takes_long() {
 }
 
 #[test]
-fn a_member_that_cannot_resolve_a_name_says_so_and_serves() {
+fn member_logs_dns_failure_and_still_serves() {
     let mut named = Named::prepare(2, "http", &[]);
     named.resolve(1, 0, "127.0.0.1");
     for index in 0..2 {
@@ -215,7 +215,7 @@ fn start_two(scheme: &str, flags: [&[&str]; 2], listen_scheme: &str) -> Cluster 
 }
 
 #[test]
-fn both_sides_say_that_tokens_certificates_or_schemes_differ() {
+fn both_peers_log_token_certificate_and_scheme_mismatches() {
     let files = [(); 2].map(|()| Certificates::new().expect("files"));
     let [ours, theirs] = files.each_ref().map(Certificates::peer_flags);
     let ours = ours.each_ref().map(String::as_str);
@@ -239,7 +239,7 @@ fn both_sides_say_that_tokens_certificates_or_schemes_differ() {
 }
 
 #[test]
-fn both_sides_say_that_a_certificate_is_used_from_another_address() {
+fn both_peers_log_certificate_address_mismatch() {
     let certificates = Certificates::for_hosts(&["127.0.0.2"]).expect("files");
     let flags = certificates.peer_flags();
     let flags = flags.each_ref().map(String::as_str);
@@ -331,13 +331,13 @@ async fn start_forwarded(addresses: &[&str], dead: &[&str]) -> (Cluster, Vec<Vec
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_second_peer_url_is_enough() {
+async fn peers_fall_back_to_the_second_url() {
     let (cluster, _forwarders) = start_forwarded(&["127.0.0.3"], &["http://127.0.0.2"]).await;
     wait_all_serve(&cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn either_peer_url_may_go_silent_later() {
+async fn peers_fail_over_when_either_url_is_blackholed() {
     let (cluster, forwarders) = start_forwarded(&["127.0.0.3", "127.0.0.4"], &[]).await;
     wait_all_serve(&cluster).await;
 
@@ -354,7 +354,7 @@ async fn either_peer_url_may_go_silent_later() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_silent_stream_is_opened_again_although_its_sender_hears_heartbeats() {
+async fn stalled_stream_is_reopened_although_its_sender_receives_heartbeats() {
     let (mut cluster, forwarders) = start_forwarded(&["127.0.0.1"], &[]).await;
     wait_all_serve(&cluster).await;
     let leader = leader(&cluster.endpoints(), TIMEOUT).await.expect("a leader");
@@ -373,7 +373,7 @@ async fn a_silent_stream_is_opened_again_although_its_sender_hears_heartbeats() 
 }
 
 #[tokio::test]
-async fn the_unspecified_addresses_serve_both_families() {
+async fn wildcard_addresses_serve_ipv4_and_ipv6() {
     let has_ipv6 = TcpListener::bind("[::1]:0").await.is_ok();
     for (all, has_ipv6) in [("0.0.0.0", has_ipv6), ("[::]", has_ipv6), ("[::]", false)] {
         let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("ports");

@@ -34,7 +34,7 @@ async fn every_output_gets_each_line_as_in_etcd() {
 }
 
 #[test]
-fn wrong_settings_are_refused_as_in_etcd() {
+fn invalid_log_settings_are_rejected_as_in_etcd() {
     let rotated = "--enable-log-rotation --log-outputs=a --log-rotation-config-json";
     let cases = [
         ("--log-outputs=default,stdout", "multi logoutput for"),
@@ -66,7 +66,7 @@ fn rotated_prefix(zone: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_full_file_is_rotated_and_old_backups_go_as_in_etcd() {
+async fn full_log_is_rotated_and_old_files_are_pruned_as_in_etcd() {
     const ANCIENT: &str = "e-2001-01-01T00-00-00.000.log.gz";
     const UNRELATED: &str = "e-notes.log";
     let future = ["e-2201-01-01T00-00-00.000.log", "e-2202-01-01T00-00-00.000.log"];
@@ -112,7 +112,7 @@ async fn a_full_file_is_rotated_and_old_backups_go_as_in_etcd() {
 }
 
 #[tokio::test]
-async fn sighup_opens_the_files_again() {
+async fn sighup_reopens_log_files() {
     let script = r#"exec "$@" --log-outputs=log --audit-log=audit --log-level=fatal"#;
     let (mut cluster, dir) = prepare_script(script);
     start_script(&mut cluster).await;

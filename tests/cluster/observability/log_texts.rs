@@ -30,7 +30,7 @@ fn ctl(cluster: &Cluster, line: &str) -> String {
 }
 
 #[test]
-fn the_listed_texts_are_logged_with_their_fields() {
+fn documented_messages_are_logged_with_their_fields() {
     let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
     let second = cluster.add().expect("ports are free");
 

@@ -211,7 +211,7 @@ fn changes(before: &str, after: &str, who: &str) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn the_same_workload_gives_the_metrics_of_etcd() {
+async fn metrics_match_etcd_for_the_same_workload() {
     // Use a long election timeout, since a leader change would skew the counters.
     let flags = ["--metrics=extensive", "--election-timeout=2000"];
     let cluster = Cluster::start(&binary(), 3, &flags).expect("three members start");
@@ -273,7 +273,7 @@ async fn the_same_workload_gives_the_metrics_of_etcd() {
 }
 
 #[tokio::test]
-async fn calls_that_are_given_up_or_refused_are_counted() {
+async fn canceled_and_rejected_requests_are_counted() {
     let mut cluster = Cluster::start(&binary(), 2, &[]).expect("two members start");
     let url = cluster.endpoints().remove(0);
     let count = |name: &str| metric_value(&metrics_page(&url), name);

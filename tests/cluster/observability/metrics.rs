@@ -153,7 +153,7 @@ async fn watch(url: &str) -> tonic::Streaming<pb::WatchResponse> {
 }
 
 #[tokio::test]
-async fn every_declared_metric_moves_or_is_known_not_to() {
+async fn every_declared_metric_is_updated_unless_exempt() {
     // Any gate will do.
     let flags = ["--feature-gates=PriorityRequest=true"];
     let mut cluster = Cluster::start(&binary(), 3, &flags).expect("three members start");

@@ -65,7 +65,7 @@ fn replay(dir: &Path) -> Replay {
 }
 
 #[tokio::test]
-async fn an_outage_is_read_off_the_recordings_and_repeated() {
+async fn outage_is_reconstructed_from_recordings_and_replayed() {
     let mut cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
     let urls = cluster.endpoints();
     assert!(wait_writable(&urls[0], TIMEOUT).await, "a fresh cluster takes writes");
@@ -110,7 +110,7 @@ async fn an_outage_is_read_off_the_recordings_and_repeated() {
 }
 
 #[tokio::test]
-async fn detcdutl_tells_when_a_member_was_down_and_draws_a_page() {
+async fn timeline_shows_member_downtime_in_text_and_html() {
     let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
 
     let url = cluster.endpoints().remove(0);

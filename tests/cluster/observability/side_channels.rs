@@ -34,7 +34,7 @@ async fn survives(script: &str) {
 }
 
 #[tokio::test]
-async fn blocked_pipes_delay_neither_calls_nor_the_end_nor_another_output() {
+async fn blocked_pipes_do_not_delay_requests_shutdown_or_other_outputs() {
     let flags = "--audit-log=p --log-outputs=stdout,stderr,p,log";
     let (mut cluster, dir) = prepare_script(&format!(r#"{FULL_PIPE}; exec "$@" {flags} >&3 2>&3"#));
     let url = start_script(&mut cluster).await;
@@ -45,14 +45,14 @@ async fn blocked_pipes_delay_neither_calls_nor_the_end_nor_another_output() {
 }
 
 #[tokio::test]
-async fn closed_streams_and_pipes_without_a_reader_stop_nothing() {
+async fn member_survives_closed_streams_and_broken_pipes() {
     survives(r#"exec "$@" --log-outputs=stdout,stderr >&- 2>&-"#).await;
     survives(r#"mkfifo p; exec 3<>p 4>p 3<&-; exec "$@" --log-outputs=stdout,stderr >&4 2>&4"#)
         .await;
 }
 
 #[tokio::test]
-async fn lines_wait_for_the_reader_of_an_audit_pipe() {
+async fn audit_lines_are_buffered_until_the_pipe_has_a_reader() {
     let (mut cluster, dir) = prepare_script(r#"mkfifo p; exec "$@" --audit-log=p"#);
     start_script(&mut cluster).await;
     assert!(cluster.log(0).expect("a log").contains("nobody reads it"));
@@ -64,7 +64,7 @@ async fn lines_wait_for_the_reader_of_an_audit_pipe() {
 }
 
 #[tokio::test]
-async fn lines_that_a_full_disk_refuses_are_counted() {
+async fn log_lines_lost_to_a_full_disk_are_counted() {
     let (mut cluster, _) = prepare_script(r#"exec "$@" --audit-log=/dev/full 2>/dev/full"#);
     let url = start_script(&mut cluster).await;
     for name in ["detcd_log_lost_lines_total", "detcd_audit_lost_lines_total"] {
@@ -74,7 +74,7 @@ async fn lines_that_a_full_disk_refuses_are_counted() {
 }
 
 #[tokio::test]
-async fn a_hanging_file_system_under_logs_recording_and_metrics_stops_nothing() {
+async fn hung_log_recording_or_metrics_io_does_not_stall_the_member() {
     let scratch = harness::scratch_dir("preload").expect("a directory");
     let library = faults::library(&scratch).expect("it builds");
 
@@ -130,7 +130,7 @@ fn request_metrics(stream: &mut TcpStream, id: u8) {
 /// When many metrics responses are waiting to be read, the member reuses one rendered body instead
 /// of buffering a new one per request.
 #[tokio::test]
-async fn pages_of_metrics_that_nobody_reads_come_to_share_their_text() {
+async fn unread_metrics_responses_share_one_body() {
     let (mut cluster, _) = prepare_script(r#"exec "$@""#);
     let url = start_script(&mut cluster).await;
 
@@ -157,7 +157,7 @@ async fn pages_of_metrics_that_nobody_reads_come_to_share_their_text() {
 }
 
 #[tokio::test]
-async fn a_supervisor_that_does_not_read_stops_nothing() {
+async fn full_notify_socket_does_not_stall_the_member() {
     let (mut cluster, dir) = prepare_script(r#"NOTIFY_SOCKET="$0/notify" exec "$@""#);
     let _supervisor = UnixDatagram::bind(dir.join("notify")).expect("a socket");
 
@@ -174,7 +174,7 @@ async fn a_supervisor_that_does_not_read_stops_nothing() {
 }
 
 #[test]
-fn a_failure_and_a_panic_end_the_process_also_with_a_blocked_standard_error() {
+fn fatal_errors_and_panics_exit_even_if_stderr_is_blocked() {
     let scratch = harness::scratch_dir("preload").expect("a directory");
     let library = faults::library(&scratch).expect("it builds");
     let panics = faults::launcher(&library, "NO_ENTROPY=1").join(" ");
@@ -203,7 +203,7 @@ fn a_failure_and_a_panic_end_the_process_also_with_a_blocked_standard_error() {
 }
 
 #[tokio::test]
-async fn signals_that_go_ignores_are_ignored_from_the_start_and_sigquit_ends_with_2() {
+async fn signals_ignored_by_go_are_ignored_and_sigquit_exits_with_2() {
     // The member waits for its configuration.
     let (mut cluster, dir) = prepare_script(r#"mkfifo p; exec "$1" --config-file=p"#);
     cluster.spawn(0).expect("it starts");

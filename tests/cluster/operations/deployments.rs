@@ -70,7 +70,7 @@ socket-options: {reuse-address: true, reuse-port: true}
 const READY_MAX: Duration = Duration::from_secs(60);
 
 #[test]
-fn the_command_lines_of_others_start_a_member() {
+fn third_party_command_lines_start_a_member() {
     let dir = scratch_dir("deployments").expect("a directory");
     let certificates = Certificates::new().expect("certificates");
     let etcd = dir.join("etcd");

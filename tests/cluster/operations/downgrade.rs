@@ -36,7 +36,7 @@ fn assert_error(response: Result<String, Status>, code: Code, text: &str) {
 }
 
 #[tokio::test]
-async fn a_downgrade_is_checked_begun_and_given_up() {
+async fn downgrade_is_validated_enabled_and_canceled() {
     let cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
     let urls = cluster.endpoints();
     let one = &urls[0];

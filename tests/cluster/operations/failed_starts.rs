@@ -23,7 +23,7 @@ fn fails_to_start(cluster: &mut Cluster, index: usize) -> String {
 }
 
 #[test]
-fn a_port_in_use_is_named() {
+fn startup_error_names_the_port_in_use() {
     let holder = Cluster::start(&binary(), 1, &[]).expect("a member starts");
     let mut second = Cluster::prepare(&binary(), 1, &[]).expect("a second is prepared");
     let taken = holder.members[0].client_url.clone();
@@ -35,7 +35,7 @@ fn a_port_in_use_is_named() {
 }
 
 #[test]
-fn a_data_directory_that_cannot_be_made_is_named() {
+fn startup_error_names_the_uncreatable_data_directory() {
     let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("a member is prepared");
     let blocker = cluster.members[0].dir.with_extension("file");
     fs::write(&blocker, "not a directory").expect("a file in the way");
@@ -46,7 +46,7 @@ fn a_data_directory_that_cannot_be_made_is_named() {
 }
 
 #[test]
-fn a_directory_of_etcd_with_its_log_elsewhere_is_refused_with_the_import_command() {
+fn etcd_data_directory_without_wal_is_rejected_with_import_advice() {
     let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("a member is prepared");
     let dir = cluster.members[0].dir.clone();
     fs::create_dir_all(dir.join("member/snap")).expect("a directory of etcd");
@@ -58,7 +58,7 @@ fn a_directory_of_etcd_with_its_log_elsewhere_is_refused_with_the_import_command
 }
 
 #[test]
-fn a_log_of_etcd_is_not_reported_as_corrupt() {
+fn etcd_wal_is_not_reported_as_corrupt() {
     let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("a member is prepared");
     let wal = cluster.members[0].dir.with_extension("wal");
     fs::create_dir_all(&wal).expect("a directory for the log");
@@ -138,7 +138,7 @@ async fn corruption_before_the_end_of_the_log_stops_the_member() {
 }
 
 #[tokio::test]
-async fn a_torn_end_of_the_log_is_cut() {
+async fn torn_wal_tail_is_truncated() {
     let mut cluster = killed_member().await;
     let url = cluster.endpoints().remove(0);
 

@@ -134,7 +134,7 @@ async fn wait_for_repair(cluster: &Cluster, victim: usize) {
 }
 
 #[tokio::test]
-async fn a_corrupt_value_is_not_served_and_comes_back_from_another_member() {
+async fn corrupt_value_is_never_served_and_is_repaired_from_a_peer() {
     let Corrupted { mut cluster, leader_index, victim } =
         corrupt_cluster("--scrub-bytes-per-second=0").await;
     let urls = cluster.endpoints();
@@ -162,7 +162,7 @@ async fn hash_kv(url: &str, revision: i64) -> u32 {
 }
 
 #[tokio::test]
-async fn a_stream_and_a_hash_wait_for_the_repair_as_well() {
+async fn range_stream_and_hash_kv_wait_for_repair() {
     let Corrupted { cluster, leader_index, victim } =
         corrupt_cluster("--scrub-bytes-per-second=0").await;
     let urls = cluster.endpoints();
@@ -192,14 +192,14 @@ async fn a_stream_and_a_hash_wait_for_the_repair_as_well() {
 }
 
 #[tokio::test]
-async fn the_scrub_finds_corruption_that_nobody_reads() {
+async fn scrub_detects_corruption_in_unread_data() {
     let Corrupted { cluster, victim, .. } =
         corrupt_cluster("--scrub-bytes-per-second=100000000").await;
     wait_for_repair(&cluster, victim).await;
 }
 
 #[tokio::test]
-async fn a_member_that_lacks_a_value_which_all_others_have_compacted_is_rebuilt() {
+async fn member_is_rebuilt_if_peers_compacted_its_corrupt_value() {
     let Corrupted { cluster, leader_index, victim } =
         corrupt_cluster("--scrub-bytes-per-second=0").await;
     let urls = cluster.endpoints();
@@ -322,7 +322,7 @@ async fn interrupt_rebuild(cluster: &mut Cluster, victim: usize) {
 }
 
 #[tokio::test]
-async fn a_member_whose_checkpoints_are_all_corrupt_takes_the_state_of_another() {
+async fn member_with_only_corrupt_checkpoints_is_rebuilt_from_a_peer() {
     let mut cluster = with_released_logs(3).await;
     let urls = cluster.endpoints();
     let leader_index = leader(&urls, TIMEOUT).await.expect("a leader");
@@ -343,7 +343,7 @@ async fn a_member_whose_checkpoints_are_all_corrupt_takes_the_state_of_another()
 }
 
 #[tokio::test]
-async fn a_lone_member_whose_checkpoints_are_all_corrupt_says_so_and_ends() {
+async fn single_member_with_only_corrupt_checkpoints_exits_with_an_error() {
     let mut cluster = with_released_logs(1).await;
     cluster.kill(0).expect("the member dies");
     corrupt_all(&cluster.members[0].dir.clone(), "manifest");
@@ -372,7 +372,7 @@ fn start_all(cluster: &mut Cluster) {
 }
 
 #[tokio::test]
-async fn a_majority_without_a_state_goes_on_from_one_that_lags() {
+async fn corrupt_majority_is_rebuilt_from_a_lagging_member() {
     let mut cluster = with_released_logs(3).await;
     let urls = cluster.endpoints();
 
@@ -433,7 +433,7 @@ fn restore(cluster: &Cluster, file: &Path) {
 }
 
 #[tokio::test]
-async fn entries_that_no_member_has_any_more_are_given_up_with_a_forced_cluster() {
+async fn force_new_cluster_recovers_when_entries_are_lost_on_all_members() {
     let mut cluster = start_members(3).await;
     let urls = cluster.endpoints();
     put_large(&cluster, 0..20).await;

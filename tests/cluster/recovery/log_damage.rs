@@ -35,7 +35,7 @@ fn zero_tail(dir: &Path) {
 }
 
 #[tokio::test]
-async fn a_follower_heals_any_damage_of_its_log() {
+async fn follower_repairs_every_kind_of_wal_corruption() {
     let (mut cluster, urls) = start_three(&["--election-timeout=4000"]).await;
     let leader_index = leader(&urls, TIMEOUT).await.expect("a leader");
     let victim = (leader_index + 1) % 3;
@@ -69,7 +69,7 @@ async fn a_follower_heals_any_damage_of_its_log() {
 }
 
 #[tokio::test]
-async fn a_first_member_that_loses_its_whole_log_remembers_that_it_is_not_alone() {
+async fn bootstrap_member_rejoins_its_peers_after_losing_its_wal() {
     let flags = ["--strict-reconfig-check=false"];
     let mut cluster = Cluster::start(&binary(), 1, &flags).expect("a member starts");
     for _ in 0..2 {
@@ -94,7 +94,7 @@ async fn a_first_member_that_loses_its_whole_log_remembers_that_it_is_not_alone(
 }
 
 #[tokio::test]
-async fn a_running_member_writes_a_deleted_log_again() {
+async fn running_member_rewrites_a_deleted_wal() {
     let (mut cluster, urls) = start_three(&[]).await;
     fill(&urls[0]).await;
 
@@ -207,7 +207,7 @@ fn lost_revisions(line: &str) -> Option<std::ops::RangeInclusive<i64>> {
 
 /// A salvage loses one block of a corrupt data file, and its report names exactly the lost keys.
 #[tokio::test]
-async fn what_is_left_of_a_corrupt_data_file_becomes_a_backup() {
+async fn salvage_backs_up_the_readable_part_of_a_corrupt_data_file() {
     // Only large values get a hint file, which names the keys of a lost block.
     for (value_bytes, count) in [(20_000, 120), (300, 400)] {
         let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");

@@ -11,7 +11,7 @@ use std::fs::File;
 use std::path::Path;
 
 #[tokio::test]
-async fn a_lone_member_writes_deleted_files_again_while_it_has_them_open() {
+async fn single_member_rewrites_deleted_files_from_open_handles() {
     let mut cluster = Cluster::start(&binary(), 1, &["--resident-bytes=0"]).expect("it starts");
     let url = fill_data_files(&cluster, 0).await;
     let dir = cluster.members[0].dir.clone();
@@ -35,7 +35,7 @@ fn set_len(path: &Path, len: u64) {
 }
 
 #[tokio::test]
-async fn files_that_are_lost_in_any_way_come_back_from_other_members() {
+async fn deleted_or_truncated_files_are_repaired_from_peers() {
     let flags = ["--resident-bytes=0", "--scrub-bytes-per-second=1000000000"];
     let mut cluster = Cluster::start(&binary(), 3, &flags).expect("they start");
     let victim = (leader(&cluster.endpoints(), LONG_TIMEOUT).await.expect("a leader") + 1) % 3;

@@ -91,7 +91,7 @@ async fn a_member_that_has_committed_beyond_its_leader_halts_and_keeps_its_data(
 }
 
 #[tokio::test]
-async fn a_member_that_differs_only_by_its_hash_sets_its_data_aside_before_the_rebuild() {
+async fn member_with_a_hash_mismatch_sets_its_data_aside_before_rebuilding() {
     let mut cluster = rolled_back_majority().await;
     let urls = cluster.endpoints();
 
@@ -126,7 +126,7 @@ async fn a_member_that_differs_only_by_its_hash_sets_its_data_aside_before_the_r
 }
 
 #[tokio::test]
-async fn a_flipped_bit_in_the_log_costs_nothing_after_a_stop_or_a_quiet_time() {
+async fn wal_bit_flip_loses_nothing_after_clean_shutdown_or_idle_checkpoint() {
     for is_clean_stop in [true, false] {
         let mut cluster = Cluster::start(&binary(), 1, &[]).expect("it starts");
         let url = cluster.members[0].client_url.clone();
@@ -150,7 +150,7 @@ async fn a_flipped_bit_in_the_log_costs_nothing_after_a_stop_or_a_quiet_time() {
 }
 
 #[tokio::test]
-async fn the_member_that_stopped_first_needs_no_snapshot_after_a_restart_of_all() {
+async fn first_member_to_stop_needs_no_snapshot_after_a_cluster_restart() {
     let mut cluster = Cluster::start(&binary(), 3, &[]).expect("it starts");
     let urls = cluster.endpoints();
     move_leader(&urls, 2).await;
@@ -184,7 +184,7 @@ async fn doctor_reports_an_empty_cluster_beside_a_restored_member() {
 }
 
 #[tokio::test]
-async fn a_vote_request_halts_a_wiped_founder_unless_it_was_forced() {
+async fn vote_request_halts_a_wiped_bootstrap_member_unless_forced() {
     let mut cluster = Cluster::start(&binary(), 1, &[]).expect("it starts");
     let url = cluster.members[0].client_url.clone();
 
@@ -212,7 +212,7 @@ async fn a_vote_request_halts_a_wiped_founder_unless_it_was_forced() {
 }
 
 #[tokio::test]
-async fn a_member_serves_after_a_rebuild_from_two_that_have_never_heard_of_it() {
+async fn member_serves_after_rebuilding_from_a_wiped_majority() {
     // If the two histories have different terms, the member halts instead.
     for _ in 0..10 {
         let mut cluster = Cluster::start(&binary(), 3, &[]).expect("it starts");
@@ -238,7 +238,7 @@ async fn a_member_serves_after_a_rebuild_from_two_that_have_never_heard_of_it() 
 }
 
 #[tokio::test]
-async fn a_start_that_is_refused_sets_nothing_aside() {
+async fn rejected_startup_sets_nothing_aside() {
     let mut cluster = Cluster::start(&binary(), 3, &[]).expect("it starts");
     let dir = cluster.members[0].dir.clone();
     move_leader(&cluster.endpoints(), 1).await;

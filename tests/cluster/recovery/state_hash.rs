@@ -150,7 +150,7 @@ fn is_data_loss(response: &Result<Bytes, Status>) -> bool {
 }
 
 #[tokio::test]
-async fn a_member_that_differs_from_the_others_is_found_and_rebuilt() {
+async fn divergent_member_is_detected_and_rebuilt() {
     let mut cluster = start_with_checkpoints(&[]).await;
     take_down(&mut cluster, 2).await;
     alter(&cluster.members[2].dir, "kept", "bent", StateHash::Remove).await;
@@ -187,7 +187,7 @@ async fn a_checkpoint_that_differs_from_its_state_hash_is_never_served() {
 }
 
 #[tokio::test]
-async fn with_the_initial_check_nothing_is_served_before_it_is_compared() {
+async fn initial_corrupt_check_prevents_serving_divergent_data() {
     let mut cluster = start_with_checkpoints(&["--experimental-initial-corrupt-check=true"]).await;
     take_down(&mut cluster, 0).await;
     alter(&cluster.members[0].dir, "kept", "bent", StateHash::Remove).await;
@@ -198,7 +198,7 @@ async fn with_the_initial_check_nothing_is_served_before_it_is_compared() {
 }
 
 #[tokio::test]
-async fn without_an_agreeing_majority_the_cluster_is_stopped_and_nothing_rebuilt() {
+async fn corrupt_alarm_is_raised_without_rebuild_if_no_majority_agrees() {
     let mut cluster = start_with_checkpoints(&[]).await;
     for (member, value) in [(1, "bent"), (2, "warp")] {
         cluster.kill(member).expect("the member dies");

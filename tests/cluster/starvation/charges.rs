@@ -157,13 +157,13 @@ fn create_watcher(number: usize) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn a_connection() {
+async fn connection_charge_matches_cost() {
     let member = Member::start(None);
     member.check(3600, async |_| http2(&member.url, true).await).await;
 }
 
 #[tokio::test]
-async fn a_connection_with_tls() {
+async fn tls_connection_charge_matches_cost() {
     let certificates = Certificates::new().expect("certificates");
     let member = Member::start(Some(&certificates));
     let endpoints = vec![member.url.clone()];
@@ -172,20 +172,20 @@ async fn a_connection_with_tls() {
 }
 
 #[tokio::test]
-async fn a_connection_with_json() {
+async fn json_connection_charge_matches_cost() {
     let member = Member::start(None);
     member.check(1500, async |_| member.json("kv/range", r#"{"key":"aw=="}"#).await).await;
 }
 
 #[tokio::test]
-async fn a_watch_in_json() {
+async fn json_watch_charge_matches_cost() {
     let member = Member::start(None);
     let request = r#"{"create_request":{"key":"aw=="}}"#;
     member.check(1500, async |_| member.json("watch", request).await).await;
 }
 
 #[tokio::test]
-async fn a_hundred_puts_on_the_fast_path() {
+async fn fast_path_put_charge_matches_cost() {
     // The long timeout keeps writes without a quorum pending for the whole test.
     let member = Member::start_with(None, &["--election-timeout=50000"]);
 
@@ -199,20 +199,20 @@ async fn a_hundred_puts_on_the_fast_path() {
 }
 
 #[tokio::test]
-async fn a_hundred_watch_streams() {
+async fn watch_stream_charge_matches_cost() {
     let member = Member::start(None);
     member.check(32, async |n| member.calls("Watch/Watch", 100, &create_watcher(n)).await).await;
 }
 
 #[tokio::test]
-async fn a_hundred_streams_of_renewals() {
+async fn keep_alive_stream_charge_matches_cost() {
     let member = Member::start(None);
     let renewal = message(false, &pb::LeaseKeepAliveRequest { id: 1 }.encode_to_vec());
     member.check(32, async |_| member.calls("Lease/LeaseKeepAlive", 100, &renewal).await).await;
 }
 
 #[tokio::test]
-async fn a_thousand_watchers() {
+async fn watcher_charge_matches_cost() {
     let member = Member::start(None);
     let open_stream = async |stream: usize| {
         let requests: Vec<u8> = (0..1000).flat_map(|n| create_watcher(1000 * stream + n)).collect();
@@ -222,7 +222,7 @@ async fn a_thousand_watchers() {
 }
 
 #[tokio::test]
-async fn a_response_that_is_not_read() {
+async fn unread_response_charge_matches_cost() {
     let member = Member::start(None);
     put_keys(&member.url, "a/", 20, 0, 100_000).await;
 
@@ -233,13 +233,13 @@ async fn a_response_that_is_not_read() {
 }
 
 #[tokio::test]
-async fn ten_thousand_keys() {
+async fn key_charge_matches_cost() {
     let member = Member::start(None);
     member.check(20, async |n| put_keys(&member.url, &format!("{n}/"), 10_000, 40, 0).await).await;
 }
 
 #[tokio::test]
-async fn ten_thousand_versions() {
+async fn key_version_charge_matches_cost() {
     let member = Member::start(None);
     member.check(20, async |_| put_keys(&member.url, "a/", 10_000, 40, 0).await).await;
 }

@@ -40,7 +40,7 @@ async fn send_unfinished_json(url: &str) -> TcpStream {
 }
 
 #[tokio::test]
-async fn unfinished_requests_hold_up_nobody_else() {
+async fn incomplete_requests_do_not_block_other_clients() {
     let target = Target::start(&[]).await;
 
     // Build the frames up front: this is slow, and the quiet client shares the thread.
@@ -59,7 +59,7 @@ async fn unfinished_requests_hold_up_nobody_else() {
 }
 
 #[tokio::test]
-async fn calls_without_a_body_hold_up_nobody_else_and_the_operator_sees_who_sends_them() {
+async fn bodyless_request_flood_is_limited_and_attributed_to_its_client() {
     let target = Target::start(&[]).await;
 
     let mut frames = frame(HEADERS, END_HEADERS, 3, &head("KV/Put"));
@@ -78,7 +78,7 @@ async fn calls_without_a_body_hold_up_nobody_else_and_the_operator_sees_who_send
 }
 
 #[tokio::test]
-async fn silent_connections_keep_no_probe_and_no_client_out() {
+async fn idle_connections_do_not_block_probes_or_clients() {
     let target = Target::start(&[]).await;
     let silent = async |url| join_all((0..size(400, 3000)).map(|_| connect(url))).await;
     let flood = async { (silent(&target.probes).await, silent(&target.url).await) };
@@ -86,7 +86,7 @@ async fn silent_connections_keep_no_probe_and_no_client_out() {
 }
 
 #[tokio::test]
-async fn silent_connections_to_the_peer_ports_keep_no_member_out() {
+async fn idle_connections_to_the_peer_port_do_not_block_peers() {
     let certificates = Certificates::new().expect("certificates");
     let flags = certificates.peer_flags();
     let more = ["--peer-client-cert-auth", "--heartbeat-interval=300", "--election-timeout=3000"];
@@ -123,7 +123,7 @@ async fn silent_connections_to_the_peer_ports_keep_no_member_out() {
 }
 
 #[tokio::test]
-async fn streams_that_are_reset_take_no_memory() {
+async fn reset_streams_retain_no_memory() {
     let target = Target::start(&[]).await;
 
     // A window update of 0 bytes makes the server reset the stream. The last flood resets each
@@ -145,7 +145,7 @@ async fn streams_that_are_reset_take_no_memory() {
 }
 
 #[tokio::test]
-async fn pages_that_are_never_read_and_invented_versions_cost_little() {
+async fn unread_metrics_and_bogus_api_versions_use_bounded_memory() {
     let target = Target::start(&[]).await;
     let get = |n| frame(HEADERS, END_HEADERS | END_STREAM, 2 * n + 1, b"\x82\x86\x04\x08/metrics");
     let frames: Vec<u8> = (0..size(1200, 12_000)).flat_map(get).collect();
@@ -214,7 +214,7 @@ async fn transactions_of_empty_operations_are_not_decoded() {
 }
 
 #[tokio::test]
-async fn logins_that_are_wrong_or_cancelled_do_not_starve_a_real_one() {
+async fn invalid_or_canceled_logins_do_not_starve_a_valid_one() {
     let mut target = Target::start(&[]).await;
     target.token = Some(enable_auth(&target.url).await);
 
@@ -258,7 +258,7 @@ async fn logins_that_are_wrong_or_cancelled_do_not_starve_a_real_one() {
 }
 
 #[tokio::test]
-async fn long_reads_that_are_sent_together_wait_for_each_other_and_all_succeed() {
+async fn concurrent_large_reads_are_queued_and_all_succeed() {
     let target = Target::start(&[]).await;
     let mut greedy =
         KvClient::new(greedy::channel(&target.url)).max_decoding_message_size(usize::MAX);
@@ -292,7 +292,7 @@ async fn long_reads_that_are_sent_together_wait_for_each_other_and_all_succeed()
 
 /// The requests arrive on new connections, and their total size exceeds the memory budget.
 #[tokio::test]
-async fn many_long_writes_that_are_sent_together_wait_for_each_other() {
+async fn concurrent_large_writes_are_queued_instead_of_rejected() {
     let target = Target::start(&[]).await;
     let connections: Vec<_> =
         (0..40).map(|_| KvClient::new(greedy::channel(&target.url))).collect();
@@ -322,7 +322,7 @@ async fn many_long_writes_that_are_sent_together_wait_for_each_other() {
 }
 
 #[tokio::test]
-async fn watch_streams_keep_nothing_of_long_events_or_of_cancelled_watchers() {
+async fn watch_streams_release_large_events_and_canceled_watchers() {
     let target = Target::start(&[]).await;
     let channel = greedy::channel(&target.url);
 
@@ -364,7 +364,7 @@ async fn watch_streams_keep_nothing_of_long_events_or_of_cancelled_watchers() {
 }
 
 #[tokio::test]
-async fn a_user_over_its_limit_is_told_when_to_try_again_and_others_are_not() {
+async fn rate_limited_user_gets_a_retry_hint_and_others_are_unaffected() {
     let mut target = Target::start(&["--user-limits=*:requests=5,ann:watches=2"]).await;
     let mut auth = AuthClient::new(channel(&target.url));
 

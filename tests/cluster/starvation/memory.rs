@@ -41,7 +41,7 @@ async fn next(watch: &mut Watch) -> pb::WatchResponse {
 }
 
 #[tokio::test]
-async fn a_response_is_complete_or_an_error_that_has_changed_nothing() {
+async fn request_with_an_oversized_response_fails_without_side_effects() {
     let (_cluster, url, mut client) = start().await;
     put_keys(&url, "a/", 300, 0, 100_000).await;
 
@@ -140,7 +140,7 @@ fn peak_mib(cluster: &Cluster) -> f64 {
 }
 
 #[tokio::test]
-async fn short_writes_do_not_bring_all_values_into_memory() {
+async fn small_writes_do_not_load_all_values_into_memory() {
     let (cluster, url, mut client) = start().await;
     put_keys(&url, "a/", 100, 0, 1_000_000).await;
     let before = peak_mib(&cluster);

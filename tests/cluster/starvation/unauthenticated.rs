@@ -114,7 +114,7 @@ async fn send_unread(url: &str, route: &Route, count: usize) -> TcpStream {
 }
 
 #[tokio::test]
-async fn each_route_of_each_port_costs_little_without_a_login() {
+async fn unauthenticated_requests_use_little_memory_on_every_route() {
     // Set the limit high enough that eviction does not mask the cost of the requests.
     let mut target = Target::start(&["--memory-limit-bytes=17179869184", "--bcrypt-cost=4"]).await;
     fill_recording(&target.url).await;
@@ -142,7 +142,7 @@ async fn each_route_of_each_port_costs_little_without_a_login() {
 /// Logins arrive faster than two cores can verify them, and each times out after two seconds. In
 /// FIFO order, none would succeed after the first few seconds.
 #[tokio::test]
-async fn logins_succeed_although_too_many_arrive() {
+async fn some_logins_succeed_under_overload() {
     let target = Target::start(&[]).await;
     enable_auth(&target.url).await;
 

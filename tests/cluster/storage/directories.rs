@@ -43,7 +43,7 @@ fn failure(cluster: &mut Cluster) -> String {
 
 /// Bitnami's image deletes the data directory after a `fatal` log line.
 #[test]
-fn the_refusal_of_a_directory_of_etcd_is_not_fatal() {
+fn etcd_directory_is_rejected_without_a_fatal_log_line() {
     let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("ports are free");
     let snap = cluster.members[0].dir.join("member/snap");
     fs::create_dir_all(&snap).expect("a directory");
@@ -56,7 +56,7 @@ fn the_refusal_of_a_directory_of_etcd_is_not_fatal() {
 
 /// etcd creates its database before it finds that it can't read the log.
 #[tokio::test]
-async fn a_database_of_etcd_in_our_directory_is_ignored_unless_it_has_keys() {
+async fn stray_etcd_database_is_ignored_unless_it_has_keys() {
     let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("ports are free");
     let url = cluster.members[0].client_url.clone();
     let database = cluster.members[0].dir.join("member/snap/db");
@@ -80,7 +80,7 @@ async fn a_database_of_etcd_in_our_directory_is_ignored_unless_it_has_keys() {
 
 /// Like ramfs, a tmpfs without a limit reports no blocks at all. Docker's `/dev/shm` has 64 MiB.
 #[tokio::test]
-async fn a_file_system_of_no_or_little_size_takes_writes() {
+async fn unsized_or_small_file_system_accepts_writes() {
     for mebibytes in [0, 64] {
         let Some(disk) = SmallDisk::mount("small", mebibytes) else {
             return skip("this process may not mount a file system");
@@ -90,7 +90,7 @@ async fn a_file_system_of_no_or_little_size_takes_writes() {
 }
 
 #[tokio::test]
-async fn a_small_volume_takes_more_writes_than_its_size() {
+async fn small_volume_reuses_space_after_compaction() {
     let Some(disk) = SmallDisk::mount("rewritten", 96) else {
         return skip("this process may not mount a file system");
     };
@@ -158,7 +158,7 @@ async fn a_member_stops_when_its_files_are_taken_away() {
 }
 
 #[tokio::test]
-async fn a_single_member_writes_its_deleted_log_again() {
+async fn single_member_rewrites_its_deleted_wal() {
     let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("ports are free");
     start(&mut cluster).await;
     let url = cluster.endpoints().remove(0);
@@ -177,7 +177,7 @@ async fn a_single_member_writes_its_deleted_log_again() {
 }
 
 #[tokio::test]
-async fn a_member_names_files_of_another_user_and_suggests_chown() {
+async fn permission_error_names_the_path_and_suggests_chown() {
     let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("ports are free");
     let member = cluster.members[0].dir.join("member");
     fs::create_dir_all(&member).expect("a directory");
@@ -198,7 +198,7 @@ async fn a_member_names_files_of_another_user_and_suggests_chown() {
 
 /// Adding the WAL segment size to the reserve size must not overflow.
 #[tokio::test]
-async fn a_reserve_of_the_highest_size_is_a_full_disk_and_no_crash() {
+async fn maximum_reserve_size_reports_a_full_disk_without_overflow() {
     let flag = format!("--disk-reserve-bytes={}", u64::MAX);
     let cluster = Cluster::start(&binary(), 1, &[&flag]).expect("it starts");
     let url = &cluster.members[0].client_url;

@@ -44,7 +44,7 @@ fn assert_refused_untouched(cluster: &mut Cluster) {
 }
 
 #[tokio::test]
-async fn a_checkpoint_with_a_switch_is_refused() {
+async fn checkpoint_with_follow_state_is_rejected() {
     let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
     put(&cluster.endpoints()[0], "key", "value").await.expect("it takes writes");
     cluster.terminate(0).expect("it runs");
@@ -62,7 +62,7 @@ async fn a_checkpoint_with_a_switch_is_refused() {
 }
 
 #[tokio::test]
-async fn a_log_with_a_switch_is_refused() {
+async fn wal_with_a_follow_entry_is_rejected() {
     let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
     cluster.kill(0).expect("it dies");
 

@@ -27,7 +27,7 @@ async fn start_filled() -> (Cluster, String) {
 }
 
 #[tokio::test]
-async fn compacted_data_leaves_the_disk_without_writes_and_also_after_a_restart() {
+async fn idle_member_reclaims_compacted_space_even_after_a_restart() {
     for restarts in [false, true] {
         let (mut cluster, url) = start_filled().await;
         compact(&url, delete_all(&url).await).await;

@@ -51,7 +51,7 @@ async fn wait_for_alarm(url: &str) {
 }
 
 #[tokio::test]
-async fn a_quota_refuses_what_takes_room_and_is_cleared_by_compaction() {
+async fn exceeded_quota_rejects_growth_until_compaction() {
     let quota = ["--quota-backend-bytes=4194304"];
     let cluster = Cluster::start(&binary(), 3, &quota).expect("three members start");
     let urls = cluster.endpoints();
@@ -130,7 +130,7 @@ fn start_on(disk: &SmallDisk, flags: &[&str]) -> Cluster {
 }
 
 #[tokio::test]
-async fn a_full_member_steps_aside_unless_the_cluster_needs_it() {
+async fn full_member_stops_serving_unless_needed_for_quorum() {
     let Some(disk) = SmallDisk::mount("full", 400) else {
         return skip("this process may not mount a file system");
     };
@@ -208,7 +208,7 @@ async fn a_follower_without_checkpoints_raises_no_alarm_and_bounds_its_entries()
 }
 
 #[tokio::test]
-async fn a_full_member_steps_aside_for_a_voter_that_it_cannot_dial() {
+async fn full_member_stops_serving_even_if_a_healthy_voter_is_undialable() {
     let Some(disk) = SmallDisk::mount("hidden-voter", 100) else {
         return skip("this process may not mount a file system");
     };

@@ -12,7 +12,7 @@ use std::time::Duration;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[tokio::test]
-async fn a_log_on_a_disk_of_its_own_is_never_left_behind() {
+async fn member_remembers_its_dedicated_wal_directory() {
     let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("a member is prepared");
     let url = cluster.endpoints().remove(0);
     let wal_dir = cluster.members[0].dir.with_extension("wal");
@@ -41,7 +41,7 @@ async fn a_log_on_a_disk_of_its_own_is_never_left_behind() {
 }
 
 #[tokio::test]
-async fn a_rehearsal_on_copies_leaves_the_original_log_alone() {
+async fn copied_data_directory_never_modifies_the_original_wal() {
     let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("a member is prepared");
     let url = cluster.endpoints().remove(0);
     let original = cluster.members[0].dir.with_extension("original");

@@ -103,17 +103,17 @@ fn a_watch_returns_to_its_member_if_the_others_are_down() {
 }
 
 #[test]
-fn locks_and_elections_go_on_after_a_crash() {
+fn locks_and_elections_survive_a_crash() {
     locks_and_elections_go_on_after("-KILL");
 }
 
 #[test]
-fn locks_and_elections_go_on_after_a_shutdown() {
+fn locks_and_elections_survive_a_shutdown() {
     locks_and_elections_go_on_after("-TERM");
 }
 
 #[test]
-fn locks_and_elections_go_on_after_a_freeze() {
+fn locks_and_elections_survive_a_freeze() {
     locks_and_elections_go_on_after("-STOP");
 }
 
@@ -201,7 +201,7 @@ fn a_waiter_whose_lease_has_expired_does_not_run_its_program() {
 }
 
 #[test]
-fn a_lock_tells_what_became_of_its_lease_and_its_program() {
+fn lock_command_reports_lease_loss_and_child_termination() {
     let cluster = Cluster::start(&binary(), 1, &[]).expect("it starts");
     let url = cluster.endpoints().remove(0);
     let lock = |flag: &str, script: &str| {

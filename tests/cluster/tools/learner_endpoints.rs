@@ -11,7 +11,7 @@ const ROUNDS: usize = 3;
 const REFUSAL: &str = "rpc not supported for learner";
 
 #[test]
-fn a_command_leaves_a_learner_for_a_voter() {
+fn commands_fail_over_from_a_learner_to_a_voter() {
     let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
     let second = cluster.add().expect("ports are free");
     let voter = cluster.members[0].client_url.clone();

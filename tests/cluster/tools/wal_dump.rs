@@ -28,7 +28,7 @@ fn segment(dir: &Path) -> PathBuf {
 }
 
 #[tokio::test]
-async fn a_log_is_shown_with_its_requests_and_up_to_the_first_corruption() {
+async fn dump_decodes_requests_up_to_the_first_corruption() {
     let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
     let url = cluster.endpoints().remove(0);
     assert!(wait_writable(&url, TIMEOUT).await, "a fresh member takes writes");
@@ -88,7 +88,7 @@ async fn a_log_is_shown_with_its_requests_and_up_to_the_first_corruption() {
 }
 
 #[test]
-fn a_log_of_etcd_is_left_to_the_tool_of_etcd() {
+fn dump_of_an_etcd_wal_suggests_etcd_dump_logs() {
     let dir = harness::scratch_dir("dump").expect("a directory");
     let begin = [4, 0, 0, 0, 0, 0, 0, 0x84, 8, 4, 16, 0, 0, 0, 0, 0];
     fs::write(dir.join("0000000000000000-0000000000000000.wal"), begin).expect("a file");
