@@ -53,7 +53,7 @@ async fn start() -> Member {
 
 /// Starts a member whose connections are served by this many threads.
 async fn start_with_threads(count: usize) -> Member {
-    let threads = Threads::start(count).expect("threads start");
+    let threads = Threads::start(count).unwrap();
     start_with(Options { threads: Some(Arc::new(threads)), ..options() }).await
 }
 
@@ -70,8 +70,8 @@ async fn start_with_limits(limits: Limits, options: Options) -> Member {
         recorder: Arc::new(NoRecorder),
     };
     let config = ServerConfig { segment_bytes: 1 << 20, limits, ..ServerConfig::default() };
-    let server = Server::start(config, env).await.expect("an empty disk is fine to start from");
-    tokio::time::timeout(TIMEOUT, server.ready()).await.expect("one member elects itself");
+    let server = Server::start(config, env).await.unwrap();
+    tokio::time::timeout(TIMEOUT, server.ready()).await.unwrap();
 
     let listener = HttpListener::clients(&server.handle(), options);
     let (address, listening) = listen(listener).await;
@@ -98,8 +98,8 @@ fn options() -> Options {
 
 /// Serves a listener on its own port until the returned sender is dropped.
 async fn listen(port: Arc<HttpListener>) -> (String, oneshot::Sender<()>) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
-    let address = listener.local_addr().expect("bound").to_string();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
 
     let (stop, stopped) = oneshot::channel();
     let shutdown = async move { drop(stopped.await) };
@@ -113,13 +113,13 @@ async fn listen(port: Arc<HttpListener>) -> (String, oneshot::Sender<()>) {
 
 /// Sends these bytes, and returns everything that the server sends until it closes the connection.
 async fn exchange(address: &str, bytes: &[u8]) -> String {
-    let mut stream = TcpStream::connect(address).await.expect("it listens");
-    stream.write_all(bytes).await.expect("it reads");
+    let mut stream = TcpStream::connect(address).await.unwrap();
+    stream.write_all(bytes).await.unwrap();
 
     let mut response = Vec::new();
     let read = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut response)).await;
     // After invalid input, the server may also reset the connection.
-    drop(read.expect("it closes"));
+    drop(read.expect("server should close the connection"));
     String::from_utf8_lossy(&response).into_owned()
 }
 
@@ -130,7 +130,7 @@ async fn ask(address: &str, method: &str, path: &str) -> Response {
 /// Uses `exchange` because the server may reset the connection after rejecting a large body.
 async fn ask_with(address: &str, method: &str, path: &str, body: &str) -> Response {
     let request = Request::new(method, address, path).http_1_1().host("x").body(body);
-    Response::parse(&exchange(address, &request.encode()).await).expect("a response")
+    Response::parse(&exchange(address, &request.encode()).await).unwrap()
 }
 
 #[tokio::test]
@@ -160,9 +160,9 @@ async fn probes_metrics_and_version_are_served_on_the_grpc_port() {
 
     let put = PutRequest { key: "a".into(), value: "b".into(), ..PutRequest::default() };
     let client = KvClient::connect(member.url()).await;
-    let mut client = client.expect("gRPC gets a response on the same port");
-    let header = client.put(put).await.expect("there is a leader").into_inner().header;
-    assert_eq!(header.expect("filled in").revision, 2);
+    let mut client = client.unwrap();
+    let header = client.put(put).await.unwrap().into_inner().header;
+    assert_eq!(header.unwrap().revision, 2);
 
     let metrics = get("/metrics").await.body;
     for line in [
@@ -191,12 +191,12 @@ async fn invalid_input_closes_only_its_own_connection() {
     assert_eq!(ask(&member.address, "GET", "/livez").await.status, 200);
 
     // When the server stops, it closes idle connections.
-    let mut idle = TcpStream::connect(&member.address).await.expect("it listens");
-    idle.write_all(PREFACE).await.expect("it reads");
+    let mut idle = TcpStream::connect(&member.address).await.unwrap();
+    idle.write_all(PREFACE).await.unwrap();
     drop(member.listening);
     let mut rest = Vec::new();
     let end = tokio::time::timeout(TIMEOUT, idle.read_to_end(&mut rest)).await;
-    assert!(end.is_ok(), "an idle connection outlives its port");
+    assert!(end.is_ok(), "idle connection outlived its listener");
     member.server.stop();
 }
 
@@ -205,7 +205,7 @@ async fn post(address: &str, path: &str, body: &str) -> (u16, Value) {
     let Response { status: code, head, body } = ask_with(address, "POST", path, body).await;
     assert!(head.contains("content-type: application/json"), "{head}");
     assert!(head.contains("access-control-allow-origin: *"), "{head}");
-    (code, serde_json::from_str(&body).expect("JSON"))
+    (code, serde_json::from_str(&body).unwrap())
 }
 
 #[tokio::test]
@@ -233,7 +233,7 @@ async fn check_json_responses(address: &str) {
     });
     assert_eq!(range["kvs"], json!([kv]));
     assert_eq!(range["count"], json!("1"));
-    assert!(range.get("more").is_none(), "zeros are left out");
+    assert!(range.get("more").is_none(), "default values should be omitted");
 
     let swap = r#"{"compare":[{"target":"VERSION","key":"Zm9v","version":"0"}],
         "failure":[{"requestRange":{"key":"Zm9v","limit":1}}]}"#;
@@ -283,7 +283,7 @@ async fn check_long_json_messages(address: &str) {
 
 #[tokio::test]
 async fn a_foreign_host_is_not_served_over_http() {
-    let origins = Url::parse_list("http://pages.example:8080").expect("a URL");
+    let origins = Url::parse_list("http://pages.example:8080").unwrap();
     let policy = HostPolicy::new(&origins, &["known.example".to_string()]);
     let member = start_with(Options { policy, ..options() }).await;
     let ask = async |method: &str, path: &str, host: &str, origin: &str| {
@@ -317,9 +317,9 @@ async fn next_line(stream: &mut BufReader<TcpStream>) -> Value {
     loop {
         let mut line = String::new();
         let read = tokio::time::timeout(TIMEOUT, stream.read_line(&mut line)).await;
-        assert_ne!(read.expect("a line comes").expect("it reads"), 0, "the stream ended");
+        assert_ne!(read.expect("timed out").unwrap(), 0, "the stream ended");
         if line.starts_with('{') {
-            return serde_json::from_str(&line).expect("JSON");
+            return serde_json::from_str(&line).unwrap();
         }
     }
 }
@@ -327,12 +327,12 @@ async fn next_line(stream: &mut BufReader<TcpStream>) -> Value {
 #[tokio::test]
 async fn a_streaming_call_sends_one_line_for_each_message() {
     let member = start().await;
-    let mut stream = TcpStream::connect(&member.address).await.expect("it listens");
+    let mut stream = TcpStream::connect(&member.address).await.unwrap();
     let create = r#"{"create_request":{"key":"Zm9v","watch_id":"7"}}"#;
     let head = "POST /v3/watch HTTP/1.1\r\nhost: x\r\ngrpc-metadata-hasleader: true\r\n\
                 transfer-encoding: chunked\r\n\r\n";
     let request = format!("{head}{}", chunk(create));
-    stream.write_all(request.as_bytes()).await.expect("it reads");
+    stream.write_all(request.as_bytes()).await.unwrap();
 
     let mut stream = BufReader::new(stream);
     let created = next_line(&mut stream).await;
@@ -345,7 +345,7 @@ async fn a_streaming_call_sends_one_line_for_each_message() {
 
     // The client sends another request in the same stream.
     let cancel = r#"{"cancel_request":{"watch_id":7}}"#;
-    stream.write_all(chunk(cancel).as_bytes()).await.expect("it reads");
+    stream.write_all(chunk(cancel).as_bytes()).await.unwrap();
     assert_eq!(next_line(&mut stream).await["result"]["canceled"], json!(true));
     drop(stream);
 
@@ -371,13 +371,12 @@ async fn watch_ends_when_its_client_disconnects_mid_body() {
     let head = "POST /v3/watch HTTP/1.1\r\nhost: x\r\ntransfer-encoding: chunked\r\n\r\n";
 
     for further in ["", "2\r\n{]\r\n"] {
-        let mut stream =
-            BufReader::new(TcpStream::connect(&member.address).await.expect("it listens"));
+        let mut stream = BufReader::new(TcpStream::connect(&member.address).await.unwrap());
         let request = format!("{head}{}", chunk(create));
-        stream.write_all(request.as_bytes()).await.expect("it reads");
+        stream.write_all(request.as_bytes()).await.unwrap();
         assert_eq!(next_line(&mut stream).await["result"]["created"], json!(true));
 
-        stream.write_all(further.as_bytes()).await.expect("it reads");
+        stream.write_all(further.as_bytes()).await.unwrap();
         drop(stream);
         eventually_async(TIMEOUT, "the stream ends", async || {
             metric(&member.address, "etcd_debugging_mvcc_watch_stream_total").await == 0
@@ -396,7 +395,7 @@ async fn a_leader_that_proclaims_without_a_lease_gets_one() {
     let campaign = json!({ "name": "Zm9v", "value": "YmFy" }).to_string();
     let (_, mut elected) = post(address, "/v3/election/campaign", &campaign).await;
     let mut leader = elected["leader"].take();
-    let lease = leader.as_object_mut().expect("an object").remove("lease");
+    let lease = leader.as_object_mut().unwrap().remove("lease");
 
     let proclaim = json!({ "leader": leader, "value": "YmF6" }).to_string();
     assert_eq!(post(address, "/v3/election/proclaim", &proclaim).await.0, 200);
@@ -412,7 +411,7 @@ async fn a_leader_that_proclaims_without_a_lease_gets_one() {
 
 /// Encodes an HTTP/2 frame.
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
-    let length = u32::try_from(payload.len()).expect("short").to_be_bytes();
+    let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
     [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 
@@ -480,15 +479,15 @@ async fn read_frame_of(stream: &mut TcpStream, wanted_kind: u8) -> io::Result<Ve
 
 /// Opens an HTTP/2 connection and sends these frames.
 async fn send_frames(address: &str, frames: &[Vec<u8>]) -> TcpStream {
-    let mut stream = TcpStream::connect(address).await.expect("it listens");
+    let mut stream = TcpStream::connect(address).await.unwrap();
     let sent = [PREFACE, &frame(SETTINGS, 0, 0, &[]), &frames.concat()].concat();
-    stream.write_all(&sent).await.expect("it reads");
+    stream.write_all(&sent).await.unwrap();
     stream
 }
 
 async fn first_data(stream: &mut TcpStream) -> Vec<u8> {
     let data = tokio::time::timeout(TIMEOUT, read_frame_of(stream, DATA)).await;
-    data.expect("it responds").expect("the connection stays open")
+    data.unwrap().expect("connection should stay open")
 }
 
 /// etcdctl 3.4 does this for the endpoints of a member list.
@@ -526,7 +525,7 @@ async fn a_watch_whose_client_goes_away_counts_as_cancelled() {
             }
         }
     };
-    let ended = tokio::time::timeout(TIMEOUT, ended).await.expect("the watch ends");
+    let ended = tokio::time::timeout(TIMEOUT, ended).await.expect("watch should end");
     assert!(ended.contains("\"Canceled\""), "{ended}");
 
     member.stop();
@@ -559,23 +558,23 @@ async fn a_connection_lives_as_long_as_it_responds_to_pings() {
     let respond_three = async {
         // The server sends its own settings, then acknowledges the client's.
         for _ in 0..2 {
-            read_frame_of(&mut stream, SETTINGS).await.expect("it is open");
+            read_frame_of(&mut stream, SETTINGS).await.unwrap();
         }
 
         for _ in 0..3 {
             let mut ping = [0; PING_FRAME_BYTES];
-            stream.read_exact(&mut ping).await.expect("it is open");
+            stream.read_exact(&mut ping).await.unwrap();
             let payload = &ping[FRAME_HEAD_BYTES..];
             assert_eq!(ping[..], frame(PING, 0, 0, payload));
-            stream.write_all(&frame(PING, ACK, 0, payload)).await.expect("it reads");
+            stream.write_all(&frame(PING, ACK, 0, payload)).await.unwrap();
         }
 
         // The fourth ping gets no response.
-        stream.read_to_end(&mut Vec::new()).await.expect("it closes the connection")
+        stream.read_to_end(&mut Vec::new()).await.expect("server should close the connection")
     };
 
-    let rest = tokio::time::timeout(TIMEOUT, respond_three).await.expect("it ends");
-    assert_eq!(rest, PING_FRAME_BYTES, "one ping got no response");
+    let rest = tokio::time::timeout(TIMEOUT, respond_three).await.unwrap();
+    assert_eq!(rest, PING_FRAME_BYTES, "expected exactly one unanswered ping");
 
     member.stop();
 }
@@ -588,7 +587,7 @@ async fn thousands_of_calls_may_be_cancelled_together() {
 
 async fn cancel_thousands(member: Member) {
     const CALLS: u32 = 5_000;
-    let mut stream = TcpStream::connect(&member.address).await.expect("it listens");
+    let mut stream = TcpStream::connect(&member.address).await.unwrap();
 
     // Cancel each RPC immediately. The ping shows whether the connection survives.
     let mut sent = [PREFACE, &frame(SETTINGS, 0, 0, &[])].concat();
@@ -597,11 +596,10 @@ async fn cancel_thousands(member: Member) {
         sent.extend(frame(RST_STREAM, 0, 2 * n + 1, &CANCEL.to_be_bytes()));
     }
     sent.extend(frame(PING, 0, 0, b"are you?"));
-    stream.write_all(&sent).await.expect("it reads");
+    stream.write_all(&sent).await.unwrap();
 
-    let pong =
-        tokio::time::timeout(TIMEOUT, read_frame_of(&mut stream, PING)).await.expect("it responds");
-    assert_eq!(pong.expect("the connection stays open"), b"are you?");
+    let pong = tokio::time::timeout(TIMEOUT, read_frame_of(&mut stream, PING)).await.unwrap();
+    assert_eq!(pong.expect("connection should stay open"), b"are you?");
 
     member.stop();
 }
@@ -610,7 +608,7 @@ async fn cancel_thousands(member: Member) {
 async fn metric(address: &str, name: &str) -> u64 {
     let page = ask(address, "GET", "/metrics").await.body;
     let value = page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
-    value.expect("the metric is there")
+    value.expect("metric should exist")
 }
 
 /// Limits with a budget of 2.25 MiB for clients.
@@ -635,9 +633,10 @@ async fn excess_streams_are_rejected_and_their_memory_is_released() {
 
             let head = [call(path), vec![INDEXED_HEADER; headers]].concat();
             let opens = (1..=calls).flat_map(|n| frame(HEADERS, END_HEADERS, 2 * n + 1, &head));
-            stream.write_all(&opens.collect::<Vec<u8>>()).await.expect("it reads");
+            stream.write_all(&opens.collect::<Vec<u8>>()).await.unwrap();
             let reset = tokio::time::timeout(TIMEOUT, read_frame_of(&mut stream, RST_STREAM)).await;
-            let reset = reset.expect("one is refused").expect("the connection stays open");
+            let reset =
+                reset.expect("a request should be rejected").expect("connection should stay open");
             assert_eq!(reset, REFUSED_STREAM.to_be_bytes(), "{path}");
 
             let budget = admission.budget_bytes();
@@ -665,7 +664,7 @@ async fn single_client_gets_backpressure_instead_of_errors() {
     let limits =
         Limits { memory_bytes: detcd_config::settings::MEMORY_BYTES_MIN, ..Limits::default() };
     let member = start_with_limits(limits, unlimited_streams()).await;
-    let client = KvClient::connect(member.url()).await.expect("it listens");
+    let client = KvClient::connect(member.url()).await.unwrap();
 
     let put = |n: usize| {
         let key = format!("k{}", n % 4).into();
@@ -673,14 +672,14 @@ async fn single_client_gets_backpressure_instead_of_errors() {
         let mut client = client.clone();
         async move { client.put(PutRequest { key, value, ..Default::default() }).await }
     };
-    futures::future::try_join_all((0..240).map(put)).await.expect("all are served");
+    futures::future::try_join_all((0..240).map(put)).await.unwrap();
 
     let read = |_| {
         let all = RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
         let mut client = client.clone();
         async move { client.range(all).await.map(|all| all.into_inner().kvs.len()) }
     };
-    assert_eq!(futures::future::try_join_all((0..80).map(read)).await.expect("served"), [4; 80]);
+    assert_eq!(futures::future::try_join_all((0..80).map(read)).await.unwrap(), [4; 80]);
     assert!(metric(&member.address, "detcd_limited_total{action=\"delayed\"}").await > 0);
 
     drop(client);
@@ -705,7 +704,7 @@ async fn large_put_needs_no_window_update() {
     frames.push(frame(DATA, END_STREAM, 1, &[]));
     let mut stream = send_frames(&member.address, &frames).await;
 
-    let settings = read_frame_of(&mut stream, SETTINGS).await.expect("it is open");
+    let settings = read_frame_of(&mut stream, SETTINGS).await.unwrap();
     let initial_window_of_2_mib = [0, 4, 0, 0x20, 0, 0];
     assert!(settings.chunks(6).any(|setting| setting == initial_window_of_2_mib));
     assert!(first_data(&mut stream).await.len() > EMPTY_MESSAGE.len());
@@ -717,12 +716,12 @@ async fn large_put_needs_no_window_update() {
 async fn an_idle_client_holds_little_after_a_large_request() {
     let limits = Limits { max_request_bytes: 8 << 20, ..Limits::default() };
     let member = start_with_limits(limits, unlimited_streams()).await;
-    let far = Forwarder::start(&member.address, Duration::from_millis(200)).expect("a free port");
-    let mut client = KvClient::connect(far.url.clone()).await.expect("it listens");
+    let far = Forwarder::start(&member.address, Duration::from_millis(200)).unwrap();
+    let mut client = KvClient::connect(far.url.clone()).await.unwrap();
 
     let range = RangeRequest { key: vec![7; 7 << 20].into(), ..RangeRequest::default() };
-    client.range(range).await.expect("it is within the limit");
-    eventually_async(Wait::up_to(TIMEOUT).pause_ms(20), "little memory is held", async || {
+    client.range(range).await.unwrap();
+    eventually_async(Wait::up_to(TIMEOUT).pause_ms(20), "memory usage drops", async || {
         (1..64 << 10).contains(&member.server.handle().admission.held_bytes())
     })
     .await;
@@ -739,19 +738,18 @@ async fn thousands_of_leases_may_be_kept_alive_at_once() {
 async fn keep_thousands_alive(member: Member) {
     const ALIVES: usize = 10_000;
     let client = LeaseClient::connect(member.url()).await;
-    let mut client = client.expect("gRPC gets a response");
+    let mut client = client.unwrap();
     let grant = LeaseGrantRequest { ttl: 60, id: 0 };
-    let id = client.lease_grant(grant).await.expect("granted").into_inner().id;
+    let id = client.lease_grant(grant).await.unwrap().into_inner().id;
 
     let requests = (0..ALIVES).map(move |_| LeaseKeepAliveRequest { id });
     let requests = futures::stream::iter(requests).chain(futures::stream::pending());
-    let mut responses = client.lease_keep_alive(requests).await.expect("opened").into_inner();
+    let mut responses = client.lease_keep_alive(requests).await.unwrap().into_inner();
 
     for n in 0..ALIVES {
-        let response =
-            tokio::time::timeout(TIMEOUT, responses.message()).await.expect("it responds");
+        let response = tokio::time::timeout(TIMEOUT, responses.message()).await.unwrap();
         let response = response.unwrap_or_else(|error| panic!("{n} responses, then {error}"));
-        assert_eq!(response.expect("there is more").ttl, 60);
+        assert_eq!(response.unwrap().ttl, 60);
     }
 
     member.stop();
@@ -766,20 +764,20 @@ async fn peer_port_serves_its_endpoints_and_limits_input_from_unknown_peers() {
     let (address, listening_to_peers) = listen(listener).await;
 
     let client = PeerClient::connect(format!("http://{address}")).await;
-    let mut client = client.expect("gRPC gets a response");
+    let mut client = client.unwrap();
     for (bytes, refusal) in [(10, "cluster ID mismatch"), (100_000, "the first message")] {
         let header = PeerHeader { peer_urls: vec!["x".repeat(bytes)], ..PeerHeader::default() };
         let batch = PeerBatch { header: Some(header), ..PeerBatch::default() };
         let call = client.messages(futures::stream::iter([batch]));
 
-        let refused = tokio::time::timeout(TIMEOUT, call).await.expect("it responds");
-        let refused = refused.expect_err("the peer is no member");
+        let refused = tokio::time::timeout(TIMEOUT, call).await.unwrap();
+        let refused = refused.expect_err("unknown peer should be rejected");
         assert!(refused.message().starts_with(refusal), "{refused:?}");
     }
 
     let response = ask(&address, "GET", "/members").await;
     assert_eq!(response.status, 200);
-    let members: Value = serde_json::from_str(&response.body).expect("JSON");
+    let members: Value = serde_json::from_str(&response.body).unwrap();
     assert!(members[0]["id"].is_u64(), "{members}");
     assert_eq!(members[1], Value::Null);
 

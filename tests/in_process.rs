@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 fn free_address() -> SocketAddr {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    listener.local_addr().expect("bound")
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    listener.local_addr().unwrap()
 }
 
 /// Starts three servers, each on its own disk.
@@ -59,7 +59,7 @@ async fn start(name: &str, cluster: &[(String, Vec<String>)], disk: MemDisk, see
         secrets: Arc::new(SystemSecrets),
         recorder: Arc::new(NoRecorder),
     };
-    Server::start(config, env).await.expect("an empty disk is fine to start from")
+    Server::start(config, env).await.unwrap()
 }
 
 #[tokio::test]
@@ -73,8 +73,8 @@ async fn acknowledged_writes_are_visible_on_every_member() {
             value: "value".into(),
             ..PutRequest::default()
         };
-        let put = server.handle().kv.put(&caller, put).await.expect("a leader is there");
-        assert_eq!(put.header.expect("filled in").revision, 2 + i as i64);
+        let put = server.handle().kv.put(&caller, put).await.unwrap();
+        assert_eq!(put.header.unwrap().revision, 2 + i as i64);
 
         for reader in &servers {
             let range = RangeRequest {
@@ -82,7 +82,7 @@ async fn acknowledged_writes_are_visible_on_every_member() {
                 range_end: "kez".into(),
                 ..RangeRequest::default()
             };
-            let range = reader.handle().kv.range(&caller, range).await.expect("a leader is there");
+            let range = reader.handle().kv.range(&caller, range).await.unwrap();
             assert_eq!(range.count, 1 + i as i64);
         }
     }
@@ -147,12 +147,12 @@ async fn slow_disk_read_does_not_block_other_tasks() {
     for i in 0..40 {
         let key = format!("key{i}").into();
         let put = PutRequest { key, value: value.clone().into(), ..PutRequest::default() };
-        servers[0].handle().kv.put(&caller, put).await.expect("a leader is there");
+        servers[0].handle().kv.put(&caller, put).await.unwrap();
     }
 
     // Wait until the leader has all values only on its disk.
     let leader = servers.iter().find(|server| server.handle().status.view().is_leader);
-    let leader = leader.expect("it took the writes").handle();
+    let leader = leader.unwrap().handle();
     leader.internals.checkpoints.wait_for(leader.status.view().applied).await;
     while leader.state.read().store.resident_bytes() > 0 {
         tokio::time::sleep(Duration::from_millis(5)).await;
@@ -167,13 +167,13 @@ async fn slow_disk_read_does_not_block_other_tasks() {
         RangeRequest { key: "key1".into(), range_end: "key2".into(), ..RangeRequest::default() };
     let begun = Instant::now();
     let (read, gap) = longest_gap(leader.kv.range(&caller, range)).await;
-    let read = read.expect("a slow disk is no broken one");
+    let read = read.expect("slow disk should not cause errors");
     assert!(read.kvs.len() == 11 && read.kvs.iter().all(|kv| kv.value == value));
     assert!(gap < READ_DELAY / 4, "nothing else ran for {gap:?}");
 
     // An entry that depends on a value on disk waits for it, and its response contains the value.
     let (swapped, gap) = longest_gap(leader.kv.txn(&caller, swap("key30", &value))).await;
-    let swapped = format!("{:?}", swapped.expect("a slow disk is no broken one"));
+    let swapped = format!("{:?}", swapped.expect("slow disk should not cause errors"));
     assert!(swapped.contains("succeeded: true") && swapped.contains("prev_kv: Some"), "{swapped}");
     assert!(gap < READ_DELAY / 4, "nothing else ran for {gap:?}");
     assert!(begun.elapsed() >= 2 * READ_DELAY, "the disk was not slow");

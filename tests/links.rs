@@ -18,9 +18,9 @@ fn pages(dir: &Path) -> Vec<PathBuf> {
 /// Lists files under `dir` with the suffix `end`, skipping build output and hidden directories.
 fn files(dir: &Path, end: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(dir).expect("a directory") {
-        let path = entry.expect("an entry").path();
-        let name = path.file_name().expect("a name").to_string_lossy();
+    for entry in fs::read_dir(dir).unwrap() {
+        let path = entry.unwrap().path();
+        let name = path.file_name().unwrap().to_string_lossy();
         if name.ends_with(end) {
             found.push(path);
         } else if path.is_dir() && name != "target" && !name.starts_with('.') {
@@ -32,7 +32,7 @@ fn files(dir: &Path, end: &str) -> Vec<PathBuf> {
 
 /// A page without its fenced code blocks.
 fn prose(page: &Path) -> String {
-    fs::read_to_string(page).expect("a page").split("```").step_by(2).collect()
+    fs::read_to_string(page).unwrap().split("```").step_by(2).collect()
 }
 
 /// The anchor that GitHub gives to a line, if it is a heading.
@@ -81,7 +81,7 @@ fn the_manual_lists_every_page() {
     let listed = prose(&summary);
 
     for page in pages(&docs).iter().filter(|page| **page != summary) {
-        let name = page.strip_prefix(&docs).expect("it was found there").display();
+        let name = page.strip_prefix(&docs).unwrap().display();
         assert!(listed.contains(&format!("]({name})")), "add {name} to docs/SUMMARY.md");
     }
 }
@@ -91,7 +91,7 @@ fn the_manual_lists_every_page() {
 fn pages_referenced_by_programs_exist() {
     let sources = [files(&root().join("src"), ".rs"), files(&root().join("packaging"), ".yaml")];
     for source in sources.concat() {
-        let text = fs::read_to_string(&source).expect("a text");
+        let text = fs::read_to_string(&source).unwrap();
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && !"/.-_".contains(c));
         let words = words.map(|word| word.trim_end_matches('.'));
 

@@ -40,7 +40,7 @@ impl Member {
     async fn start(config: ServerConfig, disk: Arc<MemDisk>) -> Member {
         let clock = Arc::new(ManualClock::new());
         let env = environment(clock.clone(), disk);
-        let server = Server::start(config, env).await.expect("a sound disk");
+        let server = Server::start(config, env).await.unwrap();
         let member = Member { clock, server };
         member.run(member.server.ready()).await;
         member
@@ -83,7 +83,7 @@ impl Member {
     async fn grant(&self, ttl: i64) -> i64 {
         let request = LeaseGrantRequest { ttl, id: 0 };
         let granted = self.run(self.handle().lease.grant(&Caller::anonymous(), request)).await;
-        granted.expect("a leader is there").id
+        granted.unwrap().id
     }
 
     async fn put(&self, key: &str, value: &str, lease: i64) -> i64 {
@@ -91,7 +91,7 @@ impl Member {
         let value = Bytes::from(value.to_owned());
         let request = PutRequest { key, value, lease, ..Default::default() };
         let put = self.run(self.handle().kv.put(&Caller::anonymous(), request)).await;
-        put.expect("a leader is there").header.expect("filled in").revision
+        put.unwrap().header.unwrap().revision
     }
 
     /// Renews a lease. Returns its TTL, which is 0 if it has expired.
@@ -102,12 +102,12 @@ impl Member {
     async fn time_to_live(&self, request: LeaseTimeToLiveRequest) -> LeaseTimeToLiveResponse {
         let handle = self.handle();
         let response = self.run(handle.lease.time_to_live(&Caller::anonymous(), request)).await;
-        response.expect("a response")
+        response.unwrap()
     }
 
     async fn lease_count(&self) -> usize {
         let listed = self.run(self.handle().lease.list(&Caller::anonymous())).await;
-        listed.expect("listed").leases.len()
+        listed.unwrap().leases.len()
     }
 
     /// The number of keys with this prefix.
@@ -116,11 +116,11 @@ impl Member {
         let range_end = Bytes::from(format!("{prefix}~"));
         let request = RangeRequest { key, range_end, ..Default::default() };
         let range = self.run(self.handle().kv.range(&Caller::anonymous(), request)).await;
-        range.expect("a leader is there").count
+        range.unwrap().count
     }
 
     async fn next(&self, session: &mut WatchSession) -> WatchResponse {
-        self.run(session.next()).await.expect("the stream goes on").expect("without failure")
+        self.run(session.next()).await.expect("stream should stay open").unwrap()
     }
 }
 
@@ -138,7 +138,7 @@ async fn lease_expires_only_after_keep_alives_stop() {
     let lease = member.grant(5).await;
     let put = member.put("key", "value", lease).await;
 
-    let mut session = member.handle().watch.open().expect("it runs");
+    let mut session = member.handle().watch.open().unwrap();
     session.create(&Identity::Anonymous, &watch("key", put + 1));
     assert!(member.next(&mut session).await.created);
 
@@ -154,7 +154,7 @@ async fn lease_expires_only_after_keep_alives_stop() {
 
     let event = member.next(&mut session).await.events.remove(0);
     assert_eq!(event.r#type, EventType::Delete as i32);
-    assert_eq!(event.kv.expect("a key").mod_revision, put + 1);
+    assert_eq!(event.kv.unwrap().mod_revision, put + 1);
 
     assert_eq!(member.renew(lease).await, Ok(0));
     let gone = LeaseTimeToLiveRequest { id: lease, keys: true };
@@ -205,13 +205,13 @@ async fn a_response_names_the_revision_at_which_its_request_was_applied() {
     let (grant, revoke, compact, alarm, later) = member.run(all).await;
 
     let headers = [
-        grant.expect("granted").header,
-        revoke.expect("revoked").header,
-        compact.expect("compacted").header,
-        alarm.expect("a response").header,
-        later.expect("written").header,
+        grant.unwrap().header,
+        revoke.unwrap().header,
+        compact.unwrap().header,
+        alarm.unwrap().header,
+        later.unwrap().header,
     ];
-    let revisions = headers.map(|header| header.expect("filled in").revision);
+    let revisions = headers.map(|header| header.unwrap().revision);
     assert_eq!(revisions, [put, put + 1, put + 1, put + 1, put + 2]);
 }
 
@@ -237,11 +237,11 @@ async fn lease_responses_match_etcd() {
     let grant = |ttl, id| handle.lease.grant(&caller, LeaseGrantRequest { ttl, id });
 
     // A TTL below the minimum is raised to it.
-    assert_eq!(member.run(grant(1, 4711)).await.expect("granted").ttl, 2);
+    assert_eq!(member.run(grant(1, 4711)).await.unwrap().ttl, 2);
     assert_eq!(member.run(grant(60, 4711)).await, Err(Error::LeaseExists));
     assert_eq!(member.run(grant(9_000_000_001, 0)).await, Err(Error::LeaseTtlTooLarge));
 
-    let given = member.run(grant(-5, 0)).await.expect("granted");
+    let given = member.run(grant(-5, 0)).await.unwrap();
     assert!(given.id > 0 && given.ttl == 2);
     assert_eq!(member.lease_count().await, 2);
 
@@ -261,10 +261,10 @@ async fn mass_lease_expiry_is_prompt_and_does_not_block_writes() {
         let caller = &caller;
         async move {
             let request = LeaseGrantRequest { ttl: 30, id };
-            handle.lease.grant(caller, request).await.expect("granted");
+            handle.lease.grant(caller, request).await.unwrap();
             let key = Bytes::from(format!("leased/{id}"));
             let put = PutRequest { key, lease: id, ..Default::default() };
-            handle.kv.put(caller, put).await.expect("attached");
+            handle.kv.put(caller, put).await.unwrap();
         }
     });
     member.run(futures::future::join_all(grants)).await;
@@ -274,7 +274,7 @@ async fn mass_lease_expiry_is_prompt_and_does_not_block_writes() {
     let before = member.clock.now();
     while member.count("leased/").await > 0 {
         member.put("other", "write", 0).await;
-        assert!(member.clock.now() - before < Duration::from_secs(5), "leases linger");
+        assert!(member.clock.now() - before < Duration::from_secs(5), "leases expired too slowly");
     }
     assert_eq!(member.lease_count().await, 0);
 }
@@ -289,7 +289,7 @@ async fn locks_are_granted_in_order_and_canceled_waiters_are_dequeued() {
     let lock =
         |n: usize| handle.lock.queues.take_turn(&caller, &prefix, leases[n], Bytes::new(), || ());
 
-    let first = member.run(lock(0)).await.expect("a response").expect("it is alone");
+    let first = member.run(lock(0)).await.unwrap().expect("lock should be free");
     assert!(!first.waits);
 
     let mut second = Box::pin(lock(1));
@@ -309,7 +309,7 @@ async fn locks_are_granted_in_order_and_canceled_waiters_are_dequeued() {
             () = both_wait => "nobody",
         }
     });
-    assert_eq!(waiting.await, "nobody", "the lock is held");
+    assert_eq!(waiting.await, "nobody", "no waiter should acquire a held lock");
     assert_eq!(member.count("lock/").await, 3);
 
     // A canceled waiter leaves no key behind and wakes no other waiter.
@@ -317,12 +317,12 @@ async fn locks_are_granted_in_order_and_canceled_waiters_are_dequeued() {
     member.pass(Duration::from_millis(100)).await;
     assert_eq!(member.count("lock/").await, 2);
 
-    member.run(handle.lock.queues.leave(&caller, &first.queue_key)).await.expect("left");
-    let third = member.run(third).await.expect("a response").expect("it gets the lock");
+    member.run(handle.lock.queues.leave(&caller, &first.queue_key)).await.unwrap();
+    let third = member.run(third).await.unwrap().expect("waiter should acquire the lock");
     assert!(third.queue_key.revision > first.queue_key.revision);
 
     // Locking again with the same lease reuses its queue key.
-    let again = member.run(lock(2)).await.expect("a response").expect("it holds the lock");
+    let again = member.run(lock(2)).await.unwrap().expect("lease should still hold the lock");
     assert_eq!(again.queue_key, third.queue_key);
 }
 
@@ -350,12 +350,12 @@ async fn retried_lock_request_keeps_the_key_of_the_canceled_one() {
     // The caller retries: the second request gets the lock even though the first and third are
     // canceled.
     give_up();
-    let held = member.run(lock()).await.expect("a response").expect("it is alone");
+    let held = member.run(lock()).await.unwrap().expect("lock should be free");
     member.pass(Duration::from_millis(100)).await;
     give_up();
     member.pass(Duration::from_millis(100)).await;
     assert_eq!(member.count("lock/").await, 1);
-    member.run(handle.lock.queues.leave(&caller, &held.queue_key)).await.expect("left");
+    member.run(handle.lock.queues.leave(&caller, &held.queue_key)).await.unwrap();
     assert_eq!(member.count("lock/").await, 0);
 }
 
@@ -369,11 +369,11 @@ async fn waiter_fails_promptly_when_its_lease_expires() {
     let waiter = member.grant(3).await;
 
     let held = handle.lock.queues.take_turn(&caller, &prefix, holder, Bytes::new(), || ());
-    member.run(held).await.expect("a response").expect("it is alone");
+    member.run(held).await.unwrap().expect("lock should be free");
 
     let began = member.clock.now();
     let refused = handle.lock.queues.take_turn(&caller, &prefix, waiter, Bytes::new(), || ());
-    assert!(member.run(refused).await.expect("a response").is_none());
+    assert!(member.run(refused).await.unwrap().is_none());
     assert!(member.clock.now() - began < Duration::from_secs(5));
 
     let unknown = handle.lock.queues.take_turn(&caller, &prefix, 12345, Bytes::new(), || ());
@@ -390,16 +390,16 @@ async fn observer_is_notified_once_of_a_leader_elected_before_compaction() {
     member.put("other", "first", 0).await;
     let revision = member.put("other", "second", 0).await;
     let compaction = CompactionRequest { revision, physical: true };
-    member.run(handle.kv.compact(&caller, compaction)).await.expect("a compaction");
+    member.run(handle.kv.compact(&caller, compaction)).await.unwrap();
 
     let name = Bytes::from("election");
-    let mut observer = member.run(handle.election.observe(&caller, &name)).await.expect("a stream");
-    let first = member.run(observer.next_if_permitted()).await.expect("a leader");
-    assert_eq!(first.kv.expect("its key").mod_revision, elected);
+    let mut observer = member.run(handle.election.observe(&caller, &name)).await.unwrap();
+    let first = member.run(observer.next_if_permitted()).await.unwrap();
+    assert_eq!(first.kv.unwrap().mod_revision, elected);
 
     tokio::select! {
         biased;
-        again = observer.next_if_permitted() => panic!("nothing has changed: {again:?}"),
+        again = observer.next_if_permitted() => panic!("unexpected notification: {again:?}"),
         () = member.pass(Duration::from_secs(1)) => {}
     }
 }
@@ -422,10 +422,10 @@ async fn a_watch_from_an_old_revision_catches_up_without_a_gap() {
         last = member.put("key", &n.to_string(), 0).await;
     }
 
-    let mut session = member.handle().watch.open().expect("it runs");
+    let mut session = member.handle().watch.open().unwrap();
     session.create(&Identity::Anonymous, &watch("key", 2));
     let created = member.next(&mut session).await;
-    let header = created.header.expect("filled in");
+    let header = created.header.unwrap();
     assert!(created.created && header.revision == last && header.member_id != 0);
 
     member.put("key", "present", 0).await;
@@ -445,7 +445,7 @@ async fn a_watch_from_an_old_revision_catches_up_without_a_gap() {
 async fn streams_end_when_the_server_stops() {
     let member = Member::new().await;
 
-    let mut session = member.handle().watch.open().expect("it runs");
+    let mut session = member.handle().watch.open().unwrap();
     session.create(&Identity::Anonymous, &watch("key", 0));
     assert!(member.next(&mut session).await.created);
     let handle = member.handle();
@@ -477,7 +477,7 @@ async fn draw_secrets() -> Secrets {
     let handle = member.handle();
     let caller = Caller::anonymous();
 
-    let password_hash = handle.auth.hash_password("a".into()).await.expect("it is short");
+    let password_hash = handle.auth.hash_password("a".into()).await.unwrap();
     let user = AuthUserAddRequest {
         name: "root".into(),
         hashed_password: password_hash.clone(),
@@ -487,13 +487,13 @@ async fn draw_secrets() -> Secrets {
     for op in
         [Op::AuthUserAdd(user), Op::AuthUserGrantRole(grant), Op::AuthEnable(AuthEnableRequest {})]
     {
-        member.run(handle.auth.change_auth(&caller, op)).await.expect("a leader");
+        member.run(handle.auth.change_auth(&caller, op)).await.unwrap();
     }
 
     // bcrypt takes real time, so the clock stays where it is.
     let token = handle.auth.authenticate(&caller, "root", "a".into()).await;
-    let token = token.expect("the right password");
-    let (prefix, _) = token.split_once('.').expect("two parts");
+    let token = token.unwrap();
+    let (prefix, _) = token.split_once('.').unwrap();
     Secrets { password_hash, token_prefix: prefix.to_string() }
 }
 
@@ -531,7 +531,7 @@ async fn corrupt_alarm_rejects_reads() {
 
     let action = AlarmAction::Activate.into();
     let alarm = AlarmRequest { action, member_id: 0, alarm: AlarmType::Corrupt.into() };
-    member.run(handle.maintenance.alarm(&caller, alarm)).await.expect("a leader is there");
+    member.run(handle.maintenance.alarm(&caller, alarm)).await.unwrap();
 
     for serializable in [false, true] {
         let range = RangeRequest { key: "key".into(), serializable, ..Default::default() };
@@ -627,7 +627,7 @@ async fn long_read_transaction_ignores_errors_from_a_stale_branch() {
 
     let revision = member.put("k0", "changed", 0).await;
     let compaction = CompactionRequest { revision, physical: false };
-    member.run(handle.kv.compact(&caller, compaction)).await.expect("a leader is there");
+    member.run(handle.kv.compact(&caller, compaction)).await.unwrap();
 
     assert_eq!(member.run(txn).await.map(|response| response.succeeded), Ok(false));
 }

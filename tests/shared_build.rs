@@ -12,7 +12,7 @@ fn compiled(packages: &[&str], edges: &str) -> BTreeSet<String> {
         .args(["tree", "--locked", "--edges", edges, "--prefix=none", "--format={p} {f}"])
         .args(packages.iter().map(|package| format!("--package={package}")))
         .output()
-        .expect("cargo is there, for it runs this test");
+        .expect("failed to run cargo");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 
     // `cargo tree` marks repeated crates with `(*)`.

@@ -8,6 +8,6 @@ use std::path::Path;
 #[test]
 fn the_default_sweep_holds_all_guarantees() {
     let mut command = simulator(Path::new(env!("CARGO_MANIFEST_DIR")), &["test"]);
-    let status = command.status().expect("cargo is there, for it runs this test");
-    assert!(status.success(), "the simulation failed; the seeds to repeat are printed above");
+    let status = command.status().expect("failed to run cargo");
+    assert!(status.success(), "simulation failed; the failing seeds are printed above");
 }

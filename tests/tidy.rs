@@ -157,9 +157,9 @@ struct Source {
 
 impl Source {
     fn new(root: &Path, file: &Path) -> Source {
-        let text = fs::read_to_string(file).expect("sources are readable UTF-8");
-        let path = file.strip_prefix(root).expect("below the root");
-        let path = path.to_str().expect("names are ASCII").replace('\\', "/");
+        let text = fs::read_to_string(file).unwrap();
+        let path = file.strip_prefix(root).unwrap();
+        let path = path.to_str().unwrap().replace('\\', "/");
 
         let code = blank(&text);
         let tests = code.find("#[cfg(test)]\nmod tests {").unwrap_or(code.len());
@@ -196,7 +196,7 @@ fn root() -> PathBuf {
 fn collect(dir: &Path, files: &mut Vec<PathBuf>) {
     let Ok(entries) = fs::read_dir(dir) else { return };
     for entry in entries {
-        let path = entry.expect("a readable folder").path();
+        let path = entry.unwrap().path();
         if path.is_dir() {
             if path.file_name().is_some_and(|name| name != "target") {
                 collect(&path, files);
@@ -386,7 +386,7 @@ fn no_modules_import_each_other() {
     let edges = import_graph(&sources());
     assert!(edges.len() > 200, "only {} modules import anything", edges.len());
     for dir in ["src/", "sim/", "tests/cluster/", "benches/"] {
-        assert!(edges.keys().any(|module| module.starts_with(dir)), "the search misses {dir}");
+        assert!(edges.keys().any(|module| module.starts_with(dir)), "the search missed {dir}");
     }
 
     let mut offences = Vec::new();
@@ -505,7 +505,7 @@ fn linux_specific_code_is_confined_to_the_platform_module() {
     }
 
     for known in ["O_DIRECT", "/proc"] {
-        assert!(inside.iter().any(|found| found.contains(known)), "the search misses {known}");
+        assert!(inside.iter().any(|found| found.contains(known)), "the search missed {known}");
     }
     assert_none(outside);
 }
@@ -579,7 +579,7 @@ An empty variable, or an empty key in the file, is not set.
 
     let path = root().join("docs/reference/settings.md");
     if std::env::var_os("REWRITE").is_some() {
-        fs::write(&path, &page).expect("the page can be written");
+        fs::write(&path, &page).unwrap();
     }
     assert!(fs::read_to_string(&path).is_ok_and(|found| found == page), "run with REWRITE=1");
 }

@@ -106,7 +106,7 @@ fn a_damaged_or_missing_file_never_gives_an_incomplete_restore() -> Result<()> {
         fs::rename(&aside, &file)?;
     }
 
-    assert!(tried_count >= 2, "a base and a segment were tried");
+    assert!(tried_count >= 2, "expected to corrupt both a base and a segment");
     bed.check_restore(&last)?;
     Ok(())
 }

@@ -97,7 +97,7 @@ fn run_faults(
     assert_eq!(archiver.metric("timeline")?, 1.0, "{}", archiver.log());
     drop(archiver);
     drop(seen.receiver);
-    writer.join().expect("the client does not panic")?;
+    writer.join().unwrap()?;
 
     for index in 0..bed.cluster.members.len() {
         bed.cluster.kill(index)?;

@@ -83,7 +83,7 @@ impl Seaweed {
     }
 
     fn url(&self, service: &str) -> String {
-        let index = SERVICES.iter().position(|name| *name == service).expect("a known service");
+        let index = SERVICES.iter().position(|name| *name == service).unwrap();
         format!("http://127.0.0.1:{}", self.ports[index])
     }
 }

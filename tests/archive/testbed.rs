@@ -152,7 +152,7 @@ impl Testbed {
         let snapshot = self.path("refused.db");
         let output = self.ctl(&format!("archive restore {flags} TARGET")).arg(&snapshot).run();
         check_failure(&output, code, text)?;
-        ensure!(!snapshot.exists(), "a failed restore has left a snapshot");
+        ensure!(!snapshot.exists(), "failed restore left a snapshot behind");
         Ok(())
     }
 
@@ -235,7 +235,7 @@ pub(crate) fn read_snapshot(path: &Path) -> Result<Vec<KeyValue>> {
     let opened = std::thread::scope(|scope| {
         scope.spawn(|| block_on(BackupFile::open(&RealDisk::blocking(), path, false))).join()
     });
-    let backup = opened.expect("it does not panic")?;
+    let backup = opened.unwrap()?;
 
     for record in block_on_stream(backup.records()) {
         let record = record?;

@@ -35,7 +35,7 @@ fn a_short_file_that_claims_a_large_size_is_damaged() -> Result<()> {
     drop(bed.start_archiver(&[])?);
 
     let part = &bed.files("part")?[0];
-    let name = part.file_name().expect("it is a file").as_encoded_bytes();
+    let name = part.file_name().unwrap().as_encoded_bytes();
     let mut forged = b"\xff\xff\xff\xff\x10adetcdar\x02".to_vec();
     forged.extend(crc32c::crc32c(&[name, &forged].concat()).to_le_bytes());
     fs::write(part, forged)?;

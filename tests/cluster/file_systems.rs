@@ -40,10 +40,10 @@ impl Volume {
     }
 
     fn of(kind: &str) -> Option<Volume> {
-        let volume = Volume { scratch: scratch_dir(kind).expect("a scratch directory") };
-        let image = File::create(volume.image()).expect("a file");
-        image.set_len(VOLUME_BYTES).expect("a sparse file");
-        fs::create_dir(volume.dir()).expect("a directory");
+        let volume = Volume { scratch: scratch_dir(kind).unwrap() };
+        let image = File::create(volume.image()).unwrap();
+        image.set_len(VOLUME_BYTES).unwrap();
+        fs::create_dir(volume.dir()).unwrap();
 
         let image = volume.image();
         let dir = volume.dir();
@@ -68,30 +68,30 @@ impl Volume {
     /// Fills the volume, as a runaway log would, then frees `free_bytes`.
     fn fill(&self, free_bytes: u64) {
         let path = self.dir().join("filler");
-        let mut file = File::options().create(true).append(true).open(path).expect("a file fits");
+        let mut file = File::options().create(true).append(true).open(path).unwrap();
 
         for chunk in [vec![1; MIB as usize], vec![1; 4096]] {
             while file.write_all(&chunk).is_ok() {}
             let _may_be_full = file.sync_all();
         }
 
-        let length = file.metadata().expect("it is open").len();
-        file.set_len(length - free_bytes).expect("it shrinks");
+        let length = file.metadata().unwrap().len();
+        file.set_len(length - free_bytes).unwrap();
         Command::new("sync").arg("-f").arg(self.dir()).succeeds();
     }
 
     /// Changes a byte of a data file on the device. btrfs then fails the read with `EIO`.
     fn change_below(&self, path: &Path) {
         // The first block's checksum uniquely identifies the file on the device.
-        let mark = fs::read(path).expect("it is intact")[..96].to_vec();
+        let mark = fs::read(path).unwrap()[..96].to_vec();
 
-        let image = File::options().read(true).write(true).open(self.image()).expect("it is there");
+        let image = File::options().read(true).write(true).open(self.image()).unwrap();
         let mut block = [0; 1024];
         let mut found = 0;
         for offset in (0..VOLUME_BYTES).step_by(block.len()) {
-            image.read_exact_at(&mut block, offset).expect("it is so long");
+            image.read_exact_at(&mut block, offset).unwrap();
             if block.starts_with(&mark) {
-                image.write_all_at(&[!block[500]], offset + 500).expect("the disk works");
+                image.write_all_at(&[!block[500]], offset + 500).unwrap();
                 found += 1;
             }
         }
@@ -107,7 +107,7 @@ impl Volume {
     fn break_inode(&self, path: &Path) {
         assert!(Command::new("umount").arg(self.dir()).succeeds());
 
-        let name = path.strip_prefix(self.dir()).expect("it is here").display();
+        let name = path.strip_prefix(self.dir()).unwrap().display();
 
         let mut clear = Command::new("debugfs");
         assert!(clear.args(["-w", "-R", &format!("clri /{name}")]).arg(self.image()).succeeds());
@@ -120,18 +120,18 @@ impl Volume {
 
     /// Starts a cluster whose first member has its data directory here.
     async fn start(&self, members: usize, flags: &[&str]) -> (Cluster, String) {
-        let mut cluster = Cluster::prepare(&binary(), members, flags).expect("ports are free");
+        let mut cluster = Cluster::prepare(&binary(), members, flags).unwrap();
         cluster.members[0].dir = self.dir().join("m0");
 
         for index in 0..members {
-            cluster.spawn(index).expect("it starts");
+            cluster.spawn(index).unwrap();
         }
         for index in 0..members {
-            cluster.wait_ready(index, LONG_TIMEOUT).expect("it is ready");
+            cluster.wait_ready(index, LONG_TIMEOUT).unwrap();
         }
 
         let url = cluster.endpoints().remove(0);
-        assert!(wait_writable(&url, LONG_TIMEOUT).await, "a fresh cluster takes writes");
+        assert!(wait_writable(&url, LONG_TIMEOUT).await, "cluster should accept writes");
         (cluster, url)
     }
 }
@@ -144,9 +144,9 @@ impl Drop for Volume {
 }
 
 fn restart(cluster: &mut Cluster) {
-    cluster.kill(0).expect("it ends");
-    cluster.spawn(0).expect("it starts");
-    cluster.wait_ready(0, LONG_TIMEOUT).expect("it serves again");
+    cluster.kill(0).unwrap();
+    cluster.spawn(0).unwrap();
+    cluster.wait_ready(0, LONG_TIMEOUT).unwrap();
 }
 
 /// Deletes every `step`th key, leaving each data file partly live. Returns the revision.
@@ -157,18 +157,18 @@ async fn delete_one_in(step: usize, url: &str) -> i64 {
         keys_only: true,
         ..Default::default()
     };
-    let found = bounded(kv(url).range(keys)).await.expect("it reads").kvs;
+    let found = bounded(kv(url).range(keys)).await.unwrap().kvs;
 
     for key in found.into_iter().step_by(step).map(|it| it.key) {
         let delete = pb::DeleteRangeRequest { key, ..Default::default() };
-        bounded(kv(url).delete_range(delete)).await.expect("deletes go on");
+        bounded(kv(url).delete_range(delete)).await.expect("delete should succeed");
     }
-    status(url).await.expect("it runs").header.expect("a header").revision
+    status(url).await.unwrap().header.unwrap().revision
 }
 
 /// Waits until puts are rejected for lack of space, and checks that `/health` reports it.
 async fn await_refusal(url: &str) {
-    eventually_async(LONG_TIMEOUT, "puts are refused", async || put(url, "a", "b").await.is_err())
+    eventually_async(LONG_TIMEOUT, "puts are rejected", async || put(url, "a", "b").await.is_err())
         .await;
     assert_refused("a put on a full disk", put(url, "a", "b").await);
 
@@ -182,7 +182,7 @@ async fn await_refusal(url: &str) {
 async fn the_runbook_frees_space_on_a_disk_that_stays_full() {
     for volume in Volume::each() {
         let (_cluster, url) = volume.start(1, &[]).await;
-        put_values(&url, 0..100 * MIB / VALUE_BYTES).await.expect("there is space");
+        put_values(&url, 0..100 * MIB / VALUE_BYTES).await.unwrap();
         defragment(&url).await;
 
         volume.fill(8 * MIB);
@@ -191,7 +191,7 @@ async fn the_runbook_frees_space_on_a_disk_that_stays_full() {
         let before = available_bytes(&volume.dir());
         compact(&url, delete_all(&url).await).await;
         defragment(&url).await;
-        put(&url, "at", "once").await.expect("there is space again");
+        put(&url, "at", "once").await.unwrap();
         let freed = available_bytes(&volume.dir()).saturating_sub(before);
         assert!(freed > 80 * MIB, "only {freed} bytes were freed");
     }
@@ -205,14 +205,14 @@ async fn leader_with_a_full_disk_steps_down() {
         let urls = cluster.endpoints();
         move_leader(&urls, 1).await;
 
-        let target_id = status(&url).await.expect("it runs").header.expect("a header").member_id;
+        let target_id = status(&url).await.unwrap().header.unwrap().member_id;
         volume.fill(MIB);
         wait_state(&url, "disk-full").await;
 
         let mut client = MaintenanceClient::new(channel(&urls[1]));
         let moved = bounded(client.move_leader(pb::MoveLeaderRequest { target_id })).await;
-        moved.expect("the leader hands over");
-        eventually_async(LONG_TIMEOUT, "another member leads", async || {
+        moved.unwrap();
+        eventually_async(LONG_TIMEOUT, "another member becomes leader", async || {
             status(&urls[1]).await.is_ok_and(|it| ![0, target_id].contains(&it.leader))
         })
         .await;
@@ -224,7 +224,7 @@ async fn leader_with_a_full_disk_steps_down() {
 async fn defragment_fails_if_the_disk_stays_full_with_garbage() {
     for volume in Volume::each() {
         let (_cluster, url) = volume.start(1, &["--disk-reserve-bytes=0"]).await;
-        put_values(&url, 0..24 * MIB / VALUE_BYTES).await.expect("there is space");
+        put_values(&url, 0..24 * MIB / VALUE_BYTES).await.unwrap();
         defragment(&url).await;
 
         let revision = delete_one_in(2, &url).await;
@@ -251,13 +251,13 @@ async fn a_member_starts_reads_and_deletes_without_a_free_byte() {
     for volume in Volume::each() {
         let (mut cluster, url) = volume.start(1, &[]).await;
         let count = 100 * MIB / VALUE_BYTES;
-        put_values(&url, 0..count).await.expect("there is space");
+        put_values(&url, 0..count).await.unwrap();
 
         for _ in 0..2 {
             volume.fill(0);
             await_refusal(&url).await;
             let nothing = pb::DeleteRangeRequest { key: "none".into(), ..Default::default() };
-            bounded(kv(&url).delete_range(nothing)).await.expect("deletes go on");
+            bounded(kv(&url).delete_range(nothing)).await.expect("delete should succeed");
             volume.fill(0);
             restart(&mut cluster);
             check_values(&url, [0, count - 1].into_iter()).await;
@@ -278,9 +278,9 @@ struct Segment {
 
 /// The newest segment in a WAL directory.
 fn newest_segment(wal: &Path) -> Segment {
-    let entries = fs::read_dir(wal).expect("it is there").flatten();
-    let path = entries.map(|entry| entry.path()).max().expect("a segment");
-    let size_bytes = fs::metadata(&path).expect("it is there").len();
+    let entries = fs::read_dir(wal).unwrap().flatten();
+    let path = entries.map(|entry| entry.path()).max().unwrap();
+    let size_bytes = fs::metadata(&path).unwrap().len();
     Segment { path, size_bytes }
 }
 
@@ -292,9 +292,9 @@ async fn restart_on_a_full_disk_keeps_preallocated_wal_space() {
 
         let wal = cluster.members[0].dir.join("member/wal");
         while newest_segment(&wal).size_bytes < 16 * MIB {
-            put_values(&url, 0..1).await.expect("there is space");
+            put_values(&url, 0..1).await.unwrap();
         }
-        put_values(&url, 0..13 * MIB / VALUE_BYTES).await.expect("there is space");
+        put_values(&url, 0..13 * MIB / VALUE_BYTES).await.unwrap();
 
         // Leave enough space for the rest of the segment, but not for a whole one.
         volume.fill(4 * MIB);
@@ -313,8 +313,8 @@ async fn device_level_data_file_corruption_is_repaired() {
         let dir = cluster.members[0].dir.clone();
         for restarts in [false, true] {
             let mut data_files = checkpoint_files(&dir, "run");
-            data_files.sort_by_key(|path| fs::metadata(path).expect("it is there").len());
-            volume.change_below(data_files.last().expect("there is one"));
+            data_files.sort_by_key(|path| fs::metadata(path).unwrap().len());
+            volume.change_below(data_files.last().unwrap());
             assert!(!is_intact(&dir).await, "the page cache hides the damage");
 
             if restarts {
@@ -337,7 +337,7 @@ fn last_file_with_ending(dir: &Path, ending: &str) -> PathBuf {
     }
 
     paths.retain(|path| path.to_string_lossy().ends_with(ending));
-    paths.into_iter().max().expect("there is such a file")
+    paths.into_iter().max().unwrap()
 }
 
 #[tokio::test]
@@ -350,16 +350,16 @@ async fn member_recovers_automatically_from_any_bad_inode() {
 
     for part in ["/vote.0", "/reserve", "/lock", "/snap", ".tmp", ".run", ".manifest", ".wal"] {
         move_leader(&cluster.endpoints(), 1).await;
-        cluster.kill(0).expect("it ends");
+        cluster.kill(0).unwrap();
         if part == ".tmp" {
             let sequences =
                 Manifest::sequences(&RealDisk::blocking(), &dir.join("member/runs")).await;
-            let next = manifest::file_name(sequences.expect("it is there")[0] + 1);
-            File::create(dir.join(format!("member/runs/{next}.tmp"))).expect("there is space");
+            let next = manifest::file_name(sequences.unwrap()[0] + 1);
+            File::create(dir.join(format!("member/runs/{next}.tmp"))).unwrap();
         }
         volume.break_inode(&last_file_with_ending(&dir, part));
 
-        cluster.spawn(0).expect("it starts");
+        cluster.spawn(0).unwrap();
         assert!(wait_writable(&url, LONG_TIMEOUT).await, "{part}: {:?}", cluster.log(0));
         check_values(&url, 0..DATA_FILE_VALUES).await;
 
@@ -368,7 +368,7 @@ async fn member_recovers_automatically_from_any_bad_inode() {
     }
 
     restart(&mut cluster);
-    eventually_async(LONG_TIMEOUT, "there is a reserve again", async || {
+    eventually_async(LONG_TIMEOUT, "the disk reserve is recreated", async || {
         dir.join("member/reserve.1").exists()
     })
     .await;
@@ -385,34 +385,40 @@ async fn interrupted_snapshot_transfer_leaves_no_stale_files() {
         let urls = cluster.endpoints();
         let dir = cluster.members[0].dir.clone();
         move_leader(&urls, 1).await;
-        cluster.kill(0).expect("it ends");
+        cluster.kill(0).unwrap();
 
         let count = 80 * MIB / VALUE_BYTES;
-        put_values(&urls[1], 0..count).await.expect("two members are a quorum");
+        put_values(&urls[1], 0..count).await.expect("two members should form a quorum");
 
         // Leave room for one snapshot, but not for an additional third of another.
         volume.fill(100 * MIB);
-        cluster.spawn(0).expect("it starts");
+        cluster.spawn(0).unwrap();
 
         let runs = dir.join("member/runs");
         let begun = std::time::Instant::now();
         while bytes_in(&runs) < 25 * MIB {
-            assert!(begun.elapsed() < 5 * LONG_TIMEOUT, "no snapshot comes: {:?}", cluster.log(0));
+            assert!(
+                begun.elapsed() < 5 * LONG_TIMEOUT,
+                "no snapshot arrived: {:?}",
+                cluster.log(0)
+            );
             std::thread::sleep(std::time::Duration::from_millis(1));
         }
 
         // The leader changes while a part of its snapshot is on the disk.
-        cluster.freeze(0).expect("it runs");
+        cluster.freeze(0).unwrap();
         move_leader(&urls[1..], 1).await;
-        cluster.kill(1).expect("it ends");
-        cluster.signal(0, "-CONT").expect("it runs");
+        cluster.kill(1).unwrap();
+        cluster.signal(0, "-CONT").unwrap();
 
         // The sender stays down, or the transfer could be resumed.
-        leader(&urls[2..], LONG_TIMEOUT).await.expect("a leader");
-        cluster.wait_ready(0, LONG_TIMEOUT).expect("it gets the other snapshot");
+        leader(&urls[2..], LONG_TIMEOUT).await.unwrap();
+        cluster.wait_ready(0, LONG_TIMEOUT).expect("member should install a snapshot");
         check_values(&url, [0, count - 1].into_iter()).await;
-        eventually_async(LONG_TIMEOUT, "no file is left over", async || bytes_in(&runs) < 85 * MIB)
-            .await;
+        eventually_async(LONG_TIMEOUT, "stale files are removed", async || {
+            bytes_in(&runs) < 85 * MIB
+        })
+        .await;
     }
 }
 
@@ -425,19 +431,19 @@ async fn a_snapshot_that_does_not_fit_beside_the_old_state_waits_for_space() {
         let count = 60 * MIB / VALUE_BYTES;
         move_leader(&urls, 1).await;
 
-        put_values(&urls[1], 0..count).await.expect("there is space");
+        put_values(&urls[1], 0..count).await.unwrap();
         defragment(&url).await;
-        cluster.kill(0).expect("it ends");
+        cluster.kill(0).unwrap();
         volume.fill(2 * MIB);
-        put_values(&urls[1], count..count + 10).await.expect("two members are a quorum");
+        put_values(&urls[1], count..count + 10).await.expect("two members should form a quorum");
         defragment(&urls[1]).await;
 
-        cluster.spawn(0).expect("it starts");
+        cluster.spawn(0).unwrap();
         wait_state(&url, "disk-full").await;
         wait_logged(&cluster, 0, &["does not fit beside the old one", "needed_bytes"]);
         assert!(bytes_in(&cluster.members[0].dir.join("member/runs")) > 60 * MIB);
 
-        fs::remove_file(volume.dir().join("filler")).expect("it is there");
+        fs::remove_file(volume.dir().join("filler")).unwrap();
         wait_state(&url, "serving").await;
         check_values(&url, [0, count + 9].into_iter()).await;
     }
@@ -447,19 +453,19 @@ async fn a_snapshot_that_does_not_fit_beside_the_old_state_waits_for_space() {
 #[ignore = "it needs root"]
 async fn full_data_disk_on_a_quorum_critical_member_rejects_writes() {
     for (volume, members) in Volume::each().zip([2, 1, 2]) {
-        let mut cluster = Cluster::prepare(&binary(), members, &[]).expect("ports are free");
+        let mut cluster = Cluster::prepare(&binary(), members, &[]).unwrap();
         let wal_dir = format!("--wal-dir={}", volume.scratch.join("wal").display());
         cluster.members[0].dir = volume.dir().join("m0");
-        cluster.spawn_with(0, &[&wal_dir]).expect("it starts");
+        cluster.spawn_with(0, &[&wal_dir]).unwrap();
         for index in 1..members {
-            cluster.spawn(index).expect("it starts");
+            cluster.spawn(index).unwrap();
         }
 
         let url = cluster.endpoints().remove(0);
         let other = cluster.endpoints().remove(members - 1);
-        assert!(wait_writable(&url, LONG_TIMEOUT).await, "a fresh cluster takes writes");
+        assert!(wait_writable(&url, LONG_TIMEOUT).await, "cluster should accept writes");
         let count = 100 * MIB / VALUE_BYTES;
-        put_values(&url, 0..count).await.expect("there is space");
+        put_values(&url, 0..count).await.unwrap();
         defragment(&url).await;
 
         volume.fill(0);
@@ -469,7 +475,7 @@ async fn full_data_disk_on_a_quorum_critical_member_rejects_writes() {
 
         compact(&other, delete_all(&other).await).await;
         assert!(wait_writable(&url, LONG_TIMEOUT).await, "{:?}", cluster.log(0));
-        assert_eq!(status(&url).await.expect("it runs").errors, Vec::<String>::new());
+        assert_eq!(status(&url).await.unwrap().errors, Vec::<String>::new());
     }
 }
 
@@ -487,11 +493,11 @@ async fn probes_and_heartbeats_continue_while_the_disk_is_frozen() {
         let (cluster, url) = volume.start(2, &[]).await;
         let urls = cluster.endpoints();
         move_leader(&urls, 1).await;
-        put(&url, "before", "the freeze").await.expect("the disk works");
-        let before = status(&urls[1]).await.expect("it runs");
+        put(&url, "before", "the freeze").await.unwrap();
+        let before = status(&urls[1]).await.unwrap();
 
         // Defragment takes a checkpoint, which creates a file.
-        let frozen = FrozenFileSystem::freeze(&volume.dir()).expect("it is a loop device");
+        let frozen = FrozenFileSystem::freeze(&volume.dir()).unwrap();
         let mut client = MaintenanceClient::new(channel(&url));
         let checkpoint =
             tokio::spawn(async move { client.defragment(pb::DefragmentRequest {}).await });
@@ -500,14 +506,14 @@ async fn probes_and_heartbeats_continue_while_the_disk_is_frozen() {
         while frozen_at.elapsed() < Duration::from_secs(4) {
             assert_eq!(probe(&url, "/livez"), Some(200));
             assert_eq!(probe(&url, "/metrics"), Some(200));
-            let now = status(&urls[1]).await.expect("it runs");
+            let now = status(&urls[1]).await.unwrap();
             assert_eq!((now.leader, now.raft_term), (before.leader, before.raft_term));
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
-        assert!(!checkpoint.is_finished(), "the checkpoint waits for the disk");
+        assert!(!checkpoint.is_finished(), "checkpoint should block on the frozen disk");
 
         drop(frozen);
-        assert!(wait_writable(&url, LONG_TIMEOUT).await, "writes go on after the thaw");
+        assert!(wait_writable(&url, LONG_TIMEOUT).await, "writes should resume after the thaw");
     }
 }
 
@@ -516,15 +522,17 @@ async fn probes_and_heartbeats_continue_while_the_disk_is_frozen() {
 async fn a_member_that_starts_on_a_frozen_disk_responds_to_probes() {
     for volume in Volume::each() {
         let (mut cluster, url) = volume.start(1, &[]).await;
-        cluster.kill(0).expect("it ends");
+        cluster.kill(0).unwrap();
 
-        let frozen = FrozenFileSystem::freeze(&volume.dir()).expect("it is a loop device");
-        cluster.spawn(0).expect("it starts");
-        eventually_async(LONG_TIMEOUT, "it is live", async || probe(&url, "/livez") == Some(200))
-            .await;
+        let frozen = FrozenFileSystem::freeze(&volume.dir()).unwrap();
+        cluster.spawn(0).unwrap();
+        eventually_async(LONG_TIMEOUT, "/livez succeeds", async || {
+            probe(&url, "/livez") == Some(200)
+        })
+        .await;
         assert_eq!(probe(&url, "/readyz"), Some(503));
 
         drop(frozen);
-        cluster.wait_ready(0, LONG_TIMEOUT).expect("it serves after the thaw");
+        cluster.wait_ready(0, LONG_TIMEOUT).expect("member should serve after the thaw");
     }
 }

@@ -225,7 +225,7 @@ impl Member {
         let index = self.last_index + ahead;
         let sender_disk = sim_disk(99);
         let sender = shared(&sender_disk);
-        sender.create_dir_all(&checkpoint_dir()).await.expect("the sender is healthy");
+        sender.create_dir_all(&checkpoint_dir()).await.unwrap();
 
         let disk = shared(&self.disk);
         let id = next_numbers(&*disk, &checkpoint_dir(), 0, None).await?.file;
@@ -237,10 +237,9 @@ impl Member {
             |_, _| {},
         )
         .await;
-        let meta = file.expect("the sender is healthy").expect("there are records");
-        let bytes = sender_disk
-            .durable_bytes(&checkpoint_dir().join(format!("{id:016x}.run")))
-            .expect("it is synced");
+        let meta = file.unwrap().unwrap();
+        let bytes =
+            sender_disk.durable_bytes(&checkpoint_dir().join(format!("{id:016x}.run"))).unwrap();
 
         let mut receiver = DataFileReceiver::new(disk.clone(), &checkpoint_dir(), meta).await?;
         for piece in bytes.chunks(1000) {
@@ -283,7 +282,7 @@ impl Member {
             loop {
                 let next = scan.next().await.unwrap_or_else(|error| panic!("{context}: {error}"));
                 let Some(stored) = next else { break };
-                let value = file.value(stored.position).await.expect("it was just scanned");
+                let value = file.value(stored.position).await.unwrap();
                 assert_eq!(value, stored.record.value, "{context}");
                 found.push(stored.record);
             }
@@ -296,7 +295,7 @@ impl Member {
         found.retain(|record| !is_dead(record.main, compact));
         assert_eq!(found, alive, "{context}");
 
-        let leases = manifest.section("leases").expect("every checkpoint of this test has it");
+        let leases = manifest.section("leases").unwrap();
         assert_eq!(leases[..], manifest.applied_index.to_le_bytes(), "{context}");
     }
 }
@@ -329,18 +328,18 @@ fn operation_count() -> u64 {
 async fn check_further_steps(disk: &SimDisk, mut member: Member, context: &str) {
     for step in [Step::Append(3), Step::Checkpoint, Step::Rewrite, Step::Append(2)] {
         let done = member.step(step).await;
-        done.unwrap_or_else(|error| panic!("{context}: going on with {step:?}: {error}"));
+        done.unwrap_or_else(|error| panic!("{context}: continuing with {step:?}: {error}"));
     }
 
     let last = member.last_index;
     drop(member);
     disk.power_cut();
     let again = Member::recover(disk).await;
-    let again = again.unwrap_or_else(|error| panic!("{context}: after going on: {error}"));
+    let again = again.unwrap_or_else(|error| panic!("{context}: after further writes: {error}"));
     again.check(last, last, context).await;
 
-    let mut unfinished = disk.list(&checkpoint_dir()).await.expect("it is healthy");
-    unfinished.extend(disk.list(&root().join("member/wal")).await.expect("it is healthy"));
+    let mut unfinished = disk.list(&checkpoint_dir()).await.unwrap();
+    unfinished.extend(disk.list(&root().join("member/wal")).await.unwrap());
     assert!(unfinished.iter().all(|name| !name.ends_with(".tmp")), "{context}: {unfinished:?}");
 }
 
@@ -357,7 +356,7 @@ fn a_power_cut_at_any_operation_of_a_checkpoint_is_survived() {
             let disk = sim_disk(crash * SEEDS_PER_CRASH + seed);
             disk.arm_crash(crash);
             let (acked, in_flight) = block_on(run(&disk));
-            assert!(disk.has_crashed(), "{context}: did not happen");
+            assert!(disk.has_crashed(), "{context}: crash was not triggered");
             disk.power_cut();
 
             let member = block_on(Member::recover(&disk));
@@ -409,12 +408,12 @@ fn disk_after_workload() -> (SimDisk, u64) {
 #[test]
 fn recovery_falls_back_to_the_older_manifest_if_the_newest_is_corrupt() {
     let (disk, last) = disk_after_workload();
-    let names = block_on(disk.list(&checkpoint_dir())).expect("it is healthy");
+    let names = block_on(disk.list(&checkpoint_dir())).unwrap();
     let manifests: Vec<_> = names.iter().filter(|name| name.ends_with(".manifest")).collect();
     assert_eq!(manifests.len(), 2, "{names:?}");
     assert!(disk.rot(&checkpoint_dir().join(manifests[1]), 60, 2));
 
-    let member = block_on(Member::recover(&disk)).expect("the older one is continued");
+    let member = block_on(Member::recover(&disk)).expect("should use the older manifest");
     assert_eq!(member.last_index, last);
     block_on(member.check(last, last, "the newest manifest is corrupt"));
     block_on(check_further_steps(&disk, member, "the newest manifest is corrupt"));
@@ -427,17 +426,17 @@ fn recovery_rejects_a_gap_between_manifest_and_wal() {
     let (disk, _) = disk_after_workload();
 
     // The log releases entries that the older manifest needs.
-    let mut member = block_on(Member::recover(&disk)).expect("it is healthy");
-    let reached = member.checkpoint.as_ref().expect("there is one").manifest.applied_index;
-    block_on(member.step(Step::Append(40))).expect("it is healthy");
-    assert!(block_on(member.wal.release(reached)).expect("it is healthy") > 0);
+    let mut member = block_on(Member::recover(&disk)).unwrap();
+    let reached = member.checkpoint.as_ref().unwrap().manifest.applied_index;
+    block_on(member.step(Step::Append(40))).unwrap();
+    assert!(block_on(member.wal.release(reached)).unwrap() > 0);
     drop(member);
 
-    let newest = block_on(Manifest::sequences(&disk, &checkpoint_dir())).expect("it is healthy")[0];
+    let newest = block_on(Manifest::sequences(&disk, &checkpoint_dir())).unwrap()[0];
     disk.kill();
     assert!(disk.rot(&checkpoint_dir().join(format!("{newest:016x}.manifest")), 60, 2));
 
-    let error = block_on(Member::recover(&disk)).map(drop).expect_err("nothing can be trusted");
+    let error = block_on(Member::recover(&disk)).map(drop).expect_err("recovery should fail");
     let text = error.to_string();
     assert!(text.contains(&format!("{newest:016x}.manifest")), "{text}");
 }
@@ -445,8 +444,8 @@ fn recovery_rejects_a_gap_between_manifest_and_wal() {
 #[test]
 fn a_flipped_bit_in_a_data_file_fails_its_verification() {
     let (disk, _) = disk_after_workload();
-    let member = block_on(Member::recover(&disk)).expect("it is healthy");
-    let checkpoint = member.checkpoint.as_ref().expect("there is one");
+    let member = block_on(Member::recover(&disk)).unwrap();
+    let checkpoint = member.checkpoint.as_ref().unwrap();
     let file = &checkpoint.files[0];
 
     assert!(disk.rot(&checkpoint_dir().join(format!("{:016x}.run", file.meta().id)), 100, 0));
@@ -459,11 +458,11 @@ fn a_flipped_bit_in_a_data_file_fails_its_verification() {
 #[test]
 fn wal_ending_before_a_local_checkpoint_is_rejected() {
     let (disk, last) = disk_after_workload();
-    let mut member = block_on(Member::recover(&disk)).expect("it is healthy");
+    let mut member = block_on(Member::recover(&disk)).unwrap();
     let mut manifest = member.manifest();
     manifest.applied_index = last + 10;
     manifest.sections = vec![];
-    block_on(member.store_manifest(manifest)).expect("it is healthy");
+    block_on(member.store_manifest(manifest)).unwrap();
     drop(member);
 
     let error = block_on(Member::recover(&disk)).map(drop).expect_err("the log lost entries");
@@ -475,28 +474,28 @@ fn wal_ending_before_a_local_checkpoint_is_rejected() {
 #[test]
 fn recovery_discards_a_log_that_conflicts_with_an_installed_snapshot() {
     let disk = sim_disk(2);
-    let mut member = block_on(Member::create(&disk)).expect("it is healthy");
+    let mut member = block_on(Member::create(&disk)).unwrap();
     let entries = (1..13).map(|index| entry(TERM, index)).collect();
     let hard_state = Some(HardState { term: TERM, vote: 1, commit: 0 });
     let batch = WalBatch { hard_state, entries, ..WalBatch::default() };
-    block_on(member.wal.append(&[batch])).expect("it is healthy");
+    block_on(member.wal.append(&[batch])).unwrap();
 
     let mut manifest = member.manifest();
     manifest.installed = true;
     manifest.applied_index = 7;
     manifest.applied_term = LATER_TERM;
-    block_on(member.store_manifest(manifest)).expect("it is healthy");
+    block_on(member.store_manifest(manifest)).unwrap();
     drop(member);
 
     // The crash came before the log was reset; entries 8 to 12 follow a different entry 7.
     disk.power_cut();
-    let dir = block_on(open_dir(&disk)).expect("nobody has it");
+    let dir = block_on(open_dir(&disk)).unwrap();
     for _ in 0..2 {
-        let recovered = block_on(checkpoint::recover(&dir, OPTIONS)).expect("it can be completed");
+        let recovered = block_on(checkpoint::recover(&dir, OPTIONS)).unwrap();
         assert_eq!(recovered.log.entries, vec![]);
         assert_eq!(recovered.wal.last_index(), 7);
         let HardState { term, vote, commit } = recovered.log.hard_state;
-        assert_eq!((term, vote, commit), (LATER_TERM, 0, 7), "a vote counts for its term only");
+        assert_eq!((term, vote, commit), (LATER_TERM, 0, 7), "vote should reset in a new term");
     }
 }
 
@@ -507,42 +506,43 @@ fn recovery_completes_a_snapshot_install_on_a_full_disk() {
     let mut resets_with_a_segment = 0;
     for bytes in (1500..1900).step_by(10) {
         let disk = sim_disk(2);
-        let mut member = block_on(Member::create(&disk)).expect("it is healthy");
+        let mut member = block_on(Member::create(&disk)).unwrap();
         for index in 1..=4 {
             let hard_state = Some(HardState { term: TERM, vote: 1, commit: index });
             let entries = vec![Entry { data: vec![1; bytes].into(), ..entry(TERM, index) }];
             let batch = WalBatch { hard_state, entries, restart: None };
-            block_on(member.wal.append(&[batch])).expect("it is healthy");
+            block_on(member.wal.append(&[batch])).unwrap();
         }
 
         let mut manifest = member.manifest();
         manifest.installed = true;
         manifest.applied_index = 500;
         manifest.applied_term = LATER_TERM;
-        block_on(member.store_manifest(manifest)).expect("it is healthy");
+        block_on(member.store_manifest(manifest)).unwrap();
         let segment = member.wal.end().0;
         drop(member);
         disk.power_cut();
 
-        let dir = block_on(open_dir(&disk)).expect("nobody has it");
+        let dir = block_on(open_dir(&disk)).unwrap();
         let capacity = disk.used_bytes();
         disk.set_faults(|faults| faults.capacity_bytes = capacity);
-        let recovered = block_on(checkpoint::recover(&dir, OPTIONS)).expect("the old log goes");
+        let recovered =
+            block_on(checkpoint::recover(&dir, OPTIONS)).expect("old WAL should be freed");
         assert_eq!(recovered.wal.last_index(), 500);
         resets_with_a_segment += usize::from(recovered.wal.end().0 > segment);
     }
 
-    assert!(resets_with_a_segment > 0, "no reset has needed space");
+    assert!(resets_with_a_segment > 0, "no reset needed a new segment");
 }
 
 #[test]
 fn two_processes_do_not_share_a_directory() {
     let disk = sim_disk(1);
     let first = block_on(open_dir(&disk)).map(drop);
-    first.expect("nobody has it");
+    first.unwrap();
 
-    let held = block_on(open_dir(&disk)).expect("the first one let go");
-    let refused = block_on(open_dir(&disk)).map(drop).expect_err("it is held");
+    let held = block_on(open_dir(&disk)).expect("lock should have been released");
+    let refused = block_on(open_dir(&disk)).map(drop).expect_err("directory should be locked");
     assert!(matches!(refused, StorageError::Locked { .. }), "{refused}");
     drop(held);
 }
@@ -552,8 +552,8 @@ fn two_processes_do_not_share_a_directory() {
 fn directory_with_checkpoints_but_no_wal_is_rejected() {
     let (disk, _) = disk_after_workload();
     let wal_dir = root().join("member/wal");
-    for name in block_on(disk.list(&wal_dir)).expect("it is healthy") {
-        block_on(disk.remove(&wal_dir.join(name))).expect("it is healthy");
+    for name in block_on(disk.list(&wal_dir)).unwrap() {
+        block_on(disk.remove(&wal_dir.join(name))).unwrap();
     }
 
     let error = block_on(Member::recover(&disk)).map(drop).expect_err("the log is gone");

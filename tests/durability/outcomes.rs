@@ -214,7 +214,7 @@ async fn start(disk: &MemDisk, fault: &Arc<Fault>) -> Server {
         recorder: Arc::new(NoRecorder),
     };
 
-    let server = Server::start(config, env).await.expect("it starts");
+    let server = Server::start(config, env).await.unwrap();
     server.ready().await;
     server
 }
@@ -249,11 +249,11 @@ fn shows(member: &Handle, outcome: &str) -> bool {
     match outcome {
         "stop" => is_stopped_by_disk(member),
         "refuse writes" => {
-            let status = member.maintenance.status(&Caller::anonymous()).expect("a status");
+            let status = member.maintenance.status(&Caller::anonymous()).unwrap();
             status.errors.iter().any(|error| error.contains("is full"))
         }
         "retry" | "repair" | "ignore" => true,
-        other => panic!("{other:?} is no outcome"),
+        other => panic!("unknown outcome {other:?}"),
     }
 }
 
@@ -267,16 +267,16 @@ async fn check_cell(failure: Failure, outcome: &str) {
 
     // The reserve is removed, so that the member must create it again under the fault.
     let reserve = Path::new("/m/member/reserve");
-    eventually_async(TIMEOUT, &format!("{cell}: a reserve"), async || {
-        disk.exists(reserve).await.expect("in memory")
+    eventually_async(TIMEOUT, &format!("{cell}: the reserve exists"), async || {
+        disk.exists(reserve).await.unwrap()
     })
     .await;
     fault.set(Some(failure));
-    disk.remove(reserve).await.expect("it is there");
+    disk.remove(reserve).await.unwrap();
 
     let done = Arc::new(AtomicU64::new(0));
     let worker = tokio::spawn(put_and_checkpoint(handle.clone(), done.clone()));
-    eventually_async(TIMEOUT, &format!("{cell}: it shows"), async || {
+    eventually_async(TIMEOUT, &format!("{cell}: the outcome is observed"), async || {
         fault.hits.load(Ordering::Relaxed) > 0 && shows(&handle, outcome)
     })
     .await;
@@ -286,21 +286,21 @@ async fn check_cell(failure: Failure, outcome: &str) {
         fault.set(None);
     }
     let before = done.load(Ordering::Relaxed);
-    eventually_async(TIMEOUT, &format!("{cell}: it goes on"), async || {
+    eventually_async(TIMEOUT, &format!("{cell}: the member resumes or stops"), async || {
         let has_progressed = done.load(Ordering::Relaxed) > before + 1;
         let is_intact = handle.internals.files.corruption.files() == 0;
         (has_progressed && is_intact) || is_stopped_by_disk(&handle)
     })
     .await;
-    assert_eq!(is_stopped_by_disk(&handle), outcome == "stop", "{cell}: the end");
+    assert_eq!(is_stopped_by_disk(&handle), outcome == "stop", "{cell}: wrong final state");
     worker.abort();
     server.stop();
 
     let server = start(&disk, &Arc::default()).await;
     for number in 0..done.load(Ordering::Relaxed) {
         let range = RangeRequest { key: number.to_string().into(), ..Default::default() };
-        let read = server.handle().kv.range(&Caller::anonymous(), range).await.expect("a read");
-        assert_eq!(read.kvs[0].value, value(number), "{cell}: a value");
+        let read = server.handle().kv.range(&Caller::anonymous(), range).await.unwrap();
+        assert_eq!(read.kvs[0].value, value(number), "{cell}: wrong value");
     }
     server.stop();
 }
@@ -312,7 +312,7 @@ async fn every_disk_error_has_its_documented_outcome() {
     let page = include_str!("../../docs/internals/storage-format.md");
     let table = page.lines().skip_while(|line| !line.starts_with("| operation | full")).skip(2);
     let rows: Vec<&str> = table.take_while(|line| line.starts_with('|')).collect();
-    assert_eq!(rows.len(), ROWS.len(), "each row has a test");
+    assert_eq!(rows.len(), ROWS.len(), "each table row should have a test");
 
     let mut checks = Vec::new();
     for (row, (name, operations)) in rows.into_iter().zip(ROWS) {

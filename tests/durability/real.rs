@@ -14,14 +14,14 @@ struct Scratch(PathBuf);
 impl Scratch {
     fn new(name: &str) -> Scratch {
         let path = std::env::temp_dir().join(format!("detcd-{name}-{}", std::process::id()));
-        std::fs::create_dir_all(&path).expect("the temporary directory is writable");
+        std::fs::create_dir_all(&path).unwrap();
         Scratch(path)
     }
 }
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        std::fs::remove_dir_all(&self.0).expect("it was made by this test");
+        std::fs::remove_dir_all(&self.0).unwrap();
     }
 }
 
@@ -64,7 +64,7 @@ async fn real_disk_satisfies_the_disk_and_file_contracts() {
 
     disk.remove(&dir.join("y")).await.unwrap();
     assert!(!disk.exists(&dir.join("y")).await.unwrap());
-    assert_eq!(file.len().await.unwrap(), 50, "who has it open can still read it");
+    assert_eq!(file.len().await.unwrap(), 50, "open handle should outlive the removal");
     assert_eq!(disk.open(&path).await.err().unwrap().kind(), io::ErrorKind::NotFound);
 }
 
@@ -108,7 +108,7 @@ async fn background_removal_never_deletes_a_newer_file() {
 
     for _ in 0..200 {
         disk.remove_later(&path);
-        disk.create(&path).await.expect("the older file is gone");
+        disk.create(&path).await.expect("older file should be removed first");
         assert!(disk.exists(&path).await.unwrap());
     }
 }

@@ -34,8 +34,8 @@ fn history() -> impl Iterator<Item = (u64, u64)> {
 }
 
 fn open(disk: &SimDisk) -> (DataDir, VoteFiles) {
-    let dir = block_on(DataDir::open(shared(disk), Path::new("/data"))).expect("it opens");
-    let votes = block_on(VoteFiles::open(shared(disk), &dir.beside_wal())).expect("they open");
+    let dir = block_on(DataDir::open(shared(disk), Path::new("/data"))).unwrap();
+    let votes = block_on(VoteFiles::open(shared(disk), &dir.beside_wal())).unwrap();
     (dir, votes)
 }
 
@@ -78,7 +78,7 @@ fn start(disk: &SimDisk) -> Option<Loss> {
     let recovered = block_on(dir.check_log(&votes)).and_then(|_| block_on(recover(&dir, OPTIONS)));
     let found = match recovered {
         Err(error) if error.is_damage() => {
-            let salvage = block_on(Salvage::read(&dir, &votes)).ok()?.expect("it has an owner");
+            let salvage = block_on(Salvage::read(&dir, &votes)).ok()?.unwrap();
             let loss = salvage.loss.max(salvage.earlier_loss);
             block_on(salvage.write(&dir, &mut votes, loss, OPTIONS)).ok()?;
             block_on(recover(&dir, OPTIONS)).ok()?
@@ -86,7 +86,7 @@ fn start(disk: &SimDisk) -> Option<Loss> {
         found => found.ok()?,
     };
 
-    let vote = votes.get().expect("a vote");
+    let vote = votes.get().unwrap();
     check_salvaged(&found.log, &vote);
     Some(vote.loss)
 }
@@ -108,7 +108,7 @@ fn once_had(entries: &[Entry]) -> bool {
 
 /// Checks that the member once had this log, and that the recorded loss covers all that it lacks.
 fn check_salvaged(log: &WalState, vote: &Vote) {
-    assert!(once_had(&log.entries), "it never had {:?}", log.entries);
+    assert!(once_had(&log.entries), "the log never contained {:?}", log.entries);
 
     let last = log.entries.last().map(|entry| (entry.term, entry.index));
     match vote.loss {
@@ -133,8 +133,8 @@ fn losses(
     for (path, offset) in places {
         let (disk, _) = member_disk(1);
         assert!(damage(&disk, &path, offset), "no byte {offset} in {path:?}");
-        losses.push(start(&disk).unwrap_or_else(|| panic!("no start: {offset} of {path:?}")));
-        assert_eq!(start(&disk), losses.last().copied(), "the second start");
+        losses.push(start(&disk).unwrap_or_else(|| panic!("startup failed: {offset} of {path:?}")));
+        assert_eq!(start(&disk), losses.last().copied(), "loss changed after a restart");
     }
     losses.dedup();
     losses
@@ -155,8 +155,8 @@ fn the_loss_from_a_flipped_bit_depends_on_its_place_in_the_log() {
     let found = losses(log_offsets(11), |disk, path, offset| disk.rot(path, offset, 1));
 
     // A segment header holds no information that the surrounding batches lack.
-    let (covered, after) = found.split_first().expect("many bytes");
-    let (tail, holes) = after.split_last().expect("several outcomes");
+    let (covered, after) = found.split_first().unwrap();
+    let (tail, holes) = after.split_last().unwrap();
     assert_eq!((*covered, *tail), (Loss::None, Loss::Unknown));
     assert!(holes.contains(&KNOWN_LOSS) && !holes.contains(&Loss::Unknown), "{found:?}");
 }
@@ -241,7 +241,7 @@ fn vote_files_reveal_wal_truncation() {
     block_on(votes.store(Vote { term: 4, end, ..votes.get().unwrap() })).unwrap();
 
     assert!(disk.cut(&extents.last().unwrap().path, 512));
-    let wal = block_on(recover(&dir, OPTIONS)).expect("it looks whole").wal;
+    let wal = block_on(recover(&dir, OPTIONS)).expect("truncated WAL should look intact").wal;
     assert!(votes.check_end(&wal).is_err_and(|error| error.is_damage()));
     assert_eq!(block_on(Salvage::read(&dir, &votes)).unwrap().unwrap().loss, Loss::Unknown);
 }

@@ -24,7 +24,7 @@ fn wal_dir() -> PathBuf {
 }
 
 fn create_wal(disk: &SimDisk) -> Wal {
-    block_on(Wal::create(shared(disk), &wal_dir(), METADATA, OPTIONS)).expect("the disk is healthy")
+    block_on(Wal::create(shared(disk), &wal_dir(), METADATA, OPTIONS)).unwrap()
 }
 
 /// Opens the log, and reads the entries after a checkpoint.
@@ -192,15 +192,14 @@ async fn check_recovery(
     in_flight: Option<Model>,
     context: &str,
 ) -> Model {
-    if !Wal::exists(&disk.clone(), &wal_dir()).await.expect("the directory can be listed") {
+    if !Wal::exists(&disk.clone(), &wal_dir()).await.unwrap() {
         assert!(acked.is_none(), "{context}: the log is gone");
         let created = Wal::create(shared(disk), &wal_dir(), METADATA, OPTIONS).await;
-        created.unwrap_or_else(|error| panic!("{context}: making the log again: {error}"));
+        created.unwrap_or_else(|error| panic!("{context}: recreating the log: {error}"));
         return Model::default();
     }
 
-    let checkpoint_index =
-        in_flight.as_ref().or(acked.as_ref()).expect("a log was begun").checkpoint_index;
+    let checkpoint_index = in_flight.as_ref().or(acked.as_ref()).unwrap().checkpoint_index;
     let mut acked = acked.unwrap_or_default();
     // The newer checkpoint exists, but the log may still be as before.
     acked.checkpoint_index = checkpoint_index;
@@ -215,14 +214,14 @@ async fn check_recovery(
 
 /// Appends `count` entries after the recovered ones, and reads all of them after a power cut.
 async fn check_further_appends(disk: &SimDisk, mut model: Model, count: u64, context: &str) {
-    let (mut wal, is_equal) = open_and_compare(disk, &model).await.expect("it was opened before");
-    assert!(is_equal, "{context}: a second opening says something else");
+    let (mut wal, is_equal) = open_and_compare(disk, &model).await.unwrap();
+    assert!(is_equal, "{context}: log changed after reopening");
 
     let term = model.hard_state.term + 1;
     if wal.last_index() < model.checkpoint_index {
         // The crash came between the checkpoint and the reset, so recovery repeats the reset.
         let state = HardState { term, vote: 0, commit: model.checkpoint_index };
-        wal.reset(model.checkpoint_index, term, state).await.expect("the disk is healthy");
+        wal.reset(model.checkpoint_index, term, state).await.unwrap();
         model.hard_state = state;
     }
 
@@ -231,15 +230,15 @@ async fn check_further_appends(disk: &SimDisk, mut model: Model, count: u64, con
         let entries = vec![entry(term, index, 600)];
         let batches = vec![batch(Some((term, 3, model.hard_state.commit)), entries)];
         model.step(&Step::Append(batches.clone()));
-        wal.append(&batches).await.unwrap_or_else(|error| panic!("{context}: going on: {error}"));
+        wal.append(&batches).await.unwrap_or_else(|error| panic!("{context}: appending: {error}"));
     }
 
     drop(wal);
     disk.power_cut();
     let reopened = open_and_compare(disk, &model).await;
     let (_, is_equal) =
-        reopened.unwrap_or_else(|error| panic!("{context}: after going on: {error}"));
-    assert!(is_equal, "{context}: what was appended after the crash is not there");
+        reopened.unwrap_or_else(|error| panic!("{context}: after further writes: {error}"));
+    assert!(is_equal, "{context}: entries appended after the crash are missing");
 }
 
 /// The number of disk operations of the workload.
@@ -264,7 +263,7 @@ fn a_power_cut_at_any_operation_loses_nothing_acknowledged() {
             let disk = sim_disk(crash * SEEDS_PER_CRASH + seed);
             disk.arm_crash(crash);
             let (acked, in_flight) = block_on(run(&disk, &steps));
-            assert!(disk.has_crashed(), "{context}: did not happen");
+            assert!(disk.has_crashed(), "{context}: crash was not triggered");
             disk.power_cut();
             torn += disk.counters().torn_writes;
 
@@ -297,7 +296,7 @@ fn a_kill_at_any_operation_loses_nothing_acknowledged() {
                     disk.power_cut();
                     let again =
                         block_on(check_recovery(&disk, Some(found.clone()), None, &context));
-                    assert_eq!(found, again, "{context}: recovery counted on the page cache");
+                    assert_eq!(found, again, "{context}: recovery relied on the page cache");
                 }
                 block_on(check_further_appends(&disk, found, count, &context));
             }
@@ -344,7 +343,7 @@ fn synced_log(steps: &[Step]) -> (SimDisk, Model) {
     let (model, in_flight) = block_on(run(&disk, steps));
     assert!(in_flight.is_none());
     disk.power_cut();
-    (disk, model.expect("the log was made"))
+    (disk, model.unwrap())
 }
 
 /// Flips a bit in each byte of each segment in turn. Either the log reads as before, or opening it
@@ -352,20 +351,20 @@ fn synced_log(steps: &[Step]) -> (SimDisk, Model) {
 #[test]
 fn a_flipped_bit_anywhere_is_detected_or_harmless() {
     let (pristine, model) = synced_log(&workload());
-    let files = block_on(pristine.list(&wal_dir())).expect("the log is there");
+    let files = block_on(pristine.list(&wal_dir())).unwrap();
 
     let mut detected = 0;
     let mut harmless = 0;
     for name in &files {
         let path = wal_dir().join(name);
-        let length = block_on(pristine.file_len(&path)).expect("it is there");
+        let length = block_on(pristine.file_len(&path)).unwrap();
         for offset in 0..length {
             let disk = pristine.durable_image();
             assert!(disk.rot(&path, offset, (offset % 8) as u8));
 
             match block_on(open_and_compare(&disk, &model)) {
                 Ok((_, is_equal)) => {
-                    assert!(is_equal, "byte {offset} of {name} flipped: another log is read");
+                    assert!(is_equal, "byte {offset} of {name} flipped: log contents differ");
                     harmless += 1;
                 }
                 Err(error) => {
@@ -383,7 +382,8 @@ fn a_flipped_bit_anywhere_is_detected_or_harmless() {
 
 /// The lengths of the segments, oldest first.
 fn segment_lengths(disk: &SimDisk) -> Vec<usize> {
-    let names = disk.list(&wal_dir()).now_or_never().expect("it takes no time").unwrap();
+    let names =
+        disk.list(&wal_dir()).now_or_never().expect("simulated disk should not block").unwrap();
     names.iter().map(|name| disk.durable_bytes(&wal_dir().join(name)).unwrap().len()).collect()
 }
 
@@ -458,7 +458,7 @@ fn torn_last_batch_is_truncated_but_torn_earlier_batch_is_rejected() {
         let disk = tear(&disk, &path, &second_write, missing);
         let opened = block_on(open_and_compare(&disk, &only_first));
         let (_, is_equal) = opened.unwrap_or_else(|error| panic!("tear {missing:b}: {error}"));
-        assert!(is_equal, "tear {missing:b}: another log is read");
+        assert!(is_equal, "tear {missing:b}: log contents differ");
     }
 
     let first_write = SECTOR_BYTES..boundary;
@@ -475,23 +475,20 @@ fn torn_last_batch_is_truncated_but_torn_earlier_batch_is_rejected() {
 #[test]
 fn open_rest_reads_all_entries_without_a_checkpoint() {
     let steps = workload();
-    let reset =
-        steps.iter().position(|step| matches!(step, Step::Reset { .. })).expect("one of them");
+    let reset = steps.iter().position(|step| matches!(step, Step::Reset { .. })).unwrap();
 
     // After a release, only the index of that position is known.
     let (disk, model) = synced_log(&steps[..reset]);
-    let (_, state, base) =
-        block_on(Wal::open_rest(shared(&disk), &wal_dir(), OPTIONS)).expect("it is whole");
+    let (_, state, base) = block_on(Wal::open_rest(shared(&disk), &wal_dir(), OPTIONS)).unwrap();
     assert!(base.index > 0 && base.index <= model.checkpoint_index, "{base:?}");
-    assert_eq!(base.term, None, "the entry before was released");
+    assert_eq!(base.term, None, "the term of a released entry should be unknown");
     assert_eq!(state.entries[0].index, base.index + 1);
     assert!(state.entries.ends_with(&model.entries));
     assert_eq!(state.hard_state, model.hard_state);
 
     // After a reset, its term is known too.
     let (disk, model) = synced_log(&steps[..reset + 2]);
-    let (_, state, base) =
-        block_on(Wal::open_rest(shared(&disk), &wal_dir(), OPTIONS)).expect("it is whole");
+    let (_, state, base) = block_on(Wal::open_rest(shared(&disk), &wal_dir(), OPTIONS)).unwrap();
     assert_eq!(base, Base { index: 30, term: Some(4) });
     assert_eq!((state.entries, state.hard_state), (model.entries, model.hard_state));
 }
@@ -502,10 +499,10 @@ fn missing_committed_entry_is_an_error_unless_checkpointed() {
     let (disk, _) = synced_log(&steps);
 
     // The log ends at entry 3, but says that entry 4 is committed.
-    let (mut wal, _) = open_wal(&disk, 0).expect("it is healthy");
+    let (mut wal, _) = open_wal(&disk, 0).unwrap();
     let hard_state = HardState { term: 1, vote: 1, commit: 4 };
     let false_commit = WalBatch { hard_state: Some(hard_state), ..WalBatch::default() };
-    block_on(wal.append(&[false_commit])).expect("the disk is healthy");
+    block_on(wal.append(&[false_commit])).unwrap();
     drop(wal);
 
     let opened = open_wal(&disk, 0);
@@ -514,7 +511,7 @@ fn missing_committed_entry_is_an_error_unless_checkpointed() {
 
     // A checkpoint that contains the entry is sufficient too.
     let opened = open_wal(&disk, 4);
-    assert_eq!(opened.expect("the checkpoint holds it").1.entries, vec![]);
+    assert_eq!(opened.expect("checkpoint should cover the entry").1.entries, vec![]);
 }
 
 /// A reset to index 30 may record commit index 33 for entries that arrive in the next batch. After
@@ -525,13 +522,13 @@ fn a_log_that_ends_at_a_reset_opens_although_its_commit_index_is_higher() {
         Step::Reset { index: 30, term: 4, hard_state: HardState { term: 4, vote: 0, commit: 33 } };
     let (disk, model) = synced_log(&[reset]);
     let (mut wal, is_equal) =
-        block_on(open_and_compare(&disk, &model)).expect("nothing promised is gone");
+        block_on(open_and_compare(&disk, &model)).expect("no acknowledged entry should be missing");
     assert!(is_equal && wal.last_index() == 30);
 
     let next = batch(Some((5, 0, 30)), vec![entry(5, 31, 100)]);
-    block_on(wal.append(&[next])).expect("the disk is healthy");
+    block_on(wal.append(&[next])).unwrap();
     drop(wal);
-    let (wal, _) = block_on(open_and_compare(&disk, &model)).expect("it goes on");
+    let (wal, _) = block_on(open_and_compare(&disk, &model)).unwrap();
     assert_eq!(wal.last_index(), 31);
 }
 
@@ -542,13 +539,12 @@ fn a_release_leaves_an_entry_that_is_known_to_be_committed() {
     let steps = (3..20).map(|index| append(Some((1, 1, 4)), vec![entry(1, index, 600)]));
     let (disk, _) = synced_log(&steps.collect::<Vec<_>>());
 
-    let (mut wal, _) = open_wal(&disk, 0).expect("it is healthy");
+    let (mut wal, _) = open_wal(&disk, 0).unwrap();
     assert!(wal.segment_count() > 3);
-    assert!(block_on(wal.release(19)).expect("it is healthy") > 0);
+    assert!(block_on(wal.release(19)).unwrap() > 0);
     drop(wal);
 
-    let (_, log, base) =
-        block_on(Wal::open_rest(shared(&disk), &wal_dir(), OPTIONS)).expect("it is whole");
+    let (_, log, base) = block_on(Wal::open_rest(shared(&disk), &wal_dir(), OPTIONS)).unwrap();
     assert_eq!((base.term, log.hard_state.commit), (None, 4));
     assert_eq!(log.entries[0].index, 4);
 }
@@ -577,16 +573,16 @@ fn recovery_after_a_failed_fsync_relies_only_on_durable_data() {
         let disk = sim_disk(seed);
         let (done, next) = steps.split_at(seed as usize % steps.len());
         let (acked, _) = block_on(run(&disk, done));
-        let acked = acked.expect("the disk is healthy");
+        let acked = acked.unwrap();
 
         // The next step's fsync fails, and the process dies.
         let opened = open_wal(&disk, acked.checkpoint_index);
-        let (mut wal, _) = opened.expect("the disk is healthy");
+        let (mut wal, _) = opened.unwrap();
         let mut in_flight = acked.clone();
         disk.set_faults(|faults| faults.sync_error_per_mille = 1000);
         if let Step::Append(batches) = &next[0] {
             in_flight.step(&next[0]);
-            block_on(wal.append(batches)).expect_err("the sync fails");
+            block_on(wal.append(batches)).expect_err("fsync should fail");
         }
         drop(wal);
         disk.kill();
@@ -614,7 +610,7 @@ fn torn_batch_hidden_by_the_page_cache_is_truncated() {
         let disk = sim_disk(seed);
         let mut wal = create_wal(&disk);
         disk.arm_crash_on(DiskOperation::SyncBegin, ".wal", 0);
-        block_on(wal.append(&long)).expect_err("the power fails");
+        block_on(wal.append(&long)).expect_err("power cut should fail the append");
         disk.power_cut();
 
         // The first recovery fails to sync.
@@ -625,10 +621,10 @@ fn torn_batch_hidden_by_the_page_cache_is_truncated() {
         // The second succeeds, and a shorter batch follows.
         disk.set_faults(|faults| faults.sync_error_per_mille = 0);
         let opened = open_wal(&disk, 0);
-        let (mut wal, state) = opened.expect("the disk is healthy");
+        let (mut wal, state) = opened.unwrap();
         let next = state.entries.len() as u64 + 1;
         let short = batch(Some((2, 1, 0)), vec![entry(2, next, 10)]);
-        block_on(wal.append(&[short])).expect("the disk is healthy");
+        block_on(wal.append(&[short])).unwrap();
 
         disk.power_cut();
         let opened = open_wal(&disk, 0);
@@ -655,11 +651,11 @@ fn a_full_disk_leaves_the_log_as_it_was() {
     assert!(matches!(error, StorageError::NoSpace { .. }), "{error}");
 
     disk.set_faults(|faults| faults.capacity_bytes = u64::MAX);
-    block_on(wal.append(&one_entry(1, index, 600))).expect("there is space again");
+    block_on(wal.append(&one_entry(1, index, 600))).unwrap();
 
     drop(wal);
     disk.power_cut();
-    let (_, state) = open_wal(&disk, 0).expect("healthy");
+    let (_, state) = open_wal(&disk, 0).unwrap();
     assert_eq!(state.entries.last().map(|entry| entry.index), Some(index));
     assert_eq!(state.entries.len() as u64, index);
 }
@@ -687,28 +683,27 @@ fn only_the_same_batch_can_be_retried_after_enospc_within_a_segment() {
         drop(wal);
         disk.power_cut();
         let opened = open_wal(&disk, 0);
-        assert_eq!(opened.expect("healthy").1.entries.len(), usize::from(repeats));
+        assert_eq!(opened.unwrap().1.entries.len(), usize::from(repeats));
     }
 }
 
 #[test]
 fn newer_segment_format_is_rejected_with_file_name_and_version() {
     let (disk, model) = synced_log(&workload());
-    let name = block_on(disk.list(&wal_dir())).expect("the log is there").remove(0);
+    let name = block_on(disk.list(&wal_dir())).unwrap().remove(0);
     let path: &Path = &wal_dir().join(&name);
-    let file = block_on(disk.open(path)).expect("it is there");
+    let file = block_on(disk.open(path)).unwrap();
 
     // A different version with the old header checksum is just corruption.
-    block_on(file.write_at(8, &9u32.to_le_bytes())).expect("the disk is healthy");
+    block_on(file.write_at(8, &9u32.to_le_bytes())).unwrap();
     let damage = block_on(open_and_compare(&disk, &model)).map(drop).expect_err("a bad checksum");
     assert!(damage.is_damage(), "{damage}");
 
     // With a matching checksum, the segment must come from a later release.
     let mut header = [0; 508];
-    block_on(file.read_at(0, &mut header)).expect("the disk is healthy");
-    block_on(file.write_at(508, &crc32c::crc32c(&header).to_le_bytes()))
-        .expect("the disk is healthy");
+    block_on(file.read_at(0, &mut header)).unwrap();
+    block_on(file.write_at(508, &crc32c::crc32c(&header).to_le_bytes())).unwrap();
     let opened = block_on(open_and_compare(&disk, &model)).map(drop);
-    let error = opened.expect_err("version 9 is not ours").to_string();
+    let error = opened.expect_err("version 9 should be unsupported").to_string();
     assert!(error.contains("version 9") && error.contains(&name), "{error}");
 }

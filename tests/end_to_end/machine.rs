@@ -94,7 +94,7 @@ impl Machine {
     pub(crate) async fn soon<T>(&self, what: &str, work: impl Future<Output = T>) -> T {
         self.within(SERVER_TIMEOUT, work)
             .await
-            .unwrap_or_else(|| panic!("not within {SERVER_TIMEOUT:?}: {what}"))
+            .unwrap_or_else(|| panic!("timed out after {SERVER_TIMEOUT:?} waiting for {what}"))
     }
 
     /// Starts the member with the data in a directory, and waits until it has applied its log.
@@ -114,18 +114,18 @@ impl Machine {
             recorder: Arc::new(NoRecorder),
         };
 
-        let started = self.soon("a start", Server::start(config, env)).await;
-        let server = started.unwrap_or_else(|error| panic!("{dir} does not start: {error}"));
-        self.soon("a member that is ready", server.ready()).await;
+        let started = self.soon("startup", Server::start(config, env)).await;
+        let server = started.unwrap_or_else(|error| panic!("failed to start from {dir}: {error}"));
+        self.soon("readiness", server.ready()).await;
 
         // Entries after a checkpoint are applied later.
         let barrier = self.soon("a read", server.handle().consensus.linearizable_barrier()).await;
-        barrier.expect("a member alone always leads");
+        barrier.expect("a single member should always be leader");
         server
     }
 
     pub(crate) async fn stop(&self, server: Server) {
-        self.soon("a stop", async { server.stop() }).await;
+        self.soon("shutdown", async { server.stop() }).await;
         // The server's tasks exit when next polled, releasing the directory lock.
         self.within(CLOCK_STEP, std::future::pending::<()>()).await;
     }
@@ -142,13 +142,13 @@ impl Machine {
         // A gRPC frame: not compressed, the length, and the message.
         let mut frame = BytesMut::new();
         frame.put_u8(0);
-        frame.put_u32(u32::try_from(message.len()).expect("a message is short"));
+        frame.put_u32(u32::try_from(message.len()).unwrap());
         frame.put_slice(message);
 
         let body = Body::new(Full::new(frame.freeze()));
         let request = http::Request::builder().method("POST").uri(path);
         let request = request.header("content-type", "application/grpc").body(body);
-        let request = request.expect("a path and a body make a request");
+        let request = request.unwrap();
 
         let reply = async {
             let response = respond(&services, request).await;
@@ -156,7 +156,7 @@ impl Machine {
             let body = body.collect().await?;
             let status = Status::from_header_map(&head.headers);
             let status = status.or_else(|| Status::from_header_map(body.trailers()?));
-            match status.expect("every response has a status") {
+            match status.unwrap() {
                 status if status.code() == tonic::Code::Ok => Ok(body.to_bytes().split_off(5)),
                 status => Err(status),
             }
@@ -179,7 +179,7 @@ impl Machine {
         // Append an entry after the checkpoint so that its hash is available after the restart.
         let caller = Caller::anonymous();
         let request = handle.maintenance.alarm(&caller, AlarmRequest::default());
-        self.soon("a response", request).await.expect("alarms always get a response");
+        self.soon("a response", request).await.unwrap();
 
         let before = state_of(&server);
         self.stop(server).await;
@@ -191,24 +191,13 @@ impl Machine {
 
     async fn back_up_and_restore(&self, server: Server) {
         let revision = server.handle().state.revision();
-        let hash = server
-            .handle()
-            .state
-            .read()
-            .store
-            .hash_kv(revision)
-            .expect("the revision is the newest");
+        let hash = server.handle().state.read().store.hash_kv(revision).unwrap();
 
-        let mut pieces = server
-            .handle()
-            .maintenance
-            .backup(&Caller::anonymous())
-            .await
-            .expect("nobody else takes one");
+        let mut pieces = server.handle().maintenance.backup(&Caller::anonymous()).await.unwrap();
         let file = async {
             let mut file = Vec::new();
             while let Some(piece) = pieces.recv().await {
-                file.extend_from_slice(&piece.expect("memory does not fail").bytes);
+                file.extend_from_slice(&piece.unwrap().bytes);
             }
             file
         };
@@ -218,7 +207,7 @@ impl Machine {
         let path = Path::new("/backup.db");
         self.disk.set_contents(path, file);
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
-        let backup = BackupFile::open(&*disk, path, false).await.expect("a whole backup");
+        let backup = BackupFile::open(&*disk, path, false).await.unwrap();
 
         let ServerConfig { name, initial_cluster, initial_cluster_token, .. } =
             ServerConfig::default();
@@ -233,11 +222,10 @@ impl Machine {
             bump_revision: None,
         };
         let restored = self.soon("a restore", restore(disk, &backup, &options)).await;
-        restored.expect("a backup can be restored");
+        restored.expect("backup should be restorable");
 
         let server = self.start("/restored").await;
-        let restored_hash =
-            server.handle().state.read().store.hash_kv(revision).expect("the revision is there");
+        let restored_hash = server.handle().state.read().store.hash_kv(revision).unwrap();
         assert_eq!(restored_hash, hash, "from a backup");
         self.stop(server).await;
     }

@@ -26,9 +26,9 @@ use tonic::{Code, Status};
 fn on_a_short_stack(future: impl Future<Output = ()> + Send + 'static) {
     let thread = std::thread::Builder::new().stack_size(2 << 20).spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        runtime.expect("a runtime").block_on(future);
+        runtime.unwrap().block_on(future);
     });
-    thread.expect("a thread").join().expect("nothing panics");
+    thread.unwrap().join().unwrap();
 }
 
 /// Encodes a protobuf field that contains a message.
@@ -49,7 +49,7 @@ fn nested_txn(depth: usize) -> Vec<u8> {
 
 async fn status_of(machine: &Machine, server: &Server, path: &str, message: &[u8]) -> Status {
     let response = machine.call(server, path, message).await;
-    response.expect("a response").err().unwrap_or_else(|| Status::ok(""))
+    response.unwrap().err().unwrap_or_else(|| Status::ok(""))
 }
 
 /// Transactions nested deeper than 32, empty keys and the removal of member 0 get an error. The
@@ -99,7 +99,7 @@ fn inapplicable_requests_are_rejected() {
 async fn propose_unchecked(server: &Server, op: Op) {
     let id = 1;
     let data = request::encode(id, &Identity::Anonymous, op);
-    assert!(server.handle().internals.propose_unchecked(id, data).await, "the member runs");
+    assert!(server.handle().internals.propose_unchecked(id, data).await, "member has stopped");
 }
 
 fn put_empty_key(value: &'static str, lease: i64) -> Op {
@@ -115,7 +115,7 @@ fn invalid_entries_of_an_earlier_release_survive_every_recovery() {
         let server = machine.start("/data").await;
 
         let delete = Op::DeleteRange(pb::DeleteRangeRequest::default());
-        let txn = pb::TxnRequest::decode(&nested_txn(50)[..]).expect("the deepest that is read");
+        let txn = pb::TxnRequest::decode(&nested_txn(50)[..]).expect("maximum depth should decode");
         propose_unchecked(&server, Op::LeaseGrant(pb::LeaseGrantRequest { ttl: 9_000, id: 7 }))
             .await;
         for op in [
@@ -155,9 +155,9 @@ fn the_alarm_of_a_removed_member_is_cleared() {
 
         let url = vec!["http://127.0.0.1:1".to_string()];
         let added = machine.soon("a learner", handle.cluster.add(&caller, url, true)).await;
-        let (member, _) = added.expect("one learner may be added");
+        let (member, _) = added.unwrap();
         let removed = machine.soon("a removal", handle.cluster.remove(&caller, member.id)).await;
-        removed.expect("a learner may go");
+        removed.unwrap();
 
         let never_a_member = 7;
         for member_id in [never_a_member, member.id] {
@@ -167,7 +167,7 @@ fn the_alarm_of_a_removed_member_is_cleared() {
                 alarm: pb::AlarmType::Nospace.into(),
             };
             let raised = machine.soon("an alarm", handle.maintenance.alarm(&caller, request)).await;
-            raised.expect("anybody may raise one");
+            raised.unwrap();
         }
 
         let ended = async {
@@ -175,11 +175,11 @@ fn the_alarm_of_a_removed_member_is_cleared() {
                 tokio::task::yield_now().await;
             }
         };
-        machine.soon("the end of the alarm", ended).await;
+        machine.soon("the alarm to clear", ended).await;
         assert_eq!(
             members_with_alarm(&server).len(),
             1,
-            "the alarm for an id that never was a member is the client's"
+            "the alarm for an ID that was never a member should remain"
         );
         machine.stop(server).await;
     });
@@ -190,9 +190,9 @@ fn the_alarm_of_a_removed_member_is_cleared() {
 #[test]
 fn the_inputs_of_the_fuzz_corpus_survive_every_recovery() {
     let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus/fuzz_end_to_end");
-    let inputs = std::fs::read_dir(corpus).expect("inputs are kept");
+    let inputs = std::fs::read_dir(corpus).unwrap();
     for input in inputs {
-        let bytes = std::fs::read(input.expect("an entry").path()).expect("a file");
+        let bytes = std::fs::read(input.unwrap().path()).unwrap();
         on_a_short_stack(async move { end_to_end(&bytes).await });
     }
 }
@@ -249,8 +249,8 @@ fn fuzzed_txn() -> impl Strategy<Value = pb::TxnRequest> {
 
 /// Encodes a call as `machine::parse_calls` reads it.
 fn call(path: &str, message: Vec<u8>) -> Vec<u8> {
-    let number = CALLS.iter().position(|call| *call == path).expect("it is a call");
-    let length = u16::try_from(message.len()).expect("it is short").to_le_bytes();
+    let number = CALLS.iter().position(|call| *call == path).unwrap();
+    let length = u16::try_from(message.len()).unwrap().to_le_bytes();
     [&[number as u8], &length[..], &message].concat()
 }
 

@@ -27,7 +27,7 @@ impl Drop for AuditedMember {
 
 impl AuditedMember {
     async fn start(rules: &str) -> AuditedMember {
-        let dir = scratch_dir("audit").expect("a directory");
+        let dir = scratch_dir("audit").unwrap();
         let file = format!("--audit-log={}", dir.join("log").display());
         let cluster = start(1, &[&file, &format!("--audit-rules=writes:mark,{rules}")]);
         let root = Client::new(&cluster.endpoints()[0]).enable_auth().await;
@@ -39,8 +39,8 @@ impl AuditedMember {
         self.root.put("mark", "").await;
 
         let mut lines: Vec<Value> = Vec::new();
-        eventually_async(WAIT, "the mark is recorded", async || {
-            let text = std::fs::read_to_string(self.dir.join("log")).expect("it is there");
+        eventually_async(WAIT, "the marker put is audited", async || {
+            let text = std::fs::read_to_string(self.dir.join("log")).unwrap();
             let new = text.lines().skip(self.lines_read);
             lines = new.filter_map(|line| serde_json::from_str(line).ok()).collect();
             lines.last().is_some_and(|line| line["writes"][0] == "mark")
@@ -149,7 +149,7 @@ async fn rpcs_recorded_by(rule: &str) -> BTreeSet<String> {
     }
 
     let lines = member.new_lines().await;
-    lines.iter().map(|line| line["call"].as_str().expect("a call").to_string()).collect()
+    lines.iter().map(|line| line["call"].as_str().unwrap().to_string()).collect()
 }
 
 /// Checks the table of rules in `users.md`.
@@ -183,13 +183,13 @@ async fn only_the_keep_alives_that_fail_are_recorded() {
     member.new_lines().await;
 
     let (repeat, mut responses) = ann.open_repeatable("LeaseKeepAlive", json!({"ID": 7})).await;
-    responses.next().await.expect("the lease has no keys");
-    assert_eq!(member.new_lines().await.len(), 1, "only the opening of the stream");
+    responses.next().await.unwrap();
+    assert_eq!(member.new_lines().await.len(), 1, "only opening the stream should be audited");
 
     member.root.ok("Put", json!({"key": base64("/secret"), "lease": 7})).await;
     member.new_lines().await;
-    repeat.send(()).expect("the stream is open");
-    responses.next().await.expect_err("the key is not hers");
+    repeat.send(()).unwrap();
+    responses.next().await.expect_err("permission should be denied");
     let lines = member.new_lines().await;
     assert!(lines.len() == 1 && lines[0]["outcome"] == "PermissionDenied", "{lines:?}");
 }
@@ -200,9 +200,9 @@ async fn rpcs_up_to(log: &Path, text: &str) -> Vec<String> {
     eventually_async(WAIT, text, async || read().contains(text) && read().ends_with('\n')).await;
 
     let rpc_of = |line: &str| {
-        let line: Value = serde_json::from_str(line).expect("a line of JSON");
-        let call = line["call"].as_str().expect("a call");
-        call.split('/').nth(1).expect("a path").to_string()
+        let line: Value = serde_json::from_str(line).unwrap();
+        let call = line["call"].as_str().unwrap();
+        call.split('/').nth(1).unwrap().to_string()
     };
     read().lines().map(rpc_of).collect()
 }
@@ -211,12 +211,12 @@ async fn rpcs_up_to(log: &Path, text: &str) -> Vec<String> {
 /// permitted put. After the audit file is renamed, lines go to a new file.
 #[tokio::test]
 async fn default_rules_apply_and_a_renamed_audit_file_is_recreated() {
-    let dir = scratch_dir("audit").expect("a directory");
+    let dir = scratch_dir("audit").unwrap();
     let log = dir.join("log");
     let cluster = start(1, &[&format!("--audit-log={}", log.display())]);
     let root = Client::new(&cluster.endpoints()[0]).enable_auth().await;
     rpcs_up_to(&log, "Authenticate").await;
-    std::fs::rename(&log, dir.join("log.1")).expect("it is there");
+    std::fs::rename(&log, dir.join("log.1")).unwrap();
 
     let ann = root.sign_in("ann").await;
     ann.put("/own/a", "").await;
@@ -224,12 +224,12 @@ async fn default_rules_apply_and_a_renamed_audit_file_is_recreated() {
     root.ok("Alarm", json!({"action": "DEACTIVATE", "alarm": "NOSPACE"})).await;
 
     let key = json!({"key": base64("/secret")});
-    ann.call("Range", key.clone()).await.expect_err("it is not hers");
-    ann.with_token("made-up.1").call("DeleteRange", key).await.expect_err("it is no token");
+    ann.call("Range", key.clone()).await.expect_err("permission should be denied");
+    ann.with_token("made-up.1").call("DeleteRange", key).await.expect_err("token is invalid");
 
     let rpcs = rpcs_up_to(&log, "DeleteRange").await;
     assert_eq!(rpcs, ["Authenticate", "Alarm", "Range", "DeleteRange"]);
-    std::fs::remove_dir_all(dir).expect("it is ours");
+    std::fs::remove_dir_all(dir).unwrap();
 }
 
 /// Lock and Campaign write their key immediately and may then wait indefinitely, so they are
@@ -243,8 +243,8 @@ async fn queued_lock_or_campaign_is_recorded_before_it_completes() {
         let ann = member.root.sign_in("ann").await;
         let waiting = tokio::spawn(async move { ann.call(rpc, request).await });
 
-        eventually_async(WAIT, "it is recorded", async || {
-            let text = std::fs::read_to_string(member.dir.join("log")).expect("it is there");
+        eventually_async(WAIT, "the queued request is audited", async || {
+            let text = std::fs::read_to_string(member.dir.join("log")).unwrap();
             let mut lines =
                 text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
             lines.any(|line| {
@@ -259,7 +259,7 @@ async fn queued_lock_or_campaign_is_recorded_before_it_completes() {
 
         let key = if rpc == "Lock" { &held["key"] } else { &held["leader"]["key"] };
         member.root.ok("DeleteRange", json!({"key": key})).await;
-        waiting.await.expect("no panic").expect("it is her turn");
+        waiting.await.unwrap().expect("waiter should acquire the lock");
 
         let mut lines = member.new_lines().await;
         lines.retain(|line| line["user"] == "ann");

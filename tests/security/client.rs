@@ -68,10 +68,10 @@ pub(crate) struct Responses {
 impl Responses {
     /// The next response, or `Null` at the end.
     pub(crate) async fn next(&mut self) -> Result<Value, CallError> {
-        let next = tokio::time::timeout(TIMEOUT, self.stream.message()).await.expect("no hang");
+        let next = tokio::time::timeout(TIMEOUT, self.stream.message()).await.expect("timed out");
         let Some(bytes) = next? else { return Ok(Value::Null) };
-        let message = DynamicMessage::decode(self.method.output(), bytes).expect("a response");
-        let value = serde_json::to_value(message).expect("JSON");
+        let message = DynamicMessage::decode(self.method.output(), bytes).unwrap();
+        let value = serde_json::to_value(message).unwrap();
 
         // A watch rejection is reported in-stream.
         match value["cancelReason"].as_str() {
@@ -83,10 +83,10 @@ impl Responses {
 
 impl Client {
     pub(crate) fn new(url: &str) -> Client {
-        let pool = DescriptorPool::decode(detcd_proto::DESCRIPTORS).expect("descriptors");
+        let pool = DescriptorPool::decode(detcd_proto::DESCRIPTORS).unwrap();
         let services = pool.services().filter(|service| service.package_name() != "detcd.raft");
         let methods = services.flat_map(|service| service.methods().collect::<Vec<_>>()).collect();
-        let channel = Channel::from_shared(url.to_string()).expect("a URL").connect_lazy();
+        let channel = Channel::from_shared(url.to_string()).unwrap().connect_lazy();
         Client { channel, token: None, methods }
     }
 
@@ -113,12 +113,12 @@ impl Client {
         let first = futures::stream::iter([bytes.clone()]);
         let second = futures::stream::once(is_due).map(move |_| bytes.clone());
         let requests = first.chain(second).chain(futures::stream::pending());
-        (repeat, self.send_all(method, requests.boxed()).await.expect("it opens"))
+        (repeat, self.send_all(method, requests.boxed()).await.unwrap())
     }
 
     fn parse(&self, name: &str, request: Value) -> (&MethodDescriptor, DynamicMessage) {
         let method = self.methods.iter().find(|method| method.name() == name).expect(name);
-        (method, DynamicMessage::deserialize(method.input(), request).expect("a request"))
+        (method, DynamicMessage::deserialize(method.input(), request).unwrap())
     }
 
     /// Like `open`, with a message that is already built.
@@ -140,14 +140,14 @@ impl Client {
     ) -> Result<Responses, CallError> {
         let mut request = Request::new(requests);
         if let Some(token) = &self.token {
-            request.metadata_mut().insert("token", token.parse().expect("ASCII"));
+            request.metadata_mut().insert("token", token.parse().unwrap());
         }
 
         let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
         let mut grpc = tonic::client::Grpc::new(self.channel.clone());
         grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-        let call = grpc.streaming(request, path.parse().expect("a path"), raw::Raw);
-        let opened = tokio::time::timeout(TIMEOUT, call).await.expect("no hang");
+        let call = grpc.streaming(request, path.parse().unwrap(), raw::Raw);
+        let opened = tokio::time::timeout(TIMEOUT, call).await.expect("timed out");
         Ok(Responses { method: method.clone(), stream: opened?.into_inner() })
     }
 
@@ -178,7 +178,7 @@ impl Client {
         let anonymous = Client { token: None, ..self.clone() };
         let signed =
             anonymous.ok("Authenticate", json!({"name": name, "password": PASSWORD})).await;
-        self.with_token(signed["token"].as_str().expect("a token"))
+        self.with_token(signed["token"].as_str().unwrap())
     }
 
     /// Adds a user, with a role that exists or is `root`.

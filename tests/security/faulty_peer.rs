@@ -37,15 +37,15 @@ struct Requests {
 
 impl Requests {
     fn new(seed: u64, member: u64) -> Requests {
-        let pool = DescriptorPool::decode(detcd_proto::DESCRIPTORS).expect("descriptors");
-        let request = pool.get_message_by_name("detcd.raft.Request").expect("it is there");
+        let pool = DescriptorPool::decode(detcd_proto::DESCRIPTORS).unwrap();
+        let request = pool.get_message_by_name("detcd.raft.Request").unwrap();
         let operations = request.oneofs().flat_map(|op| Vec::from_iter(op.fields())).collect();
         Requests { rng: StdRng::seed_from_u64(seed), operations, member }
     }
 
     /// Generates an encoded log entry. Most are marked server-issued, bypassing permission checks.
     fn next(&mut self) -> Bytes {
-        let operation = self.operations.choose(&mut self.rng).expect("some").clone();
+        let operation = self.operations.choose(&mut self.rng).unwrap().clone();
         let mut request = DynamicMessage::new(operation.parent_message().clone());
         request.set_field_by_name("id", Field::U64(SENDER << 48));
         request.set_field_by_name("by_server", Field::Bool(self.rng.random_bool(0.9)));
@@ -67,16 +67,14 @@ impl Requests {
                 }
                 Field::Message(message)
             }
-            Kind::String => Field::String(texts.choose(rng).expect("some").to_string()),
-            Kind::Bytes => Field::Bytes(texts.choose(rng).expect("some").to_string().into()),
-            Kind::Int64 => {
-                Field::I64(*[i64::MIN, -1, 1, 2, 3, i64::MAX].choose(rng).expect("some"))
-            }
-            Kind::Uint64 => Field::U64(*[1, 2, self.member, u64::MAX].choose(rng).expect("some")),
-            Kind::Uint32 => Field::U32(*[1, 6, u32::MAX].choose(rng).expect("some")),
+            Kind::String => Field::String(texts.choose(rng).unwrap().to_string()),
+            Kind::Bytes => Field::Bytes(texts.choose(rng).unwrap().to_string().into()),
+            Kind::Int64 => Field::I64(*[i64::MIN, -1, 1, 2, 3, i64::MAX].choose(rng).unwrap()),
+            Kind::Uint64 => Field::U64(*[1, 2, self.member, u64::MAX].choose(rng).unwrap()),
+            Kind::Uint32 => Field::U32(*[1, 6, u32::MAX].choose(rng).unwrap()),
             Kind::Bool => Field::Bool(rng.random()),
             Kind::Enum(_) => Field::EnumNumber(rng.random_range(-1..6)),
-            other => panic!("no values of the type {other:?} are drawn yet"),
+            other => panic!("no generator for type {other:?}"),
         }
     }
 
@@ -108,14 +106,14 @@ proptest! {
             }
         }
 
-        prop_assert!(state.applied().index > 150, "the check refuses too much");
-        prop_assert_eq!(state.members.voters(), voters, "Raft would not know of that change");
+        prop_assert!(state.applied().index > 150, "validation rejected too many requests");
+        prop_assert_eq!(state.members.voters(), voters, "voters changed outside Raft");
     }
 }
 
 /// Parses a number encoded as a JSON string.
 fn number(value: &Value) -> u64 {
-    value.as_str().and_then(|text| text.parse().ok()).expect("a number")
+    value.as_str().and_then(|text| text.parse().ok()).unwrap()
 }
 
 /// Builds the header for a request from member `from` to the member that returned `status`.
@@ -147,21 +145,21 @@ async fn leader_survives_arbitrary_forwarded_requests() {
         let messages = vec![RaftMessage { term, payload }.encode_to_vec().into()];
         batches.push(PeerBatch { messages, ..Default::default() });
     }
-    let mut peer = PeerClient::connect(peer_url).await.expect("it listens");
-    peer.messages(futures::stream::iter(batches)).await.expect("it takes them");
+    let mut peer = PeerClient::connect(peer_url).await.unwrap();
+    peer.messages(futures::stream::iter(batches)).await.unwrap();
 
     // The requests may enable authentication or raise an alarm, but `/status` works regardless.
     let has_applied_all = async || {
         let page = http::get_async(&client_url, "/status").await.body;
-        let page: Value = serde_json::from_str(&page).expect("JSON");
+        let page: Value = serde_json::from_str(&page).unwrap();
         page["applied"].as_u64() >= Some(number(&status["raftIndex"]) + applicable)
     };
-    eventually_async(WAIT, "it has applied them", has_applied_all).await;
+    eventually_async(WAIT, "all requests are applied", has_applied_all).await;
 
-    cluster.kill(0).expect("it ends");
-    cluster.spawn(0).expect("it starts");
-    cluster.wait_ready(0, TIMEOUT).expect("it serves");
-    eventually_async(WAIT, "it has applied them again", has_applied_all).await;
+    cluster.kill(0).unwrap();
+    cluster.spawn(0).unwrap();
+    cluster.wait_ready(0, TIMEOUT).unwrap();
+    eventually_async(WAIT, "all requests are replayed", has_applied_all).await;
 }
 
 #[tokio::test]
@@ -174,9 +172,9 @@ async fn a_removed_member_gets_no_data_and_changes_nothing() {
     let learner = json!({"peerURLs": ["http://127.0.0.1:2"], "isLearner": true});
     let id = number(&client.ok("MemberAdd", learner).await["member"]["ID"]);
     let header = || header(&status, id);
-    let mut peer = PeerClient::connect(peer_url).await.expect("it listens");
+    let mut peer = PeerClient::connect(peer_url).await.unwrap();
     let values = raftpb::FetchValuesRequest { header: header(), ..Default::default() };
-    peer.fetch_values(values.clone()).await.expect("it is a member");
+    peer.fetch_values(values.clone()).await.unwrap();
 
     client.ok("MemberRemove", json!({"ID": id.to_string()})).await;
     let snapshot = raftpb::FetchSnapshotRequest { header: header(), ..Default::default() };

@@ -19,7 +19,7 @@ fn sources(path: &Path) -> String {
     match std::fs::read_dir(path) {
         Ok(entries) => entries.flatten().map(|entry| sources(&entry.path())).collect(),
         Err(_) if path.extension().is_some_and(|kind| kind == "rs") => {
-            std::fs::read_to_string(path).expect("a text")
+            std::fs::read_to_string(path).unwrap()
         }
         Err(_) => String::new(),
     }
@@ -42,12 +42,12 @@ fn documented_guarantees_reference_existing_tests() {
         ("SECURITY.md", "## What detcd protects against"),
         ("docs/reference/users.md", "## How this is tested"),
     ] {
-        let page = std::fs::read_to_string(root.join(path)).expect("it is there");
+        let page = std::fs::read_to_string(root.join(path)).unwrap();
         let promises = rows(&page, heading);
         assert!(!promises.is_empty(), "{path} has no table after {heading:?}");
 
         for promise in promises {
-            let tests = promise.rsplit('|').nth(1).expect("a column");
+            let tests = promise.rsplit('|').nth(1).unwrap();
             for test in tests.split("<br>").map(|test| test.trim().trim_matches('`')) {
                 assert!(code.contains(&format!("fn {test}(")), "no test {test:?} for {promise}");
             }

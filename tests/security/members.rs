@@ -12,5 +12,5 @@ pub(crate) fn binary() -> PathBuf {
 /// Starts members that hash passwords quickly.
 pub(crate) fn start(count: usize, flags: &[&str]) -> Cluster {
     let flags = [flags, &["--bcrypt-cost=4"]].concat();
-    Cluster::start(&binary(), count, &flags).expect("the members start")
+    Cluster::start(&binary(), count, &flags).unwrap()
 }

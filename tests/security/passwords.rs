@@ -32,7 +32,7 @@ async fn a_change_without_a_password_does_not_set_the_empty_one() {
     root.ok("UserChangePassword", json!({"name": "ann"})).await;
     root.ok("UserChangePassword", json!({"name": "bob", "hashedPassword": base64(HASH)})).await;
     let no_base64 = json!({"name": "bob", "hashedPassword": HASH});
-    root.call("UserChangePassword", no_base64).await.expect_err("it is refused");
+    root.call("UserChangePassword", no_base64).await.expect_err("should be rejected");
 
     let found = join_all(["ann", "bob"].map(|name| accepted_passwords(&anonymous, name))).await;
     assert_eq!(found, [vec![], vec!["allmine"]]);
@@ -48,7 +48,7 @@ async fn user_can_be_added_by_hash_and_unknown_permission_type_is_rejected() {
     assert_eq!(accepted_passwords(&anonymous, "bob").await, ["allmine"]);
 
     let unknown = json!({"name": "own", "perm": {"permType": 7, "key": base64("a")}});
-    root.call("RoleGrantPermission", unknown).await.expect_err("it is refused");
+    root.call("RoleGrantPermission", unknown).await.expect_err("should be rejected");
 }
 
 /// A failed login takes at least a second, and its error does not tell whether the user exists. The
@@ -64,18 +64,18 @@ async fn failed_logins_are_delayed_and_passwords_are_never_stored() {
     let guesses = ["ann", &long_name, "bob"].map(async |name| {
         let begin = Instant::now();
         let guess = anonymous.call("Authenticate", json!({"name": name, "password": "guess"}));
-        let refusal = guess.await.expect_err("it is wrong");
+        let refusal = guess.await.expect_err("wrong password should be rejected");
         assert!(begin.elapsed() >= Duration::from_secs(1), "{name}");
         refusal
     });
     let refusals = join_all(guesses).await;
-    assert_eq!(refusals[0], refusals[1], "nobody learns whether a user exists");
-    assert_ne!(refusals[0], refusals[2], "as in etcd, a user without a password is told apart");
+    assert_eq!(refusals[0], refusals[1], "error should not reveal whether a user exists");
+    assert_ne!(refusals[0], refusals[2], "as in etcd, a passwordless user gets a distinct error");
 
     let dir = &cluster.members[0].dir;
     assert!(any_file_contains(dir, "$2a$04$") && !any_file_contains(dir, PASSWORD));
-    assert!(!cluster.log(0).expect("a log").contains(PASSWORD));
-    assert!(!cluster.log(0).expect("a log").contains(&long_name), "a name is cut");
+    assert!(!cluster.log(0).unwrap().contains(PASSWORD));
+    assert!(!cluster.log(0).unwrap().contains(&long_name), "long names should be truncated");
 }
 
 /// bcrypt ignores what follows the first 72 bytes, so a longer password would be weaker than it
@@ -87,9 +87,9 @@ async fn all_72_password_bytes_count_and_longer_passwords_are_rejected() {
     let root = anonymous.enable_auth().await;
     let bob = |end: &str| json!({"name": "bob", "password": "x".repeat(71) + end});
 
-    root.call("UserAdd", bob("ab")).await.expect_err("it is too long");
+    root.call("UserAdd", bob("ab")).await.expect_err("password is too long");
     root.ok("UserAdd", bob("a")).await;
-    root.call("UserChangePassword", bob("ab")).await.expect_err("it is too long");
+    root.call("UserChangePassword", bob("ab")).await.expect_err("password is too long");
 
     anonymous.ok("Authenticate", bob("a")).await;
     anonymous.call("Authenticate", bob("b")).await.expect_err("the last byte differs");

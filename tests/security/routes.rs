@@ -7,13 +7,13 @@ use std::io::{Read, Write};
 
 /// Sends a request in HTTP/1.1, and returns the status of the response.
 fn status(url: &str, host: &str, route: &str, content_type: &str, body: &str) -> String {
-    let mut stream = std::net::TcpStream::connect(&url["http://".len()..]).expect("it listens");
+    let mut stream = std::net::TcpStream::connect(&url["http://".len()..]).unwrap();
     let head = format!("{route} HTTP/1.1\r\nhost: {host}\r\ncontent-type: {content_type}\r\n");
     let request = format!("{head}content-length: {}\r\n\r\n{body}", body.len());
-    stream.write_all(request.as_bytes()).expect("it reads");
+    stream.write_all(request.as_bytes()).unwrap();
 
     let mut status_line = [0; 12];
-    stream.read_exact(&mut status_line).expect("it responds");
+    stream.read_exact(&mut status_line).unwrap();
     String::from_utf8_lossy(&status_line[9..]).into_owned()
 }
 
@@ -21,7 +21,7 @@ fn status(url: &str, host: &str, route: &str, content_type: &str, body: &str) ->
 /// metrics ports, and writes nothing.
 #[tokio::test]
 async fn unlisted_host_is_rejected_on_every_route_of_every_port() {
-    let metrics = format!("http://127.0.0.1:{}", harness::free_ports(1).expect("a port")[0]);
+    let metrics = format!("http://127.0.0.1:{}", harness::free_ports(1).unwrap()[0]);
     let cluster = start(1, &["--host-whitelist=good", &format!("--listen-metrics-urls={metrics}")]);
     let (clients, peers) = &cluster.addresses()[0];
 

@@ -31,25 +31,25 @@ enum LongCalls {
 /// Starts members with signed or simple tokens.
 fn start_with(kind: TokenKind, count: usize, flags: &[&str]) -> Cluster {
     let flags = [flags, &["--bcrypt-cost=4"]].concat();
-    let mut cluster = Cluster::prepare(&binary(), count, &flags).expect("a directory");
+    let mut cluster = Cluster::prepare(&binary(), count, &flags).unwrap();
     for index in 0..count {
         spawn(&mut cluster, index, kind);
     }
     for index in 0..count {
-        cluster.wait_ready(index, TIMEOUT).expect("it serves");
+        cluster.wait_ready(index, TIMEOUT).unwrap();
     }
     cluster
 }
 
 fn spawn(cluster: &mut Cluster, index: usize, kind: TokenKind) {
     let key = cluster.members[index].dir.with_extension("key");
-    std::fs::write(&key, KEY).expect("written");
+    std::fs::write(&key, KEY).unwrap();
     let jwt = format!("--auth-token=jwt,sign-method=HS256,priv-key={}", key.display());
     let flag = match kind {
         TokenKind::Jwt => &jwt,
         TokenKind::Simple => "--auth-token=simple",
     };
-    cluster.spawn_with(index, &[flag]).expect("it starts");
+    cluster.spawn_with(index, &[flag]).unwrap();
 }
 
 /// Asserts that every RPC requiring authentication rejects this token as invalid or outdated.
@@ -81,15 +81,15 @@ async fn check_that_ended_tokens_stay_ended(kind: TokenKind) {
     let mut tokens = Vec::new();
     for name in ["changed", "deleted", "added again"] {
         root.add_user(name, "root").await;
-        let token = root.sign_in(name).await.token.expect("a token");
+        let token = root.sign_in(name).await.token.unwrap();
         Client::new(&urls[2]).with_token(&token).ok("UserList", json!({})).await;
         tokens.push((token, name));
     }
 
     // Invalidate the tokens while member 2 is down.
-    cluster.terminate(2).expect("a signal");
-    cluster.wait_exit(2, TIMEOUT).expect("it ends");
-    eventually_async(WAIT, "there is a leader", async || {
+    cluster.terminate(2).unwrap();
+    cluster.wait_exit(2, TIMEOUT).unwrap();
+    eventually_async(WAIT, "a leader is elected", async || {
         root.call("UserList", json!({})).await.is_ok()
     })
     .await;
@@ -106,13 +106,13 @@ async fn check_that_ended_tokens_stay_ended(kind: TokenKind) {
     }
     spawn(&mut cluster, 2, kind);
     cluster.wait_for_log(2, "snapshot installed", WAIT).await;
-    cluster.wait_ready(2, TIMEOUT).expect("it serves");
+    cluster.wait_ready(2, TIMEOUT).unwrap();
 
     // Member 1 recovers the changes from its own disk.
-    cluster.terminate(1).expect("a signal");
-    cluster.wait_exit(1, TIMEOUT).expect("it ends");
+    cluster.terminate(1).unwrap();
+    cluster.wait_exit(1, TIMEOUT).unwrap();
     spawn(&mut cluster, 1, kind);
-    cluster.wait_ready(1, TIMEOUT).expect("it serves");
+    cluster.wait_ready(1, TIMEOUT).unwrap();
 
     for url in &urls {
         Client::new(url).sign_in("changed").await.ok("UserList", json!({})).await;
@@ -142,7 +142,7 @@ async fn revoked_jwt_is_rejected_by_every_rpc_on_every_member() {
 async fn lagging_member_rejects_a_newly_revoked_token() {
     let cluster = start(3, &[]);
     let urls = cluster.endpoints();
-    let token = Client::new(&urls[0]).enable_auth().await.token.expect("a token");
+    let token = Client::new(&urls[0]).enable_auth().await.token.unwrap();
     let mut roots: Vec<Client> =
         urls.iter().map(|url| Client::new(url).with_token(&token)).collect();
 
@@ -151,7 +151,7 @@ async fn lagging_member_rejects_a_newly_revoked_token() {
     let lagging = roots.remove(follower);
     lagging.ok("UserList", json!({})).await;
 
-    cluster.freeze(follower).expect("a signal");
+    cluster.freeze(follower).unwrap();
     // Queue other entries so that the change is not the first thing the member reads on resuming.
     for _ in 0..20 {
         roots[0].put("filler", &"x".repeat(50_000)).await;
@@ -167,7 +167,7 @@ async fn lagging_member_rejects_a_newly_revoked_token() {
     let thaw = async {
         // The requests are rejected regardless, but the test is stronger if they arrive first.
         tokio::time::sleep(Duration::from_millis(100)).await;
-        cluster.signal(follower, "-CONT").expect("a signal");
+        cluster.signal(follower, "-CONT").unwrap();
     };
     let (responses, ()) = tokio::join!(sent, thaw);
     assert_eq!(responses.iter().map(Result::is_ok).collect::<Vec<_>>(), [false; 3]);
@@ -211,10 +211,10 @@ fn request_for(method: &MethodDescriptor, member: &Value) -> Value {
 #[tokio::test]
 async fn partitioned_member_rejects_a_revoked_token_for_every_rpc() {
     let cluster = Cluster::start_apart(&binary(), 3, &["--bcrypt-cost=4"], Duration::ZERO);
-    let cluster = cluster.expect("the members start");
+    let cluster = cluster.unwrap();
     let urls = cluster.endpoints();
     let root = Client::new(&urls[0]).enable_auth().await;
-    let lagging = Client::new(&urls[2]).with_token(root.token.as_ref().expect("a token"));
+    let lagging = Client::new(&urls[2]).with_token(root.token.as_ref().unwrap());
     lagging.ok("UserList", json!({})).await;
     let member = &root.ok("Status", json!({})).await["header"]["memberId"];
 
@@ -222,7 +222,7 @@ async fn partitioned_member_rejects_a_revoked_token_for_every_rpc() {
     let cut = |members: &[usize], is_cut| {
         members.iter().for_each(|index| cluster.set_peer_port_cut(*index, is_cut));
     };
-    cluster.freeze(2).expect("a signal");
+    cluster.freeze(2).unwrap();
     cut(&[0, 1, 2], true);
     cut(&[0, 1], false);
     eventually_async(WAIT, "the password is changed", async || {
@@ -232,10 +232,10 @@ async fn partitioned_member_rejects_a_revoked_token_for_every_rpc() {
     })
     .await;
     cut(&[0, 1], true);
-    cluster.signal(2, "-CONT").expect("a signal");
+    cluster.signal(2, "-CONT").unwrap();
 
     // The member still accepts the token for its status, so it does not know of the change.
-    eventually_async(WAIT, "it has no leader", async || {
+    eventually_async(WAIT, "the partitioned member loses its leader", async || {
         lagging.ok("Status", json!({})).await["leader"].is_null()
     })
     .await;
@@ -287,9 +287,9 @@ async fn external_jwt_requires_valid_times_and_the_current_auth_revision() {
     let url = &cluster.endpoints()[0];
     let root = Client::new(url).enable_auth().await;
     let status = root.ok("AuthStatus", json!({})).await;
-    let revision: u64 = status["authRevision"].as_str().and_then(|n| n.parse().ok()).expect("one");
+    let revision: u64 = status["authRevision"].as_str().and_then(|n| n.parse().ok()).unwrap();
 
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_secs();
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
     let past = now - 3600;
     let future = now + 3600;
     root.with_token(&sign_jwt(revision, past, future)).put("a", "b").await;
@@ -335,7 +335,8 @@ async fn disabling_authentication_invalidates_jwts() {
     root.ok("AuthDisable", json!({})).await;
     anonymous.ok("AuthEnable", json!({})).await;
 
-    let refusal = root.call("Range", json!({"key": base64("k")})).await.expect_err("it is old");
+    let refusal =
+        root.call("Range", json!({"key": base64("k")})).await.expect_err("JWT should be stale");
     assert!(refusal.contains("store is old"), "{refusal:?}");
 }
 
@@ -352,19 +353,19 @@ async fn a_lagging_member_accepts_a_token_that_has_just_been_issued() {
         let root = Client::new(&urls[1 - follower]).sign_in("root").await;
         let lagging = Client::new(&urls[follower]).sign_in("root").await;
 
-        cluster.freeze(follower).expect("a signal");
+        cluster.freeze(follower).unwrap();
         // Queue other entries so that the login is not the first thing the member reads on
         // resuming.
         for _ in 0..20 {
             root.put("filler", &"x".repeat(50_000)).await;
         }
         root.add_user("bob", "own").await;
-        let bob = lagging.with_token(&root.sign_in("bob").await.token.expect("a token"));
+        let bob = lagging.with_token(&root.sign_in("bob").await.token.unwrap());
 
         let thaw = async {
             // The request succeeds regardless, but the test is stronger if it arrives first.
             tokio::time::sleep(Duration::from_millis(100)).await;
-            cluster.signal(follower, "-CONT").expect("a signal");
+            cluster.signal(follower, "-CONT").unwrap();
         };
         let read = json!({"key": base64("/own/a"), "serializable": true});
         tokio::join!(bob.ok("Range", read), thaw);
@@ -380,18 +381,18 @@ async fn simple_token_is_not_revived_by_log_replay_or_reenabling_auth() {
     let anonymous = Client::new(&urls[0]);
     anonymous.enable_auth().await;
 
-    cluster.terminate(2).expect("a signal");
-    cluster.wait_exit(2, TIMEOUT).expect("it ends");
-    eventually_async(WAIT, "there is a leader", async || {
+    cluster.terminate(2).unwrap();
+    cluster.wait_exit(2, TIMEOUT).unwrap();
+    eventually_async(WAIT, "a leader is elected", async || {
         anonymous.call("AuthStatus", json!({})).await.is_ok()
     })
     .await;
 
-    let unused = anonymous.sign_in("root").await.token.expect("a token");
+    let unused = anonymous.sign_in("root").await.token.unwrap();
     // Sleep instead of polling, since using the token would renew it.
     tokio::time::sleep(Duration::from_millis(2100)).await;
-    cluster.spawn(2).expect("it starts");
-    cluster.wait_ready(2, TIMEOUT).expect("it serves");
+    cluster.spawn(2).unwrap();
+    cluster.wait_ready(2, TIMEOUT).unwrap();
     assert_ended(&urls[2], &unused, "its time").await;
 
     let cluster = start(1, &[]);
@@ -400,7 +401,7 @@ async fn simple_token_is_not_revived_by_log_replay_or_reenabling_auth() {
     let root = anonymous.enable_auth().await;
     root.ok("AuthDisable", json!({})).await;
     anonymous.ok("AuthEnable", json!({})).await;
-    assert_ended(&urls[0], root.token.as_ref().expect("a token"), "auth disable").await;
+    assert_ended(&urls[0], root.token.as_ref().unwrap(), "auth disable").await;
 }
 
 /// Reads a stream to its end. Returns its error, if it has one.
@@ -428,7 +429,7 @@ async fn wait_behind_root(
     let key = base64(&format!("/own/{rpc}/"));
     let range_end = base64(&format!("/own/{rpc}0"));
     let keys = json!({"key": key, "rangeEnd": range_end});
-    eventually_async(WAIT, "it waits", async || {
+    eventually_async(WAIT, "the request is queued", async || {
         root.ok("Range", keys.clone()).await["count"] == "2"
     })
     .await;
@@ -438,7 +439,7 @@ async fn wait_behind_root(
 /// Writes enough data under `/big/` to fill the flow-control windows and buffers between the server
 /// and a client that is not reading.
 async fn put_large_values(root: &Client) {
-    let method = root.methods.iter().find(|method| method.name() == "Put").expect("Put");
+    let method = root.methods.iter().find(|method| method.name() == "Put").unwrap();
     for number in 0..16 {
         let put = PutRequest {
             key: format!("/big/{number}").into(),
@@ -446,8 +447,8 @@ async fn put_large_values(root: &Client) {
             ..Default::default()
         };
         let mut message = DynamicMessage::new(method.input());
-        message.transcode_from(&put).expect("the same type");
-        root.call_method(method, &message).await.expect("a put");
+        message.transcode_from(&put).unwrap();
+        root.call_method(method, &message).await.unwrap();
     }
 }
 
@@ -469,7 +470,7 @@ impl OpenCalls {
         for (rpc, request) in [("Snapshot", json!({})), ("RangeStream", all)] {
             let mut own_connection = Client::new(url);
             own_connection.token.clone_from(&user.token);
-            unread.push((rpc, own_connection.open(rpc, request).await.expect("it opens")));
+            unread.push((rpc, own_connection.open(rpc, request).await.unwrap()));
         }
 
         let waiting = [
@@ -480,8 +481,8 @@ impl OpenCalls {
         let observe = json!({"name": base64("/own/Campaign")});
         let mut watching = Vec::new();
         for (rpc, request) in [("Watch", watch), ("Observe", observe)] {
-            let mut responses = user.open(rpc, request).await.expect("it opens");
-            responses.next().await.expect("a first response");
+            let mut responses = user.open(rpc, request).await.unwrap();
+            responses.next().await.unwrap();
             watching.push((rpc, responses));
         }
         OpenCalls { unread, waiting, watching }
@@ -497,8 +498,8 @@ impl OpenCalls {
             if !ends {
                 root.ok("DeleteRange", json!({"key": held})).await;
             }
-            let outcome = call.await.expect("no panic");
-            assert_eq!(outcome.is_err(), ends, "a queue after {change}: {outcome:?}");
+            let outcome = call.await.unwrap();
+            assert_eq!(outcome.is_err(), ends, "queued request after {change}: {outcome:?}");
         }
         for (rpc, mut responses) in self.watching {
             let next = responses.next().await;
@@ -542,7 +543,7 @@ async fn long_running_rpcs_survive_token_expiry() {
 
     // Sleep instead of polling, since using the token would renew it.
     tokio::time::sleep(Duration::from_millis(5100)).await;
-    let refusal = root.call("UserList", json!({})).await.expect_err("it has expired");
+    let refusal = root.call("UserList", json!({})).await.expect_err("token should have expired");
     assert!(refusal.contains("invalid auth token"), "{refusal:?}");
 
     calls.check(&root, "the expiry", LongCalls::GoOn).await;
@@ -572,7 +573,7 @@ async fn each_new_watcher_and_keep_alive_on_an_open_stream_is_checked() {
     let watch = json!({"createRequest": {"key": base64("k")}});
     for (rpc, request) in [("Watch", watch), ("LeaseKeepAlive", json!({"ID": 7}))] {
         let (repeat, mut responses) = root.open_repeatable(rpc, request).await;
-        responses.next().await.expect("root may");
+        responses.next().await.unwrap();
         streams.push((rpc, repeat, responses));
     }
 
@@ -580,7 +581,7 @@ async fn each_new_watcher_and_keep_alive_on_an_open_stream_is_checked() {
     anonymous.ok("AuthEnable", json!({})).await;
 
     for (rpc, repeat, mut responses) in streams {
-        repeat.send(()).expect("the stream is open");
+        repeat.send(()).unwrap();
         let refusal = responses.next().await.expect_err(rpc);
         assert!(refusal.contains("invalid auth token"), "{rpc}: {refusal:?}");
     }
@@ -613,7 +614,7 @@ async fn lock_wait_fails_when_write_permission_is_revoked() {
     let (waiting, _) = wait_behind_root(&root, &root.sign_in("ann").await, "Lock").await;
 
     root.grant_own("READ").await;
-    let refusal = waiting.await.expect("no panic").expect_err("it ends");
+    let refusal = waiting.await.unwrap().expect_err("lock request should fail");
     assert!(refusal.contains("permission denied"), "{refusal:?}");
 }
 
@@ -621,17 +622,17 @@ async fn lock_wait_fails_when_write_permission_is_revoked() {
 /// warning.
 #[test]
 fn empty_hmac_key_is_rejected_and_short_key_logs_a_warning() {
-    let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("a directory");
+    let mut cluster = Cluster::prepare(&binary(), 1, &[]).unwrap();
     let file = cluster.members[0].dir.with_extension("key");
     let flag = format!("--auth-token=jwt,sign-method=HS256,priv-key={}", file.display());
 
     for (key, starts, words) in
         [("", false, "is empty"), ("\n", false, "is empty"), ("short", true, "only 5 bytes")]
     {
-        std::fs::write(&file, key).expect("written");
-        cluster.spawn_with(0, &[&flag]).expect("a process");
+        std::fs::write(&file, key).unwrap();
+        cluster.spawn_with(0, &[&flag]).unwrap();
         assert_eq!(cluster.wait_ready(0, TIMEOUT).is_ok(), starts, "{key:?}");
-        assert!(cluster.log(0).expect("a log").contains(words), "{key:?}");
-        cluster.kill(0).expect("it ends");
+        assert!(cluster.log(0).unwrap().contains(words), "{key:?}");
+        cluster.kill(0).unwrap();
     }
 }

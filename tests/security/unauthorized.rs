@@ -77,17 +77,17 @@ impl Generator {
             Kind::Message(kind) => Field::Message(self.message(kind)),
             Kind::Bytes => {
                 let keys = ["/secret", "/secret/", "/secret/1", "/secret0", "\0"];
-                Field::Bytes((*keys.choose(rng).expect("some")).into())
+                Field::Bytes((*keys.choose(rng).unwrap()).into())
             }
             Kind::String => {
                 let names = ["bob", "hidden", "http://127.0.0.1:1", "3.4"];
-                Field::String(names.choose(rng).expect("some").to_string())
+                Field::String(names.choose(rng).unwrap().to_string())
             }
-            Kind::Int64 => Field::I64(*[1, 3, LEASE, 1 << 40].choose(rng).expect("some")),
+            Kind::Int64 => Field::I64(*[1, 3, LEASE, 1 << 40].choose(rng).unwrap()),
             Kind::Uint64 => Field::U64(self.member),
             Kind::Bool => Field::Bool(true),
             Kind::Enum(_) => Field::EnumNumber(rng.random_range(0..3)),
-            other => panic!("no values of the type {other:?} are drawn yet"),
+            other => panic!("no generator for type {other:?}"),
         }
     }
 }
@@ -107,7 +107,7 @@ async fn fill(root: &Client) -> u64 {
 
     let learner = json!({"peerURLs": ["http://127.0.0.1:1"], "isLearner": true});
     let added = root.ok("MemberAdd", learner).await;
-    added["member"]["ID"].as_str().and_then(|id| id.parse().ok()).expect("an id")
+    added["member"]["ID"].as_str().and_then(|id| id.parse().ok()).unwrap()
 }
 
 /// Returns the unauthorized clients, each with whether it is authenticated.
@@ -156,13 +156,13 @@ async fn auth_errors_do_not_depend_on_stored_data() {
                 }
             }
         }
-        assert!(denied > 0, "no request of {} got as far as authorization", method.name());
+        assert!(denied > 0, "no {} request reached authorization", method.name());
     }
     assert!(differences.is_empty(), "{differences:#?}");
 
     let keyless = json!({"success": [{"requestTxn": {}}]});
-    Client::new(full).call("Txn", keyless).await.expect_err("it needs a user");
-    assert_eq!(raft_index(&root).await, before, "a refused call has put something into the log");
+    Client::new(full).call("Txn", keyless).await.expect_err("should require a user");
+    assert_eq!(raft_index(&root).await, before, "a rejected request reached the Raft log");
 }
 
 /// A transaction whose compares cover too many keys is rejected. That error would let an
@@ -178,7 +178,7 @@ async fn compare_limit_does_not_leak_key_counts_to_unauthorized_clients() {
     let compares = vec![json!({"key": base64("\0"), "rangeEnd": base64("\0")}); 122];
     let inner = json!({"requestTxn": {"compare": compares}});
     let txn = json!({"success": vec![inner; 4]});
-    let refusal = root.call("Txn", txn.clone()).await.expect_err("it is over the limit");
+    let refusal = root.call("Txn", txn.clone()).await.expect_err("should exceed the compare limit");
     assert!(refusal.contains("too many operations"), "{refusal:?}");
 
     for (caller, _) in callers(url).await {
@@ -245,12 +245,12 @@ async fn http_endpoints_expose_no_keys_values_or_credentials() {
     let root = Client::new(url).enable_auth().await;
 
     let key = json!({"key": base64("private-key")});
-    let _watch = root.open("Watch", json!({"createRequest": key})).await.expect("it opens");
+    let _watch = root.open("Watch", json!({"createRequest": key})).await.unwrap();
     root.put("private-key", "private-value").await;
     root.ok("Range", key.clone()).await;
-    root.sign_in("ann").await.call("Range", key).await.expect_err("it is not hers");
+    root.sign_in("ann").await.call("Range", key).await.expect_err("permission should be denied");
 
-    let token = root.token.as_ref().expect("a token");
+    let token = root.token.as_ref().unwrap();
     let mut all = String::new();
     for path in page_paths(Port::Clients) {
         let page = http::get_async(url, &path.replace("*/*", "1/0")).await.body;
@@ -259,5 +259,5 @@ async fn http_endpoints_expose_no_keys_values_or_credentials() {
         }
         all += &page;
     }
-    assert!(all.contains("etcd_mvcc_put_total 1"), "the pages were served");
+    assert!(all.contains("etcd_mvcc_put_total 1"), "metrics should have been served");
 }

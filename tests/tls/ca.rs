@@ -35,13 +35,13 @@ impl Pair {
     pub(crate) fn write(&self, dir: &Path, name: &str) -> (PathBuf, PathBuf) {
         let cert = dir.join(format!("{name}.crt"));
         let key = dir.join(format!("{name}.key"));
-        std::fs::write(&key, &self.key).expect("written");
-        std::fs::write(&cert, &self.cert).expect("written");
+        std::fs::write(&key, &self.key).unwrap();
+        std::fs::write(&cert, &self.cert).unwrap();
         (cert, key)
     }
 
     pub(crate) fn der(&self) -> CertificateDer<'static> {
-        CertificateDer::from_pem_slice(self.cert.as_bytes()).expect("a certificate")
+        CertificateDer::from_pem_slice(self.cert.as_bytes()).unwrap()
     }
 }
 
@@ -51,8 +51,8 @@ impl Ca {
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let key = KeyPair::generate().expect("a key");
-        Ca(CertifiedIssuer::self_signed(params, key).expect("a certificate"))
+        let key = KeyPair::generate().unwrap();
+        Ca(CertifiedIssuer::self_signed(params, key).unwrap())
     }
 
     pub(crate) fn pem(&self) -> String {
@@ -61,7 +61,7 @@ impl Ca {
 
     /// A certificate for this machine, with a SPIFFE id.
     pub(crate) fn sign(&self, serial: u64, name: &str) -> Pair {
-        let host = SanType::DnsName("localhost".try_into().expect("ASCII"));
+        let host = SanType::DnsName("localhost".try_into().unwrap());
         self.sign_for(serial, name, &[SanType::IpAddress(IpAddr::from([127, 0, 0, 1])), host])
     }
 
@@ -76,13 +76,13 @@ impl Ca {
             params.distinguished_name.push(DnType::CommonName, name);
         }
 
-        let id = format!("spiffe://example.org/{name}").try_into().expect("ASCII");
+        let id = format!("spiffe://example.org/{name}").try_into().unwrap();
         params.subject_alt_names = [hosts, &[SanType::URI(id)]].concat();
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
 
-        let key = KeyPair::generate().expect("a key");
-        let cert = params.signed_by(&key, &self.0).expect("a certificate").pem();
+        let key = KeyPair::generate().unwrap();
+        let cert = params.signed_by(&key, &self.0).unwrap().pem();
         Pair { cert, key: key.serialize_pem() }
     }
 
@@ -104,7 +104,7 @@ impl Ca {
             revoked_certs: revoked.collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        params.signed_by(&self.0).expect("a list").der().to_vec()
+        params.signed_by(&self.0).unwrap().der().to_vec()
     }
 }
 
@@ -123,18 +123,18 @@ impl Client {
         versions: &[&'static SupportedProtocolVersion],
     ) -> Client {
         let mut roots = RootCertStore::empty();
-        roots.add(ca.0.der().clone()).expect("a CA");
+        roots.add(ca.0.der().clone()).unwrap();
 
         #[expect(deprecated)]
         let provider = Arc::new(ring::default_provider());
         let builder = ClientConfig::builder_with_provider(provider);
-        let builder = builder.with_protocol_versions(versions).expect("known versions");
+        let builder = builder.with_protocol_versions(versions).unwrap();
         let builder = builder.with_root_certificates(roots);
 
         Client(match own {
             Some(pair) => {
-                let key = PrivateKeyDer::from_pem_slice(pair.key.as_bytes()).expect("a key");
-                builder.with_client_auth_cert(vec![pair.der()], key).expect("a pair")
+                let key = PrivateKeyDer::from_pem_slice(pair.key.as_bytes()).unwrap();
+                builder.with_client_auth_cert(vec![pair.der()], key).unwrap()
             }
             None => builder.with_no_client_auth(),
         })
@@ -149,9 +149,9 @@ impl Client {
 
     /// The certificate that the server presents to a new connection.
     pub(crate) async fn server_certificate(&self, address: &str) -> CertificateDer<'static> {
-        let stream = self.connect(address).await.expect("a handshake");
+        let stream = self.connect(address).await.unwrap();
         let (_, session) = stream.get_ref();
-        session.peer_certificates().expect("a server has one")[0].clone()
+        session.peer_certificates().unwrap()[0].clone()
     }
 
     /// Sends `bytes` and returns everything the server sends before closing the connection.
@@ -163,7 +163,7 @@ impl Client {
             stream.read_to_end(&mut response).await?;
             Ok(response)
         };
-        tokio::time::timeout(TIMEOUT, exchange).await.expect("it closes")
+        tokio::time::timeout(TIMEOUT, exchange).await.expect("server should close the connection")
     }
 
     /// Whether this client is served.

@@ -74,7 +74,7 @@ fn self_signed(subject: &Subject) -> String {
 /// the rest.
 fn chain(subjects: &[Subject]) -> Chain {
     let root = &subjects[0];
-    let leaf = subjects.last().expect("there is one");
+    let leaf = subjects.last().unwrap();
     let trusted = root.signed_by(root);
     let sent: String = subjects.windows(2).rev().map(|pair| pair[1].signed_by(&pair[0])).collect();
     let sent = if sent.is_empty() { trusted.clone() } else { sent };
@@ -370,14 +370,14 @@ fn irregular() -> Vec<Case> {
 fn made_by_openssl() -> Vec<Case> {
     let sections = include_str!("testdata/chains.pem").split("== ").skip(1);
     let cases = sections.map(|section| {
-        let (name, pems) = section.split_once('\n').expect("a heading");
+        let (name, pems) = section.split_once('\n').unwrap();
         let verdict = match name {
             "root with RSA of 1024 bits" => Stricter("give it one of RSA with 2048"),
             "SHA-512 with a key on P-256" => Stricter("sign it again with SHA-256"),
             "signed with SHA-1" => Refused,
             _ => Accepted,
         };
-        let (trusted, rest) = pems.split_at(pems.rfind("-----BEGIN CERT").expect("a leaf"));
+        let (trusted, rest) = pems.split_at(pems.rfind("-----BEGIN CERT").unwrap());
         let trusted = trusted.to_string();
         let sent = rest.to_string();
         let key = rest.to_string();
@@ -412,17 +412,17 @@ async fn verdicts(binary: &Path, cases: &[Case]) -> Vec<bool> {
 
     let flags = [files.flags("", 1), vec![files.flag("client-crl-file", "crl")]].concat();
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-    let mut cluster = Cluster::prepare(binary, 1, &flags).expect("free ports");
+    let mut cluster = Cluster::prepare(binary, 1, &flags).unwrap();
     use_https(&mut cluster.members[0].client_url);
-    cluster.spawn(0).expect("it starts");
-    cluster.wait_ready(0, 3 * TIMEOUT).expect("it serves");
+    cluster.spawn(0).unwrap();
+    cluster.wait_ready(0, 3 * TIMEOUT).unwrap();
     let address = address_of(&cluster.members[0].client_url);
 
     let mut verdicts = Vec::new();
     for Case { name, chain, .. } in cases {
-        let sent = certificate::read_all(chain.sent.as_bytes()).expect("certificates");
-        let key = PrivateKeyDer::from_pem_slice(chain.key.as_bytes()).expect("a key");
-        let key = provider::all().key_provider.load_private_key(key).expect("a known key");
+        let sent = certificate::read_all(chain.sent.as_bytes()).unwrap();
+        let key = PrivateKeyDer::from_pem_slice(chain.key.as_bytes()).unwrap();
+        let key = provider::all().key_provider.load_private_key(key).unwrap();
         let own = Arc::new(SingleCertAndKey::from(CertifiedKey::new(sent, key)));
 
         let mut served = Vec::new();
@@ -486,7 +486,7 @@ fn verify_server(chain: &Chain) -> anyhow::Result<()> {
     let checks = Checks::new(&PortTls { trusted_ca_file, ..PortTls::default() })?;
 
     let sent = certificate::read_all(chain.sent.as_bytes())?;
-    let name = ServerName::try_from("x.a.org").expect("a name");
+    let name = ServerName::try_from("x.a.org").unwrap();
     checks.verify_server_cert(&sent[0], &sent[1..], &name, &[], UnixTime::now())?;
     Ok(())
 }
@@ -496,7 +496,7 @@ fn verify_server(chain: &Chain) -> anyhow::Result<()> {
 #[test]
 fn server_certificate_needs_a_matching_name_and_server_auth_root() {
     verify_server(&chain(&[ca().usage(SERVER_AUTH), named(DNS, "x.a.org").ca()]))
-        .expect("it is accepted");
+        .expect("chain should be accepted");
 
     for subjects in [
         [plain().no_ca(), named(DNS, "x.a.org")],
@@ -506,7 +506,7 @@ fn server_certificate_needs_a_matching_name_and_server_auth_root() {
         [ca(), plain().named(DNS, b"y.a.org")],
         [ca(), plain().version_1()],
     ] {
-        verify_server(&chain(&subjects)).expect_err("it is refused");
+        verify_server(&chain(&subjects)).expect_err("should be rejected");
     }
 }
 
@@ -523,7 +523,7 @@ fn a_chain_is_checked_from_the_root_down() {
 
     // If the leaf's wrong signature were examined, the reason would be an unknown issuer.
     let reason = verify_server(&Chain { sent, ..chain(&[root, client]) })
-        .expect_err("it is refused")
+        .expect_err("should be rejected")
         .to_string();
     assert!(reason.contains("lacks basicConstraints"), "{reason}");
 }
@@ -540,8 +540,8 @@ fn chain_of_namesakes(count: usize) -> Chain {
 /// chain of 20 is accepted, but the search is aborted for a chain of 101.
 #[test]
 fn path_building_among_identically_named_cas_is_bounded() {
-    verify_server(&chain_of_namesakes(20)).expect("it is accepted");
-    verify_server(&chain_of_namesakes(101)).expect_err("the search ends first");
+    verify_server(&chain_of_namesakes(20)).expect("chain should be accepted");
+    verify_server(&chain_of_namesakes(101)).expect_err("search should hit its limit");
 }
 
 /// Each forged intermediate that claims the root as its issuer costs a signature check. The genuine
@@ -558,8 +558,8 @@ fn signature_checks_on_forged_intermediates_are_bounded() {
         Chain::new(self_signed(&root), sent, &leaf)
     };
 
-    verify_server(&after_invented(4)).expect("it is accepted");
-    verify_server(&after_invented(48)).expect_err("the search ends first");
+    verify_server(&after_invented(4)).expect("chain should be accepted");
+    verify_server(&after_invented(48)).expect_err("search should hit its limit");
 }
 
 /// detcd rejects a few chains that etcd accepts. Each error identifies the offending certificate
@@ -597,6 +597,6 @@ async fn v1_certificate_is_accepted_and_non_ca_issuer_is_logged() {
     let url = &cluster.members[0].client_url;
     assert!(detcdctl_can_put(&files, url, &old));
     assert!(!detcdctl_can_put(&files, url, &forged));
-    let log = cluster.log(0).expect("a log");
+    let log = cluster.log(0).unwrap();
     assert!(log.contains(&root.name) && log.contains("is not a CA"), "{log}");
 }

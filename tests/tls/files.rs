@@ -19,7 +19,7 @@ impl Drop for Files {
 
 impl Files {
     pub(crate) fn new() -> Files {
-        let files = Files { dir: scratch_dir("tls").expect("a directory"), ca: Ca::new("ca") };
+        let files = Files { dir: scratch_dir("tls").unwrap(), ca: Ca::new("ca") };
         files.write("ca.crt", files.ca.pem());
         files
     }
@@ -29,7 +29,7 @@ impl Files {
     }
 
     pub(crate) fn write(&self, name: &str, contents: impl AsRef<[u8]>) {
-        fs::write(self.path(name), contents).expect("the directory is writable");
+        fs::write(self.path(name), contents).unwrap();
     }
 
     /// A client that trusts this CA, and has a new certificate from it.
@@ -58,6 +58,6 @@ impl Files {
 /// Replaces a file atomically, so readers never see partial contents.
 pub(crate) fn replace(path: &Path, bytes: &[u8]) {
     let next = path.with_extension("next");
-    fs::write(&next, bytes).expect("written");
-    fs::rename(&next, path).expect("the same directory");
+    fs::write(&next, bytes).unwrap();
+    fs::rename(&next, path).unwrap();
 }

@@ -84,7 +84,8 @@ struct Input {
 
 impl Input {
     fn parse(bytes: &[u8]) -> Input {
-        let signer = Ed25519KeyPair::from_seed_unchecked(&[7; 32]).expect("any seed is a key");
+        let signer =
+            Ed25519KeyPair::from_seed_unchecked(&[7; 32]).expect("any seed is a valid key");
         let point = bit_string(signer.public_key().as_ref());
         let public_key = der(SEQUENCE, &[ED25519, &point].concat());
 
@@ -122,7 +123,7 @@ impl Input {
 
         if self.has_signed_leaf {
             let mut forged = leaf.to_vec();
-            *forged.last_mut().expect("it has a signature") ^= 1;
+            *forged.last_mut().unwrap() ^= 1;
             let verdict = verify(&checks, &forged.into(), intermediates);
             assert!(verdict.is_err(), "a leaf with a wrong signature is accepted");
         }
@@ -157,7 +158,7 @@ impl Input {
 }
 
 fn verify(checks: &Checks, leaf: &CertificateDer, intermediates: &[CertificateDer]) -> Verdict {
-    let host = ServerName::try_from(HOST).expect("a host name");
+    let host = ServerName::try_from(HOST).unwrap();
     checks.verify_server_cert(leaf, intermediates, &host, &[], UnixTime::since_unix_epoch(NOW))?;
     Ok(())
 }
@@ -231,6 +232,6 @@ fn pem(label: &str, values: &[impl AsRef<[u8]>]) -> String {
 /// Writes a file, and returns its path.
 fn write(dir: &Path, name: &str, contents: impl AsRef<[u8]>) -> String {
     let path = dir.join(name);
-    fs::write(&path, contents).expect("the directory is writable");
+    fs::write(&path, contents).unwrap();
     path.display().to_string()
 }

@@ -10,15 +10,15 @@ use std::path::Path;
 const CORPUS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/corpus/fuzz_certificates");
 
 fn corpus() -> Vec<Vec<u8>> {
-    let entries = fs::read_dir(CORPUS).expect("the corpus exists");
-    let paths = entries.map(|entry| entry.expect("an entry").path());
-    let mut inputs: Vec<_> = paths.map(|path| fs::read(path).expect("a file")).collect();
+    let entries = fs::read_dir(CORPUS).unwrap();
+    let paths = entries.map(|entry| entry.unwrap().path());
+    let mut inputs: Vec<_> = paths.map(|path| fs::read(path).unwrap()).collect();
     inputs.sort();
     inputs
 }
 
 fn seed(name: &str) -> String {
-    fs::read_to_string(Path::new(CORPUS).join(name)).expect("the seed exists")
+    fs::read_to_string(Path::new(CORPUS).join(name)).unwrap()
 }
 
 /// Returns the reasons the input is rejected, or an empty string if it passes all checks.

@@ -47,7 +47,7 @@ static SERIALS: AtomicU32 = AtomicU32::new(0x0100_0000);
 
 /// Encodes a value: its tag, its length and its contents.
 pub(crate) fn der(tag: u8, contents: &[u8]) -> Vec<u8> {
-    let length = match u16::try_from(contents.len()).expect("it is short").to_be_bytes() {
+    let length = match u16::try_from(contents.len()).unwrap().to_be_bytes() {
         [0, short @ 0..128] => vec![short],
         [0, low] => vec![0x81, low],
         [high, low] => vec![0x82, high, low],
@@ -89,7 +89,7 @@ impl Subject {
     pub(crate) fn new() -> Subject {
         let serial = SERIALS.fetch_add(1, Ordering::Relaxed);
         let name = format!("n{serial:x}");
-        let key = Rc::new(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key"));
+        let key = Rc::new(KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap());
         Subject {
             name,
             key,
@@ -195,7 +195,7 @@ impl Subject {
         }
 
         let signed = der(SEQUENCE, &fields.concat());
-        let signature = [vec![0], issuer.key.sign(&signed).expect("a signature")].concat();
+        let signature = [vec![0], issuer.key.sign(&signed).unwrap()].concat();
         let whole = der(SEQUENCE, &[signed, algorithm, der(BIT_STRING, &signature)].concat());
 
         let text = base64::engine::general_purpose::STANDARD.encode(whole);

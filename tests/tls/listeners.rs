@@ -20,7 +20,7 @@ use tokio_rustls::rustls::version::{TLS12, TLS13};
 use tonic::transport::Endpoint;
 
 fn route(url: &str) -> detcd_net::Route {
-    detcd_net::Route::fixed(&Url::parse(url).expect("a URL")).expect("it has no host name")
+    detcd_net::Route::fixed(&Url::parse(url).unwrap()).unwrap()
 }
 
 fn config(args: &[&str]) -> Config {
@@ -47,7 +47,7 @@ async fn allowed_hostname_can_match_a_wildcard_certificate() {
         ("x.b.example", true),
         ("*.b.example", true),
     ] {
-        let name = rcgen::SanType::DnsName(host.try_into().expect("ASCII"));
+        let name = rcgen::SanType::DnsName(host.try_into().unwrap());
         let client = Client::new(&files.ca, Some(&files.ca.sign_for(2, "alice", &[name])));
         assert_eq!(client.is_served(&address).await, is_allowed, "{host}");
     }
@@ -66,31 +66,31 @@ async fn stalled_handshakes_do_not_delay_other_clients() {
     let begin = Instant::now();
     let mut hanging = Vec::new();
     for partial_hello in [&b""[..], &[22, 3, 1], &[22, 3, 1, 2, 0, 1]].repeat(20) {
-        let mut stream = TcpStream::connect(&address).await.expect("it listens");
-        stream.write_all(partial_hello).await.expect("it reads");
+        let mut stream = TcpStream::connect(&address).await.unwrap();
+        stream.write_all(partial_hello).await.unwrap();
         hanging.push(stream);
     }
 
     let newer = Client::with_versions(&files.ca, Some(&alice), &[&TLS13]);
     let older = Client::with_versions(&files.ca, Some(&alice), &[&TLS12]);
     assert!(newer.is_served(&address).await);
-    assert!(older.connect(&address).await.is_err(), "TLS 1.2 is too old here");
-    assert!(begin.elapsed() < Duration::from_secs(8), "the handshakes still hang");
+    assert!(older.connect(&address).await.is_err(), "TLS 1.2 should be rejected");
+    assert!(begin.elapsed() < Duration::from_secs(8), "stalled handshakes delayed a client");
 
     // Without ALPN, the first bytes decide: this client speaks HTTP/2 (a preface and settings).
-    let mut stream = newer.connect(&address).await.expect("a handshake");
+    let mut stream = newer.connect(&address).await.unwrap();
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
-    stream.write_all(preface).await.expect("it reads");
+    stream.write_all(preface).await.unwrap();
     let mut frame = [0; 9];
     let read = tokio::time::timeout(TIMEOUT, stream.read_exact(&mut frame)).await;
-    read.expect("it responds").expect("a frame");
-    assert_eq!(frame[3], 4, "its settings come first");
+    read.unwrap().unwrap();
+    assert_eq!(frame[3], 4, "first frame should be SETTINGS");
 
     for mut stream in hanging {
         let closed = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut Vec::new())).await;
-        drop(closed.expect("its time is limited"));
+        drop(closed.expect("stalled handshake should time out"));
     }
-    assert!(begin.elapsed() < Duration::from_secs(18), "it took {:?}", begin.elapsed());
+    assert!(begin.elapsed() < Duration::from_secs(18), "took {:?}", begin.elapsed());
     assert!(newer.is_served(&address).await);
 }
 
@@ -104,13 +104,12 @@ async fn a_cluster_with_auto_tls_serves_over_self_signed_certificates() {
 
     // The peer dialer accepts self-signed certificates when configured to.
     let config = config(&["--peer-auto-tls"]);
-    let checks = Arc::new(Checks::new(&config.tls.members).expect("no files"));
-    let dialer =
-        MemberDialer::new(&config.tls, None, checks, Arc::new(RealClock::new())).expect("no files");
+    let checks = Arc::new(Checks::new(&config.tls.members).unwrap());
+    let dialer = MemberDialer::new(&config.tls, None, checks, Arc::new(RealClock::new())).unwrap();
 
     for member in &cluster.members {
-        let channel = dialer.channel(&route(&member.client_url), TIMEOUT).expect("a URL");
-        put(channel, "b").await.expect("a quorum over TLS");
+        let channel = dialer.channel(&route(&member.client_url), TIMEOUT).unwrap();
+        put(channel, "b").await.expect("put should replicate over TLS");
     }
 }
 
@@ -126,41 +125,41 @@ async fn unix_sockets_are_served_with_and_without_tls() {
     let mut cluster = start(1, &flags, |member| member.client_url.clone_from(&urls));
 
     // The socket stays when the process is killed, and the next one replaces it.
-    cluster.kill(0).expect("it ends");
+    cluster.kill(0).unwrap();
     assert!(plain.exists());
-    cluster.spawn(0).expect("it starts");
-    cluster.wait_ready(0, TIMEOUT).expect("the old sockets are replaced");
-    let channel = Endpoint::from_shared(format!("unix://{}", plain.display())).expect("a URL");
-    put(channel.connect_lazy(), "b").await.expect("it is served");
+    cluster.spawn(0).unwrap();
+    cluster.wait_ready(0, TIMEOUT).expect("stale sockets should be replaced");
+    let channel = Endpoint::from_shared(format!("unix://{}", plain.display())).unwrap();
+    put(channel.connect_lazy(), "b").await.unwrap();
 
     let (cert, key) = files.ca.sign(2, "alice").write(&files.dir, "alice");
     let mut settings = config(&[]).tls;
     settings.members.trusted_ca_file = files.path("ca.crt").display().to_string();
-    let checks = Arc::new(Checks::new(&settings.members).expect("a CA"));
+    let checks = Arc::new(Checks::new(&settings.members).unwrap());
     let clock = Arc::new(RealClock::new());
-    let identity = Identity::open("--a", &cert.display().to_string(), &key.display().to_string())
-        .expect("a pair");
-    let dialer = MemberDialer::new(&settings, Some(identity), checks, clock).expect("sound");
+    let identity =
+        Identity::open("--a", &cert.display().to_string(), &key.display().to_string()).unwrap();
+    let dialer = MemberDialer::new(&settings, Some(identity), checks, clock).unwrap();
     let url = format!("unixs://{}", tls.display());
-    put(dialer.channel(&route(&url), TIMEOUT).expect("a URL"), "c").await.expect("it is served");
+    put(dialer.channel(&route(&url), TIMEOUT).unwrap(), "c").await.unwrap();
 
-    let mut without_tls = UnixStream::connect(&tls).await.expect("it listens");
-    without_tls.write_all(b"GET /version HTTP/1.1\r\n\r\n").await.expect("it reads");
+    let mut without_tls = UnixStream::connect(&tls).await.unwrap();
+    without_tls.write_all(b"GET /version HTTP/1.1\r\n\r\n").await.unwrap();
     let mut response = Vec::new();
     drop(
         tokio::time::timeout(TIMEOUT, without_tls.read_to_end(&mut response))
             .await
-            .expect("it closes"),
+            .expect("server should close the connection"),
     );
-    assert!(!response.starts_with(b"HTTP"), "it does not respond without TLS");
+    assert!(!response.starts_with(b"HTTP"), "plaintext request should get no response");
 
     let range = RangeRequest { key: "a".into(), ..Default::default() };
-    let found = KvClient::new(channel.connect_lazy()).range(range).await.expect("it is served");
+    let found = KvClient::new(channel.connect_lazy()).range(range).await.unwrap();
     assert_eq!(found.into_inner().kvs[0].value, "c");
 
-    cluster.terminate(0).expect("a signal");
-    assert!(cluster.wait_exit(0, TIMEOUT).expect("it ends").is_some());
-    assert!(!plain.exists() && !tls.exists(), "a clean end removes the sockets");
+    cluster.terminate(0).unwrap();
+    assert!(cluster.wait_exit(0, TIMEOUT).unwrap().is_some());
+    assert!(!plain.exists() && !tls.exists(), "clean shutdown should remove the sockets");
 }
 
 #[tokio::test]
@@ -175,24 +174,23 @@ async fn a_listener_reports_the_names_of_a_client_only_with_client_cert_auth() {
         flags.extend(["listen", "advertise"].map(|one| format!("--{one}-client-urls{urls}")));
         let config = config(&flags.iter().map(String::as_str).collect::<Vec<_>>());
 
-        let ports = Ports::open(&config, Arc::new(RealClock::new())).expect("sound files");
-        let port = harness::free_ports(1).expect("a port")[0];
-        let url = Url::parse(&format!("https://127.0.0.1:{port}")).expect("a URL");
+        let ports = Ports::open(&config, Arc::new(RealClock::new())).unwrap();
+        let port = harness::free_ports(1).unwrap()[0];
+        let url = Url::parse(&format!("https://127.0.0.1:{port}")).unwrap();
         let bound =
             Listener::bind_all(&[url], ports.clients.as_ref(), Default::default(), "clients").await;
-        let listener = bound.expect("a free port").remove(0);
+        let listener = bound.unwrap().remove(0);
 
         let alice = files.client(2, "alice");
-        let connecting = tokio::spawn(async move {
-            alice.connect(&format!("127.0.0.1:{port}")).await.expect("a handshake")
-        });
+        let connecting =
+            tokio::spawn(async move { alice.connect(&format!("127.0.0.1:{port}")).await.unwrap() });
 
-        let accepted = listener.accept().await.expect("a connection");
-        let name = (accepted.open)(true).await.ok().expect("a handshake").names;
+        let accepted = listener.accept().await.unwrap();
+        let name = (accepted.open)(true).await.ok().unwrap().names;
         assert_eq!(name.as_ref().map(|name| name.common_name.as_str()), expected);
         if let Some(name) = name {
             assert_eq!(name.uris, ["spiffe://example.org/alice"]);
         }
-        connecting.await.expect("it ends");
+        connecting.await.unwrap();
     }
 }

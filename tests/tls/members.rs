@@ -15,14 +15,14 @@ pub(crate) fn start(
 ) -> Cluster {
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
     let binary = Path::new(env!("CARGO_BIN_EXE_detcd"));
-    let mut cluster = Cluster::prepare(binary, count, &flags).expect("free ports");
+    let mut cluster = Cluster::prepare(binary, count, &flags).unwrap();
     cluster.members.iter_mut().for_each(change);
 
     for index in 0..count {
-        cluster.spawn(index).expect("it starts");
+        cluster.spawn(index).unwrap();
     }
     for index in 0..count {
-        cluster.wait_ready(index, Duration::from_secs(60)).expect("it serves");
+        cluster.wait_ready(index, Duration::from_secs(60)).unwrap();
     }
     cluster
 }
@@ -33,12 +33,12 @@ pub(crate) fn use_https(url: &mut String) {
 
 /// The `HOST:PORT` of a URL.
 pub(crate) fn address_of(url: &str) -> String {
-    url.rsplit('/').next().expect("a part").to_string()
+    url.rsplit('/').next().unwrap().to_string()
 }
 
 /// Writes the key `a`, and returns the revision.
 pub(crate) async fn put(channel: Channel, value: &str) -> Result<i64, tonic::Status> {
     let put = PutRequest { key: "a".into(), value: value.to_string().into(), ..Default::default() };
     let response = KvClient::new(channel).put(put).await?.into_inner();
-    Ok(response.header.expect("it has one").revision)
+    Ok(response.header.unwrap().revision)
 }

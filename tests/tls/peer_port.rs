@@ -26,8 +26,9 @@ async fn peers_authenticate_each_other_with_mtls() {
 
     let mut last = 0;
     for member in &cluster.members {
-        let channel = Channel::from_shared(member.client_url.clone()).expect("a URL");
-        let revision = put(channel.connect_lazy(), "b").await.expect("a quorum over TLS");
+        let channel = Channel::from_shared(member.client_url.clone()).unwrap();
+        let revision =
+            put(channel.connect_lazy(), "b").await.expect("put should replicate over TLS");
         assert!(revision > last);
         last = revision;
     }
@@ -54,12 +55,12 @@ async fn peers_authenticate_each_other_with_mtls() {
     // Failures are logged at most once per second.
     let begin = Instant::now();
     let words = "client certificate authentication failed";
-    while !cluster.log(0).expect("a log").contains(words) {
-        assert!(begin.elapsed() < TIMEOUT, "{}", cluster.log(0).expect("a log"));
+    while !cluster.log(0).unwrap().contains(words) {
+        assert!(begin.elapsed() < TIMEOUT, "{}", cluster.log(0).unwrap());
         let client = Client::new(&files.ca, refused[0].as_ref());
         assert!(!client.is_served(&address).await);
     }
-    assert!(cluster.log(0).expect("a log").contains("rejected connection on peer endpoint"));
+    assert!(cluster.log(0).unwrap().contains("rejected connection on peer endpoint"));
 }
 
 #[tokio::test]
@@ -67,7 +68,7 @@ async fn members_may_have_keys_on_the_curve_p_521() {
     let files = Files::new();
     // A CA, a certificate for 127.0.0.1 and its key, made by `openssl`.
     let pem = include_str!("testdata/p521.pem");
-    let (ca, rest) = pem.split_once("== server\n").expect("two parts");
+    let (ca, rest) = pem.split_once("== server\n").unwrap();
     files.write("ca.crt", ca);
     files.write("server.pem", rest);
     let flags = [
@@ -82,8 +83,8 @@ async fn members_may_have_keys_on_the_curve_p_521() {
         let flags = [&flags[..], &versions].concat();
         let cluster = start(3, &flags, |member| use_https(&mut member.peer_url));
         let url = cluster.members[0].client_url.clone();
-        let channel = Channel::from_shared(url).expect("a URL").connect_lazy();
-        put(channel, "b").await.expect("a quorum over TLS");
+        let channel = Channel::from_shared(url).unwrap().connect_lazy();
+        put(channel, "b").await.expect("put should replicate over TLS");
     }
 }
 
@@ -113,7 +114,7 @@ fn who_warns(files: &Files, peer_flags: Vec<String>) -> [bool; 3] {
 
     let doctor = detcdctl_as("alice", files, &cluster, "doctor");
     assert!(doctor.contains("1 of 1 members respond"), "{doctor}");
-    [doctor, detcdutl_check(&cluster.flags(0)), cluster.log(0).expect("a log")]
+    [doctor, detcdutl_check(&cluster.flags(0)), cluster.log(0).unwrap()]
         .map(|text| text.contains(WARNING))
 }
 
@@ -130,14 +131,14 @@ fn doctor_and_check_and_the_log_find_a_peer_port_that_accepts_clients() {
     assert_eq!(who_warns(&files, peer_files.flags("peer-", 3)), [false; 3], "two CAs");
 
     let named = [files.flags("peer-", 3), vec!["--peer-cert-allowed-cn=server".into()]].concat();
-    assert_eq!(who_warns(&files, named), [false; 3], "members are named");
+    assert_eq!(who_warns(&files, named), [false; 3], "with --peer-cert-allowed-cn");
 
     let both = peer_files.ca.pem() + &files.ca.pem();
     peer_files.write("ca.crt", both);
     assert_eq!(
         who_warns(&files, peer_files.flags("peer-", 3)),
         [true; 3],
-        "a copy in another file"
+        "client CA copied into the peer CA file"
     );
 }
 
@@ -199,7 +200,7 @@ fn missing_issuer_and_unreachable_port_are_not_assumed_safe() {
 
     // No file contains the intermediate that links the client CA to the peer CA.
     let doctor = detcdctl_as("server", &files, &cluster, "doctor");
-    for text in [doctor, detcdutl_check(&cluster.flags(0)), cluster.log(0).expect("a log")] {
+    for text in [doctor, detcdutl_check(&cluster.flags(0)), cluster.log(0).unwrap()] {
         assert!(text.contains("cannot tell") && text.contains("--peer-cert-allowed-cn"), "{text}");
     }
 
@@ -231,7 +232,7 @@ fn check_reports_a_plain_client_port_beside_peer_tls_and_a_missing_key_file() {
     let text = detcdutl_check(&flags);
     assert!(text.contains("http://127.0.0.1:2379 may read and change everything"), "{text}");
 
-    fs::remove_file(files.path("peer-server.key")).expect("it is there");
+    fs::remove_file(files.path("peer-server.key")).unwrap();
     let text = detcdutl_check(&flags);
     assert!(text.contains("peer-server.key"), "{text}");
 }

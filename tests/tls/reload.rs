@@ -30,9 +30,9 @@ async fn tls_file_changes_take_effect_on_the_next_connection() {
 
     assert!(alice.is_served(&address).await && bob.is_served(&address).await);
     let request = b"GET /metrics HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
-    let metrics = alice.exchange(&address, request).await.expect("it is served");
+    let metrics = alice.exchange(&address, request).await.unwrap();
     let end = "detcd_certificate_end_timestamp_seconds{file=\"cert-file\"} 67";
-    assert!(String::from_utf8_lossy(&metrics).contains(end), "the year 4096");
+    assert!(String::from_utf8_lossy(&metrics).contains(end), "expiry should be in the year 4096");
     assert!(!foreigner.is_served(&address).await, "signed by another CA");
     assert!(!Client::new(&files.ca, None).is_served(&address).await, "no certificate");
 
@@ -56,7 +56,7 @@ async fn tls_file_changes_take_effect_on_the_next_connection() {
     files.write("ca.crt", other.pem());
     assert!(foreigner.is_served(&address).await && !bob.is_served(&address).await);
 
-    let log = cluster.log(0).expect("a log");
+    let log = cluster.log(0).unwrap();
     assert!(log.contains("a changed file is not usable"), "{log}");
     assert!(log.contains("rejected connection on client endpoint"), "{log}");
 }
@@ -93,15 +93,11 @@ async fn client_verification_stays_correct_during_reloads() {
             }
         }
     });
-    let replacing = replacing.expect("a thread");
+    let replacing = replacing.unwrap();
 
     let mut served = 0;
     while !replacing.is_finished() {
-        assert!(
-            alice.is_served(&address).await,
-            "after {served}: {}",
-            cluster.log(0).expect("a log")
-        );
+        assert!(alice.is_served(&address).await, "after {served}: {}", cluster.log(0).unwrap());
         assert!(!unwelcome[served % 2].is_served(&address).await, "after {served}");
         served += 1;
         let _finished = tell_served.send(());
@@ -117,7 +113,7 @@ fn wait_for_findings(files: &Files, url: &str, flags: &[&str]) {
         doctor.args([files.flag("cert", "doctor.crt"), files.flag("key", "doctor.key")]);
         let found = doctor.arg("doctor").run().combined();
 
-        ensure!(found.contains("a single member"), "it does not see the cluster: {found}");
+        ensure!(found.contains("a single member"), "doctor cannot see the cluster: {found}");
         ensure!(found.matches("can't reload").count() == flags.len(), "{found}");
         for flag in flags {
             ensure!(found.contains(&format!("WARNING  m0 can't reload {flag}")), "{found}");
@@ -146,16 +142,16 @@ async fn doctor_names_each_unusable_file_until_it_is_corrected() {
     let renewed = files.ca.sign(5, "server");
     replace(&files.path("crl"), &new_list[..new_list.len() / 2]);
     replace(&files.path("server.key"), renewed.key.as_bytes());
-    fs::remove_file(files.path("ca.crt")).expect("removed");
+    fs::remove_file(files.path("ca.crt")).unwrap();
     wait_for_findings(&files, url, &["--client-crl-file", "--cert-file", "--trusted-ca-file"]);
-    assert!(!alice.is_served(&address_of(url)).await, "the previous list still counts");
+    assert!(!alice.is_served(&address_of(url)).await, "previous CRL should still apply");
     assert!(bob.is_served(&address_of(url)).await);
 
     replace(&files.path("crl"), &new_list);
     replace(&files.path("server.crt"), renewed.cert.as_bytes());
     replace(&files.path("ca.crt"), files.ca.pem().as_bytes());
     wait_for_findings(&files, url, &[]);
-    assert!(!bob.is_served(&address_of(url)).await, "the new list counts");
+    assert!(!bob.is_served(&address_of(url)).await, "new CRL should apply");
 }
 
 #[test]
@@ -163,8 +159,8 @@ fn concatenated_der_crls_all_apply_and_truncation_is_an_error() {
     let files = Files::new();
     let both = [files.ca.revoke(&[3]), files.ca.revoke(&[4]), b"\n".to_vec()].concat();
 
-    assert_eq!(certificate::revoked(&both).expect("two lists"), BTreeSet::from([vec![3], vec![4]]));
-    certificate::revoked(&both[..both.len() - 10]).expect_err("the second is truncated");
+    assert_eq!(certificate::revoked(&both).unwrap(), BTreeSet::from([vec![3], vec![4]]));
+    certificate::revoked(&both[..both.len() - 10]).expect_err("second CRL is truncated");
 }
 
 #[tokio::test]
@@ -175,7 +171,7 @@ async fn handshakes_continue_while_a_file_read_hangs() {
     let address = address_of(&cluster.members[0].client_url);
 
     // Opening a pipe that has no writer hangs, like any call to a dead disk.
-    fs::remove_file(files.path("ca.crt")).expect("removed");
+    fs::remove_file(files.path("ca.crt")).unwrap();
     assert!(Command::new("mkfifo").arg(files.path("ca.crt")).succeeds());
 
     for _ in 0..3 {

@@ -39,7 +39,7 @@ impl Service<Uri> for Dialer {
 
     fn call(&mut self, uri: Uri) -> Self::Future {
         let client = self.0.clone();
-        let address = uri.authority().expect("an address").to_string();
+        let address = uri.authority().unwrap().to_string();
         Box::pin(async move { client.connect(&address).await.map(TokioIo::new) })
     }
 }
@@ -47,9 +47,9 @@ impl Service<Uri> for Dialer {
 /// Connects with a certificate that has this common name.
 async fn connect(files: &Files, url: &str, name: &str) -> Channel {
     let client = files.client(2, name);
-    let endpoint = Endpoint::from_shared(format!("http://{}", address_of(url))).expect("a URL");
+    let endpoint = Endpoint::from_shared(format!("http://{}", address_of(url))).unwrap();
     let endpoint = endpoint.timeout(3 * TIMEOUT);
-    endpoint.connect_with_connector(Dialer(Arc::new(client))).await.expect("a connection")
+    endpoint.connect_with_connector(Dialer(Arc::new(client))).await.unwrap()
 }
 
 /// Enables authentication with users `root` and `bob`, both of whom have the `root` role.
@@ -58,11 +58,11 @@ async fn enable_auth(channel: &Channel) {
     for name in ["root", "bob"] {
         let options = Some(detcd_proto::authpb::UserAddOptions { no_password: true });
         let user = api::AuthUserAddRequest { name: name.into(), options, ..Default::default() };
-        auth.user_add(user).await.expect("a new user");
+        auth.user_add(user).await.unwrap();
         let grant = api::AuthUserGrantRoleRequest { user: name.into(), role: "root".into() };
-        auth.user_grant_role(grant).await.expect("the user exists");
+        auth.user_grant_role(grant).await.unwrap();
     }
-    auth.auth_enable(api::AuthEnableRequest {}).await.expect("root exists");
+    auth.auth_enable(api::AuthEnableRequest {}).await.unwrap();
 }
 
 /// Two watches are open when authentication is turned on. The one whose certificate names a user
@@ -79,18 +79,18 @@ async fn auth_enable_cancels_only_watches_with_unauthorized_certificates() {
         let create = api::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let mut client = WatchClient::new(connect(&files, url, name).await);
         let opened = client.watch(stream::iter([create]).chain(stream::pending())).await;
-        let mut responses = opened.expect("it opens").into_inner();
-        assert!(responses.message().await.expect("no error").expect("a response").created);
+        let mut responses = opened.unwrap().into_inner();
+        assert!(responses.message().await.unwrap().unwrap().created);
         watches.push((responses, ends));
     }
 
     let root = connect(&files, url, "root").await;
     enable_auth(&root).await;
-    put(root, "b").await.expect("root may");
+    put(root, "b").await.unwrap();
 
     for (mut responses, ends) in watches {
-        let next = tokio::time::timeout(TIMEOUT, responses.message()).await.expect("no hang");
-        let next = next.expect("no error").expect("a response");
+        let next = tokio::time::timeout(TIMEOUT, responses.message()).await.expect("timed out");
+        let next = next.unwrap().unwrap();
         assert_eq!((next.canceled, next.events.is_empty()), (ends, ends), "{next:?}");
     }
 }
@@ -106,28 +106,28 @@ async fn lagging_member_denies_snapshot_after_root_role_is_revoked() {
     enable_auth(&first).await;
 
     let status = MaintenanceClient::new(first).status(api::StatusRequest {}).await;
-    let status = status.expect("a status").into_inner();
-    let follower = usize::from(status.leader == status.header.expect("a header").member_id);
+    let status = status.unwrap().into_inner();
+    let follower = usize::from(status.leader == status.header.unwrap().member_id);
     let root = connect(&files, &urls[1 - follower], "root").await;
     let bob = connect(&files, &urls[follower], "bob").await;
-    AuthClient::new(bob.clone()).user_list(api::AuthUserListRequest {}).await.expect("he may");
+    AuthClient::new(bob.clone()).user_list(api::AuthUserListRequest {}).await.unwrap();
 
-    cluster.freeze(follower).expect("a signal");
+    cluster.freeze(follower).unwrap();
     // Queue other entries so that the change is not the first thing the member reads on resuming.
     for _ in 0..20 {
-        put(root.clone(), &"x".repeat(50_000)).await.expect("root may");
+        put(root.clone(), &"x".repeat(50_000)).await.unwrap();
     }
     let revoke = api::AuthUserRevokeRoleRequest { name: "bob".into(), role: "root".into() };
-    AuthClient::new(root).user_revoke_role(revoke).await.expect("he has it");
+    AuthClient::new(root).user_revoke_role(revoke).await.unwrap();
 
     let thaw = async {
         // The request is rejected regardless, but the test is stronger if it arrives first.
         tokio::time::sleep(Duration::from_millis(100)).await;
-        cluster.signal(follower, "-CONT").expect("a signal");
+        cluster.signal(follower, "-CONT").unwrap();
     };
     let mut bob = MaintenanceClient::new(bob);
     let (backup, ()) = tokio::join!(bob.snapshot(api::SnapshotRequest {}), thaw);
-    backup.expect_err("it is refused");
+    backup.expect_err("should be rejected");
 }
 
 #[tokio::test]
@@ -143,13 +143,22 @@ async fn certificate_without_common_name_is_limited_to_health_checks() {
     let refusal = KvClient::new(monitor.clone()).range(read).await.expect_err("no access");
     assert_eq!(refusal.message(), "etcdserver: permission denied");
     let alarms = api::AlarmRequest::default();
-    MaintenanceClient::new(monitor.clone()).alarm(alarms).await.expect("any user may");
+    MaintenanceClient::new(monitor.clone())
+        .alarm(alarms)
+        .await
+        .expect("any user should be allowed");
     let members = api::MemberListRequest::default();
-    ClusterClient::new(monitor.clone()).member_list(members).await.expect("any user may");
+    ClusterClient::new(monitor.clone())
+        .member_list(members)
+        .await
+        .expect("any user should be allowed");
 
     put(monitor.clone(), "a").await.expect_err("no access");
     let refusal = AuthClient::new(monitor).auth_disable(api::AuthDisableRequest {}).await;
-    assert_eq!(refusal.expect_err("it is not root").message(), "etcdserver: user name is empty");
+    assert_eq!(
+        refusal.expect_err("should require root").message(),
+        "etcdserver: user name is empty"
+    );
 }
 
 /// Root's certificate works without a password, but a client that also sends another user's token
@@ -163,18 +172,20 @@ async fn a_certificate_replaces_a_password_but_a_token_takes_precedence() {
     for name in ["root", "ann"] {
         let password = name.to_string();
         let user = api::AuthUserAddRequest { name: name.into(), password, ..Default::default() };
-        auth.user_add(user).await.expect("a new user");
+        auth.user_add(user).await.unwrap();
     }
     let grant = api::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
-    auth.user_grant_role(grant).await.expect("the user exists");
-    auth.auth_enable(api::AuthEnableRequest {}).await.expect("root exists");
+    auth.user_grant_role(grant).await.unwrap();
+    auth.auth_enable(api::AuthEnableRequest {}).await.unwrap();
 
-    auth.user_list(api::AuthUserListRequest {}).await.expect("the certificate is root's");
+    auth.user_list(api::AuthUserListRequest {})
+        .await
+        .expect("certificate should authenticate root");
 
     let login = api::AuthenticateRequest { name: "ann".into(), password: "ann".into() };
-    let token = auth.authenticate(login).await.expect("her password").into_inner().token;
+    let token = auth.authenticate(login).await.unwrap().into_inner().token;
     let mut request = tonic::Request::new(api::AuthUserListRequest {});
-    request.metadata_mut().insert("token", token.parse().expect("ASCII"));
+    request.metadata_mut().insert("token", token.parse().unwrap());
     let refusal = auth.user_list(request).await.expect_err("ann is not root");
     assert_eq!(refusal.message(), "etcdserver: permission denied");
 }
@@ -188,19 +199,19 @@ async fn without_a_leader_only_a_certificate_with_the_role_root_may_defragment()
     let root = connect(&files, url, "root").await;
     enable_auth(&root).await;
 
-    cluster.kill(1).expect("it runs");
+    cluster.kill(1).unwrap();
     let mut root = MaintenanceClient::new(root);
     retry_async(TIMEOUT, async || {
         let status = root.status(api::StatusRequest {}).await?.into_inner();
-        ensure!(status.leader == 0, "it still has a leader");
+        ensure!(status.leader == 0, "member still has a leader");
         Ok(())
     })
     .await
     .unwrap();
 
-    root.defragment(api::DefragmentRequest {}).await.expect("root may");
+    root.defragment(api::DefragmentRequest {}).await.unwrap();
     let mut nobody = MaintenanceClient::new(connect(&files, url, "nobody").await);
-    nobody.defragment(api::DefragmentRequest {}).await.expect_err("it is no user");
+    nobody.defragment(api::DefragmentRequest {}).await.expect_err("unknown user should be denied");
 }
 
 /// Calls the JSON gateway, with a token unless that is empty. Returns the whole HTTP response.
@@ -211,8 +222,8 @@ async fn post_json(client: &Client, address: &str, path: &str, token: &str, body
         request = request.header("authorization", token);
     }
 
-    let response = client.exchange(address, &request.encode()).await.expect("it is served");
-    String::from_utf8(response).expect("text")
+    let response = client.exchange(address, &request.encode()).await.unwrap();
+    String::from_utf8(response).unwrap()
 }
 
 /// As in etcd, the JSON gateway does not authenticate by certificate common name, so even root
@@ -248,7 +259,7 @@ async fn a_client_certificate_does_not_authenticate_a_json_call() {
     assert!(found.starts_with("HTTP/1.1 200") && found.contains(r#""count":"1""#), "{found}");
 
     retry_async(TIMEOUT, async || {
-        let log = fs::read_to_string(files.path("audit")).expect("it is there");
+        let log = fs::read_to_string(files.path("audit")).unwrap();
         ensure!(log.contains("CommonName of client"), "{log}");
         for call in ["Put", "Range"] {
             let line = format!(r#"KV/{call}","certificate":"root","from""#);

@@ -36,10 +36,10 @@ struct Member {
 
 impl Member {
     async fn start() -> Member {
-        let cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+        let cluster = Cluster::start(&binary(), 1, &[]).unwrap();
         let url = cluster.endpoints().remove(0);
         let socket = TokioIo::new(connect(&url).await);
-        let (client, connection) = handshake(TokioExecutor::new(), socket).await.expect("HTTP/2");
+        let (client, connection) = handshake(TokioExecutor::new(), socket).await.unwrap();
         tokio::spawn(connection);
         Member { url, client, _cluster: cluster }
     }
@@ -48,10 +48,10 @@ impl Member {
     /// exceeded deadline.
     async fn call(&self, method: &str, header: (&str, &str), body: Vec<u8>) -> Status {
         let request = Request::post(format!("{}/{method}", self.url));
-        let mut request = request.body(Full::new(body.into())).expect("it is valid");
+        let mut request = request.body(Full::new(body.into())).unwrap();
         for (name, value) in [("content-type", "application/grpc"), header] {
-            let name: hyper::header::HeaderName = name.parse().expect("a name");
-            request.headers_mut().insert(name, value.parse().expect("a value"));
+            let name: hyper::header::HeaderName = name.parse().unwrap();
+            request.headers_mut().insert(name, value.parse().unwrap());
         }
 
         let ended = bounded(async {
@@ -73,7 +73,7 @@ impl Member {
             .http_1_1()
             .header("Grpc-Timeout", timeout)
             .body(body);
-        bounded(request.send_async()).await.expect("a response")
+        bounded(request.send_async()).await.unwrap()
     }
 
     /// Waits until the store is at `revision` and holds `count` keys.
@@ -81,8 +81,8 @@ impl Member {
         let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..Default::default() };
         let wait = async {
             loop {
-                let found = kv(&self.url).range(all.clone()).await.expect("a read").into_inner();
-                let found_revision = found.header.expect("a header").revision;
+                let found = kv(&self.url).range(all.clone()).await.unwrap().into_inner();
+                let found_revision = found.header.unwrap().revision;
                 if found_revision == revision && found.count == count {
                     return;
                 }
@@ -94,11 +94,11 @@ impl Member {
 }
 
 async fn bounded<T>(work: impl Future<Output = T>) -> T {
-    tokio::time::timeout(CALL_MAX, work).await.expect("it does not hang")
+    tokio::time::timeout(CALL_MAX, work).await.expect("timed out")
 }
 
 async fn connect(url: &str) -> TcpStream {
-    TcpStream::connect(url.trim_start_matches("http://")).await.expect("it listens")
+    TcpStream::connect(url.trim_start_matches("http://")).await.unwrap()
 }
 
 /// A message with its gRPC prefix. `flag` is 1 if the message is compressed.
@@ -156,8 +156,8 @@ async fn deadlines_apply_to_watches_and_puts() {
 
 fn gzip(message: &[u8]) -> Vec<u8> {
     let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
-    std::io::Write::write_all(&mut encoder, message).expect("it is in memory");
-    framed(1, &encoder.finish().expect("it is in memory"))
+    std::io::Write::write_all(&mut encoder, message).unwrap();
+    framed(1, &encoder.finish().unwrap())
 }
 
 /// Builds a compressed put with a value of the given size.
@@ -205,8 +205,8 @@ async fn grpc_requires_post_and_a_grpc_content_type() {
 
     let get =
         Request::get(format!("{}/{PUT}", member.url)).header("content-type", "application/grpc");
-    let get = get.body(Full::default()).expect("it is valid");
-    let response = bounded(member.client.clone().send_request(get)).await.expect("a response");
+    let get = get.body(Full::default()).unwrap();
+    let response = bounded(member.client.clone().send_request(get)).await.unwrap();
     assert_eq!(response.status(), 405);
 }
 
@@ -226,13 +226,13 @@ async fn no_stream_limit_is_advertised_by_default() {
     let member = Member::start().await;
     let mut socket = connect(&member.url).await;
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
-    socket.write_all(preface).await.expect("it reads");
+    socket.write_all(preface).await.unwrap();
 
     let mut head = [0; 9];
-    bounded(socket.read_exact(&mut head)).await.expect("its settings");
+    bounded(socket.read_exact(&mut head)).await.unwrap();
     let [_, _, length, kind, ..] = head;
     let mut settings = vec![0; length.into()];
-    bounded(socket.read_exact(&mut settings)).await.expect("its settings");
+    bounded(socket.read_exact(&mut settings)).await.unwrap();
 
     // Each setting is a 2-byte ID followed by a 4-byte value.
     let has_limit = settings.chunks(6).any(|setting| setting[1] == MAX_CONCURRENT_STREAMS);
@@ -253,9 +253,9 @@ async fn http_endpoints_work_with_minimal_clients() {
     for (head, expected) in cases {
         let mut socket = connect(&member.url).await;
         let mut response = String::new();
-        socket.write_all(format!("{head}\r\n").as_bytes()).await.expect("it reads");
-        socket.shutdown().await.expect("it is open");
-        bounded(socket.read_to_string(&mut response)).await.expect("a response");
+        socket.write_all(format!("{head}\r\n").as_bytes()).await.unwrap();
+        socket.shutdown().await.unwrap();
+        bounded(socket.read_to_string(&mut response)).await.unwrap();
         assert!(response.contains(expected), "{head}: {response}");
     }
 }
@@ -273,7 +273,7 @@ async fn large_request_metadata_is_accepted() {
 async fn unary_rpc_is_served_without_end_of_stream() {
     let member = Member::start().await;
     let socket = TokioIo::new(connect(&member.url).await);
-    let (mut client, connection) = handshake(TokioExecutor::new(), socket).await.expect("HTTP/2");
+    let (mut client, connection) = handshake(TokioExecutor::new(), socket).await.unwrap();
     tokio::spawn(connection);
 
     let message = framed(0, PUT_KEY);
@@ -290,11 +290,11 @@ async fn unary_rpc_is_served_without_end_of_stream() {
         let request = Request::post(format!("{}/{method}", member.url))
             .header("content-type", "application/grpc")
             .body(StreamBody::new(frames.chain(stream::pending())))
-            .expect("it is valid");
+            .unwrap();
 
-        let response = bounded(client.send_request(request)).await.expect("a response");
-        let body = bounded(response.into_body().collect()).await.expect("a whole response");
-        assert_eq!(body.trailers().expect("a status")["grpc-status"], "0", "{method}");
+        let response = bounded(client.send_request(request)).await.unwrap();
+        let body = bounded(response.into_body().collect()).await.unwrap();
+        assert_eq!(body.trailers().unwrap()["grpc-status"], "0", "{method}");
     }
     member.wait_for(5, 0).await;
 }

@@ -16,8 +16,8 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Sends invalid bytes, and reads until the server closes the connection or stays silent.
 fn send_invalid(url: &str, bytes: &[u8]) {
-    let mut stream = TcpStream::connect(host(url)).expect("a listener");
-    stream.set_read_timeout(Some(Duration::from_millis(200))).expect("a time limit");
+    let mut stream = TcpStream::connect(host(url)).unwrap();
+    stream.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
 
     // The server may close the connection before it has read everything.
     let _ = stream.write_all(bytes);
@@ -40,9 +40,9 @@ fn noise(length: usize) -> Vec<u8> {
 
 #[tokio::test]
 async fn garbage_on_either_port_changes_nothing() {
-    let cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+    let cluster = Cluster::start(&binary(), 1, &[]).unwrap();
     let Member { client_url, peer_url, .. } = &cluster.members[0];
-    put(client_url, "key", "value").await.expect("a put");
+    put(client_url, "key", "value").await.unwrap();
 
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
     let inputs: Vec<Vec<u8>> = vec![
@@ -59,45 +59,45 @@ async fn garbage_on_either_port_changes_nothing() {
         }
     }
 
-    let read = bounded(kv(client_url).range(get_request("key", false))).await.expect("a read");
+    let read = bounded(kv(client_url).range(get_request("key", false))).await.unwrap();
     assert_eq!(read.kvs[0].value.as_ref(), b"value");
-    assert_eq!(read.header.expect("a header").revision, 2, "there was only one write");
-    let log = cluster.log(0).expect("the log");
+    assert_eq!(read.header.unwrap().revision, 2, "expected exactly one write");
+    let log = cluster.log(0).unwrap();
     assert!(!log.contains("panicked"), "{log}");
 }
 
 #[tokio::test]
 async fn peer_from_another_cluster_is_rejected() {
-    let ours = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+    let ours = Cluster::start(&binary(), 1, &[]).unwrap();
     let url = ours.endpoints().remove(0);
-    put(&url, "key", "value").await.expect("a put");
-    let term = status(&url).await.expect("a status").raft_term;
+    put(&url, "key", "value").await.unwrap();
+    let term = status(&url).await.unwrap().raft_term;
 
     // Configure a separate two-member cluster that lists our member as its second peer.
-    let mut foreign = Cluster::prepare(&binary(), 2, &[]).expect("another cluster is prepared");
+    let mut foreign = Cluster::prepare(&binary(), 2, &[]).unwrap();
     foreign.members[1].peer_url.clone_from(&ours.members[0].peer_url);
-    foreign.spawn(0).expect("the other cluster starts");
-    eventually_async(TIMEOUT, "the other member is refused", async || {
-        foreign.log(0).expect("its log").contains("cluster ID mismatch")
+    foreign.spawn(0).unwrap();
+    eventually_async(TIMEOUT, "the peer is rejected", async || {
+        foreign.log(0).unwrap().contains("cluster ID mismatch")
     })
     .await;
 
-    put(&url, "key", "again").await.expect("a put beside the other cluster");
-    assert_eq!(status(&url).await.expect("a status").raft_term, term, "a foreign vote request");
+    put(&url, "key", "again").await.unwrap();
+    assert_eq!(status(&url).await.unwrap().raft_term, term, "term should not change");
 
     let theirs = foreign.endpoints().remove(0);
     if let Ok(status) = status(&theirs).await {
-        assert_eq!(status.leader, 0, "the other cluster found no quorum");
+        assert_eq!(status.leader, 0, "the other cluster should have no leader");
     }
-    let log = ours.log(0).expect("the log");
+    let log = ours.log(0).unwrap();
     assert!(!log.contains("panicked"), "{log}");
 }
 
 #[tokio::test]
 async fn invalid_requests_return_etcd_error_messages() {
-    let cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+    let cluster = Cluster::start(&binary(), 1, &[]).unwrap();
     let url = cluster.endpoints().remove(0);
-    assert!(wait_writable(&url, TIMEOUT).await, "a fresh member takes writes");
+    assert!(wait_writable(&url, TIMEOUT).await, "member should accept writes");
     let mut client = kv(&url);
 
     let put_op = |key: &str| op(pb::request_op::Request::RequestPut(put_request(key, "value")));
@@ -108,9 +108,9 @@ async fn invalid_requests_return_etcd_error_messages() {
     let compaction = |revision| pb::CompactionRequest { revision, physical: false };
 
     for number in 0..5 {
-        client.put(put_request("key", &number.to_string())).await.expect("a put");
+        client.put(put_request("key", &number.to_string())).await.unwrap();
     }
-    client.compact(compaction(4)).await.expect("a compaction");
+    client.compact(compaction(4)).await.unwrap();
 
     let huge = "h".repeat(1_572_864);
     let unknown = pb::RangeRequest { sort_order: 9, ..get_request("key", false) };
@@ -141,9 +141,9 @@ async fn invalid_requests_return_etcd_error_messages() {
         assert_eq!((status.code(), status.message()), (code, text));
     }
 
-    let read = bounded(client.range(get_request("key", false))).await.expect("a read");
-    let revision = read.header.expect("a header").revision;
-    assert_eq!(revision, read.kvs[0].mod_revision, "a refused request has written something");
+    let read = bounded(client.range(get_request("key", false))).await.unwrap();
+    let revision = read.header.unwrap().revision;
+    assert_eq!(revision, read.kvs[0].mod_revision, "rejected request modified the store");
 
     let unimplemented = tonic::client::Grpc::new(channel(&url));
     let status = call_nonsense(unimplemented).await;
@@ -154,8 +154,8 @@ async fn invalid_requests_return_etcd_error_messages() {
 async fn call_nonsense(
     mut client: tonic::client::Grpc<tonic::transport::Channel>,
 ) -> tonic::Status {
-    client.ready().await.expect("a connection");
-    let path = "/etcdserverpb.KV/Nonsense".parse().expect("a path");
+    client.ready().await.unwrap();
+    let path = "/etcdserverpb.KV/Nonsense".parse().unwrap();
     let codec = tonic_prost::ProstCodec::<pb::PutRequest, pb::PutResponse>::default();
     let request = tonic::Request::new(put_request("key", "value"));
     let response = client.unary(request, path, codec).await;

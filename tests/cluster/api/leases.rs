@@ -16,7 +16,7 @@ use std::time::Duration;
 async fn renew(url: &str, id: i64) -> i64 {
     let request = futures::stream::iter([pb::LeaseKeepAliveRequest { id }]);
     let responses = bounded(LeaseClient::new(channel(url)).lease_keep_alive(request)).await;
-    responses.expect("a stream").message().await.expect("a leader").expect("a response").ttl
+    responses.unwrap().message().await.unwrap().unwrap().ttl
 }
 
 async fn write_for_ever(url: &str) {
@@ -35,9 +35,9 @@ async fn new_leader_renews_leases_while_commits_are_stalled() {
     move_leader(&urls, 1).await;
 
     let grant = pb::LeaseGrantRequest { id: 1, ttl: TTL };
-    bounded(LeaseClient::new(channel(&urls[0])).lease_grant(grant)).await.expect("granted");
+    bounded(LeaseClient::new(channel(&urls[0])).lease_grant(grant)).await.unwrap();
     move_leader(&urls, 0).await;
-    put(&urls[0], "committed", "in this term").await.expect("the disks work");
+    put(&urls[0], "committed", "in this term").await.unwrap();
 
     // A client renews after a third of the TTL.
     let renewal_interval = Duration::from_secs(3);
@@ -51,7 +51,7 @@ async fn new_leader_renews_leases_while_commits_are_stalled() {
 
     disks[1].heal();
     disks[2].heal();
-    put(&urls[0], "committed", "again").await.expect("the disks work");
+    put(&urls[0], "committed", "again").await.unwrap();
     assert_eq!(renew(&urls[0], 1).await, TTL);
 }
 
@@ -68,7 +68,7 @@ async fn leader_with_apply_lag_renews_live_leases_but_not_revoked_ones() {
     disks[2].slow_down(700);
 
     let mut leases = LeaseClient::new(channel(&urls[1]));
-    bounded(leases.lease_grant(pb::LeaseGrantRequest { id: 1, ttl: TTL })).await.expect("granted");
+    bounded(leases.lease_grant(pb::LeaseGrantRequest { id: 1, ttl: TTL })).await.unwrap();
 
     let renewer = async {
         for _ in 0..12 {
@@ -82,14 +82,14 @@ async fn leader_with_apply_lag_renews_live_leases_but_not_revoked_ones() {
         () = write_for_ever(&urls[2]) => {}
     }
 
-    bounded(leases.lease_revoke(pb::LeaseRevokeRequest { id: 1 })).await.expect("revoked");
+    bounded(leases.lease_revoke(pb::LeaseRevokeRequest { id: 1 })).await.unwrap();
     assert_eq!(renew(&urls[1], 1).await, 0);
 
     let request = pb::LeaseTimeToLiveRequest { id: 1, keys: false };
     tokio::select! {
         biased;
         response = bounded(leases.lease_time_to_live(request)) => {
-            assert_eq!(response.expect("the follower knows").ttl, -1);
+            assert_eq!(response.unwrap().ttl, -1);
         }
         () = write_for_ever(&urls[2]) => {}
     }
@@ -97,22 +97,23 @@ async fn leader_with_apply_lag_renews_live_leases_but_not_revoked_ones() {
 
 #[tokio::test]
 async fn a_lease_with_a_negative_id_holds_a_lock_and_survives_a_restore() {
-    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+    let mut cluster = Cluster::start(&binary(), 1, &[]).unwrap();
     let url = cluster.endpoints().remove(0);
     let grant = pb::LeaseGrantRequest { id: -26, ttl: 3600 };
-    bounded(LeaseClient::new(channel(&url)).lease_grant(grant)).await.expect("granted");
+    bounded(LeaseClient::new(channel(&url)).lease_grant(grant)).await.unwrap();
 
     let lock = LockRequest { name: "lock".into(), lease: -26 };
-    let held = bounded(LockClient::new(channel(&url)).lock(lock)).await.expect("it is free");
+    let held =
+        bounded(LockClient::new(channel(&url)).lock(lock)).await.expect("lock should be free");
     assert_eq!(held.key, "lock/-1a");
 
     let file = cluster.members[0].dir.with_file_name("backup.db");
     detcdctl(&url, &["snapshot", "save", &file.to_string_lossy()]);
-    cluster.kill(0).expect("it dies");
-    cluster.wipe(0).expect("its directory is removed");
+    cluster.kill(0).unwrap();
+    cluster.wipe(0).unwrap();
     restore(&cluster, 0, &file, &[]);
-    cluster.spawn(0).expect("it starts again");
-    cluster.wait_ready(0, CALL_MAX).expect("it serves");
+    cluster.spawn(0).unwrap();
+    cluster.wait_ready(0, CALL_MAX).unwrap();
 
     assert_eq!(renew(&url, -26).await, 3600);
     assert_eq!(detcdctl(&url, &["lease", "list"]), "found 1 leases\n-00000000000001a\n");

@@ -26,10 +26,10 @@ const NO_LEADER: &str = "etcdserver: no leader";
 
 #[tokio::test]
 async fn only_streams_that_require_a_leader_end_without_one() {
-    let mut cluster = Cluster::start(&binary(), 2, &[]).expect("two members start");
+    let mut cluster = Cluster::start(&binary(), 2, &[]).unwrap();
     let url = cluster.endpoints().remove(0);
-    assert!(wait_writable(&url, CALL_MAX).await, "a fresh cluster takes writes");
-    put(&url, "election/1", "candidate").await.expect("a put");
+    assert!(wait_writable(&url, CALL_MAX).await, "cluster should accept writes");
+    put(&url, "election/1", "candidate").await.unwrap();
 
     let create = WatchCreateRequest { key: "key".into(), ..Default::default() };
     let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
@@ -49,15 +49,15 @@ async fn only_streams_that_require_a_leader_end_without_one() {
     let mut json = open_json_keep_alive(&url).await;
 
     let killed_at = Instant::now();
-    cluster.kill(1).expect("the other member dies");
+    cluster.kill(1).unwrap();
     expect_no_leader("watch", watch).await;
-    assert!(killed_at.elapsed() >= 2 * ELECTION_TIMEOUT, "an election would end streams");
+    assert!(killed_at.elapsed() >= 2 * ELECTION_TIMEOUT, "stream closed too early");
     expect_no_leader("keep-alive", keep_alive).await;
     expect_no_leader("observe", observe).await;
     expect_no_leader("health", health).await;
     read_until(&mut json, NO_LEADER).await;
 
-    timeout(ELECTION_TIMEOUT, plain_watch.message()).await.expect_err("it stays open");
+    timeout(ELECTION_TIMEOUT, plain_watch.message()).await.expect_err("watch should stay open");
 }
 
 /// A client behind a proxy reopens its watch as soon as its member dies.
@@ -71,9 +71,9 @@ async fn a_stream_that_requires_a_leader_opens_during_a_short_election() {
     // Stall the election to guarantee that the watch is opened during it.
     disks[1].hang();
     disks[2].hang();
-    cluster.kill(0).expect("the leader dies");
-    let has_no_leader = async || status(&urls[1]).await.expect("it runs").leader == 0;
-    eventually_async(Wait::up_to(CALL_MAX).pause_ms(5), "an election", has_no_leader).await;
+    cluster.kill(0).unwrap();
+    let has_no_leader = async || status(&urls[1]).await.unwrap().leader == 0;
+    eventually_async(Wait::up_to(CALL_MAX).pause_ms(5), "election starts", has_no_leader).await;
 
     let create = WatchCreateRequest { key: "key".into(), ..Default::default() };
     let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
@@ -88,7 +88,7 @@ async fn a_stream_that_requires_a_leader_opens_during_a_short_election() {
 
 fn require_leader<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
-    request.metadata_mut().insert("hasleader", "true".parse().expect("a metadata value"));
+    request.metadata_mut().insert("hasleader", "true".parse().unwrap());
     request
 }
 
@@ -101,15 +101,15 @@ fn unending<T>(request: T) -> impl Stream<Item = T> {
 async fn open<T>(
     call: impl Future<Output = Result<Response<Streaming<T>>, Status>>,
 ) -> Streaming<T> {
-    let mut responses = bounded(call).await.expect("a stream");
-    let first = timeout(CALL_MAX, responses.message()).await.expect("it responds in time");
-    first.expect("no error").expect("a response");
+    let mut responses = bounded(call).await.unwrap();
+    let first = timeout(CALL_MAX, responses.message()).await.expect("timed out");
+    first.unwrap().unwrap();
     responses
 }
 
 async fn expect_no_leader<T: Debug>(name: &str, mut responses: Streaming<T>) {
     let Ok(Err(status)) = timeout(CALL_MAX, responses.message()).await else {
-        panic!("the {name} stream has not ended with an error");
+        panic!("{name} stream did not end with an error");
     };
     assert_eq!((status.code(), status.message()), (Code::Unavailable, NO_LEADER), "{name}");
 }
@@ -119,8 +119,8 @@ async fn open_json_keep_alive(url: &str) -> BufReader<TcpStream> {
                    Grpc-Metadata-Hasleader: true\r\nTransfer-Encoding: chunked\r\n\r\n\
                    8\r\n{\"ID\":1}\r\n";
     let socket = TcpStream::connect(url.trim_start_matches("http://")).await;
-    let mut socket = BufReader::new(socket.expect("it listens"));
-    socket.write_all(request.as_bytes()).await.expect("it reads");
+    let mut socket = BufReader::new(socket.unwrap());
+    socket.write_all(request.as_bytes()).await.unwrap();
     read_until(&mut socket, "\"result\"").await;
     socket
 }

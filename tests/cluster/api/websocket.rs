@@ -45,12 +45,12 @@ async fn open(url: &str, path: &str, headers: Headers<'_>) -> Result<Socket, u16
 }
 
 async fn next(socket: &mut Socket) -> Message {
-    tokio::time::timeout(TIMEOUT, socket.next()).await.expect("a message comes").unwrap().unwrap()
+    tokio::time::timeout(TIMEOUT, socket.next()).await.expect("timed out").unwrap().unwrap()
 }
 
 async fn next_json(socket: &mut Socket) -> Value {
     let message = next(socket).await;
-    let Message::Text(text) = message else { panic!("no text: {message:?}") };
+    let Message::Text(text) = message else { panic!("expected text, got {message:?}") };
     assert!(!text.ends_with('\n'));
     serde_json::from_str(&text).unwrap()
 }
@@ -66,7 +66,7 @@ async fn is_open(socket: &mut Socket) -> bool {
     if socket.send(Message::Ping("".into())).await.is_err() {
         return false;
     }
-    let reply = tokio::time::timeout(TIMEOUT, socket.next()).await.expect("a pong, or the end");
+    let reply = tokio::time::timeout(TIMEOUT, socket.next()).await.expect("timed out");
     matches!(reply, Some(Ok(Message::Pong(_))))
 }
 
@@ -105,7 +105,7 @@ async fn may_watch(url: &str, headers: Headers<'_>) -> bool {
 
 async fn wait_for_watchers(url: &str, count: usize) {
     let line = format!("\netcd_debugging_mvcc_watcher_total {count}\n");
-    eventually_async(TIMEOUT, &format!("the metrics have {line}"), async || {
+    eventually_async(TIMEOUT, &format!("metrics contain {line}"), async || {
         http::get_async(url, "/metrics").await.body.contains(&line)
     })
     .await;

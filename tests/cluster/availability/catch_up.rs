@@ -28,12 +28,12 @@ async fn watched_revisions(url: &str, start: i64, end: i64) -> Vec<i64> {
     let requests = stream::iter([request]).chain(stream::pending());
 
     let mut client = WatchClient::new(channel(url));
-    let mut stream = client.watch(requests).await.expect("a stream").into_inner();
+    let mut stream = client.watch(requests).await.unwrap().into_inner();
 
     let mut revisions = Vec::new();
     while revisions.last().is_none_or(|last| *last < end) {
         let message = tokio::time::timeout(CALL_MAX, stream.message()).await;
-        let message = message.expect("an event in time").expect("no error").expect("no end");
+        let message = message.expect("timed out").unwrap().expect("stream should stay open");
         assert!(!message.canceled, "{message:?}");
         let kvs = message.events.into_iter().filter_map(|event| event.kv);
         revisions.extend(kvs.map(|kv| kv.mod_revision));
@@ -44,48 +44,48 @@ async fn watched_revisions(url: &str, start: i64, end: i64) -> Vec<i64> {
 #[tokio::test]
 async fn lagging_member_catches_up_from_a_snapshot() {
     let flags = ["--snapshot-count=50", "--snapshot-catchup-entries=5", "--resident-bytes=1000"];
-    let mut cluster = Cluster::start(&binary(), 3, &flags).expect("three members start");
+    let mut cluster = Cluster::start(&binary(), 3, &flags).unwrap();
     let urls = cluster.endpoints();
-    assert!(wait_writable(&urls[0], TIMEOUT).await, "a fresh cluster takes writes");
-    let first = put(&urls[0], "w/first", "value").await.expect("a put");
-    let first = first.header.expect("a response has a header").revision;
+    assert!(wait_writable(&urls[0], TIMEOUT).await, "cluster should accept writes");
+    let first = put(&urls[0], "w/first", "value").await.unwrap();
+    let first = first.header.unwrap().revision;
 
-    let leader_index = leader(&urls, TIMEOUT).await.expect("a leader");
+    let leader_index = leader(&urls, TIMEOUT).await.unwrap();
     let lagging = (leader_index + 1) % urls.len();
-    cluster.kill(lagging).expect("the member dies");
+    cluster.kill(lagging).unwrap();
 
     // Write enough that the leader discards the entries the stopped member needs.
     let mut last = first;
     for number in 0..WRITES {
         let value = format!("{number:0>100}");
         let response =
-            put(&urls[leader_index], &format!("w/{}", number % 100), &value).await.expect("a put");
-        last = response.header.expect("a response has a header").revision;
+            put(&urls[leader_index], &format!("w/{}", number % 100), &value).await.unwrap();
+        last = response.header.unwrap().revision;
     }
 
-    cluster.spawn(lagging).expect("the member starts again");
-    cluster.wait_ready(lagging, TIMEOUT).expect("the member serves again");
+    cluster.spawn(lagging).unwrap();
+    cluster.wait_ready(lagging, TIMEOUT).unwrap();
     eventually_async(TIMEOUT, "the member catches up", async || {
         written_keys(&urls[lagging]).await.len() >= 101
     })
     .await;
-    let log = cluster.log(lagging).expect("the member writes a log");
-    assert!(log.contains("snapshot installed"), "it came back by the log:\n{log}");
+    let log = cluster.log(lagging).unwrap();
+    assert!(log.contains("snapshot installed"), "expected a snapshot install:\n{log}");
 
     let expected: Vec<i64> = (first..=last).collect();
     assert_eq!(
         watched_revisions(&urls[lagging], first, last).await,
         expected,
-        "every event once, in order"
+        "each event should arrive once, in order"
     );
 
     // The installed state is durable, so it survives a kill.
-    cluster.kill(lagging).expect("the member dies");
-    cluster.spawn(lagging).expect("the member starts again");
-    cluster.wait_ready(lagging, TIMEOUT).expect("the member serves again");
+    cluster.kill(lagging).unwrap();
+    cluster.spawn(lagging).unwrap();
+    cluster.wait_ready(lagging, TIMEOUT).unwrap();
     assert_eq!(written_keys(&urls[lagging]).await, written_keys(&urls[leader_index]).await);
 
     let compact = pb::CompactionRequest { revision: last, physical: true };
-    bounded(kv(&urls[lagging]).compact(compact)).await.expect("a compaction");
+    bounded(kv(&urls[lagging]).compact(compact)).await.unwrap();
     assert_eq!(watched_revisions(&urls[leader_index], last, last).await, [last]);
 }

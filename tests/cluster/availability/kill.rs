@@ -44,7 +44,7 @@ async fn writer(
         let call = clients[place].put(put_request(&key, &key));
         match tokio::time::timeout(PUT_MAX, call).await {
             Ok(Ok(response)) => {
-                let header = response.into_inner().header.expect("a response has a header");
+                let header = response.into_inner().header.unwrap();
                 all.lock().expect("no writer panics").insert(key, header.revision);
             }
 
@@ -82,8 +82,8 @@ async fn next_success(killed: Instant, survivors: &[KvClient<Channel>]) -> Optio
 async fn check(url: &str, all: &BTreeMap<String, i64>) {
     for (key, revision) in all {
         let call = mod_revision(url, key).await;
-        let found = call.unwrap_or_else(|| panic!("{key} was acknowledged and is not on {url}"));
-        assert_eq!(found, *revision, "{key} on {url} has another revision");
+        let found = call.unwrap_or_else(|| panic!("acknowledged key {key} is missing on {url}"));
+        assert_eq!(found, *revision, "wrong revision for {key} on {url}");
     }
 }
 
@@ -91,13 +91,13 @@ async fn check(url: &str, all: &BTreeMap<String, i64>) {
 async fn mod_revision(url: &str, key: &str) -> Option<i64> {
     let mut client = kv(url);
     let call = client.range(get_request(key, false));
-    let response = tokio::time::timeout(CALL_MAX, call).await.expect("a response").expect("a read");
+    let response = tokio::time::timeout(CALL_MAX, call).await.unwrap().unwrap();
     response.into_inner().kvs.first().map(|kv| kv.mod_revision)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_acknowledged_write_is_lost_when_leaders_are_killed() {
-    let kills: usize = std::env::var("DETCD_KILLS").map_or(4, |n| n.parse().expect("a number"));
+    let kills: usize = std::env::var("DETCD_KILLS").map_or(4, |n| n.parse().unwrap());
     kill_leaders(kills, &[]).await;
 }
 
@@ -109,9 +109,9 @@ async fn no_acknowledged_write_is_lost_around_checkpoints() {
 
 /// Kills the leader of three members `kills` times while clients write, and restarts it each time.
 async fn kill_leaders(kills: usize, flags: &[&str]) {
-    let mut cluster = Cluster::start(&binary(), 3, flags).expect("three members start");
+    let mut cluster = Cluster::start(&binary(), 3, flags).unwrap();
     let urls = cluster.endpoints();
-    assert!(wait_writable(&urls[0], GAP_MAX).await, "a fresh cluster takes writes");
+    assert!(wait_writable(&urls[0], GAP_MAX).await, "cluster should accept writes");
 
     let stop = Arc::new(AtomicBool::new(false));
     let all = Arc::new(Mutex::new(Acknowledged::default()));
@@ -122,22 +122,22 @@ async fn kill_leaders(kills: usize, flags: &[&str]) {
     let mut gaps_ms = Vec::new();
     for number in 0..kills {
         tokio::time::sleep(Duration::from_millis(500)).await;
-        let victim = leader(&urls, GAP_MAX).await.expect("a leader");
+        let victim = leader(&urls, GAP_MAX).await.unwrap();
         let others = urls.iter().enumerate().filter(|(index, _)| *index != victim);
         let survivors: Vec<_> = others.map(|(_, url)| kv(url)).collect();
 
-        cluster.kill(victim).expect("the leader dies");
+        cluster.kill(victim).unwrap();
         let gap = next_success(Instant::now(), &survivors).await;
         let gap = gap.unwrap_or_else(|| panic!("kill {number}: no write within {GAP_MAX:?}"));
         gaps_ms.push(gap.as_millis());
 
-        cluster.spawn(victim).expect("the member starts again");
-        cluster.wait_ready(victim, GAP_MAX).expect("the member serves again");
+        cluster.spawn(victim).unwrap();
+        cluster.wait_ready(victim, GAP_MAX).unwrap();
     }
 
     stop.store(true, Ordering::Relaxed);
     for writer in writers {
-        writer.await.expect("no writer panics");
+        writer.await.unwrap();
     }
 
     let all = std::mem::take(&mut *all.lock().expect("no writer panics"));
@@ -145,7 +145,7 @@ async fn kill_leaders(kills: usize, flags: &[&str]) {
     for url in &urls {
         let found = written_keys(url).await;
         for (key, revision) in &all {
-            assert_eq!(found.get(key), Some(revision), "{key} on {url}, with its revision");
+            assert_eq!(found.get(key), Some(revision), "{key} is missing or changed on {url}");
         }
     }
 
@@ -160,7 +160,7 @@ async fn kill_leaders(kills: usize, flags: &[&str]) {
 
 #[tokio::test]
 async fn a_member_killed_again_and_again_keeps_its_data() {
-    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+    let mut cluster = Cluster::start(&binary(), 1, &[]).unwrap();
     let url = cluster.endpoints().remove(0);
 
     let mut all = BTreeMap::new();
@@ -168,14 +168,14 @@ async fn a_member_killed_again_and_again_keeps_its_data() {
         let mut client = kv(&url);
         for number in 0..50 {
             let key = format!("w/{round}/{number}");
-            let response = client.put(put_request(&key, "value")).await.expect("a put");
-            let revision = response.into_inner().header.expect("a header").revision;
+            let response = client.put(put_request(&key, "value")).await.unwrap();
+            let revision = response.into_inner().header.unwrap().revision;
             all.insert(key, revision);
         }
 
-        cluster.kill(0).expect("the member dies");
-        cluster.spawn(0).expect("the member starts again");
-        cluster.wait_ready(0, GAP_MAX).expect("the member serves again");
+        cluster.kill(0).unwrap();
+        cluster.spawn(0).unwrap();
+        cluster.wait_ready(0, GAP_MAX).unwrap();
     }
 
     check(&url, &all).await;

@@ -27,18 +27,18 @@ fn pending_proposals(url: &str) -> usize {
     let metrics = http::get(url, "/metrics").body;
     let mut lines = metrics.lines();
     let found = lines.find_map(|line| line.strip_prefix("etcd_server_proposals_pending "));
-    found.and_then(|number| number.parse().ok()).expect("the metric is there")
+    found.and_then(|number| number.parse().ok()).expect("metric should exist")
 }
 
 #[tokio::test]
 async fn thousands_of_puts_wait_for_a_quorum_and_are_served() {
     // With this election timeout, the leader does not step down while the others are stopped.
     let flags = ["--heartbeat-interval=1000", "--election-timeout=10000"];
-    let cluster = Cluster::start(&binary(), 3, &flags).expect("three members start");
+    let cluster = Cluster::start(&binary(), 3, &flags).unwrap();
     let urls = cluster.endpoints();
-    assert!(wait_writable(&urls[0], TIMEOUT).await, "a fresh cluster takes writes");
+    assert!(wait_writable(&urls[0], TIMEOUT).await, "cluster should accept writes");
 
-    let leader_index = leader(&urls, TIMEOUT).await.expect("a leader");
+    let leader_index = leader(&urls, TIMEOUT).await.unwrap();
     let pids = cluster.pids();
     let others: Vec<u32> =
         (0..3).filter(|member| *member != leader_index).map(|m| pids[m]).collect();
@@ -64,12 +64,12 @@ async fn thousands_of_puts_wait_for_a_quorum_and_are_served() {
     signal(&others, "-CONT");
 
     for call in calls {
-        let response = call.await.expect("a client does not panic");
+        let response = call.await.unwrap();
         assert!(response.is_ok(), "{response:?}");
     }
 
     assert_eq!(written_keys(&urls[leader_index]).await.len(), CLIENTS);
     let memory = usage::peak_rss_mib(&pids[leader_index..=leader_index]);
     assert!(memory < MEMORY_MIB_MAX, "{memory} MiB");
-    kv(&urls[leader_index]).put(put_request("after", "")).await.expect("a put after the rush");
+    kv(&urls[leader_index]).put(put_request("after", "")).await.unwrap();
 }

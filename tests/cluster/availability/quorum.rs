@@ -38,28 +38,28 @@ fn expect<T: std::fmt::Debug>(
 
 #[tokio::test]
 async fn member_without_quorum_rejects_requests_and_logs_missing_peers() {
-    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
+    let mut cluster = Cluster::start(&binary(), 3, &[]).unwrap();
     let urls = cluster.endpoints();
     let url = urls[0].clone();
-    assert!(wait_writable(&url, SLACK + REQUEST_TIMEOUT).await, "a fresh cluster takes writes");
-    put(&url, "kept", "value").await.expect("a put with all members");
+    assert!(wait_writable(&url, SLACK + REQUEST_TIMEOUT).await, "cluster should accept writes");
+    put(&url, "kept", "value").await.unwrap();
 
-    cluster.kill(1).expect("a member dies");
-    cluster.kill(2).expect("another dies");
+    cluster.kill(1).unwrap();
+    cluster.kill(2).unwrap();
     without_leader(&url).await;
 
     let begin = Instant::now();
     let read = bounded(kv(&url).range(get_request("kept", true))).await;
-    assert_eq!(read.expect("a serializable read goes on").kvs.len(), 1);
-    let errors = status(&url).await.expect("the status goes on").errors;
+    assert_eq!(read.expect("reads should still work").kvs.len(), 1);
+    let errors = status(&url).await.expect("status should still work").errors;
     assert!(errors.iter().any(|text| text == "etcdserver: no leader"), "{errors:?}");
-    assert!(begin.elapsed() < 2 * IMMEDIATE, "what needs no quorum does not wait");
+    assert!(begin.elapsed() < 2 * IMMEDIATE, "local requests should not wait for quorum");
 
     // Requests that require a leader are rejected once an election outlasts the election timeout.
     tokio::time::sleep(Duration::from_millis(1500)).await;
     let begin = Instant::now();
     let mut request = tonic::Request::new(put_request("key", "value"));
-    request.metadata_mut().insert("hasleader", "true".parse().expect("a metadata value"));
+    request.metadata_mut().insert("hasleader", "true".parse().unwrap());
     let response = bounded(kv(&url).put(request)).await;
     let at_once = Duration::ZERO..IMMEDIATE;
     expect("hasleader", response, &["etcdserver: no leader"], begin.elapsed(), at_once);
@@ -76,24 +76,26 @@ async fn member_without_quorum_rejects_requests_and_logs_missing_peers() {
     let texts = ["etcdserver: no leader", "etcdserver: request timed out"];
     expect("a linearizable read", read, &texts, took, waited);
 
-    let log = cluster.log(0).expect("the member writes a log");
+    let log = cluster.log(0).unwrap();
     let missing = format!("waiting for m1 {}", cluster.members[1].peer_url);
     assert!(log.contains(&missing), "{missing}: {log}");
 
-    cluster.spawn(1).expect("a member starts again");
-    assert!(wait_writable(&url, REQUEST_TIMEOUT + SLACK).await, "two of three take writes");
+    cluster.spawn(1).unwrap();
+    assert!(wait_writable(&url, REQUEST_TIMEOUT + SLACK).await, "quorum should accept writes");
 }
 
 #[tokio::test]
 async fn first_member_logs_missing_peers_and_becomes_ready_with_quorum() {
-    let mut cluster = Cluster::prepare(&binary(), 3, &[]).expect("ports are free");
-    cluster.spawn(0).expect("the first one starts");
+    let mut cluster = Cluster::prepare(&binary(), 3, &[]).unwrap();
+    cluster.spawn(0).unwrap();
     cluster.wait_for_log(0, "no quorum yet: waiting for m1 http://", REQUEST_TIMEOUT + SLACK).await;
     wait_state(&cluster.members[0].client_url, "catching-up").await;
-    let log = cluster.log(0).expect("its log");
+    let log = cluster.log(0).unwrap();
     assert!(!log.contains("ready to serve client requests"), "{log}");
 
-    cluster.spawn(1).expect("the second one starts");
-    cluster.wait_ready(0, REQUEST_TIMEOUT + SLACK).expect("two are a quorum");
-    put(&cluster.members[0].client_url, "key", "value").await.expect("a ready member writes");
+    cluster.spawn(1).unwrap();
+    cluster.wait_ready(0, REQUEST_TIMEOUT + SLACK).expect("two members should form a quorum");
+    put(&cluster.members[0].client_url, "key", "value")
+        .await
+        .expect("ready member should accept writes");
 }

@@ -11,7 +11,7 @@ use futures::future::join_all;
 use std::time::Duration;
 
 async fn term(url: &str) -> u64 {
-    status(url).await.expect("it runs").raft_term
+    status(url).await.unwrap().raft_term
 }
 
 /// Sends a few puts to each member and returns whether they all succeeded.
@@ -38,7 +38,7 @@ async fn equally_slow_disks_keep_their_leader_and_elect_the_next_in_one_term() {
     assert!(write_at_all(&urls).await);
     assert_eq!(term(&urls[1]).await, first_term);
 
-    cluster.kill(0).expect("it runs");
+    cluster.kill(0).unwrap();
     assert!(wait_writable(&urls[1], TIMEOUT).await);
     assert_eq!(term(&urls[1]).await, first_term + 1);
 }
@@ -51,7 +51,7 @@ async fn leader_transfers_leadership_when_only_its_disk_hangs() {
     assert!(write_at_all(&urls).await);
 
     disks[0].hang();
-    put(&urls[1], "key", "value").await.expect("the followers are a quorum");
+    put(&urls[1], "key", "value").await.expect("followers should form a quorum");
     wait_logged(&cluster, 0, &["transferring leadership: the log of this member is stalled"]);
     assert!(leader(&urls[1..], TIMEOUT).await.is_some());
 
@@ -73,7 +73,7 @@ async fn leader_is_unchanged_when_all_disks_hang() {
     for disk in &disks {
         disk.hang();
     }
-    put(&urls[0], "key", "value").await.expect_err("it times out after seven seconds");
+    put(&urls[0], "key", "value").await.expect_err("put should time out");
 
     for disk in &disks {
         disk.heal();
@@ -91,9 +91,9 @@ async fn an_idle_leader_with_a_slow_disk_stops_writing() {
     disks[0].slow_down(2800);
     disks[1].slow_down(700);
     disks[2].slow_down(700);
-    put(&urls[1], "key", "value").await.expect("the followers are a quorum");
+    put(&urls[1], "key", "value").await.expect("followers should form a quorum");
 
-    let commit_index = async || status(&urls[1]).await.expect("it runs").raft_index;
+    let commit_index = async || status(&urls[1]).await.unwrap().raft_index;
     for _ in 0..5 {
         let before = commit_index().await;
         tokio::time::sleep(Duration::from_secs(4)).await;
@@ -101,5 +101,5 @@ async fn an_idle_leader_with_a_slow_disk_stops_writing() {
             return;
         }
     }
-    panic!("the log still grows without a client");
+    panic!("the log keeps growing on an idle cluster");
 }

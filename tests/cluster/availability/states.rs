@@ -34,34 +34,34 @@ async fn enable_authentication(url: &str) {
         password: "root".into(),
         ..Default::default()
     };
-    bounded(auth.user_add(user)).await.expect("a user");
+    bounded(auth.user_add(user)).await.unwrap();
 
     let grant = pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
-    bounded(auth.user_grant_role(grant)).await.expect("a role");
-    bounded(auth.auth_enable(pb::AuthEnableRequest {})).await.expect("root is there");
+    bounded(auth.user_grant_role(grant)).await.unwrap();
+    bounded(auth.auth_enable(pb::AuthEnableRequest {})).await.unwrap();
 }
 
 #[tokio::test]
 async fn joining_member_raises_no_alarm_and_rejects_unauthenticated_clients() {
     let flags = [KUBEADM, NO_WAIT, "--snapshot-count=20", "--snapshot-catchup-entries=1"];
-    let mut cluster = Cluster::start(&binary(), 1, &flags).expect("a member starts");
+    let mut cluster = Cluster::start(&binary(), 1, &flags).unwrap();
     let first = cluster.members[0].client_url.clone();
     for number in 0..100 {
-        put(&first, &format!("key/{number}"), "value").await.expect("a put");
+        put(&first, &format!("key/{number}"), "value").await.unwrap();
     }
 
-    let joiner = cluster.add().expect("ports are free");
+    let joiner = cluster.add().unwrap();
     let peer_ur_ls = vec![cluster.members[joiner].peer_url.clone()];
     let add = pb::MemberAddRequest { peer_ur_ls, is_learner: true };
     let added = bounded(ClusterClient::new(channel(&first)).member_add(add)).await;
-    let id = added.expect("a learner is added").member.expect("it is named").id;
+    let id = added.unwrap().member.unwrap().id;
     enable_authentication(&first).await;
 
     // A slow disk leaves the new member without data for seconds while in contact with the leader.
-    let dir = scratch_dir("joiner").expect("a directory");
-    let library = faults::library(&dir).expect("the library is built");
+    let dir = scratch_dir("joiner").unwrap();
+    let library = faults::library(&dir).unwrap();
     cluster.members[joiner].launcher = faults::launcher(&library, "SYNC_MS=300");
-    cluster.begin_join(joiner, &[0]).expect("it starts");
+    cluster.begin_join(joiner, &[0]).unwrap();
 
     let url = cluster.members[joiner].client_url.clone();
     let begin = Instant::now();
@@ -71,8 +71,10 @@ async fn joining_member_raises_no_alarm_and_rejects_unauthenticated_clients() {
         let mut anonymous = ClusterClient::new(channel(&url));
         bounded(anonymous.member_remove(pb::MemberRemoveRequest { id }))
             .await
-            .expect_err("no user");
-        bounded(kv(&url).range(get_request("key/1", true))).await.expect_err("no user");
+            .expect_err("should require a user");
+        bounded(kv(&url).range(get_request("key/1", true)))
+            .await
+            .expect_err("should require a user");
         seen.push(member_state(&url).await);
         seen.dedup();
         tokio::time::sleep(Duration::from_millis(20)).await;
@@ -80,16 +82,16 @@ async fn joining_member_raises_no_alarm_and_rejects_unauthenticated_clients() {
 
     assert!(seen.iter().any(|state| state == "joining"), "{seen:?}");
     assert_probe_passes(&first, "/readyz").await;
-    let log = cluster.log(joiner).expect("its log");
+    let log = cluster.log(joiner).unwrap();
     assert!(!log.contains("no majority agrees"), "{log}");
-    std::fs::remove_dir_all(dir).expect("it is ours");
+    std::fs::remove_dir_all(dir).unwrap();
 }
 
 #[tokio::test]
 async fn member_started_without_quorum_rejects_clients_and_reports_why() {
     let (mut cluster, urls) = start_three(&[NO_WAIT]).await;
     for member in 0..3 {
-        cluster.kill(member).expect("the member dies");
+        cluster.kill(member).unwrap();
     }
 
     let cases = [
@@ -97,13 +99,13 @@ async fn member_started_without_quorum_rejects_clients_and_reports_why() {
         (&[KUBEADM][..], "verifying", "waits for the others to compare its data"),
     ];
     for (flags, name, reason) in cases {
-        cluster.kill(0).expect("the member dies");
-        cluster.spawn_with(0, flags).expect("it starts");
+        cluster.kill(0).unwrap();
+        cluster.spawn_with(0, flags).unwrap();
         let url = &urls[0];
         wait_state(url, name).await;
 
         // The server sends no response, so a client with several endpoints fails over.
-        let refused = status(url).await.expect_err("it takes no gRPC connection");
+        let refused = status(url).await.expect_err("gRPC connection should be rejected");
         assert!(!refused.message().contains("etcdserver"), "{refused:?}");
         http::Request::post(url, "/v3/kv/range").send_async().await.expect_err("no response");
 
@@ -119,18 +121,18 @@ async fn member_started_without_quorum_rejects_clients_and_reports_why() {
         assert!(metrics.contains("\ndetcd_quarantined 0"));
     }
 
-    cluster.spawn(1).expect("a second member starts");
+    cluster.spawn(1).unwrap();
     wait_state(&urls[0], "serving").await;
-    put(&urls[0], "key", "value").await.expect("a member that serves takes writes");
+    put(&urls[0], "key", "value").await.expect("ready member should accept writes");
 }
 
 #[tokio::test]
 async fn probes_respond_during_slow_startup() {
-    let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("ports are free");
-    let dir = scratch_dir("starting").expect("a directory");
-    let library = faults::library(&dir).expect("the library is built");
+    let mut cluster = Cluster::prepare(&binary(), 1, &[]).unwrap();
+    let dir = scratch_dir("starting").unwrap();
+    let library = faults::library(&dir).unwrap();
     cluster.members[0].launcher = faults::launcher(&library, "SYNC_MS=60000");
-    cluster.spawn(0).expect("it starts");
+    cluster.spawn(0).unwrap();
 
     let url = &cluster.members[0].client_url;
     wait_state(url, "starting").await;
@@ -139,10 +141,10 @@ async fn probes_respond_during_slow_startup() {
     assert!(code == 503 && text.contains("loads its data"), "{code} {text}");
     http::Request::post(url, "/v3/kv/range").send_async().await.expect_err("no response");
 
-    cluster.terminate(0).expect("the signal is sent");
-    let status = cluster.wait_exit(0, TIMEOUT / 2).expect("it is ours");
+    cluster.terminate(0).unwrap();
+    let status = cluster.wait_exit(0, TIMEOUT / 2).unwrap();
     assert!(status.is_some_and(|status| status.success()), "{:?}", cluster.log(0));
-    std::fs::remove_dir_all(dir).expect("it is ours");
+    std::fs::remove_dir_all(dir).unwrap();
 }
 
 /// Puts keys over one connection until a put fails, and returns the acknowledged keys.
@@ -164,7 +166,7 @@ async fn write_until_refused(url: &str, client: usize) -> Vec<String> {
 #[tokio::test]
 async fn graceful_shutdown_completes_all_accepted_writes() {
     let (mut cluster, urls) = start_three(&[]).await;
-    let first_leader = leader(&urls, TIMEOUT).await.expect("a leader");
+    let first_leader = leader(&urls, TIMEOUT).await.unwrap();
 
     let mut acknowledged = BTreeSet::new();
     for (round, member) in [(first_leader + 1) % 3, first_leader].into_iter().enumerate() {
@@ -174,60 +176,60 @@ async fn graceful_shutdown_completes_all_accepted_writes() {
         let writers = (0..32).map(|client| write_until_refused(&urls[member], 32 * round + client));
         let stop = async {
             while keys_with_prefix(&urls[member], "load/").await.len() < acknowledged.len() + 200 {}
-            cluster.terminate(member).expect("the signal is sent");
+            cluster.terminate(member).unwrap();
         };
         let (written, ()) = futures::join!(futures::future::join_all(writers), stop);
         acknowledged.extend(written.into_iter().flatten());
 
-        let ended = watch.expect("a watch").next().await.expect("an error");
-        assert_eq!(ended.expect_err("it has no events").code(), Code::Unavailable);
+        let ended = watch.unwrap().next().await.unwrap();
+        assert_eq!(ended.expect_err("watch should fail").code(), Code::Unavailable);
 
         // Keep yielding: this test's connections close only while its runtime is running.
         let mut status = None;
         while status.is_none() {
-            status = cluster.wait_exit(member, Duration::from_millis(10)).expect("it is ours");
+            status = cluster.wait_exit(member, Duration::from_millis(10)).unwrap();
             tokio::task::yield_now().await;
         }
         assert!(status.is_some_and(|status| status.success()), "{status:?}");
 
-        cluster.spawn(member).expect("it starts again");
-        cluster.wait_ready(member, TIMEOUT).expect("it serves again");
+        cluster.spawn(member).unwrap();
+        cluster.wait_ready(member, TIMEOUT).unwrap();
         assert_eq!(keys_with_prefix(&urls[member], "load/").await, acknowledged);
     }
 }
 
 #[tokio::test]
 async fn rebootstrapped_member_halts_on_contact_with_the_original_cluster() {
-    let mut cluster = Cluster::start(&binary(), 1, &[KUBEADM]).expect("a member starts");
+    let mut cluster = Cluster::start(&binary(), 1, &[KUBEADM]).unwrap();
     let first = cluster.members[0].client_url.clone();
     for others in [&[0][..], &[0, 1]] {
-        let joiner = cluster.add().expect("ports are free");
+        let joiner = cluster.add().unwrap();
         add_member(&first, &cluster.members[joiner].peer_url, false).await;
-        cluster.join(joiner, others).expect("it joins");
+        cluster.join(joiner, others).unwrap();
     }
 
-    put(&first, "key/old", "value").await.expect("a put");
+    put(&first, "key/old", "value").await.unwrap();
     let second = cluster.members[1].client_url.clone();
     assert_eq!(keys_with_prefix(&second, "key/").await.len(), 1);
 
     // The first member loses its data while its peers are down, and bootstraps the cluster again.
     for member in 0..3 {
-        cluster.kill(member).expect("the member dies");
+        cluster.kill(member).unwrap();
     }
-    cluster.wipe(0).expect("it is ours");
-    cluster.spawn(0).expect("it starts");
-    cluster.wait_ready(0, TIMEOUT).expect("nobody can tell it that its cluster exists");
-    put(&first, "key/new", "value").await.expect("a put");
+    cluster.wipe(0).unwrap();
+    cluster.spawn(0).unwrap();
+    cluster.wait_ready(0, TIMEOUT).expect("member should bootstrap while its peers are down");
+    put(&first, "key/new", "value").await.unwrap();
     for member in [1, 2] {
-        cluster.spawn(member).expect("it starts again");
+        cluster.spawn(member).unwrap();
     }
 
-    let status = cluster.wait_exit(0, TIMEOUT).expect("it is ours");
-    let log = cluster.log(0).expect("its log");
+    let status = cluster.wait_exit(0, TIMEOUT).unwrap();
+    let log = cluster.log(0).unwrap();
     assert_eq!(status.and_then(|status| status.code()), Some(1), "{log}");
     assert!(log.contains("by its log it is the only voter"), "{log}");
 
-    cluster.wait_ready(1, TIMEOUT).expect("the others go on");
+    cluster.wait_ready(1, TIMEOUT).expect("remaining members should serve");
     assert_eq!(keys_with_prefix(&second, "key/").await, BTreeSet::from(["key/old".to_string()]));
 }
 
@@ -239,43 +241,47 @@ fn copy(from: &Path, to: &Path) {
 async fn a_member_from_an_older_copy_recovers_and_no_write_is_lost() {
     // The leader must survive the restart of its only follower, even on a busy machine.
     let (mut cluster, urls) = start_three(&["--election-timeout=4000"]).await;
-    let first = leader(&urls, TIMEOUT).await.expect("a leader");
+    let first = leader(&urls, TIMEOUT).await.unwrap();
     let rolled_back = (first + 1) % 3;
     let behind = (first + 2) % 3;
 
     let dir = cluster.members[rolled_back].dir.clone();
     let old = dir.with_extension("old");
-    cluster.kill(rolled_back).expect("the member dies");
+    cluster.kill(rolled_back).unwrap();
     copy(&dir, &old);
-    cluster.spawn(rolled_back).expect("it starts again");
-    cluster.wait_ready(rolled_back, TIMEOUT).expect("it serves again");
+    cluster.spawn(rolled_back).unwrap();
+    cluster.wait_ready(rolled_back, TIMEOUT).unwrap();
 
-    cluster.kill(behind).expect("the member dies");
+    cluster.kill(behind).unwrap();
     for number in 0..20 {
-        put(&urls[first], &format!("key/{number}"), "value").await.expect("two are a quorum");
+        put(&urls[first], &format!("key/{number}"), "value")
+            .await
+            .expect("two members should form a quorum");
     }
 
-    cluster.kill(rolled_back).expect("the member dies");
-    cluster.wipe(rolled_back).expect("it is ours");
-    std::fs::rename(old, dir).expect("it is ours");
+    cluster.kill(rolled_back).unwrap();
+    cluster.wipe(rolled_back).unwrap();
+    std::fs::rename(old, dir).unwrap();
 
-    cluster.spawn(rolled_back).expect("it starts");
+    cluster.spawn(rolled_back).unwrap();
     wait_state(&urls[rolled_back], "recovering").await;
-    assert!(cluster.log(rolled_back).expect("its log").contains("has lost log entries"));
-    put(&urls[first], "alone", "value").await.expect_err("it counts for no quorum");
+    assert!(cluster.log(rolled_back).unwrap().contains("has lost log entries"));
+    put(&urls[first], "alone", "value")
+        .await
+        .expect_err("recovering member should not count toward quorum");
 
     // On the second restart, there is no leader to reveal the data loss.
     for member in [first, rolled_back] {
-        cluster.kill(member).expect("it dies");
+        cluster.kill(member).unwrap();
     }
     for member in [rolled_back, behind] {
-        cluster.spawn(member).expect("it starts");
+        cluster.spawn(member).unwrap();
     }
     wait_state(&urls[rolled_back], "recovering").await;
     wait_state(&urls[behind], "catching-up").await;
 
-    cluster.spawn(first).expect("the old leader starts");
-    cluster.wait_ready(behind, TIMEOUT).expect("two are a quorum");
+    cluster.spawn(first).unwrap();
+    cluster.wait_ready(behind, TIMEOUT).expect("two members should form a quorum");
     assert_eq!(keys_with_prefix(&urls[behind], "key/").await.len(), 20);
     wait_state(&urls[rolled_back], "serving").await;
 }

@@ -25,22 +25,22 @@ async fn wait_idle(pids: &[u32]) {
 
 #[tokio::test]
 async fn a_backup_copies_only_a_few_large_values_at_a_time() {
-    let cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+    let cluster = Cluster::start(&binary(), 1, &[]).unwrap();
     let url = cluster.endpoints().remove(0);
     let pids = cluster.pids();
-    assert!(wait_writable(&url, CALL_MAX).await, "a fresh member takes writes");
+    assert!(wait_writable(&url, CALL_MAX).await, "member should accept writes");
 
     for number in 0..VALUES {
-        put(&url, &format!("k{number}"), &"v".repeat(VALUE_BYTES)).await.expect("a put");
+        put(&url, &format!("k{number}"), &"v".repeat(VALUE_BYTES)).await.unwrap();
     }
     wait_idle(&pids).await;
 
     usage::reset_peak_rss(&pids);
     let before = usage::peak_rss_mib(&pids);
     let mut client = MaintenanceClient::new(channel(&url));
-    let mut stream = bounded(client.snapshot(SnapshotRequest {})).await.expect("a backup");
+    let mut stream = bounded(client.snapshot(SnapshotRequest {})).await.unwrap();
     let mut bytes = 0;
-    while let Some(piece) = stream.message().await.expect("a whole backup") {
+    while let Some(piece) = stream.message().await.unwrap() {
         bytes += piece.blob.len();
     }
     assert!(bytes > VALUES * VALUE_BYTES, "{bytes} bytes");

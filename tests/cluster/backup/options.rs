@@ -8,9 +8,9 @@ use harness::{Cluster, Run, detcdutl, scratch_dir};
 #[tokio::test]
 async fn a_restore_can_begin_at_a_given_revision() {
     const TARGET: i64 = 3_000_000_000_000;
-    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("it starts");
+    let mut cluster = Cluster::start(&binary(), 1, &[]).unwrap();
     let url = cluster.endpoints().remove(0);
-    let dir = scratch_dir("bumped").expect("a directory");
+    let dir = scratch_dir("bumped").unwrap();
     let file = dir.join("backup.db");
     ctl(&url, "put a b");
 
@@ -18,8 +18,8 @@ async fn a_restore_can_begin_at_a_given_revision() {
     let rounds = [(TARGET, TARGET), (TARGET + 5, TARGET + 5), (TARGET, TARGET + 5 + 1000)];
     for (target, expected) in rounds {
         ctl(&url, &format!("snapshot save {}", file.display()));
-        cluster.kill(0).expect("it runs");
-        cluster.wipe(0).expect("it has a directory");
+        cluster.kill(0).unwrap();
+        cluster.wipe(0).unwrap();
 
         let member = &cluster.members[0];
         detcdutl()
@@ -32,17 +32,17 @@ async fn a_restore_can_begin_at_a_given_revision() {
             .args([&member.dir, &file])
             .run_ok();
 
-        cluster.spawn(0).expect("it starts");
+        cluster.spawn(0).unwrap();
         wait_voters_ready(std::slice::from_ref(&url)).await;
         let response = ctl(&url, "get a -w json");
         assert!(response.contains(&format!("\"revision\":{expected},")), "{response}");
     }
-    std::fs::remove_dir_all(dir).expect("it was made here");
+    std::fs::remove_dir_all(dir).unwrap();
 }
 
 #[test]
 fn restore_rejects_an_incomplete_or_excessive_revision_bump() {
-    let dir = scratch_dir("refused").expect("a directory");
+    let dir = scratch_dir("refused").unwrap();
     let data_dir = dir.join("data");
     let cases = [
         ("--bump-revision-to=9 --mark-compacted", "and also --bump-revision"),
@@ -61,19 +61,18 @@ fn restore_rejects_an_incomplete_or_excessive_revision_bump() {
         assert!(!output.status.success() && output.stderr.contains(expected), "{output}");
         assert!(!data_dir.exists());
     }
-    std::fs::remove_dir_all(dir).expect("it was made here");
+    std::fs::remove_dir_all(dir).unwrap();
 }
 
 #[tokio::test]
 async fn newest_backup_is_restored_once_and_not_pruned_after_a_wipe() {
-    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("it starts");
+    let mut cluster = Cluster::start(&binary(), 1, &[]).unwrap();
 
     let url = cluster.endpoints().remove(0);
-    let dir = scratch_dir("kept").expect("a directory");
+    let dir = scratch_dir("kept").unwrap();
     let back_up = |name: &str| {
         let made = ctl(&url, &format!("backup {} --keep=1", dir.display()));
-        std::fs::rename(made.split(':').next().expect("a path"), dir.join(name))
-            .expect("it is there");
+        std::fs::rename(made.split(':').next().unwrap(), dir.join(name)).unwrap();
         dir.join(name)
     };
 
@@ -81,12 +80,12 @@ async fn newest_backup_is_restored_once_and_not_pruned_after_a_wipe() {
     let full = back_up("detcd-20010101-000000.db");
 
     // A member that has lost its data makes a backup too, which must not displace the full one.
-    cluster.kill(0).expect("it runs");
-    cluster.wipe(0).expect("it has a directory");
-    cluster.spawn(0).expect("it starts");
+    cluster.kill(0).unwrap();
+    cluster.wipe(0).unwrap();
+    cluster.spawn(0).unwrap();
     wait_voters_ready(std::slice::from_ref(&url)).await;
     back_up("detcd-20000101-000000.db");
-    assert!(full.exists(), "it has data that the member lacks");
+    assert!(full.exists(), "the backup with the lost data should be kept");
 
     for expected in ["up to revision 2", "nothing is restored"] {
         let mut restore = detcdutl();
@@ -94,5 +93,5 @@ async fn newest_backup_is_restored_once_and_not_pruned_after_a_wipe() {
         let printed = restore.args([&dir.join("data"), &dir]).run_ok();
         assert!(printed.contains(expected), "{printed}");
     }
-    std::fs::remove_dir_all(dir).expect("it was made here");
+    std::fs::remove_dir_all(dir).unwrap();
 }

@@ -10,18 +10,18 @@ use std::time::Instant;
 
 fn start(cluster: &mut Cluster, members: &[usize], flags: &[&str]) {
     for index in members {
-        cluster.spawn_with(*index, flags).expect("it starts");
+        cluster.spawn_with(*index, flags).unwrap();
     }
     for index in members {
-        cluster.wait_ready(*index, TIMEOUT).expect("it serves");
+        cluster.wait_ready(*index, TIMEOUT).unwrap();
     }
 }
 
 /// Waits until a member accepts writes, then returns the value of `key` (empty if it is absent).
 async fn value(cluster: &Cluster, index: usize) -> String {
     let url = &cluster.members[index].client_url;
-    assert!(wait_writable(url, TIMEOUT).await, "m{index} takes writes");
-    let found = bounded(kv(url).range(get_request("key", false))).await.expect("a read");
+    assert!(wait_writable(url, TIMEOUT).await, "m{index} should accept writes");
+    let found = bounded(kv(url).range(get_request("key", false))).await.unwrap();
     found.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.value)).collect()
 }
 
@@ -33,8 +33,8 @@ struct Ids {
 
 /// The ids of the cluster and of its first member.
 async fn ids(cluster: &Cluster) -> Ids {
-    let status = status(&cluster.members[0].client_url).await.expect("a status");
-    let header = status.header.expect("a header");
+    let status = status(&cluster.members[0].client_url).await.unwrap();
+    let header = status.header.unwrap();
     Ids { cluster: header.cluster_id, member: header.member_id }
 }
 
@@ -74,7 +74,7 @@ async fn empty_members_must_join_a_restored_member_instead_of_bootstrapping() {
     wipe(&mut cluster, &[0, 1, 2]);
 
     restore(&cluster, 0, &file, &[]);
-    cluster.spawn(0).expect("the restored member starts");
+    cluster.spawn(0).unwrap();
     wait_logged(&cluster, 0, &["another member is not running yet"]);
 
     assert_start_fails(&mut cluster, 1, &[], "restore the same backup here");
@@ -93,7 +93,7 @@ async fn empty_members_must_join_a_restored_member_instead_of_bootstrapping() {
 #[tokio::test]
 async fn restored_member_fails_to_start_if_its_peers_run_another_cluster() {
     let (mut cluster, file) = with_backup().await;
-    put(&cluster.members[1].client_url, "key", "newer").await.expect("a put");
+    put(&cluster.members[1].client_url, "key", "newer").await.unwrap();
 
     wipe(&mut cluster, &[0]);
 
@@ -133,7 +133,7 @@ async fn members_restored_from_different_backups_reject_each_other() {
     let begin = Instant::now();
     for (index, file) in [file, later].iter().enumerate() {
         restore(&cluster, index, file, &[]);
-        cluster.spawn(index).expect("it starts");
+        cluster.spawn(index).unwrap();
     }
 
     for index in 0..2 {
@@ -149,8 +149,8 @@ async fn members_restored_from_different_backups_reject_each_other() {
 
 #[tokio::test]
 async fn force_new_cluster_is_rejected_while_quorum_is_possible() {
-    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
-    cluster.kill(0).expect("a member dies");
+    let mut cluster = Cluster::start(&binary(), 3, &[]).unwrap();
+    cluster.kill(0).unwrap();
     assert_eq!(value(&cluster, 1).await, "");
 
     // As in the manifest of kubeadm's first node, the configuration lists no other members.
@@ -158,7 +158,7 @@ async fn force_new_cluster_is_rejected_while_quorum_is_possible() {
     let flags = ["--force-new-cluster", &alone];
     assert_start_fails(&mut cluster, 0, &flags, "would destroy a running cluster");
 
-    cluster.kill(2).expect("another dies");
+    cluster.kill(2).unwrap();
     assert_start_fails(&mut cluster, 0, &flags, "would destroy a running cluster");
 
     start(&mut cluster, &[0], &[]);
@@ -167,19 +167,19 @@ async fn force_new_cluster_is_rejected_while_quorum_is_possible() {
 
 #[tokio::test]
 async fn a_backup_with_a_changed_value_or_without_its_checksum_is_not_restored() {
-    let cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+    let cluster = Cluster::start(&binary(), 1, &[]).unwrap();
     let file = cluster.members[0].dir.with_file_name("backup.db");
     let data_dir = file.with_file_name("restored");
     put_and_save(&cluster, "saved", &file).await;
 
-    let intact = std::fs::read(&file).expect("it was saved");
+    let intact = std::fs::read(&file).unwrap();
     let without_checksum = intact[..intact.len() - 32].to_vec();
-    let value_offset = intact.windows(5).position(|bytes| bytes == b"saved").expect("the value");
+    let value_offset = intact.windows(5).position(|bytes| bytes == b"saved").unwrap();
     let mut changed = intact;
     changed[value_offset] ^= 1;
 
     for (bytes, reason) in [(changed, "does not match"), (without_checksum, "has no checksum")] {
-        std::fs::write(&file, bytes).expect("it is ours");
+        std::fs::write(&file, bytes).unwrap();
 
         let mut command = detcdutl();
         command.args(["snapshot", "restore", "--data-dir"]).args([&data_dir, &file]);

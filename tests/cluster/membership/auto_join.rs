@@ -17,7 +17,7 @@ const JOIN: &str = "--auto-join";
 /// Reads a field from the unauthenticated `/status` endpoint.
 async fn status_field(url: &str, field: &str) -> serde_json::Value {
     let page = http::get_async(url, "/status").await.body;
-    serde_json::from_str::<serde_json::Value>(&page).expect("JSON")[field].clone()
+    serde_json::from_str::<serde_json::Value>(&page).unwrap()[field].clone()
 }
 
 #[derive(Debug, PartialEq)]
@@ -35,17 +35,17 @@ async fn members(url: &str) -> Vec<ListedMember> {
 
 /// Starts a single-member cluster and restarts it with `--auto-join`, as the manual describes.
 async fn start_founder(flags: &[&str]) -> Cluster {
-    let mut cluster = Cluster::start(&binary(), 1, flags).expect("it starts");
-    cluster.kill(0).expect("it runs");
-    cluster.spawn_with(0, &[JOIN]).expect("it starts");
+    let mut cluster = Cluster::start(&binary(), 1, flags).unwrap();
+    cluster.kill(0).unwrap();
+    cluster.spawn_with(0, &[JOIN]).unwrap();
     wait_voters_ready(&cluster.endpoints()).await;
     cluster
 }
 
 /// Starts one more server with `--auto-join`. Its `--initial-cluster` names all earlier ones.
 fn join(cluster: &mut Cluster, flags: &[&str]) -> usize {
-    let new = cluster.add().expect("ports");
-    cluster.spawn_with(new, &[&[JOIN], flags].concat()).expect("it starts");
+    let new = cluster.add().unwrap();
+    cluster.spawn_with(new, &[&[JOIN], flags].concat()).unwrap();
     new
 }
 
@@ -57,18 +57,18 @@ fn enable_auth(url: &str) {
 
 #[tokio::test]
 async fn a_learner_promotes_itself_if_the_leader_has_the_flag_too() {
-    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("it starts");
-    let new = cluster.add().expect("ports");
+    let mut cluster = Cluster::start(&binary(), 1, &[]).unwrap();
+    let new = cluster.add().unwrap();
     let urls = cluster.endpoints();
     add_member(&urls[0], &cluster.members[new].peer_url, true).await;
 
     // The leader runs without the flag, so it rejects the promotion.
     let flags = ["--auto-promote", "--initial-cluster-state=existing"];
-    cluster.spawn_with(new, &flags).expect("it starts");
+    cluster.spawn_with(new, &flags).unwrap();
     cluster.wait_for_log(new, "PermissionDenied", WAIT).await;
 
-    cluster.kill(0).expect("it runs");
-    cluster.spawn_with(0, &flags).expect("it starts");
+    cluster.kill(0).unwrap();
+    cluster.spawn_with(0, &flags).unwrap();
     wait_voters_ready(&urls).await;
     assert_eq!(status_field(&urls[1], "voters").await, 2);
 }
@@ -84,21 +84,21 @@ async fn wiped_member_rejoins_instead_of_bootstrapping_a_cluster() {
     wait_voters_ready(&urls).await;
 
     assert!(wait_writable(&urls[0], LONG_TIMEOUT).await);
-    put(&urls[0], "kept", "yes").await.expect("it has a leader");
+    put(&urls[0], "kept", "yes").await.unwrap();
     let cluster_id = status_field(&urls[0], "cluster_id").await;
     let id = status_field(&urls[0], "member_id").await;
 
     // The first member restarts empty, with its original single-member `--initial-cluster`.
     for member in 0..2 {
-        cluster.kill(member).expect("it runs");
+        cluster.kill(member).unwrap();
     }
-    cluster.wipe(0).expect("it has a directory");
-    cluster.spawn_with(0, &[JOIN, &alone]).expect("it starts");
+    cluster.wipe(0).unwrap();
+    cluster.spawn_with(0, &[JOIN, &alone]).unwrap();
     cluster.wait_for_log(0, "no member of --initial-cluster runs a cluster", WAIT).await;
 
     // Given the full member list, it reports that there is no quorum.
-    cluster.kill(0).expect("it runs");
-    cluster.spawn_with(0, &[JOIN]).expect("it starts");
+    cluster.kill(0).unwrap();
+    cluster.spawn_with(0, &[JOIN]).unwrap();
     cluster.wait_for_log(0, "has no data", WAIT).await;
     let runbook = "members.md#a-majority-is-lost-for-good";
     eventually_async(WAIT, runbook, async || {
@@ -111,7 +111,7 @@ async fn wiped_member_rejoins_instead_of_bootstrapping_a_cluster() {
     let found = found.split_whitespace().collect::<Vec<_>>().join(" ");
     assert!(found.contains("it has no data") && found.contains("waiting does not help"), "{found}");
 
-    cluster.spawn_with(1, &[JOIN]).expect("it starts");
+    cluster.spawn_with(1, &[JOIN]).unwrap();
     wait_voters_ready(&urls).await;
     assert_eq!(status_field(&urls[0], "cluster_id").await, cluster_id);
     assert_ne!(status_field(&urls[0], "member_id").await, id);
@@ -122,10 +122,10 @@ async fn wiped_member_rejoins_instead_of_bootstrapping_a_cluster() {
 
 #[tokio::test]
 async fn process_with_duplicate_config_does_not_replace_a_member() {
-    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("they start");
+    let mut cluster = Cluster::start(&binary(), 3, &[]).unwrap();
     for member in 0..3 {
-        cluster.kill(member).expect("it runs");
-        cluster.spawn_with(member, &[JOIN]).expect("it starts");
+        cluster.kill(member).unwrap();
+        cluster.spawn_with(member, &[JOIN]).unwrap();
     }
     let urls = cluster.endpoints();
     wait_voters_ready(&urls).await;
@@ -140,7 +140,7 @@ async fn process_with_duplicate_config_does_not_replace_a_member() {
     cluster.wait_for_log(copy, "another member runs at its peer URL", WAIT).await;
 
     // The duplicate can no longer reach the real member, whose data is still intact.
-    cluster.kill(2).expect("it runs");
+    cluster.kill(2).unwrap();
     cluster.wait_for_log(copy, "the leader does not reach this process", WAIT).await;
     assert_eq!(members(&urls[0]).await, before);
 }
@@ -156,50 +156,50 @@ async fn wait_refusal(cluster: &Cluster, index: usize, reason: &str) {
 
 #[tokio::test]
 async fn a_server_without_the_token_or_a_certificate_does_not_join() {
-    let dir = scratch_dir("joins").expect("a place for temporary files");
+    let dir = scratch_dir("joins").unwrap();
     let path = dir.join("audit.log");
     let audit = [JOIN, &format!("--audit-log={}", path.display()), "--audit-rules=cluster"];
-    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("it starts");
+    let mut cluster = Cluster::start(&binary(), 1, &[]).unwrap();
     let url = cluster.endpoints().remove(0);
     let joiner = join(&mut cluster, &["--initial-cluster-token=staging"]);
     wait_refusal(&cluster, joiner, "the leader runs without --auto-join").await;
 
-    cluster.kill(0).expect("it runs");
-    cluster.spawn_with(0, &audit).expect("it starts");
+    cluster.kill(0).unwrap();
+    cluster.spawn_with(0, &audit).unwrap();
     wait_refusal(&cluster, joiner, "another --initial-cluster-token").await;
 
     enable_auth(&url);
-    cluster.kill(joiner).expect("it runs");
-    cluster.spawn_with(joiner, &[JOIN]).expect("it starts");
+    cluster.kill(joiner).unwrap();
+    cluster.spawn_with(joiner, &[JOIN]).unwrap();
     wait_refusal(&cluster, joiner, "it needs a certificate").await;
 
     assert_eq!(ctl(&url, "--user=root:secret member list").lines().count(), 1);
     let is_recorded =
         |line: &str| line.contains("ADD_LEARNER") && line.contains("PermissionDenied");
     let lines = || std::fs::read_to_string(&path).unwrap_or_default();
-    eventually_async(WAIT, "a line in the audit log", async || lines().lines().any(is_recorded))
+    eventually_async(WAIT, "the rejection is audited", async || lines().lines().any(is_recorded))
         .await;
-    std::fs::remove_dir_all(dir).expect("it was made here");
+    std::fs::remove_dir_all(dir).unwrap();
 }
 
 #[tokio::test]
 async fn member_with_a_peer_certificate_joins_when_auth_is_enabled() {
-    let certificates = Certificates::new().expect("they are made");
+    let certificates = Certificates::new().unwrap();
     let files = certificates.peer_flags();
     let flags = [&files[0], &files[1], &files[2], "--peer-client-cert-auth"];
-    let mut cluster = Cluster::prepare(&binary(), 1, &flags).expect("a directory");
+    let mut cluster = Cluster::prepare(&binary(), 1, &flags).unwrap();
     let secure = |url: &mut String| *url = url.replace("http:", "https:");
     secure(&mut cluster.members[0].peer_url);
-    cluster.spawn(0).expect("it starts");
+    cluster.spawn(0).unwrap();
     wait_voters_ready(&cluster.endpoints()).await;
 
     enable_auth(&cluster.members[0].client_url);
-    cluster.kill(0).expect("it runs");
-    cluster.spawn_with(0, &[JOIN]).expect("it starts");
+    cluster.kill(0).unwrap();
+    cluster.spawn_with(0, &[JOIN]).unwrap();
 
-    let new = cluster.add().expect("ports");
+    let new = cluster.add().unwrap();
     secure(&mut cluster.members[new].peer_url);
-    cluster.spawn_with(new, &[JOIN]).expect("it starts");
+    cluster.spawn_with(new, &[JOIN]).unwrap();
     wait_voters_ready(&cluster.endpoints()).await;
     assert_eq!(status_field(&cluster.members[new].client_url, "voters").await, 2);
 }
@@ -209,29 +209,29 @@ async fn dead_learner_blocks_joins_only_with_explicit_max_learners() {
     let mut cluster = start_founder(&[]).await;
     let url = cluster.endpoints().remove(0);
     add_member(&url, "http://127.0.0.1:1", true).await;
-    let dead = members(&url).await.into_iter().find(|it| it.is_learner).expect("a learner").id;
+    let dead = members(&url).await.into_iter().find(|it| it.is_learner).unwrap().id;
 
-    cluster.kill(0).expect("it runs");
-    cluster.spawn_with(0, &[JOIN, "--max-learners=1"]).expect("it starts");
+    cluster.kill(0).unwrap();
+    cluster.spawn_with(0, &[JOIN, "--max-learners=1"]).unwrap();
     wait_voters_ready(&cluster.endpoints()).await;
     let new = join(&mut cluster, &[]);
     cluster.wait_for_log(new, &format!("{dead:x}, or use `detcdctl member remove`"), WAIT).await;
 
-    cluster.kill(0).expect("it runs");
-    cluster.spawn_with(0, &[JOIN]).expect("it starts");
+    cluster.kill(0).unwrap();
+    cluster.spawn_with(0, &[JOIN]).unwrap();
     wait_voters_ready(&cluster.endpoints()).await;
     assert_eq!(members(&url).await.len(), 3);
 }
 
 #[tokio::test]
 async fn a_member_that_has_lost_only_its_log_recovers_under_its_id() {
-    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("they start");
+    let mut cluster = Cluster::start(&binary(), 3, &[]).unwrap();
     let urls = cluster.endpoints();
     let before = members(&urls[0]).await;
 
-    cluster.kill(2).expect("it runs");
-    std::fs::remove_dir_all(cluster.members[2].dir.join("member/wal")).expect("it has a log");
-    cluster.spawn_with(2, &[JOIN]).expect("it starts");
+    cluster.kill(2).unwrap();
+    std::fs::remove_dir_all(cluster.members[2].dir.join("member/wal")).unwrap();
+    cluster.spawn_with(2, &[JOIN]).unwrap();
 
     cluster.wait_for_log(2, "the log is damaged", WAIT).await;
     wait_voters_ready(&urls).await;

@@ -32,7 +32,7 @@ struct Load {
 
 impl Load {
     fn now(&self) -> u64 {
-        u64::try_from(self.begin.elapsed().as_nanos()).expect("a test is short")
+        u64::try_from(self.begin.elapsed().as_nanos()).unwrap()
     }
 
     /// Sends one request to one member, and adds the outcome to the history.
@@ -82,7 +82,7 @@ async fn promote(url: &str, id: u64) {
     let request = pb::MemberPromoteRequest { id };
     retry_async(RETRY, async || bounded(cluster_client(url).member_promote(request)).await)
         .await
-        .expect("the learner is promoted");
+        .unwrap();
 }
 
 /// Removes a member, retrying until all members have been connected for long enough.
@@ -97,23 +97,23 @@ async fn remove(url: &str, id: u64) {
         }
     })
     .await
-    .expect("the member is removed");
+    .unwrap();
 }
 
 async fn id_of(url: &str, name: &str) -> u64 {
     let request = pb::MemberListRequest { linearizable: true };
-    let list = bounded(cluster_client(url).member_list(request)).await.expect("a list of members");
+    let list = bounded(cluster_client(url).member_list(request)).await.unwrap();
     let member = list.members.into_iter().find(|member| member.name == name);
-    member.unwrap_or_else(|| panic!("{name} is no member")).id
+    member.unwrap_or_else(|| panic!("{name} is not a member")).id
 }
 
 /// Adds a member to the cluster, either directly as a voter or by promoting a learner.
 async fn grow(cluster: &mut Cluster, load: &Load, running: &mut Vec<usize>, by_learner: bool) {
     let url = cluster.members[running[0]].client_url.clone();
 
-    let index = cluster.add().expect("free ports");
+    let index = cluster.add().unwrap();
     let id = add_member(&url, &cluster.members[index].peer_url, by_learner).await;
-    cluster.join(index, running).expect("the member joins");
+    cluster.join(index, running).unwrap();
     if by_learner {
         promote(&url, id).await;
     }
@@ -132,15 +132,15 @@ async fn shrink(cluster: &mut Cluster, load: &Load, running: &mut Vec<usize>, vi
     let id = id_of(&url, &cluster.members[victim].name).await;
     remove(&url, id).await;
 
-    let ended = cluster.wait_exit(victim, TIMEOUT).expect("its process can be asked");
-    let log = cluster.log(victim).expect("its log");
-    assert!(ended.is_some(), "{victim} was removed and goes on:\n{log}");
+    let ended = cluster.wait_exit(victim, TIMEOUT).unwrap();
+    let log = cluster.log(victim).unwrap();
+    assert!(ended.is_some(), "removed member {victim} is still running:\n{log}");
     assert!(log.contains("removed from the cluster"), "{log}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn history_is_linearizable_during_membership_changes() {
-    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+    let mut cluster = Cluster::start(&binary(), 1, &[]).unwrap();
     let load = Arc::new(Load {
         begin: Instant::now(),
         urls: Mutex::new(cluster.endpoints()),
@@ -157,16 +157,16 @@ async fn history_is_linearizable_during_membership_changes() {
 
     // Remove the leader first, then a follower.
     let urls: Vec<String> = load.urls.lock().expect("no client panics").clone();
-    let leader_index = leader(&urls, TIMEOUT).await.expect("a leader");
+    let leader_index = leader(&urls, TIMEOUT).await.unwrap();
     let victim = running[leader_index];
     shrink(&mut cluster, &load, &mut running, victim).await;
-    let last = *running.last().expect("four are left");
+    let last = *running.last().unwrap();
     shrink(&mut cluster, &load, &mut running, last).await;
     assert_eq!(running.len(), 3);
 
     load.is_over.store(true, Ordering::SeqCst);
     for client in clients {
-        client.await.expect("a client does not panic");
+        client.await.unwrap();
     }
 
     // Unexplained revisions may come from writes with an unknown outcome. Read at those revisions
@@ -189,21 +189,21 @@ async fn history_is_linearizable_during_membership_changes() {
 
 /// Waits for a member to exit on its own and returns its log.
 fn log_after_exit(cluster: &mut Cluster, index: usize) -> String {
-    let status = cluster.wait_exit(index, TIMEOUT).expect("its process can be asked");
-    let log = cluster.log(index).expect("its log");
-    assert!(status.is_some(), "it goes on:\n{log}");
+    let status = cluster.wait_exit(index, TIMEOUT).unwrap();
+    let log = cluster.log(index).unwrap();
+    assert!(status.is_some(), "member is still running:\n{log}");
     log
 }
 
 #[tokio::test]
 async fn wiped_member_is_rejected_and_can_be_replaced() {
-    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
+    let mut cluster = Cluster::start(&binary(), 3, &[]).unwrap();
     let url = cluster.members[0].client_url.clone();
-    put(&url, "key", "value").await.expect("a put");
+    put(&url, "key", "value").await.unwrap();
 
-    cluster.kill(2).expect("a member dies");
-    cluster.wipe(2).expect("its disk is lost");
-    cluster.spawn(2).expect("it starts under its old id");
+    cluster.kill(2).unwrap();
+    cluster.wipe(2).unwrap();
+    cluster.spawn(2).unwrap();
     let log = log_after_exit(&mut cluster, 2);
     assert!(log.contains("has already been bootstrapped"), "{log}");
 
@@ -211,77 +211,77 @@ async fn wiped_member_is_rejected_and_can_be_replaced() {
     remove(&url, id).await;
 
     // An initial member's ID is derived from its address, so it is rejected permanently.
-    cluster.spawn(2).expect("it starts under its old id again");
+    cluster.spawn(2).unwrap();
     let log = log_after_exit(&mut cluster, 2);
     assert!(log.contains("permanently removed from the cluster"), "{log}");
 
-    cluster.wipe(2).expect("what it left");
+    cluster.wipe(2).unwrap();
     let new = add_member(&url, &cluster.members[2].peer_url, false).await;
     assert_ne!(new, id);
-    cluster.join(2, &[0, 1]).expect("it joins under another id");
+    cluster.join(2, &[0, 1]).expect("member should join with a new ID");
 
     let mut newcomer = kv(&cluster.members[2].client_url);
     let request = pb::RangeRequest { key: "key".into(), ..Default::default() };
-    let read = bounded(newcomer.range(request)).await.expect("a read");
+    let read = bounded(newcomer.range(request)).await.unwrap();
     assert_eq!(read.kvs.len(), 1);
 }
 
 #[tokio::test]
 async fn member_removed_while_down_exits_on_restart() {
-    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
+    let mut cluster = Cluster::start(&binary(), 3, &[]).unwrap();
     let url = cluster.members[0].client_url.clone();
 
-    cluster.kill(2).expect("a member dies");
+    cluster.kill(2).unwrap();
     let id = id_of(&url, "m2").await;
     remove(&url, id).await;
 
-    cluster.spawn(2).expect("it comes back");
+    cluster.spawn(2).unwrap();
     let log = log_after_exit(&mut cluster, 2);
     assert!(log.contains("permanently removed from the cluster"), "{log}");
-    assert!(wait_writable(&url, TIMEOUT).await, "the others go on");
+    assert!(wait_writable(&url, TIMEOUT).await, "writes should work");
 }
 
 #[tokio::test]
 async fn removed_member_runs_until_a_quorum_applies_the_removal() {
     let flags = ["--strict-reconfig-check=false"];
-    let mut cluster = Cluster::start(&binary(), 3, &flags).expect("three members start");
-    let leader_index = leader(&cluster.endpoints(), TIMEOUT).await.expect("a leader");
+    let mut cluster = Cluster::start(&binary(), 3, &flags).unwrap();
+    let leader_index = leader(&cluster.endpoints(), TIMEOUT).await.unwrap();
     let stays = (leader_index + 1) % 3;
     let away = (leader_index + 2) % 3;
 
-    cluster.kill(away).expect("a member dies");
+    cluster.kill(away).unwrap();
     let url = cluster.members[leader_index].client_url.clone();
     let id = id_of(&url, &cluster.members[leader_index].name).await;
     remove(&url, id).await;
 
     // One of the two others does not know of the removal yet, and might need this member's vote.
-    let left = cluster.wait_exit(leader_index, Duration::from_secs(4)).expect("it can be asked");
-    assert!(left.is_none(), "it left before a quorum knew");
+    let left = cluster.wait_exit(leader_index, Duration::from_secs(4)).unwrap();
+    assert!(left.is_none(), "member exited before a quorum applied its removal");
 
-    cluster.spawn(away).expect("the other one comes back");
+    cluster.spawn(away).unwrap();
     let log = log_after_exit(&mut cluster, leader_index);
     assert!(log.contains("permanently removed from the cluster"), "{log}");
-    assert!(wait_writable(&cluster.members[stays].client_url, TIMEOUT).await, "the others go on");
+    assert!(wait_writable(&cluster.members[stays].client_url, TIMEOUT).await, "writes should work");
 }
 
 #[tokio::test]
 async fn removed_member_exits_even_if_quorum_includes_an_unknown_member() {
     let flags = ["--strict-reconfig-check=false"];
-    let mut cluster = Cluster::start(&binary(), 3, &flags).expect("three members start");
+    let mut cluster = Cluster::start(&binary(), 3, &flags).unwrap();
     let url = cluster.members[0].client_url.clone();
-    assert!(wait_writable(&cluster.members[2].client_url, TIMEOUT).await, "it has started");
+    assert!(wait_writable(&cluster.members[2].client_url, TIMEOUT).await, "member should serve");
 
     let id = id_of(&url, &cluster.members[2].name).await;
-    cluster.kill(2).expect("a member dies");
+    cluster.kill(2).unwrap();
     remove(&url, id).await;
 
-    let successor = cluster.add().expect("free ports");
+    let successor = cluster.add().unwrap();
     add_member(&url, &cluster.members[successor].peer_url, false).await;
-    cluster.join(successor, &[0, 1]).expect("its successor joins");
-    assert!(wait_writable(&cluster.members[successor].client_url, TIMEOUT).await, "it has joined");
-    cluster.kill(1).expect("another one dies");
+    cluster.join(successor, &[0, 1]).unwrap();
+    assert!(wait_writable(&cluster.members[successor].client_url, TIMEOUT).await, "join failed");
+    cluster.kill(1).unwrap();
 
-    cluster.spawn(2).expect("the removed member comes back");
+    cluster.spawn(2).unwrap();
     let log = log_after_exit(&mut cluster, 2);
     assert!(log.contains("permanently removed from the cluster"), "{log}");
 }
@@ -289,8 +289,8 @@ async fn removed_member_exits_even_if_quorum_includes_an_unknown_member() {
 /// The checkpoints of a member, newest last.
 fn checkpoints(cluster: &Cluster, index: usize) -> Vec<String> {
     let data_files = cluster.members[index].dir.join("member/runs");
-    let files = std::fs::read_dir(data_files).expect("a member has checkpoints");
-    let names = files.map(|file| file.expect("a readable directory").file_name());
+    let files = std::fs::read_dir(data_files).unwrap();
+    let names = files.map(|file| file.unwrap().file_name());
     let names = names.map(|name| name.to_string_lossy().into_owned());
     let mut names: Vec<String> = names.filter(|name| name.ends_with(".manifest")).collect();
     names.sort();
@@ -300,77 +300,77 @@ fn checkpoints(cluster: &Cluster, index: usize) -> Vec<String> {
 #[tokio::test]
 async fn removed_member_resumes_waiting_for_quorum_after_a_crash() {
     let flags = ["--strict-reconfig-check=false", "--snapshot-count=1"];
-    let mut cluster = Cluster::start(&binary(), 3, &flags).expect("three members start");
-    let leader_index = leader(&cluster.endpoints(), TIMEOUT).await.expect("a leader");
+    let mut cluster = Cluster::start(&binary(), 3, &flags).unwrap();
+    let leader_index = leader(&cluster.endpoints(), TIMEOUT).await.unwrap();
     let stays = (leader_index + 1) % 3;
     let away = (leader_index + 2) % 3;
 
-    cluster.kill(away).expect("a member dies");
+    cluster.kill(away).unwrap();
     let url = cluster.members[leader_index].client_url.clone();
     let id = id_of(&url, &cluster.members[leader_index].name).await;
     let before = checkpoints(&cluster, leader_index);
     remove(&url, id).await;
-    eventually_async(TIMEOUT, "a checkpoint has the removal", async || {
+    eventually_async(TIMEOUT, "the removal is checkpointed", async || {
         checkpoints(&cluster, leader_index).last() != before.last()
     })
     .await;
 
-    cluster.kill(leader_index).expect("the removed one dies");
-    cluster.spawn(leader_index).expect("it starts again");
-    let left = cluster.wait_exit(leader_index, Duration::from_secs(4)).expect("it can be asked");
-    let log = cluster.log(leader_index).expect("its log");
-    assert!(left.is_none(), "it does not wait:\n{log}");
+    cluster.kill(leader_index).unwrap();
+    cluster.spawn(leader_index).unwrap();
+    let left = cluster.wait_exit(leader_index, Duration::from_secs(4)).unwrap();
+    let log = cluster.log(leader_index).unwrap();
+    assert!(left.is_none(), "member exited without waiting for quorum:\n{log}");
     assert!(log.contains("stops once a quorum of the others has applied that"), "{log}");
     assert!(!log.contains("ready to serve client requests"), "{log}");
 
-    cluster.spawn(away).expect("the other one comes back");
+    cluster.spawn(away).unwrap();
     let log = log_after_exit(&mut cluster, leader_index);
     assert!(log.contains("permanently removed from the cluster"), "{log}");
-    assert!(wait_writable(&cluster.members[stays].client_url, TIMEOUT).await, "the others go on");
+    assert!(wait_writable(&cluster.members[stays].client_url, TIMEOUT).await, "writes should work");
 
     // All members now know of the removal, so this member exits immediately.
-    cluster.spawn(leader_index).expect("it starts once more");
+    cluster.spawn(leader_index).unwrap();
     let log = log_after_exit(&mut cluster, leader_index);
     assert!(log.contains("permanently removed from the cluster"), "{log}");
 }
 
 #[tokio::test]
 async fn data_directory_of_another_member_is_rejected() {
-    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
+    let mut cluster = Cluster::start(&binary(), 3, &[]).unwrap();
 
-    cluster.kill(1).expect("a member dies");
-    cluster.kill(2).expect("another dies");
+    cluster.kill(1).unwrap();
+    cluster.kill(2).unwrap();
     cluster.members[2].dir = cluster.members[1].dir.clone();
 
-    cluster.spawn(2).expect("the process starts");
+    cluster.spawn(2).unwrap();
     let log = log_after_exit(&mut cluster, 2);
     assert!(log.contains("belongs to member m1"), "{log}");
 }
 
 #[tokio::test]
 async fn force_new_cluster_permanently_removes_the_other_members() {
-    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
+    let mut cluster = Cluster::start(&binary(), 3, &[]).unwrap();
     let url = cluster.members[0].client_url.clone();
     let learner = add_member(&url, "http://127.0.0.1:1", true).await;
-    put(&url, "key", "value").await.expect("a put");
+    put(&url, "key", "value").await.unwrap();
 
     for index in 0..3 {
-        cluster.kill(index).expect("a member dies");
+        cluster.kill(index).unwrap();
     }
-    cluster.spawn_with(0, &["--force-new-cluster"]).expect("a survivor starts");
-    cluster.wait_ready(0, TIMEOUT).expect("it serves alone");
+    cluster.spawn_with(0, &["--force-new-cluster"]).unwrap();
+    cluster.wait_ready(0, TIMEOUT).unwrap();
 
     let request = pb::MemberListRequest { linearizable: true };
-    let list = bounded(cluster_client(&url).member_list(request)).await.expect("a list of members");
+    let list = bounded(cluster_client(&url).member_list(request)).await.unwrap();
     let names: Vec<&str> = list.members.iter().map(|member| member.name.as_str()).collect();
-    assert_eq!(names, ["m0"], "the learner {learner:x} is gone too");
+    assert_eq!(names, ["m0"], "learner {learner:x} should also be removed");
 
     let request = pb::RangeRequest { key: "key".into(), ..Default::default() };
-    assert_eq!(bounded(kv(&url).range(request)).await.expect("a read").kvs.len(), 1);
-    put(&url, "key", "another value").await.expect("a put");
+    assert_eq!(bounded(kv(&url).range(request)).await.unwrap().kvs.len(), 1);
+    put(&url, "key", "another value").await.unwrap();
 
     for index in 1..3 {
-        cluster.spawn(index).expect("another one comes back");
+        cluster.spawn(index).unwrap();
         let log = log_after_exit(&mut cluster, index);
         assert!(log.contains("permanently removed from the cluster"), "{log}");
     }
@@ -390,33 +390,35 @@ async fn count_failed_puts(url: &str) -> Result<usize, Status> {
 
 /// Waits briefly for a member to exit.
 fn has_exited(cluster: &mut Cluster, index: usize) -> bool {
-    let status = cluster.wait_exit(index, Duration::from_millis(20)).expect("it can be asked");
+    let status = cluster.wait_exit(index, Duration::from_millis(20)).unwrap();
     status.is_some() || !cluster.is_running(index)
 }
 
 #[tokio::test]
 async fn rolling_restart_requires_at_most_one_client_retry() {
-    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
+    let mut cluster = Cluster::start(&binary(), 3, &[]).unwrap();
     let urls = cluster.endpoints();
-    assert!(wait_writable(&urls[0], TIMEOUT).await, "a fresh cluster takes writes");
+    assert!(wait_writable(&urls[0], TIMEOUT).await, "cluster should accept writes");
 
     for index in 0..3 {
-        cluster.terminate(index).expect("a signal");
+        cluster.terminate(index).unwrap();
         let url = &urls[(index + 1) % 3];
         let begin = Instant::now();
         loop {
-            let failed = count_failed_puts(url).await.expect("one of three attempts succeeds");
+            let failed =
+                count_failed_puts(url).await.expect("put should succeed within three attempts");
             assert!(failed <= 1, "{failed} attempts failed while {index} stopped");
 
             if has_exited(&mut cluster, index) {
                 break;
             }
-            assert!(begin.elapsed() < TIMEOUT, "{index} does not stop");
+            assert!(begin.elapsed() < TIMEOUT, "member {index} did not stop");
         }
 
-        cluster.spawn(index).expect("it starts again");
-        cluster.wait_ready(index, TIMEOUT).expect("it serves again");
-        let failed = count_failed_puts(url).await.expect("one of three attempts succeeds");
+        cluster.spawn(index).unwrap();
+        cluster.wait_ready(index, TIMEOUT).unwrap();
+        let failed =
+            count_failed_puts(url).await.expect("put should succeed within three attempts");
         assert!(failed <= 1, "{failed} attempts failed after {index} came back");
     }
 }

@@ -21,14 +21,14 @@ const STALL: Duration = Duration::from_millis(1500);
 /// Changes the peer URL of a member through that member itself.
 async fn update(cluster: &Cluster, index: usize, peer_url: &str) {
     let url = &cluster.members[index].client_url;
-    let id = status(url).await.expect("it serves").header.expect("a header").member_id;
+    let id = status(url).await.unwrap().header.unwrap().member_id;
     let request = pb::MemberUpdateRequest { id, peer_ur_ls: vec![peer_url.to_string()] };
-    bounded(ClusterClient::new(channel(url)).member_update(request)).await.expect("it is updated");
+    bounded(ClusterClient::new(channel(url)).member_update(request)).await.unwrap();
 }
 
 #[tokio::test]
 async fn unreachable_peer_urls_cause_no_outage_and_can_be_reverted() {
-    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("it starts");
+    let mut cluster = Cluster::start(&binary(), 3, &[]).unwrap();
     for index in 0..2 {
         update(&cluster, index, &unused_url()).await;
     }
@@ -45,9 +45,9 @@ async fn unreachable_peer_urls_cause_no_outage_and_can_be_reverted() {
 
 #[tokio::test]
 async fn peer_tls_is_turned_on_by_updating_all_urls_before_the_restarts() {
-    let certificates = Certificates::new().expect("files");
+    let certificates = Certificates::new().unwrap();
     let flags = certificates.peer_flags();
-    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("it starts");
+    let mut cluster = Cluster::start(&binary(), 3, &[]).unwrap();
     for index in 0..3 {
         cluster.members[index].peer_url = cluster.members[index].peer_url.replace("http", "https");
         update(&cluster, index, &cluster.members[index].peer_url).await;
@@ -55,15 +55,15 @@ async fn peer_tls_is_turned_on_by_updating_all_urls_before_the_restarts() {
     wait_all_serve(&cluster).await;
 
     for index in 0..3 {
-        cluster.kill(index).expect("it dies");
-        cluster.spawn_with(index, &flags.each_ref().map(String::as_str)).expect("it starts");
+        cluster.kill(index).unwrap();
+        cluster.spawn_with(index, &flags.each_ref().map(String::as_str)).unwrap();
     }
     wait_all_serve(&cluster).await;
 }
 
 #[tokio::test]
 async fn a_member_at_a_new_address_serves_and_leads_before_its_url_is_updated() {
-    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("it starts");
+    let mut cluster = Cluster::start(&binary(), 3, &[]).unwrap();
     let urls = cluster.endpoints();
     for index in 0..3 {
         cluster.members[index].peer_url = unused_url();
@@ -82,7 +82,7 @@ async fn a_member_at_a_new_address_serves_and_leads_before_its_url_is_updated() 
 
         update(&cluster, index, &cluster.members[index].peer_url).await;
         wait_all_serve(&cluster).await;
-        eventually_async(LONG_TIMEOUT, "the warning of doctor is gone", async || {
+        eventually_async(LONG_TIMEOUT, "the doctor warning clears", async || {
             !doctor(follower).contains("can't dial")
         })
         .await;
@@ -91,7 +91,7 @@ async fn a_member_at_a_new_address_serves_and_leads_before_its_url_is_updated() 
 
 #[tokio::test]
 async fn a_crash_does_not_bring_back_a_url_that_was_corrected() {
-    let mut cluster = Cluster::start(&binary(), 2, &[]).expect("it starts");
+    let mut cluster = Cluster::start(&binary(), 2, &[]).unwrap();
     update(&cluster, 0, &unused_url()).await;
     update(&cluster, 0, &cluster.members[0].peer_url).await;
 
@@ -109,14 +109,14 @@ async fn renew(url: &str) -> Result<(), tonic::Status> {
 
 #[tokio::test]
 async fn undialable_leader_still_replicates() {
-    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("it starts");
+    let mut cluster = Cluster::start(&binary(), 3, &[]).unwrap();
     let urls = cluster.endpoints();
     make_undialable(&mut cluster, 0);
     move_leader(&urls, 0).await;
-    put(&urls[1], "long", &"v".repeat(1 << 20)).await.expect("the leader pulls it");
+    put(&urls[1], "long", &"v".repeat(1 << 20)).await.expect("leader should pull the proposal");
 
     // The follower cannot forward a renewal, and fails it instead of waiting for another leader.
-    let error = renew(&urls[1]).await.expect_err("the leader is out of reach");
+    let error = renew(&urls[1]).await.expect_err("leader should be unreachable");
     assert!(error.message().ends_with("possibly due to connection lost"), "{error}");
 }
 
@@ -133,10 +133,10 @@ async fn a_moved_leader_is_found_although_its_initial_flags_name_the_old_address
 /// The leader moves to a new peer URL while the third member is down.
 async fn miss_the_move_of_the_leader(changes_initial_flags: bool) {
     let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=1"];
-    let mut cluster = Cluster::start(&binary(), 3, &flags).expect("it starts");
+    let mut cluster = Cluster::start(&binary(), 3, &flags).unwrap();
     let urls = cluster.endpoints();
     move_leader(&urls, 0).await;
-    cluster.kill(2).expect("it dies");
+    cluster.kill(2).unwrap();
 
     let new_url = unused_url();
     update(&cluster, 0, &new_url).await;
@@ -146,11 +146,11 @@ async fn miss_the_move_of_the_leader(changes_initial_flags: bool) {
     restart_with(&mut cluster, 0, &[&format!("--listen-peer-urls={new_url}")]);
     move_leader(&urls[..2], 0).await;
     for number in 0..200 {
-        put(&urls[0], "key", &number.to_string()).await.expect("there is a leader");
+        put(&urls[0], "key", &number.to_string()).await.unwrap();
     }
 
-    cluster.spawn(2).expect("it starts");
-    cluster.wait_ready(2, LONG_TIMEOUT).expect("it serves");
+    cluster.spawn(2).unwrap();
+    cluster.wait_ready(2, LONG_TIMEOUT).unwrap();
     wait_logged(&cluster, 2, &["snapshot installed"]);
 }
 
@@ -158,18 +158,18 @@ async fn miss_the_move_of_the_leader(changes_initial_flags: bool) {
 #[tokio::test]
 async fn member_awaiting_a_snapshot_learns_the_new_leader_url() {
     let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=1"];
-    let mut cluster = Cluster::start(&binary(), 3, &flags).expect("it starts");
+    let mut cluster = Cluster::start(&binary(), 3, &flags).unwrap();
     let urls = cluster.endpoints();
-    cluster.kill(2).expect("it dies");
+    cluster.kill(2).unwrap();
 
     let new_url = unused_url();
     restart_with(&mut cluster, 0, &[&format!("--listen-peer-urls={new_url}")]);
     move_leader(&urls[..2], 0).await;
     for number in 0..200 {
-        put(&urls[0], "key", &number.to_string()).await.expect("there is a leader");
+        put(&urls[0], "key", &number.to_string()).await.unwrap();
     }
 
-    cluster.spawn(2).expect("it starts");
+    cluster.spawn(2).unwrap();
     wait_logged(&cluster, 2, &["a snapshot was interrupted"]);
     update(&cluster, 0, &new_url).await;
     wait_logged(&cluster, 2, &["snapshot installed"]);
@@ -178,11 +178,11 @@ async fn member_awaiting_a_snapshot_learns_the_new_leader_url() {
 /// Puts a proxy that stalls each new connection in front of a member's peer port. Returns the flag
 /// that makes the member listen behind the proxy.
 async fn stall_handshakes(cluster: &mut Cluster, index: usize) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let member = &mut cluster.members[index];
     let target = member.peer_url.replace("http://", "");
     let flag = format!("--listen-peer-urls=https://{target}");
-    member.peer_url = format!("https://{}", listener.local_addr().expect("it is bound"));
+    member.peer_url = format!("https://{}", listener.local_addr().unwrap());
 
     tokio::spawn(async move {
         while let Ok((mut caller, _)) = listener.accept().await {
@@ -198,26 +198,26 @@ async fn stall_handshakes(cluster: &mut Cluster, index: usize) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_operates_despite_slow_peer_handshakes() {
-    let certificates = Certificates::new().expect("files");
+    let certificates = Certificates::new().unwrap();
     let peer_flags = certificates.peer_flags();
     let mut flags: Vec<&str> = peer_flags.iter().map(String::as_str).collect();
     flags.push("--feature-gates=InitialCorruptCheck=true");
     flags.extend(["--snapshot-count=10", "--snapshot-catchup-entries=1"]);
 
-    let mut cluster = Cluster::prepare(&binary(), 2, &flags).expect("ports");
+    let mut cluster = Cluster::prepare(&binary(), 2, &flags).unwrap();
     let listens =
         [stall_handshakes(&mut cluster, 0).await, stall_handshakes(&mut cluster, 1).await];
     for (index, listen) in listens.iter().enumerate() {
-        cluster.spawn_with(index, &[listen]).expect("it starts");
+        cluster.spawn_with(index, &[listen]).unwrap();
     }
     wait_all_serve(&cluster).await;
 
     let url = cluster.members[0].client_url.clone();
     for number in 0..50 {
-        put(&url, "key", &number.to_string()).await.expect("there is a leader");
+        put(&url, "key", &number.to_string()).await.unwrap();
     }
 
-    let joiner = cluster.add().expect("ports");
+    let joiner = cluster.add().unwrap();
     let listen = stall_handshakes(&mut cluster, joiner).await;
     let peer_ur_ls = vec![cluster.members[joiner].peer_url.clone()];
     let add = pb::MemberAddRequest { peer_ur_ls, is_learner: true };
@@ -225,7 +225,7 @@ async fn cluster_operates_despite_slow_peer_handshakes() {
         bounded(ClusterClient::new(channel(&url)).member_add(add.clone())).await.is_ok()
     })
     .await;
-    cluster.spawn_with(joiner, &[&listen, "--initial-cluster-state=existing"]).expect("it starts");
-    cluster.wait_ready(joiner, LONG_TIMEOUT).expect("it joins");
+    cluster.spawn_with(joiner, &[&listen, "--initial-cluster-state=existing"]).unwrap();
+    cluster.wait_ready(joiner, LONG_TIMEOUT).unwrap();
     wait_logged(&cluster, joiner, &["snapshot installed"]);
 }

@@ -18,17 +18,17 @@ const IDLE: usize = 600;
 
 #[tokio::test]
 async fn idle_connections_do_not_starve_disk_io_or_metrics() {
-    let dir = scratch_dir("descriptors").expect("a directory");
+    let dir = scratch_dir("descriptors").unwrap();
     let script = dir.join("detcd");
     let server = binary();
     let text = format!("#!/bin/sh\nulimit -n {DESCRIPTORS}\nexec {} \"$@\"\n", server.display());
-    fs::write(&script, text).expect("a script");
-    fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).expect("it may be run");
+    fs::write(&script, text).unwrap();
+    fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
 
-    let cluster = Cluster::start(&script, 1, &["--snapshot-count=20"]).expect("a member starts");
+    let cluster = Cluster::start(&script, 1, &["--snapshot-count=20"]).unwrap();
     let url = cluster.endpoints().remove(0);
-    assert!(wait_writable(&url, TIMEOUT).await, "it takes writes");
-    let host = url.strip_prefix("http://").expect("a plain address").to_string();
+    assert!(wait_writable(&url, TIMEOUT).await, "member should accept writes");
+    let host = url.strip_prefix("http://").unwrap().to_string();
 
     // Once the limit is reached, the oldest idle connections are closed.
     let idle: Vec<_> = (0..IDLE).filter_map(|_| TcpStream::connect(&host).ok()).collect();
@@ -39,23 +39,23 @@ async fn idle_connections_do_not_starve_disk_io_or_metrics() {
         Ok(response.body)
     })
     .await
-    .expect("an operator finds a place");
+    .expect("metrics should remain reachable");
     let refused = "detcd_refused_connections_total{port=\"clients\"} ";
-    assert!(metrics.lines().any(|line| line.starts_with(refused)), "nobody was refused");
+    assert!(metrics.lines().any(|line| line.starts_with(refused)), "no connection was rejected");
 
     drop(idle);
-    assert!(wait_writable(&url, TIMEOUT).await, "places are given back");
+    assert!(wait_writable(&url, TIMEOUT).await, "connection slots should be released");
 
     // Checkpoints and log segments need files while all connections are in use.
     let mut writer = kv(&url);
-    bounded(writer.put(put_request("first", ""))).await.expect("it has a connection");
+    bounded(writer.put(put_request("first", ""))).await.unwrap();
     let idle: Vec<_> = (0..IDLE).filter_map(|_| TcpStream::connect(&host).ok()).collect();
     let value = "v".repeat(1 << 20);
     for _ in 0..70 {
-        bounded(writer.put(put_request("large", &value))).await.expect("it goes on");
+        bounded(writer.put(put_request("large", &value))).await.unwrap();
     }
     drop(idle);
-    fs::remove_dir_all(dir).expect("it was made here");
+    fs::remove_dir_all(dir).unwrap();
 }
 
 #[tokio::test]
@@ -63,16 +63,16 @@ async fn idle_connections_do_not_starve_disk_io_or_metrics() {
 async fn member_logs_and_survives_descriptor_exhaustion() {
     // A new WAL segment needs two descriptors: one for the file and one for its directory.
     for (free_count, warning) in [(0, "too many open files"), (1, "cannot sync a directory now")] {
-        let cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+        let cluster = Cluster::start(&binary(), 1, &[]).unwrap();
         let url = cluster.endpoints().remove(0);
         let pid = cluster.pids()[0];
-        assert!(wait_writable(&url, TIMEOUT).await, "it takes writes");
+        assert!(wait_writable(&url, TIMEOUT).await, "member should accept writes");
 
         let mut writer = kv(&url);
-        bounded(writer.put(put_request("first", ""))).await.expect("it has a connection");
+        bounded(writer.put(put_request("first", ""))).await.unwrap();
 
         let begin = Instant::now();
-        while !cluster.log(0).expect("it has a log").contains(warning) {
+        while !cluster.log(0).unwrap().contains(warning) {
             assert!(begin.elapsed() < TIMEOUT, "no {warning:?} in {:?}", cluster.log(0));
 
             // Recount each time, since the member occasionally opens other files.
@@ -84,7 +84,7 @@ async fn member_logs_and_survives_descriptor_exhaustion() {
         }
 
         limit_descriptors(pid, DESCRIPTORS);
-        assert!(wait_writable(&url, TIMEOUT).await, "it does not go on");
+        assert!(wait_writable(&url, TIMEOUT).await, "member did not recover");
     }
 }
 
@@ -98,5 +98,5 @@ fn free_descriptors(pid: u32) -> Vec<usize> {
 fn limit_descriptors(pid: u32, limit: usize) {
     let arguments = [format!("--pid={pid}"), format!("--nofile={limit}:")];
     let status = Command::new("prlimit").args(arguments).status();
-    assert!(status.expect("there is prlimit").success());
+    assert!(status.expect("prlimit should be installed").success());
 }

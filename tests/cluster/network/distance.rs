@@ -9,10 +9,10 @@ use std::time::Duration;
 #[tokio::test]
 async fn distant_followers_become_ready_and_serve_linearizable_reads() {
     let cluster = Cluster::start_apart(&binary(), 3, &[], Duration::from_millis(300));
-    let cluster = cluster.expect("all members become ready");
+    let cluster = cluster.expect("all members should become ready");
 
     let read = async |url: &String| bounded(kv(url).range(get_request("k", false))).await;
     for found in futures::future::join_all(cluster.endpoints().iter().map(read)).await {
-        assert_eq!(found.expect("a read").count, 0);
+        assert_eq!(found.unwrap().count, 0);
     }
 }

@@ -33,13 +33,13 @@ type SharedFault = Arc<Mutex<Option<Fault>>>;
 
 /// Starts three members that reach each other through proxies.
 async fn start_behind_proxies(flags: &[&str]) -> (Cluster, SharedFault) {
-    let mut cluster = Cluster::prepare(&binary(), 3, flags).expect("ports");
+    let mut cluster = Cluster::prepare(&binary(), 3, flags).unwrap();
     let fault = SharedFault::default();
 
     let mut listen_flags = Vec::new();
     for member in &mut cluster.members {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-        let proxy_url = format!("http://{}", listener.local_addr().expect("an address"));
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let proxy_url = format!("http://{}", listener.local_addr().unwrap());
         let listen_url = std::mem::replace(&mut member.peer_url, proxy_url);
         listen_flags.push(format!("--listen-peer-urls={listen_url}"));
         tokio::spawn(proxy(listener, listen_url.replace("http://", ""), fault.clone()));
@@ -52,10 +52,10 @@ async fn start_behind_proxies(flags: &[&str]) -> (Cluster, SharedFault) {
 /// Starts each member with its own flag, and waits until all of them serve.
 fn start_each_with(cluster: &mut Cluster, flags: &[String]) {
     for (index, flag) in flags.iter().enumerate() {
-        cluster.spawn_with(index, &[flag]).expect("it starts");
+        cluster.spawn_with(index, &[flag]).unwrap();
     }
     for index in 0..flags.len() {
-        cluster.wait_ready(index, TIMEOUT).expect("it serves");
+        cluster.wait_ready(index, TIMEOUT).unwrap();
     }
 }
 
@@ -109,13 +109,13 @@ fn find_marker(data: &[u8]) -> Option<usize> {
 }
 
 async fn leader_of(cluster: &Cluster) -> usize {
-    leader(&cluster.endpoints(), TIMEOUT).await.expect("a leader")
+    leader(&cluster.endpoints(), TIMEOUT).await.unwrap()
 }
 
 async fn highest_term(cluster: &Cluster) -> u64 {
     let mut term = 0;
     for url in cluster.endpoints() {
-        term = term.max(status(&url).await.expect("it runs").raft_term);
+        term = term.max(status(&url).await.unwrap().raft_term);
     }
     term
 }
@@ -127,7 +127,7 @@ struct KeyMissing;
 /// Puts a value through the leader, and waits until each running member has the key.
 async fn replicate(cluster: &Cluster, key: &str, value: &str) {
     let urls = cluster.endpoints();
-    put(&urls[leader_of(cluster).await], key, value).await.expect("it is committed");
+    put(&urls[leader_of(cluster).await], key, value).await.unwrap();
 
     for index in (0..3).filter(|index| cluster.is_running(*index)) {
         let url = &urls[index];
@@ -135,12 +135,12 @@ async fn replicate(cluster: &Cluster, key: &str, value: &str) {
             let response = bounded(kv(url).range(get_request(key, true))).await;
             response.unwrap_or_default().kvs.pop().ok_or(KeyMissing)
         });
-        assert!(found.await.expect("it arrives").value == value, "{url} has another value");
+        assert!(found.await.expect("key should replicate").value == value, "wrong value on {url}");
     }
 }
 
 fn count_in_logs(cluster: &Cluster, text: &str) -> usize {
-    (0..3).map(|index| cluster.log(index).expect("a log").matches(text).count()).sum()
+    (0..3).map(|index| cluster.log(index).unwrap().matches(text).count()).sum()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -160,7 +160,7 @@ async fn stalled_bulk_lane_is_replaced_despite_heartbeats() {
     let (mut cluster, fault) = start_behind_proxies(&["--election-timeout=3000"]).await;
 
     // With one follower, both faults hit the same link.
-    cluster.kill((leader_of(&cluster).await + 1) % 3).expect("it runs");
+    cluster.kill((leader_of(&cluster).await + 1) % 3).unwrap();
     for key in ["first", "second"] {
         *fault.lock().unwrap() = Some(Fault::Silence);
         replicate(&cluster, key, MARKER).await;
@@ -196,13 +196,13 @@ async fn followers_that_pull_their_messages_also_replace_bad_connections() {
 
 #[tokio::test]
 async fn a_leader_may_pause_for_less_than_the_election_timeout() {
-    let cluster = Cluster::start(&binary(), 3, &["--election-timeout=6000"]).expect("it starts");
+    let cluster = Cluster::start(&binary(), 3, &["--election-timeout=6000"]).unwrap();
     let leader = leader_of(&cluster).await;
     let term = highest_term(&cluster).await;
 
-    cluster.freeze(leader).expect("it runs");
+    cluster.freeze(leader).unwrap();
     sleep(Duration::from_millis(4_200)).await;
-    cluster.signal(leader, "-CONT").expect("it runs");
+    cluster.signal(leader, "-CONT").unwrap();
 
     replicate(&cluster, "key", "value").await;
     assert_eq!(highest_term(&cluster).await, term);
@@ -210,31 +210,31 @@ async fn a_leader_may_pause_for_less_than_the_election_timeout() {
 
 #[tokio::test]
 async fn a_member_with_a_long_election_timeout_does_not_replace_a_killed_leader() {
-    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("it starts");
+    let mut cluster = Cluster::start(&binary(), 3, &[]).unwrap();
 
     // All else being equal, the member with the lowest ID would campaign first.
     let mut ids = Vec::new();
     for url in cluster.endpoints() {
-        ids.push(status(&url).await.expect("it runs").header.expect("a header").member_id);
+        ids.push(status(&url).await.unwrap().header.unwrap().member_id);
     }
-    let remote = (0..3).min_by_key(|index| ids[*index]).expect("three members");
+    let remote = (0..3).min_by_key(|index| ids[*index]).unwrap();
 
-    cluster.kill(remote).expect("it runs");
+    cluster.kill(remote).unwrap();
     leader_of(&cluster).await;
     let flags = ["--election-timeout=10000", "--heartbeat-interval=300"];
-    cluster.spawn_with(remote, &flags).expect("it starts");
-    cluster.wait_ready(remote, TIMEOUT).expect("it serves");
+    cluster.spawn_with(remote, &flags).unwrap();
+    cluster.wait_ready(remote, TIMEOUT).unwrap();
 
     // Both peers must have received a message from it, and its log must be no longer than theirs.
     sleep(Duration::from_secs(1)).await;
     replicate(&cluster, "key", "value").await;
-    cluster.kill(leader_of(&cluster).await).expect("it runs");
+    cluster.kill(leader_of(&cluster).await).unwrap();
     assert_ne!(leader_of(&cluster).await, remote);
 }
 
 #[tokio::test]
 async fn idle_link_to_a_member_with_a_long_election_timeout_stays_open() {
-    let mut cluster = Cluster::prepare(&binary(), 3, &[]).expect("ports");
+    let mut cluster = Cluster::prepare(&binary(), 3, &[]).unwrap();
     let flags = [1000, 1000, 10_000].map(|timeout| format!("--election-timeout={timeout}"));
     start_each_with(&mut cluster, &flags);
     let urls = cluster.endpoints();

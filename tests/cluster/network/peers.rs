@@ -19,7 +19,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
 
 fn port(url: &str) -> &str {
-    url.rsplit(':').next().expect("a port")
+    url.rsplit(':').next().unwrap()
 }
 
 /// Members with peer URLs like `http://m0.test:1234`, each with its own hosts file.
@@ -30,9 +30,9 @@ struct Named {
 
 impl Named {
     fn prepare(count: usize, scheme: &str, flags: &[&str]) -> Named {
-        let cluster = Cluster::prepare(&binary(), count, flags).expect("ports");
-        let dir = cluster.members[0].dir.parent().expect("the cluster's directory");
-        let mut named = Named { library: faults::library(dir).expect("it builds"), cluster };
+        let cluster = Cluster::prepare(&binary(), count, flags).unwrap();
+        let dir = cluster.members[0].dir.parent().unwrap();
+        let mut named = Named { library: faults::library(dir).unwrap(), cluster };
         for index in 0..count {
             named.name(index, scheme);
         }
@@ -57,7 +57,7 @@ impl Named {
         }
 
         let file = self.cluster.members[index].dir.with_extension("hosts");
-        fs::write(file, hosts).expect("a file");
+        fs::write(file, hosts).unwrap();
     }
 
     /// Starts a member that listens for its peers at this IP address.
@@ -65,17 +65,17 @@ impl Named {
         let url = &self.cluster.members[index].peer_url;
         let listen =
             format!("--listen-peer-urls={}", url.replace(&format!("m{index}.test"), address));
-        self.cluster.spawn_with(index, &[&[listen.as_str()], more].concat()).expect("it starts");
+        self.cluster.spawn_with(index, &[&[listen.as_str()], more].concat()).unwrap();
     }
 
     fn ready(&mut self, index: usize) {
-        self.cluster.wait_ready(index, TIMEOUT).expect("it serves");
+        self.cluster.wait_ready(index, TIMEOUT).unwrap();
     }
 }
 
 #[test]
 fn members_find_each_other_while_lookups_are_slow_or_fail_and_addresses_change() {
-    let certificates = Certificates::for_hosts(&["m0.test", "m1.test", "m2.test"]).expect("files");
+    let certificates = Certificates::for_hosts(&["m0.test", "m1.test", "m2.test"]).unwrap();
     let flags = certificates.peer_flags();
     let mut named = Named::prepare(3, "https", &flags.each_ref().map(String::as_str));
     for index in 0..3 {
@@ -92,12 +92,12 @@ fn members_find_each_other_while_lookups_are_slow_or_fail_and_addresses_change()
     named.resolve(0, 0, "");
     named.resolve(1, 3_600_000, "");
     named.resolve(2, 0, "127.0.0.1");
-    named.cluster.kill(2).expect("it dies");
+    named.cluster.kill(2).unwrap();
     named.spawn(2, "127.0.0.1", &[]);
     named.ready(2);
 
     // Connections to 127.0.0.2 come from 127.0.0.1, for which the certificate must be valid.
-    named.cluster.kill(2).expect("it dies");
+    named.cluster.kill(2).unwrap();
     for index in 0..2 {
         named.resolve(index, 0, "127.0.0.1 127.0.0.2");
     }
@@ -124,11 +124,11 @@ async fn hostname_and_its_ip_address_match_across_flags() {
     named.resolve(0, 0, "127.0.0.1");
     named.ready(0);
 
-    let second = named.cluster.add().expect("ports");
+    let second = named.cluster.add().unwrap();
     let url = named.cluster.members[0].client_url.clone();
     let peer_ur_ls = vec![named.cluster.members[second].peer_url.clone()];
     let add = pb::MemberAddRequest { peer_ur_ls, is_learner: true };
-    bounded(ClusterClient::new(channel(&url)).member_add(add)).await.expect("it is added");
+    bounded(ClusterClient::new(channel(&url)).member_add(add)).await.unwrap();
 
     named.name(second, "http");
     named.resolve(second, 1200, "127.0.0.1");
@@ -156,21 +156,21 @@ async fn hostname_and_its_ip_address_match_across_flags() {
 
 #[tokio::test]
 async fn member_joins_despite_slow_certificate_verification() {
-    let certificates = Certificates::for_hosts(&["m0.test", "m1.test"]).expect("files");
+    let certificates = Certificates::for_hosts(&["m0.test", "m1.test"]).unwrap();
     let flags = certificates.peer_flags();
     let mut named = Named::prepare(1, "https", &flags.each_ref().map(String::as_str));
     named.resolve(0, 2500, "127.0.0.1");
     named.spawn(0, "127.0.0.1", &[]);
     named.ready(0);
 
-    let second = named.cluster.add().expect("ports");
+    let second = named.cluster.add().unwrap();
     named.name(second, "https");
     named.resolve(second, 0, "127.0.0.1");
     let [first, own] = [0, second].map(|index| named.cluster.members[index].peer_url.clone());
 
     let add = pb::MemberAddRequest { peer_ur_ls: vec![own.clone()], is_learner: true };
     let mut client = ClusterClient::new(channel(&named.cluster.members[0].client_url));
-    bounded(client.member_add(add)).await.expect("it is added");
+    bounded(client.member_add(add)).await.unwrap();
 
     let members = format!("--initial-cluster=m0={first},m1={own}");
     named.spawn(second, "127.0.0.1", &[&members, "--initial-cluster-state=existing"]);
@@ -194,7 +194,7 @@ fn member_logs_dns_failure_and_still_serves() {
     let established = "established TCP streaming connection with remote peer";
     wait_logged(&named.cluster, 0, &[established, "peer became active", "remote-peer-id"]);
 
-    named.cluster.kill(1).expect("it dies");
+    named.cluster.kill(1).unwrap();
     let lost = ["lost TCP streaming connection with remote peer", "peer became inactive"];
     assert_eq!(wait_logged(&named.cluster, 0, &lost).matches(established).count(), 1);
 }
@@ -202,21 +202,21 @@ fn member_logs_dns_failure_and_still_serves() {
 /// Starts two members with their own `flags`. Both advertise `scheme`, but the second one listens
 /// with `listen_scheme`.
 fn start_two(scheme: &str, flags: [&[&str]; 2], listen_scheme: &str) -> Cluster {
-    let mut cluster = Cluster::prepare(&binary(), 2, &[]).expect("ports");
+    let mut cluster = Cluster::prepare(&binary(), 2, &[]).unwrap();
     let listen = cluster.members[1].peer_url.replace("http", listen_scheme);
     let listen = format!("--listen-peer-urls={listen}");
     for member in &mut cluster.members {
         member.peer_url = member.peer_url.replace("http", scheme);
     }
 
-    cluster.spawn_with(0, flags[0]).expect("it starts");
-    cluster.spawn_with(1, &[flags[1], &[&listen]].concat()).expect("it starts");
+    cluster.spawn_with(0, flags[0]).unwrap();
+    cluster.spawn_with(1, &[flags[1], &[&listen]].concat()).unwrap();
     cluster
 }
 
 #[test]
 fn both_peers_log_token_certificate_and_scheme_mismatches() {
-    let files = [(); 2].map(|()| Certificates::new().expect("files"));
+    let files = [(); 2].map(|()| Certificates::new().unwrap());
     let [ours, theirs] = files.each_ref().map(Certificates::peer_flags);
     let ours = ours.each_ref().map(String::as_str);
     let theirs = theirs.each_ref().map(String::as_str);
@@ -240,16 +240,16 @@ fn both_peers_log_token_certificate_and_scheme_mismatches() {
 
 #[test]
 fn both_peers_log_certificate_address_mismatch() {
-    let certificates = Certificates::for_hosts(&["127.0.0.2"]).expect("files");
+    let certificates = Certificates::for_hosts(&["127.0.0.2"]).unwrap();
     let flags = certificates.peer_flags();
     let flags = flags.each_ref().map(String::as_str);
-    let mut cluster = Cluster::prepare(&binary(), 2, &flags).expect("ports");
+    let mut cluster = Cluster::prepare(&binary(), 2, &flags).unwrap();
     for member in &mut cluster.members {
         member.peer_url = format!("https://127.0.0.2:{}", port(&member.peer_url));
     }
 
     for index in 0..2 {
-        cluster.spawn(index).expect("it starts");
+        cluster.spawn(index).unwrap();
     }
     let causes = ["was used from 127.0.0.1", "this member's certificate is not valid for"];
     wait_logged(&cluster, 0, &[causes[0], causes[1], "--peer-skip-client-san-verification"]);
@@ -269,8 +269,8 @@ struct Forwarder {
 impl Forwarder {
     /// Listens at `address`, and forwards to the URL `to`. Returns the forwarder and its URL.
     async fn start(address: &str, to: &str) -> (Arc<Forwarder>, String) {
-        let listener = TcpListener::bind((address, 0)).await.expect("a port");
-        let url = format!("http://{}", listener.local_addr().expect("it is bound"));
+        let listener = TcpListener::bind((address, 0)).await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
         let forwarder = Arc::<Forwarder>::default();
         let to = to.replace("http://", "");
         let shared = forwarder.clone();
@@ -301,7 +301,7 @@ impl Forwarder {
 /// Starts three members that are reached through forwarders at these addresses, and that also
 /// advertise the `dead` URLs, each with their own port.
 async fn start_forwarded(addresses: &[&str], dead: &[&str]) -> (Cluster, Vec<Vec<Arc<Forwarder>>>) {
-    let mut cluster = Cluster::prepare(&binary(), 3, &[]).expect("ports");
+    let mut cluster = Cluster::prepare(&binary(), 3, &[]).unwrap();
     let mut forwarders = Vec::new();
     let mut advertised = Vec::new();
     let mut all = Vec::new();
@@ -322,10 +322,10 @@ async fn start_forwarded(addresses: &[&str], dead: &[&str]) -> (Cluster, Vec<Vec
 
     let all = format!("--initial-cluster={}", all.join(","));
     for (index, advertised) in advertised.iter().enumerate() {
-        cluster.spawn_with(index, &[advertised, &all]).expect("it starts");
+        cluster.spawn_with(index, &[advertised, &all]).unwrap();
     }
     for index in 0..3 {
-        cluster.wait_ready(index, TIMEOUT).expect("it serves");
+        cluster.wait_ready(index, TIMEOUT).unwrap();
     }
     (cluster, forwarders)
 }
@@ -357,16 +357,16 @@ async fn peers_fail_over_when_either_url_is_blackholed() {
 async fn stalled_stream_is_reopened_although_its_sender_receives_heartbeats() {
     let (mut cluster, forwarders) = start_forwarded(&["127.0.0.1"], &[]).await;
     wait_all_serve(&cluster).await;
-    let leader = leader(&cluster.endpoints(), TIMEOUT).await.expect("a leader");
+    let leader = leader(&cluster.endpoints(), TIMEOUT).await.unwrap();
 
     // One follower gets new, unaffected connections, so the leader keeps its quorum.
     let forwarder = &forwarders[leader][0];
     let spared = (leader + 1) % 3;
 
-    cluster.kill(spared).expect("it dies");
+    cluster.kill(spared).unwrap();
     forwarder.spares_new.store(true, Ordering::SeqCst);
-    cluster.spawn(spared).expect("it starts");
-    cluster.wait_ready(spared, TIMEOUT).expect("it serves");
+    cluster.spawn(spared).unwrap();
+    cluster.wait_ready(spared, TIMEOUT).unwrap();
 
     forwarder.silence.notify_waiters();
     wait_all_serve(&cluster).await;
@@ -376,17 +376,17 @@ async fn stalled_stream_is_reopened_although_its_sender_receives_heartbeats() {
 async fn wildcard_addresses_serve_ipv4_and_ipv6() {
     let has_ipv6 = TcpListener::bind("[::1]:0").await.is_ok();
     for (all, has_ipv6) in [("0.0.0.0", has_ipv6), ("[::]", has_ipv6), ("[::]", false)] {
-        let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("ports");
+        let mut cluster = Cluster::prepare(&binary(), 1, &[]).unwrap();
         if !has_ipv6 {
-            let dir = cluster.members[0].dir.parent().expect("the cluster's directory");
-            let library = faults::library(dir).expect("it builds");
+            let dir = cluster.members[0].dir.parent().unwrap();
+            let library = faults::library(dir).unwrap();
             cluster.members[0].launcher = faults::launcher(&library, "NO_IPV6=1");
         }
 
         let port = port(&cluster.members[0].client_url).to_string();
         let listen = format!("--listen-client-urls=http://{all}:{port}");
-        cluster.spawn_with(0, &[&listen]).expect("it starts");
-        cluster.wait_ready(0, TIMEOUT).expect("it serves");
+        cluster.spawn_with(0, &[&listen]).unwrap();
+        cluster.wait_ready(0, TIMEOUT).unwrap();
 
         let mut hosts = vec!["127.0.0.1"];
         if has_ipv6 {
@@ -402,8 +402,8 @@ async fn wildcard_addresses_serve_ipv4_and_ipv6() {
 fn a_port_is_shared_only_with_socket_reuse_port() {
     let shared = format!("--listen-metrics-urls=http://127.0.0.1:{}", free_ports(1).unwrap()[0]);
     let flags = [shared.as_str(), "--socket-reuse-port"];
-    let _first = Cluster::start(&binary(), 1, &flags).expect("it starts");
-    let _second = Cluster::start(&binary(), 1, &flags).expect("it starts too");
-    let mut third = Cluster::prepare(&binary(), 1, &[]).expect("ports");
+    let _first = Cluster::start(&binary(), 1, &flags).unwrap();
+    let _second = Cluster::start(&binary(), 1, &flags).unwrap();
+    let mut third = Cluster::prepare(&binary(), 1, &[]).unwrap();
     assert_start_fails(&mut third, 0, &flags[..1], "another program may use it");
 }

@@ -12,7 +12,7 @@ use tonic::Request;
 const TIMEOUT: Duration = Duration::from_secs(40);
 /// Summarizes an audit log line as its RPC, user, first written key and outcome.
 fn summarize(line: &str) -> String {
-    let line: Value = serde_json::from_str(line).expect("a line of JSON");
+    let line: Value = serde_json::from_str(line).unwrap();
     let field = |name: &str| line[name].as_str().unwrap_or("-");
     assert_eq!(field("from"), "127.0.0.1");
 
@@ -22,25 +22,25 @@ fn summarize(line: &str) -> String {
 
 #[tokio::test]
 async fn the_audit_log_says_who_did_what_and_holds_no_secrets() {
-    let dir = scratch_dir("audit").expect("a place for temporary files");
+    let dir = scratch_dir("audit").unwrap();
     let path = dir.join("audit.log");
     let file = format!("--audit-log={}", path.display());
     let flags = [&file[..], "--audit-rules=users,denied,writes:/secret/"];
-    let cluster = Cluster::start(&binary(), 1, &flags).expect("a member starts");
+    let cluster = Cluster::start(&binary(), 1, &flags).unwrap();
     let url = cluster.endpoints().remove(0);
-    assert!(wait_writable(&url, TIMEOUT).await, "a fresh member takes writes");
+    assert!(wait_writable(&url, TIMEOUT).await, "member should accept writes");
 
     let token = enable_auth(&url).await;
     let mut kv = kv(&url);
-    kv.put(put_request("/other", SECRET)).await.expect_err("nobody has signed in");
+    kv.put(put_request("/other", SECRET)).await.expect_err("put should require a user");
     for key in ["/other", "/secret/a"] {
         let mut request = Request::new(put_request(key, SECRET));
-        request.metadata_mut().insert("token", token.parse().expect("ASCII"));
-        kv.put(request).await.expect("root may do everything");
+        request.metadata_mut().insert("token", token.parse().unwrap());
+        kv.put(request).await.unwrap();
     }
 
     let text = retry_async(TIMEOUT, async || {
-        let text = std::fs::read_to_string(&path).expect("it was made at the start");
+        let text = std::fs::read_to_string(&path).unwrap();
         ensure!(text.contains("/secret/a"), "the last line is missing: {text}");
         Ok(text)
     })
@@ -61,5 +61,5 @@ async fn the_audit_log_says_who_did_what_and_holds_no_secrets() {
         ]
     );
 
-    std::fs::remove_dir_all(&dir).expect("it is ours");
+    std::fs::remove_dir_all(&dir).unwrap();
 }

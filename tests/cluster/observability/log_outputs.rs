@@ -28,7 +28,7 @@ async fn every_output_gets_each_line_as_in_etcd() {
     let text = read(&dir.join("a"));
     assert!(text.starts_with("old\n") && !read(&dir.join("err")).contains(READY), "{text}");
 
-    let line = text.lines().find(|line| line.contains(READY)).expect("it was seen");
+    let line = text.lines().find(|line| line.contains(READY)).unwrap();
     let columns: Vec<&str> = line.split('\t').collect();
     assert_eq!((columns[1], columns[3]), ("info", READY));
 }
@@ -52,9 +52,9 @@ fn invalid_log_settings_are_rejected_as_in_etcd() {
 
     for (flags, words) in cases {
         let (mut cluster, _) = prepare_script(&format!(r#"exec "$@" {flags}"#));
-        cluster.spawn(0).expect("it starts");
-        let code = cluster.wait_exit(0, TIMEOUT).expect("a process").and_then(|end| end.code());
-        let log = cluster.log(0).expect("a log");
+        cluster.spawn(0).unwrap();
+        let code = cluster.wait_exit(0, TIMEOUT).unwrap().and_then(|end| end.code());
+        let log = cluster.log(0).unwrap();
         assert!(code == Some(1) && log.contains(words), "{flags}: {code:?} {log}");
     }
 }
@@ -62,7 +62,7 @@ fn invalid_log_settings_are_rejected_as_in_etcd() {
 /// Returns the name prefix of files rotated during the current hour in `zone`.
 fn rotated_prefix(zone: &str) -> String {
     let date = Command::new("date").arg("+e-%FT%H-").env("TZ", zone).output();
-    String::from_utf8(date.expect("a date").stdout).expect("a text").trim().to_string()
+    String::from_utf8(date.unwrap().stdout).unwrap().trim().to_string()
 }
 
 #[tokio::test]
@@ -89,7 +89,7 @@ async fn full_log_is_rotated_and_old_files_are_pruned_as_in_etcd() {
         let suffix = if json.contains("compress") { ".log.gz" } else { ".log" };
         let mut backups: Vec<String> = Vec::new();
         eventually(WAIT, json, || {
-            let names = fs::read_dir(&dir).expect("a directory").flatten();
+            let names = fs::read_dir(&dir).unwrap().flatten();
             let names = names.map(|entry| entry.file_name().display().to_string());
             backups = names.filter(|name| name.starts_with("e-2")).collect();
             backups.sort();
@@ -99,14 +99,14 @@ async fn full_log_is_rotated_and_old_files_are_pruned_as_in_etcd() {
         let prefixes = [before, rotated_prefix(zone)];
         assert!(prefixes.iter().any(|prefix| backups[0].starts_with(prefix)), "{backups:?}");
         let plain = Command::new("gzip").arg("-dcf").arg(dir.join(&backups[0])).output();
-        assert!((1_048_000..=1 << 20).contains(&plain.expect("gzip").stdout.len()));
+        assert!((1_048_000..=1 << 20).contains(&plain.unwrap().stdout.len()));
 
         for name in ["e.log", &backups[0]] {
-            let mode = fs::metadata(dir.join(name)).expect("a file").permissions().mode();
+            let mode = fs::metadata(dir.join(name)).unwrap().permissions().mode();
             assert_eq!(mode & 0o707, 0o600, "{name}");
         }
 
-        eventually(WAIT, "the log goes on", || read(&dir.join("e.log")).contains(READY));
+        eventually(WAIT, "logging continues", || read(&dir.join("e.log")).contains(READY));
         assert!(dir.join(UNRELATED).exists());
     }
 }
@@ -120,12 +120,12 @@ async fn sighup_reopens_log_files() {
     assert_eq!(read(&dir.join("log")), "");
 
     for name in ["log", "audit"] {
-        fs::rename(dir.join(name), dir.join(name).with_extension("1")).expect("it is there");
+        fs::rename(dir.join(name), dir.join(name).with_extension("1")).unwrap();
     }
-    cluster.signal(0, "-HUP").expect("a signal");
+    cluster.signal(0, "-HUP").unwrap();
 
-    eventually(WAIT, "both are new", || dir.join("log").exists() && dir.join("audit").exists());
-    assert_eq!(cluster.find_ended().expect("a process"), None);
+    eventually(WAIT, "logs reopen", || dir.join("log").exists() && dir.join("audit").exists());
+    assert_eq!(cluster.find_ended().unwrap(), None);
 }
 
 #[test]
@@ -140,17 +140,17 @@ fn the_journal_gets_lines_with_their_priorities_as_in_etcd() {
         format!(r#"exec unshare -rm sh -c '{inner}' sh "$@" --log-outputs=systemd/journal"#);
     let (mut cluster, dir) = prepare_script(&script);
 
-    cluster.spawn(0).expect("it starts");
-    assert!(cluster.wait_exit(0, TIMEOUT).expect("a process").is_some_and(|end| !end.success()));
-    assert!(cluster.log(0).expect("a log").contains("can't find journal"));
+    cluster.spawn(0).unwrap();
+    assert!(cluster.wait_exit(0, TIMEOUT).unwrap().is_some_and(|end| !end.success()));
+    assert!(cluster.log(0).unwrap().contains("can't find journal"));
 
-    let journal = std::os::unix::net::UnixDatagram::bind(dir.join("socket")).expect("a socket");
-    journal.set_read_timeout(Some(TIMEOUT)).expect("a socket");
-    cluster.spawn(0).expect("it starts");
+    let journal = std::os::unix::net::UnixDatagram::bind(dir.join("socket")).unwrap();
+    journal.set_read_timeout(Some(TIMEOUT)).unwrap();
+    cluster.spawn(0).unwrap();
 
     let mut bytes = vec![0; 1 << 16];
     let entry = loop {
-        let length = journal.recv(&mut bytes).expect("an entry");
+        let length = journal.recv(&mut bytes).unwrap();
         let entry = String::from_utf8_lossy(&bytes[..length]).into_owned();
         if entry.contains(READY) {
             break entry;

@@ -10,7 +10,7 @@ const PAGE: &str = include_str!("../../../docs/reference/compatibility.md");
 
 /// Returns the expected message and fields for each row of the table.
 fn listed() -> Vec<Vec<String>> {
-    let (_, section) = PAGE.split_once("## Log messages").expect("the page has the section");
+    let (_, section) = PAGE.split_once("## Log messages").expect("missing section");
     let rows = section.lines().skip_while(|line| !line.starts_with("| `"));
     rows.take_while(|line| line.starts_with('|')).map(parts_of_row).collect()
 }
@@ -31,21 +31,21 @@ fn ctl(cluster: &Cluster, line: &str) -> String {
 
 #[test]
 fn documented_messages_are_logged_with_their_fields() {
-    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
-    let second = cluster.add().expect("ports are free");
+    let mut cluster = Cluster::start(&binary(), 1, &[]).unwrap();
+    let second = cluster.add().unwrap();
 
     // Taking a second member through its lifecycle triggers every documented message.
     let urls = format!("--peer-urls={}", cluster.members[second].peer_url);
     let added = ctl(&cluster, &format!("member add m1 --learner {urls}"));
-    let id = added.split_whitespace().nth(1).expect("the id is printed");
-    cluster.join(second, &[0]).expect("it joins");
+    let id = added.split_whitespace().nth(1).unwrap();
+    cluster.join(second, &[0]).unwrap();
     ctl(&cluster, &format!("member update {id} {urls}"));
     ctl(&cluster, &format!("member promote {id}"));
     ctl(&cluster, "put key value");
     ctl(&cluster, "compact 2 --physical");
     ctl(&cluster, &format!("member remove {id}"));
-    cluster.wait_exit(second, TIMEOUT).expect("it can be asked").expect("a removed member stops");
-    let log = || [0, second].map(|index| cluster.log(index).expect("its log")).concat();
+    cluster.wait_exit(second, TIMEOUT).unwrap().expect("removed member should exit");
+    let log = || [0, second].map(|index| cluster.log(index).unwrap()).concat();
 
     let mut missing = listed();
     assert!(missing.len() > 10, "{missing:?}");

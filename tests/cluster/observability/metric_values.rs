@@ -73,28 +73,28 @@ async fn use_keys(channel: &Channel) {
     let read = || op(Request::RequestRange(get_request("a", false)));
 
     for prev_kv in [false, true, true] {
-        bounded(kv.put(put("w", prev_kv))).await.expect("a put");
-        bounded(kv.range(get_request("w", prev_kv))).await.expect("a read");
+        bounded(kv.put(put("w", prev_kv))).await.unwrap();
+        bounded(kv.range(get_request("w", prev_kv))).await.unwrap();
 
         let compare = vec![is_absent("a"), is_absent("b")];
         let success = vec![op(Request::RequestPut(put("a", true)))];
         let txn = pb::TxnRequest { compare: compare.clone(), success, failure: vec![read()] };
-        bounded(kv.txn(txn)).await.expect("a transaction");
+        bounded(kv.txn(txn)).await.unwrap();
         let txn = pb::TxnRequest { compare, success: Vec::new(), failure: vec![read(); 16] };
-        bounded(kv.txn(txn)).await.expect("a transaction that reads");
+        bounded(kv.txn(txn)).await.unwrap();
     }
 
     let success = vec![op(Request::RequestDeleteRange(delete("a"))); 2];
-    bounded(kv.txn(pb::TxnRequest { success, ..Default::default() })).await.expect("deletions");
-    bounded(kv.delete_range(delete("none"))).await.expect("a deletion");
+    bounded(kv.txn(pb::TxnRequest { success, ..Default::default() })).await.unwrap();
+    bounded(kv.delete_range(delete("none"))).await.unwrap();
 
     bounded(kv.put(put("", false))).await.expect_err("no key");
     bounded(kv.put(pb::PutRequest { lease: 99, ..put("a", false) })).await.expect_err("no lease");
 
     let compaction = pb::CompactionRequest { revision: 3, physical: true };
-    bounded(kv.compact(compaction)).await.expect("a compaction");
+    bounded(kv.compact(compaction)).await.unwrap();
     let old = pb::RangeRequest { revision: 2, ..get_request("w", false) };
-    bounded(kv.range(old)).await.expect_err("it is compacted");
+    bounded(kv.range(old)).await.expect_err("revision should be compacted");
 }
 
 /// Revokes one lease and lets another expire, each with two keys.
@@ -102,16 +102,16 @@ async fn use_leases(channel: &Channel) {
     let mut leases = pb::lease_client::LeaseClient::new(channel.clone());
     let mut kv = pb::kv_client::KvClient::new(channel.clone());
     for (id, ttl, keys) in [(7, 600, ["k1", "k2"]), (8, 3, ["k3", "k4"])] {
-        bounded(leases.lease_grant(pb::LeaseGrantRequest { ttl, id })).await.expect("a grant");
+        bounded(leases.lease_grant(pb::LeaseGrantRequest { ttl, id })).await.unwrap();
         let put = |key| pb::PutRequest { lease: id, ..put_request(key, "v") };
         let success = keys.map(|key| op(Request::RequestPut(put(key)))).into();
-        bounded(kv.txn(pb::TxnRequest { success, ..Default::default() })).await.expect("puts");
+        bounded(kv.txn(pb::TxnRequest { success, ..Default::default() })).await.unwrap();
     }
 
     let requests = iter([pb::LeaseKeepAliveRequest { id: 7 }; 3]);
-    let mut alive = bounded(leases.lease_keep_alive(requests)).await.expect("a stream");
-    while alive.message().await.expect("a response").is_some() {}
-    bounded(leases.lease_revoke(pb::LeaseRevokeRequest { id: 7 })).await.expect("a revocation");
+    let mut alive = bounded(leases.lease_keep_alive(requests)).await.unwrap();
+    while alive.message().await.unwrap().is_some() {}
+    bounded(leases.lease_revoke(pb::LeaseRevokeRequest { id: 7 })).await.unwrap();
 }
 
 /// Sends the requests whose effects on the metrics are compared.
@@ -120,21 +120,21 @@ async fn workload(url: &str) {
     let create = pb::WatchCreateRequest { key: "w".into(), prev_kv: true, ..Default::default() };
     let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let mut watches = pb::watch_client::WatchClient::new(channel.clone());
-    let mut events = bounded(watches.watch(iter([create]).chain(pending()))).await.expect("one");
-    events.message().await.expect("it is created");
+    let mut events = bounded(watches.watch(iter([create]).chain(pending()))).await.unwrap();
+    events.message().await.unwrap();
 
     use_keys(&channel).await;
     use_leases(&channel).await;
 
     let mut maintenance = pb::maintenance_client::MaintenanceClient::new(channel.clone());
-    bounded(maintenance.status(pb::StatusRequest {})).await.expect("a status");
-    bounded(maintenance.hash_kv(pb::HashKvRequest { revision: 0 })).await.expect("a hash");
-    bounded(maintenance.hash(pb::HashRequest {})).await.expect("a hash");
+    bounded(maintenance.status(pb::StatusRequest {})).await.unwrap();
+    bounded(maintenance.hash_kv(pb::HashKvRequest { revision: 0 })).await.unwrap();
+    bounded(maintenance.hash(pb::HashRequest {})).await.unwrap();
 
     let mut auth = pb::auth_client::AuthClient::new(channel.clone());
-    bounded(auth.role_add(pb::AuthRoleAddRequest { name: "r".into() })).await.expect("a role");
+    bounded(auth.role_add(pb::AuthRoleAddRequest { name: "r".into() })).await.unwrap();
     let mut cluster = pb::cluster_client::ClusterClient::new(channel);
-    bounded(cluster.member_list(pb::MemberListRequest::default())).await.expect("members");
+    bounded(cluster.member_list(pb::MemberListRequest::default())).await.unwrap();
 
     for path in ["/health", "/readyz", "/livez"] {
         http::get(url, path);
@@ -214,18 +214,20 @@ fn changes(before: &str, after: &str, who: &str) -> Vec<String> {
 async fn metrics_match_etcd_for_the_same_workload() {
     // Use a long election timeout, since a leader change would skew the counters.
     let flags = ["--metrics=extensive", "--election-timeout=2000"];
-    let cluster = Cluster::start(&binary(), 3, &flags).expect("three members start");
+    let cluster = Cluster::start(&binary(), 3, &flags).unwrap();
     let urls = cluster.endpoints();
-    let leader_index = leader(&urls, TIMEOUT).await.expect("somebody leads");
+    let leader_index = leader(&urls, TIMEOUT).await.unwrap();
     let members = [("leader", &urls[leader_index]), ("follower", &urls[(leader_index + 1) % 3])];
 
     for url in &urls {
-        eventually(WAIT, "a version", || metrics_page(url).contains("cluster_version=\"3.7\"} 1"));
+        eventually(WAIT, "the cluster version is set", || {
+            metrics_page(url).contains("cluster_version=\"3.7\"} 1")
+        });
     }
 
     // etcd's Raft log gauges are accurate only after a write.
-    put(&urls[leader_index], "first", "").await.expect("a put");
-    eventually(WAIT, "both have it", || {
+    put(&urls[leader_index], "first", "").await.unwrap();
+    eventually(WAIT, "both members apply the put", || {
         members.iter().all(|(_, url)| {
             let is_level =
                 |kind| proposals(url, kind) == proposals(&urls[leader_index], "committed");
@@ -250,10 +252,10 @@ async fn metrics_match_etcd_for_the_same_workload() {
         harness::assert_is_etcd(&binary());
         tokio::time::sleep(Duration::from_secs(10)).await;
         let text: String = lines().iter().map(|line| format!("{line}\n")).collect();
-        std::fs::write(RECORDED, text).expect("it can be written");
+        std::fs::write(RECORDED, text).unwrap();
     }
 
-    let recorded = std::fs::read_to_string(RECORDED).expect("it was recorded");
+    let recorded = std::fs::read_to_string(RECORDED).unwrap();
     let theirs = BTreeSet::from_iter(recorded.lines().map(String::from));
     retry_async(Wait::up_to(TIMEOUT).pause_ms(300), async || {
         let ours = lines();
@@ -274,31 +276,34 @@ async fn metrics_match_etcd_for_the_same_workload() {
 
 #[tokio::test]
 async fn canceled_and_rejected_requests_are_counted() {
-    let mut cluster = Cluster::start(&binary(), 2, &[]).expect("two members start");
+    let mut cluster = Cluster::start(&binary(), 2, &[]).unwrap();
     let url = cluster.endpoints().remove(0);
     let count = |name: &str| metric_value(&metrics_page(&url), name);
     let handled = |code: &str, method: &str| {
         count(&format!("grpc_server_handled_total{{grpc_code=\"{code}\",grpc_method=\"{method}\""))
     };
-    assert_eq!(count("grpc_server_handling_seconds"), 0.0, "it needs --metrics=extensive");
+    assert_eq!(count("grpc_server_handling_seconds"), 0.0, "should require --metrics=extensive");
 
-    cluster.kill(1).expect("it dies");
+    cluster.kill(1).unwrap();
     let mut kv = pb::kv_client::KvClient::new(channel(&url));
     let put = tokio::spawn(async move { kv.put(put_request("a", "b")).await.map(drop) });
     let wait = Wait::up_to(TIMEOUT).pause_ms(20);
-    eventually_async(wait, "it is pending", async || count("etcd_server_proposals_pending") > 0.0)
-        .await;
+    eventually_async(wait, "the put is pending", async || {
+        count("etcd_server_proposals_pending") > 0.0
+    })
+    .await;
 
     put.abort();
-    eventually_async(wait, "it is given up", async || handled("Canceled", "Put") == 1.0).await;
+    eventually_async(wait, "the put is canceled", async || handled("Canceled", "Put") == 1.0).await;
     assert!(count("etcd_server_proposals_failed_total") >= 1.0);
 
-    eventually_async(wait, "no leader", async || count("etcd_server_has_leader") == 0.0).await;
+    eventually_async(wait, "the leader is lost", async || count("etcd_server_has_leader") == 0.0)
+        .await;
 
     // Requests that require a leader are rejected once an election outlasts the election timeout.
     tokio::time::sleep(Duration::from_millis(1500)).await;
     let mut request = tonic::Request::new(pending::<pb::WatchRequest>());
-    request.metadata_mut().insert("hasleader", "true".parse().expect("a value"));
+    request.metadata_mut().insert("hasleader", "true".parse().unwrap());
     let mut watches = pb::watch_client::WatchClient::new(channel(&url));
     bounded(watches.watch(request)).await.expect_err("there is no leader");
     assert_eq!(handled("Unavailable", "Watch"), 1.0);

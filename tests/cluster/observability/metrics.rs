@@ -87,7 +87,7 @@ fn nonzero_metrics(text: &str) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     for line in text.lines().filter(|line| !line.starts_with('#')) {
         let Some((name, value)) = line.rsplit_once(' ') else { continue };
-        let name = name.split('{').next().expect("a split has a first part");
+        let name = name.split('{').next().unwrap();
         if value.parse::<f64>().is_ok_and(|value| value != 0.0) {
             found.insert(name.to_string());
             found.extend(name.strip_suffix("_count").map(str::to_string));
@@ -98,8 +98,8 @@ fn nonzero_metrics(text: &str) -> BTreeSet<String> {
 
 /// Sends one request of every kind that a metric counts.
 async fn use_everything(url: &str) {
-    put(url, "a", "b").await.expect("a put");
-    bounded(kv(url).range(get_request("a", false))).await.expect("a read");
+    put(url, "a", "b").await.unwrap();
+    bounded(kv(url).range(get_request("a", false))).await.unwrap();
 
     let parts = vec![
         op(Request::RequestPut(put_request("c", "d"))),
@@ -109,35 +109,35 @@ async fn use_everything(url: &str) {
         })),
     ];
     let txn = pb::TxnRequest { success: parts, ..Default::default() };
-    let txn = bounded(kv(url).txn(txn)).await.expect("a transaction");
-    let revision = txn.header.expect("a response has a header").revision;
+    let txn = bounded(kv(url).txn(txn)).await.unwrap();
+    let revision = txn.header.unwrap().revision;
 
     let mut leases = LeaseClient::new(channel(url));
     let grant = |id| pb::LeaseGrantRequest { ttl: 1, id };
     for id in [7, 8] {
-        bounded(leases.lease_grant(grant(id))).await.expect("a grant");
+        bounded(leases.lease_grant(grant(id))).await.unwrap();
     }
-    bounded(leases.lease_revoke(pb::LeaseRevokeRequest { id: 7 })).await.expect("a revocation");
+    bounded(leases.lease_revoke(pb::LeaseRevokeRequest { id: 7 })).await.unwrap();
     let alive = futures::stream::iter([pb::LeaseKeepAliveRequest { id: 8 }]);
-    let mut alive = bounded(leases.lease_keep_alive(alive)).await.expect("a keep-alive");
-    alive.message().await.expect("a response");
+    let mut alive = bounded(leases.lease_keep_alive(alive)).await.unwrap();
+    alive.message().await.unwrap();
 
     let mut maintenance = MaintenanceClient::new(channel(url));
     let hash = pb::HashKvRequest { revision: 0 };
-    bounded(maintenance.hash_kv(hash)).await.expect("a hash");
-    bounded(maintenance.hash(pb::HashRequest {})).await.expect("a hash");
-    let mut backup = bounded(maintenance.snapshot(pb::SnapshotRequest {})).await.expect("a backup");
-    while backup.message().await.expect("a piece").is_some() {}
+    bounded(maintenance.hash_kv(hash)).await.unwrap();
+    bounded(maintenance.hash(pb::HashRequest {})).await.unwrap();
+    let mut backup = bounded(maintenance.snapshot(pb::SnapshotRequest {})).await.unwrap();
+    while backup.message().await.unwrap().is_some() {}
 
     let activate = pb::AlarmRequest {
         action: AlarmAction::Activate.into(),
         member_id: 1,
         alarm: pb::AlarmType::Nospace.into(),
     };
-    bounded(maintenance.alarm(activate)).await.expect("an alarm");
+    bounded(maintenance.alarm(activate)).await.unwrap();
 
     let compaction = pb::CompactionRequest { revision, physical: true };
-    bounded(kv(url).compact(compaction)).await.expect("a compaction");
+    bounded(kv(url).compact(compaction)).await.unwrap();
 }
 
 /// Watches the key `w` and waits until the watcher is created.
@@ -147,8 +147,8 @@ async fn watch(url: &str) -> tonic::Streaming<pb::WatchResponse> {
     let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let requests = stream::iter([create]).chain(stream::pending());
 
-    let mut stream = bounded(WatchClient::new(channel(url)).watch(requests)).await.expect("one");
-    stream.message().await.expect("it is created");
+    let mut stream = bounded(WatchClient::new(channel(url)).watch(requests)).await.unwrap();
+    stream.message().await.unwrap();
     stream
 }
 
@@ -156,18 +156,18 @@ async fn watch(url: &str) -> tonic::Streaming<pb::WatchResponse> {
 async fn every_declared_metric_is_updated_unless_exempt() {
     // Any gate will do.
     let flags = ["--feature-gates=PriorityRequest=true"];
-    let mut cluster = Cluster::start(&binary(), 3, &flags).expect("three members start");
+    let mut cluster = Cluster::start(&binary(), 3, &flags).unwrap();
     let urls = cluster.endpoints();
-    assert!(wait_writable(&urls[0], TIMEOUT).await, "a fresh cluster takes writes");
+    assert!(wait_writable(&urls[0], TIMEOUT).await, "cluster should accept writes");
 
     let mut events = watch(&urls[0]).await;
-    put(&urls[0], "w", "seen").await.expect("a put");
-    events.message().await.expect("an event");
+    put(&urls[0], "w", "seen").await.unwrap();
+    events.message().await.unwrap();
 
     // Write enough data to trigger a checkpoint.
     let value = "v".repeat(1 << 20);
     for _ in 0..70 {
-        put(&urls[0], "large", &value).await.expect("a put of a mebibyte");
+        put(&urls[0], "large", &value).await.unwrap();
     }
 
     for path in ["/health", "/readyz", "/livez"] {
@@ -176,12 +176,12 @@ async fn every_declared_metric_is_updated_unless_exempt() {
     use_everything(&urls[0]).await;
 
     // The other members lose their leader, and have a peer that they can't reach.
-    let leader_index = leader(&urls, TIMEOUT).await.expect("somebody leads");
+    let leader_index = leader(&urls, TIMEOUT).await.unwrap();
     let mut found = nonzero_metrics(&metrics_page(&urls[leader_index]));
-    cluster.kill(leader_index).expect("it dies");
+    cluster.kill(leader_index).unwrap();
     let survivors: Vec<String> =
         (0..3).filter(|index| *index != leader_index).map(|index| urls[index].clone()).collect();
-    leader(&survivors, TIMEOUT).await.expect("somebody else leads");
+    leader(&survivors, TIMEOUT).await.expect("a new leader should be elected");
 
     retry_async(Wait::up_to(TIMEOUT).pause_ms(200), async || {
         for url in &survivors {
@@ -191,19 +191,19 @@ async fn every_declared_metric_is_updated_unless_exempt() {
         let mut missing = METRIC_NAMES.to_vec();
         missing.retain(|name| !found.contains(*name));
         missing.retain(|name| !ALWAYS_ZERO.contains(name) && !NOT_HERE.contains(name));
-        ensure!(missing.is_empty(), "never moved: {missing:?}");
+        ensure!(missing.is_empty(), "metrics never updated: {missing:?}");
         Ok(())
     })
     .await
     .unwrap();
 
     let zero = ALWAYS_ZERO.iter().filter(|name| found.contains(**name));
-    assert_eq!(zero.count(), 0, "what is always 0 moved");
+    assert_eq!(zero.count(), 0, "a metric in ALWAYS_ZERO is nonzero");
 }
 
 #[tokio::test]
 async fn a_watcher_is_counted_as_soon_as_it_is_created() {
-    let cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+    let cluster = Cluster::start(&binary(), 1, &[]).unwrap();
     let url = cluster.endpoints().remove(0);
 
     let mut streams = Vec::new();

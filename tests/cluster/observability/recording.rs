@@ -35,11 +35,10 @@ struct Replay {
 
 /// Reads the recordings in these data directories.
 fn read_outage(dirs: &[PathBuf]) -> Outage {
-    let recordings = block_on(recording::read(&RealDisk::blocking(), dirs, |_| {}))
-        .expect("recordings can be read");
+    let recordings = block_on(recording::read(&RealDisk::blocking(), dirs, |_| {})).unwrap();
     let diagnosis = diagnose(&recordings);
 
-    let long = u64::try_from(OUTAGE.as_micros() / 2).expect("a short test");
+    let long = u64::try_from(OUTAGE.as_micros() / 2).unwrap();
     let is_long = |fault: &&Cause| fault.kind.is_absence() && fault.to - fault.from > long;
     let down = diagnosis.causes.iter().filter(is_long).count();
 
@@ -50,41 +49,41 @@ fn read_outage(dirs: &[PathBuf]) -> Outage {
 
 /// Makes a plan from the recording in a data directory, and runs it in the simulator.
 fn replay(dir: &Path) -> Replay {
-    let dir = dir.to_str().expect("the tests' directories have plain names");
+    let dir = dir.to_str().unwrap();
     let mut command = simulator(Path::new(env!("CARGO_MANIFEST_DIR")), &["from-recording", dir]);
-    let output = command.output().expect("cargo is there, for it runs this test");
+    let output = command.output().expect("failed to run cargo");
     let plan = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(output.status.success(), "{plan}{}", String::from_utf8_lossy(&output.stderr));
 
     let line = plan.lines().find(|line| line.contains("Longest outage"));
-    let words = line.expect("the plan says how well it repeats").split(' ');
+    let words = line.expect("plan should report the longest outage").split(' ');
     let mut numbers = words.filter_map(|word| word.parse::<u64>().ok());
-    let recorded_ms = numbers.next().expect("the recorded time");
-    let replayed_ms = numbers.next().expect("the replayed time");
+    let recorded_ms = numbers.next().unwrap();
+    let replayed_ms = numbers.next().unwrap();
     Replay { recorded_ms, replayed_ms }
 }
 
 #[tokio::test]
 async fn outage_is_reconstructed_from_recordings_and_replayed() {
-    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
+    let mut cluster = Cluster::start(&binary(), 3, &[]).unwrap();
     let urls = cluster.endpoints();
-    assert!(wait_writable(&urls[0], TIMEOUT).await, "a fresh cluster takes writes");
+    assert!(wait_writable(&urls[0], TIMEOUT).await, "cluster should accept writes");
 
     // Run fault-free for a second so that the recordings also contain summaries.
     tokio::time::sleep(Duration::from_millis(1_500)).await;
 
     // The write shows that there is a leader, so the gap can't begin earlier.
     let began = Instant::now();
-    assert!(wait_writable(&urls[0], TIMEOUT).await, "there is a leader");
+    assert!(wait_writable(&urls[0], TIMEOUT).await, "cluster should have a leader");
 
-    cluster.kill(1).expect("a member dies");
-    cluster.kill(2).expect("another dies");
+    cluster.kill(1).unwrap();
+    cluster.kill(2).unwrap();
     tokio::time::sleep(OUTAGE).await;
 
-    cluster.spawn(1).expect("a member starts again");
-    cluster.spawn(2).expect("another starts again");
-    assert!(wait_writable(&urls[0], TIMEOUT).await, "three of three take writes");
-    let outage_ms = u64::try_from(began.elapsed().as_millis()).expect("a short test");
+    cluster.spawn(1).unwrap();
+    cluster.spawn(2).unwrap();
+    assert!(wait_writable(&urls[0], TIMEOUT).await, "writes should resume");
+    let outage_ms = u64::try_from(began.elapsed().as_millis()).unwrap();
 
     // The last events are still being written to the files.
     tokio::time::sleep(Duration::from_millis(1_500)).await;
@@ -93,8 +92,8 @@ async fn outage_is_reconstructed_from_recordings_and_replayed() {
 
     // The recording of the survivor alone and all three recordings must show the same outage.
     for Outage { gap_ms, down } in [read_outage(&dirs[..1]), read_outage(&dirs)] {
-        assert_eq!(down, 2, "two members were down");
-        let shortest = u64::try_from(OUTAGE.as_millis()).expect("a short test") - 2_500;
+        assert_eq!(down, 2, "expected two members to be down");
+        let shortest = u64::try_from(OUTAGE.as_millis()).unwrap() - 2_500;
 
         // A crash is dated to the last heartbeat, less than one election timeout earlier.
         let longest = outage_ms + 1_000;
@@ -111,17 +110,17 @@ async fn outage_is_reconstructed_from_recordings_and_replayed() {
 
 #[tokio::test]
 async fn timeline_shows_member_downtime_in_text_and_html() {
-    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+    let mut cluster = Cluster::start(&binary(), 1, &[]).unwrap();
 
     let url = cluster.endpoints().remove(0);
-    assert!(wait_writable(&url, TIMEOUT).await, "a fresh member takes writes");
+    assert!(wait_writable(&url, TIMEOUT).await, "member should accept writes");
 
     // Events from the last second before a kill have not been flushed to the file.
     tokio::time::sleep(Duration::from_secs(2)).await;
-    cluster.kill(0).expect("the member dies");
+    cluster.kill(0).unwrap();
     tokio::time::sleep(Duration::from_secs(1)).await;
-    cluster.spawn(0).expect("the member starts again");
-    assert!(wait_writable(&url, TIMEOUT).await, "it takes writes again");
+    cluster.spawn(0).unwrap();
+    assert!(wait_writable(&url, TIMEOUT).await, "writes should resume");
 
     let page = cluster.members[0].dir.with_extension("html");
     let mut command = detcdutl();
@@ -130,19 +129,18 @@ async fn timeline_shows_member_downtime_in_text_and_html() {
     // The last events are still being written to the file.
     let timeline = retry_async(Wait::up_to(TIMEOUT).pause_ms(100), async || {
         let timeline = command.run_ok();
-        ensure!(timeline.matches("leads term").count() == 2, "it led twice: {timeline}");
+        ensure!(timeline.matches("leads term").count() == 2, "expected two terms: {timeline}");
         Ok(timeline)
     })
     .await
     .unwrap();
 
-    let down =
-        timeline.lines().find(|line| line.contains("m0 is down for")).expect("a line for it");
+    let down = timeline.lines().find(|line| line.contains("m0 is down for")).unwrap();
 
     // 2026-12-17T19:34:23.012345Z, as in the member's log.
-    let time = down.split(' ').next().expect("the time stands first");
+    let time = down.split(' ').next().unwrap();
     assert!(time.len() == 27 && time.starts_with("20") && time.ends_with('Z'), "{down}");
 
-    let page = std::fs::read_to_string(page).expect("the page is there");
-    assert!(page.contains("m0 is down for"), "the page tells the same");
+    let page = std::fs::read_to_string(page).unwrap();
+    assert!(page.contains("m0 is down for"), "the HTML page should show the downtime");
 }

@@ -13,10 +13,10 @@ pub(super) const WAIT: Wait = Wait::up_to(TIMEOUT).pause_ms(10);
 /// is the member. Each write is logged and audited.
 pub(super) fn prepare_script(script: &str) -> (Cluster, PathBuf) {
     let flags = ["--warning-apply-duration=1ns"];
-    let mut cluster = Cluster::prepare(&binary(), 1, &flags).expect("a directory");
+    let mut cluster = Cluster::prepare(&binary(), 1, &flags).unwrap();
 
     let dir = cluster.members[0].dir.with_extension("side");
-    std::fs::create_dir(&dir).expect("a directory");
+    std::fs::create_dir(&dir).unwrap();
 
     let script = format!("cd \"$0\"; export ETCD_AUDIT_RULES=all; {script}");
     cluster.members[0].launcher =
@@ -26,7 +26,7 @@ pub(super) fn prepare_script(script: &str) -> (Cluster, PathBuf) {
 
 /// Starts the member, and returns its address once it serves.
 pub(super) async fn start_script(cluster: &mut Cluster) -> String {
-    cluster.spawn(0).expect("it starts");
+    cluster.spawn(0).unwrap();
     let url = cluster.endpoints().remove(0);
     assert!(wait_writable(&url, TIMEOUT).await, "{:?}", cluster.log(0));
     url

@@ -17,12 +17,12 @@ const FULL_PIPE: &str =
 /// Checks that the member accepts writes, passes its liveness probe, and exits on SIGTERM.
 async fn serves_and_stops(cluster: &mut Cluster, url: &str) {
     for _ in 0..20 {
-        put(url, "a", "b").await.expect("a put");
+        put(url, "a", "b").await.unwrap();
     }
     assert_eq!(http::get(url, "/livez").status, 200);
 
-    cluster.terminate(0).expect("a signal");
-    let status = cluster.wait_exit(0, TIMEOUT).expect("a process");
+    cluster.terminate(0).unwrap();
+    let status = cluster.wait_exit(0, TIMEOUT).unwrap();
     assert!(status.is_some_and(|status| status.success()), "{status:?}");
 }
 
@@ -40,7 +40,7 @@ async fn blocked_pipes_do_not_delay_requests_shutdown_or_other_outputs() {
     let url = start_script(&mut cluster).await;
     serves_and_stops(&mut cluster, &url).await;
 
-    let log = std::fs::read_to_string(dir.join("log")).expect("a log");
+    let log = std::fs::read_to_string(dir.join("log")).unwrap();
     assert!(log.contains("received signal; shutting down"), "{log}");
 }
 
@@ -55,11 +55,11 @@ async fn member_survives_closed_streams_and_broken_pipes() {
 async fn audit_lines_are_buffered_until_the_pipe_has_a_reader() {
     let (mut cluster, dir) = prepare_script(r#"mkfifo p; exec "$@" --audit-log=p"#);
     start_script(&mut cluster).await;
-    assert!(cluster.log(0).expect("a log").contains("nobody reads it"));
+    assert!(cluster.log(0).unwrap().contains("nobody reads it"));
 
     // `start_script` has made a put.
-    let pipe = std::io::BufReader::new(std::fs::File::open(dir.join("p")).expect("a pipe"));
-    let first = std::io::BufRead::lines(pipe).next().expect("a line").expect("a text");
+    let pipe = std::io::BufReader::new(std::fs::File::open(dir.join("p")).unwrap());
+    let first = std::io::BufRead::lines(pipe).next().unwrap().unwrap();
     assert!(first.contains("KV/Put"), "{first}");
 }
 
@@ -75,8 +75,8 @@ async fn log_lines_lost_to_a_full_disk_are_counted() {
 
 #[tokio::test]
 async fn hung_log_recording_or_metrics_io_does_not_stall_the_member() {
-    let scratch = harness::scratch_dir("preload").expect("a directory");
-    let library = faults::library(&scratch).expect("it builds");
+    let scratch = harness::scratch_dir("preload").unwrap();
+    let library = faults::library(&scratch).unwrap();
 
     let launcher = |path: &str| faults::launcher(&library, &format!("HANG_PATH={path}")).join(" ");
     let flags = "--log-outputs=flight/log --enable-log-rotation --audit-log=flight/audit";
@@ -96,18 +96,18 @@ async fn hung_log_recording_or_metrics_io_does_not_stall_the_member() {
         let (mut cluster, _) =
             prepare_script(&format!(r#"exec {} "$@""#, launcher("/proc/self/limits")));
         let url = start_script(&mut cluster).await;
-        let mut asker = TcpStream::connect(&url["http://".len()..]).expect("a listener");
-        asker.write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n").expect("it is read");
+        let mut asker = TcpStream::connect(&url["http://".len()..]).unwrap();
+        asker.write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
         cluster.wait_for_log(0, "hangs: /proc/self/limits", WAIT).await;
 
-        put(&url, "a", "b").await.expect("a put");
+        put(&url, "a", "b").await.unwrap();
         assert_eq!(http::get(&url, "/livez").status, 200);
         drop(asker);
         serves_and_stops(&mut cluster, &url).await;
     };
 
     tokio::join!(logs, metrics);
-    std::fs::remove_dir_all(scratch).expect("it is ours");
+    std::fs::remove_dir_all(scratch).unwrap();
 }
 
 /// Sends `GET /metrics` on the HTTP/2 stream `id`, and waits for the headers of the response.
@@ -117,13 +117,13 @@ fn request_metrics(stream: &mut TcpStream, id: u8) {
 
     let fields = b"\x82\x86\x04\x08/metrics\x01\x09localhost";
     let head = [0, 0, fields.len() as u8, HEADERS, END_STREAM_AND_HEADERS, 0, 0, 0, id];
-    stream.write_all(&[&head[..], fields].concat()).expect("it is read");
+    stream.write_all(&[&head[..], fields].concat()).unwrap();
 
     let mut head = [0; 9];
     while head[3] != HEADERS {
-        stream.read_exact(&mut head).expect("a frame");
+        stream.read_exact(&mut head).unwrap();
         let mut payload = vec![0; usize::from(u16::from_be_bytes([head[1], head[2]]))];
-        stream.read_exact(&mut payload).expect("its payload");
+        stream.read_exact(&mut payload).unwrap();
     }
 }
 
@@ -139,19 +139,19 @@ async fn unread_metrics_responses_share_one_body() {
         http::get(&url, "/health");
         metric_value(&http::get(&url, "/metrics").body, "etcd_server_health_success")
     };
-    assert!(checks() < checks(), "without waiting pages, each text is new");
+    assert!(checks() < checks(), "metrics should be fresh when no responses are pending");
 
-    let mut stream = TcpStream::connect(&url["http://".len()..]).expect("a listener");
-    stream.set_read_timeout(Some(TIMEOUT)).expect("a socket");
+    let mut stream = TcpStream::connect(&url["http://".len()..]).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
 
     // HTTP/2 with a window of 0, so that no body can be sent.
     let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\x06\x04\0\0\0\0\0\0\x04\0\0\0\0";
-    stream.write_all(preface).expect("it is read");
+    stream.write_all(preface).unwrap();
     for id in (1..140).step_by(2) {
         request_metrics(&mut stream, id);
     }
 
-    eventually(WAIT, "a text is shared", || checks() == checks());
+    eventually(WAIT, "the metrics body is reused", || checks() == checks());
 
     serves_and_stops(&mut cluster, &url).await;
 }
@@ -159,12 +159,12 @@ async fn unread_metrics_responses_share_one_body() {
 #[tokio::test]
 async fn full_notify_socket_does_not_stall_the_member() {
     let (mut cluster, dir) = prepare_script(r#"NOTIFY_SOCKET="$0/notify" exec "$@""#);
-    let _supervisor = UnixDatagram::bind(dir.join("notify")).expect("a socket");
+    let _supervisor = UnixDatagram::bind(dir.join("notify")).unwrap();
 
     // A send from a new socket fails only when the receiver's queue is full.
     let send = || {
-        let sender = UnixDatagram::unbound().expect("a socket");
-        sender.set_nonblocking(true).expect("a socket");
+        let sender = UnixDatagram::unbound().unwrap();
+        sender.set_nonblocking(true).unwrap();
         sender.send_to(b"x", dir.join("notify"))
     };
     while send().is_ok() {}
@@ -175,8 +175,8 @@ async fn full_notify_socket_does_not_stall_the_member() {
 
 #[test]
 fn fatal_errors_and_panics_exit_even_if_stderr_is_blocked() {
-    let scratch = harness::scratch_dir("preload").expect("a directory");
-    let library = faults::library(&scratch).expect("it builds");
+    let scratch = harness::scratch_dir("preload").unwrap();
+    let library = faults::library(&scratch).unwrap();
     let panics = faults::launcher(&library, "NO_ENTROPY=1").join(" ");
 
     let cases = [
@@ -188,45 +188,45 @@ fn fatal_errors_and_panics_exit_even_if_stderr_is_blocked() {
     let spawned = cases.map(|(command, ending, reason)| {
         let script = format!("ulimit -c 0; {FULL_PIPE}; exec {command} --log-outputs=stderr,log");
         let (mut cluster, dir) = prepare_script(&script);
-        cluster.spawn(0).expect("it starts");
+        cluster.spawn(0).unwrap();
         (cluster, dir, ending, reason)
     });
 
     for (mut cluster, dir, ending, reason) in spawned {
-        let status = cluster.wait_exit(0, TIMEOUT).expect("a process").expect("it ends");
+        let status = cluster.wait_exit(0, TIMEOUT).unwrap().unwrap();
         assert_eq!((status.code(), status.signal()), ending, "{reason}");
         let log = std::fs::read_to_string(dir.join("log")).unwrap_or_default();
         let is_reported = |line: &str| line.contains(r#""level":"fatal""#) && line.contains(reason);
         assert!(reason.is_empty() || log.lines().any(is_reported), "{log}");
     }
-    std::fs::remove_dir_all(scratch).expect("it is ours");
+    std::fs::remove_dir_all(scratch).unwrap();
 }
 
 #[tokio::test]
 async fn signals_ignored_by_go_are_ignored_and_sigquit_exits_with_2() {
     // The member waits for its configuration.
     let (mut cluster, dir) = prepare_script(r#"mkfifo p; exec "$1" --config-file=p"#);
-    cluster.spawn(0).expect("it starts");
-    eventually(WAIT, "the pipe is made", || dir.join("p").exists());
-    let mut file = std::fs::File::create(dir.join("p")).expect("the member reads it");
+    cluster.spawn(0).unwrap();
+    eventually(WAIT, "the pipe is created", || dir.join("p").exists());
+    let mut file = std::fs::File::create(dir.join("p")).unwrap();
 
     let send_all = |cluster: &Cluster| {
         for name in "HUP USR1 USR2 PIPE ALRM XCPU XFSZ VTALRM PROF 29 30 40".split(' ') {
-            cluster.signal(0, &format!("-{name}")).expect("a signal");
+            cluster.signal(0, &format!("-{name}")).unwrap();
         }
     };
     send_all(&cluster);
 
     for flag in cluster.flags(0) {
-        writeln!(file, "{}", flag[2..].replacen('=', ": ", 1)).expect("the member lives");
+        writeln!(file, "{}", flag[2..].replacen('=', ": ", 1)).unwrap();
     }
     drop(file);
 
     let url = cluster.endpoints().remove(0);
     assert!(wait_writable(&url, TIMEOUT).await, "{:?}", cluster.log(0));
     send_all(&cluster);
-    put(&url, "a", "b").await.expect("a put");
+    put(&url, "a", "b").await.unwrap();
 
-    cluster.signal(0, "-QUIT").expect("a signal");
-    assert_eq!(cluster.wait_exit(0, TIMEOUT).expect("a process").and_then(|s| s.code()), Some(2));
+    cluster.signal(0, "-QUIT").unwrap();
+    assert_eq!(cluster.wait_exit(0, TIMEOUT).unwrap().and_then(|s| s.code()), Some(2));
 }

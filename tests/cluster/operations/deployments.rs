@@ -71,23 +71,23 @@ const READY_MAX: Duration = Duration::from_secs(60);
 
 #[test]
 fn third_party_command_lines_start_a_member() {
-    let dir = scratch_dir("deployments").expect("a directory");
-    let certificates = Certificates::new().expect("certificates");
+    let dir = scratch_dir("deployments").unwrap();
+    let certificates = Certificates::new().unwrap();
     let etcd = dir.join("etcd");
-    std::os::unix::fs::symlink(binary(), &etcd).expect("a link");
+    std::os::unix::fs::symlink(binary(), &etcd).unwrap();
 
     for (number, (name, line)) in LINES.into_iter().enumerate() {
-        let ports = free_ports(3).expect("free ports");
+        let ports = free_ports(3).unwrap();
         let data = dir.join(number.to_string()).display().to_string();
         let config = fill_in(K3S, &ports, &data, &certificates);
-        fs::write(format!("{data}.yaml"), config).expect("a file");
+        fs::write(format!("{data}.yaml"), config).unwrap();
         let line = fill_in(&line.replace("SECURE", SECURE), &ports, &data, &certificates);
 
         let is_ready = start(&etcd, &line, &dir.join("log"));
         assert!(is_ready, "{name}: {}", fs::read_to_string(dir.join("log")).unwrap_or_default());
     }
 
-    fs::remove_dir_all(dir).expect("it was made here");
+    fs::remove_dir_all(dir).unwrap();
 }
 
 /// Replaces the placeholders in a command line or a configuration file.
@@ -107,9 +107,9 @@ fn start(etcd: &Path, line: &str, log: &Path) -> bool {
         .args(line.split_whitespace())
         .stdin(Stdio::null())
         .stdout(Stdio::null())
-        .stderr(fs::File::create(log).expect("a log"))
+        .stderr(fs::File::create(log).unwrap())
         .spawn()
-        .expect("it starts");
+        .unwrap();
 
     let begin = Instant::now();
     let is_ready =

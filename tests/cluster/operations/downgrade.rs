@@ -22,7 +22,7 @@ async fn ask(url: &str, action: DowngradeAction, version: &str) -> Result<String
 /// Waits until a member reports this storage version.
 async fn wait_for(url: &str, version: &str) -> pb::StatusResponse {
     retry_async(Wait::up_to(TIMEOUT).pause_ms(100), async || {
-        let output = status(url).await.expect("it is up");
+        let output = status(url).await.unwrap();
         ensure!(output.storage_version == version, "not {version} but {}", output.storage_version);
         Ok(output)
     })
@@ -37,32 +37,32 @@ fn assert_error(response: Result<String, Status>, code: Code, text: &str) {
 
 #[tokio::test]
 async fn downgrade_is_validated_enabled_and_canceled() {
-    let cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
+    let cluster = Cluster::start(&binary(), 3, &[]).unwrap();
     let urls = cluster.endpoints();
     let one = &urls[0];
     let other = &urls[1];
-    assert!(wait_writable(one, TIMEOUT).await, "a fresh cluster takes writes");
+    assert!(wait_writable(one, TIMEOUT).await, "cluster should accept writes");
 
     let validate = DowngradeAction::Validate;
     let enable = DowngradeAction::Enable;
     let cancel = DowngradeAction::Cancel;
     wait_for(one, "3.7.0").await;
-    assert_eq!(ask(one, validate, "3.6").await.expect("possible"), "3.7");
-    assert_eq!(ask(one, validate, "3.6.0").await.expect("possible"), "3.7");
+    assert_eq!(ask(one, validate, "3.6").await.unwrap(), "3.7");
+    assert_eq!(ask(one, validate, "3.6.0").await.unwrap(), "3.7");
 
     let text = "etcdserver: invalid downgrade target version";
     assert_error(ask(one, validate, "3.5").await, Code::InvalidArgument, text);
     let text = "etcdserver: wrong downgrade target version format";
     assert_error(ask(one, enable, "three").await, Code::InvalidArgument, text);
-    assert_eq!(ask(one, cancel, "").await.expect("nothing to cancel is no error"), "3.7");
+    assert_eq!(ask(one, cancel, "").await.expect("no-op cancel should succeed"), "3.7");
 
-    assert_eq!(ask(one, enable, "3.6").await.expect("possible"), "3.7");
-    let info = wait_for(other, "3.6.0").await.downgrade_info.expect("it is always there");
+    assert_eq!(ask(one, enable, "3.6").await.unwrap(), "3.7");
+    let info = wait_for(other, "3.6.0").await.downgrade_info.unwrap();
     assert_eq!((info.enabled, info.target_version.as_str()), (true, "3.6.0"));
     let text = "etcdserver: cluster has a downgrade job in progress";
     assert_error(ask(other, validate, "3.5").await, Code::FailedPrecondition, text);
 
-    ask(other, cancel, "").await.expect("it is under way");
-    let info = wait_for(one, "3.7.0").await.downgrade_info.expect("it is always there");
+    ask(other, cancel, "").await.unwrap();
+    let info = wait_for(one, "3.7.0").await.downgrade_info.unwrap();
     assert_eq!((info.enabled, info.target_version.as_str()), (false, ""));
 }

@@ -13,78 +13,78 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Checks that a member exits with an error during startup, and returns its log.
 fn fails_to_start(cluster: &mut Cluster, index: usize) -> String {
-    cluster.spawn(index).expect("the binary runs");
-    let status = cluster.wait_exit(index, TIMEOUT).expect("a process to wait for");
-    let log = cluster.log(index).expect("the log");
-    let status = status.unwrap_or_else(|| panic!("still runs after {TIMEOUT:?}:\n{log}"));
+    cluster.spawn(index).unwrap();
+    let status = cluster.wait_exit(index, TIMEOUT).unwrap();
+    let log = cluster.log(index).unwrap();
+    let status = status.unwrap_or_else(|| panic!("still running after {TIMEOUT:?}:\n{log}"));
     assert!(!status.success(), "{status:?}:\n{log}");
-    assert!(!log.contains("panicked"), "an error, not a panic:\n{log}");
+    assert!(!log.contains("panicked"), "member panicked:\n{log}");
     log
 }
 
 #[test]
 fn startup_error_names_the_port_in_use() {
-    let holder = Cluster::start(&binary(), 1, &[]).expect("a member starts");
-    let mut second = Cluster::prepare(&binary(), 1, &[]).expect("a second is prepared");
+    let holder = Cluster::start(&binary(), 1, &[]).unwrap();
+    let mut second = Cluster::prepare(&binary(), 1, &[]).unwrap();
     let taken = holder.members[0].client_url.clone();
     second.members[0].client_url.clone_from(&taken);
 
     let log = fails_to_start(&mut second, 0);
-    assert!(log.contains(host(&taken)), "the log names {taken}:\n{log}");
+    assert!(log.contains(host(&taken)), "log should mention {taken}:\n{log}");
     assert!(log.to_lowercase().contains("in use"), "{log}");
 }
 
 #[test]
 fn startup_error_names_the_uncreatable_data_directory() {
-    let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("a member is prepared");
+    let mut cluster = Cluster::prepare(&binary(), 1, &[]).unwrap();
     let blocker = cluster.members[0].dir.with_extension("file");
-    fs::write(&blocker, "not a directory").expect("a file in the way");
+    fs::write(&blocker, "not a directory").unwrap();
     cluster.members[0].dir = blocker.join("data");
 
     let log = fails_to_start(&mut cluster, 0);
-    assert!(log.contains(&*blocker.to_string_lossy()), "the log names the path:\n{log}");
+    assert!(log.contains(&*blocker.to_string_lossy()), "log should mention the path:\n{log}");
 }
 
 #[test]
 fn etcd_data_directory_without_wal_is_rejected_with_import_advice() {
-    let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("a member is prepared");
+    let mut cluster = Cluster::prepare(&binary(), 1, &[]).unwrap();
     let dir = cluster.members[0].dir.clone();
-    fs::create_dir_all(dir.join("member/snap")).expect("a directory of etcd");
-    fs::write(dir.join("member/snap/db"), "its database").expect("a file");
+    fs::create_dir_all(dir.join("member/snap")).unwrap();
+    fs::write(dir.join("member/snap/db"), "its database").unwrap();
 
     let log = fails_to_start(&mut cluster, 0);
     assert!(log.contains("detcdutl snapshot restore --skip-hash-check"), "{log}");
-    assert!(!dir.join("member/runs").exists(), "nothing was begun there");
+    assert!(!dir.join("member/runs").exists(), "directory should not be initialized");
 }
 
 #[test]
 fn etcd_wal_is_not_reported_as_corrupt() {
-    let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("a member is prepared");
+    let mut cluster = Cluster::prepare(&binary(), 1, &[]).unwrap();
     let wal = cluster.members[0].dir.with_extension("wal");
-    fs::create_dir_all(&wal).expect("a directory for the log");
+    fs::create_dir_all(&wal).unwrap();
 
     // Every etcd WAL segment starts with a zero checksum record.
     let begin = [4, 0, 0, 0, 0, 0, 0, 0x84, 8, 4, 16, 0, 0, 0, 0, 0];
     let segment = wal.join("0000000000000000-0000000000000000.wal");
-    fs::write(&segment, begin).expect("a file");
+    fs::write(&segment, begin).unwrap();
 
     let flag = format!("--wal-dir={}", wal.display());
-    cluster.spawn_with(0, &[&flag]).expect("the process starts");
-    let status = cluster.wait_exit(0, TIMEOUT).expect("its end").expect("it ends in time");
-    let log = cluster.log(0).expect("its log");
+    cluster.spawn_with(0, &[&flag]).unwrap();
+    let status = cluster.wait_exit(0, TIMEOUT).unwrap().expect("member should exit");
+    let log = cluster.log(0).unwrap();
 
     assert!(!status.success(), "{log}");
     for part in ["holds the log of an etcd", "name both", "detcdutl snapshot restore"] {
         assert!(log.contains(part), "{part}: {log}");
     }
     assert!(!log.contains("is corrupt"), "{log}");
-    assert_eq!(fs::read(&segment).expect("it is there"), begin, "it stays as it is");
+    assert_eq!(fs::read(&segment).unwrap(), begin, "segment should be unchanged");
 }
 
 /// All files below a directory whose path contains `part`.
 fn files_with(dir: &Path, part: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(dir).expect("a directory").map(|entry| entry.expect("an entry")) {
+    for entry in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap()) {
         let path = entry.path();
         if path.is_dir() {
             found.extend(files_with(&path, part));
@@ -98,7 +98,7 @@ fn files_with(dir: &Path, part: &str) -> Vec<PathBuf> {
 /// Finds these bytes in the log. Returns the file and the position.
 fn find(dir: &Path, needle: &[u8]) -> (PathBuf, usize) {
     for path in files_with(dir, "wal") {
-        let bytes = fs::read(&path).expect("a readable file");
+        let bytes = fs::read(&path).unwrap();
         if let Some(at) = bytes.windows(needle.len()).position(|window| window == needle) {
             return (path, at);
         }
@@ -108,12 +108,12 @@ fn find(dir: &Path, needle: &[u8]) -> (PathBuf, usize) {
 
 /// Starts a member, writes some keys, and kills it.
 async fn killed_member() -> Cluster {
-    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+    let mut cluster = Cluster::start(&binary(), 1, &[]).unwrap();
     let url = cluster.endpoints().remove(0);
     for number in 0..20 {
-        put(&url, &format!("key-{number:02}"), &format!("value-{number:02}")).await.expect("a put");
+        put(&url, &format!("key-{number:02}"), &format!("value-{number:02}")).await.unwrap();
     }
-    cluster.kill(0).expect("the member dies");
+    cluster.kill(0).unwrap();
     cluster
 }
 
@@ -122,19 +122,19 @@ async fn corruption_before_the_end_of_the_log_stops_the_member() {
     let mut cluster = killed_member().await;
 
     let (path, at) = find(&cluster.members[0].dir, b"value-05");
-    let mut bytes = fs::read(&path).expect("a readable file");
+    let mut bytes = fs::read(&path).unwrap();
     bytes[at] ^= 0x40;
-    fs::write(&path, &bytes).expect("a writable file");
+    fs::write(&path, &bytes).unwrap();
 
     let log = fails_to_start(&mut cluster, 0);
-    let name = path.file_name().expect("a file").to_string_lossy().into_owned();
-    assert!(log.contains(&name), "the log names {name}:\n{log}");
+    let name = path.file_name().unwrap().to_string_lossy().into_owned();
+    assert!(log.contains(&name), "log should mention {name}:\n{log}");
 
     // The failed startup modified nothing, so the member starts once the byte is restored.
     bytes[at] ^= 0x40;
-    fs::write(&path, &bytes).expect("a writable file");
-    cluster.spawn(0).expect("the member starts");
-    cluster.wait_ready(0, TIMEOUT).expect("with the corruption undone it serves");
+    fs::write(&path, &bytes).unwrap();
+    cluster.spawn(0).unwrap();
+    cluster.wait_ready(0, TIMEOUT).expect("member should start once the WAL is restored");
 }
 
 #[tokio::test]
@@ -142,31 +142,31 @@ async fn torn_wal_tail_is_truncated() {
     let mut cluster = killed_member().await;
     let url = cluster.endpoints().remove(0);
 
-    cluster.spawn(0).expect("the member starts");
-    cluster.wait_ready(0, TIMEOUT).expect("the member serves");
+    cluster.spawn(0).unwrap();
+    cluster.wait_ready(0, TIMEOUT).unwrap();
     let long = "the last value ".repeat(300);
-    put(&url, "last", &long).await.expect("a put");
-    cluster.kill(0).expect("the member dies");
+    put(&url, "last", &long).await.unwrap();
+    cluster.kill(0).unwrap();
 
     let (path, at) = find(&cluster.members[0].dir, b"the last value ");
-    let mut bytes = fs::read(&path).expect("a readable file");
+    let mut bytes = fs::read(&path).unwrap();
 
     // A power cut keeps or loses whole sectors. Here the last write lost all sectors except its
     // first.
     bytes[at.next_multiple_of(512)..].fill(0);
-    fs::write(&path, &bytes).expect("a writable file");
+    fs::write(&path, &bytes).unwrap();
 
-    cluster.spawn(0).expect("the member starts");
-    cluster.wait_ready(0, TIMEOUT).expect("a torn end is no corruption");
-    let read = bounded(kv(&url).range(get_request("key-19", false))).await.expect("a read");
+    cluster.spawn(0).unwrap();
+    cluster.wait_ready(0, TIMEOUT).expect("torn write should not prevent startup");
+    let read = bounded(kv(&url).range(get_request("key-19", false))).await.unwrap();
     assert_eq!(read.kvs[0].value.as_ref(), b"value-19");
-    let read = bounded(kv(&url).range(get_request("last", false))).await.expect("a read");
-    assert!(read.kvs.is_empty(), "half a value is no value");
-    put(&url, "after", "value").await.expect("a put after the cut");
+    let read = bounded(kv(&url).range(get_request("last", false))).await.unwrap();
+    assert!(read.kvs.is_empty(), "torn write should be discarded");
+    put(&url, "after", "value").await.unwrap();
 
-    cluster.kill(0).expect("the member dies");
-    cluster.spawn(0).expect("the member starts");
-    cluster.wait_ready(0, TIMEOUT).expect("the log is intact");
-    let read = bounded(kv(&url).range(get_request("after", false))).await.expect("a read");
-    assert_eq!(read.kvs.len(), 1, "the put after the cut is kept");
+    cluster.kill(0).unwrap();
+    cluster.spawn(0).unwrap();
+    cluster.wait_ready(0, TIMEOUT).unwrap();
+    let read = bounded(kv(&url).range(get_request("after", false))).await.unwrap();
+    assert_eq!(read.kvs.len(), 1, "write after the truncation should survive");
 }

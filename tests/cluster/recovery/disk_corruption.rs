@@ -40,18 +40,17 @@ fn size_bytes(file: &Path) -> u64 {
 async fn read_all(url: &str) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let mut request = get_request("d/", false);
     request.range_end = "d0".into();
-    let response = bounded(kv(url).range(request)).await.expect("a read of all");
+    let response = bounded(kv(url).range(request)).await.unwrap();
     response.kvs.iter().map(|kv| (kv.key.to_vec(), kv.value.to_vec())).collect()
 }
 
 /// Changes some bytes in the first block of a file.
 fn corrupt_file(data_file: &Path) {
-    let file =
-        OpenOptions::new().read(true).write(true).open(data_file).expect("the file is there");
+    let file = OpenOptions::new().read(true).write(true).open(data_file).unwrap();
     for offset in CORRUPT_BYTES {
         let mut byte = [0];
-        file.read_exact_at(&mut byte, offset).expect("a data file is longer");
-        file.write_all_at(&[byte[0] ^ 0x55], offset).expect("the disk takes a byte");
+        file.read_exact_at(&mut byte, offset).unwrap();
+        file.write_all_at(&[byte[0] ^ 0x55], offset).unwrap();
     }
 }
 
@@ -66,14 +65,14 @@ struct Corrupted {
 /// member.
 async fn corrupt_cluster(flag: &str) -> Corrupted {
     let flags = ["--snapshot-count=50", "--resident-bytes=0", flag];
-    let cluster = Cluster::start(&binary(), 3, &flags).expect("three members start");
+    let cluster = Cluster::start(&binary(), 3, &flags).unwrap();
     let urls = cluster.endpoints();
-    assert!(wait_writable(&urls[0], TIMEOUT).await, "a fresh cluster takes writes");
+    assert!(wait_writable(&urls[0], TIMEOUT).await, "cluster should accept writes");
 
-    let leader_index = leader(&urls, TIMEOUT).await.expect("a leader");
+    let leader_index = leader(&urls, TIMEOUT).await.unwrap();
     for number in 0..KEYS {
         let value = format!("{number:0>100}");
-        put(&urls[leader_index], &format!("d/{number}"), &value).await.expect("a put");
+        put(&urls[leader_index], &format!("d/{number}"), &value).await.unwrap();
     }
 
     let victim = (leader_index + 1) % urls.len();
@@ -101,14 +100,13 @@ async fn corrupt_cluster(flag: &str) -> Corrupted {
 /// Flips a bit in many bytes of a data file, except at its beginning and end.
 fn corrupt_blocks(data_file: &Path) {
     const STRIDE: u64 = 64;
-    let file =
-        OpenOptions::new().read(true).write(true).open(data_file).expect("the file is there");
-    let length = file.metadata().expect("it is open").len();
+    let file = OpenOptions::new().read(true).write(true).open(data_file).unwrap();
+    let length = file.metadata().unwrap().len();
     let mut offset = STRIDE;
     while offset + STRIDE < length {
         let mut byte = [0];
-        file.read_exact_at(&mut byte, offset).expect("it is so long");
-        file.write_all_at(&[byte[0] ^ 0x55], offset).expect("the disk takes a byte");
+        file.read_exact_at(&mut byte, offset).unwrap();
+        file.write_all_at(&[byte[0] ^ 0x55], offset).unwrap();
         offset += STRIDE;
     }
 }
@@ -125,7 +123,7 @@ async fn swap(url: &str, key: &str, old: &str, new: &str) {
 
     let put = pb::RequestOp { request: Some(Request::RequestPut(put_request(key, new))) };
     let txn = pb::TxnRequest { compare: vec![compare], success: vec![put], ..Default::default() };
-    let swapped = bounded(kv(url).txn(txn)).await.expect("a quorum is there");
+    let swapped = bounded(kv(url).txn(txn)).await.unwrap();
     assert!(swapped.succeeded, "{key} was not {old}");
 }
 
@@ -140,25 +138,25 @@ async fn corrupt_value_is_never_served_and_is_repaired_from_a_peer() {
     let urls = cluster.endpoints();
     let expected = read_all(&urls[leader_index]).await;
 
-    assert_eq!(read_all(&urls[victim]).await, expected, "what is read is what was written");
+    assert_eq!(read_all(&urls[victim]).await, expected, "reads should return the written values");
     wait_for_repair(&cluster, victim).await;
 
     // The new data file is complete, so the member can start from it.
-    cluster.kill(victim).expect("the member dies");
-    cluster.spawn(victim).expect("the member starts again");
-    cluster.wait_ready(victim, TIMEOUT).expect("the member serves again");
+    cluster.kill(victim).unwrap();
+    cluster.spawn(victim).unwrap();
+    cluster.wait_ready(victim, TIMEOUT).unwrap();
     assert_eq!(read_all(&urls[victim]).await, expected);
 }
 
 /// The largest data file of a member.
 fn largest(data_dir: &Path) -> PathBuf {
     let files = data_files(data_dir).into_iter();
-    files.max_by_key(|file| size_bytes(file)).expect("a member has data files")
+    files.max_by_key(|file| size_bytes(file)).unwrap()
 }
 
 async fn hash_kv(url: &str, revision: i64) -> u32 {
     let mut client = MaintenanceClient::new(channel(url));
-    bounded(client.hash_kv(pb::HashKvRequest { revision })).await.expect("a hash").hash
+    bounded(client.hash_kv(pb::HashKvRequest { revision })).await.unwrap().hash
 }
 
 #[tokio::test]
@@ -170,18 +168,18 @@ async fn range_stream_and_hash_kv_wait_for_repair() {
     let mut request = get_request("d/", false);
     request.range_end = "d0".into();
 
-    let mut stream = bounded(kv(&urls[victim]).range_stream(request)).await.expect("a stream");
+    let mut stream = bounded(kv(&urls[victim]).range_stream(request)).await.unwrap();
     let mut found = BTreeMap::new();
-    while let Some(response) = stream.message().await.expect("what was corrupt comes back") {
-        let kvs = response.range_response.expect("a part of the range").kvs;
+    while let Some(response) = stream.message().await.expect("corrupt values should be repaired") {
+        let kvs = response.range_response.unwrap().kvs;
         found.extend(kvs.iter().map(|kv| (kv.key.to_vec(), kv.value.to_vec())));
     }
     assert_eq!(found, read_all(&urls[leader_index]).await);
 
     wait_for_repair(&cluster, victim).await;
     corrupt_file(&largest(&cluster.members[victim].dir));
-    let response = put(&urls[victim], "last", "put").await.expect("a put");
-    let revision = response.header.expect("a header").revision;
+    let response = put(&urls[victim], "last", "put").await.unwrap();
+    let revision = response.header.unwrap().revision;
 
     // HashKV is local, and the follower that responded may have applied the put before the leader.
     read_all(&urls[leader_index]).await;
@@ -214,8 +212,8 @@ async fn member_is_rebuilt_if_peers_compacted_its_corrupt_value() {
     let mut revision = 0;
     for number in 0..KEYS {
         swap(&urls[leader_index], &format!("d/{number}"), &format!("{number:0>100}"), "new").await;
-        let response = put(&urls[leader_index], "d/last", "new").await.expect("a put");
-        revision = response.header.expect("a header").revision;
+        let response = put(&urls[leader_index], "d/last", "new").await.unwrap();
+        revision = response.header.unwrap().revision;
     }
 
     for url in urls.iter().filter(|url| **url != urls[victim]) {
@@ -249,8 +247,8 @@ async fn with_released_logs(members: usize) -> Cluster {
 
 async fn start_members(members: usize) -> Cluster {
     let flags = ["--snapshot-count=15", "--scrub-bytes-per-second=0"];
-    let cluster = Cluster::start(&binary(), members, &flags).expect("the members start");
-    assert!(wait_writable(&cluster.endpoints()[0], TIMEOUT).await, "a fresh cluster takes writes");
+    let cluster = Cluster::start(&binary(), members, &flags).unwrap();
+    assert!(wait_writable(&cluster.endpoints()[0], TIMEOUT).await, "cluster should accept writes");
     cluster
 }
 
@@ -284,8 +282,8 @@ async fn wait_for_release(cluster: &Cluster, entry: u64) {
 }
 
 fn holds_entry(dir: &Path, entry: u64) -> bool {
-    let files = fs::read_dir(dir).expect("a member has a log");
-    let names = files.map(|file| file.expect("a readable directory").file_name());
+    let files = fs::read_dir(dir).unwrap();
+    let names = files.map(|file| file.unwrap().file_name());
     let mut segments = names.filter_map(|name| SegmentName::parse(name.to_str()?));
     segments.any(|segment| segment.first_index <= entry)
 }
@@ -302,30 +300,30 @@ fn corrupt_all(data_dir: &Path, ending: &str) {
 
 /// Whether a member has logged this text since its last start.
 fn has_logged(cluster: &Cluster, member: usize, text: &str) -> bool {
-    cluster.log(member).expect("the member writes a log").contains(text)
+    cluster.log(member).unwrap().contains(text)
 }
 
 /// Starts a member with corrupt checkpoints, kills it while it fetches its state, and starts it
 /// again. Then it must return the same data as the other members.
 async fn interrupt_rebuild(cluster: &mut Cluster, victim: usize) {
     const REBUILDING: &str = "rebuilding the state from another member";
-    cluster.spawn(victim).expect("the member starts");
+    cluster.spawn(victim).unwrap();
     cluster.wait_for_log(victim, REBUILDING, Wait::up_to(TIMEOUT).pause_ms(5)).await;
     assert!(
         has_logged(cluster, victim, "no checkpoint can be loaded"),
         "{:?}",
         cluster.log(victim)
     );
-    cluster.kill(victim).expect("the member dies");
-    cluster.spawn(victim).expect("the member starts again");
-    cluster.wait_ready(victim, TIMEOUT).expect("the member serves again");
+    cluster.kill(victim).unwrap();
+    cluster.spawn(victim).unwrap();
+    cluster.wait_ready(victim, TIMEOUT).unwrap();
 }
 
 #[tokio::test]
 async fn member_with_only_corrupt_checkpoints_is_rebuilt_from_a_peer() {
     let mut cluster = with_released_logs(3).await;
     let urls = cluster.endpoints();
-    let leader_index = leader(&urls, TIMEOUT).await.expect("a leader");
+    let leader_index = leader(&urls, TIMEOUT).await.unwrap();
     let victim = (leader_index + 1) % urls.len();
 
     let data_dir = cluster.members[victim].dir.clone();
@@ -333,25 +331,25 @@ async fn member_with_only_corrupt_checkpoints_is_rebuilt_from_a_peer() {
     assert_eq!(expected.len(), LARGE_KEYS);
 
     for ending in ["manifest", "run"] {
-        cluster.kill(victim).expect("the member dies");
+        cluster.kill(victim).unwrap();
         corrupt_all(&data_dir, ending);
         interrupt_rebuild(&mut cluster, victim).await;
         assert!(read_all(&urls[victim]).await == expected, "after corruption of each {ending}");
     }
 
-    put(&urls[victim], "after", "it").await.expect("the member takes part");
+    put(&urls[victim], "after", "it").await.unwrap();
 }
 
 #[tokio::test]
 async fn single_member_with_only_corrupt_checkpoints_exits_with_an_error() {
     let mut cluster = with_released_logs(1).await;
-    cluster.kill(0).expect("the member dies");
+    cluster.kill(0).unwrap();
     corrupt_all(&cluster.members[0].dir.clone(), "manifest");
 
-    cluster.spawn(0).expect("the process starts");
-    let exit = cluster.wait_exit(0, TIMEOUT).expect("it ends").expect("in time");
+    cluster.spawn(0).unwrap();
+    let exit = cluster.wait_exit(0, TIMEOUT).unwrap().expect("member should exit");
     assert!(!exit.success(), "{exit:?}");
-    let log = cluster.log(0).expect("the member writes a log");
+    let log = cluster.log(0).unwrap();
     for part in [".manifest is corrupt at byte", "no other member", "restore a backup"] {
         assert!(log.contains(part), "{part}: {log}");
     }
@@ -360,14 +358,14 @@ async fn single_member_with_only_corrupt_checkpoints_exits_with_an_error() {
 /// Kills the first two of three members and corrupts all their checkpoints.
 fn lose_two_states(cluster: &mut Cluster) {
     for index in [0, 1] {
-        cluster.kill(index).expect("the member dies");
+        cluster.kill(index).unwrap();
         corrupt_all(&cluster.members[index].dir.clone(), "manifest");
     }
 }
 
 fn start_all(cluster: &mut Cluster) {
     for index in 0..cluster.members.len() {
-        cluster.spawn(index).expect("the member starts");
+        cluster.spawn(index).unwrap();
     }
 }
 
@@ -376,15 +374,15 @@ async fn corrupt_majority_is_rebuilt_from_a_lagging_member() {
     let mut cluster = with_released_logs(3).await;
     let urls = cluster.endpoints();
 
-    cluster.kill(2).expect("the member dies");
+    cluster.kill(2).unwrap();
     put_large(&cluster, LARGE_COUNT..LARGE_COUNT + 3).await;
-    put(&urls[0], "d/last", "acknowledged by a majority").await.expect("a put");
+    put(&urls[0], "d/last", "acknowledged by a majority").await.unwrap();
     let expected = read_all(&urls[1]).await;
 
     lose_two_states(&mut cluster);
     start_all(&mut cluster);
     for index in 0..3 {
-        cluster.wait_ready(index, TIMEOUT).expect("the member serves again");
+        cluster.wait_ready(index, TIMEOUT).unwrap();
     }
 
     for index in [0, 1] {
@@ -398,19 +396,19 @@ async fn corrupt_majority_is_rebuilt_from_a_lagging_member() {
         assert!(read_all(url).await == expected, "at {url}");
     }
 
-    put(&urls[2], "after", "it").await.expect("all take part");
+    put(&urls[2], "after", "it").await.unwrap();
 }
 
 /// Streams a backup into a file, as `etcdctl snapshot save` does.
 async fn save(url: &str, file: &Path) {
     let mut client = MaintenanceClient::new(channel(url));
-    let response = bounded(client.snapshot(pb::SnapshotRequest {})).await.expect("a backup");
+    let response = bounded(client.snapshot(pb::SnapshotRequest {})).await.unwrap();
     let mut stream = response;
     let mut bytes = Vec::new();
-    while let Some(piece) = stream.message().await.expect("a whole backup") {
+    while let Some(piece) = stream.message().await.unwrap() {
         bytes.extend_from_slice(&piece.blob);
     }
-    fs::write(file, bytes).expect("space for a backup");
+    fs::write(file, bytes).unwrap();
 }
 
 /// Restores the data directory of every member from a backup, as the runbook describes.
@@ -419,7 +417,7 @@ fn restore(cluster: &Cluster, file: &Path) {
         cluster.members.iter().map(|m| format!("{}={}", m.name, m.peer_url)).collect();
     for member in &cluster.members {
         let broken = member.dir.with_extension("broken");
-        fs::rename(&member.dir, &broken).expect("what was there is kept");
+        fs::rename(&member.dir, &broken).unwrap();
         detcdutl()
             .args(["snapshot", "restore"])
             .arg(file)
@@ -441,10 +439,10 @@ async fn force_new_cluster_recovers_when_entries_are_lost_on_all_members() {
     assert!(!expected.is_empty());
 
     // The third member misses entries, which the others then release from their logs.
-    cluster.kill(2).expect("the member dies");
+    cluster.kill(2).unwrap();
     put_large(&cluster, 20..23).await;
     let mut client = MaintenanceClient::new(channel(&urls[0]));
-    let missed = bounded(client.status(pb::StatusRequest {})).await.expect("a status").raft_index;
+    let missed = bounded(client.status(pb::StatusRequest {})).await.unwrap().raft_index;
     put_large(&cluster, 23..LARGE_COUNT + 20).await;
     wait_for_release(&cluster, missed).await;
 
@@ -454,28 +452,28 @@ async fn force_new_cluster_recovers_when_entries_are_lost_on_all_members() {
     // No member's state is recent enough to continue from the first entry in its peers' logs.
     cluster.wait_for_log(0, "cannot rebuild this member's state", TIMEOUT).await;
     wait_state(&urls[2], "catching-up").await;
-    put(&urls[2], "key", "value").await.expect_err("nobody leads");
+    put(&urls[2], "key", "value").await.expect_err("there should be no leader");
 
     // The operator backs up the lagging member and restores all members from that backup.
     for index in 0..3 {
-        cluster.kill(index).expect("the member dies");
+        cluster.kill(index).unwrap();
     }
-    cluster.spawn_with(2, &["--force-new-cluster"]).expect("the member that lags starts alone");
-    cluster.wait_ready(2, TIMEOUT).expect("it serves what it has");
+    cluster.spawn_with(2, &["--force-new-cluster"]).unwrap();
+    cluster.wait_ready(2, TIMEOUT).unwrap();
 
     let file = cluster.members[2].dir.with_extension("db");
     save(&urls[2], &file).await;
-    assert!(read_all(&urls[2]).await == expected, "it has all that it had before it lagged");
+    assert!(read_all(&urls[2]).await == expected, "lagging member lost data");
 
     for index in 0..3 {
-        cluster.kill(index).expect("the member dies");
+        cluster.kill(index).unwrap();
     }
     restore(&cluster, &file);
     start_all(&mut cluster);
 
     for (index, url) in urls.iter().enumerate() {
-        cluster.wait_ready(index, TIMEOUT).expect("the member serves again");
+        cluster.wait_ready(index, TIMEOUT).unwrap();
         assert!(read_all(url).await == expected, "at {index}");
     }
-    put(&urls[0], "after", "it").await.expect("a new cluster takes writes");
+    put(&urls[0], "after", "it").await.expect("restored cluster should accept writes");
 }

@@ -25,7 +25,7 @@ const KEYS: usize = 40;
 
 async fn fill(url: &str) {
     for number in 0..KEYS {
-        put(url, &format!("key/{number:02}"), &format!("value-{number:02}")).await.expect("a put");
+        put(url, &format!("key/{number:02}"), &format!("value-{number:02}")).await.unwrap();
     }
 }
 
@@ -37,7 +37,7 @@ fn zero_tail(dir: &Path) {
 #[tokio::test]
 async fn follower_repairs_every_kind_of_wal_corruption() {
     let (mut cluster, urls) = start_three(&["--election-timeout=4000"]).await;
-    let leader_index = leader(&urls, TIMEOUT).await.expect("a leader");
+    let leader_index = leader(&urls, TIMEOUT).await.unwrap();
     let victim = (leader_index + 1) % 3;
     let dir = cluster.members[victim].dir.clone();
 
@@ -52,18 +52,21 @@ async fn follower_repairs_every_kind_of_wal_corruption() {
 
     for (damage, text) in damages {
         fill(&urls[victim]).await;
-        cluster.kill(victim).expect("it dies");
+        cluster.kill(victim).unwrap();
         damage(&dir);
 
-        cluster.spawn(victim).expect("it starts");
+        cluster.spawn(victim).unwrap();
         cluster.wait_for_log(victim, text, TIMEOUT).await;
         cluster.wait_for_log(victim, "has recovered what its disk had lost", TIMEOUT).await;
         wait_state(&urls[victim], "serving").await;
         assert_eq!(keys_with_prefix(&urls[victim], "key/").await.len(), KEYS, "after {text}");
     }
 
-    cluster.kill(leader_index).expect("the leader dies");
-    assert!(wait_writable(&urls[victim], TIMEOUT).await, "it votes and counts again");
+    cluster.kill(leader_index).unwrap();
+    assert!(
+        wait_writable(&urls[victim], TIMEOUT).await,
+        "repaired member should count toward quorum"
+    );
     let names = fs::read_dir(dir.join("member/wal")).unwrap().map(|it| it.unwrap().file_name());
     assert!(!names.into_iter().any(|name| name.to_string_lossy().ends_with(".damaged")));
 }
@@ -71,22 +74,22 @@ async fn follower_repairs_every_kind_of_wal_corruption() {
 #[tokio::test]
 async fn bootstrap_member_rejoins_its_peers_after_losing_its_wal() {
     let flags = ["--strict-reconfig-check=false"];
-    let mut cluster = Cluster::start(&binary(), 1, &flags).expect("a member starts");
+    let mut cluster = Cluster::start(&binary(), 1, &flags).unwrap();
     for _ in 0..2 {
-        let new = cluster.add().expect("ports are free");
+        let new = cluster.add().unwrap();
         let peer_ur_ls = vec![cluster.members[new].peer_url.clone()];
         let request = detcd_proto::etcdserverpb::MemberAddRequest { peer_ur_ls, is_learner: false };
         let mut client = ClusterClient::new(channel(&cluster.members[0].client_url));
-        bounded(client.member_add(request)).await.expect("it is added");
-        cluster.join(new, &(0..new).collect::<Vec<_>>()).expect("it joins");
+        bounded(client.member_add(request)).await.unwrap();
+        cluster.join(new, &(0..new).collect::<Vec<_>>()).unwrap();
     }
 
     let url = cluster.endpoints().remove(0);
     fill(&url).await;
 
-    cluster.kill(0).expect("it dies");
-    fs::remove_file(last_segment(&cluster.members[0].dir)).expect("it is ours");
-    cluster.spawn(0).expect("it starts");
+    cluster.kill(0).unwrap();
+    fs::remove_file(last_segment(&cluster.members[0].dir)).unwrap();
+    cluster.spawn(0).unwrap();
 
     cluster.wait_for_log(0, "has recovered what its disk had lost", TIMEOUT).await;
     wait_state(&url, "serving").await;
@@ -98,33 +101,33 @@ async fn running_member_rewrites_a_deleted_wal() {
     let (mut cluster, urls) = start_three(&[]).await;
     fill(&urls[0]).await;
 
-    fs::remove_file(last_segment(&cluster.members[0].dir)).expect("it is ours");
+    fs::remove_file(last_segment(&cluster.members[0].dir)).unwrap();
     cluster.wait_for_log(0, "the damaged log was replaced", TIMEOUT).await;
-    cluster.kill(0).expect("it dies");
+    cluster.kill(0).unwrap();
     assert!(salvage(&cluster.members[0].dir, &[]).contains("lost     nothing"));
 }
 
 #[tokio::test]
 async fn the_scrub_repairs_the_log_and_the_vote_files_of_an_idle_single_member() {
-    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+    let mut cluster = Cluster::start(&binary(), 1, &[]).unwrap();
     let url = cluster.endpoints().remove(0);
     let dir = cluster.members[0].dir.clone();
     fill(&url).await;
 
     flip_wal_value(&dir, "value-20");
-    fs::remove_file(dir.join("member/vote.1")).expect("it is ours");
+    fs::remove_file(dir.join("member/vote.1")).unwrap();
     cluster.wait_for_log(0, "the damaged log was replaced", TIMEOUT).await;
 
-    cluster.kill(0).expect("it dies");
+    cluster.kill(0).unwrap();
     assert!(dir.join("member/vote.1").exists());
-    cluster.spawn(0).expect("it starts");
-    cluster.wait_ready(0, TIMEOUT).expect("it serves");
+    cluster.spawn(0).unwrap();
+    cluster.wait_ready(0, TIMEOUT).unwrap();
     assert_eq!(keys_with_prefix(&url, "key/").await.len(), KEYS);
 }
 
 #[tokio::test]
 async fn a_single_member_skips_damage_that_a_checkpoint_covers() {
-    let mut cluster = Cluster::start(&binary(), 1, &["--snapshot-count=10"]).expect("it starts");
+    let mut cluster = Cluster::start(&binary(), 1, &["--snapshot-count=10"]).unwrap();
     let url = cluster.endpoints().remove(0);
     let dir = cluster.members[0].dir.clone();
     fill(&url).await;
@@ -132,52 +135,52 @@ async fn a_single_member_skips_damage_that_a_checkpoint_covers() {
         fill(&url).await;
     }
 
-    cluster.kill(0).expect("it dies");
+    cluster.kill(0).unwrap();
     flip_wal_value(&dir, "value-00");
 
-    cluster.spawn(0).expect("it starts");
-    cluster.wait_ready(0, TIMEOUT).expect("it serves");
+    cluster.spawn(0).unwrap();
+    cluster.wait_ready(0, TIMEOUT).unwrap();
     cluster.wait_for_log(0, "no needed entry is lost", TIMEOUT).await;
     assert_eq!(keys_with_prefix(&url, "key/").await.len(), KEYS);
 }
 
 /// Checks that a member exits with this text in its log, and recommends a salvage.
 fn stops_with(cluster: &mut Cluster, member: usize, text: &str) {
-    let status = cluster.wait_exit(member, TIMEOUT).expect("it is ours");
-    let log = cluster.log(member).expect("its log");
+    let status = cluster.wait_exit(member, TIMEOUT).unwrap();
+    let log = cluster.log(member).unwrap();
     assert_eq!(status.and_then(|status| status.code()), Some(1), "{log}");
     assert!(log.contains(text) && log.contains("detcdutl salvage"), "{log}");
 }
 
 #[tokio::test]
 async fn a_single_member_stops_and_is_salvaged() {
-    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+    let mut cluster = Cluster::start(&binary(), 1, &[]).unwrap();
     let url = cluster.endpoints().remove(0);
     let dir = cluster.members[0].dir.clone();
     fill(&url).await;
-    let last = status(&url).await.expect("a status").raft_index;
+    let last = status(&url).await.unwrap().raft_index;
 
-    cluster.kill(0).expect("it dies");
+    cluster.kill(0).unwrap();
     flip_wal_value(&dir, "value-30");
 
     let report = salvage(&dir, &[]);
     assert!(report.contains(&format!("lost     entries {} to {last}\n", last - 9)), "{report}");
 
-    cluster.spawn(0).expect("it starts");
+    cluster.spawn(0).unwrap();
     stops_with(&mut cluster, 0, "no other member");
 
     salvage(&dir, &["--write"]);
-    cluster.spawn(0).expect("it starts");
-    cluster.wait_ready(0, TIMEOUT).expect("it serves");
+    cluster.spawn(0).unwrap();
+    cluster.wait_ready(0, TIMEOUT).unwrap();
     assert_eq!(keys_with_prefix(&url, "key/").await.len(), 30);
 }
 
 /// Makes a single member discard the entries covered by its checkpoint by corrupting one of them.
 fn drop_covered_log(cluster: &mut Cluster, covered_key: &str) {
-    cluster.kill(0).expect("it dies");
+    cluster.kill(0).unwrap();
     flip_wal_value(&cluster.members[0].dir, covered_key);
-    cluster.spawn(0).expect("it starts");
-    cluster.wait_ready(0, TIMEOUT).expect("it serves");
+    cluster.spawn(0).unwrap();
+    cluster.wait_ready(0, TIMEOUT).unwrap();
 }
 
 /// Whether a member has written the hint file of a data file.
@@ -190,12 +193,12 @@ fn has_hint_file(dir: &Path) -> bool {
 fn corrupt_largest_data_file(dir: &Path) {
     let path =
         checkpoint_files(dir, "run").into_iter().max_by_key(|it| it.metadata().unwrap().len());
-    let path = path.expect("a data file");
+    let path = path.unwrap();
 
-    let mut bytes = fs::read(&path).expect("it is there");
+    let mut bytes = fs::read(&path).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
-    fs::write(&path, bytes).expect("it is ours");
+    fs::write(&path, bytes).unwrap();
 }
 
 /// Parses the range of lost revisions from a line of a salvage report.
@@ -210,7 +213,7 @@ fn lost_revisions(line: &str) -> Option<std::ops::RangeInclusive<i64>> {
 async fn salvage_backs_up_the_readable_part_of_a_corrupt_data_file() {
     // Only large values get a hint file, which names the keys of a lost block.
     for (value_bytes, count) in [(20_000, 120), (300, 400)] {
-        let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+        let mut cluster = Cluster::start(&binary(), 1, &[]).unwrap();
         let url = cluster.endpoints().remove(0);
         let dir = cluster.members[0].dir.clone();
 
@@ -219,7 +222,7 @@ async fn salvage_backs_up_the_readable_part_of_a_corrupt_data_file() {
             let key = format!("key/{number:03}");
             let mut rng = SmallRng::seed_from_u64(number);
             let value = Alphanumeric.sample_string(&mut rng, value_bytes);
-            put(&url, &key, &value).await.expect("a put");
+            put(&url, &key, &value).await.unwrap();
             written.insert(key, (status(&url).await.unwrap().header.unwrap().revision, value));
         }
 
@@ -230,19 +233,19 @@ async fn salvage_backs_up_the_readable_part_of_a_corrupt_data_file() {
         .await;
 
         drop_covered_log(&mut cluster, &format!("key/{:03}", count - 2));
-        put(&url, "key/in-the-log", "last").await.expect("a put");
+        put(&url, "key/in-the-log", "last").await.unwrap();
         written.insert("key/in-the-log".into(), (i64::MAX, "last".into()));
-        cluster.kill(0).expect("it dies");
+        cluster.kill(0).unwrap();
 
         corrupt_largest_data_file(&dir);
 
         let file = dir.with_file_name("salvaged.db");
 
-        let report = salvage(&dir, &["--backup", file.to_str().expect("it is text")]);
-        cluster.wipe(0).expect("its directory is removed");
+        let report = salvage(&dir, &["--backup", file.to_str().unwrap()]);
+        cluster.wipe(0).unwrap();
         restore(&cluster, 0, &file, &["--bump-revision=1000", "--mark-compacted"]);
-        cluster.spawn(0).expect("it starts");
-        cluster.wait_ready(0, TIMEOUT).expect("it serves");
+        cluster.spawn(0).unwrap();
+        cluster.wait_ready(0, TIMEOUT).unwrap();
 
         let gap = report.lines().find_map(lost_revisions);
         assert_eq!(gap.is_some(), value_bytes < 512, "{report}");
@@ -251,20 +254,23 @@ async fn salvage_backs_up_the_readable_part_of_a_corrupt_data_file() {
         for (key, (revision, value)) in &written {
             let is_lost = report.contains(&format!("lost     the key \"{key}\""))
                 || gap.as_ref().is_some_and(|gap| gap.contains(revision));
-            let read = bounded(kv(&url).range(get_request(key, false))).await.expect("a read");
+            let read = bounded(kv(&url).range(get_request(key, false))).await.unwrap();
             let found = read.kvs.first().map(|kv| &kv.value[..]);
             let expected = if is_lost { None } else { Some(value.as_bytes()) };
             assert!(found == expected, "{key} after {report}");
             lost += usize::from(is_lost);
         }
-        assert!((1..=(16 << 10) / value_bytes + 1).contains(&lost), "one block: {report}");
+        assert!(
+            (1..=(16 << 10) / value_bytes + 1).contains(&lost),
+            "should lose one block: {report}"
+        );
     }
 }
 
 #[tokio::test]
 async fn a_salvaged_backup_names_the_keys_whose_transactions_are_in_doubt() {
     use detcd_proto::etcdserverpb::{self as pb, compare, request_op::Request};
-    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
+    let mut cluster = Cluster::start(&binary(), 1, &[]).unwrap();
     let url = cluster.endpoints().remove(0);
     let dir = cluster.members[0].dir.clone();
     fill(&url).await;
@@ -273,8 +279,8 @@ async fn a_salvaged_backup_names_the_keys_whose_transactions_are_in_doubt() {
 
     // If its key is lost, this delete creates no revision, so the compare fails on replay.
     let delete = pb::DeleteRangeRequest { key: "key/00".into(), ..Default::default() };
-    bounded(kv(&url).delete_range(delete)).await.expect("a delete");
-    put(&url, "later", "old").await.expect("a put");
+    bounded(kv(&url).delete_range(delete)).await.unwrap();
+    put(&url, "later", "old").await.unwrap();
     let revision = status(&url).await.unwrap().header.unwrap().revision;
 
     let compare = vec![pb::Compare {
@@ -285,14 +291,14 @@ async fn a_salvaged_backup_names_the_keys_whose_transactions_are_in_doubt() {
     }];
     let request = Some(Request::RequestPut(put_request("later", "new")));
     let txn = pb::TxnRequest { compare, success: vec![pb::RequestOp { request }], failure: vec![] };
-    assert!(bounded(kv(&url).txn(txn)).await.expect("a transaction").succeeded);
+    assert!(bounded(kv(&url).txn(txn)).await.unwrap().succeeded);
 
-    cluster.kill(0).expect("it dies");
+    cluster.kill(0).unwrap();
     let backup = |name| salvage(&dir, &["--backup", dir.with_file_name(name).to_str().unwrap()]);
     assert!(backup("whole.db").contains("lost     no entry\nsaved    40 keys"));
 
     for path in &checkpoint_files(&dir, "run") {
-        fs::remove_file(path).expect("it is ours");
+        fs::remove_file(path).unwrap();
     }
     let report = backup("rest.db");
     assert!(
@@ -303,7 +309,7 @@ async fn a_salvaged_backup_names_the_keys_whose_transactions_are_in_doubt() {
 #[tokio::test]
 async fn a_damaged_majority_stops_unless_it_can_prove_that_nothing_is_lost() {
     let (mut cluster, urls) = start_three(&[]).await;
-    let intact = leader(&urls, TIMEOUT).await.expect("a leader");
+    let intact = leader(&urls, TIMEOUT).await.unwrap();
     let damaged = [(intact + 1) % 3, (intact + 2) % 3];
 
     // Stop all members with identical logs, then restart them with two of the logs corrupted.
@@ -313,13 +319,13 @@ async fn a_damaged_majority_stops_unless_it_can_prove_that_nothing_is_lost() {
             keys_with_prefix(url, "key/").await;
         }
         for member in 0..3 {
-            cluster.kill(member).expect("it dies");
+            cluster.kill(member).unwrap();
         }
         for member in &damaged {
             damage(&cluster.members[*member].dir);
         }
         for member in 0..3 {
-            cluster.spawn(member).expect("it starts");
+            cluster.spawn(member).unwrap();
         }
         cluster.wait_for_log(damaged[0], "the log is damaged", TIMEOUT).await;
     };
@@ -334,8 +340,8 @@ async fn a_damaged_majority_stops_unless_it_can_prove_that_nothing_is_lost() {
         stops_with(&mut cluster, *member, "none can be elected");
     }
 
-    cluster.kill(intact).expect("it dies");
-    cluster.spawn_with(damaged[0], &["--force-new-cluster"]).expect("it starts");
-    cluster.wait_ready(damaged[0], TIMEOUT).expect("it serves");
+    cluster.kill(intact).unwrap();
+    cluster.spawn_with(damaged[0], &["--force-new-cluster"]).unwrap();
+    cluster.wait_ready(damaged[0], TIMEOUT).unwrap();
     assert_eq!(keys_with_prefix(&urls[damaged[0]], "key/").await.len(), KEYS);
 }

@@ -12,33 +12,32 @@ use std::path::Path;
 
 #[tokio::test]
 async fn single_member_rewrites_deleted_files_from_open_handles() {
-    let mut cluster = Cluster::start(&binary(), 1, &["--resident-bytes=0"]).expect("it starts");
+    let mut cluster = Cluster::start(&binary(), 1, &["--resident-bytes=0"]).unwrap();
     let url = fill_data_files(&cluster, 0).await;
     let dir = cluster.members[0].dir.clone();
 
     for extension in ["run", "manifest"] {
         for path in &checkpoint_files(&dir, extension) {
-            fs::remove_file(path).expect("it is there");
+            fs::remove_file(path).unwrap();
         }
-        eventually_async(LONG_TIMEOUT, "the checkpoints are written again", || is_intact(&dir))
-            .await;
+        eventually_async(LONG_TIMEOUT, "the checkpoints are rewritten", || is_intact(&dir)).await;
     }
 
-    cluster.kill(0).expect("it ends");
-    cluster.spawn(0).expect("it starts");
+    cluster.kill(0).unwrap();
+    cluster.spawn(0).unwrap();
     check_values(&url, 0..DATA_FILE_VALUES).await;
 }
 
 fn set_len(path: &Path, len: u64) {
-    let file = File::options().write(true).open(path).expect("it is there");
-    file.set_len(len).expect("the disk works");
+    let file = File::options().write(true).open(path).unwrap();
+    file.set_len(len).unwrap();
 }
 
 #[tokio::test]
 async fn deleted_or_truncated_files_are_repaired_from_peers() {
     let flags = ["--resident-bytes=0", "--scrub-bytes-per-second=1000000000"];
-    let mut cluster = Cluster::start(&binary(), 3, &flags).expect("they start");
-    let victim = (leader(&cluster.endpoints(), LONG_TIMEOUT).await.expect("a leader") + 1) % 3;
+    let mut cluster = Cluster::start(&binary(), 3, &flags).unwrap();
+    let victim = (leader(&cluster.endpoints(), LONG_TIMEOUT).await.unwrap() + 1) % 3;
     let url = fill_data_files(&cluster, victim).await;
     let dir = cluster.members[victim].dir.clone();
 
@@ -46,19 +45,19 @@ async fn deleted_or_truncated_files_are_repaired_from_peers() {
         set_len(path, 1000);
     }
     check_values(&url, 0..DATA_FILE_VALUES).await;
-    eventually_async(LONG_TIMEOUT, "the cut files are replaced", || is_intact(&dir)).await;
+    eventually_async(LONG_TIMEOUT, "truncated files are replaced", || is_intact(&dir)).await;
 
-    let delete: fn(&Path) = |path| fs::remove_file(path).expect("it is there");
+    let delete: fn(&Path) = |path| fs::remove_file(path).unwrap();
     let empty: fn(&Path) = |path| set_len(path, 0);
     for (extension, lose) in [("run", delete), ("manifest", delete), ("manifest", empty)] {
         defragment(&url).await;
-        cluster.kill(victim).expect("it ends");
+        cluster.kill(victim).unwrap();
         for path in &checkpoint_files(&dir, extension) {
             lose(path);
         }
 
-        cluster.spawn(victim).expect("it starts");
-        cluster.wait_ready(victim, LONG_TIMEOUT).expect("it serves again");
+        cluster.spawn(victim).unwrap();
+        cluster.wait_ready(victim, LONG_TIMEOUT).unwrap();
         check_values(&url, 0..DATA_FILE_VALUES).await;
         eventually_async(LONG_TIMEOUT, "both checkpoints are intact", || is_intact(&dir)).await;
     }

@@ -15,25 +15,23 @@ use std::process::Command;
 
 async fn put_keys(url: &str, prefix: &str, count: usize) {
     for number in 0..count {
-        put(url, &format!("{prefix}/{number}"), &format!("{prefix}-{number}"))
-            .await
-            .expect("a put");
+        put(url, &format!("{prefix}/{number}"), &format!("{prefix}-{number}")).await.unwrap();
     }
 }
 
 fn start(cluster: &mut Cluster, members: &[usize]) {
     for member in members {
-        cluster.spawn(*member).expect("it starts");
+        cluster.spawn(*member).unwrap();
     }
     for member in members {
-        cluster.wait_ready(*member, LONG_TIMEOUT).expect("it serves");
+        cluster.wait_ready(*member, LONG_TIMEOUT).unwrap();
     }
 }
 
 /// Stops a member with SIGTERM, and waits until it has exited.
 fn stop(cluster: &mut Cluster, member: usize) {
-    cluster.terminate(member).expect("it runs");
-    cluster.wait_exit(member, LONG_TIMEOUT).expect("it is ours").expect("it ends");
+    cluster.terminate(member).unwrap();
+    cluster.wait_exit(member, LONG_TIMEOUT).unwrap().unwrap();
 }
 
 /// Restarts members 0 and 1 from old copies of their data. Member 2 is left down, having committed
@@ -41,10 +39,10 @@ fn stop(cluster: &mut Cluster, member: usize) {
 async fn rolled_back_majority() -> Cluster {
     // A split vote gives the two histories different terms, which is an easier case.
     for _ in 0..10 {
-        let mut cluster = Cluster::start(&binary(), 3, &[]).expect("it starts");
+        let mut cluster = Cluster::start(&binary(), 3, &[]).unwrap();
         let urls = cluster.endpoints();
         for member in 0..3 {
-            cluster.kill(member).expect("it dies");
+            cluster.kill(member).unwrap();
         }
         for member in &cluster.members[..2] {
             Command::new("cp")
@@ -57,15 +55,15 @@ async fn rolled_back_majority() -> Cluster {
         start(&mut cluster, &[0, 1]);
         start(&mut cluster, &[2]);
         put_keys(&urls[2], "first", 50).await;
-        let term = status(&urls[2]).await.expect("it serves").raft_term;
+        let term = status(&urls[2]).await.unwrap().raft_term;
         stop(&mut cluster, 2);
 
         wipe(&mut cluster, &[0, 1]);
         for member in &cluster.members[..2] {
-            fs::rename(member.dir.with_extension("old"), &member.dir).expect("it is ours");
+            fs::rename(member.dir.with_extension("old"), &member.dir).unwrap();
         }
         start(&mut cluster, &[0, 1]);
-        if status(&urls[0]).await.expect("it serves").raft_term == term {
+        if status(&urls[0]).await.unwrap().raft_term == term {
             return cluster;
         }
     }
@@ -75,15 +73,15 @@ async fn rolled_back_majority() -> Cluster {
 #[tokio::test]
 async fn a_member_that_has_committed_beyond_its_leader_halts_and_keeps_its_data() {
     let mut cluster = rolled_back_majority().await;
-    cluster.spawn(2).expect("it starts");
-    cluster.wait_exit(2, LONG_TIMEOUT).expect("it is ours").expect("it halts");
+    cluster.spawn(2).unwrap();
+    cluster.wait_exit(2, LONG_TIMEOUT).unwrap().expect("member should halt");
     wait_logged(&cluster, 2, &["two histories"]);
     assert!(doctor(&cluster.members[0].client_url).contains("has lost entries"));
 
     // Bitnami's image deletes the data directory after a `fatal` log line.
-    assert!(!cluster.log(2).expect("its log").contains("fatal"));
+    assert!(!cluster.log(2).unwrap().contains("fatal"));
     assert_start_fails(&mut cluster, 2, &[], "has halted");
-    assert!(!cluster.log(2).expect("its log").contains("fatal"));
+    assert!(!cluster.log(2).unwrap().contains("fatal"));
 
     let dir = &cluster.members[2].dir;
     let saved = salvage(dir, &["--backup", dir.with_extension("db").to_str().unwrap()]);
@@ -96,11 +94,11 @@ async fn member_with_a_hash_mismatch_sets_its_data_aside_before_rebuilding() {
     let urls = cluster.endpoints();
 
     put_keys(&urls[0], "second", 60).await;
-    cluster.spawn(2).expect("it starts");
+    cluster.spawn(2).unwrap();
     wait_logged(&cluster, 2, &["set the old files aside", "snapshot installed"]);
     wait_state(&urls[2], "serving").await;
     assert_eq!(keys_with_prefix(&urls[2], "second/").await.len(), 60);
-    eventually_async(LONG_TIMEOUT, "doctor reports it", async || {
+    eventually_async(LONG_TIMEOUT, "doctor reports the set-aside copy", async || {
         doctor(&urls[0]).contains("old data aside")
     })
     .await;
@@ -112,13 +110,13 @@ async fn member_with_a_hash_mismatch_sets_its_data_aside_before_rebuilding() {
     let backup = dir.with_extension("db");
     salvage(&dir.join("set-aside/repair-1"), &["--backup", backup.to_str().unwrap()]);
 
-    let mut restored = Cluster::prepare(&binary(), 1, &[]).expect("ports");
+    let mut restored = Cluster::prepare(&binary(), 1, &[]).unwrap();
     restore(&restored, 0, &backup, &[]);
     start(&mut restored, &[0]);
     assert_eq!(keys_with_prefix(&restored.members[0].client_url, "first/").await.len(), 50);
 
     output_of("detcdutl", &["set-aside", "remove", &flag]);
-    eventually_async(LONG_TIMEOUT, "it is gone", async || {
+    eventually_async(LONG_TIMEOUT, "the doctor finding clears", async || {
         !doctor(&urls[0]).contains("old data aside")
     })
     .await;
@@ -128,7 +126,7 @@ async fn member_with_a_hash_mismatch_sets_its_data_aside_before_rebuilding() {
 #[tokio::test]
 async fn wal_bit_flip_loses_nothing_after_clean_shutdown_or_idle_checkpoint() {
     for is_clean_stop in [true, false] {
-        let mut cluster = Cluster::start(&binary(), 1, &[]).expect("it starts");
+        let mut cluster = Cluster::start(&binary(), 1, &[]).unwrap();
         let url = cluster.members[0].client_url.clone();
         let dir = cluster.members[0].dir.clone();
 
@@ -136,11 +134,11 @@ async fn wal_bit_flip_loses_nothing_after_clean_shutdown_or_idle_checkpoint() {
         if is_clean_stop {
             stop(&mut cluster, 0);
         } else {
-            eventually_async(LONG_TIMEOUT, "a checkpoint", async || {
+            eventually_async(LONG_TIMEOUT, "a checkpoint is written", async || {
                 !checkpoint_files(&dir, "manifest").is_empty()
             })
             .await;
-            cluster.kill(0).expect("it dies");
+            cluster.kill(0).unwrap();
         }
 
         flip_wal_value(&dir, "key-10");
@@ -151,7 +149,7 @@ async fn wal_bit_flip_loses_nothing_after_clean_shutdown_or_idle_checkpoint() {
 
 #[tokio::test]
 async fn first_member_to_stop_needs_no_snapshot_after_a_cluster_restart() {
-    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("it starts");
+    let mut cluster = Cluster::start(&binary(), 3, &[]).unwrap();
     let urls = cluster.endpoints();
     move_leader(&urls, 2).await;
 
@@ -162,7 +160,7 @@ async fn first_member_to_stop_needs_no_snapshot_after_a_cluster_restart() {
 
     start(&mut cluster, &[0, 1, 2]);
     assert_eq!(keys_with_prefix(&urls[0], "key/").await.len(), 10);
-    assert!(!cluster.log(0).expect("its log").contains("snapshot installed"));
+    assert!(!cluster.log(0).unwrap().contains("snapshot installed"));
 }
 
 #[tokio::test]
@@ -185,50 +183,50 @@ async fn doctor_reports_an_empty_cluster_beside_a_restored_member() {
 
 #[tokio::test]
 async fn vote_request_halts_a_wiped_bootstrap_member_unless_forced() {
-    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("it starts");
+    let mut cluster = Cluster::start(&binary(), 1, &[]).unwrap();
     let url = cluster.members[0].client_url.clone();
 
-    let second = cluster.add().expect("ports");
+    let second = cluster.add().unwrap();
     let peer_ur_ls = vec![cluster.members[second].peer_url.clone()];
     let add = pb::MemberAddRequest { peer_ur_ls, is_learner: false };
-    bounded(ClusterClient::new(channel(&url)).member_add(add)).await.expect("it is added");
-    cluster.join(second, &[0]).expect("it joins");
+    bounded(ClusterClient::new(channel(&url)).member_add(add)).await.unwrap();
+    cluster.join(second, &[0]).unwrap();
     move_leader(&cluster.endpoints(), 0).await;
 
     wipe(&mut cluster, &[0]);
-    cluster.spawn(0).expect("it starts");
-    cluster.wait_exit(0, LONG_TIMEOUT).expect("it is ours").expect("it halts");
+    cluster.spawn(0).unwrap();
+    cluster.wait_exit(0, LONG_TIMEOUT).unwrap().expect("member should halt");
     wait_logged(&cluster, 0, &["by its log it is the only voter"]);
 
     // The operator picks this history, and the choice persists across restarts without the flag.
-    cluster.spawn_with(0, &["--force-new-cluster"]).expect("it starts");
-    cluster.wait_ready(0, LONG_TIMEOUT).expect("it serves");
+    cluster.spawn_with(0, &["--force-new-cluster"]).unwrap();
+    cluster.wait_ready(0, LONG_TIMEOUT).unwrap();
 
     stop(&mut cluster, 0);
     start(&mut cluster, &[0]);
     wait_logged(&cluster, 0, &["peer became active"]);
     let three_campaigns = std::time::Duration::from_secs(6);
-    assert_eq!(cluster.wait_exit(0, three_campaigns).expect("it is ours"), None);
+    assert_eq!(cluster.wait_exit(0, three_campaigns).unwrap(), None);
 }
 
 #[tokio::test]
 async fn member_serves_after_rebuilding_from_a_wiped_majority() {
     // If the two histories have different terms, the member halts instead.
     for _ in 0..10 {
-        let mut cluster = Cluster::start(&binary(), 3, &[]).expect("it starts");
+        let mut cluster = Cluster::start(&binary(), 3, &[]).unwrap();
         let urls = cluster.endpoints();
         put_keys(&urls[2], "first", 5).await;
-        let term = status(&urls[2]).await.expect("it serves").raft_term;
-        cluster.kill(2).expect("it dies");
+        let term = status(&urls[2]).await.unwrap().raft_term;
+        cluster.kill(2).unwrap();
 
         wipe(&mut cluster, &[0, 1]);
         start(&mut cluster, &[0, 1]);
         put_keys(&urls[0], "second", 30).await;
-        if status(&urls[0]).await.expect("it serves").raft_term != term {
+        if status(&urls[0]).await.unwrap().raft_term != term {
             continue;
         }
 
-        cluster.spawn(2).expect("it starts");
+        cluster.spawn(2).unwrap();
         wait_logged(&cluster, 2, &["set the old files aside", "snapshot installed"]);
         wait_state(&urls[2], "serving").await;
         assert_eq!(keys_with_prefix(&urls[2], "second/").await.len(), 30);
@@ -239,15 +237,17 @@ async fn member_serves_after_rebuilding_from_a_wiped_majority() {
 
 #[tokio::test]
 async fn rejected_startup_sets_nothing_aside() {
-    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("it starts");
+    let mut cluster = Cluster::start(&binary(), 3, &[]).unwrap();
     let dir = cluster.members[0].dir.clone();
     move_leader(&cluster.endpoints(), 1).await;
     put_keys(&cluster.members[0].client_url, "key", 3).await;
 
     stop(&mut cluster, 0);
-    let newest =
-        checkpoint_files(&dir, "manifest").into_iter().max().expect("a checkpoint at the stop");
-    fs::write(newest, "garbage").expect("it is ours");
+    let newest = checkpoint_files(&dir, "manifest")
+        .into_iter()
+        .max()
+        .expect("shutdown should write a checkpoint");
+    fs::write(newest, "garbage").unwrap();
 
     assert_start_fails(&mut cluster, 0, &["--force-new-cluster"], "--force-new-cluster");
     assert!(!dir.join("set-aside").exists());

@@ -36,15 +36,15 @@ enum StateHash {
 async fn alter(member_dir: &Path, key: &str, value: &str, state_hash: StateHash) {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::blocking());
     let dir = member_dir.join("member").join("runs");
-    let newest = Manifest::sequences(&*disk, &dir).await.expect("a directory of data files")[0];
-    let mut manifest = Manifest::load(&*disk, &dir, newest).await.expect("a manifest");
+    let newest = Manifest::sequences(&*disk, &dir).await.unwrap()[0];
+    let mut manifest = Manifest::load(&*disk, &dir, newest).await.unwrap();
 
     let mut altered = 0;
     for meta in &mut manifest.files {
-        let file = DataFile::open(&*disk, &dir, meta.id).await.expect("a listed file");
+        let file = DataFile::open(&*disk, &dir, meta.id).await.unwrap();
         let mut scan = file.scan();
         let mut records = Vec::new();
-        while let Some(stored) = scan.next().await.expect("it verifies") {
+        while let Some(stored) = scan.next().await.unwrap() {
             records.push(stored.record);
         }
 
@@ -58,38 +58,38 @@ async fn alter(member_dir: &Path, key: &str, value: &str, state_hash: StateHash)
         manifest.next_file += 1;
         let written =
             write_file(&disk, &dir, (id, file.format()), records.into_iter(), |_, _| {}).await;
-        let written = written.expect("there is space").expect("there are records");
+        let written = written.unwrap().unwrap();
         *meta = DataFileMeta { live_bytes: meta.live_bytes, ..written };
     }
-    assert_eq!(altered, 1, "{key} stands in the checkpoint");
+    assert_eq!(altered, 1, "{key} should be in the checkpoint");
 
     manifest.sequence += 1;
-    assert!(manifest.section(HASH).is_some(), "the manifest holds a hash");
+    assert!(manifest.section(HASH).is_some(), "manifest should contain a state hash");
     if state_hash == StateHash::Remove {
         manifest.sections.retain(|(name, _)| name != HASH);
     }
-    manifest.store(&*disk, &dir).await.expect("there is space");
+    manifest.store(&*disk, &dir).await.unwrap();
 }
 
 /// Starts three members. Each has a checkpoint that contains the key `kept`.
 async fn start_with_checkpoints(flags: &[&str]) -> Cluster {
     let flags = [&FLAGS, flags].concat();
-    let cluster = Cluster::start(&binary(), 3, &flags).expect("three members start");
+    let cluster = Cluster::start(&binary(), 3, &flags).unwrap();
     let urls = cluster.endpoints();
-    assert!(wait_writable(&urls[0], TIMEOUT).await, "a fresh cluster takes writes");
+    assert!(wait_writable(&urls[0], TIMEOUT).await, "cluster should accept writes");
 
-    put(&urls[0], "kept", "true").await.expect("a put");
+    put(&urls[0], "kept", "true").await.unwrap();
     for number in 0..200 {
-        put(&urls[number % 3], &format!("other/{number}"), "value").await.expect("a put");
+        put(&urls[number % 3], &format!("other/{number}"), "value").await.unwrap();
     }
     cluster
 }
 
 /// Kills a member, and waits until the others have a leader again.
 async fn take_down(cluster: &mut Cluster, member: usize) {
-    cluster.kill(member).expect("the member dies");
+    cluster.kill(member).unwrap();
     let other = &cluster.endpoints()[(member + 1) % 3];
-    assert!(wait_writable(other, TIMEOUT).await, "two members of three take writes");
+    assert!(wait_writable(other, TIMEOUT).await, "quorum should accept writes");
 }
 
 async fn read(url: &str, serializable: bool) -> Result<Bytes, Status> {
@@ -111,32 +111,32 @@ async fn heal(cluster: &Cluster, corrupt: usize) -> Vec<Result<Bytes, Status>> {
     let begin = Instant::now();
     let mut responses = Vec::new();
     for number in 0.. {
-        put(others[number % 2], &format!("meanwhile/{number}"), "x").await.expect("they go on");
+        put(others[number % 2], &format!("meanwhile/{number}"), "x").await.unwrap();
         responses.push(read(&urls[corrupt], true).await);
 
-        let log = cluster.log(corrupt).expect("the member writes a log");
+        let log = cluster.log(corrupt).unwrap();
         if log.contains("the state of this member is trusted") {
             assert!(log.contains("rebuilding the state from another member"), "{log}");
             break;
         }
-        assert!(begin.elapsed() < TIMEOUT, "not healed:\n{log}");
+        assert!(begin.elapsed() < TIMEOUT, "member was not repaired:\n{log}");
     }
     println!("healed after {:?}, {} responses", begin.elapsed(), responses.len());
 
-    assert!(wait_writable(&urls[corrupt], TIMEOUT).await, "it catches up");
-    let response = put(&urls[corrupt], "after", "x").await.expect("it takes writes again");
-    let revision = response.header.expect("a response has a header").revision;
-    assert_eq!(read(&urls[corrupt], false).await.expect("it serves again"), "true");
+    assert!(wait_writable(&urls[corrupt], TIMEOUT).await, "member should catch up");
+    let response = put(&urls[corrupt], "after", "x").await.unwrap();
+    let revision = response.header.unwrap().revision;
+    assert_eq!(read(&urls[corrupt], false).await.unwrap(), "true");
 
     // HashKV is local, so that member has to apply the put first.
-    read(others[0], false).await.expect("a linearizable read");
-    let right = hash_kv(others[0], revision).await.expect("a hash");
-    eventually_async(TIMEOUT, "the states are equal", async || {
+    read(others[0], false).await.unwrap();
+    let right = hash_kv(others[0], revision).await.unwrap();
+    eventually_async(TIMEOUT, "the hashes match", async || {
         hash_kv(&urls[corrupt], revision).await.ok() == Some(right)
     })
     .await;
 
-    assert!((0..3).all(|index| cluster.is_running(index)), "nobody stopped");
+    assert!((0..3).all(|index| cluster.is_running(index)), "all members should be running");
     responses
 }
 
@@ -155,7 +155,7 @@ async fn divergent_member_is_detected_and_rebuilt() {
     take_down(&mut cluster, 2).await;
     alter(&cluster.members[2].dir, "kept", "bent", StateHash::Remove).await;
 
-    cluster.spawn(2).expect("the member starts");
+    cluster.spawn(2).unwrap();
     let responses = heal(&cluster, 2).await;
 
     // Once the corruption is detected, the member returns no data until it is repaired.
@@ -169,10 +169,10 @@ async fn divergent_member_is_detected_and_rebuilt() {
     assert!(!responses.iter().any(is_data_loss), "{responses:?}");
 
     // The rebuilt state is durable, so it survives a kill.
-    cluster.kill(2).expect("the member dies");
-    cluster.spawn(2).expect("the member starts again");
-    cluster.wait_ready(2, TIMEOUT).expect("the member serves again");
-    assert_eq!(read(&cluster.endpoints()[2], false).await.expect("it serves"), "true");
+    cluster.kill(2).unwrap();
+    cluster.spawn(2).unwrap();
+    cluster.wait_ready(2, TIMEOUT).unwrap();
+    assert_eq!(read(&cluster.endpoints()[2], false).await.unwrap(), "true");
 }
 
 #[tokio::test]
@@ -181,7 +181,7 @@ async fn a_checkpoint_that_differs_from_its_state_hash_is_never_served() {
     take_down(&mut cluster, 1).await;
     alter(&cluster.members[1].dir, "kept", "bent", StateHash::Keep).await;
 
-    cluster.spawn(1).expect("the member starts");
+    cluster.spawn(1).unwrap();
     let responses = heal(&cluster, 1).await;
     assert!(!responses.iter().any(is_altered), "{responses:?}");
 }
@@ -192,7 +192,7 @@ async fn initial_corrupt_check_prevents_serving_divergent_data() {
     take_down(&mut cluster, 0).await;
     alter(&cluster.members[0].dir, "kept", "bent", StateHash::Remove).await;
 
-    cluster.spawn(0).expect("the member starts");
+    cluster.spawn(0).unwrap();
     let responses = heal(&cluster, 0).await;
     assert!(!responses.iter().any(is_altered), "{responses:?}");
 }
@@ -201,11 +201,11 @@ async fn initial_corrupt_check_prevents_serving_divergent_data() {
 async fn corrupt_alarm_is_raised_without_rebuild_if_no_majority_agrees() {
     let mut cluster = start_with_checkpoints(&[]).await;
     for (member, value) in [(1, "bent"), (2, "warp")] {
-        cluster.kill(member).expect("the member dies");
+        cluster.kill(member).unwrap();
         alter(&cluster.members[member].dir, "kept", value, StateHash::Remove).await;
     }
     for member in [1, 2] {
-        cluster.spawn(member).expect("the member starts");
+        cluster.spawn(member).unwrap();
     }
 
     let urls = cluster.endpoints();
@@ -216,17 +216,17 @@ async fn corrupt_alarm_is_raised_without_rebuild_if_no_majority_agrees() {
         }
     })
     .await
-    .expect("an alarm is raised");
+    .expect("CORRUPT alarm should be raised");
     assert_eq!(refused.message(), "etcdserver: corrupt cluster");
 
     let list = pb::AlarmRequest { action: AlarmAction::Get.into(), ..Default::default() };
     let mut client = MaintenanceClient::new(channel(&urls[0]));
-    let alarms = bounded(client.alarm(list)).await.expect("alarms always get a response").alarms;
+    let alarms = bounded(client.alarm(list)).await.unwrap().alarms;
     assert_eq!(alarms, [pb::AlarmMember { member_id: 0, alarm: pb::AlarmType::Corrupt.into() }]);
 
     for member in 0..3 {
-        assert!(cluster.is_running(member), "nobody stopped");
-        let log = cluster.log(member).expect("the member writes a log");
+        assert!(cluster.is_running(member), "all members should be running");
+        let log = cluster.log(member).unwrap();
         assert!(!log.contains("rebuilding"), "{log}");
     }
 }

@@ -41,9 +41,9 @@ impl Member {
     }
 
     fn start_with(certificates: Option<&Certificates>, more_flags: &[&str]) -> Member {
-        detcd_env::descriptors::raise_limit().expect("this process needs more");
-        let ports = free_ports(2).expect("ports");
-        let mut cluster = Cluster::prepare(&binary(), 1, more_flags).expect("ports");
+        detcd_env::descriptors::raise_limit().expect("failed to raise the descriptor limit");
+        let ports = free_ports(2).unwrap();
+        let mut cluster = Cluster::prepare(&binary(), 1, more_flags).unwrap();
         let mut url = cluster.endpoints().remove(0);
         let metrics_url = format!("http://127.0.0.1:{}", ports[0]);
 
@@ -64,17 +64,18 @@ impl Member {
         }
 
         let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-        cluster.spawn_with(0, &flags).expect("it starts");
-        cluster.wait_ready(0, TIMEOUT).expect("it serves");
+        cluster.spawn_with(0, &flags).unwrap();
+        cluster.wait_ready(0, TIMEOUT).unwrap();
         Member { cluster, url, metrics_url }
     }
 
     /// Returns resident memory excluding file-backed pages, which the kernel may evict at any time.
     fn anonymous_bytes(&self) -> f64 {
         let path = format!("/proc/{}/status", self.cluster.pids()[0]);
-        let status = std::fs::read_to_string(path).expect("it runs");
-        let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("Linux");
-        1024.0 * line.trim_end_matches("kB").trim().parse::<f64>().expect("a number")
+        let status = std::fs::read_to_string(path).unwrap();
+        let line =
+            status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("requires Linux");
+        1024.0 * line.trim_end_matches("kB").trim().parse::<f64>().unwrap()
     }
 
     /// Waits for memory usage to stabilize and returns it.
@@ -130,10 +131,10 @@ impl Member {
         let request = format!(
             "POST /v3/{path} HTTP/1.1\r\nhost: x\r\ncontent-length: {length}\r\n\r\n{body}"
         );
-        stream.write_all(request.as_bytes()).await.expect("it reads");
+        stream.write_all(request.as_bytes()).await.unwrap();
 
         let mut status = [0; 12];
-        stream.read_exact(&mut status).await.expect("it responds");
+        stream.read_exact(&mut status).await.unwrap();
         assert_eq!(&status, b"HTTP/1.1 200");
         stream
     }
@@ -164,11 +165,11 @@ async fn connection_charge_matches_cost() {
 
 #[tokio::test]
 async fn tls_connection_charge_matches_cost() {
-    let certificates = Certificates::new().expect("certificates");
+    let certificates = Certificates::new().unwrap();
     let member = Member::start(Some(&certificates));
     let endpoints = vec![member.url.clone()];
     let config = Config { endpoints, cacert: certificates.ca(), ..Config::default() };
-    member.check(960, async |_| Client::connect(config.clone()).await.expect("it serves")).await;
+    member.check(960, async |_| Client::connect(config.clone()).await.unwrap()).await;
 }
 
 #[tokio::test]
@@ -192,7 +193,7 @@ async fn fast_path_put_charge_matches_cost() {
     // A put uses the most memory inside its handler. Hold it there by adding a second voter that
     // never starts.
     let add = ["member", "add", "absent", "--peer-urls=http://127.0.0.1:1"];
-    assert!(harness::detcdctl(&member.url).args(add).output().expect("it runs").status.success());
+    assert!(harness::detcdctl(&member.url).args(add).output().unwrap().status.success());
 
     let puts = call_frames("KV/Put", 100, b"\0\0\0\0\x03\x0a\x01k");
     member.check(60, async |_| send(http2(&member.url, false).await, &puts).await).await;

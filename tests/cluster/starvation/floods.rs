@@ -73,7 +73,7 @@ async fn bodyless_request_flood_is_limited_and_attributed_to_its_client() {
     target.shows("detcd_client_limited{action=\"evicted\",client=\"stranger:127.0.0.2\"} 1").await;
     target.shows("detcd_client_limited{action=\"refused\",client=\"address:127.0.0.2\"} 1").await;
 
-    let log = target.cluster.log(target.member).expect("it has a log");
+    let log = target.cluster.log(target.member).unwrap();
     assert!(log.contains("\"client\":\"stranger:127.0.0.2\""), "{log}");
 }
 
@@ -87,21 +87,21 @@ async fn idle_connections_do_not_block_probes_or_clients() {
 
 #[tokio::test]
 async fn idle_connections_to_the_peer_port_do_not_block_peers() {
-    let certificates = Certificates::new().expect("certificates");
+    let certificates = Certificates::new().unwrap();
     let flags = certificates.peer_flags();
     let more = ["--peer-client-cert-auth", "--heartbeat-interval=300", "--election-timeout=3000"];
     let flags: Vec<&str> = flags.iter().map(String::as_str).chain(more).collect();
 
-    let mut cluster = Cluster::prepare(&binary(), 3, &flags).expect("ports are free");
+    let mut cluster = Cluster::prepare(&binary(), 3, &flags).unwrap();
     for member in &mut cluster.members {
         member.peer_url = member.peer_url.replace("http:", "https:");
         member.launcher = with_few_descriptors();
     }
 
     let urls = cluster.endpoints();
-    cluster.spawn(0).expect("it starts");
-    cluster.spawn(1).expect("it starts");
-    leader(&urls[..2], TIMEOUT).await.expect("a leader");
+    cluster.spawn(0).unwrap();
+    cluster.spawn(1).unwrap();
+    leader(&urls[..2], TIMEOUT).await.unwrap();
 
     // Reconnect whenever the member closes a connection.
     let keep_silent = async |url: String| {
@@ -114,12 +114,12 @@ async fn idle_connections_to_the_peer_port_do_not_block_peers() {
     let silent = tokio::spawn(join_all(peers.cycle().take(2 * size(150, 600)).map(keep_silent)));
     sleep(Duration::from_millis(500)).await;
 
-    cluster.spawn(2).expect("it starts");
+    cluster.spawn(2).unwrap();
     retry_async(WAIT, async || put(&urls[2], "joined", "").await)
         .await
-        .expect("the third member joins");
-    status(&urls[2]).await.expect("it reports its status");
-    assert!(!silent.is_finished(), "the silent connections have ended with a panic");
+        .expect("third member should join");
+    status(&urls[2]).await.unwrap();
+    assert!(!silent.is_finished(), "the idle connection task panicked");
 }
 
 #[tokio::test]
@@ -154,9 +154,9 @@ async fn unread_metrics_and_bogus_api_versions_use_bounded_memory() {
         let mut kv = KvClient::new(greedy::channel(&target.url));
         for minor in 0..100 {
             let mut request = Request::new(get_request("k", true));
-            let version = format!("3.{minor}").parse().expect("ASCII");
+            let version = format!("3.{minor}").parse().unwrap();
             request.metadata_mut().insert("client-api-version", version);
-            bounded(kv.range(request)).await.expect("any version is served");
+            bounded(kv.range(request)).await.expect("any API version should be accepted");
         }
 
         let pages = async |url| send(http2(url, false).await, &frames).await;
@@ -176,23 +176,23 @@ async fn transactions_of_empty_operations_are_not_decoded() {
     // In protobuf, these two bytes are an empty operation in the field `success`.
     let txn = b"\x12\0".repeat(1_000_000);
     let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::best());
-    gzip.write_all(&txn).expect("it is in memory");
-    let bodies = [message(false, &txn), message(true, &gzip.finish().expect("it is in memory"))];
+    gzip.write_all(&txn).unwrap();
+    let bodies = [message(false, &txn), message(true, &gzip.finish().unwrap())];
 
     // This client obeys flow control, because later connections begin with small windows.
     let call = async |body: &Vec<u8>| {
         let stream = TokioIo::new(connect(&target.url).await);
-        let (mut client, connection) =
-            handshake(TokioExecutor::new(), stream).await.expect("it speaks HTTP/2");
+        let (mut client, connection) = handshake(TokioExecutor::new(), stream).await.unwrap();
         tokio::spawn(connection);
 
         let request = hyper::Request::post(format!("{}/etcdserverpb.KV/Txn", target.url))
             .header("content-type", "application/grpc")
             .header("grpc-encoding", "gzip")
             .body(Full::<Bytes>::from(body.clone()));
-        let response = client.send_request(request.expect("a valid request")).await;
-        let response = response.expect("a response");
-        let status = Status::from_header_map(response.headers()).expect("a refusal");
+        let response = client.send_request(request.unwrap()).await;
+        let response = response.unwrap();
+        let status =
+            Status::from_header_map(response.headers()).expect("a request should be rejected");
         assert!(status.message().contains("too many operations"), "{status:?}");
     };
     // These nested transactions have few commas, so counting commas does not find them.
@@ -202,7 +202,7 @@ async fn transactions_of_empty_operations_are_not_decoded() {
         let body = format!("{{\"success\":[{operations}{{}}]}}");
         let request = http::Request::post(&target.url, "/v3/kv/txn").body(body);
         let stream = connect(&target.url).await;
-        let response = request.send_async_on(stream).await.expect("a response");
+        let response = request.send_async_on(stream).await.unwrap();
         assert!(response.body.contains("too many operations"), "{response:?}");
     };
 
@@ -229,7 +229,9 @@ async fn invalid_or_canceled_logins_do_not_starve_a_valid_one() {
 
     let flood = async {
         for _ in 0..size(100, 1000) {
-            login("root".into(), Duration::from_millis(5)).await.expect_err("it takes a second");
+            login("root".into(), Duration::from_millis(5))
+                .await
+                .expect_err("login should time out");
         }
 
         let threads = usage::threads(&target.cluster.pids()[target.member..=target.member]).len();
@@ -248,12 +250,12 @@ async fn invalid_or_canceled_logins_do_not_starve_a_valid_one() {
         let real = bounded(auth.authenticate(pb::AuthenticateRequest { name, password }));
         let mut before = std::pin::pin!(wrong.take_until(real));
         let count = before.as_mut().count().await;
-        assert!(count < 100, "{count} wrong logins came first");
+        assert!(count < 100, "{count} invalid logins completed first");
         assert!(before.is_stopped());
     };
     target.withstands(flood).await;
 
-    let log = target.cluster.log(target.member).expect("it has a log");
+    let log = target.cluster.log(target.member).unwrap();
     assert!(log.len() < 100_000, "{} bytes", log.len());
 }
 
@@ -264,7 +266,7 @@ async fn concurrent_large_reads_are_queued_and_all_succeed() {
         KvClient::new(greedy::channel(&target.url)).max_decoding_message_size(usize::MAX);
     for key in 0..20 {
         let put = put_request(&format!("long/{key}"), &"v".repeat(1 << 20));
-        bounded(greedy.put(put)).await.expect("a put");
+        bounded(greedy.put(put)).await.unwrap();
     }
 
     let all = pb::RangeRequest { range_end: "long0".into(), ..get_request("long/", false) };
@@ -284,7 +286,7 @@ async fn concurrent_large_reads_are_queued_and_all_succeed() {
 
     let flood = async {
         let open = send(http2(&target.url, true).await, &frames).await;
-        assert_eq!(bounded(kv(&target.url).range(all.clone())).await.expect("a read").count, 20);
+        assert_eq!(bounded(kv(&target.url).range(all.clone())).await.unwrap().count, 20);
         open
     };
     target.withstands(flood).await;
@@ -297,7 +299,7 @@ async fn concurrent_large_writes_are_queued_instead_of_rejected() {
     let connections: Vec<_> =
         (0..40).map(|_| KvClient::new(greedy::channel(&target.url))).collect();
     for connection in &connections {
-        bounded(connection.clone().range(get_request("k", true))).await.expect("it connects");
+        bounded(connection.clone().range(get_request("k", true))).await.unwrap();
     }
 
     // These puts are replicated and then fail on the missing lease. Storing them would take half a
@@ -306,16 +308,16 @@ async fn concurrent_large_writes_are_queued_instead_of_rejected() {
     let write = async |writer: usize| connections[writer % 40].clone().put(request.clone()).await;
 
     // In a debug build the writers are slower than the member, so give them a head start.
-    target.cluster.freeze(target.member).expect("a signal");
+    target.cluster.freeze(target.member).unwrap();
     let thaw = async {
         sleep(Duration::from_secs(1)).await;
-        target.cluster.signal(target.member, "-CONT").expect("a signal");
+        target.cluster.signal(target.member, "-CONT").unwrap();
     };
     let (results, ()) = tokio::join!(join_all((0..200).map(write)), thaw);
 
     let errors = results.into_iter().filter_map(Result::err);
     let limited = Vec::from_iter(errors.filter(|error| error.code() != Code::NotFound));
-    assert!(limited.is_empty(), "{} have failed, the first with {:?}", limited.len(), limited[0]);
+    assert!(limited.is_empty(), "{} writes failed, the first with {:?}", limited.len(), limited[0]);
 
     let metrics = http::get_async(&target.probes, "/metrics").await.body;
     assert!(metrics.contains("detcd_limited_total{action=\"refused\"} 0\n"), "{metrics}");
@@ -331,7 +333,7 @@ async fn watch_streams_release_large_events_and_canceled_watchers() {
         let requests = requests.into_iter().map(|it| pb::WatchRequest { request_union: Some(it) });
         let requests = stream::iter(requests).chain(stream::pending());
         let mut responses =
-            bounded(WatchClient::new(channel.clone()).watch(requests)).await.expect("a stream");
+            bounded(WatchClient::new(channel.clone()).watch(requests)).await.unwrap();
         assert_eq!(responses.by_ref().take(count).count().await, count);
         responses
     };
@@ -353,11 +355,11 @@ async fn watch_streams_release_large_events_and_canceled_watchers() {
         }
 
         let mut long = join_all((0..300).map(|_| watch(vec![create("long", 1)]))).await;
-        bounded(greedy.put(put_request("long", &"v".repeat(1 << 20)))).await.expect("a put");
+        bounded(greedy.put(put_request("long", &"v".repeat(1 << 20)))).await.unwrap();
         let mut events: stream::FuturesUnordered<_> =
             long.iter_mut().map(tonic::Streaming::message).collect();
         while let Some(event) = events.next().await {
-            assert_eq!(event.expect("it stays open").map(|it| it.events.len()), Some(1));
+            assert_eq!(event.expect("stream should stay open").map(|it| it.events.len()), Some(1));
         }
     };
     target.withstands(flood).await;
@@ -375,20 +377,19 @@ async fn rate_limited_user_gets_a_retry_hint_and_others_are_unaffected() {
         password: password.clone(),
         ..Default::default()
     };
-    auth.user_add(add).await.expect("a new user");
+    auth.user_add(add).await.unwrap();
     let grant = pb::AuthUserGrantRoleRequest { user: name.clone(), role: "root".into() };
-    auth.user_grant_role(grant).await.expect("the role of root always exists");
+    auth.user_grant_role(grant).await.unwrap();
 
     target.token = Some(enable_auth(&target.url).await);
     let token = bounded(auth.authenticate(pb::AuthenticateRequest { name, password })).await;
-    let token = Some(token.expect("the right password").token);
+    let token = Some(token.unwrap().token);
 
     let create = pb::WatchCreateRequest { key: "k".into(), ..Default::default() };
     let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let creates = signed(token.as_deref(), stream::iter(vec![create; 3]).chain(stream::pending()));
     let watch = bounded(WatchClient::new(channel(&target.url)).watch(creates)).await;
-    let reasons =
-        watch.expect("a stream").take(3).map(|reply| reply.expect("a reply").cancel_reason);
+    let reasons = watch.unwrap().take(3).map(|reply| reply.unwrap().cancel_reason);
     let reasons: Vec<String> = reasons.collect().await;
     assert!(reasons[..2] == ["", ""] && reasons[2].ends_with("too many requests"), "{reasons:?}");
 
@@ -396,15 +397,16 @@ async fn rate_limited_user_gets_a_retry_hint_and_others_are_unaffected() {
     let read =
         async |_| greedy.clone().range(signed(token.as_deref(), get_request("k", true))).await;
     let reads = target.withstands(join_all((0..200).map(read))).await;
-    let refusal = reads.iter().find_map(|read| read.as_ref().err()).expect("one is refused");
+    let refusal =
+        reads.iter().find_map(|read| read.as_ref().err()).expect("a request should be rejected");
     assert_eq!(
         (refusal.code(), refusal.message()),
         (Code::ResourceExhausted, "etcdserver: too many requests")
     );
 
     let hint = refusal.metadata().get("grpc-retry-pushback-ms").and_then(|ms| ms.to_str().ok());
-    sleep(Duration::from_millis(hint.and_then(|ms| ms.parse().ok()).expect("a hint"))).await;
+    sleep(Duration::from_millis(hint.and_then(|ms| ms.parse().ok()).unwrap())).await;
     sleep(Duration::from_millis(200)).await;
-    read(0).await.expect("its time has come");
+    read(0).await.expect("retry after the backoff should succeed");
     target.shows("detcd_client_limited{action=\"refused\",client=\"user:ann\"} 1").await;
 }

@@ -29,20 +29,20 @@ pub(super) fn size(usual: usize, full: usize) -> usize {
 
 /// A TCP socket with the address of the greedy client.
 pub(super) fn socket() -> TcpSocket {
-    let socket = TcpSocket::new_v4().expect("a descriptor is free");
-    socket.bind(SocketAddr::new(ADDRESS, 0)).expect("all of 127/8 is loopback");
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(SocketAddr::new(ADDRESS, 0)).expect("all of 127/8 should be loopback");
     socket
 }
 
 /// Opens a TCP connection from the address of the greedy client.
 pub(super) async fn connect(url: &str) -> TcpStream {
     let address = url.rsplit('/').next().and_then(|address| address.parse().ok());
-    socket().connect(address.expect("an address")).await.expect("it listens")
+    socket().connect(address.unwrap()).await.unwrap()
 }
 
 /// A gRPC channel from the address of the greedy client.
 pub(super) fn channel(url: &str) -> Channel {
-    let endpoint = Endpoint::from_shared(url.to_string()).expect("an address of a member");
+    let endpoint = Endpoint::from_shared(url.to_string()).unwrap();
     endpoint.local_address(Some(ADDRESS)).connect_lazy()
 }
 
@@ -83,10 +83,10 @@ pub(super) async fn http2(url: &str, completes_call: bool) -> TcpStream {
         sent.extend(frame(DATA, END_STREAM, 1, &[0; 5]));
     }
 
-    stream.write_all(&sent).await.expect("it reads");
+    stream.write_all(&sent).await.unwrap();
 
     if completes_call {
-        until(&mut stream, HEADERS).await.expect("it responds");
+        until(&mut stream, HEADERS).await.unwrap();
     }
     stream
 }
@@ -115,6 +115,6 @@ pub(super) async fn send(mut stream: TcpStream, frames: &[u8]) -> TcpStream {
         writing.write_all(&frame(PING, 0, 0, &[0; 8])).await
     };
     let both = async { tokio::join!(write, until(&mut reading, PING)) };
-    let _closed = tokio::time::timeout(6 * CALL_MAX, both).await.expect("the server reads on");
+    let _closed = tokio::time::timeout(6 * CALL_MAX, both).await.expect("server stopped reading");
     stream
 }

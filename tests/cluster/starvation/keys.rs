@@ -40,5 +40,5 @@ pub(super) async fn put_keys(
     key_bytes: usize,
     value_bytes: usize,
 ) {
-    try_put_keys(url, prefix, count, key_bytes, value_bytes).await.expect("they fit");
+    try_put_keys(url, prefix, count, key_bytes, value_bytes).await.unwrap();
 }

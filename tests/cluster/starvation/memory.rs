@@ -21,23 +21,23 @@ fn deletion(prefix: &str, prev_kv: bool) -> pb::DeleteRangeRequest {
 }
 
 async fn start() -> (Cluster, String, Client) {
-    let cluster = Cluster::start(&binary(), 1, &[LITTLE_MEMORY]).expect("it starts");
+    let cluster = Cluster::start(&binary(), 1, &[LITTLE_MEMORY]).unwrap();
     let url = cluster.endpoints().remove(0);
     let config = Config { command_timeout: TIMEOUT, ..Config::default() }.with_endpoint(&url);
-    (cluster, url, Client::connect(config).await.expect("it serves"))
+    (cluster, url, Client::connect(config).await.unwrap())
 }
 
 async fn watch(client: &Client, range: pb::RangeRequest, prev_kv: bool) -> Watch {
     let pb::RangeRequest { key, range_end, .. } = range;
     let create = pb::WatchCreateRequest { key, range_end, prev_kv, ..Default::default() };
-    let mut watch = client.watch(create).await.expect("a stream");
+    let mut watch = client.watch(create).await.unwrap();
     assert!(next(&mut watch).await.created);
     watch
 }
 
 async fn next(watch: &mut Watch) -> pb::WatchResponse {
-    let message = tokio::time::timeout(TIMEOUT, watch.message()).await.expect("it is not silent");
-    message.expect("no error").expect("no end")
+    let message = tokio::time::timeout(TIMEOUT, watch.message()).await.expect("timed out");
+    message.unwrap().expect("stream should stay open")
 }
 
 #[tokio::test]
@@ -46,7 +46,7 @@ async fn request_with_an_oversized_response_fails_without_side_effects() {
     put_keys(&url, "a/", 300, 0, 100_000).await;
 
     let page = client.call(pb::RangeRequest { limit: 120, ..prefix_request("a/") }).await;
-    assert_eq!(page.expect("it fits").kvs.len(), 120);
+    assert_eq!(page.unwrap().kvs.len(), 120);
 
     let operations = [
         Request::RequestPut(put_request("a/new", "")),
@@ -59,14 +59,14 @@ async fn request_with_an_oversized_response_fails_without_side_effects() {
         client.call(pb::TxnRequest { success, ..Default::default() }).await.err(),
     ];
     for refusal in refusals {
-        let text = refusal.expect("it can never fit").to_string();
+        let text = refusal.expect("response should exceed the memory limit").to_string();
         assert!(text.contains("needs 58 MiB") && text.contains("limit of 64 MiB"), "{text}");
     }
 
     let sort_target = pb::range_request::SortTarget::Value.into();
     let by_value = pb::RangeRequest { sort_target, keys_only: true, ..prefix_request("a/") };
-    assert!(client.call(by_value).await.is_err(), "sorting would hold all values");
-    assert_eq!(client.call(deletion("a/", false)).await.expect("a deletion").deleted, 300);
+    assert!(client.call(by_value).await.is_err(), "sorting by value should exceed the limit");
+    assert_eq!(client.call(deletion("a/", false)).await.unwrap().deleted, 300);
 }
 
 #[tokio::test]
@@ -77,9 +77,9 @@ async fn only_the_watcher_whose_events_can_never_fit_is_cancelled() {
     let mut of_all_keys = watch(&client, prefix_request("a/"), false).await;
     let mut of_one_value = watch(&client, get_request("a/7", false), true).await;
 
-    let deleted = client.call(deletion("a/", false)).await.expect("a deletion");
+    let deleted = client.call(deletion("a/", false)).await.unwrap();
     let cancelled = next(&mut of_all_values).await;
-    assert_eq!(cancelled.compact_revision, deleted.header.expect("a header").revision + 1);
+    assert_eq!(cancelled.compact_revision, deleted.header.unwrap().revision + 1);
     assert!(cancelled.canceled && cancelled.cancel_reason.contains("too large for the memory"));
     assert_eq!(next(&mut of_all_keys).await.events.len(), 300);
 
@@ -90,48 +90,49 @@ async fn only_the_watcher_whose_events_can_never_fit_is_cancelled() {
 #[tokio::test]
 async fn keys_that_outgrow_the_memory_raise_the_alarm_until_they_are_deleted_and_compacted() {
     let (mut cluster, url, mut client) = start().await;
-    let refusal = try_put_keys(&url, "a/", 3000, 10_000, 0).await.expect_err("they do not fit");
+    let refusal = try_put_keys(&url, "a/", 3000, 10_000, 0).await.expect_err("keys should not fit");
     assert_eq!(refusal.message(), "etcdserver: mvcc: database space exceeded");
     let cause = "outgrowing the memory limit";
-    eventually_async(LONG_TIMEOUT, cause, async || cluster.log(0).expect("a log").contains(cause))
-        .await;
+    eventually_async(LONG_TIMEOUT, cause, async || cluster.log(0).unwrap().contains(cause)).await;
 
-    cluster.kill(0).expect("a kill");
-    cluster.spawn(0).expect("it starts");
-    cluster.wait_ready(0, TIMEOUT).expect("it serves");
+    cluster.kill(0).unwrap();
+    cluster.spawn(0).unwrap();
+    cluster.wait_ready(0, TIMEOUT).unwrap();
     client.reconnect().await;
-    put(&url, "b", "").await.expect_err("the alarm stays");
+    put(&url, "b", "").await.expect_err("alarm should survive a restart");
 
-    let deleted = client.call(deletion("a/", false)).await.expect("a deletion");
-    let revision = deleted.header.expect("a header").revision;
-    client.call(pb::CompactionRequest { revision, physical: true }).await.expect("a compaction");
-    eventually_async(LONG_TIMEOUT, "writes work again", async || put(&url, "b", "").await.is_ok())
+    let deleted = client.call(deletion("a/", false)).await.unwrap();
+    let revision = deleted.header.unwrap().revision;
+    client.call(pb::CompactionRequest { revision, physical: true }).await.unwrap();
+    eventually_async(LONG_TIMEOUT, "writes resume", async || put(&url, "b", "").await.is_ok())
         .await;
 }
 
 #[tokio::test]
 async fn a_follower_whose_keys_do_not_fit_stops_and_names_a_limit_that_is_enough() {
-    let mut cluster = Cluster::prepare(&binary(), 3, &["--election-timeout=5000"]).expect("ports");
+    let mut cluster = Cluster::prepare(&binary(), 3, &["--election-timeout=5000"]).unwrap();
     for member in 0..2 {
-        cluster.spawn(member).expect("it starts");
+        cluster.spawn(member).unwrap();
     }
-    cluster.spawn_with(2, &[LITTLE_MEMORY]).expect("it starts");
+    cluster.spawn_with(2, &[LITTLE_MEMORY]).unwrap();
     for member in 0..3 {
-        cluster.wait_ready(member, TIMEOUT).expect("it serves");
+        cluster.wait_ready(member, TIMEOUT).unwrap();
     }
     let urls = cluster.endpoints();
     move_leader(&urls, 0).await;
 
     put_keys(&urls[0], "a/", 3200, 10_000, 0).await;
-    let exit = cluster.wait_exit(2, TIMEOUT).expect("it was started");
+    let exit = cluster.wait_exit(2, TIMEOUT).unwrap();
     assert!(exit.is_some_and(|status| status.code() == Some(1)), "{exit:?}");
 
-    let log = cluster.log(2).expect("a log");
-    let advice = log.split("a limit of at least ").nth(1).expect("it names the limit");
-    let mib: usize = advice.split(' ').next().and_then(|mib| mib.parse().ok()).expect("a number");
-    cluster.spawn_with(2, &[&format!("--memory-limit-bytes={}", mib << 20)]).expect("it starts");
-    eventually_async(LONG_TIMEOUT, "it serves", async || put(&urls[2], "b", "").await.is_ok())
-        .await;
+    let log = cluster.log(2).unwrap();
+    let advice = log.split("a limit of at least ").nth(1).expect("log should suggest a limit");
+    let mib: usize = advice.split(' ').next().and_then(|mib| mib.parse().ok()).unwrap();
+    cluster.spawn_with(2, &[&format!("--memory-limit-bytes={}", mib << 20)]).unwrap();
+    eventually_async(LONG_TIMEOUT, "the member serves requests", async || {
+        put(&urls[2], "b", "").await.is_ok()
+    })
+    .await;
 }
 
 /// Returns the peak RSS reported by the kernel, which includes any untracked memory.
@@ -146,7 +147,7 @@ async fn small_writes_do_not_load_all_values_into_memory() {
     let before = peak_mib(&cluster);
 
     // A restart reads each WAL segment in full, so segments must stay small too.
-    let segments = std::fs::read_dir(cluster.members[0].dir.join("member/wal")).expect("a log");
+    let segments = std::fs::read_dir(cluster.members[0].dir.join("member/wal")).unwrap();
     let segments =
         segments.flatten().filter(|file| file.path().extension() == Some("wal".as_ref()));
     let longest = segments.filter_map(|file| Some(file.metadata().ok()?.len())).max();
@@ -157,7 +158,7 @@ async fn small_writes_do_not_load_all_values_into_memory() {
         op(Request::RequestPut(put))
     });
     let mut txn = pb::TxnRequest { success: rewrites.collect(), ..Default::default() };
-    let refusal = client.call(txn.clone()).await.expect_err("it can never fit");
+    let refusal = client.call(txn.clone()).await.expect_err("write should exceed the memory limit");
     assert!(refusal.to_string().contains("the write is too large"), "{refusal}");
 
     txn.success.truncate(1);
@@ -171,7 +172,7 @@ async fn small_writes_do_not_load_all_values_into_memory() {
 
     // On a slow machine the request may time out but still be applied.
     let _may_time_out = client.call(txn).await;
-    eventually_async(LONG_TIMEOUT, "it is applied", async || {
+    eventually_async(LONG_TIMEOUT, "the transaction is applied", async || {
         let read = bounded(kv(&url).range(get_request("a/0", false))).await;
         read.is_ok_and(|read| read.kvs[0].version == 2)
     })

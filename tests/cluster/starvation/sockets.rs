@@ -27,8 +27,8 @@ impl Queues {
     fn of(url: &str) -> Queues {
         const ESTABLISHED: &str = "01";
 
-        let port: u16 = url.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port");
-        let table = std::fs::read_to_string("/proc/net/tcp").expect("Linux");
+        let port: u16 = url.rsplit(':').next().and_then(|port| port.parse().ok()).unwrap();
+        let table = std::fs::read_to_string("/proc/net/tcp").expect("requires Linux");
 
         // A row begins like `7: 0100007F:094B 0200007F:A3F2 01 0000FFCB:00000000`; see proc(5).
         let mut queues = Queues::default();
@@ -38,7 +38,7 @@ impl Queues {
                 continue;
             }
 
-            let bytes = usize::from_str_radix(&columns[4][..8], 16).expect("hexadecimal");
+            let bytes = usize::from_str_radix(&columns[4][..8], 16).unwrap();
             queues.longest = queues.longest.max(bytes);
             if columns[3] != ESTABLISHED {
                 queues.closed += bytes;
@@ -56,22 +56,22 @@ async fn begin_call(url: &str, path: &str, body: &str) -> TcpStream {
 
     // A small receive buffer makes the member's send buffer fill up sooner.
     let socket = greedy::socket();
-    socket.set_recv_buffer_size(8 << 10).expect("any size is allowed");
-    let address = url.trim_start_matches("http://").parse().expect("an address");
-    let mut stream = socket.connect(address).await.expect("it listens");
-    stream.write_all(request.as_bytes()).await.expect("it reads");
+    socket.set_recv_buffer_size(8 << 10).unwrap();
+    let address = url.trim_start_matches("http://").parse().unwrap();
+    let mut stream = socket.connect(address).await.unwrap();
+    stream.write_all(request.as_bytes()).await.unwrap();
 
     let mut status = [0; 12];
-    stream.read_exact(&mut status).await.expect("it responds");
+    stream.read_exact(&mut status).await.unwrap();
     assert_eq!(String::from_utf8_lossy(&status), "HTTP/1.1 200");
     stream
 }
 
 /// Starts a member with little memory, and returns it with its URL.
 fn start() -> (Cluster, String) {
-    detcd_env::descriptors::raise_limit().expect("this process needs more");
+    detcd_env::descriptors::raise_limit().expect("failed to raise the descriptor limit");
     let limit = format!("--memory-limit-bytes={LIMIT_BYTES}");
-    let cluster = Cluster::start(&binary(), 1, &[&limit]).expect("it starts");
+    let cluster = Cluster::start(&binary(), 1, &[&limit]).unwrap();
     let url = cluster.endpoints().remove(0);
     (cluster, url)
 }
@@ -92,9 +92,9 @@ async fn stalled_watchers_are_evicted_and_leave_nothing_in_the_kernel() {
 
     // These events are so short that only the charge for a full socket can cause an eviction.
     let value = "v".repeat(6000);
-    eventually_async(LONG_TIMEOUT, "a third of the watchers is evicted", async || {
+    eventually_async(LONG_TIMEOUT, "a third of the watchers are evicted", async || {
         for _ in 0..5 {
-            put(&url, "k", &value).await.expect("another client is served");
+            put(&url, "k", &value).await.expect("other clients should still be served");
         }
         let longest = Queues::of(&url).longest;
         assert!(longest < 256 << 10, "a socket holds {longest} bytes");
@@ -118,8 +118,8 @@ async fn stalled_watchers_make_room_for_the_first_call_of_a_new_connection() {
         watchers.push(stalled_watcher(&url).await);
     }
     let budget = metric(&url, "detcd_client_budget_bytes").await;
-    eventually_async(LONG_TIMEOUT, "memory is scarce", async || {
-        put(&url, "k", &"v".repeat(6000)).await.expect("a short put is served");
+    eventually_async(LONG_TIMEOUT, "80% of the memory budget is used", async || {
+        put(&url, "k", &"v".repeat(6000)).await.expect("small put should succeed");
         metric(&url, "detcd_admitted_bytes").await > 0.8 * budget
     })
     .await;
@@ -132,13 +132,13 @@ async fn stalled_watchers_make_room_for_the_first_call_of_a_new_connection() {
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: socket buffers that grow")]
 async fn a_slow_client_gets_its_whole_response_after_the_member_has_stopped() {
     let (mut cluster, url) = start();
-    put(&url, "k", &"v".repeat(240_000)).await.expect("a put");
+    put(&url, "k", &"v".repeat(240_000)).await.unwrap();
     let mut slow_client = begin_call(&url, "kv/range", r#"{"key":"aw=="}"#).await;
 
-    cluster.terminate(0).expect("it runs");
-    assert!(cluster.wait_exit(0, LONG_TIMEOUT).expect("it was started").is_some());
+    cluster.terminate(0).unwrap();
+    assert!(cluster.wait_exit(0, LONG_TIMEOUT).unwrap().is_some());
 
     let mut rest = String::new();
-    slow_client.read_to_string(&mut rest).await.expect("the connection is not reset");
-    assert!(rest.contains(r#""count":"1"}"#), "it ends after {} bytes", rest.len());
+    slow_client.read_to_string(&mut rest).await.expect("connection should not be reset");
+    assert!(rest.contains(r#""count":"1"}"#), "response truncated at {} bytes", rest.len());
 }

@@ -37,20 +37,20 @@ impl Target {
         let memory = format!("--memory-limit-bytes={}", MEMORY_MIB << 20);
         let count = size(1, 3);
         let mut cluster =
-            Cluster::prepare(&binary(), count, &[&[&*memory], more].concat()).expect("ports");
+            Cluster::prepare(&binary(), count, &[&[&*memory], more].concat()).unwrap();
 
-        let ports = free_ports(count).expect("ports are free");
+        let ports = free_ports(count).unwrap();
         let probes = |member: usize| format!("http://127.0.0.1:{}", ports[member]);
         for member in 0..count {
             let flag = format!("--listen-metrics-urls={}", probes(member));
             cluster.members[member].launcher = with_few_descriptors();
-            cluster.spawn_with(member, &[&flag]).expect("it starts");
+            cluster.spawn_with(member, &[&flag]).unwrap();
         }
         for member in 0..count {
-            cluster.wait_ready(member, TIMEOUT).expect("it serves");
+            cluster.wait_ready(member, TIMEOUT).unwrap();
         }
 
-        let member = leader(&cluster.endpoints(), TIMEOUT).await.expect("a leader");
+        let member = leader(&cluster.endpoints(), TIMEOUT).await.unwrap();
         let url = cluster.endpoints().remove(member);
         Target { cluster, member, url, probes: probes(member), token: None }
     }
@@ -63,25 +63,22 @@ impl Target {
     async fn use_once(&self) {
         let mut kv = kv(&self.url);
         for value in ["short".to_string(), "v".repeat(200_000)] {
-            bounded(kv.put(self.signed(put_request("quiet", &value)))).await.expect("a put");
-            bounded(kv.range(self.signed(get_request("quiet", false)))).await.expect("a read");
+            bounded(kv.put(self.signed(put_request("quiet", &value)))).await.unwrap();
+            bounded(kv.range(self.signed(get_request("quiet", false)))).await.unwrap();
         }
 
         let mut leases = LeaseClient::new(channel(&self.url));
         let grant = self.signed(pb::LeaseGrantRequest { ttl: 600, id: 0 });
-        let id = bounded(leases.lease_grant(grant)).await.expect("a lease").id;
+        let id = bounded(leases.lease_grant(grant)).await.unwrap().id;
         let renewals = self.signed(stream::iter([pb::LeaseKeepAliveRequest { id }]));
-        let mut renewed = bounded(leases.lease_keep_alive(renewals)).await.expect("a stream");
-        assert_eq!(renewed.message().await.expect("a renewal").map(|it| it.ttl), Some(600));
+        let mut renewed = bounded(leases.lease_keep_alive(renewals)).await.unwrap();
+        assert_eq!(renewed.message().await.unwrap().map(|it| it.ttl), Some(600));
 
         for (url, path) in [(&self.probes, "/livez"), (&self.url, "/readyz")] {
             assert_eq!(http::get_async(url, path).await.status, 200, "{path}");
         }
 
-        let json = http::Request::post(&self.url, "/v3/auth/status")
-            .send_async()
-            .await
-            .expect("a response");
+        let json = http::Request::post(&self.url, "/v3/auth/status").send_async().await.unwrap();
         assert!(json.status == 200 || self.token.is_some(), "{json:?}");
     }
 
@@ -91,7 +88,7 @@ impl Target {
 
         let is_over = std::cell::Cell::new(false);
         let flood = async {
-            let left = timeout(FLOOD_MAX, flood).await.expect("the flood hangs");
+            let left = timeout(FLOOD_MAX, flood).await.expect("flood timed out");
             is_over.set(true);
             left
         };
@@ -114,12 +111,12 @@ impl Target {
     /// The Raft term in the response to a read.
     async fn term(&self) -> Option<u64> {
         let read = bounded(kv(&self.url).range(self.signed(get_request("k", false)))).await;
-        read.expect("a read").header.map(|header| header.raft_term)
+        read.unwrap().header.map(|header| header.raft_term)
     }
 
     /// Waits until the metrics have this line.
     pub(super) async fn shows(&self, line: &str) {
-        eventually_async(WAIT, &format!("the metrics have {line}"), async || {
+        eventually_async(WAIT, &format!("metrics contain {line}"), async || {
             http::get_async(&self.probes, "/metrics").await.body.contains(line)
         })
         .await;
@@ -129,7 +126,7 @@ impl Target {
 /// A launcher that leaves a member 128 connections for its peer port, 32 for probes, and 1,700 for
 /// clients.
 pub(super) fn with_few_descriptors() -> Vec<String> {
-    detcd_env::descriptors::raise_limit().expect("this process needs more");
+    detcd_env::descriptors::raise_limit().expect("failed to raise the descriptor limit");
     ["sh", "-c", "ulimit -n 2048 && exec \"$0\" \"$@\""].map(String::from).to_vec()
 }
 
@@ -137,7 +134,7 @@ pub(super) fn with_few_descriptors() -> Vec<String> {
 pub(super) fn signed<T>(token: Option<&str>, message: T) -> Request<T> {
     let mut request = Request::new(message);
     if let Some(token) = token {
-        request.metadata_mut().insert("token", token.parse().expect("ASCII"));
+        request.metadata_mut().insert("token", token.parse().unwrap());
     }
     request
 }

@@ -72,8 +72,8 @@ fn routes(port: Port) -> Vec<Route> {
             }
         }
         Port::Members => {
-            let pool = DescriptorPool::decode(detcd_proto::DESCRIPTORS).expect("descriptors");
-            let service = pool.get_service_by_name("detcd.raft.Peer").expect("it is there");
+            let pool = DescriptorPool::decode(detcd_proto::DESCRIPTORS).unwrap();
+            let service = pool.get_service_by_name("detcd.raft.Peer").unwrap();
             let paths = service.methods().map(|rpc| format!("/detcd.raft.Peer/{}", rpc.name()));
             routes.extend(paths.map(|path| Route::grpc(&path)));
         }
@@ -88,7 +88,7 @@ async fn fill_recording(url: &str) {
     let alarm = async |action: AlarmAction, member_id| {
         let alarm = AlarmType::Nospace.into();
         let request = AlarmRequest { action: action.into(), member_id, alarm };
-        bounded(maintenance.clone().alarm(request)).await.expect("it is allowed");
+        bounded(maintenance.clone().alarm(request)).await.unwrap();
     };
 
     while http::get_async(url, "/flight").await.body.len() < 250_000 {
@@ -167,12 +167,12 @@ async fn some_logins_succeed_under_overload() {
 async fn forged_signatures_are_checked_a_few_at_a_time() {
     const CALLS: usize = 250;
 
-    let dir = harness::scratch_dir("forged-signatures").expect("a directory");
-    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).expect("a key");
-    std::fs::write(dir.join("key"), key.serialize_pem()).expect("written");
+    let dir = harness::scratch_dir("forged-signatures").unwrap();
+    let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).unwrap();
+    std::fs::write(dir.join("key"), key.serialize_pem()).unwrap();
     let flag = format!("--auth-token=jwt,sign-method=ES384,priv-key={}", dir.join("key").display());
     let target = Target::start(&[&flag]).await;
-    std::fs::remove_dir_all(dir).expect("removed");
+    std::fs::remove_dir_all(dir).unwrap();
 
     // The token becomes the newest entry in the HPACK table. Its header and signature are genuine,
     // so verification fails only at the last step.
@@ -190,8 +190,8 @@ async fn forged_signatures_are_checked_a_few_at_a_time() {
         frames.extend(frame(DATA, END_STREAM, 2 * n + 1, &message(false, &[])));
     }
     let mut stream = http2(&target.url, false).await;
-    stream.write_all(&frames).await.expect("it reads");
-    let refusal = until(&mut stream, HEADERS).await.expect("a response");
+    stream.write_all(&frames).await.unwrap();
+    let refusal = until(&mut stream, HEADERS).await.unwrap();
     assert!(String::from_utf8_lossy(&refusal).contains("invalid%20auth%20token"));
 
     // `send` discards all responses that precede its ping acknowledgment.

@@ -13,13 +13,13 @@ use std::process::Command;
 
 /// Starts the only member and checks that it accepts a write.
 async fn start(cluster: &mut Cluster) {
-    cluster.spawn(0).expect("the process starts");
-    cluster.wait_ready(0, TIMEOUT).expect("it is ready");
-    put(&cluster.members[0].client_url, "started", "yes").await.expect("it takes writes");
+    cluster.spawn(0).unwrap();
+    cluster.wait_ready(0, TIMEOUT).unwrap();
+    put(&cluster.members[0].client_url, "started", "yes").await.unwrap();
 }
 
 async fn start_in(dir: &Path) {
-    let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("ports are free");
+    let mut cluster = Cluster::prepare(&binary(), 1, &[]).unwrap();
     cluster.members[0].dir = dir.to_path_buf();
     start(&mut cluster).await;
 }
@@ -35,8 +35,8 @@ fn restore(cluster: &Cluster, file: &Path) -> Output {
 
 /// Waits for the member to exit with an error and returns its log.
 fn failure(cluster: &mut Cluster) -> String {
-    let ended = cluster.wait_exit(0, TIMEOUT).expect("it can be asked");
-    let log = cluster.log(0).expect("its log");
+    let ended = cluster.wait_exit(0, TIMEOUT).unwrap();
+    let log = cluster.log(0).unwrap();
     assert!(ended.is_some_and(|status| !status.success()), "{ended:?}: {log}");
     log
 }
@@ -44,12 +44,12 @@ fn failure(cluster: &mut Cluster) -> String {
 /// Bitnami's image deletes the data directory after a `fatal` log line.
 #[test]
 fn etcd_directory_is_rejected_without_a_fatal_log_line() {
-    let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("ports are free");
+    let mut cluster = Cluster::prepare(&binary(), 1, &[]).unwrap();
     let snap = cluster.members[0].dir.join("member/snap");
-    fs::create_dir_all(&snap).expect("a directory");
-    fs::write(snap.join("db"), "x").expect("a file");
+    fs::create_dir_all(&snap).unwrap();
+    fs::write(snap.join("db"), "x").unwrap();
 
-    cluster.spawn(0).expect("the process starts");
+    cluster.spawn(0).unwrap();
     let log = failure(&mut cluster);
     assert!(log.contains("the member ends") && !log.contains("fatal"), "{log}");
 }
@@ -57,23 +57,23 @@ fn etcd_directory_is_rejected_without_a_fatal_log_line() {
 /// etcd creates its database before it finds that it can't read the log.
 #[tokio::test]
 async fn stray_etcd_database_is_ignored_unless_it_has_keys() {
-    let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("ports are free");
+    let mut cluster = Cluster::prepare(&binary(), 1, &[]).unwrap();
     let url = cluster.members[0].client_url.clone();
     let database = cluster.members[0].dir.join("member/snap/db");
 
     start(&mut cluster).await;
-    put(&url, "key", "ours").await.expect("a put");
-    cluster.kill(0).expect("it dies");
+    put(&url, "key", "ours").await.unwrap();
+    cluster.kill(0).unwrap();
 
-    fs::write(&database, "").expect("a file");
+    fs::write(&database, "").unwrap();
     start(&mut cluster).await;
-    let read = bounded(kv(&url).range(get_request("key", false))).await.expect("a read");
+    let read = bounded(kv(&url).range(get_request("key", false))).await.unwrap();
     assert_eq!(read.kvs[0].value, "ours");
     assert!(!database.exists() && database.with_extension("ignored-1").exists());
 
     detcdctl(&url).args(["snapshot", "save"]).arg(&database).run_ok();
-    cluster.kill(0).expect("it dies");
-    cluster.spawn(0).expect("the process starts");
+    cluster.kill(0).unwrap();
+    cluster.spawn(0).unwrap();
     let log = failure(&mut cluster);
     assert!(log.contains("also has files of etcd") && database.exists(), "{log}");
 }
@@ -94,7 +94,7 @@ async fn small_volume_reuses_space_after_compaction() {
     let Some(disk) = SmallDisk::mount("rewritten", 96) else {
         return skip("this process may not mount a file system");
     };
-    let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("ports are free");
+    let mut cluster = Cluster::prepare(&binary(), 1, &[]).unwrap();
     cluster.members[0].dir = disk.dir.join("m0");
     start(&mut cluster).await;
 
@@ -102,42 +102,42 @@ async fn small_volume_reuses_space_after_compaction() {
     let value = "v".repeat(500_000);
     for number in 0..250 {
         let put = put(&url, "key", &value).await.unwrap_or_else(|e| panic!("put {number}: {e}"));
-        let revision = put.header.expect("a header").revision;
+        let revision = put.header.unwrap().revision;
         let compaction = CompactionRequest { revision, physical: true };
-        bounded(kv(&url).compact(compaction)).await.expect("a compaction");
+        bounded(kv(&url).compact(compaction)).await.unwrap();
     }
 }
 
 /// `/proc` rejects fsync, just like a squashfs or EROFS root file system.
 #[tokio::test]
 async fn a_parent_directory_need_not_support_a_sync() {
-    let dir = harness::scratch_dir("parents").expect("a directory");
+    let dir = harness::scratch_dir("parents").unwrap();
     start_in(Path::new(&format!("/proc/self/root{}/m0", dir.display()))).await;
-    fs::remove_dir_all(dir).expect("it was made here");
+    fs::remove_dir_all(dir).unwrap();
 }
 
 #[tokio::test]
 async fn a_volume_is_restored_after_its_member_directory_was_removed() {
-    let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("ports are free");
+    let mut cluster = Cluster::prepare(&binary(), 1, &[]).unwrap();
     let dir = cluster.members[0].dir.clone();
     let url = cluster.members[0].client_url.clone();
     let file = dir.with_file_name("backup.db");
-    fs::create_dir_all(dir.join("lost+found")).expect("a directory");
+    fs::create_dir_all(dir.join("lost+found")).unwrap();
 
     start(&mut cluster).await;
-    put(&url, "key", "saved").await.expect("a put");
+    put(&url, "key", "saved").await.unwrap();
     detcdctl(&url).args(["snapshot", "save"]).arg(&file).run_ok();
-    cluster.kill(0).expect("it dies");
+    cluster.kill(0).unwrap();
 
     assert!(!restore(&cluster, &file).status.success(), "a member was overwritten");
     let errors = restore(&cluster, &dir.join("member/snap/db")).stderr;
     assert!(errors.contains("--force-new-cluster"));
 
-    fs::remove_dir_all(dir.join("member")).expect("it is there");
+    fs::remove_dir_all(dir.join("member")).unwrap();
     let restored = restore(&cluster, &file);
     assert!(restored.status.success(), "{restored:?}");
     start(&mut cluster).await;
-    let read = bounded(kv(&url).range(get_request("key", false))).await.expect("a read");
+    let read = bounded(kv(&url).range(get_request("key", false))).await.unwrap();
     assert_eq!(read.kvs[0].value, "saved");
 }
 
@@ -145,12 +145,12 @@ async fn a_volume_is_restored_after_its_member_directory_was_removed() {
 async fn a_member_stops_when_its_files_are_taken_away() {
     let scripts = ["rm -r member", "mv member old && cp -r old member"];
     for script in scripts {
-        let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("ports are free");
+        let mut cluster = Cluster::prepare(&binary(), 1, &[]).unwrap();
         start(&mut cluster).await;
 
         let mut shell = Command::new("sh");
         let done = shell.args(["-c", script]).current_dir(&cluster.members[0].dir).status();
-        assert!(done.expect("a shell").success());
+        assert!(done.unwrap().success());
 
         let log = failure(&mut cluster);
         assert!(log.contains("was removed, emptied or replaced"), "{script}: {log}");
@@ -159,54 +159,54 @@ async fn a_member_stops_when_its_files_are_taken_away() {
 
 #[tokio::test]
 async fn single_member_rewrites_its_deleted_wal() {
-    let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("ports are free");
+    let mut cluster = Cluster::prepare(&binary(), 1, &[]).unwrap();
     start(&mut cluster).await;
     let url = cluster.endpoints().remove(0);
     let wal = cluster.members[0].dir.join("member/wal");
-    put(&url, "key", "kept").await.expect("a put");
+    put(&url, "key", "kept").await.unwrap();
 
-    for file in fs::read_dir(&wal).expect("a log").flatten() {
-        fs::remove_file(file.path()).expect("it is ours");
+    for file in fs::read_dir(&wal).unwrap().flatten() {
+        fs::remove_file(file.path()).unwrap();
     }
     cluster.wait_for_log(0, "the damaged log was replaced", TIMEOUT).await;
 
-    cluster.kill(0).expect("it dies");
+    cluster.kill(0).unwrap();
     start(&mut cluster).await;
-    let read = bounded(kv(&url).range(get_request("key", false))).await.expect("a read");
+    let read = bounded(kv(&url).range(get_request("key", false))).await.unwrap();
     assert_eq!(read.kvs[0].value, "kept");
 }
 
 #[tokio::test]
 async fn permission_error_names_the_path_and_suggests_chown() {
-    let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("ports are free");
+    let mut cluster = Cluster::prepare(&binary(), 1, &[]).unwrap();
     let member = cluster.members[0].dir.join("member");
-    fs::create_dir_all(&member).expect("a directory");
+    fs::create_dir_all(&member).unwrap();
     let set_mode = |mode| fs::set_permissions(&member, fs::Permissions::from_mode(mode));
-    set_mode(0).expect("it is ours");
+    set_mode(0).unwrap();
     if fs::read_dir(&member).is_ok() {
         // Drop the capabilities that let root bypass file permissions.
         let launcher = ["setpriv", "--bounding-set=-dac_override,-dac_read_search"];
         cluster.members[0].launcher = launcher.map(String::from).into();
     }
 
-    cluster.spawn(0).expect("the process starts");
+    cluster.spawn(0).unwrap();
     let log = failure(&mut cluster);
     assert!(log.contains("m0/member: Permission denied") && log.contains("chown -R"), "{log}");
 
-    set_mode(0o700).expect("it is ours");
+    set_mode(0o700).unwrap();
 }
 
 /// Adding the WAL segment size to the reserve size must not overflow.
 #[tokio::test]
 async fn maximum_reserve_size_reports_a_full_disk_without_overflow() {
     let flag = format!("--disk-reserve-bytes={}", u64::MAX);
-    let cluster = Cluster::start(&binary(), 1, &[&flag]).expect("it starts");
+    let cluster = Cluster::start(&binary(), 1, &[&flag]).unwrap();
     let url = &cluster.members[0].client_url;
 
-    eventually_async(TIMEOUT, "writes are refused", async || {
+    eventually_async(TIMEOUT, "writes are rejected", async || {
         let written = put(url, "key", "value").await;
         written.is_err_and(|error| error.to_string().contains("space exceeded"))
     })
     .await;
-    bounded(kv(url).range(get_request("key", false))).await.expect("it still serves reads");
+    bounded(kv(url).range(get_request("key", false))).await.expect("reads should still work");
 }

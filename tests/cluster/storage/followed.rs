@@ -21,12 +21,12 @@ const FIRST_STEP: &[u8] = &[0x92, 0x03, 0x02, 0x10, 0x07];
 /// The contents of all files below a directory.
 fn files_in(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut files = BTreeMap::new();
-    for entry in fs::read_dir(dir).expect("it is there") {
-        let path = entry.expect("an entry").path();
+    for entry in fs::read_dir(dir).unwrap() {
+        let path = entry.unwrap().path();
         if path.is_dir() {
             files.extend(files_in(&path));
         } else {
-            files.insert(path.clone(), fs::read(&path).expect("a file"));
+            files.insert(path.clone(), fs::read(&path).unwrap());
         }
     }
     files
@@ -40,40 +40,40 @@ fn assert_refused_untouched(cluster: &mut Cluster) {
 
     assert!(files_in(&dir) == before, "the directory has changed");
     // Bitnami's image deletes the data directory after a `fatal` log line.
-    assert!(!cluster.log(0).expect("its log").contains("fatal"));
+    assert!(!cluster.log(0).unwrap().contains("fatal"));
 }
 
 #[tokio::test]
 async fn checkpoint_with_follow_state_is_rejected() {
-    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
-    put(&cluster.endpoints()[0], "key", "value").await.expect("it takes writes");
-    cluster.terminate(0).expect("it runs");
-    cluster.wait_exit(0, TIMEOUT).expect("it can be asked").expect("it stops");
+    let mut cluster = Cluster::start(&binary(), 1, &[]).unwrap();
+    put(&cluster.endpoints()[0], "key", "value").await.unwrap();
+    cluster.terminate(0).unwrap();
+    cluster.wait_exit(0, TIMEOUT).unwrap().expect("member should exit");
 
     let disk = RealDisk::blocking();
     let dir = cluster.members[0].dir.join("member/runs");
-    let newest = Manifest::sequences(&disk, &dir).await.expect("it is there")[0];
-    let mut manifest = Manifest::load(&disk, &dir, newest).await.expect("it is intact");
+    let newest = Manifest::sequences(&disk, &dir).await.unwrap()[0];
+    let mut manifest = Manifest::load(&disk, &dir, newest).await.unwrap();
     manifest.sequence += 1;
     manifest.sections.push(("migration".to_string(), Bytes::new()));
-    manifest.store(&disk, &dir).await.expect("there is space");
+    manifest.store(&disk, &dir).await.unwrap();
 
     assert_refused_untouched(&mut cluster);
 }
 
 #[tokio::test]
 async fn wal_with_a_follow_entry_is_rejected() {
-    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
-    cluster.kill(0).expect("it dies");
+    let mut cluster = Cluster::start(&binary(), 1, &[]).unwrap();
+    cluster.kill(0).unwrap();
 
     let dir = cluster.members[0].dir.join("member/wal");
     let opened = Wal::open(Arc::new(RealDisk::blocking()), &dir, 0, WalOptions::default()).await;
-    let (mut wal, log) = opened.expect("it is intact");
-    let last = log.entries.last().expect("the member has published itself");
+    let (mut wal, log) = opened.unwrap();
+    let last = log.entries.last().unwrap();
     let data = Bytes::from_static(FIRST_STEP);
     let step = Entry { term: last.term, index: last.index + 1, kind: EntryKind::Normal, data };
     let batch = WalBatch { entries: vec![step], ..WalBatch::default() };
-    wal.append(&[batch]).await.expect("there is space");
+    wal.append(&[batch]).await.unwrap();
     drop(wal);
 
     assert_refused_untouched(&mut cluster);

@@ -13,11 +13,11 @@ use std::fs;
 /// Starts a member with 48 values, most of them in data files.
 async fn start_filled() -> (Cluster, String) {
     let flags = ["--snapshot-count=20", "--resident-bytes=0"];
-    let cluster = Cluster::start(&binary(), 1, &flags).expect("it starts");
+    let cluster = Cluster::start(&binary(), 1, &flags).unwrap();
     let url = cluster.endpoints().remove(0);
-    assert!(wait_writable(&url, LONG_TIMEOUT).await, "a fresh member takes writes");
+    assert!(wait_writable(&url, LONG_TIMEOUT).await, "member should accept writes");
 
-    put_values(&url, 0..48).await.expect("there is space");
+    put_values(&url, 0..48).await.unwrap();
     let runs = cluster.members[0].dir.join("member/runs");
     eventually_async(LONG_TIMEOUT, "checkpoints are taken", async || {
         bytes_in(&runs) > 30 * VALUE_BYTES
@@ -32,14 +32,14 @@ async fn idle_member_reclaims_compacted_space_even_after_a_restart() {
         let (mut cluster, url) = start_filled().await;
         compact(&url, delete_all(&url).await).await;
         if restarts {
-            cluster.kill(0).expect("it ends");
-            cluster.spawn(0).expect("it starts");
+            cluster.kill(0).unwrap();
+            cluster.spawn(0).unwrap();
         }
 
         let member = cluster.members[0].dir.join("member");
-        let segments = || fs::read_dir(member.join("wal")).expect("it is there").count();
+        let segments = || fs::read_dir(member.join("wal")).unwrap().count();
         let is_free = || async { bytes_in(&member.join("runs")) < VALUE_BYTES && segments() == 1 };
-        eventually_async(LONG_TIMEOUT, "the space is free", is_free).await;
+        eventually_async(LONG_TIMEOUT, "disk space is reclaimed", is_free).await;
     }
 }
 
@@ -50,8 +50,8 @@ async fn defragment_returns_when_the_space_is_free() {
     let mut revision = 0;
     for number in (0..48).step_by(4) {
         let delete = pb::DeleteRangeRequest { key: value_key(number).into(), ..Default::default() };
-        let deleted = bounded(kv(&url).delete_range(delete)).await.expect("a delete");
-        revision = deleted.header.expect("a response has a header").revision;
+        let deleted = bounded(kv(&url).delete_range(delete)).await.unwrap();
+        revision = deleted.header.unwrap().revision;
     }
 
     compact(&url, revision).await;
@@ -59,9 +59,9 @@ async fn defragment_returns_when_the_space_is_free() {
     let bytes = bytes_in(&cluster.members[0].dir.join("member/runs"));
     assert!((36 * VALUE_BYTES..37 * VALUE_BYTES).contains(&bytes), "{bytes} for 36 values");
 
-    cluster.kill(0).expect("it ends");
-    cluster.spawn(0).expect("it starts");
+    cluster.kill(0).unwrap();
+    cluster.spawn(0).unwrap();
     check_values(&url, (0..48).filter(|number| number % 4 != 0)).await;
     let deleted = bounded(kv(&url).range(get_request(&value_key(4), false))).await;
-    assert_eq!(deleted.expect("a read").count, 0);
+    assert_eq!(deleted.unwrap().count, 0);
 }

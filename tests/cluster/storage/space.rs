@@ -33,18 +33,18 @@ fn txn(op: Request) -> pb::TxnRequest {
 async fn fill(url: &str, bytes: usize) -> usize {
     for number in 0.. {
         match put(url, &format!("fill/{number}"), &value(bytes)).await {
-            Ok(_) => assert!(number < 10_000, "the quota is not kept"),
+            Ok(_) => assert!(number < 10_000, "quota is not enforced"),
             refused => {
                 assert_refused("a put above the quota", refused);
                 return number;
             }
         }
     }
-    unreachable!("the loop ends with a refusal")
+    unreachable!("the loop returns on the first rejected put")
 }
 
 async fn wait_for_alarm(url: &str) {
-    eventually_async(LONG_TIMEOUT, "an alarm", async || {
+    eventually_async(LONG_TIMEOUT, "an alarm is raised", async || {
         !alarms(url, AlarmAction::Get, 0).await.is_empty()
     })
     .await;
@@ -53,11 +53,11 @@ async fn wait_for_alarm(url: &str) {
 #[tokio::test]
 async fn exceeded_quota_rejects_growth_until_compaction() {
     let quota = ["--quota-backend-bytes=4194304"];
-    let cluster = Cluster::start(&binary(), 3, &quota).expect("three members start");
+    let cluster = Cluster::start(&binary(), 3, &quota).unwrap();
     let urls = cluster.endpoints();
     let first = &urls[0];
     let second = &urls[1];
-    assert!(wait_writable(first, LONG_TIMEOUT).await, "a fresh cluster takes writes");
+    assert!(wait_writable(first, LONG_TIMEOUT).await, "cluster should accept writes");
 
     let count = fill(first, 64 << 10).await;
     assert!((55..=64).contains(&count), "{count} puts of 64 KiB fit into 4 MiB");
@@ -70,11 +70,11 @@ async fn exceeded_quota_rejects_growth_until_compaction() {
     assert_refused("a transaction with a put", bounded(kv(second).txn(writes)).await);
 
     let reads = txn(Request::RequestRange(get_request("fill/0", false)));
-    bounded(kv(second).txn(reads)).await.expect("a transaction without a put");
+    bounded(kv(second).txn(reads)).await.expect("read-only transaction should succeed");
     let read = bounded(kv(second).range(get_request("fill/0", false))).await;
-    assert_eq!(read.expect("reads go on").kvs.len(), 1);
+    assert_eq!(read.expect("reads should still work").kvs.len(), 1);
 
-    let output = status(first).await.expect("the status goes on");
+    let output = status(first).await.expect("status should still work");
     assert!(output.errors.iter().any(|text| text.contains("alarm:NOSPACE")), "{:?}", output.errors);
     assert_eq!(output.db_size_quota, 4 << 20);
     assert!(output.db_size as u64 > (4 << 20) * 9 / 10, "{}", output.db_size);
@@ -88,14 +88,14 @@ async fn exceeded_quota_rejects_growth_until_compaction() {
 
     let revision = delete_all(second).await;
     let compaction = pb::CompactionRequest { revision, physical: true };
-    bounded(kv(second).compact(compaction)).await.expect("compaction goes on");
+    bounded(kv(second).compact(compaction)).await.expect("compaction should succeed");
     let mut client = MaintenanceClient::new(channel(second));
-    bounded(client.defragment(pb::DefragmentRequest {})).await.expect("it responds");
+    bounded(client.defragment(pb::DefragmentRequest {})).await.unwrap();
 
     let cleared = || async { alarms(first, AlarmAction::Get, 0).await.is_empty() };
-    eventually_async(LONG_TIMEOUT, "every member took its alarm back", cleared).await;
+    eventually_async(LONG_TIMEOUT, "all alarms are cleared", cleared).await;
     for url in &urls {
-        put(url, "again", "yes").await.expect("there is space");
+        put(url, "again", "yes").await.unwrap();
     }
 }
 
@@ -104,7 +104,7 @@ async fn grow_log(url: &str, mebibytes: usize) {
     for number in 0..mebibytes {
         let key = format!("{number}/{}", value(1 << 20)).into();
         let request = pb::DeleteRangeRequest { key, ..Default::default() };
-        bounded(kv(url).delete_range(request)).await.expect("deletes go on");
+        bounded(kv(url).delete_range(request)).await.expect("delete should succeed");
     }
 }
 
@@ -117,14 +117,14 @@ async fn status_page(url: &str) -> serde_json::Value {
 
 /// Starts three members. The first has its data directory on `disk`, and these flags.
 fn start_on(disk: &SmallDisk, flags: &[&str]) -> Cluster {
-    let mut cluster = Cluster::prepare(&binary(), 3, &[]).expect("ports are free");
+    let mut cluster = Cluster::prepare(&binary(), 3, &[]).unwrap();
     cluster.members[0].dir = disk.dir.join("m0");
-    cluster.spawn_with(0, flags).expect("it starts");
+    cluster.spawn_with(0, flags).unwrap();
     for index in 1..3 {
-        cluster.spawn(index).expect("it starts");
+        cluster.spawn(index).unwrap();
     }
     for index in 0..3 {
-        cluster.wait_ready(index, LONG_TIMEOUT).expect("it is ready");
+        cluster.wait_ready(index, LONG_TIMEOUT).unwrap();
     }
     cluster
 }
@@ -137,12 +137,12 @@ async fn full_member_stops_serving_unless_needed_for_quorum() {
     let mut cluster = start_on(&disk, &["--disk-reserve-bytes=134217728"]);
     let urls = cluster.endpoints();
 
-    put(&urls[0], "kept", "value").await.expect("there is space");
+    put(&urls[0], "kept", "value").await.unwrap();
     move_leader(&urls, 0).await;
 
     // The first failed put must be a connection error, not an out-of-space error.
     let filler = disk.fill(1 << 20);
-    eventually_async(LONG_TIMEOUT, "it turns clients away", async || {
+    eventually_async(LONG_TIMEOUT, "the member rejects clients", async || {
         let Err(status) = put(&urls[0], "a", "b").await else { return false };
         assert_ne!(status.message(), EXCEEDED);
         true
@@ -151,26 +151,26 @@ async fn full_member_stops_serving_unless_needed_for_quorum() {
 
     wait_state(&urls[0], "disk-full").await;
     assert_eq!(http::get_async(&urls[0], "/readyz").await.status, 503);
-    leader(&urls[1..], LONG_TIMEOUT).await.expect("another member leads");
+    leader(&urls[1..], LONG_TIMEOUT).await.expect("a new leader should be elected");
     for url in &urls[1..] {
-        put(url, "meanwhile", "yes").await.expect("the others have space");
+        put(url, "meanwhile", "yes").await.expect("other members should have space");
     }
 
-    cluster.kill(2).expect("it ends");
+    cluster.kill(2).unwrap();
     wait_state(&urls[0], "serving").await;
     assert_refused("a put on a full disk", put(&urls[0], "a", "b").await);
-    assert!(alarms(&urls[1], AlarmAction::Get, 0).await.is_empty(), "that is no alarm");
+    assert!(alarms(&urls[1], AlarmAction::Get, 0).await.is_empty(), "unexpected alarm");
     let read = bounded(kv(&urls[0]).range(get_request("kept", false))).await;
-    assert_eq!(read.expect("reads go on").kvs.len(), 1);
+    assert_eq!(read.expect("reads should still work").kvs.len(), 1);
 
     // Write more than fits in the current segment, so that the WAL needs the reserve.
     grow_log(&urls[0], 80).await;
-    let errors = status(&urls[0]).await.expect("the status goes on").errors;
+    let errors = status(&urls[0]).await.expect("status should still work").errors;
     assert!(errors.iter().any(|text| text.contains("disk of this member is full")), "{errors:?}");
 
-    std::fs::remove_file(filler).expect("it is there");
-    assert!(wait_writable(&urls[0], LONG_TIMEOUT).await, "the member takes writes again");
-    assert!(disk.dir.join("m0/member/reserve").exists(), "the reserve stands again");
+    std::fs::remove_file(filler).unwrap();
+    assert!(wait_writable(&urls[0], LONG_TIMEOUT).await, "writes should resume");
+    assert!(disk.dir.join("m0/member/reserve").exists(), "disk reserve should be recreated");
 }
 
 #[tokio::test]
@@ -178,7 +178,7 @@ async fn a_follower_without_checkpoints_raises_no_alarm_and_bounds_its_entries()
     let Some(disk) = SmallDisk::mount("no-checkpoints", 100) else {
         return skip("this process may not mount a file system");
     };
-    let wal_dir = scratch_dir("wal").expect("a scratch directory");
+    let wal_dir = scratch_dir("wal").unwrap();
     let cluster = start_on(&disk, &[&format!("--wal-dir={}", wal_dir.display())]);
     let urls = cluster.endpoints();
     move_leader(&urls, 1).await;
@@ -188,23 +188,23 @@ async fn a_follower_without_checkpoints_raises_no_alarm_and_bounds_its_entries()
 
     // On this volume, the bound is 32 MiB.
     let count = (48 << 20) / VALUE_BYTES;
-    put_values(&urls[1], 0..count).await.expect("the others have space");
+    put_values(&urls[1], 0..count).await.expect("other members should have space");
     assert!(alarms(&urls[1], AlarmAction::Get, 0).await.is_empty());
 
     // Without the third member, quorum would depend on a member that accepts no entries.
-    let id = status(&urls[2]).await.expect("it serves").header.expect("a header").member_id;
+    let id = status(&urls[2]).await.unwrap().header.unwrap().member_id;
     let mut client = pb::cluster_client::ClusterClient::new(channel(&urls[1]));
     let removed = bounded(client.member_remove(pb::MemberRemoveRequest { id })).await;
-    assert_eq!(removed.expect_err("it is refused").message(), "etcdserver: unhealthy cluster");
+    assert_eq!(removed.expect_err("should be rejected").message(), "etcdserver: unhealthy cluster");
 
-    let applied = status_page(&urls[0]).await["applied"].as_u64().expect("a number");
-    assert!(applied < count * 9 / 10, "it has taken {applied} of {count} entries");
+    let applied = status_page(&urls[0]).await["applied"].as_u64().unwrap();
+    assert!(applied < count * 9 / 10, "member applied {applied} of {count} entries");
 
-    std::fs::remove_file(filler).expect("it is there");
+    std::fs::remove_file(filler).unwrap();
     wait_state(&urls[0], "serving").await;
     check_values(&urls[0], [0, count - 1].into_iter()).await;
     drop(cluster);
-    std::fs::remove_dir_all(wal_dir).expect("it was made here");
+    std::fs::remove_dir_all(wal_dir).unwrap();
 }
 
 #[tokio::test]

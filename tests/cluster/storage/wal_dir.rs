@@ -13,44 +13,44 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[tokio::test]
 async fn member_remembers_its_dedicated_wal_directory() {
-    let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("a member is prepared");
+    let mut cluster = Cluster::prepare(&binary(), 1, &[]).unwrap();
     let url = cluster.endpoints().remove(0);
     let wal_dir = cluster.members[0].dir.with_extension("wal");
     let flag = |dir: &Path| format!("--wal-dir={}", dir.display());
 
-    cluster.spawn_with(0, &[&flag(&wal_dir)]).expect("the binary runs");
-    cluster.wait_ready(0, TIMEOUT).expect("the member serves");
-    put(&url, "w/key", "value").await.expect("a put");
-    assert!(!cluster.members[0].dir.join("member/wal").exists(), "the log is elsewhere");
+    cluster.spawn_with(0, &[&flag(&wal_dir)]).unwrap();
+    cluster.wait_ready(0, TIMEOUT).unwrap();
+    put(&url, "w/key", "value").await.unwrap();
+    assert!(!cluster.members[0].dir.join("member/wal").exists(), "WAL should be in --wal-dir");
 
-    cluster.kill(0).expect("the member dies");
+    cluster.kill(0).unwrap();
 
     // Without the flag, the member still finds its WAL. Given a different directory, it fails
     // instead of starting a new WAL.
-    cluster.spawn(0).expect("the member starts again");
-    cluster.wait_ready(0, TIMEOUT).expect("the member serves again");
+    cluster.spawn(0).unwrap();
+    cluster.wait_ready(0, TIMEOUT).unwrap();
     assert_eq!(written_keys(&url).await.len(), 1);
 
-    cluster.kill(0).expect("the member dies");
+    cluster.kill(0).unwrap();
     let other = cluster.members[0].dir.with_extension("other");
-    cluster.spawn_with(0, &[&flag(&other)]).expect("the binary runs");
-    let status = cluster.wait_exit(0, TIMEOUT).expect("a process to wait for");
+    cluster.spawn_with(0, &[&flag(&other)]).unwrap();
+    let status = cluster.wait_exit(0, TIMEOUT).unwrap();
     assert!(status.is_some_and(|status| !status.success()), "{status:?}");
-    let log = cluster.log(0).expect("the member writes a log");
-    assert!(log.contains(&*wal_dir.to_string_lossy()), "it says where the log is:\n{log}");
+    let log = cluster.log(0).unwrap();
+    assert!(log.contains(&*wal_dir.to_string_lossy()), "log should mention the WAL path:\n{log}");
 }
 
 #[tokio::test]
 async fn copied_data_directory_never_modifies_the_original_wal() {
-    let mut cluster = Cluster::prepare(&binary(), 1, &[]).expect("a member is prepared");
+    let mut cluster = Cluster::prepare(&binary(), 1, &[]).unwrap();
     let url = cluster.endpoints().remove(0);
     let original = cluster.members[0].dir.with_extension("original");
     let original_log = original.join("log").display().to_string();
     cluster.members[0].dir = original.join("data");
-    cluster.spawn_with(0, &["--wal-dir", &original_log]).expect("the binary runs");
-    cluster.wait_ready(0, TIMEOUT).expect("the member serves");
-    put(&url, "w/key", "value").await.expect("a put");
-    cluster.kill(0).expect("the member dies");
+    cluster.spawn_with(0, &["--wal-dir", &original_log]).unwrap();
+    cluster.wait_ready(0, TIMEOUT).unwrap();
+    put(&url, "w/key", "value").await.unwrap();
+    cluster.kill(0).unwrap();
 
     let copy = original.with_extension("copy");
     let untouched = original.with_extension("untouched");
@@ -61,19 +61,19 @@ async fn copied_data_directory_never_modifies_the_original_wal() {
     cluster.members[0].dir = copy.join("data");
     let verified =
         harness::detcdutl().args(["verify", "--data-dir"]).arg(copy.join("data")).output();
-    let warning = String::from_utf8(verified.expect("it runs").stderr).expect("text");
+    let warning = String::from_utf8(verified.unwrap().stderr).unwrap();
     assert!(warning.contains("that is the log of the original"), "{warning}");
 
-    cluster.spawn_with(0, &["--force-new-cluster"]).expect("the binary runs");
-    let status = cluster.wait_exit(0, TIMEOUT).expect("a process to wait for");
+    cluster.spawn_with(0, &["--force-new-cluster"]).unwrap();
+    let status = cluster.wait_exit(0, TIMEOUT).unwrap();
     assert!(status.is_some_and(|status| !status.success()), "{status:?}");
-    let log = cluster.log(0).expect("the member writes a log");
-    let refusal = log.lines().last().expect("it says why");
+    let log = cluster.log(0).unwrap();
+    let refusal = log.lines().last().unwrap();
     assert!(refusal.contains("a copy of the log") && !refusal.contains(&original_log), "{refusal}");
 
     let flag = format!("--wal-dir={}", copy.join("log").display());
-    cluster.spawn_with(0, &["--force-new-cluster", &flag]).expect("the binary runs");
-    cluster.wait_ready(0, TIMEOUT).expect("the copy serves");
+    cluster.spawn_with(0, &["--force-new-cluster", &flag]).unwrap();
+    cluster.wait_ready(0, TIMEOUT).unwrap();
     assert_eq!(written_keys(&url).await.len(), 1);
     assert!(Command::new("diff").arg("-r").arg(original).arg(untouched).succeeds());
 }

@@ -17,12 +17,12 @@ pub(crate) async fn enable_auth(url: &str) -> String {
         password: password.clone(),
         ..Default::default()
     };
-    auth.user_add(added).await.expect("a new user");
+    auth.user_add(added).await.unwrap();
 
     let granted = pb::AuthUserGrantRoleRequest { user: name.clone(), role: name.clone() };
-    auth.user_grant_role(granted).await.expect("root is there");
-    auth.auth_enable(pb::AuthEnableRequest {}).await.expect("root has its role");
+    auth.user_grant_role(granted).await.unwrap();
+    auth.auth_enable(pb::AuthEnableRequest {}).await.unwrap();
 
     let login = pb::AuthenticateRequest { name, password };
-    auth.authenticate(login).await.expect("the right password").into_inner().token
+    auth.authenticate(login).await.unwrap().into_inner().token
 }

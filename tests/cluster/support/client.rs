@@ -14,7 +14,7 @@ pub(crate) const CALL_MAX: Duration = Duration::from_secs(20);
 
 /// Creates a channel that connects lazily and reconnects after a failure.
 pub(crate) fn channel(url: &str) -> Channel {
-    let endpoint = Endpoint::from_shared(url.to_string()).expect("an address of a member");
+    let endpoint = Endpoint::from_shared(url.to_string()).unwrap();
     endpoint.connect_timeout(Duration::from_secs(1)).connect_lazy()
 }
 
@@ -84,7 +84,7 @@ pub(crate) async fn wait_writable(url: &str, limit: Duration) -> bool {
 
 /// An address without its scheme.
 pub(crate) fn host(url: &str) -> &str {
-    url.strip_prefix("http://").expect("a plain address")
+    url.strip_prefix("http://").unwrap()
 }
 
 /// One operation of a transaction.
@@ -98,15 +98,15 @@ pub(crate) async fn written_keys(url: &str) -> BTreeMap<String, i64> {
     request.range_end = "w0".into();
     request.keys_only = true;
 
-    let call = kv(url).range(request).await.expect("a read of everything").into_inner();
-    let text = |key: &[u8]| String::from_utf8(key.to_vec()).expect("a key of ours");
+    let call = kv(url).range(request).await.unwrap().into_inner();
+    let text = |key: &[u8]| String::from_utf8(key.to_vec()).unwrap();
     call.kvs.iter().map(|kv| (text(&kv.key), kv.mod_revision)).collect()
 }
 
 /// Lists the keys with this prefix using a linearizable read.
 pub(crate) async fn keys_with_prefix(url: &str, prefix: &str) -> BTreeSet<String> {
     let request = pb::RangeRequest { range_end: "\x7f".into(), ..get_request(prefix, false) };
-    let kvs = bounded(kv(url).range(request)).await.expect("a read").kvs;
+    let kvs = bounded(kv(url).range(request)).await.unwrap().kvs;
     let keys = kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned());
     keys.filter(|key| key.starts_with(prefix)).collect()
 }

@@ -14,36 +14,36 @@ pub(crate) struct FaultyDisk {
 
 impl FaultyDisk {
     pub(crate) fn hang(&self) {
-        fs::write(&self.fault_file, "").expect("a file");
+        fs::write(&self.fault_file, "").unwrap();
     }
 
     /// Makes each fsync take `sync_ms` milliseconds.
     pub(crate) fn slow_down(&self, sync_ms: u64) {
-        fs::write(&self.fault_file, sync_ms.to_string()).expect("a file");
+        fs::write(&self.fault_file, sync_ms.to_string()).unwrap();
     }
 
     pub(crate) fn heal(&self) {
-        fs::remove_file(&self.fault_file).expect("the disk has a fault");
+        fs::remove_file(&self.fault_file).unwrap();
     }
 }
 
 /// Starts three members, waits until they are ready, and returns the cluster and its disks.
 pub(crate) fn start_on_faulty_disks() -> (Cluster, Vec<FaultyDisk>) {
-    let mut cluster = Cluster::prepare(&binary(), 3, &[]).expect("ports are free");
-    let dir = cluster.members[0].dir.parent().expect("the cluster's directory").to_path_buf();
-    let library = faults::library(&dir).expect("it compiles");
+    let mut cluster = Cluster::prepare(&binary(), 3, &[]).unwrap();
+    let dir = cluster.members[0].dir.parent().unwrap().to_path_buf();
+    let library = faults::library(&dir).unwrap();
 
     let mut disks = Vec::new();
     for index in 0..3 {
         let fault_file = dir.join(format!("fault-{index}"));
         let setting = format!("SYNC_HANGS_WHILE={}", fault_file.display());
         cluster.members[index].launcher = faults::launcher(&library, &setting);
-        cluster.spawn(index).expect("the process starts");
+        cluster.spawn(index).unwrap();
         disks.push(FaultyDisk { fault_file });
     }
 
     for index in 0..3 {
-        cluster.wait_ready(index, LONG_TIMEOUT).expect("it serves");
+        cluster.wait_ready(index, LONG_TIMEOUT).unwrap();
     }
     (cluster, disks)
 }

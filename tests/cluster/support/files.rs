@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 /// Returns the total size of all files under a directory.
 pub(crate) fn bytes_in(dir: &Path) -> u64 {
     let mut bytes = 0;
-    for entry in fs::read_dir(dir).expect("it is there").flatten() {
+    for entry in fs::read_dir(dir).unwrap().flatten() {
         // The member may have removed the file meanwhile.
         let Ok(metadata) = entry.metadata() else { continue };
         bytes += if metadata.is_dir() { bytes_in(&entry.path()) } else { metadata.len() };
@@ -20,26 +20,26 @@ pub(crate) fn bytes_in(dir: &Path) -> u64 {
 
 /// The newest WAL segment in a data directory.
 pub(crate) fn last_segment(dir: &Path) -> PathBuf {
-    let paths = fs::read_dir(dir.join("member/wal")).expect("a log").map(|it| it.unwrap().path());
-    paths.filter(|path| path.extension().is_some_and(|end| end == "wal")).max().expect("a segment")
+    let paths = fs::read_dir(dir.join("member/wal")).unwrap().map(|it| it.unwrap().path());
+    paths.filter(|path| path.extension().is_some_and(|end| end == "wal")).max().unwrap()
 }
 
 /// Changes the last segment in place. `change` gets its bytes, and the end of its last batch.
 pub(crate) fn edit_wal(dir: &Path, change: impl FnOnce(&mut [u8], usize)) {
     let path = last_segment(dir);
-    let mut bytes = fs::read(&path).expect("a segment");
-    let end = bytes.windows(4).rposition(|it| it == b"BEND").expect("a batch") + 8;
+    let mut bytes = fs::read(&path).unwrap();
+    let end = bytes.windows(4).rposition(|it| it == b"BEND").unwrap() + 8;
     change(&mut bytes, end);
 
-    let file = fs::OpenOptions::new().write(true).open(path).expect("a segment");
-    std::os::unix::fs::FileExt::write_all_at(&file, &bytes[..end], 0).expect("a write");
+    let file = fs::OpenOptions::new().write(true).open(path).unwrap();
+    std::os::unix::fs::FileExt::write_all_at(&file, &bytes[..end], 0).unwrap();
 }
 
 /// Flips a bit of this value in the last WAL segment.
 pub(crate) fn flip_wal_value(dir: &Path, value: &str) {
     edit_wal(dir, |bytes, _| {
         let at = bytes.windows(value.len()).position(|it| it == value.as_bytes());
-        bytes[at.expect("the value is in the log")] ^= 1;
+        bytes[at.expect("value should be in the WAL")] ^= 1;
     });
 }
 
@@ -50,7 +50,7 @@ pub(crate) fn flip_wal_end(dir: &Path) {
 
 /// The files of a member's checkpoints with this extension, oldest first.
 pub(crate) fn checkpoint_files(member: &Path, extension: &str) -> Vec<PathBuf> {
-    let entries = fs::read_dir(member.join("member/runs")).expect("it is there").flatten();
+    let entries = fs::read_dir(member.join("member/runs")).unwrap().flatten();
     let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
     paths.retain(|path| path.extension().is_some_and(|end| end == extension));
     paths.sort();
@@ -61,7 +61,7 @@ pub(crate) fn checkpoint_files(member: &Path, extension: &str) -> Vec<PathBuf> {
 pub(crate) async fn is_intact(member: &Path) -> bool {
     let disk = RealDisk::blocking();
     let dir = member.join("member/runs");
-    let sequences = Manifest::sequences(&disk, &dir).await.expect("it is there");
+    let sequences = Manifest::sequences(&disk, &dir).await.unwrap();
     for sequence in &sequences {
         let Ok(checkpoint) = Checkpoint::open(&disk, &dir, *sequence).await else { return false };
         for file in &checkpoint.files {

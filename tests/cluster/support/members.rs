@@ -17,7 +17,7 @@ const ADD_MEMBER_WAIT: Wait = Wait::up_to(TIMEOUT).pause_ms(200);
 pub(crate) async fn wait_voters_ready(urls: &[String]) {
     for url in urls {
         let probe = http::Request::get(url, "/readyz");
-        eventually_async(READINESS_WAIT, &format!("readiness of {url}"), async || {
+        eventually_async(READINESS_WAIT, &format!("{url} is ready"), async || {
             probe.send_async().await.is_ok_and(|response| response.status == 200)
         })
         .await;
@@ -35,20 +35,20 @@ pub(crate) async fn add_member(url: &str, peer_url: &str, is_learner: bool) -> u
         outcome
     })
     .await
-    .expect("the member is added");
-    added.member.expect("the member that was added").id
+    .unwrap();
+    added.member.unwrap().id
 }
 
 /// Returns a URL on which nothing is listening.
 pub(crate) fn unused_url() -> String {
-    format!("http://127.0.0.1:{}", free_ports(1).expect("a port")[0])
+    format!("http://127.0.0.1:{}", free_ports(1).unwrap()[0])
 }
 
 /// Kills a member, starts it with these additional flags, and waits until it serves.
 pub(crate) fn restart_with(cluster: &mut Cluster, index: usize, flags: &[&str]) {
-    cluster.kill(index).expect("it dies");
-    cluster.spawn_with(index, flags).expect("it starts");
-    cluster.wait_ready(index, LONG_TIMEOUT).expect("it serves");
+    cluster.kill(index).unwrap();
+    cluster.spawn_with(index, flags).unwrap();
+    cluster.wait_ready(index, LONG_TIMEOUT).unwrap();
 }
 
 /// Restarts a member so that it can dial the others, but they can't dial it.
@@ -59,27 +59,27 @@ pub(crate) fn make_undialable(cluster: &mut Cluster, index: usize) {
 /// Waits until each member accepts writes and can forward a request to the leader.
 pub(crate) async fn wait_all_serve(cluster: &Cluster) {
     for url in cluster.endpoints() {
-        assert!(wait_writable(&url, TIMEOUT).await, "{url} takes no writes");
+        assert!(wait_writable(&url, TIMEOUT).await, "{url} does not accept writes");
         let mut client = LeaseClient::new(channel(&url));
         let request = pb::LeaseTimeToLiveRequest { id: 1, keys: false };
         let outcome =
             retry_async(TIMEOUT, async || bounded(client.lease_time_to_live(request)).await).await;
-        assert!(outcome.is_ok(), "{url} does not reach its leader: {outcome:?}");
+        assert!(outcome.is_ok(), "{url} cannot reach its leader: {outcome:?}");
     }
 }
 
 /// Kills these members, and removes their data directories.
 pub(crate) fn wipe(cluster: &mut Cluster, members: &[usize]) {
     for index in members {
-        cluster.kill(*index).expect("a member dies");
-        cluster.wipe(*index).expect("its directory is removed");
+        cluster.kill(*index).unwrap();
+        cluster.wipe(*index).unwrap();
     }
 }
 
 /// Waits until the member's log contains all of `words`, and returns the log.
 pub(crate) fn wait_logged(cluster: &Cluster, index: usize, words: &[&str]) -> String {
     retry(Wait::up_to(TIMEOUT).pause_ms(20), || {
-        let log = cluster.log(index).expect("its log");
+        let log = cluster.log(index).unwrap();
         let has_all = words.iter().all(|words| log.contains(words));
         ensure!(has_all, "no {words:?} in the log of m{index}:\n{log}");
         Ok(log)
@@ -91,18 +91,17 @@ pub(crate) fn wait_logged(cluster: &Cluster, index: usize, words: &[&str]) -> St
 pub(crate) fn assert_start_fails(cluster: &mut Cluster, index: usize, flags: &[&str], words: &str) {
     // A member that responds too late counts as absent, and the machine may be busy.
     let flags = [flags, &["--election-timeout=20000"]].concat();
-    cluster.spawn_with(index, &flags).expect("the process starts");
+    cluster.spawn_with(index, &flags).unwrap();
 
-    let ended = cluster.wait_exit(index, TIMEOUT).expect("it can be asked");
-    let log = cluster.log(index).expect("its log");
+    let ended = cluster.wait_exit(index, TIMEOUT).unwrap();
+    let log = cluster.log(index).unwrap();
     assert!(ended.is_some_and(|status| !status.success()) && log.contains(words), "{log}");
 }
 
 /// Makes the member at `urls[target]` the leader.
 pub(crate) async fn move_leader(urls: &[String], target: usize) {
-    let target_id =
-        status(&urls[target]).await.expect("it is up").header.expect("a header").member_id;
-    eventually_async(LONG_TIMEOUT, "the leadership moved", async || {
+    let target_id = status(&urls[target]).await.unwrap().header.unwrap().member_id;
+    eventually_async(LONG_TIMEOUT, "leadership is transferred", async || {
         let Some(now) = leader(urls, LONG_TIMEOUT).await else { return false };
         if now == target {
             return true;
@@ -137,8 +136,8 @@ pub(crate) async fn wait_state(url: &str, wanted: &str) {
 
 /// Starts three members, waits until they accept writes, and returns the cluster and client URLs.
 pub(crate) async fn start_three(flags: &[&str]) -> (Cluster, Vec<String>) {
-    let cluster = Cluster::start(&binary(), 3, flags).expect("three members start");
+    let cluster = Cluster::start(&binary(), 3, flags).unwrap();
     let urls = cluster.endpoints();
-    assert!(wait_writable(&urls[0], TIMEOUT).await, "a fresh cluster takes writes");
+    assert!(wait_writable(&urls[0], TIMEOUT).await, "cluster should accept writes");
     (cluster, urls)
 }

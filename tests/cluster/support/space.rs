@@ -26,7 +26,7 @@ pub(crate) async fn alarms(url: &str, action: AlarmAction, member_id: u64) -> Ve
     let alarm = if action == AlarmAction::Get { 0 } else { pb::AlarmType::Nospace as i32 };
     let request = pb::AlarmRequest { action: action.into(), member_id, alarm };
     let mut client = MaintenanceClient::new(channel(url));
-    bounded(client.alarm(request)).await.expect("alarms always get a response").alarms
+    bounded(client.alarm(request)).await.unwrap().alarms
 }
 
 /// A small file system, mounted until this value is dropped.
@@ -37,12 +37,12 @@ pub(crate) struct SmallDisk {
 impl SmallDisk {
     /// Mounts a tmpfs, or returns `None` if this process lacks permission.
     pub(crate) fn mount(label: &str, mebibytes: u64) -> Option<SmallDisk> {
-        let dir = scratch_dir(label).expect("a scratch directory");
+        let dir = scratch_dir(label).unwrap();
         let size = format!("size={mebibytes}m");
         let mut mount = Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(&dir);
         if !mount.succeeds() {
-            std::fs::remove_dir(&dir).expect("it is empty");
+            std::fs::remove_dir(&dir).unwrap();
             return None;
         }
         Some(SmallDisk { dir })
@@ -51,11 +51,11 @@ impl SmallDisk {
     /// Fills the file system until only `free_bytes` remain, and returns the filler file.
     pub(crate) fn fill(&self, free_bytes: u64) -> PathBuf {
         let path = self.dir.join("filler");
-        let mut file = File::create(&path).expect("a file fits");
+        let mut file = File::create(&path).unwrap();
         while available_bytes(&self.dir) > free_bytes {
             let bytes = (available_bytes(&self.dir) - free_bytes).min(16 << 20);
-            let bytes = usize::try_from(bytes).expect("it is small");
-            file.write_all(&vec![1; bytes]).expect("there was space");
+            let bytes = usize::try_from(bytes).unwrap();
+            file.write_all(&vec![1; bytes]).unwrap();
         }
         path
     }
@@ -64,8 +64,8 @@ impl SmallDisk {
 /// The free space of the file system that holds `dir`.
 pub(crate) fn available_bytes(dir: &Path) -> u64 {
     let text = Command::new("df").args(["--output=avail", "-B1"]).arg(dir).run().stdout;
-    let line = text.lines().nth(1).expect("df names one file system");
-    line.trim().parse().expect("a number of bytes")
+    let line = text.lines().nth(1).unwrap();
+    line.trim().parse().unwrap()
 }
 
 impl Drop for SmallDisk {

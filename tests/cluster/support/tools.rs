@@ -19,7 +19,7 @@ pub(crate) fn salvage(dir: &Path, flags: &[&str]) -> String {
 
 /// Starts a three-member cluster, writes one key, and takes a backup.
 pub(crate) async fn with_backup() -> (Cluster, PathBuf) {
-    let cluster = Cluster::start(&binary(), 3, &[]).expect("three members start");
+    let cluster = Cluster::start(&binary(), 3, &[]).unwrap();
     let file = cluster.members[0].dir.with_file_name("backup.db");
     put_and_save(&cluster, "saved", &file).await;
     (cluster, file)
@@ -28,8 +28,8 @@ pub(crate) async fn with_backup() -> (Cluster, PathBuf) {
 /// Sets the key `key` to this value, and saves a backup in `file`.
 pub(crate) async fn put_and_save(cluster: &Cluster, value: &str, file: &Path) {
     let url = &cluster.members[0].client_url;
-    assert!(wait_writable(url, TIMEOUT).await, "the cluster takes writes");
-    put(url, "key", value).await.expect("a put");
+    assert!(wait_writable(url, TIMEOUT).await, "cluster should accept writes");
+    put(url, "key", value).await.unwrap();
     detcdctl(url).args(["snapshot", "save"]).arg(file).run_ok();
 }
 

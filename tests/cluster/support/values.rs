@@ -47,14 +47,14 @@ pub(crate) async fn check_values(url: &str, numbers: impl Iterator<Item = u64>) 
             assert!(read.kvs.len() == 1 && read.kvs[0].value == value(number), "value {number}");
             true
         };
-        eventually_async(LONG_TIMEOUT, "a value is read", is_right).await;
+        eventually_async(LONG_TIMEOUT, "the read succeeds", is_right).await;
     }
 }
 
 /// Compacts the history, without waiting for the space to be free.
 pub(crate) async fn compact(url: &str, revision: i64) {
     let compaction = pb::CompactionRequest { revision, physical: false };
-    bounded(kv(url).compact(compaction)).await.expect("compactions go on");
+    bounded(kv(url).compact(compaction)).await.expect("compaction should succeed");
 }
 
 /// Returns when the member has taken a checkpoint and has freed the space of compacted data.
@@ -62,7 +62,7 @@ pub(crate) async fn defragment(url: &str) {
     let mut client = MaintenanceClient::new(channel(url));
     let done =
         tokio::time::timeout(LONG_TIMEOUT, client.defragment(pb::DefragmentRequest {})).await;
-    done.expect("it returns").expect("it frees space");
+    done.expect("timed out").unwrap();
 }
 
 /// How many values [`fill_data_files`] writes.
@@ -72,8 +72,8 @@ pub(crate) const DATA_FILE_VALUES: u64 = 12;
 /// the URL of that member.
 pub(crate) async fn fill_data_files(cluster: &Cluster, member: usize) -> String {
     let url = cluster.endpoints().remove(member);
-    assert!(wait_writable(&url, LONG_TIMEOUT).await, "a fresh cluster takes writes");
-    put_values(&url, 0..DATA_FILE_VALUES).await.expect("there is space");
+    assert!(wait_writable(&url, LONG_TIMEOUT).await, "cluster should accept writes");
+    put_values(&url, 0..DATA_FILE_VALUES).await.unwrap();
     defragment(&url).await;
     url
 }
@@ -85,6 +85,6 @@ pub(crate) async fn delete_all(url: &str) -> i64 {
         range_end: vec![0].into(),
         ..Default::default()
     };
-    let deleted = bounded(kv(url).delete_range(request)).await.expect("deletes go on");
-    deleted.header.expect("a response has a header").revision
+    let deleted = bounded(kv(url).delete_range(request)).await.expect("delete should succeed");
+    deleted.header.unwrap().revision
 }

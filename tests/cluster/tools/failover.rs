@@ -22,9 +22,9 @@ impl Background {
     fn start(endpoints: &str, line: &str) -> Background {
         let mut command = detcdctl(endpoints);
         command.arg("--command-timeout=30s").args(line.split(' ')).stdout(Stdio::piped());
-        let mut child = command.spawn().expect("it starts");
+        let mut child = command.spawn().unwrap();
 
-        let output = BufReader::new(child.stdout.take().expect("it is piped"));
+        let output = BufReader::new(child.stdout.take().unwrap());
         let (sender, lines) = mpsc::channel();
         let forward = move || {
             for line in output.lines().map_while(Result::ok) {
@@ -33,7 +33,7 @@ impl Background {
                 }
             }
         };
-        thread::Builder::new().spawn(forward).expect("a thread starts");
+        thread::Builder::new().spawn(forward).unwrap();
         Background { child, lines }
     }
 
@@ -42,7 +42,7 @@ impl Background {
     fn read(&self, count: usize) -> String {
         let mut last = String::new();
         for _ in 0..count {
-            last = self.lines.recv_timeout(TIMEOUT).expect("it prints a line");
+            last = self.lines.recv_timeout(TIMEOUT).expect("command should print a line");
         }
         last
     }
@@ -50,7 +50,7 @@ impl Background {
     #[track_caller]
     fn stop(mut self) {
         signal(self.child.id(), "-TERM");
-        let status = wait_or_kill(&mut self.child, TIMEOUT).expect("it can be awaited");
+        let status = wait_or_kill(&mut self.child, TIMEOUT).unwrap();
         assert!(status.success(), "{status}");
     }
 }
@@ -65,13 +65,12 @@ impl Drop for Background {
 
 /// Writes `key`, retrying until the cluster accepts it.
 fn put(url: &str, value: &str) {
-    retry(TIMEOUT, || detcdctl(url).args(["put", "key", value]).try_run_ok())
-        .expect("it is written");
+    retry(TIMEOUT, || detcdctl(url).args(["put", "key", value]).try_run_ok()).unwrap();
 }
 
 fn count_keys(url: &str, prefix: &str) -> usize {
     let list = ["get", prefix, "--prefix", "--keys-only"];
-    let keys = retry(TIMEOUT, || detcdctl(url).args(list).try_run_ok()).expect("a member responds");
+    let keys = retry(TIMEOUT, || detcdctl(url).args(list).try_run_ok()).unwrap();
     keys.split_whitespace().count()
 }
 
@@ -81,23 +80,23 @@ fn wait_for_keys(url: &str, prefix: &str, expected: usize) {
         count if count == expected => Ok(()),
         count => Err(count),
     };
-    retry(TIMEOUT, check).expect("the prefix has the expected number of keys");
+    retry(TIMEOUT, check).expect("unexpected key count");
 }
 
 #[test]
 fn a_watch_returns_to_its_member_if_the_others_are_down() {
-    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("it starts");
+    let mut cluster = Cluster::start(&binary(), 1, &[]).unwrap();
     let url = cluster.endpoints().remove(0);
-    let absent = cluster.add().expect("ports are free");
+    let absent = cluster.add().unwrap();
     let endpoints = format!("{url},{}", cluster.members[absent].client_url);
 
     put(&url, "before");
     let watch = Background::start(&endpoints, "watch key --rev=1");
     assert_eq!(watch.read(3), "before");
 
-    cluster.kill(0).expect("it runs");
+    cluster.kill(0).unwrap();
     cluster.members.truncate(1);
-    cluster.spawn(0).expect("it starts again");
+    cluster.spawn(0).unwrap();
     put(&url, "after");
     assert_eq!(watch.read(3), "after");
 }
@@ -119,12 +118,12 @@ fn locks_and_elections_survive_a_freeze() {
 
 /// Signals the member that serves a lock's holder and waiter and an election's leader and observer.
 fn locks_and_elections_go_on_after(fault: &str) {
-    let mut cluster = Cluster::start(&binary(), 3, &[]).expect("they start");
+    let mut cluster = Cluster::start(&binary(), 3, &[]).unwrap();
     let urls = cluster.endpoints();
     let endpoints = urls[..2].join(",");
 
     // Member 1 is down at first, so that all commands connect to member 0.
-    cluster.kill(1).expect("it runs");
+    cluster.kill(1).unwrap();
     put(&urls[0], "there is a leader");
 
     // No lease expires during this test, so the lock can only be released explicitly.
@@ -138,9 +137,9 @@ fn locks_and_elections_go_on_after(fault: &str) {
     let listener = Background::start(&endpoints, "elect --listen vote");
     assert_eq!(listener.read(2), "first");
 
-    cluster.spawn(1).expect("it starts again");
+    cluster.spawn(1).unwrap();
     put(&urls[1], "it has caught up");
-    cluster.signal(0, fault).expect("it runs");
+    cluster.signal(0, fault).unwrap();
     put(&urls[1], "there is a leader again");
     assert!(waiter.lines.try_recv().is_err(), "the lock has two holders");
 
@@ -155,7 +154,7 @@ fn locks_and_elections_go_on_after(fault: &str) {
 
 #[test]
 fn candidates_keep_their_places_while_there_is_no_quorum() {
-    let mut cluster = Cluster::start(&binary(), 2, &[]).expect("they start");
+    let mut cluster = Cluster::start(&binary(), 2, &[]).unwrap();
     let url = cluster.endpoints().remove(0);
 
     let first = Background::start(&url, "elect vote first");
@@ -166,10 +165,10 @@ fn candidates_keep_their_places_while_there_is_no_quorum() {
     wait_for_keys(&url, "vote", 3);
 
     // The outage is longer than a request may wait for a leader.
-    cluster.kill(1).expect("it runs");
+    cluster.kill(1).unwrap();
     let listener = Background::start(&url, "elect --listen vote");
     thread::sleep(Duration::from_secs(10));
-    cluster.spawn(1).expect("it starts again");
+    cluster.spawn(1).unwrap();
     assert_eq!(listener.read(2), "first");
     assert_eq!(count_keys(&url, "vote"), 3);
 
@@ -181,7 +180,7 @@ fn candidates_keep_their_places_while_there_is_no_quorum() {
 
 #[test]
 fn a_waiter_whose_lease_has_expired_does_not_run_its_program() {
-    let cluster = Cluster::start(&binary(), 1, &[]).expect("it starts");
+    let cluster = Cluster::start(&binary(), 1, &[]).unwrap();
     let url = cluster.endpoints().remove(0);
 
     let holder = Background::start(&url, "lock --ttl=600 jobs");
@@ -195,14 +194,14 @@ fn a_waiter_whose_lease_has_expired_does_not_run_its_program() {
     wait_for_keys(&url, "jobs", 0);
     signal(waiter.child.id(), "-CONT");
 
-    let status = wait_or_kill(&mut waiter.child, TIMEOUT).expect("it can be awaited");
+    let status = wait_or_kill(&mut waiter.child, TIMEOUT).unwrap();
     assert_eq!(status.code(), Some(1));
-    assert!(waiter.lines.recv().is_err(), "the program has run");
+    assert!(waiter.lines.recv().is_err(), "the program should not have run");
 }
 
 #[test]
 fn lock_command_reports_lease_loss_and_child_termination() {
-    let cluster = Cluster::start(&binary(), 1, &[]).expect("it starts");
+    let cluster = Cluster::start(&binary(), 1, &[]).unwrap();
     let url = cluster.endpoints().remove(0);
     let lock = |flag: &str, script: &str| {
         let mut command = detcdctl(&url);
@@ -226,8 +225,8 @@ fn lock_command_reports_lease_loss_and_child_termination() {
 fn a_mirror_waits_for_its_destination() {
     const SETTLE: Duration = Duration::from_secs(3);
 
-    let source = Cluster::start(&binary(), 1, &[]).expect("it starts");
-    let mut destination = Cluster::start(&binary(), 1, &[]).expect("it starts");
+    let source = Cluster::start(&binary(), 1, &[]).unwrap();
+    let mut destination = Cluster::start(&binary(), 1, &[]).unwrap();
     let source_url = source.endpoints().remove(0);
     let destination_url = destination.endpoints().remove(0);
 
@@ -237,12 +236,12 @@ fn a_mirror_waits_for_its_destination() {
 
     // No write may be in flight when the destination dies, and the next write must find it down.
     thread::sleep(SETTLE);
-    destination.kill(0).expect("it runs");
+    destination.kill(0).unwrap();
     thread::sleep(SETTLE);
     detcdctl(&source_url).args(["put", "key2", "value"]).run_ok();
     thread::sleep(SETTLE);
 
-    destination.spawn(0).expect("it starts again");
+    destination.spawn(0).unwrap();
     wait_for_keys(&destination_url, "key", 2);
-    assert!(mirror.child.try_wait().expect("it can be awaited").is_none());
+    assert!(mirror.child.try_wait().unwrap().is_none());
 }

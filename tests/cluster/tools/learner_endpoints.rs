@@ -12,17 +12,17 @@ const REFUSAL: &str = "rpc not supported for learner";
 
 #[test]
 fn commands_fail_over_from_a_learner_to_a_voter() {
-    let mut cluster = Cluster::start(&binary(), 1, &[]).expect("a member starts");
-    let second = cluster.add().expect("ports are free");
+    let mut cluster = Cluster::start(&binary(), 1, &[]).unwrap();
+    let second = cluster.add().unwrap();
     let voter = cluster.members[0].client_url.clone();
     let learner = cluster.members[second].client_url.clone();
     let peer_url = cluster.members[second].peer_url.clone();
 
     let add = ["member", "add", "m1", "--learner", "--peer-urls", &peer_url];
-    retry(TIMEOUT, || detcdctl(&voter).args(add).try_run_ok()).expect("the learner is added");
-    cluster.join(second, &[0]).expect("it joins");
+    retry(TIMEOUT, || detcdctl(&voter).args(add).try_run_ok()).unwrap();
+    cluster.join(second, &[0]).unwrap();
     let read = ["get", "key", "--consistency=s"];
-    retry(TIMEOUT, || detcdctl(&learner).args(read).try_run_ok()).expect("the learner serves");
+    retry(TIMEOUT, || detcdctl(&learner).args(read).try_run_ok()).unwrap();
 
     // With no voter among the endpoints, the learner's error is returned.
     let refused = detcdctl(&format!("{learner},{learner}")).args(["put", "key", "lost"]).run();
@@ -30,7 +30,7 @@ fn commands_fail_over_from_a_learner_to_a_voter() {
 
     let endpoints = format!("{learner},{learner},{voter}");
     let granted = detcdctl(&voter).args(["lease", "grant", "600"]).run_ok();
-    let lease = granted.split_whitespace().nth(1).expect("the id is printed");
+    let lease = granted.split_whitespace().nth(1).unwrap();
     let renew = format!("lease keep-alive --once {lease}");
     for round in 0..ROUNDS {
         for line in ["put key value", "get key", "get key --stream", "user list", &renew] {
@@ -55,7 +55,7 @@ fn commands_fail_over_from_a_learner_to_a_voter() {
     assert!(fields.contains(&format!("\"Version\" : {ROUNDS}\n")), "{fields}");
 
     // If the only other endpoint is down, a timeout must not mask the learner's error.
-    let absent = cluster.add().expect("ports are free");
+    let absent = cluster.add().unwrap();
     let endpoints = format!("{learner},{}", cluster.members[absent].client_url);
     for line in ["get key --stream", "put key lost"] {
         let refused = detcdctl(&endpoints).args(line.split(' ')).run();
@@ -70,12 +70,11 @@ fn commands_fail_over_from_a_learner_to_a_voter() {
 
 /// Runs a long-running command until it prints its first line.
 fn first_line(endpoints: &str, args: &[&str]) -> String {
-    let mut child =
-        detcdctl(endpoints).args(args).stdout(Stdio::piped()).spawn().expect("it starts");
-    let output = BufReader::new(child.stdout.take().expect("it is piped"));
+    let mut child = detcdctl(endpoints).args(args).stdout(Stdio::piped()).spawn().unwrap();
+    let output = BufReader::new(child.stdout.take().unwrap());
     let line = output.lines().next();
 
-    child.kill().expect("it can be killed");
-    child.wait().expect("it ends");
-    line.expect("it prints a line").expect("the line is text")
+    child.kill().unwrap();
+    child.wait().unwrap();
+    line.expect("command should print a line").unwrap()
 }
