@@ -1,33 +1,33 @@
-//! Tests that need foreign tools, root or minutes. Plain `cargo test` ignores them, and
-//! `cargo compat [FILTER]` runs them. `cargo xtask` fetches the tools.
+//! Tests that are slow or need third-party tools or root. Plain `cargo test` ignores them; run them
+//! with `cargo compat [FILTER]`. `cargo xtask` fetches the tools.
 //!
 //! | folder | tests |
 //! |---|---|
 //! | `clients` | etcdctl and the client libraries, against etcd and against detcd |
 //! | `command_line` | the flags, variables and files of the server and of its tools |
-//! | `deployments` | what Bitnami's chart, kubespray and Talos do with etcd |
+//! | `deployments` | the workflows of Bitnami's chart, kubespray and Talos |
 //! | `differential` | the responses to random requests, compared with those of etcd |
-//! | `faults` | damaged disks, network partitions and a sick member |
+//! | `faults` | disk corruption, network partitions and degraded members |
 //! | `fuzzed` | requests with extreme values in every field |
-//! | `http2` | foreign implementations of HTTP/2 |
-//! | `manual` | the commands and the pictures of the manual |
+//! | `http2` | third-party HTTP/2 implementations |
+//! | `manual` | the manual's commands and screenshots |
 //! | `operations` | migration, upgrade and monitoring |
 //! | `vm` | the package, cgroups v2 and power cuts, in virtual machines |
 //!
-//! `common` has what they share. The other folders hold the programs that they run.
+//! `common` contains shared helpers. The remaining directories hold programs that the tests run.
 //!
-//! | variable | names |
+//! | variable | meaning |
 //! |---|---|
 //! | `DETCD_ETCD`, `DETCD_ETCDCTL` | a real etcd and its client |
 //! | `DETCD_PYTHON` | a Python with the packages of `python/requirements.txt` |
 //! | `DETCD_CLIENT` | the binary of `go/` |
-//! | `DETCD_H2SPEC`, `DETCD_NGINX` | h2spec, as `h2spec/go.mod` names it, and nginx |
+//! | `DETCD_H2SPEC`, `DETCD_NGINX` | h2spec, as pinned in `h2spec/go.mod`, and nginx |
 //! | `DETCD_JARS`, `DETCD_NODE_MODULES` | directories with the libraries of `java/` and `node/` |
 //! | `DETCD_PROMETHEUS` | Prometheus, with `promtool` beside it |
 //! | `DETCD_OLD` | a build of the last release |
-//! | `DETCD_CHROMIUM` | Chromium, for the pictures of the manual |
-//! | `DETCD_PROGRAM` | a server in the place of this build: an optimised one, or etcd |
-//! | `DETCD_SEED`, `DETCD_REQUESTS` | the random requests |
+//! | `DETCD_CHROMIUM` | Chromium, for the manual's screenshots |
+//! | `DETCD_PROGRAM` | a server to test instead of this build, such as a release build or etcd |
+//! | `DETCD_SEED`, `DETCD_REQUESTS` | the seed and number of random requests |
 //! | `DETCD_VERBOSE=true` | print each fuzzed request, and the outputs of clients |
 //!
 //! `differential`, `fleets`, `fuzzed`, `partitions`, `sick_member` and `vm` have variables of
@@ -53,7 +53,7 @@ use manual::{pages, runbooks};
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    // Two tests start copies of this process in namespaces of their own.
+    // Two tests re-execute this binary in new namespaces.
     if let Ok(name) = std::env::var(partitions::INSIDE) {
         return partitions::run_inside(&name);
     }
@@ -64,7 +64,7 @@ fn main() -> ExitCode {
     let mut trials = single_trials();
     trials.extend(listed_trials());
 
-    // The tests have time limits, and their output is not captured.
+    // Run serially by default, since the tests have deadlines and their output is not captured.
     let mut arguments = Arguments::from_args();
     arguments.test_threads.get_or_insert(1);
     libtest_mimic::run(&arguments, trials).exit_code()
@@ -111,7 +111,7 @@ fn single_trials() -> Vec<Trial> {
     ]
 }
 
-/// The tests that exist once for each entry of a list.
+/// The parameterized tests.
 fn listed_trials() -> Vec<Trial> {
     let mut trials = Vec::new();
     for file in cases::FILES {
@@ -138,7 +138,7 @@ fn listed_trials() -> Vec<Trial> {
 /// A test that may use `detcdctl` and `detcdutl`.
 fn trial(name: &str, test: impl FnOnce() -> Result<()> + Send + 'static) -> Trial {
     trial_without_tools(name, || {
-        // Cargo may have to build the tools. That must not happen beside running members.
+        // Build the tools first, so that cargo does not compete with running members.
         harness::binary("detcdctl");
         harness::binary("detcdutl");
         test()

@@ -1,26 +1,26 @@
-//! Runs the same clients on a cluster of each server, and compares their outputs.
+//! Runs the same clients against etcd and detcd clusters and compares their output.
 
 use crate::common::{no_faults, settings};
 use anyhow::{Context, Result};
 use harness::Cluster;
 
-/// How many of the lines that differ are printed for one output.
+/// The maximum number of differing lines printed per output.
 const PRINTED_LINES_MAX: usize = 8;
 
-/// What one script, or one part of a client program, has printed.
+/// The output of one script or one part of a client program.
 pub(super) struct Printed {
     pub(super) name: &'static str,
     pub(super) text: String,
 }
 
-/// The result of clients that printed the same on both servers.
+/// Client output that was identical on both servers.
 pub(super) struct Agreement {
     /// The addresses of the members, for `Cluster::start_like`.
     pub(super) addresses: Vec<(String, String)>,
     pub(super) outputs: Vec<Printed>,
 }
 
-/// Runs clients on three members of each server. Fails if the outputs differ.
+/// Runs the clients against a three-member cluster of each server. Fails if the outputs differ.
 pub(super) fn on_both_servers(
     clients: impl Fn(&mut Cluster) -> Result<Vec<Printed>>,
 ) -> Result<Agreement> {
@@ -29,7 +29,7 @@ pub(super) fn on_both_servers(
     let expected = clients(&mut etcd)?;
     drop(etcd);
 
-    // Use the same addresses, so that ids computed from them must be the same.
+    // Reuse the addresses so that the IDs derived from them must match too.
     let mut detcd = Cluster::start_like(&settings::server(), &addresses).context("detcd")?;
     let found = clients(&mut detcd)?;
     drop(detcd);

@@ -1,20 +1,20 @@
 //! Runs the Go program in `fleets/`, which tests admission control under real memory limits.
 //!
-//! `DETCD_FLEETS` names its binary, and `DETCD_PROGRAM` an optimised server with `detcdctl` beside
-//! it. `DETCD_CASES` is a regular expression that selects cases.
+//! `DETCD_FLEETS` is the path to its binary, and `DETCD_PROGRAM` the path to an optimized server
+//! with `detcdctl` in the same directory. `DETCD_CASES` is a regex that selects cases.
 
 use crate::common::settings;
 use anyhow::{Result, ensure};
 use std::process::Command;
 
-/// Fleets of honest clients are neither refused nor evicted, with etcd's peak memory plus half.
+/// Well-behaved clients are never rejected or evicted when detcd has 1.5 times etcd's peak memory.
 pub(crate) fn honest() -> Result<()> {
     let mut command = program()?;
     command.arg("-etcd").arg(settings::tool("DETCD_ETCD")?);
     run(command, "fleets")
 }
 
-/// The memory limit holds, and a response is complete or an error.
+/// The server stays within its memory limit and never returns a partial response.
 pub(crate) fn limits() -> Result<()> {
     let mut command = program()?;
     command.arg("-detcdctl").arg(settings::server().with_file_name("detcdctl"));

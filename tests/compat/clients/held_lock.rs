@@ -10,11 +10,10 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-/// Limit for the restart of a killed member.
+/// The timeout for a killed member to restart.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Runs the part `held` of a client program, and returns its output. None if the program does not
-/// have this part.
+/// Runs a client program's `held` part and returns its output, or `None` if it has no such part.
 pub(super) fn run(binary: &Path, cluster: &mut Cluster) -> Result<Option<String>> {
     let mut child = Command::new(binary)
         .args(["held", &cluster.endpoints().join(",")])
@@ -26,7 +25,7 @@ pub(super) fn run(binary: &Path, cluster: &mut Cluster) -> Result<Option<String>
     let mut stdin = child.stdin.take().expect("a pipe");
     let mut stdout = BufReader::new(child.stdout.take().expect("a pipe"));
 
-    // The program limits its own time, so the read always ends.
+    // The program has its own timeout, so this read cannot hang.
     let mut text = String::new();
     stdout.read_line(&mut text)?;
     if text != "locked\n" {

@@ -1,6 +1,6 @@
-//! Runs the programs in `python/` and `go/`, which use the client libraries of etcd.
+//! Runs the programs in `python/` and `go/`, which use etcd client libraries.
 //!
-//! Such a program has parts, such as `kv` and `lease`. Its arguments are a part and the endpoints.
+//! Each program takes the name of a part to run, such as `kv` or `lease`, and the endpoints.
 
 use super::comparison::{Printed, compare, on_both_servers};
 use super::held_lock;
@@ -14,7 +14,7 @@ use std::time::Duration;
 const PARTS: [&str; 7] = ["kv", "lease", "watch", "lock", "election", "gateway", "patroni"];
 /// The exit code of a program that does not have the requested part.
 const NO_SUCH_PART: i32 = 64;
-/// The last line of the output of a part that has succeeded.
+/// The last output line of a successful part.
 const SUCCESS: &str = "ended with Some(0)\n";
 /// A client that takes longer is considered hung.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(90);
@@ -43,8 +43,8 @@ pub(crate) fn go() -> Result<()> {
     Ok(())
 }
 
-/// Runs each part that the program has, and fails if one does. `arguments` come before the name of
-/// the part.
+/// Runs every part that the program supports, failing if any does. `arguments` precede the part
+/// name.
 fn run_parts(program: &Path, arguments: &[&str], cluster: &Cluster) -> Result<Vec<Printed>> {
     let endpoints = cluster.endpoints().join(",");
 
@@ -60,7 +60,7 @@ fn run_parts(program: &Path, arguments: &[&str], cluster: &Cluster) -> Result<Ve
     Ok(outputs)
 }
 
-/// Runs the Python clients that need TLS and a password, on a member of their own.
+/// Runs the Python clients that need TLS and a password against a dedicated member.
 fn run_secure_part(python: &Path, server: &Path) -> Result<Printed> {
     let certificates = certificates(None)?;
     let cluster = certificates.start(server, 1, false)?;
@@ -73,7 +73,7 @@ fn run_secure_part(python: &Path, server: &Path) -> Result<Printed> {
     Ok(Printed { name: "secure", text })
 }
 
-/// The output of the command and how it ended. None if it does not have the part.
+/// Returns the command's output and exit status, or `None` if the part is unsupported.
 fn run_part(command: &mut Command) -> Result<Option<String>> {
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
     let mut child = command.spawn().with_context(|| format!("starting {command:?}"))?;

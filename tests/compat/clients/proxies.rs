@@ -1,4 +1,4 @@
-//! etcd's own `grpc-proxy` and `gateway` work in front of detcd, which has neither.
+//! Tests etcd's `grpc-proxy` and `gateway` in front of detcd, which provides neither.
 
 use crate::common::settings;
 use anyhow::{Result, ensure};
@@ -14,7 +14,7 @@ struct Running(Child);
 
 impl Drop for Running {
     fn drop(&mut self) {
-        // These fail only if the process has ended already.
+        // These fail only if the process has already exited.
         drop(self.0.kill());
         drop(self.0.wait());
     }
@@ -27,7 +27,7 @@ struct Proxy {
 }
 
 impl Proxy {
-    /// `kind` is the command of etcd: `grpc-proxy` or `gateway`.
+    /// `kind` is the etcd subcommand: `grpc-proxy` or `gateway`.
     fn start(kind: &str, cluster: &Cluster) -> Result<Proxy> {
         let address = format!("127.0.0.1:{}", free_ports(1)?[0]);
         let endpoints = cluster.endpoints().join(",").replace("http://", "");
@@ -35,7 +35,7 @@ impl Proxy {
         let mut command = Command::new(settings::tool("DETCD_ETCD")?);
         command.args([kind, "start", "--listen-addr", &address, "--endpoints", &endpoints]);
         if kind == "gateway" {
-            // By default, it avoids a member for a minute after one connection has failed.
+            // By default, the gateway avoids a member for a minute after a failed connection.
             command.arg("--retry-delay=1s");
         }
 
@@ -43,7 +43,7 @@ impl Proxy {
         Ok(Proxy { address, _process: Running(process) })
     }
 
-    /// A command of etcdctl that knows only the proxy.
+    /// Returns an etcdctl command whose only endpoint is the proxy.
     fn etcdctl(&self, line: &str) -> Result<Command> {
         let mut command = Command::new(settings::tool("DETCD_ETCDCTL")?);
         command.args(["--endpoints", &self.address]).args(line.split(' '));
@@ -57,8 +57,8 @@ impl Proxy {
     }
 }
 
-/// Through the proxy, a client can write, read, take a lock and watch. It can go on while any one
-/// member is down, and its watch misses nothing.
+/// Checks that a client can write, read, lock and watch through the proxy, and keeps working
+/// without missing events while any one member is down.
 pub(crate) fn check(kind: &str) -> Result<()> {
     let mut cluster = Cluster::start(&settings::server(), 3, &[])?;
     let proxy = Proxy::start(kind, &cluster)?;

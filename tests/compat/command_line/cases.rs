@@ -1,11 +1,11 @@
-//! Types the commands in `testdata/cases/` twice: with etcd and its tools, and with detcd and its
-//! tools. Each file is one shell, and only the standard output is compared.
+//! Runs the commands in `testdata/cases/` with both the etcd and the detcd binaries. Each file runs
+//! in a single shell, and only stdout is compared.
 //!
-//! The files have the format of `harness::transcript`, with these labels:
+//! The files use the `harness::transcript` format with these labels:
 //!
 //! | label | marks |
 //! |---|---|
-//! | `3.7$ ` | a command that an older etcd does not get |
+//! | `3.7$ ` | a command that is skipped on older etcd versions |
 //! | `etcd: `, `detcd: ` | the output of only one of them: an intended difference |
 
 use super::shell::Shell;
@@ -26,7 +26,7 @@ pub(crate) fn check(file: &str) -> Result<()> {
     no_faults(faults)
 }
 
-/// Runs a file, and prints each command whose output is not the expected one.
+/// Runs a file and prints each command with unexpected output.
 fn count_differences(path: &Path, shell: &Shell) -> Result<usize> {
     let name = shell.programs.name;
     let transcript = Transcript::read(path, |label| match label {

@@ -1,20 +1,21 @@
-//! Gives both servers every setting empty, twice and as a list of two: as a flag, as a variable and
-//! in a file. Both must start, or end with the same exit code, unless the difference is intended.
+//! Passes every setting to both servers as an empty value, a repeated value and a two-item list,
+//! via flags, environment variables and a config file. Both must start or exit with the same code,
+//! unless the difference is intentional.
 
 use super::shell::Shell;
 use crate::common::no_faults;
 use anyhow::Result;
 use detcd_config::flags::{FLAGS, Flag, Kind, Status, variable};
 
-/// Parts of the names of settings that etcd takes only as one text.
+/// Name fragments of settings that etcd accepts only as a single string.
 const LISTS_IN_FILES: [&str; 5] = ["-urls", "initial-cluster", "gates", "cors", "whitelist"];
-/// With a wrong value, these would protect nothing or are not supported. etcd panics at a wrong
-/// level.
+/// Settings for which an invalid value would disable a protection or is unsupported. etcd panics on
+/// an invalid log level.
 const CHECKED_STRICTLY: [&str; 4] = ["-file", "-allowed-", "discovery-", "log-level"];
-/// etcd does not read these keys of a file outside their sections.
+/// Config file keys that etcd ignores outside their sections.
 const ONLY_IN_SECTIONS: [&str; 3] = ["socket-", "raft-", "peer-skip-"];
 
-/// How a setting is given.
+/// How a setting is passed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Form {
     EmptyFlag,
@@ -34,15 +35,15 @@ impl Form {
     }
 }
 
-/// One way to give one setting.
+/// One setting in one form.
 struct Case {
     flag: &'static Flag,
     form: Form,
-    /// A line for the shell, with `RUN` in the place of the server.
+    /// A shell command with `RUN` as a placeholder for the server.
     line: String,
 }
 
-/// A case that the servers treat differently. A verdict is `ok`, or like `exit 1`.
+/// A case that the servers treat differently. A verdict is `ok` or an exit code such as `exit 1`.
 struct Difference {
     case: Case,
     etcd_verdict: String,
@@ -57,7 +58,7 @@ pub(crate) fn run() -> Result<()> {
     assert!(cases.len() > 600, "etcd knows most flags");
     println!("{} cases", cases.len());
 
-    // Reading the settings is quick. The servers are really started only where that differs.
+    // Parsing the settings is fast, so fully start the servers only where the results differ.
     let suspects = find_differences(cases, "reads_settings", &etcd, &detcd)?;
     let suspects = suspects.into_iter().map(|difference| difference.case).collect();
     let differences = find_differences(suspects, "starts", &etcd, &detcd)?;
@@ -68,9 +69,9 @@ pub(crate) fn run() -> Result<()> {
     no_faults(differences.len())
 }
 
-/// The flags of detcd that this etcd has too.
+/// Returns the detcd flags that this etcd version also supports.
 fn flags_known_to(etcd: &Shell) -> Result<Vec<&'static Flag>> {
-    // With `-h`, a server ends as soon as it has read the flags before it.
+    // With `-h`, the server exits right after parsing the preceding flags.
     let lines: Vec<String> = FLAGS
         .iter()
         .map(|flag| format!("status \"$SERVER\" --{}={} -h", flag.name, values(flag)[0]))
@@ -85,7 +86,7 @@ fn flags_known_to(etcd: &Shell) -> Result<Vec<&'static Flag>> {
     Ok(known)
 }
 
-/// Runs the cases with a function of `functions.sh`. Returns the differences that are not intended.
+/// Runs the cases with a function from `functions.sh` and returns the unintended differences.
 fn find_differences(
     cases: Vec<Case>,
     function: &str,
@@ -101,7 +102,7 @@ fn find_differences(
         let etcd_verdict = etcd_outputs[index].trim().to_string();
         let detcd_verdict = detcd_outputs[index].trim().to_string();
 
-        // An older etcd refuses more, and with other exit codes.
+        // Older etcd versions reject more inputs and use different exit codes.
         let is_comparable = !etcd.is_old || etcd_verdict == "ok";
         if is_comparable && etcd_verdict != detcd_verdict && !is_intended(&case, &detcd_verdict) {
             differences.push(Difference { case, etcd_verdict, detcd_verdict });
@@ -114,7 +115,7 @@ fn find_differences(
 fn is_intended(case: &Case, detcd_verdict: &str) -> bool {
     let Case { flag, form, .. } = *case;
     match detcd_verdict {
-        // Empty means not set, a file may have lists, and a flag without effect is hardly checked.
+        // detcd treats empty as unset, accepts lists in files, and barely validates ignored flags.
         "ok" => {
             let is_list = form == Form::ListInFile && name_has_any(flag, &LISTS_IN_FILES);
             let has_no_effect = flag.status != Status::Honoured && flag.kind == Kind::Text;
@@ -160,7 +161,7 @@ fn cases_of(flag: &'static Flag) -> Vec<Case> {
     let variable = variable(name);
     let [a, b] = values(flag);
 
-    // etcd refuses the first of these flags without the second.
+    // etcd rejects the first of these flags without the second.
     let required = match name {
         "listen-client-urls" => "--advertise-client-urls=http://localhost:2379",
         _ => "",
@@ -180,12 +181,12 @@ fn cases_of(flag: &'static Flag) -> Vec<Case> {
     lines.into_iter().map(|(form, line)| Case { flag, form, line }).collect()
 }
 
-/// A line for the shell that writes one setting into a file, and runs the server with it.
+/// Returns a shell command that runs the server with one setting in a config file.
 fn line_with_file(name: &str, value: &str) -> String {
     format!("file '{}'; RUN --config-file=file.yml", yaml_setting(name, value))
 }
 
-/// A setting as etcd wants it in a file.
+/// Formats a setting for etcd's config file.
 fn yaml_setting(name: &str, value: &str) -> String {
     let (section, inner) = match name.strip_prefix("peer-") {
         Some(inner) => ("peer", inner),

@@ -1,7 +1,7 @@
-//! A shell with the programs of etcd or those of detcd.
+//! A shell that provides either the etcd or the detcd binaries.
 //!
-//! Each run has a directory, a network and a list of processes of its own. Commands find the
-//! programs in `$SERVER`, `$CTL` and `$UTL`, and can call the functions of `functions.sh`.
+//! Each run has its own directory and its own network and PID namespaces. The binaries are in
+//! `$SERVER`, `$CTL` and `$UTL`, and the helpers in `functions.sh` are available.
 
 use crate::common::programs::Programs;
 use anyhow::{Result, ensure};
@@ -14,7 +14,7 @@ const TIMEOUT_SECONDS: &str = "600";
 
 pub(super) struct Shell {
     pub(super) programs: Programs,
-    /// Whether the server is an etcd before 3.7.
+    /// Whether the server is an etcd version older than 3.7.
     pub(super) is_old: bool,
 }
 

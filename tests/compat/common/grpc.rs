@@ -1,10 +1,10 @@
-//! What a test needs to make gRPC calls: a runtime and connections.
+//! Runtime and connection helpers for gRPC tests.
 
 use anyhow::{Context, Result};
 use tokio::runtime::Builder;
 use tonic::transport::{Channel, Endpoint};
 
-/// Runs a future to its end, on a new runtime that only uses the calling thread.
+/// Runs a future to completion on a new single-threaded runtime.
 pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
     let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(future)
@@ -15,7 +15,7 @@ pub(crate) async fn connect(url: &str) -> Result<Channel> {
     endpoint(url).connect().await.with_context(|| format!("connecting to {url}"))
 }
 
-/// A channel that connects at its first call.
+/// Returns a channel that connects on first use.
 pub(crate) fn connect_lazy(url: &str) -> Channel {
     endpoint(url).connect_lazy()
 }

@@ -1,4 +1,4 @@
-//! What the tests of several subjects share.
+//! Helpers shared by the compatibility tests.
 
 pub(crate) mod grpc;
 pub(crate) mod programs;
@@ -10,7 +10,7 @@ use anyhow::{Result, anyhow, ensure};
 use harness::certificates::Certificates;
 use std::time::Duration;
 
-/// Fails unless the count of faults, which were printed before, is zero.
+/// Fails if `count` is nonzero. The caller has already printed the individual failures.
 pub(crate) fn no_faults(count: usize) -> Result<()> {
     ensure!(count == 0, "{count} faults; see the output above");
     Ok(())

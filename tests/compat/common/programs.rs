@@ -1,4 +1,4 @@
-//! A server with its two tools: those of etcd, or those of detcd.
+//! The server, client and offline tool of either etcd or detcd.
 
 use super::settings;
 use anyhow::Result;
@@ -35,13 +35,14 @@ impl Programs {
         }
     }
 
-    /// What the server prints for `--version`. It begins like `etcd Version: 3.5.16`.
+    /// Returns the server's `--version` output, which starts with a line like `etcd Version:
+    /// 3.5.16`.
     pub(crate) fn version(&self) -> Result<String> {
         Ok(Command::new(&self.server).arg("--version").try_run_ok()?)
     }
 }
 
-/// etcd's tool for restores. Before 3.5, that is its client.
+/// etcd's restore tool, which was etcdctl before 3.5.
 pub(crate) fn etcdutl() -> Result<PathBuf> {
     let ctl = settings::tool("DETCD_ETCDCTL")?;
     let utl = ctl.with_file_name("etcdutl");

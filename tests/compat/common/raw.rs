@@ -1,4 +1,4 @@
-//! A codec that does not change the bytes of gRPC messages.
+//! A passthrough gRPC codec.
 
 use prost::bytes::{Buf, BufMut, Bytes};
 use tonic::Status;

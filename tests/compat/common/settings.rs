@@ -1,11 +1,11 @@
-//! Reads the environment variables that name tools and set the size of tests.
+//! Reads the environment variables that locate tools and set test sizes.
 
 use anyhow::{Context, Result};
 use std::env;
 use std::path::{self, Path, PathBuf};
 use std::str::FromStr;
 
-/// The absolute path of the binary that a variable names.
+/// Returns the absolute path of the binary given in `variable`.
 pub(crate) fn tool(variable: &str) -> Result<PathBuf> {
     let path = env::var_os(variable).and_then(|path| path::absolute(path).ok());
     path.with_context(|| format!("this test needs the path of a binary in {variable}"))
@@ -16,7 +16,7 @@ pub(crate) fn server() -> PathBuf {
     tool("DETCD_PROGRAM").unwrap_or_else(|_| this_build().to_path_buf())
 }
 
-/// The detcd that Cargo has built with the tests.
+/// The detcd binary built alongside the tests.
 pub(crate) fn this_build() -> &'static Path {
     Path::new(env!("CARGO_BIN_EXE_detcd"))
 }

@@ -1,5 +1,5 @@
-//! Bitnami's image and chart. Their scripts set variables, some of them empty, and decide from the
-//! output of the server and the client whether to keep a data directory.
+//! Emulates Bitnami's image and chart. Their scripts set environment variables, some to empty
+//! values, and parse server and client output to decide whether to keep a data directory.
 
 use super::site::{FOUR, Pairs, Site, THREE, WAIT, pairs};
 use anyhow::{Context, Result, ensure};
@@ -7,9 +7,9 @@ use harness::{Run, retry};
 use std::fs::{self, File};
 
 const TOKEN: &str = "etcd-cluster-k8s";
-/// With this in its log, a restarted member keeps its data.
+/// The script keeps a restarted member's data if this message is logged.
 const CONNECTED: &str = "established TCP streaming connection with remote peer";
-/// With one of these, it loses its data and is added again.
+/// The script wipes and re-adds the member if any of these is logged.
 const OUTSIDE: [&str; 4] = [
     "the member has been permanently removed from the cluster",
     "ignored streaming request; ID mismatch",
@@ -22,7 +22,7 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
     site.ctl_until_ok(&THREE, "put key first")?;
 
     site.stop(1)?;
-    // Older images take a directory without this one for broken.
+    // Older images treat a data directory without `member/snap` as corrupt.
     ensure!(site.nodes[1].dir.join("member/snap").is_dir(), "there is no member/snap");
     let has_kept_data = restart(site, 1, &[0, 2])?;
     ensure!(has_kept_data, "a member has lost its data at a restart");
@@ -64,7 +64,7 @@ fn start(site: &mut Site, index: usize, more: Pairs) -> Result<()> {
         ("ETCD_NAME", &site.nodes[index].name),
         ("ETCD_DATA_DIR", &site.nodes[index].dir.display().to_string()),
         ("ETCD_LISTEN_CLIENT_URLS", &site.client_url(index)),
-        // The second URL stands for the service.
+        // The second URL stands in for the Kubernetes Service.
         ("ETCD_ADVERTISE_CLIENT_URLS", &format!("{},http://localhost:{port}", site.url(port))),
         ("ETCD_LISTEN_PEER_URLS", &site.peer_url(index)),
         ("ETCD_INITIAL_ADVERTISE_PEER_URLS", &site.peer_url(index)),
@@ -80,7 +80,7 @@ fn start(site: &mut Site, index: usize, more: Pairs) -> Result<()> {
         ("ETCD_TRUSTED_CA_FILE", ""),
         ("ETCD_CONF_FILE", "/opt/bitnami/etcd/conf/etcd.yaml"),
         ("ETCD_ON_K8S", "yes"),
-        // Not in the chart: it keeps the test short.
+        // Not set by the chart; this only speeds up the test.
         ("ETCD_BCRYPT_COST", "4"),
     ]);
 
@@ -91,7 +91,7 @@ fn start(site: &mut Site, index: usize, more: Pairs) -> Result<()> {
     site.start(index, &variables, &Pairs::new())
 }
 
-/// The first member turns authentication on, and then is started for good.
+/// Enables authentication through the first member before its regular startup.
 fn first_start(site: &mut Site) -> Result<()> {
     for index in THREE {
         start(site, index, Pairs::new())?;
@@ -119,7 +119,7 @@ fn first_start(site: &mut Site) -> Result<()> {
     Ok(())
 }
 
-/// Starts a node with data in a healthy cluster. Returns whether it has kept the data.
+/// Starts a node with existing data in a healthy cluster. Returns whether the data was kept.
 fn restart(site: &mut Site, index: usize, others: &[usize]) -> Result<bool> {
     let existing = pairs(&[("ETCD_INITIAL_CLUSTER_STATE", "existing")]);
 
@@ -141,12 +141,12 @@ fn restart(site: &mut Site, index: usize, others: &[usize]) -> Result<bool> {
     Ok(true)
 }
 
-/// Whether a log tells the script that the node is no member of the cluster.
+/// Whether the script would conclude from `log` that the node is not a cluster member.
 fn is_outside(log: &str) -> bool {
     OUTSIDE.iter().any(|words| log.contains(words))
 }
 
-/// Starts a node without data in a running cluster.
+/// Joins an empty node to a running cluster.
 fn join(site: &mut Site, index: usize, others: &[usize]) -> Result<()> {
     if let Some(id) = site.member_id(others, index)? {
         site.ctl_until_ok(others, &format!("member remove {id}"))?;
@@ -155,7 +155,7 @@ fn join(site: &mut Site, index: usize, others: &[usize]) -> Result<()> {
     let variables = site.add(others, index, &[])?;
     ensure!(variables.len() == 4, "member add has printed {variables:?}");
 
-    // The script keeps them in the data directory.
+    // The script stores these variables in the data directory.
     fs::create_dir(&site.nodes[index].dir)?;
     fs::write(site.nodes[index].dir.join("new_member_envs"), "")?;
     start(site, index, variables)

@@ -1,5 +1,5 @@
-//! kubespray's roles `etcd` and `recover_control_plane`: a file of variables, TLS on all ports, and
-//! tasks that read the output of the client.
+//! Emulates kubespray's `etcd` and `recover_control_plane` roles, which use an environment file,
+//! enable TLS on all ports and parse the client's output.
 
 use super::site::{FOUR, Pairs, Site, THREE, WAIT, pairs};
 use anyhow::{Result, ensure};
@@ -19,7 +19,7 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
     site.ctl_until_ok(&THREE, "endpoint --cluster health")?;
     site.ctl_until_ok(&THREE, "put key first")?;
 
-    // Once the cluster is healthy, the file says `existing`.
+    // Once the cluster is healthy, kubespray sets the initial state to `existing`.
     site.stop(1)?;
     start(site, 1, &THREE, "existing")?;
     site.expect_cluster(&THREE, "first")?;
@@ -45,7 +45,7 @@ fn start(site: &mut Site, index: usize, cluster: &[usize], state: &str) -> Resul
         ("ETCD_INITIAL_CLUSTER_STATE", state),
         ("ETCD_INITIAL_CLUSTER_TOKEN", TOKEN),
         ("ETCD_METRICS", "basic"),
-        // kubespray has five times as much, which would make the test slow.
+        // kubespray's values are five times higher, which would slow down the test.
         ("ETCD_ELECTION_TIMEOUT", "1000"),
         ("ETCD_HEARTBEAT_INTERVAL", "50"),
         ("ETCD_PROXY", "off"),
@@ -72,13 +72,13 @@ fn start(site: &mut Site, index: usize, cluster: &[usize], state: &str) -> Resul
     site.start(index, &variables, &Pairs::new())
 }
 
-/// Adds the last of these nodes to the others.
+/// Joins the last of `nodes` to the cluster formed by the others.
 fn join(site: &mut Site, nodes: &[usize]) -> Result<()> {
     let (index, others) = nodes.split_last().expect("a node joins");
     site.add(others, *index, &[])?;
 
-    // A playbook that is run again takes this error for success. Two voters have no quorum now,
-    // and an old etcd says `unhealthy cluster`.
+    // A playbook rerun treats this error as success. Skip the check with two voters, which have no
+    // quorum at this point, and with an old etcd, which returns `unhealthy cluster`.
     if others.len() > 1 && !site.is_old {
         let line = format!("member add again --peer-urls={}", site.peer_url(*index));
         retry(WAIT, || {
@@ -92,7 +92,7 @@ fn join(site: &mut Site, nodes: &[usize]) -> Result<()> {
     start(site, *index, nodes, "existing")
 }
 
-/// Without a quorum, the first node restores a backup alone, and the others join it.
+/// After quorum loss, restores a backup on the first node and joins the others to it.
 fn recover(site: &mut Site) -> Result<()> {
     retry(WAIT, || {
         let health = site.ctl(&FOUR, "endpoint health --command-timeout=1s --dial-timeout=1s")?;

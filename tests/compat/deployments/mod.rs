@@ -1,5 +1,5 @@
-//! What Bitnami's image, kubespray and Talos do with etcd, imitated step by step: the first start,
-//! a restart, a fourth member and a restore. The same steps run on detcd and on etcd.
+//! Emulates how Bitnami's image, kubespray and Talos operate etcd: bootstrap, restart, adding a
+//! fourth member, and restore. The same steps run against detcd and etcd.
 
 mod bitnami;
 mod kubespray;

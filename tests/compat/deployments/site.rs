@@ -1,4 +1,4 @@
-//! The machines of a deployment, and what its scripts can do with them.
+//! A deployment's machines and the operations that its scripts perform on them.
 
 use crate::common::certificates;
 use crate::common::programs::Programs;
@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-/// The nodes of the first cluster, and all nodes.
+/// The initial nodes, and all nodes.
 pub(super) const THREE: [usize; 3] = [0, 1, 2];
 pub(super) const FOUR: [usize; 4] = [0, 1, 2, 3];
 /// All three deployments repeat a step until it succeeds. The machine may be busy.
@@ -26,15 +26,15 @@ pub(super) fn pairs(pairs: &[(&str, &str)]) -> Pairs {
     pairs.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect()
 }
 
-/// Four machines on loopback. Their processes end and their files are removed with this value.
+/// Four machines on loopback. Dropping this kills their processes and removes their files.
 pub(crate) struct Site {
     pub(super) programs: Programs,
-    /// The server is an etcd before 3.6, which has older flags.
+    /// Whether the server is an etcd version older than 3.6, which has different flags.
     pub(super) is_old: bool,
     pub(super) dir: PathBuf,
     pub(super) nodes: Vec<Node>,
     pub(super) certificates: Certificates,
-    /// The environment of the client.
+    /// The client's environment variables.
     pub(super) ctl_variables: Pairs,
     scheme: &'static str,
 }
@@ -101,7 +101,7 @@ impl Site {
         self.url(self.nodes[index].peer_port)
     }
 
-    /// These nodes in the form of `--initial-cluster`.
+    /// Formats `nodes` as an `--initial-cluster` value.
     pub(super) fn initial_cluster(&self, nodes: &[usize]) -> String {
         let members: Vec<String> = nodes
             .iter()
@@ -125,7 +125,7 @@ impl Site {
         Ok(())
     }
 
-    /// Sends SIGTERM, and waits for the end.
+    /// Sends SIGTERM and waits for the node to exit.
     pub(super) fn stop(&mut self, index: usize) -> Result<()> {
         let Some(child) = &mut self.nodes[index].child else { return Ok(()) };
         if child.try_wait()?.is_none() {
@@ -140,11 +140,11 @@ impl Site {
         Ok(())
     }
 
-    /// Ends these nodes like a power failure.
+    /// Kills these nodes without a graceful shutdown.
     pub(super) fn kill(&mut self, nodes: &[usize]) {
         for &index in nodes {
             if let Some(mut child) = self.nodes[index].child.take() {
-                // It may have ended by itself.
+                // The process may have exited already.
                 drop(child.kill());
                 drop(child.wait());
             }
@@ -170,12 +170,12 @@ impl Site {
         }
     }
 
-    /// Runs the client against these nodes. `line` has no word with a space.
+    /// Runs the client against `nodes`. `line` is split on spaces, without quoting.
     pub(super) fn ctl(&self, nodes: &[usize], line: &str) -> Result<Output> {
         Ok(self.ctl_command(nodes, line).try_run()?)
     }
 
-    /// Like `ctl`, until it succeeds. Returns the standard output.
+    /// Like `ctl`, but retries until it succeeds and returns stdout.
     pub(super) fn ctl_until_ok(&self, nodes: &[usize], line: &str) -> Result<String> {
         Ok(retry(WAIT, || self.ctl_command(nodes, line).try_run_ok())?)
     }
@@ -191,7 +191,7 @@ impl Site {
         command
     }
 
-    /// The id of a node, from the list of members that `asked` print.
+    /// Looks up a node's member ID by querying the `asked` nodes.
     pub(super) fn member_id(&self, asked: &[usize], index: usize) -> Result<Option<String>> {
         let list = self.ctl_until_ok(asked, "member list")?;
         let line = list.lines().find(|line| line.contains(&self.peer_url(index)));
@@ -221,7 +221,7 @@ impl Site {
     pub(super) fn save(&self, index: usize) -> Result<()> {
         self.ctl_until_ok(&[index], "put key saved")?;
 
-        // The backup of an etcd has only what its database has committed; `defrag` commits.
+        // An etcd snapshot includes only committed backend state, and `defrag` forces a commit.
         self.ctl_until_ok(&[index], "defrag")?;
         self.ctl_until_ok(&[index], &format!("snapshot save {}", self.backup_path().display()))?;
 
@@ -252,7 +252,7 @@ impl Site {
         Ok(())
     }
 
-    /// Waits until these nodes are the voters of one cluster, and each has this value of `key`.
+    /// Waits until `nodes` are the voters of one cluster and each returns `value` for `key`.
     pub(super) fn expect_cluster(&self, nodes: &[usize], value: &str) -> Result<()> {
         for &index in nodes {
             self.ctl_until_ok(&[index], "endpoint health")?;

@@ -1,5 +1,5 @@
-//! Talos. Its first node bootstraps alone, and the others join as learners. A node with data gets
-//! no initial cluster. Talos restores with etcd's library, whatever server it then starts.
+//! Emulates Talos, which bootstraps one node and joins the rest as learners. It omits the initial
+//! cluster for nodes with data, and restores with etcd's library regardless of the server.
 
 use super::site::{FOUR, Pairs, Site, THREE, pairs};
 use crate::common::programs::etcdutl;
@@ -70,7 +70,7 @@ fn start(site: &mut Site, index: usize, more: &[(&str, &str)]) -> Result<()> {
     site.start(index, &Pairs::new(), &flags)
 }
 
-/// Adds a node to all before it, and promotes it once it has caught up.
+/// Joins a node to the preceding nodes as a learner and promotes it once it has caught up.
 fn join(site: &mut Site, index: usize) -> Result<()> {
     let others = &FOUR[..index];
     site.add(others, index, &["--learner"])?;

@@ -1,4 +1,4 @@
-//! The calls of the comparisons whose responses are recorded from etcd.
+//! Requests whose expected responses are recorded from etcd.
 
 use crate::common::raw::Raw;
 use anyhow::Result;
@@ -18,7 +18,7 @@ use tonic::{Request, Status};
 
 /// The password of all users that have one.
 pub(super) const PASSWORD: &str = "secret";
-/// The lease of the key `z`, for which only `root` has a permission.
+/// The lease on key `z`, which only `root` may access.
 const LEASE: i64 = 7;
 const NO_LEASE: i64 = 0;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -35,14 +35,14 @@ pub(super) struct Call {
 }
 
 impl Call {
-    /// Makes the call. Returns its response as text, without its header.
+    /// Sends the request and returns the response as text, without its header.
     pub(super) async fn send(&self, channel: &Channel, token: Option<&str>) -> String {
         let mut client = Grpc::new(channel.clone()).max_decoding_message_size(usize::MAX);
         if let Err(error) = client.ready().await {
             return error.to_string();
         }
 
-        // A watch stream stays open, or its response would not come.
+        // A watch stream must stay open to receive a response.
         let is_watch = self.path.starts_with("/etcdserverpb.Watch");
         let rest = if is_watch { stream::pending().boxed() } else { stream::empty().boxed() };
         let mut request = Request::new(stream::iter([self.request.clone()]).chain(rest));
@@ -100,7 +100,7 @@ pub(super) fn setup() -> Vec<Call> {
     ]
 }
 
-/// Errors of the calls that manage users, whoever makes them.
+/// User management requests that fail for any caller.
 pub(super) fn mistakes() -> Vec<Call> {
     vec![
         add_user("", Some("x")),
@@ -128,7 +128,7 @@ pub(super) fn mistakes() -> Vec<Call> {
     ]
 }
 
-/// Calls that need some permission.
+/// Requests that require a permission.
 pub(super) fn guarded() -> Vec<Call> {
     let mut calls = kv_and_lease_calls();
     calls.extend(administrative_calls());
@@ -196,13 +196,13 @@ fn administrative_calls() -> Vec<Call> {
     ]
 }
 
-/// A call of a method like `KV/Range`.
+/// Builds a request for a method such as `KV/Range`.
 pub(super) fn call(method: &str, request: impl Message) -> Call {
     let path = format!("/etcdserverpb.{method}");
     Call { path, request: request.encode_to_vec().into(), is_comparable: true }
 }
 
-/// A call of which only the success or the error is compared.
+/// Builds a request for which only the status is compared.
 pub(super) fn status_only(method: &str, request: impl Message) -> Call {
     Call { is_comparable: false, ..call(method, request) }
 }
@@ -307,7 +307,7 @@ fn delete(key: &str, range_end: &str) -> pb::DeleteRangeRequest {
     pb::DeleteRangeRequest { key: bytes(key), range_end: bytes(range_end), prev_kv: false }
 }
 
-/// A transaction that hides an operation in a branch that does not run, one level down.
+/// Builds a transaction that hides `request` in the untaken branch of a nested transaction.
 fn nested_txn(request: Op) -> Call {
     let hidden = pb::RequestOp { request: Some(request) };
     let inner = pb::TxnRequest { failure: vec![hidden], ..Default::default() };

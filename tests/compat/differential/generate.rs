@@ -42,17 +42,17 @@ const KEYS: [&[u8]; 12] = [
     b"\xff\xff",
 ];
 
-/// The highest number of elements in a transaction or in a list of compares.
+/// The maximum number of operations or comparisons in a transaction.
 const OPS_MAX: usize = 128;
-/// Sizes of values around etcd's limits: 1.5 MiB for a request, and 2 MiB for a gRPC message.
+/// Value sizes near etcd's limits of 1.5 MiB per request and 2 MiB per gRPC message.
 const HUGE_SIZES_BYTES: [usize; 6] =
     [1_400_000, 1_572_864 - 512, 1_572_864, 2_000_000, 2_096_128, 2_621_440];
 /// No lease with this TTL expires during a run.
 const LONG_TTL_S: i64 = 1_000_000;
-/// One more than etcd grants.
+/// One above etcd's maximum TTL.
 const REFUSED_TTL_S: i64 = 9_000_000_001;
 
-/// Generates calls. It gets the store's revision from the responses.
+/// Generates requests, tracking the store's revision from the responses.
 pub(super) struct Generator {
     rng: StdRng,
     pub(super) revision: i64,
@@ -115,7 +115,7 @@ impl Generator {
         }
     }
 
-    /// A call that writes: a put, a delete or a transaction. Used to build a history.
+    /// Generates a put, delete or transaction, for building up history.
     pub(super) fn write(&mut self) -> Call {
         match self.rng.random_range(0..10) {
             0..6 => Call::Put(self.put()),
@@ -142,7 +142,7 @@ impl Generator {
         Bytes::from_static(self.pick(&KEYS))
     }
 
-    /// A random end for a range that begins with this key: of every valid kind, and empty ranges.
+    /// Generates a `range_end` for `key`, covering every valid form as well as empty ranges.
     pub(super) fn range_end(&mut self, key: &[u8]) -> Bytes {
         match self.rng.random_range(0..10) {
             0..4 => Bytes::new(),
@@ -248,7 +248,7 @@ impl Generator {
         (0..count).map(|_| RequestOp { request: self.op(depth) }).collect()
     }
 
-    /// One operation of a transaction. None is an empty one, which is invalid.
+    /// Generates a transaction operation. `None` is an empty operation, which is invalid.
     fn op(&mut self, depth: usize) -> Option<Op> {
         Some(match self.rng.random_range(0..100) {
             0..2 => return None,
@@ -263,8 +263,8 @@ impl Generator {
             40..70 => Op::RequestPut(self.put()),
             70..85 => {
                 let mut delete = self.delete_range();
-                // etcd takes an end of one zero byte literally when it checks for overlaps, and
-                // may then crash on a transaction that it has accepted.
+                // etcd treats a zero-byte `range_end` literally when checking for overlaps, and may
+                // then crash on a transaction that it accepted.
                 if delete.range_end.as_ref() == b"\0" {
                     delete.range_end = Bytes::new();
                 }
@@ -275,7 +275,7 @@ impl Generator {
         })
     }
 
-    /// A transaction with about the highest number of operations, in each of the three lists.
+    /// Generates a transaction near the operation limit, exercising each of the three lists.
     fn long_txn(&mut self) -> TxnRequest {
         let count = self.rng.random_range(OPS_MAX - 1..=OPS_MAX + 1);
         let read = RequestOp { request: Some(Op::RequestRange(self.range())) };
@@ -340,7 +340,7 @@ impl Generator {
         self.pick(&[1, 2, 3, 4, -5, 99, 0])
     }
 
-    /// A TTL so long that no lease expires during a run, or one that is refused.
+    /// Returns either a TTL that outlasts the run or an invalid one.
     fn ttl(&mut self) -> i64 {
         if self.chance(90) { LONG_TTL_S } else { REFUSED_TTL_S }
     }

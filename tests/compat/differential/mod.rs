@@ -1,10 +1,9 @@
 //! Sends the same random requests to detcd and to a real etcd, and compares the responses.
 //!
-//! `DETCD_WATCH_ROUNDS` is the number of rounds of watches. `DETCD_LEASES=false` leaves leases out.
+//! `DETCD_WATCH_ROUNDS` sets the number of watch rounds. `DETCD_LEASES=false` disables leases.
 //!
-//! Debian's etcd lacks some calls, and orders some errors differently. So `users` and `twice`
-//! compare with responses that were recorded. `REWRITE=1` records those of the server in
-//! `DETCD_PROGRAM`.
+//! Debian's etcd lacks some RPCs and prioritizes some errors differently, so `users` and `twice`
+//! compare against recorded responses. `REWRITE=1` re-records them from `DETCD_PROGRAM`.
 
 mod calls;
 mod generate;
@@ -21,7 +20,7 @@ use anyhow::{Context, Result};
 use server::{Server, Servers};
 use std::fs;
 
-/// Compares the responses to requests, and then watches of the history that they have made.
+/// Compares responses to random requests, then compares watches over the resulting history.
 pub(crate) fn requests_and_watches() -> Result<()> {
     block_on(async {
         let etcd = Server::start(&settings::tool("DETCD_ETCD")?).await?;

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 use tonic::Code;
 
-/// After this many differences the two states are so different that more differences mean nothing.
+/// After this many differences, the states have diverged too far for further comparison.
 const DIFFERENCES_MAX: usize = 5;
-/// Longer requests and responses are cut when they are printed.
+/// Longer requests and responses are truncated when printed.
 const PRINTED_LENGTH_MAX: usize = 1500;
 
-/// Sends all requests one after the other to both servers. Returns the number of differences.
+/// Sends all requests sequentially to both servers and returns the number of differences.
 pub(super) async fn compare(seed: u64, servers: &mut Servers) -> usize {
     let request_count: u64 = settings::value("DETCD_REQUESTS", 20_000);
     let mut generator = Generator::new(seed, settings::value("DETCD_LEASES", true));
@@ -52,10 +52,10 @@ pub(super) async fn compare(seed: u64, servers: &mut Servers) -> usize {
     differences
 }
 
-/// Sends a call with an invalid enum number, which only detcd gets.
+/// Sends a request with an invalid enum value to detcd only.
 ///
-/// etcd 3.5 ignores some of these numbers, and one combination (a sort order with a sort target
-/// that does not exist) ends its process. detcd refuses all of them.
+/// etcd 3.5 ignores some invalid values and crashes on a sort order combined with an unknown sort
+/// target. detcd rejects them all.
 async fn refuses_unknown_enum(detcd: &mut Server, call: &Call) -> bool {
     let response = detcd.send(call).await;
     if response.code == Code::InvalidArgument {

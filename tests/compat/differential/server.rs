@@ -1,4 +1,4 @@
-//! The two servers that are compared. Their responses lack the parts that may differ.
+//! The two servers under comparison. Responses are normalized to remove fields that may differ.
 
 use super::generate::Call;
 use crate::common::grpc;
@@ -18,12 +18,12 @@ pub(super) struct Servers {
     pub(super) detcd: Server,
 }
 
-/// A running server, with clients that are connected to it.
+/// A running server and its connected clients.
 pub(super) struct Server {
     pub(super) channel: Channel,
     kv: KvClient<Channel>,
     lease: LeaseClient<Channel>,
-    /// Its drop ends the process.
+    /// Kills the process on drop.
     _cluster: Cluster,
 }
 
@@ -33,12 +33,12 @@ pub(super) struct Response {
     /// The revision in the header, or 0 without one.
     pub(super) revision: i64,
     pub(super) code: Code,
-    /// The whole response, or the message of the error.
+    /// The full response or the error message.
     pub(super) text: String,
 }
 
 impl Servers {
-    /// Sends a call to both servers at once. Returns the responses of etcd and of detcd.
+    /// Sends a request to both servers concurrently and returns `(etcd, detcd)` responses.
     pub(super) async fn send(&mut self, call: &Call) -> (Response, Response) {
         futures::join!(self.etcd.send(call), self.detcd.send(call))
     }
@@ -84,7 +84,7 @@ impl Server {
 
         if let Ok(response) = &mut result {
             let lease = response.get_mut();
-            // Compare only whether time is left, because the seconds pass.
+            // The remaining TTL depends on timing, so compare only its sign.
             lease.ttl = lease.ttl.signum();
             // etcd lists these keys in any order, because they come from a map.
             lease.keys.sort();

@@ -1,7 +1,7 @@
-//! Sends every administrative call twice, as automation does that runs again.
+//! Sends every administrative request twice, as rerun automation would.
 //!
-//! Such a script goes on after the errors that mean "already done", and knows them by etcd's texts.
-//! Several errors often apply to the second call, so their order matters too.
+//! Such scripts recognize "already done" errors by etcd's exact messages and continue past them.
+//! Several errors often apply to the second request, so their precedence matters too.
 
 use super::calls::{self, Call, PASSWORD, call, get_token, permission, status_only};
 use crate::common::grpc;
@@ -20,10 +20,10 @@ use tonic::transport::Channel;
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// Peer URLs at which no member ever starts.
 const NOWHERE: [&str; 3] = ["http://127.0.0.1:1", "http://127.0.0.1:2", "http://127.0.0.1:3"];
-/// An id that no member has.
+/// An unused member ID.
 const NOBODY: u64 = 7;
 
-/// Makes all calls on fresh clusters of this server. Returns a line with the two responses to each.
+/// Sends all requests to fresh clusters and returns one line per request with both responses.
 pub(super) async fn record(binary: &Path) -> Result<Vec<String>> {
     let mut lines = Vec::new();
 
@@ -107,7 +107,7 @@ async fn authentication(recorder: &mut Recorder<'_>) -> Result<()> {
     Ok(())
 }
 
-/// The reads in between show that a second call leaves no second role or permission.
+/// The interleaved reads verify that repeating a request creates no duplicate role or permission.
 async fn users_and_roles(recorder: &mut Recorder<'_>) {
     for (name, call) in [
         ("add a user", calls::add_user("ann", Some(PASSWORD))),
@@ -137,7 +137,7 @@ async fn users_and_roles(recorder: &mut Recorder<'_>) {
     }
 }
 
-/// Adds members that never start. After the voter, the cluster has no quorum.
+/// Adds members that never start. Adding the voter makes the cluster lose quorum.
 async fn grow_single_member(recorder: &mut Recorder<'_>) -> Result<()> {
     recorder.add_twice("add a learner to one member", &add_learner(NOWHERE[0])).await;
     downgrade(recorder).await;
@@ -172,7 +172,7 @@ async fn downgrade(recorder: &mut Recorder<'_>) {
     }
 }
 
-/// Changes a cluster of three through a follower.
+/// Changes the membership of a three-member cluster through a follower.
 async fn change_members(recorder: &mut Recorder<'_>, cluster: &mut Cluster) -> Result<()> {
     let index = cluster.add()?;
     let url = cluster.members[index].peer_url.clone();
@@ -244,7 +244,7 @@ async fn find_leader(cluster: &Cluster) -> Result<usize> {
     .await
 }
 
-/// Makes calls on one member, and keeps a line for each pair.
+/// Sends requests to one member and records a line for each pair of responses.
 struct Recorder<'a> {
     channel: Channel,
     token: Option<String>,
@@ -271,8 +271,8 @@ impl<'a> Recorder<'a> {
         self.send_second(name, call, &first).await;
     }
 
-    /// The id of a new member is a hash of its URLs and of the current second. Within that second,
-    /// the error would be that the id exists.
+    /// A new member's ID is a hash of its URLs and the current second, so this waits for the next
+    /// second to avoid a duplicate ID error.
     async fn add_twice(&mut self, name: &str, call: &Call) {
         let first = self.send_first_when_ready(call).await;
 
@@ -282,7 +282,7 @@ impl<'a> Recorder<'a> {
         self.send_second(name, call, &first).await;
     }
 
-    /// Only the status counts, because detcd may already have disarmed an alarm by itself.
+    /// Compares only the status, because detcd may already have disarmed an alarm automatically.
     async fn send_first(&self, call: &Call) -> String {
         let call = Call { is_comparable: false, ..call.clone() };
         call.send(&self.channel, self.token.as_deref()).await

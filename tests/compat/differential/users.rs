@@ -1,13 +1,13 @@
-//! Compares users, roles and permissions: the same calls by the same callers, on detcd and on etcd.
+//! Compares RBAC behavior between detcd and etcd.
 //!
-//! Each call is made by nobody, with a wrong token, and by users with few and with all permissions.
-//! The codes, the texts and the responses must be equal.
+//! Each request is sent unauthenticated, with an invalid token, and as users with limited and full
+//! permissions. Status codes, error messages and responses must match.
 
 use super::calls::{self, Call, get_token};
 use super::server::Server;
 use anyhow::Result;
 
-/// Makes all calls on a fresh server. Returns a line with the request and the response of each.
+/// Sends all requests to a fresh server and returns one line per request and response.
 pub(super) async fn record(server: &Server) -> Result<Vec<String>> {
     let mut recorder = Recorder { server, lines: Vec::new() };
     enable_authentication(&mut recorder).await;
@@ -32,7 +32,7 @@ async fn enable_authentication(recorder: &mut Recorder<'_>) {
     recorder.record("then", None, &attempts).await;
 }
 
-/// Makes the same calls as nobody, with a wrong token, and as three users.
+/// Sends the same requests unauthenticated, with an invalid token, and as three users.
 async fn call_as_everybody(recorder: &mut Recorder<'_>) -> Result<()> {
     let calls = calls::guarded();
     recorder.record("nobody", None, &calls).await;
@@ -45,7 +45,7 @@ async fn call_as_everybody(recorder: &mut Recorder<'_>) -> Result<()> {
     Ok(())
 }
 
-/// What was taken away is gone, also for tokens from before.
+/// Revoking a permission also affects previously issued tokens.
 async fn take_permissions_away(recorder: &mut Recorder<'_>) -> Result<()> {
     let ann = get_token(&recorder.server.channel, "ann").await?;
     let root = get_token(&recorder.server.channel, "root").await?;
@@ -64,7 +64,7 @@ async fn take_permissions_away(recorder: &mut Recorder<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Makes calls, and keeps a line with the request and the response of each.
+/// Sends requests and records one line per request and response.
 struct Recorder<'a> {
     server: &'a Server,
     lines: Vec<String>,

@@ -1,4 +1,4 @@
-//! One watch stream on one server, and what a client can rely on in its responses.
+//! Collects the parts of a watch stream's responses that clients can rely on.
 
 use super::server::{Server, normalize};
 use detcd_proto::etcdserverpb as pb;
@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tonic::Streaming;
 
-/// After this time without a response, a stream has sent everything.
+/// A stream is considered drained after this long without a response.
 const QUIET_TIME: Duration = Duration::from_millis(400);
-/// The id in responses that belong to no watch: progress reports and refused creations.
+/// The watch ID used for stream-wide progress notifications and rejected create requests.
 const NO_WATCH_ID: i64 = -1;
 
 pub(super) struct WatchStream {
@@ -19,23 +19,22 @@ pub(super) struct WatchStream {
     pub(super) received: Received,
 }
 
-/// The part of the responses that a client can rely on. How events are divided into responses is
-/// left open.
+/// The guaranteed contents of the responses. Event batching is unspecified and therefore ignored.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Received {
-    /// The responses of each watch that create it, cancel it or report progress.
+    /// The create, cancel and progress responses for each watch.
     control: BTreeMap<i64, Vec<String>>,
-    /// Watches that compaction cancelled.
+    /// Watches canceled by compaction.
     compacted: BTreeSet<i64>,
-    /// The events of each watch, in the order of their arrival.
+    /// The events for each watch, in arrival order.
     events: BTreeMap<i64, Vec<String>>,
     /// Violations of rules that hold for every stream.
     violations: Vec<String>,
 }
 
 impl WatchStream {
-    /// Opens a stream. Its first requests are queued before, because etcd responds to the call
-    /// itself only together with its first message.
+    /// Opens a stream. The initial requests are queued first, because etcd sends response headers
+    /// only with its first message.
     pub(super) async fn open(server: &Server, first_requests: &[pb::WatchRequest]) -> WatchStream {
         let (requests, receiver) = mpsc::unbounded();
         for request in first_requests {

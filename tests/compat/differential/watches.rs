@@ -13,10 +13,10 @@ const STREAMS_PER_ROUND: usize = 8;
 const WATCHES_PER_STREAM: usize = 6;
 /// The number of writes before and after the watches of a round are created.
 const WRITES: usize = 60;
-/// The number of the write that may be a compaction instead.
+/// The index of the write that may be replaced by a compaction.
 const COMPACTING_WRITE: usize = 7;
 
-/// Runs rounds of watches, until one has differences. Returns their number.
+/// Runs watch rounds until one differs, and returns the number of differences.
 pub(super) async fn compare(seed: u64, round_count: u64, servers: &mut Servers) -> usize {
     let mut rounds = Rounds::new(seed, servers).await;
 
@@ -32,12 +32,12 @@ pub(super) async fn compare(seed: u64, round_count: u64, servers: &mut Servers) 
     differences
 }
 
-/// What lasts from one round to the next.
+/// State carried between rounds.
 struct Rounds<'a> {
     servers: &'a mut Servers,
     generator: Generator,
     etcd_keeps_tombstones: bool,
-    /// The revision of the last compaction that the test has made.
+    /// The revision of the test's last compaction.
     compacted: Option<i64>,
     event_count: usize,
 }
@@ -64,7 +64,7 @@ impl<'a> Rounds<'a> {
 
     /// Returns the number of streams that differ.
     async fn run(&mut self, round: u64) -> usize {
-        // The watches first get events from the past.
+        // The watches first replay historical events.
         self.write_history().await;
         let creations: Vec<_> = (0..STREAMS_PER_ROUND).map(|_| self.create_requests()).collect();
         let mut etcd_streams = open_all(&self.servers.etcd, &creations).await;
@@ -72,7 +72,7 @@ impl<'a> Rounds<'a> {
         drain_all(&mut etcd_streams).await;
         drain_all(&mut detcd_streams).await;
 
-        // Then they get events as they happen.
+        // They then receive live events.
         self.write_history().await;
         drain_all(&mut etcd_streams).await;
         drain_all(&mut detcd_streams).await;
@@ -133,7 +133,7 @@ impl<'a> Rounds<'a> {
         for _ in 0..WATCHES_PER_STREAM {
             let mut create = random_watch(&mut self.generator);
 
-            // At the revision after the compacted one, all releases of etcd agree.
+            // All etcd releases agree when the watch starts just after the compacted revision.
             if !self.etcd_keeps_tombstones && Some(create.start_revision) == self.compacted {
                 create.start_revision += 1;
             }
@@ -191,7 +191,7 @@ fn random_watch(generator: &mut Generator) -> pb::WatchCreateRequest {
     }
 }
 
-/// A request for progress, and cancels for watches that may or may not exist.
+/// Generates a progress request and cancel requests for watches that may not exist.
 fn ending_requests(generator: &mut Generator) -> Vec<pb::WatchRequest> {
     let mut requests = vec![watch_request(RequestUnion::ProgressRequest(Default::default()))];
     for _ in 0..generator.below(4) {

@@ -1,4 +1,4 @@
-//! Injects faults of disks, networks and machines into clusters of real processes.
+//! Injects disk, network and machine faults into clusters of real processes.
 
 pub(crate) mod disk;
 mod network;

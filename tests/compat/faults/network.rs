@@ -7,15 +7,15 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 use std::process::Command;
 
-/// The highest number of members.
+/// The maximum number of members.
 const MEMBERS_MAX: usize = 5;
-/// The clients' number, after those of the members. They are in the namespace of the bridge.
+/// The position assigned to the clients, which run in the bridge's namespace.
 pub(super) const CLIENTS: usize = MEMBERS_MAX;
 
 /// The environment variable that names the directory for test data.
 const SCRATCH: &str = "DETCD_TEST_DIR";
 
-/// Operations of classic BPF. tc takes an instruction as `code jump-if-true jump-if-false operand`.
+/// Classic BPF opcodes. tc takes an instruction as `code jump-if-true jump-if-false operand`.
 const BPF_LOAD_32_BITS: u8 = 32;
 const BPF_LOAD_16_BITS: u8 = 40;
 const BPF_JUMP_IF_EQUAL: u8 = 21;
@@ -23,7 +23,7 @@ const BPF_JUMP_IF_EQUAL: u8 = 21;
 const BPF_KEEP: &str = "6 0 0 0";
 const BPF_DROP: &str = "6 0 0 2";
 
-/// A link that is cut in one direction: `to` loses all packets of `from`.
+/// A one-way partition: `to` drops all packets from `from`.
 #[derive(Clone, Copy)]
 pub(super) struct Cut {
     pub(super) from: usize,
@@ -31,7 +31,7 @@ pub(super) struct Cut {
 }
 
 impl Cut {
-    /// The cuts of all links from one of the `senders` to one of the `receivers`.
+    /// Partitions every link from `senders` to `receivers`.
     pub(super) fn one_way(senders: &[usize], receivers: &[usize]) -> Vec<Cut> {
         let mut cuts = Vec::new();
         for &from in senders {
@@ -42,16 +42,16 @@ impl Cut {
         cuts
     }
 
-    /// The cuts of all links between two groups.
+    /// Partitions two groups in both directions.
     pub(super) fn both_ways(first: &[usize], second: &[usize]) -> Vec<Cut> {
         [Cut::one_way(first, second), Cut::one_way(second, first)].concat()
     }
 }
 
-/// The command that starts this binary in a new network namespace and a new mount namespace.
+/// Returns a command that re-executes this binary in new network and mount namespaces.
 ///
-/// Everything that `build` creates exists only there. The kernel removes it when the last process
-/// in the namespaces ends, for whatever reason.
+/// Everything that `build` creates is confined to them, and the kernel cleans it up when their last
+/// process exits for any reason.
 pub(super) fn in_namespaces() -> Result<Command> {
     unshare(Path::new("true")).try_run_ok().context(
         "This test makes network namespaces, which needs root. Run it as root, or under \
@@ -101,14 +101,14 @@ pub(super) fn address(position: usize) -> Ipv4Addr {
     Ipv4Addr::new(10, 0, 0, position as u8 + 1)
 }
 
-/// The command that starts a program in a member's namespace. The program ends together with the
-/// thread that started it.
+/// Returns a command prefix that runs a program in a member's namespace. The program is killed when
+/// the thread that spawned it exits.
 pub(super) fn launcher(member: usize) -> Vec<String> {
     let command = format!("nsenter --net=/run/netns/m{member} setpriv --pdeathsig KILL");
     command.split(' ').map(str::to_string).collect()
 }
 
-/// Cuts these links, and heals all others.
+/// Partitions these links and heals all others.
 pub(super) fn cut(cuts: &[Cut]) -> Result<()> {
     for receiver in 0..=CLIENTS {
         let senders: Vec<Ipv4Addr> =
@@ -129,7 +129,7 @@ pub(super) enum Port {
     Destination(u16),
 }
 
-/// Makes a member lose all incoming packets with this port, until the next `cut` or `heal`.
+/// Drops a member's incoming packets that match `port`, until the next `cut` or `heal`.
 pub(super) fn block(member: usize, port: Port) -> Result<()> {
     // The ports come after 14 bytes of the Ethernet header and 20 of the IP header.
     let (offset, number) = match port {
@@ -146,7 +146,7 @@ pub(super) fn block(member: usize, port: Port) -> Result<()> {
     set_filter(member, &filter)
 }
 
-/// The instructions of a filter that drops the packets from these addresses.
+/// Builds a BPF program that drops packets from `senders`.
 fn sender_filter(senders: &[Ipv4Addr]) -> Vec<String> {
     // The sender's address comes after 14 bytes of the Ethernet header and 12 of the IP header.
     let mut filter = vec![format!("{BPF_LOAD_32_BITS} 0 0 26")];
@@ -175,7 +175,7 @@ fn set_filter(receiver: usize, instructions: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// Runs the words of this line as a command, which must succeed.
+/// Runs a space-separated command line and fails if the command does.
 pub(super) fn run(line: &str) -> Result<()> {
     command(line).try_run_ok()?;
     Ok(())

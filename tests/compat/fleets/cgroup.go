@@ -1,4 +1,4 @@
-// Memory cgroups of versions 1 and 2. Each is a child of this process's own, which is not changed.
+// Memory cgroups (v1 and v2), created as children of this process's cgroup without modifying it.
 
 package main
 
@@ -17,7 +17,7 @@ type cgroup struct {
 	isV1 bool
 }
 
-// probeCgroups turns -cgroups off if none can be made, and prints how limits are enforced.
+// probeCgroups disables -cgroups if none can be created, and prints how limits are enforced.
 func probeCgroups() {
 	if *useCgroups {
 		group, err := newCgroup(128 * MiB)
@@ -111,7 +111,7 @@ func (g *cgroup) remove() {
 	os.Remove(g.dir)
 }
 
-// numberAfter finds a line "LABEL NUMBER", as in the kernel's files and in Prometheus's format.
+// numberAfter parses a "LABEL NUMBER" line, as found in kernel files and Prometheus metrics.
 func numberAfter(text, label string) (number int, found bool) {
 	for line := range strings.Lines(text) {
 		fields := strings.Fields(line)

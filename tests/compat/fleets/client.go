@@ -1,4 +1,4 @@
-// etcd's Go client, with calls that check their responses and record their latencies.
+// A wrapper around etcd's Go client that validates responses and records latencies.
 
 package main
 
@@ -20,10 +20,10 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// In seconds. No lease may expire just because the machine is busy.
+// leaseTTL is in seconds, and long enough that leases do not expire on a busy machine.
 const leaseTTL = 120
 
-// newValue returns size bytes that can't be compressed, and begin with their own checksum.
+// newValue returns size incompressible bytes, prefixed with their checksum.
 func newValue(size int) string {
 	value := make([]byte, size)
 	rand.Read(value[4:])
@@ -60,13 +60,13 @@ type clientOptions struct {
 	dial dialer
 	// The index of the member to connect to.
 	member int
-	// Also the password.
+	// The user name, also used as the password.
 	user string
-	// Whether the case expects errors, and judges them itself.
+	// Whether the case expects errors and checks them itself.
 	expectsErrors bool
 }
 
-// connect returns a client of the first member, with a connection of its own.
+// connect returns a client with a dedicated connection to the first member.
 func (c *cluster) connect(host int) client {
 	return c.connectWith(clientOptions{dial: fromHost(host)})
 }
@@ -115,7 +115,7 @@ func (refusalDetector) TagConn(ctx context.Context, _ *stats.ConnTagInfo) contex
 	return ctx
 }
 
-// fill puts count numbered keys with values of size bytes, in one modest transaction at a time.
+// fill writes count numbered keys with size-byte values, batched into small transactions.
 func (c client) fill(prefix string, count, size int) {
 	var puts []clientv3.Op
 	for i := range count {
@@ -138,7 +138,7 @@ func (c client) put(key string, size int, options ...clientv3.OpOption) int64 {
 	return response.Header.Revision
 }
 
-// get must find exactly count keys.
+// get reads a range and checks that it contains exactly count keys.
 func (c client) get(key string, count int, options ...clientv3.OpOption) *clientv3.GetResponse {
 	startedAt := time.Now()
 	response, err := c.Get(c.t.ctx, key, options...)
@@ -199,8 +199,8 @@ func (c client) renew(lease clientv3.LeaseID) {
 	c.t.must("renew", err)
 }
 
-// expectPuts creates a watch of a prefix, on a stream of its own. The trial is not complete until
-// it has seen count puts, each at a later revision. Then the returned channel is closed.
+// expectPuts watches a prefix on a dedicated stream and closes the returned channel after count
+// puts with increasing revisions. The trial waits for that to happen.
 func (c client) expectPuts(prefix string, count int, options ...clientv3.OpOption) <-chan struct{} {
 	t := c.t
 	wantsPrevKV := clientv3.OpGet(prefix, options...).IsPrevKV()
@@ -247,7 +247,7 @@ func (t *trial) nextResponse(responses clientv3.WatchChan) clientv3.WatchRespons
 	}
 }
 
-// addUser adds a user and a role, who may read and write the keys below "/NAME/".
+// addUser adds a user and a role with read-write access to the "/NAME/" prefix.
 func (c client) addUser(name string) {
 	t := c.t
 	_, err := c.UserAdd(t.ctx, name, name)

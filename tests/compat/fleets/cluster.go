@@ -26,9 +26,9 @@ type setup struct {
 	binary       string
 	threeMembers bool
 	useTLS       bool
-	// The memory of each member, in bytes. Only for detcd.
+	// The memory limit per member, in bytes. Applies only to detcd.
 	limit int
-	// Whether detcd's metrics may show refusals and evictions.
+	// Whether detcd's metrics may show rejections and evictions.
 	mayRefuse bool
 }
 
@@ -123,7 +123,7 @@ func (c *cluster) awaitHealth() {
 	}
 }
 
-// leader returns the index of the leading member.
+// leader returns the leader's index.
 func (c *cluster) leader() (index int) {
 	c.trial.eventually("find the leader", func(ctx context.Context) error {
 		for i, m := range c.members {
@@ -158,7 +158,7 @@ func (m *member) fetch(ctx context.Context, path string) (string, error) {
 	return string(page), err
 }
 
-// checkMetrics returns failures unless detcd knows its limit, and has turned nobody away.
+// checkMetrics checks that detcd detected its memory limit and did not reject or evict any client.
 func (m *member) checkMetrics(setup setup) (failures []string) {
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
@@ -183,7 +183,7 @@ func (m *member) checkMetrics(setup setup) (failures []string) {
 	return failures
 }
 
-// Copies of this program that run side by side begin at different ports.
+// Concurrent instances of this program start at different ports.
 var portCounter = os.Getpid() * 137
 
 func freeAddress(t *trial) string {

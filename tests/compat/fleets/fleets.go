@@ -1,4 +1,4 @@
-// The part "fleets": with half as much memory again as etcd needs, detcd turns nobody away.
+// The "fleets" part checks that detcd rejects no client when given 1.5 times etcd's memory usage.
 
 package main
 
@@ -61,8 +61,8 @@ func runFleets(ctx context.Context, selection *regexp.Regexp, results *table) {
 	}
 }
 
-// A hundred PostgreSQL clusters of three nodes. Each node watches its cluster on one connection.
-// On another, it renews its lease, publishes its state and reads that of the others.
+// 100 three-node PostgreSQL clusters. Each node watches its cluster on one connection, and uses
+// another to renew its lease, publish its state and read its peers' state.
 func patroni(t *trial, c *cluster) {
 	const clusterSize = 3
 	const nodes = 100 * clusterSize
@@ -99,7 +99,7 @@ func patroni(t *trial, c *cluster) {
 	})
 }
 
-// Each instance has a host and a connection of its own.
+// Each instance has its own host and connection.
 func serviceDiscovery(t *trial, c *cluster) {
 	registerInstances(t, 800, c.connect)
 }
@@ -142,8 +142,8 @@ func registerInstances(t *trial, instances int, connect func(instance int) clien
 	})
 }
 
-// Remote sites on links of 4 Mbit/s download 2 MB at the same time, and upload a report. They are
-// slow, but make progress. Meanwhile a nearby client publishes changes to them.
+// Remote sites on 4 Mbit/s links concurrently download 2 MB and upload a report. They are slow but
+// keep making progress, while a local client publishes changes to them.
 func thinLinks(t *trial, c *cluster) {
 	const sites = 50
 	const files = 200
@@ -199,7 +199,7 @@ func failover(t *trial, c *cluster) {
 	c.members[leader].process.kill()
 
 	t.parallel(hosts, func(host int) {
-		// etcd's client repeats a read during the election, but not one that was refused.
+		// etcd's client retries a read during an election, but not after a rejection.
 		clients[host].list("/settings/", settings)
 		clients[host].renew(leases[host])
 		clients[host].put(numbered("/hosts/", host), 200, clientv3.WithLease(leases[host]))
@@ -237,8 +237,8 @@ func passwords(t *trial, c *cluster) {
 	})
 }
 
-// Groups of workers queue for a lock, and then for the leadership of their group. Most calls wait
-// for another client, and must not be mistaken for stalled ones. The latencies include that wait.
+// Groups of workers contend for a lock and then for group leadership. Most requests block on
+// another client and must not be mistaken for stalled requests. Latencies include that wait.
 func locks(t *trial, c *cluster) {
 	const groups = 15
 	const groupSize = 20

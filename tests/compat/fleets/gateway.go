@@ -1,4 +1,4 @@
-// A client of the JSON gateway over HTTP/1.1, like Patroni's.
+// An HTTP/1.1 JSON gateway client, similar to Patroni's.
 
 package main
 
@@ -17,7 +17,7 @@ import (
 // A request. Go encodes []byte in base64, as the gateway expects.
 type object map[string]any
 
-// A gatewayResponse has the fields that we read, of all methods.
+// A gatewayResponse is the union of the response fields used by the tests.
 type gatewayResponse struct {
 	ID  string
 	Kvs []struct{ Value []byte }
@@ -85,14 +85,14 @@ func (g gatewayClient) call(method string, request object) gatewayResponse {
 	defer body.Close()
 	response := g.decode(method, json.NewDecoder(body))
 
-	// The connection is used again only if the body was read to its end.
+	// Drain the body so that the connection is reused.
 	_, err := io.Copy(io.Discard, body)
 	g.t.must(method, err)
 	return response
 }
 
-// expectPuts creates a watch of a prefix, which stays open until the trial ends. The trial is not
-// complete until it has seen count puts.
+// expectPuts watches a prefix until the trial ends. The trial waits for the watch to see count
+// puts.
 func (g gatewayClient) expectPuts(prefix string, count int) {
 	decoder := json.NewDecoder(g.open("watch", object{"create_request": prefixRange(prefix)}))
 	if !g.decode("watch", decoder).Result.Created {

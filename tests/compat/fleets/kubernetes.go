@@ -14,9 +14,9 @@ const apiServers = 3
 type resource struct {
 	prefix  string
 	objects int
-	// Of one object, in bytes.
+	// The size of one object, in bytes.
 	size int
-	// By each API server, and each of a different object.
+	// The number of distinct objects that each API server updates.
 	updates int
 }
 
@@ -34,8 +34,9 @@ func kubernetesResources() []resource {
 	return resources
 }
 
-// The API servers start together, with a connection for each resource. They fill their caches in
-// pages, watch, and update objects. Half-way, all of them list everything unpaged, and one compacts.
+// The API servers start together, with one connection per resource. They fill their caches with
+// paginated lists, then watch and update objects. Halfway through, they all list everything without
+// pagination, and one compacts.
 func kubernetes(t *trial, c *cluster) {
 	resources := kubernetesResources()
 	admin := c.connect(adminHost)

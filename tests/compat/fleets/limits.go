@@ -1,4 +1,4 @@
-// The part "limits": small inputs on which admission control once failed, each with a fixed limit.
+// The "limits" part contains admission control regression cases, each with a fixed memory limit.
 
 package main
 
@@ -58,7 +58,7 @@ func runLimits(ctx context.Context, selection *regexp.Regexp, results *table) {
 	}
 }
 
-// For a client whose calls may rightly fail.
+// Options for a client whose requests may legitimately fail.
 var expectingErrors = clientOptions{dial: fromHost(adminHost), expectsErrors: true}
 
 // 700 watches over JSON, from one address, are all served.
@@ -77,8 +77,8 @@ func watchesAndLeases(t *trial, c *cluster) {
 	c.connect(adminHost).put("/leader", 100)
 }
 
-// Watchers that stop reading do not hold up another one, even at their own address. Their events
-// take a fifth of the limit at most, so they are not evicted, and get them when they read again.
+// Stalled watchers do not block another watcher, even from the same address. Their events use at
+// most a fifth of the limit, so they are not evicted and catch up once they resume reading.
 func frozenWatchers(t *trial, c *cluster) {
 	var freezer sync.RWMutex
 	waitWhileFrozen := func(int) {
@@ -122,14 +122,14 @@ func watchersCatchUp(t *trial, c *cluster) {
 	})
 }
 
-// A page of 45 MB fits, and is complete.
+// A 45 MB page fits in memory and is returned in full.
 func largePage(t *trial, c *cluster) {
 	client := c.connect(0)
 	client.fill("/values/", 7500, 10*kB)
 	client.listInPages("/values/", 7500, 4500)
 }
 
-// A delete returns all 75 MB of previous values, or an error that tells what has happened.
+// A delete returns either all 75 MB of previous values or an error that states its outcome.
 func largeDelete(t *trial, c *cluster) {
 	const keys = 7500
 	client := c.connectWith(expectingErrors)
@@ -143,7 +143,7 @@ func largeDelete(t *trial, c *cluster) {
 	}
 }
 
-// checkDelete checks that the keys of a prefix are gone exactly if their delete has said so.
+// checkDelete checks that the keys are gone if and only if the delete was reported as applied.
 func (c client) checkDelete(prefix string, keys int, err error) (wasApplied bool) {
 	wasApplied = true
 	if err != nil {
@@ -169,13 +169,13 @@ func (t *trial) checkTooLarge(err error) {
 	t.notef("`%s`", status.Convert(err).Message())
 }
 
-// A watcher with prev_kv gets all 60 MB of one delete, or is cancelled with the reason.
+// A prev_kv watcher either receives all 60 MB of one delete or is canceled with a reason.
 func watchedDelete(t *trial, c *cluster) {
 	const keys = 6000
 	client := c.connectWith(expectingErrors)
 	client.fill("/values/", keys, 10*kB)
 
-	// A bare stream, because etcd's client resumes an evicted one, and drops a cancel reason.
+	// Use a raw stream, because etcd's client resumes evicted streams and hides the cancel reason.
 	ctx, cancel := context.WithTimeout(t.ctx, patience)
 	defer cancel()
 	watcher := pb.NewWatchClient(c.connect(0).ActiveConnection())
@@ -215,7 +215,7 @@ func watchedDelete(t *trial, c *cluster) {
 	t.notef("all events have arrived")
 }
 
-// Reports how a client that reads twice a second changes the rate of another's large writes.
+// Reports how a client reading twice per second affects another client's large-write throughput.
 func writersAndReader(t *trial, c *cluster) {
 	const writers = 24
 	// A fixed amount, because a fast disk would reach the quota within a fixed time.
@@ -259,7 +259,7 @@ func nestedJSON(t *trial, c *cluster) {
 		return strings.Repeat(opening, depth) + "{}" + strings.Repeat(closing, depth)
 	}
 
-	// All but the last stay below the depth at which parsers give up.
+	// All but the last stay within the parser's recursion limit.
 	shapes := []struct{ name, field, element string }{
 		{"arrays", "unknown", nest("[", "]", 124)},
 		{"objects", "unknown", nest(`{"a":`, "}", 120)},
@@ -273,7 +273,7 @@ func nestedJSON(t *trial, c *cluster) {
 
 		response, err := c.connectGateway(0).post("kv/txn", []byte(body))
 		if err != nil {
-			// A server may refuse a request by closing its connection before the body has arrived.
+			// The server may reject a request by closing the connection before reading the body.
 			t.notef("%s: closed", shape.name)
 			continue
 		}
@@ -300,7 +300,7 @@ func manyValues(t *trial, c *cluster) {
 	c.connect(0).listInPages("/values/", writers*putsEach, 50)
 }
 
-// A read of more than the whole limit is an error, with or without a page size.
+// A read larger than the memory limit fails, with or without a page size.
 func oversizedRead(t *trial, c *cluster) {
 	client := c.connectWith(expectingErrors)
 	client.fill("/values/", 1500, 100*kB)
@@ -312,7 +312,7 @@ func oversizedRead(t *trial, c *cluster) {
 	client.get(numbered("/values/", 0), 1)
 }
 
-// Keys must fit in memory. NOSPACE comes before they do not, and the cluster recovers from it.
+// Keys must fit in memory. NOSPACE is raised before they outgrow it, and the cluster can recover.
 func longKeys(t *trial, c *cluster) {
 	client := c.connectWith(expectingErrors)
 	acknowledged := client.putLongKeysUntilNoSpace("/keys/")
@@ -343,7 +343,7 @@ func longKeys(t *trial, c *cluster) {
 
 	c.restart()
 	t.eventually("write again", func(ctx context.Context) error {
-		// An empty member stands for all alarms, if there still are any.
+		// An empty AlarmMember disarms all remaining alarms.
 		if _, err := client.AlarmDisarm(ctx, &clientv3.AlarmMember{}); err != nil {
 			return err
 		}
@@ -394,7 +394,7 @@ func (c client) putLongKeysUntilNoSpace(prefix string) int {
 	return int(acknowledged.Load())
 }
 
-// The tools handle 295 MB within 256 MiB, and remove what a killed backup has left.
+// The tools process 295 MB within a 256 MiB limit and clean up after a killed backup.
 func backup(t *trial, c *cluster) {
 	const keys = 2950
 	member := c.members[0]

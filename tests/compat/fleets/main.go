@@ -4,8 +4,8 @@
 //	fleets -detcd PATH -detcdctl PATH limits   the limit holds; a response is complete or an error
 //	fleets -detcd PATH -before PATH speed      the throughput of two builds
 //
-// Each part prints a Markdown table. The exit status is 1 if a case has failed. Speed is reported
-// and never judged. The program runs only on Linux, and needs root to create cgroups.
+// Each part prints a Markdown table, and the exit status is 1 if any case failed. Throughput is
+// reported but never fails a case. Requires Linux, and root to create cgroups.
 package main
 
 import (
@@ -90,7 +90,7 @@ func requireBinaries(names ...string) {
 	}
 }
 
-// A table prints each row at once, and collects the failures for a list below it.
+// A table prints each row immediately and collects failures to list at the end.
 type table struct {
 	rows     int
 	failures []string

@@ -1,4 +1,4 @@
-// The ways in which a client reaches a member: from which address, and over what link.
+// Dialers that control a client's source address and link speed.
 
 package main
 
@@ -10,10 +10,10 @@ import (
 
 type dialer func(ctx context.Context, address string) (net.Conn, error)
 
-// The host of clients that prepare a case. No fleet has so many hosts.
+// adminHost is the host number for setup clients. It is above that of any fleet host.
 const adminHost = 10_000
 
-// fromHost connects from a loopback address that only this host number has.
+// fromHost connects from a loopback address unique to the host number.
 func fromHost(host int) dialer {
 	source := &net.TCPAddr{IP: net.IPv4(127, 1, byte(host/250), byte(host%250+1))}
 	return func(ctx context.Context, address string) (net.Conn, error) {
@@ -29,7 +29,7 @@ func (dial dialer) delayed(delay func(bytes int)) dialer {
 			return nil, err
 		}
 
-		// Otherwise the client's kernel would take megabytes off the server's hands.
+		// Otherwise the client's receive buffer would absorb megabytes and hide the backpressure.
 		if err := conn.(*net.TCPConn).SetReadBuffer(128 * kB); err != nil {
 			conn.Close()
 			return nil, err

@@ -1,4 +1,4 @@
-// Runs a server or a tool under a memory limit, and notices if it does not keep to it.
+// Runs a server or tool under a memory limit and detects when it exceeds the limit.
 
 package main
 
@@ -16,7 +16,7 @@ import (
 type program struct {
 	name    string
 	command []string
-	// In bytes; 0 for none.
+	// The memory limit in bytes, or 0 for none.
 	limit int
 	// If not nil, it is called just before the process is killed, and returns failures.
 	inspect func() []string
@@ -74,7 +74,7 @@ func (t *trial) start(program program) *process {
 	return p
 }
 
-// runTool runs a program to its end, and returns its output. It must succeed.
+// runTool runs a program to completion and returns its output. The program must succeed.
 func (t *trial) runTool(program program) string {
 	p := t.start(program)
 	select {
@@ -90,7 +90,7 @@ func (t *trial) runTool(program program) string {
 	return p.output()
 }
 
-// supervise waits until the process has ended. It returns an error if it has failed by itself.
+// supervise waits for the process to exit and returns an error if it failed without being killed.
 func (p *process) supervise() error {
 	exited := make(chan error)
 	go func() { exited <- p.cmd.Wait() }()
@@ -130,7 +130,7 @@ func (p *process) checkMemory() {
 	}
 }
 
-// kill returns when the process has ended. It may be called again.
+// kill kills the process and waits for it to exit. It is idempotent.
 func (p *process) kill() {
 	p.killOnce.Do(func() { close(p.killRequested) })
 	<-p.ended

@@ -1,4 +1,4 @@
-// The part "speed": the throughput of two builds, with clients from one address and from ten.
+// The "speed" part compares the throughput of two builds, with one and with ten client addresses.
 
 package main
 
@@ -54,9 +54,9 @@ func runSpeed(ctx context.Context, selection *regexp.Regexp, results *table) {
 	}
 }
 
-// A series has the rounds of one build.
+// A series holds the measurements for one build.
 type series struct {
-	// In calls a second.
+	// In requests per second.
 	rates    []float64
 	failures []string
 }

@@ -14,15 +14,15 @@ import (
 )
 
 const (
-	// How long a fleet works, if the machine keeps up.
+	// The duration of a fleet's workload, if the machine keeps up.
 	loadDuration = 5 * time.Second
-	// How long anything may take that is done within a second on an idle machine.
+	// The timeout for operations that take under a second on an idle machine.
 	patience = 30 * time.Second
 	// A case that takes longer is considered hung.
 	trialTimeout = 4 * time.Minute
-	// How long a case goes on after its first failure, to show how many clients are affected.
+	// How long a case continues after its first failure, to show how many clients are affected.
 	failureGrace = 3 * time.Second
-	// Of more distinct failures than this, only the first are reported.
+	// The maximum number of distinct failures reported.
 	failuresMax = 5
 )
 
@@ -44,17 +44,17 @@ type trial struct {
 	notes         []string
 }
 
-// An outcome is what remains of a trial.
+// An outcome is the result of a trial.
 type outcome struct {
 	failures []string
 	notes    []string
 	// In ascending order.
 	latencies []time.Duration
-	// Of the largest process, in bytes.
+	// The peak RSS of the largest process, in bytes.
 	peakRSS int
 }
 
-// runTrial runs the body and the tasks that it spawns. Then it ends and judges their processes.
+// runTrial runs the body and any tasks that it spawns, then kills and checks their processes.
 func runTrial(ctx context.Context, body func(*trial)) outcome {
 	dir, err := os.MkdirTemp("", "detcd-fleets-")
 	if err != nil {
@@ -115,7 +115,7 @@ func (t *trial) countedFailures() []string {
 	return lines
 }
 
-// errorf records a failure, unless the trial is over: its end makes all open calls fail.
+// errorf records a failure, unless the trial is over, which fails all in-flight requests.
 func (t *trial) errorf(format string, args ...any) {
 	t.mutex.Lock()
 	defer t.mutex.Unlock()
@@ -133,7 +133,7 @@ func (t *trial) errorf(format string, args ...any) {
 	t.failureCounts[text]++
 }
 
-// fatalf records a failure, and ends the calling goroutine.
+// fatalf records a failure and exits the calling goroutine.
 func (t *trial) fatalf(format string, args ...any) {
 	t.errorf(format, args...)
 	runtime.Goexit()
@@ -170,7 +170,8 @@ func (t *trial) spawn(task func()) {
 	t.tasks.Go(task)
 }
 
-// parallel runs count tasks at once and waits for them. If one ends in fatalf, the caller ends too.
+// parallel runs count tasks concurrently and waits for them. If one calls fatalf, the caller exits
+// too.
 func (t *trial) parallel(count int, task func(i int)) {
 	var group sync.WaitGroup
 	returned := make([]bool, count)
@@ -199,7 +200,7 @@ func (t *trial) paced(count int, work func(round int)) {
 	}
 }
 
-// sleep ends the calling goroutine if the trial ends meanwhile.
+// sleep pauses the calling goroutine, and exits it if the trial ends first.
 func (t *trial) sleep(duration time.Duration) {
 	select {
 	case <-time.After(duration):

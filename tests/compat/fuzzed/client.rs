@@ -1,4 +1,4 @@
-//! Sends generated requests unchanged by gRPC and by HTTP, and returns the responses as bytes.
+//! Sends generated requests verbatim over gRPC or HTTP and returns the raw responses.
 
 use super::draw::{Form, Fuzzed};
 use crate::common::grpc;
@@ -13,11 +13,11 @@ use tonic::client::Grpc;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-/// Limit for the messages that are read from a stream. No call here needs more.
+/// The maximum number of messages read from a stream, enough for every RPC tested.
 const MESSAGES_MAX: usize = 10_000;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The response of a server, as a code, a text and bytes.
+/// A server's status code, error message and response body.
 #[derive(Clone, Debug)]
 pub(super) struct Response {
     pub(super) code: Code,
@@ -26,7 +26,7 @@ pub(super) struct Response {
     pub(super) message: Bytes,
 }
 
-/// A client of one member with a connection for each form.
+/// A client with a gRPC and an HTTP connection to one member.
 pub(super) struct Client {
     address: String,
     channel: Channel,
@@ -34,14 +34,14 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// A client of the member at this address, `http://HOST:PORT`.
+    /// Creates a client for the member at `http://HOST:PORT`.
     pub(super) fn new(url: &str) -> Client {
         let channel = grpc::endpoint(url).connect_timeout(CONNECT_TIMEOUT).connect_lazy();
         Client { address: url.replace("http://", ""), channel, http: None }
     }
 
-    /// Sends a request and waits for the end of its response, or for the first message of a call
-    /// that never ends. Dropping the future cancels the call.
+    /// Sends a request and waits for the complete response, or for the first message of an
+    /// unbounded stream. Dropping the future cancels the request.
     pub(super) async fn send(&mut self, fuzzed: &Fuzzed) -> Response {
         match &fuzzed.form {
             Form::Grpc(messages) => self.send_grpc(fuzzed, messages.clone()).await,
@@ -124,10 +124,10 @@ fn refused(status: &Status) -> Response {
     Response { code: status.code(), text: status.message().to_string(), message: Bytes::new() }
 }
 
-/// What the client needs of the status line and the headers of a response.
+/// The relevant parts of an HTTP status line and headers.
 struct Head {
     status: u16,
-    /// None if the body comes in chunks.
+    /// `None` for a chunked body.
     content_length: Option<usize>,
     closes_connection: bool,
 }
@@ -177,13 +177,13 @@ async fn read_chunks(
     }
 }
 
-/// The gateway puts the code and the text of a refusal into the body.
+/// The gateway returns the error code and message in the body.
 fn json_response(status: u16, message: Bytes) -> Response {
     if status == 200 {
         return Response { code: Code::Ok, text: String::new(), message };
     }
 
-    // The refusal of a stream is wrapped in `error`. Otherwise, `error` may be the text.
+    // Streaming errors are wrapped in `error`. Otherwise, `error` may hold the message.
     let body: serde_json::Value = serde_json::from_slice(&message).unwrap_or_default();
     let error = if body["error"].is_object() { &body["error"] } else { &body };
 

@@ -1,5 +1,5 @@
-//! Sends the same fuzzed requests one after the other to one etcd and one detcd. If etcd refuses a
-//! request, detcd must refuse it with the same code and text.
+//! Sends the same fuzzed requests sequentially to etcd and detcd. If etcd rejects a request, detcd
+//! must reject it with the same code and message.
 
 use super::client::{Client, Response};
 use super::draw::{Form, Fuzzed, Generator};
@@ -17,15 +17,15 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
-/// If neither server responds to a call within this time, the call is waiting for something.
+/// If neither server responds within this time, the request is considered blocked.
 const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_millis(150);
 /// After one server has responded, the other one has this much time.
 const SECOND_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// After a cancelled call, both servers get this much time to clean up.
 const SETTLE_TIME: Duration = Duration::from_millis(30);
-/// The codes that a client may get from a server that is ending.
+/// The status codes that a client may see when a server crashes.
 const CODES_OF_A_CRASH: [&str; 4] = ["Unknown", "Unavailable", "Internal", "Cancelled"];
-/// How much of a text counts for the kind of a response.
+/// The length of the message prefix used to classify a response.
 const KIND_LENGTH_MAX: usize = 200;
 
 /// One of the two servers.
@@ -35,14 +35,14 @@ struct Server {
     known: Known,
 }
 
-/// What one server did with one request.
+/// One server's outcome for one request.
 #[derive(PartialEq)]
 struct Verdict {
-    /// The code and the text of a refusal, "Ok", or "waits".
+    /// The error code and message, "Ok", or "waits".
     text: String,
     /// The revision in the header, if there is one.
     revision: Option<i64>,
-    /// Whether the process has ended.
+    /// Whether the process exited.
     has_crashed: bool,
 }
 
@@ -53,7 +53,7 @@ struct Differences {
     unintended: BTreeMap<String, u64>,
 }
 
-/// Compares all responses. Returns the number of different kinds of differences.
+/// Compares all responses and returns the number of distinct kinds of mismatch.
 pub(super) async fn run(options: &Options, etcd_binary: &Path) -> Result<usize> {
     let generator = Generator::new(options.seed);
     let begin = Instant::now();
@@ -63,7 +63,7 @@ pub(super) async fn run(options: &Options, etcd_binary: &Path) -> Result<usize> 
     let mut differences = Differences::default();
     let mut compared = 0;
     for number in options.numbers.clone() {
-        // The two requests differ only in what they know of their server, such as its id.
+        // The two requests differ only in server-specific values, such as member IDs.
         let request = generator.draw(number, &etcd.known);
         let detcd_request = generator.draw(number, &detcd.known);
         if !is_compared(&request) || !options.includes(request.method.name()) {
@@ -87,7 +87,7 @@ pub(super) async fn run(options: &Options, etcd_binary: &Path) -> Result<usize> 
             continue;
         }
 
-        // The two states differ from here on, so begin again with new servers.
+        // The states have diverged, so start over with fresh servers.
         if expected.revision != found.revision || has_crash {
             etcd = Server::start(etcd_binary).await?;
             detcd = Server::start(&options.binary).await?;
@@ -103,14 +103,14 @@ pub(super) async fn run(options: &Options, etcd_binary: &Path) -> Result<usize> 
     Ok(kinds)
 }
 
-/// Of the Auth service, only AuthStatus is compared here. `differential::users` has the rest.
+/// AuthStatus is the only Auth RPC compared here. `differential::users` covers the rest.
 fn is_compared(request: &Fuzzed) -> bool {
     let service = request.method.parent_service();
     service.name() != "Auth" || request.method.name() == "AuthStatus"
 }
 
-/// Sends a request to both servers at once. After one has responded, waits for the other. Returns
-/// the verdicts of etcd and of detcd.
+/// Sends a request to both servers concurrently and, once one responds, waits for the other.
+/// Returns the `(etcd, detcd)` verdicts.
 async fn send_to_both(
     etcd: &mut Client,
     etcd_request: &Fuzzed,
@@ -120,7 +120,7 @@ async fn send_to_both(
     let mut etcd_response = None;
     let mut detcd_response = None;
 
-    // The end of this block cancels the calls that still wait.
+    // Leaving this block cancels any pending requests.
     {
         let mut etcd_call = pin!(etcd.send(etcd_request));
         let mut detcd_call = pin!(detcd.send(detcd_request));
@@ -161,7 +161,7 @@ impl Server {
         Ok(Server { client: Client::new(&urls[0]), cluster, known })
     }
 
-    /// Whether the process has ended. This can only be seen a moment after its last response.
+    /// Whether the process has exited, which becomes visible shortly after its last response.
     async fn has_ended(&mut self, verdict: &Verdict) -> bool {
         if CODES_OF_A_CRASH.iter().any(|code| verdict.text.starts_with(code)) {
             sleep(SETTLE_TIME).await;
@@ -208,7 +208,7 @@ impl Verdict {
 
 /// The revision in the header of the response to this request.
 fn header_revision(request: &Fuzzed, message: &Bytes) -> Option<i64> {
-    // A backup has its revision in the last one of many messages.
+    // A snapshot reports its revision only in the last of many messages.
     if request.method.name() == "Snapshot" {
         return None;
     }
@@ -226,7 +226,7 @@ fn header_revision(request: &Fuzzed, message: &Bytes) -> Option<i64> {
 }
 
 impl Differences {
-    /// Counts a difference. Prints the first one of each kind that is not intended.
+    /// Counts a difference, printing the first unintended one of each kind.
     fn add(&mut self, request: &Fuzzed, etcd: &Verdict, detcd: &Verdict) {
         let call = request.method.name();
         if let Some(reason) = intended::reason(call, &etcd.kind(), &detcd.kind()) {

@@ -1,4 +1,4 @@
-//! Generates fuzzed requests as they are sent: by gRPC or in JSON, and some of them invalid.
+//! Generates fuzzed requests in gRPC or JSON wire format, some of them malformed.
 
 use super::json;
 use prost::Message;
@@ -10,10 +10,10 @@ use sim_fuzzers::requests::sanitize::sanitize;
 use sim_fuzzers::requests::{self as fuzzed, Known};
 use std::time::Duration;
 
-/// The shares of the requests that go to the gateway, if it has the call, and that are damaged.
+/// The percentages of requests that are sent as JSON (where supported) and that are corrupted.
 const JSON_PERCENT: u32 = 30;
 const BROKEN_PERCENT: u32 = 5;
-/// Longer requests are cut when they are printed.
+/// Longer requests are truncated when printed.
 const PRINTED_LENGTH_MAX: usize = 700;
 
 /// The format of a request.
@@ -23,7 +23,7 @@ pub(super) enum Form {
     Json { path: String, body: Bytes },
 }
 
-/// One request, with the times after which it is cancelled and sent again.
+/// A request and its cancellation and retry schedule.
 #[derive(Clone)]
 pub(super) struct Fuzzed {
     pub(super) number: u64,
@@ -44,7 +44,7 @@ impl Fuzzed {
         format!("{}/{}", self.method.parent_service().full_name(), self.method.name())
     }
 
-    /// The name of the call with its request in JSON, shortened if it is long.
+    /// Formats the method name and the request as JSON, truncating long requests.
     pub(super) fn describe(&self) -> String {
         let form = match self.form {
             Form::Grpc(_) => "gRPC",
@@ -58,14 +58,13 @@ impl Fuzzed {
         format!("request {} by {form}: {} {text}", self.number, self.full_name())
     }
 
-    /// Whether the call may correctly take forever: for a lock that is held, or a watch without
-    /// events.
+    /// Whether the RPC may legitimately block forever, such as on a held lock or an idle watch.
     pub(super) fn may_wait(&self) -> bool {
         self.may_wait
     }
 }
 
-/// Generates requests for all calls.
+/// Generates requests for all RPCs.
 pub(super) struct Generator {
     seed: u64,
     fuzzer: fuzzed::Fuzzer,
@@ -76,7 +75,7 @@ impl Generator {
         Generator { seed, fuzzer: fuzzed::Fuzzer::new(seed) }
     }
 
-    /// The request with this number.
+    /// Generates request `number`.
     pub(super) fn draw(&self, number: u64, known: &Known) -> Fuzzed {
         let drawn = self.fuzzer.draw(number, known);
         let mut rng = StdRng::seed_from_u64(self.seed ^ number.rotate_left(32));
@@ -105,7 +104,7 @@ impl Generator {
     }
 }
 
-/// Changes or cuts the bytes of a message. If the result can still be decoded, it is made harmless.
+/// Corrupts or truncates an encoded message. If the result still decodes, it is sanitized.
 fn broken(message: &DynamicMessage, known: &Known, rng: &mut StdRng) -> Bytes {
     let mut bytes = message.encode_to_vec();
     if rng.random_range(0..10) < 3 {

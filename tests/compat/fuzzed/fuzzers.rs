@@ -1,4 +1,4 @@
-//! The fuzzed clients of the storm, which send their requests at the same time.
+//! The concurrent fuzzing clients used by the storm test.
 
 use super::client::Client;
 use super::draw::{Fuzzed, Generator};
@@ -14,16 +14,16 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 use tonic::Code;
 
-/// Limit for the response to a call that must get one.
+/// The timeout for requests that must receive a response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
-/// The same for a request that is sent again, to see whether it ends a member.
+/// The timeout when replaying a request to see whether it crashes a member.
 const REPLAY_TIMEOUT: Duration = Duration::from_millis(500);
-/// The number of recent requests that are kept, to find the one that ended a member.
+/// The number of recent requests kept for finding the one that crashed a member.
 const RECENT_MAX: usize = 300;
-/// The time between two checks of the processes.
+/// The interval between process liveness checks.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The data that the fuzzed clients share.
+/// State shared by the fuzzing clients.
 pub(super) struct Fuzzers<'a> {
     options: &'a Options,
     generator: Generator,
@@ -56,7 +56,7 @@ impl<'a> Fuzzers<'a> {
         futures::future::join_all(clients.map(|url| self.run_client(url))).await;
     }
 
-    /// Tells the clients to send no more requests, because a member has ended.
+    /// Stops the clients because a member has exited.
     pub(super) fn abort(&self) {
         self.is_aborted.store(true, Ordering::Relaxed);
     }
@@ -65,7 +65,7 @@ impl<'a> Fuzzers<'a> {
         self.is_aborted.load(Ordering::Relaxed)
     }
 
-    /// The number of calls that should have got a response and did not.
+    /// The number of requests that should have received a response but did not.
     pub(super) fn unanswered_count(&self) -> usize {
         self.unanswered.load(Ordering::Relaxed)
     }
@@ -83,7 +83,7 @@ impl<'a> Fuzzers<'a> {
         println!("seed {seed}: {done} fuzzed requests, sent {sent} times, in {seconds:.0} s");
     }
 
-    /// Sends the recent requests again, one by one to a new member, and prints those that end it.
+    /// Replays the recent requests one at a time on a new member and prints those that crash it.
     pub(super) fn find_fatal_requests(&self) -> Result<()> {
         let Options { binary, seed, .. } = self.options;
         let mut cluster = Cluster::start(binary, 1, &[])?;
@@ -108,7 +108,7 @@ impl<'a> Fuzzers<'a> {
         Ok(())
     }
 
-    /// Sends one request after the other to one member.
+    /// Sends requests sequentially to one member.
     async fn run_client(&self, url: &str) {
         let mut client = Client::new(url);
         while !self.is_aborted() {
@@ -142,8 +142,8 @@ impl<'a> Fuzzers<'a> {
         }
     }
 
-    /// Sends a request once, and returns the code of its response. Without `cancel_after`, a
-    /// missing response is a fault.
+    /// Sends a request once and returns its status code. Unless `cancel_after` is set, a missing
+    /// response is a failure.
     async fn send(
         &self,
         client: &mut Client,
@@ -166,7 +166,7 @@ impl<'a> Fuzzers<'a> {
             println!("request {}: {:?} {}", request.number, response.code, response.text);
         }
 
-        // The member may have ended. Then this request must stay among the recent ones.
+        // The member may have crashed, so slow down to keep this request in the recent list.
         if response.code == Code::Unavailable {
             tokio::time::sleep(POLL_INTERVAL).await;
         }

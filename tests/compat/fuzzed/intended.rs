@@ -1,11 +1,11 @@
-//! The differences between etcd's and detcd's responses that are intended or have no meaning.
+//! Intentional or insignificant differences between etcd's and detcd's responses.
 
 struct Difference {
-    /// The name of the call, or `ANY`.
+    /// The method name, or `ANY`.
     call: &'static str,
-    /// The beginning of etcd's response, or `ANY`.
+    /// A prefix of etcd's response, or `ANY`.
     etcd: &'static str,
-    /// The beginning of detcd's response, or `ANY`.
+    /// A prefix of detcd's response, or `ANY`.
     detcd: &'static str,
     reason: &'static str,
 }
@@ -90,7 +90,7 @@ const INTENDED: &[Difference] = &[
     },
 ];
 
-/// Why the servers may give these two responses to this call. None if they must not.
+/// Returns the reason why this pair of responses is acceptable, or `None` if it is not.
 pub(super) fn reason(call: &str, etcd: &str, detcd: &str) -> Option<&'static str> {
     let difference = INTENDED.iter().find(|difference| {
         (difference.call == ANY || difference.call == call)

@@ -1,4 +1,4 @@
-//! Requests in JSON: their text, their paths below `/v3/`, and invalid JSON.
+//! Builds JSON gateway requests, including malformed ones.
 
 use detcd_rpc::http::gateway_path;
 use prost_reflect::{DynamicMessage, MethodDescriptor, SerializeOptions};
@@ -6,7 +6,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 
-/// A message in JSON, with the field names of the protocol.
+/// Serializes a message as JSON using its protobuf field names.
 pub(super) fn text(message: &DynamicMessage) -> String {
     let options = SerializeOptions::new().use_proto_field_name(true);
     let mut text = Vec::new();
@@ -15,7 +15,7 @@ pub(super) fn text(message: &DynamicMessage) -> String {
     String::from_utf8(text).expect("JSON is UTF-8")
 }
 
-/// The path of a call. None if the gateway does not have it.
+/// Returns a method's gateway path, or `None` if the gateway does not expose it.
 pub(super) fn path(method: &MethodDescriptor) -> Option<String> {
     let path = gateway_path(method.parent_service().full_name(), method.name())?;
     Some(format!("/v3/{path}"))

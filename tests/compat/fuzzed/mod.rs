@@ -1,7 +1,7 @@
-//! Tests fuzzed clients with real processes. They send extreme values in every field of every call,
-//! by gRPC and in JSON, cancel calls and repeat them. Ordinary clients run beside them.
+//! Fuzzes real processes. Clients send extreme values in every field of every RPC, over gRPC and
+//! JSON, with cancellations and retries, while ordinary clients run alongside them.
 //!
-//! `DETCD_SEED=S DETCD_FROM=N DETCD_REQUESTS=1` repeats request N. `options.rs` has the other
+//! `DETCD_SEED=S DETCD_FROM=N DETCD_REQUESTS=1` replays request N. See `options.rs` for other
 //! variables.
 
 mod client;
@@ -21,13 +21,13 @@ use crate::common::{no_faults, settings};
 use anyhow::Result;
 use options::Options;
 
-/// Sends many requests at once. No member may end, the leader must not change, and the ordinary
-/// clients must see no error and lose nothing.
+/// Sends many requests concurrently. No member may exit, the leader must not change, and ordinary
+/// clients must see no errors or data loss.
 pub(crate) fn storm() -> Result<()> {
     no_faults(storm::run(&Options::read())?)
 }
 
-/// Sends the requests one after the other to etcd and detcd. Codes and texts must be equal.
+/// Sends requests sequentially to etcd and detcd. Error codes and messages must match.
 pub(crate) fn errors() -> Result<()> {
     let etcd = settings::tool("DETCD_ETCD")?;
     no_faults(block_on(differential::run(&Options::read(), &etcd))?)

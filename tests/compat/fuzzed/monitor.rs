@@ -1,5 +1,4 @@
-//! Watches the members while fuzzed requests are sent: their leader, term and state, how long
-//! `/version` takes, and why one has ended.
+//! Monitors members during fuzzing: leader, term, state hash, `/version` latency and crash cause.
 
 use crate::common::grpc::connect_lazy;
 use anyhow::{Context, Result, ensure};
@@ -13,7 +12,7 @@ use std::time::{Duration, Instant};
 
 /// The time between two checks of one member.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// A member that does not respond within this time has stopped.
+/// A member that does not respond within this time is considered hung.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The status that all members report.
@@ -67,7 +66,7 @@ pub(super) async fn wait_for_same_hash(urls: &[String]) -> Result<StateHash> {
             return Ok(hashes[0]);
         }
 
-        // The members may still end leases, one after the other.
+        // Leases may still be expiring, and members apply that at different times.
         ensure!(begin.elapsed() <= RESPONSE_TIMEOUT, "the members differ: {hashes:?}");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -103,7 +102,7 @@ pub(super) fn probe_version(urls: &[String], stop: &AtomicBool) -> Vec<Duration>
     times
 }
 
-/// Opens the connection first, if there is none.
+/// Requests `/version`, connecting first if needed.
 fn request_version(url: &str, connection: &mut Option<TcpStream>) -> io::Result<()> {
     let address = url.trim_start_matches("http://");
     let stream = match connection {
@@ -120,7 +119,7 @@ fn request_version(url: &str, connection: &mut Option<TcpStream>) -> io::Result<
     Ok(())
 }
 
-/// The panic message of a member that has ended, or else its last log line.
+/// Returns an exited member's panic message, falling back to its last log line.
 pub(super) fn cause_of_exit(cluster: &Cluster, index: usize) -> String {
     let log = cluster.log(index).unwrap_or_default();
     let panic: Vec<&str> = log.lines().skip_while(|line| !line.contains("panic")).take(3).collect();

@@ -1,4 +1,4 @@
-//! What the ordinary clients of the storm have seen: their latencies, and all faults.
+//! Latencies and failures observed by ordinary clients during the storm test.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -7,12 +7,12 @@ use std::time::{Duration, Instant};
 
 pub(super) const WRITERS: usize = 4;
 pub(super) const KEYS_PER_WRITER: usize = 50;
-/// Writers put the numbers from 0 on. This stands for none of them.
+/// A sentinel for "nothing written yet". Writers count up from 0.
 pub(super) const NO_NUMBER: i64 = -1;
-/// The number of faults of each kind that are printed.
+/// The maximum number of failures printed per kind.
 const PRINTED_FAULTS_MAX: usize = 3;
 
-/// The ordinary clients first run alone, so that their latencies can be compared.
+/// The ordinary clients first run alone to establish baseline latencies.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Phase {
     Alone,
@@ -53,7 +53,7 @@ impl Observations {
         *self.phase.lock().expect("no panic here") = Phase::BesideFuzzers;
     }
 
-    /// Tells the ordinary clients to end.
+    /// Tells the ordinary clients to stop.
     pub(super) fn stop(&self) {
         self.is_stopped.store(true, Ordering::Relaxed);
     }
@@ -62,7 +62,7 @@ impl Observations {
         !self.is_stopped.load(Ordering::Relaxed)
     }
 
-    /// Counts a fault. Texts that differ only in their numbers are of one kind.
+    /// Counts a failure. Messages that differ only in their numbers are grouped together.
     pub(super) fn fault(&self, text: String) {
         let kind: String = text.chars().filter(|letter| !letter.is_ascii_digit()).collect();
 
@@ -78,7 +78,7 @@ impl Observations {
         self.faults.lock().expect("no panic here").values().sum()
     }
 
-    /// Makes a call and records its time. Returns the response, or counts the error as a fault.
+    /// Awaits a request and records its latency. An error is counted as a failure.
     pub(super) async fn timed<T>(
         &self,
         kind: &'static str,
@@ -97,7 +97,7 @@ impl Observations {
         }
     }
 
-    /// Prints the times of the calls, and what was done.
+    /// Prints latencies and operation counts.
     pub(super) fn print(&self) {
         let mut latencies = self.latencies.lock().expect("no panic here");
         for ((kind, phase), times) in latencies.iter_mut() {

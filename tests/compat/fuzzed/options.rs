@@ -1,4 +1,4 @@
-//! The settings of the fuzzed tests, from environment variables.
+//! Fuzzing options, read from environment variables.
 
 use crate::common::settings::{self, value};
 use std::ops::Range;
@@ -7,21 +7,21 @@ use std::path::PathBuf;
 pub(super) struct Options {
     /// The server under test: detcd, or another one to check the test itself.
     pub(super) binary: PathBuf,
-    /// The numbers of the requests that are sent.
+    /// The range of request numbers to send.
     pub(super) numbers: Range<u64>,
     pub(super) members: usize,
     pub(super) seed: u64,
-    /// The number of fuzzed requests that run at the same time.
+    /// The number of concurrent fuzzed requests.
     pub(super) at_once: usize,
     /// How long the ordinary clients run alone first, in seconds.
     pub(super) alone_s: u64,
-    /// The highest allowed time for a response to `/version`.
+    /// The maximum allowed `/version` latency.
     pub(super) version_ms_max: u64,
-    /// The highest allowed memory of one member.
+    /// The maximum allowed memory usage per member.
     pub(super) memory_mib_max: u64,
     /// Whether each request is printed.
     pub(super) is_verbose: bool,
-    /// The names of calls that are not made, separated by commas.
+    /// A comma-separated list of methods to skip.
     without: String,
 }
 
@@ -43,7 +43,7 @@ impl Options {
         }
     }
 
-    /// Whether requests of this call are sent.
+    /// Whether this method is enabled.
     pub(super) fn includes(&self, call: &str) -> bool {
         !self.without.split(',').any(|name| name == call)
     }

@@ -1,5 +1,5 @@
-//! The ordinary clients, which run beside the fuzzed ones. They write, read, watch, keep a lease
-//! alive and use a lock. They must see no error, lose nothing and get responses as fast as before.
+//! Ordinary clients that write, read, watch, renew a lease and take a lock during fuzzing. They
+//! must see no errors, data loss or slowdown.
 
 use super::observations::{KEYS_PER_WRITER, NO_NUMBER, Observations, WRITERS};
 use crate::common::grpc::connect_lazy;
@@ -28,20 +28,20 @@ use tonic::transport::Channel;
 const PAUSE: Duration = Duration::from_millis(4);
 const LEASE_TTL_S: i64 = 6;
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(1);
-/// Kubernetes also compacts, but less often. Old versions take no space this way.
+/// Compaction keeps old versions from accumulating. Kubernetes does the same, but less often.
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(2);
 /// The time that the watch has to catch up at the end.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
 /// The clients share connections: one for each member, and this many more.
 const EXTRA_CONNECTIONS: usize = 6;
 
-/// Runs the ordinary clients until they are stopped, and then checks that their data is there.
+/// Runs the ordinary clients until stopped, then verifies their data.
 pub(super) async fn run(urls: &[String], observations: &Observations, known: &Known) {
     let connection_urls = urls.iter().cycle().take(urls.len() + EXTRA_CONNECTIONS);
     let channels: Vec<Channel> = connection_urls.map(|url| connect_lazy(url)).collect();
     let channel = |number: usize| channels[number % channels.len()].clone();
 
-    // A reader uses another member than its writer.
+    // Each reader uses a different member from its writer.
     let mut clients: Vec<BoxFuture<()>> = Vec::new();
     for writer in 0..WRITERS {
         clients.push(write(writer, channel(writer), observations).boxed());
@@ -63,13 +63,13 @@ pub(super) async fn run(urls: &[String], observations: &Observations, known: &Kn
         check_acknowledged(&urls[0], observations).await;
     });
 
-    // The watch only ends if it fails. The others then go on without it.
+    // The watch returns only on failure, in which case the other clients continue.
     if let Either::Left(((), others)) = future::select(watcher, others).await {
         others.await;
     }
 }
 
-/// Checks that everything that was acknowledged is there.
+/// Checks that every acknowledged write is present.
 pub(super) async fn check_acknowledged(url: &str, observations: &Observations) {
     let mut kv = KvClient::new(connect_lazy(url));
     for (writer, keys) in observations.acknowledged.iter().enumerate() {
@@ -86,7 +86,7 @@ pub(super) async fn check_acknowledged(url: &str, observations: &Observations) {
     }
 }
 
-/// Puts the numbers from 0 on, each once, to a few keys in turn.
+/// Writes consecutive numbers from 0 to a few keys, round-robin.
 async fn write(writer: usize, channel: Channel, observations: &Observations) {
     let mut kv = KvClient::new(channel);
     let mut number = 0;
@@ -126,8 +126,8 @@ async fn read(writer: usize, channel: Channel, observations: &Observations) {
     }
 }
 
-/// Watches all keys of the writers, and returns only with an error. Each number must arrive once,
-/// and in order.
+/// Watches the writers' keys, checking that each number arrives exactly once and in order. Returns
+/// only on error.
 async fn watch(channel: Channel, observations: &Observations) -> Result<()> {
     // The key of a writer begins with a digit, and `:` follows the digits in ASCII.
     let create = pb::WatchCreateRequest {
@@ -161,7 +161,7 @@ async fn watch(channel: Channel, observations: &Observations) -> Result<()> {
     }
 }
 
-/// Keeps a lease alive. Its key must stay.
+/// Keeps a lease alive and checks that its key is not deleted.
 async fn keep_alive(channel: Channel, observations: &Observations) {
     let mut leases = LeaseClient::new(channel.clone());
     let mut kv = KvClient::new(channel);
@@ -199,7 +199,7 @@ async fn keep_alive(channel: Channel, observations: &Observations) {
     }
 }
 
-/// Takes a lock again and again. Only one client may hold it at a time.
+/// Repeatedly acquires a lock and checks mutual exclusion.
 async fn lock(channel: Channel, observations: &Observations) {
     let mut leases = LeaseClient::new(channel.clone());
     let mut locks = LockClient::new(channel);
@@ -223,7 +223,7 @@ async fn lock(channel: Channel, observations: &Observations) {
     }
 }
 
-/// Compacts at the revision of a moment ago, and tells the fuzzed clients the present revision.
+/// Periodically compacts at a recent revision and publishes the current one to the fuzzers.
 async fn compact(channel: Channel, observations: &Observations, known: &Known) {
     let mut kv = KvClient::new(channel);
     let mut previous_revision = 0;
@@ -272,7 +272,7 @@ async fn grant_lease(
     Some(granted.id)
 }
 
-/// A key below the prefix that fuzzed requests leave alone.
+/// Returns a key under the prefix that fuzzed requests never modify.
 fn protected_key(name: &str) -> Bytes {
     [ORDINARY, name.as_bytes()].concat().into()
 }

@@ -14,12 +14,12 @@ use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// With it, members write checkpoints during the run.
+/// Makes members write checkpoints during the run.
 const FLAGS: [&str; 1] = ["--snapshot-count=2000"];
-/// Limit for the restart of a member.
+/// The timeout for a member to restart.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Runs the whole test. Returns the number of faults.
+/// Runs the test and returns the number of failures.
 pub(super) fn run(options: &Options) -> Result<usize> {
     let mut cluster = Cluster::start(&options.binary, options.members, &FLAGS)?;
     let urls = cluster.endpoints();
@@ -54,8 +54,8 @@ pub(super) fn run(options: &Options) -> Result<usize> {
     Ok(observations.fault_count() + fuzzers.unanswered_count())
 }
 
-/// Runs the ordinary clients, first alone and then beside the fuzzed ones, until all requests are
-/// sent or a member ends. Returns the sorted response times of `/version` during the second phase.
+/// Runs the ordinary clients, first alone and then alongside the fuzzers, until all requests are
+/// sent or a member exits. Returns the sorted `/version` latencies from the second phase.
 fn run_clients(
     options: &Options,
     cluster: &mut Cluster,
@@ -114,7 +114,7 @@ fn check_version_times(options: &Options, times: &[Duration], observations: &Obs
     }
 }
 
-/// No fuzzed request may change the members or cause an election.
+/// No fuzzed request may change the membership or cause an election.
 fn check_status(urls: &[String], before: &ClusterStatus, observations: &Observations) {
     match block_on(monitor::cluster_status(urls)) {
         Ok(after) if after == *before => println!("leader and term as before: {after:?}"),
@@ -123,8 +123,7 @@ fn check_status(urls: &[String], before: &ClusterStatus, observations: &Observat
     }
 }
 
-/// Kills all members and restarts them with their data. Everything that they accepted must be
-/// there, and equal on all members.
+/// Kills and restarts all members, then checks that they agree and have every acknowledged write.
 fn restart_all(cluster: &mut Cluster, observations: &Observations) -> Result<StateHash> {
     let count = cluster.members.len();
     for index in 0..count {

@@ -1,4 +1,4 @@
-// Drives a server with etcd's own Go client; prints what it sees, without what differs by server.
+// Exercises a server with etcd's Go client and prints the results, omitting server-specific values.
 //
 //	client PART ENDPOINT,ENDPOINT...
 package main
@@ -14,7 +14,7 @@ import (
 	"go.etcd.io/etcd/client/v3/concurrency"
 )
 
-// limit bounds each part: a server that hangs is a failure, not a wait.
+// limit is the timeout for each part, so that a hung server fails the test.
 const limit = 60 * time.Second
 
 func main() {
@@ -136,7 +136,7 @@ func leases(ctx context.Context, c *clientv3.Client) error {
 	return ctx.Err()
 }
 
-// watches follows a prefix, and then again from a revision: nothing is lost or seen twice.
+// watches watches a prefix and then resumes from a revision, checking for gaps and duplicates.
 func watches(ctx context.Context, c *clientv3.Client) error {
 	before, err := c.Get(ctx, "/services/", clientv3.WithPrefix())
 	if err != nil {
@@ -236,7 +236,8 @@ func election(ctx context.Context, c *clientv3.Client) error {
 	return nil
 }
 
-// held keeps a lock while the caller kills the leader: it says so, and goes on when it reads a line.
+// held holds a lock while the caller kills the leader. It prints "locked" and waits for a line on
+// stdin before continuing.
 func held(ctx context.Context, c *clientv3.Client) error {
 	session, err := concurrency.NewSession(c, concurrency.WithTTL(30))
 	if err != nil {

@@ -1,5 +1,5 @@
-// The client of ../faults/sick_member. It has all endpoints and default settings, and counts
-// what it loses while the first member has a fault.
+// The client for ../faults/sick_member. It uses all endpoints with default settings and counts
+// failures while the first member is degraded.
 
 package main
 
@@ -30,7 +30,7 @@ const (
 	leasesPerMember = 2
 )
 
-// calls counts puts, or reads.
+// calls holds the counters for either puts or reads.
 type calls struct {
 	Made   int            `json:"made"`
 	Failed int            `json:"failed"`
@@ -72,7 +72,7 @@ func observe(_ context.Context, client *clientv3.Client) error {
 		case "start":
 			o.firstTerm, err = o.term()
 			o.start()
-			// The fault begins after the reply. It should not always hit the first put in flight.
+			// The fault starts after the reply. Add jitter so that it does not always hit the first put.
 			time.Sleep(rand.N(callInterval))
 		case "stop":
 			reply, err = o.stop()
@@ -97,10 +97,10 @@ func observe(_ context.Context, client *clientv3.Client) error {
 	return nil
 }
 
-// prepare gives each member leases and a watch, and makes the member with this index the leader.
+// prepare opens leases and a watch on each member, then transfers leadership to leaderIndex.
 //
-// The client would put its one stream of each kind on any member, so a fault would hit it in one
-// run of three. Instead, each stream is opened again until it is on the wanted member.
+// By default the client opens one stream of each kind on an arbitrary member, so a fault would hit
+// it in only one run out of three. Instead, each stream is reopened until it reaches its target.
 func (o *observer) prepare(leaderIndex string) error {
 	leader, err := strconv.Atoi(leaderIndex)
 	if err != nil {
@@ -135,7 +135,7 @@ func (o *observer) findMembers(ctx context.Context) error {
 	})
 }
 
-// moveLeader succeeds only if all members name this leader already.
+// moveLeader requests a transfer if needed, and succeeds only once all members report this leader.
 func (o *observer) moveLeader(ctx context.Context, leader int) error {
 	return o.atEachMember(func(client *clientv3.Client) error {
 		status, err := client.Status(ctx, client.Endpoints()[0])
@@ -234,7 +234,8 @@ func (o *observer) read(ctx context.Context) error {
 	return err
 }
 
-// repeat makes calls at a fixed rate. If it waited for each, a hanging server would fail fewest.
+// repeat sends requests at a fixed rate. Waiting for each one would undercount the failures of a
+// hung server.
 func (o *observer) repeat(running context.Context, count *calls, call func(context.Context) error) {
 	count.Errors = map[string]int{}
 	startedAt := time.Now()
@@ -256,7 +257,7 @@ func (o *observer) repeat(running context.Context, count *calls, call func(conte
 	}
 }
 
-// term asks the last member, which is never cut off from both others, and never killed.
+// term queries the last member, which is never isolated or killed.
 func (o *observer) term() (term uint64, err error) {
 	endpoints := o.client.Endpoints()
 	err = retry(func(ctx context.Context) error {
@@ -270,7 +271,7 @@ func (o *observer) term() (term uint64, err error) {
 }
 
 func (o *observer) stop() (observation, error) {
-	// From now on nothing is written, so a watch is rightly silent.
+	// Writes stop here, so later watch silence is expected.
 	o.stopLoad()
 	for watch := range o.lastEvents {
 		o.endSilence(watch)
@@ -312,7 +313,7 @@ func (o *observer) checkRecovered(ctx context.Context) error {
 	return nil
 }
 
-// atEachMember does the work for each member, with a client that knows no other.
+// atEachMember calls work for each member, with a client pinned to that member.
 func (o *observer) atEachMember(work func(*clientv3.Client) error) error {
 	var failures []error
 	for _, endpoint := range o.client.Endpoints() {

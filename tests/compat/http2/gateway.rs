@@ -1,4 +1,4 @@
-//! Tests the streams of the JSON gateway behind nginx.
+//! Tests JSON gateway streams behind nginx.
 
 use super::nginx::Nginx;
 use crate::common::settings;
@@ -12,12 +12,12 @@ const WATCH: &str = r#"{"create_request":{"key":"YQ=="}}"#;
 const PUT: &str = r#"{"key":"YQ==","value":"bmV3"}"#;
 const VALUE: &str = "bmV3";
 
-/// A short event reaches its watchers, although nginx by default waits until a buffer is full.
+/// Small events must reach watchers even though nginx buffers responses by default.
 pub(crate) fn streams() -> Result<()> {
     let cluster = Cluster::start(&settings::server(), 1, &[])?;
     let member = &cluster.members[0].client_url;
 
-    // The second location has what nginx's manual asks for any WebSocket.
+    // The second location uses the WebSocket configuration from nginx's manual.
     let directives = format!(
         "server {{
            listen ADDRESS;

@@ -1,5 +1,5 @@
-//! Foreign implementations of HTTP/2 against ours: a conformance suite, two clients and a proxy.
-//! Each of them checks the responses itself.
+//! Tests HTTP/2 interoperability with a conformance suite, two clients and a proxy, each of which
+//! validates the responses itself.
 
 pub(crate) mod gateway;
 pub(crate) mod nginx;
@@ -12,20 +12,20 @@ use nginx::Nginx;
 use std::path::Path;
 use std::process::Command;
 
-/// All cases but three:
+/// All h2spec cases except three:
 ///
-/// - `http2/3.5/2`: after an invalid preface, a port that also speaks HTTP/1 responds in it.
-/// - `http2/6.9/2` and `http2/6.9.1/3` send a GET, and then a wrong frame for its stream. If the
-///   server responds in between, there is no stream left to refuse. The tests of
-///   `detcd_net::http2` send the same frames without that race.
+/// - `http2/3.5/2`: the port also serves HTTP/1, so it answers an invalid preface in HTTP/1.
+/// - `http2/6.9/2` and `http2/6.9.1/3` send a GET followed by an invalid frame on its stream. If
+///   the server responds in between, there is no stream left to reset. The `detcd_net::http2` tests
+///   send the same frames without this race.
 const SECTIONS: &str = "generic hpack http2/3.5/1 http2/4 http2/5 http2/6.1 http2/6.2 http2/6.3 \
                         http2/6.4 http2/6.5 http2/6.7 http2/6.8 http2/6.9/1 http2/6.9/3 \
                         http2/6.9.1/1 http2/6.9.1/2 http2/6.9.2 http2/6.10 http2/7 http2/8";
 
-/// It reads the body of a POST first. An earlier response would race with the cases about bodies.
+/// This handler reads the POST body first. An earlier response would race with the body test cases.
 const PATH: &str = "/v3/kv/range";
 
-/// Runs h2spec, with TLS and without.
+/// Runs h2spec with and without TLS.
 pub(crate) fn h2spec() -> Result<()> {
     let h2spec = tool("DETCD_H2SPEC")?;
     let certificates = certificates(None)?;
@@ -92,13 +92,13 @@ fn start_member() -> Result<Cluster> {
     Ok(Cluster::start(&settings::server(), 1, &[])?)
 }
 
-/// The host and the port for clients.
+/// The member's client address as `HOST:PORT`.
 fn address(cluster: &Cluster) -> String {
     let (_, address) = cluster.members[0].client_url.split_once("://").expect("it is a URL");
     address.to_string()
 }
 
-/// Runs a program, whose output goes to that of the test.
+/// Runs a program with inherited stdout and stderr.
 fn run(command: &mut Command) -> Result<()> {
     let status = command.status().with_context(|| format!("starting {command:?}"))?;
     ensure!(status.success(), "{command:?}: {status}");

@@ -8,19 +8,19 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::Duration;
 
-/// Every step takes less time, unless it hangs.
+/// Only a hung step should reach this timeout.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A running nginx. Dropping it ends the process, and removes its directory.
+/// A running nginx. Dropping it kills the process and removes its directory.
 pub(crate) struct Nginx {
-    /// Its host and port.
+    /// The listen address as `HOST:PORT`.
     pub(crate) address: String,
     process: Child,
     dir: PathBuf,
 }
 
 impl Nginx {
-    /// Starts it with these directives of the `http` block, in which `ADDRESS` stands for its own.
+    /// Starts nginx with `directives` in its `http` block. `ADDRESS` expands to the listen address.
     pub(crate) fn start(binary: &Path, directives: &str) -> io::Result<Nginx> {
         let dir = scratch_dir("nginx")?;
         let address = format!("127.0.0.1:{}", free_ports(1)?[0]);

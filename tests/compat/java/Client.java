@@ -1,5 +1,5 @@
-// grpc-java against one member: `Client.java okhttp|netty HOST:PORT`. It fails with an exception.
-// Messages are built from their field numbers, so that no compiler for protobuf is needed.
+// Tests grpc-java against one member: `Client.java okhttp|netty HOST:PORT`. Throws on failure.
+// Messages are built from field numbers to avoid depending on a protobuf compiler.
 
 import com.google.protobuf.ByteString;
 import com.google.protobuf.UnknownFieldSet;

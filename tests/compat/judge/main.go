@@ -1,5 +1,5 @@
-// Judges histories of clients with porcupine, a checker of linearizability that shares no code with
-// the simulator's. `cargo sim histories DIR` writes them, each with the simulator's own verdict.
+// Checks client histories with Porcupine, a linearizability checker that shares no code with the
+// simulator. `cargo sim histories DIR` writes the histories along with the simulator's verdicts.
 //
 //	judge DIR
 package main
@@ -15,7 +15,7 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// limit bounds the search of one history; without an end it says nothing.
+// limit is the search timeout per history. A search that times out is inconclusive.
 const limit = 5 * time.Second
 
 type file struct {
@@ -28,7 +28,7 @@ type operation struct {
 	Called   int64   `json:"called"`
 	Returned int64   `json:"returned"`
 	Request  request `json:"request"`
-	// Reply is missing where the client never learned the outcome.
+	// Reply is nil if the client never learned the outcome.
 	Reply *reply `json:"reply"`
 }
 
@@ -85,8 +85,8 @@ func judge(path string) string {
 	}
 }
 
-// operations gives those of a history to porcupine. One of unknown outcome may take effect at any
-// time after its call, or never.
+// operations converts a history for Porcupine. An operation with an unknown outcome may take effect
+// at any time after its call, or never.
 func operations(history file) []porcupine.Operation {
 	var last int64
 	for _, o := range history.Operations {
@@ -99,7 +99,7 @@ func operations(history file) []porcupine.Operation {
 			returned = last + 1
 		}
 		out = append(out, porcupine.Operation{
-			// A client that gave a call up goes on with the next one.
+			// Use a unique ID, because a client that timed out continues with its next request.
 			ClientId: len(out), Call: o.Called, Return: returned, Input: o.Request, Output: o.Reply,
 		})
 	}

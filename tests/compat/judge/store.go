@@ -5,7 +5,7 @@ import (
 	"sort"
 )
 
-// The messages are as the simulator writes them: an enum is an object with one field.
+// These types match the simulator's JSON, where an enum is an object with one field.
 
 type keyValue struct {
 	Key            string `json:"key"`
@@ -83,10 +83,10 @@ type reply struct {
 
 func (r *reply) equals(other reply) bool { return reflect.DeepEqual(*r, other) }
 
-// store is the state between two operations; it is never changed in place.
+// store is the immutable state between two operations.
 type store struct {
 	Revision int64
-	// Keys are in order.
+	// Keys is sorted.
 	Keys []keyValue
 }
 
@@ -113,8 +113,8 @@ func (s store) get(key string) keyValue {
 	return keyValue{Key: key}
 }
 
-// overlook takes over what was seen of the past by a range within a transaction: this judge knows
-// only the present.
+// overlook copies the observed results of historical reads within a transaction into the expected
+// response, because this model tracks only the current state.
 func (r request) overlook(told *answer, seen answer) {
 	if r.Txn == nil || seen.Txn == nil || len(seen.Txn.Answers) != len(told.Txn.Answers) {
 		return
@@ -130,7 +130,7 @@ func (r request) overlook(told *answer, seen answer) {
 	}
 }
 
-// apply carries a request out and gives the state after it.
+// apply executes a request and returns the resulting state.
 func (s store) apply(r request) (store, answer) {
 	next := s.Revision + 1
 	keys, told, wrote := s.run(r, next)
@@ -141,7 +141,7 @@ func (s store) apply(r request) (store, answer) {
 	return after, told
 }
 
-// run carries out what may be part of a transaction, whose writes share a revision.
+// run executes a request, possibly as part of a transaction whose writes share a revision.
 func (s store) run(r request, revision int64) ([]keyValue, answer, bool) {
 	var told answer
 	switch {
@@ -226,7 +226,7 @@ func (s store) run(r request, revision int64) ([]keyValue, answer, bool) {
 
 func newOf[T any](*T) *T { return new(T) }
 
-// holds compares with a key, which has zeros for what it lacks where there is none.
+// holds evaluates the comparison against kv, which is the zero value for a missing key.
 func (c compare) holds(kv keyValue) bool {
 	order := func(a, b int64) int {
 		switch {
@@ -248,7 +248,7 @@ func (c compare) holds(kv keyValue) bool {
 		is = order(kv.ModRevision, *c.Operand.Mod)
 	default:
 		if kv.Version == 0 {
-			// A value that is not there equals nothing.
+			// A value comparison on a missing key always fails.
 			return false
 		}
 		switch {

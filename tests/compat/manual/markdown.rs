@@ -1,18 +1,18 @@
-//! Finds the commands in a page of the manual, and the output that the page shows for them.
+//! Extracts commands and their expected output from a manual page.
 //!
-//! Blocks of code that are marked `sh` are commands. Each line of a block marked `text` must be in
-//! the output of the commands before it; `...` stands for anything.
+//! `sh` code blocks contain commands. Each line of a `text` block must appear in the output of the
+//! preceding commands, with `...` as a wildcard.
 
 const WILDCARD: &str = "...";
 
-/// Some commands, and lines that they must print.
+/// Commands and their expected output lines.
 #[derive(Default)]
 pub(super) struct Example {
     pub(super) commands: String,
     pub(super) expected: Vec<String>,
 }
 
-/// The kinds of blocks of code.
+/// The kinds of code blocks.
 #[derive(Clone, Copy)]
 enum Block {
     Commands,
@@ -21,7 +21,7 @@ enum Block {
 }
 
 impl Example {
-    /// The first expected line that this output does not have.
+    /// Returns the first expected line that is missing from `output`.
     pub(super) fn missing_line(&self, output: &str) -> Option<&String> {
         self.expected.iter().find(|pattern| !output.lines().any(|line| matches(line, pattern)))
     }
@@ -54,7 +54,7 @@ pub(super) fn examples(page: &str) -> Vec<Example> {
     examples
 }
 
-/// Whether a line has all parts of the pattern, in this order, and nothing before or after them.
+/// Whether the whole line matches the wildcard pattern.
 fn matches(line: &str, pattern: &str) -> bool {
     let mut rest = line.trim_end();
     for (index, part) in pattern.split(WILDCARD).enumerate() {

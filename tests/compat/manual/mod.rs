@@ -1,4 +1,4 @@
-//! Types the commands that the manual gives to operators, and makes the manual's pictures.
+//! Runs the manual's commands and generates its screenshots.
 
 pub(crate) mod guide;
 mod markdown;

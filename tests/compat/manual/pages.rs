@@ -1,6 +1,6 @@
-//! Types the commands of the documentation, and looks for the output that it shows.
+//! Runs the commands in the documentation and checks them against the documented output.
 //!
-//! Each page is one shell, in a directory, a network and a list of processes of its own.
+//! Each page runs in one shell with its own directory and its own network and PID namespaces.
 
 use super::markdown::{self, Example};
 use crate::common::settings;
@@ -30,9 +30,9 @@ pub(crate) const PAGES: [&str; 11] = [
 ];
 const REPOSITORY: &str = env!("CARGO_MANIFEST_DIR");
 const PAGE_TIMEOUT: Duration = Duration::from_secs(240);
-/// The tutorial of the simulator compiles it twice.
+/// The simulator tutorial compiles the simulator twice.
 const SIMULATOR_TUTORIAL_TIMEOUT: Duration = Duration::from_secs(45 * 60);
-/// The name that the simulator has in a release, and so in the pages.
+/// The simulator's binary name in releases and in the manual.
 const SIMULATOR: &str = "detcd-sim";
 
 pub(crate) fn check(page: &str) -> Result<()> {
@@ -50,13 +50,13 @@ pub(crate) fn check(page: &str) -> Result<()> {
     outcome
 }
 
-/// Types the tutorial that breaks a line of Raft, in a copy of the repository.
+/// Runs the tutorial that injects a Raft bug, in a copy of the repository.
 pub(crate) fn simulator_tutorial() -> Result<()> {
     let examples = markdown::examples(&fs::read_to_string(find_page("simulator"))?);
     ensure!(!examples.is_empty(), "it has no commands");
     build_simulator()?;
 
-    // The copy keeps the times of the files, so cargo builds only what the tutorial changes.
+    // Preserve modification times so that cargo rebuilds only what the tutorial changes.
     let dir = scratch_dir("tutorial")?;
     let copy = "cp -a --parents $(ls -A | grep -vx -e target -e fuzz) target/sim \"$0\"";
     Command::new("sh").args(["-c", copy]).arg(&dir).current_dir(REPOSITORY).try_run_ok()?;
@@ -66,8 +66,8 @@ pub(crate) fn simulator_tutorial() -> Result<()> {
     outcome
 }
 
-/// Runs all examples in one shell, which finds this build and these binaries. An error contains
-/// what was printed.
+/// Runs all examples in one shell with this build and `binaries` on the `PATH`. Errors include the
+/// shell's output.
 pub(super) fn run(examples: &[Example], dir: &Path, binaries: &[PathBuf]) -> Result<()> {
     run_within(PAGE_TIMEOUT, examples, dir, binaries)
 }
@@ -80,7 +80,7 @@ fn run_within(
 ) -> Result<()> {
     let script = ShellSession::script(examples.iter().map(|example| &example.commands));
 
-    // Everything that the page starts ends with it, and it finds all ports free.
+    // New namespaces guarantee free ports and that no process outlives the page.
     let mut shell = Command::new("unshare");
     shell
         .args(["--user", "--map-root-user", "--net", "--pid", "--fork", "--kill-child"])

@@ -1,8 +1,8 @@
-//! Types the commands of the runbooks in a disaster, and counts the keys that are left.
+//! Runs the runbooks' commands after a disaster and counts the surviving keys.
 //!
-//! A tutorial builds its own cluster, but a runbook meets one that is broken. So a scenario in
-//! `testdata/runbooks/` breaks a cluster, and then names the sections that the operator follows.
-//! `machines.sh` there stands in for three machines with the Debian package.
+//! Unlike tutorials, runbooks start from a broken cluster. Each scenario in `testdata/runbooks/`
+//! breaks a cluster and then lists the sections to follow. `machines.sh` emulates three machines
+//! with the Debian package installed.
 
 use super::markdown::{self, Example};
 use super::pages;

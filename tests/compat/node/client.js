@@ -1,4 +1,4 @@
-// @grpc/grpc-js against one member or a proxy: `client.js HOST:PORT`. It fails with an exception.
+// Tests @grpc/grpc-js against a member or proxy: `client.js HOST:PORT`. Throws on failure.
 
 const assert = require('node:assert/strict');
 const { randomBytes } = require('node:crypto');

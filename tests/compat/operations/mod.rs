@@ -1,4 +1,4 @@
-//! Tests the procedures around a cluster: the move from etcd, an upgrade, and monitoring.
+//! Tests operational procedures: migration from etcd, rolling upgrades and monitoring.
 
 pub(crate) mod migration;
 pub(crate) mod monitoring;

@@ -1,9 +1,9 @@
-//! Upgrades a running cluster of the last release one member after the other, takes it back, and
-//! upgrades it again, while clients read and write at all members.
+//! Performs a rolling upgrade from the previous release, a rollback and a second upgrade, while
+//! clients read and write on all members.
 //!
-//! Their history must be linearizable, each member must report all changes to a watcher, and all
-//! must have the same data at the end. Each member is down until the others have dropped the log
-//! that it needs, so both versions send and receive snapshots. `doctor` must find each mix.
+//! The history must be linearizable, every member must deliver all changes to a watcher, and all
+//! must end with the same data. Each member stays down until its peers have compacted the entries
+//! it needs, so both versions send and receive snapshots. `doctor` must detect mixed versions.
 
 use crate::common::workload::clients::Observations;
 use crate::common::{settings, workload};
@@ -15,9 +15,9 @@ use std::time::Duration;
 const MEMBERS: usize = 3;
 const TIMEOUT: Duration = Duration::from_secs(120);
 const FLAGS: [&str; 2] = ["--snapshot-count=40", "--snapshot-catchup-entries=5"];
-/// Calls that succeed while a member is down. About half of them write.
+/// The number of successful requests to wait for while a member is down. About half are writes.
 const CALLS_WHILE_DOWN: usize = 400;
-/// This member is killed. The others stop in order.
+/// This member is killed, while the others shut down gracefully.
 const KILLED_MEMBER: usize = 1;
 const SEED: u64 = 1;
 
@@ -28,7 +28,7 @@ pub(crate) fn run() -> Result<()> {
     let urls = cluster.endpoints();
     let observations = Observations::new();
 
-    // What is not in the history must survive too.
+    // Users and leases are not covered by the history but must survive too.
     ctl(&urls[0], "user add ann:secret")?;
     let granted = ctl(&urls[0], "lease grant 86400")?;
     let lease = granted.split(' ').nth(1).context("no lease was granted")?;
@@ -45,7 +45,7 @@ pub(crate) fn run() -> Result<()> {
     wait_for("equal hashes of all members", || have_equal_hashes(&urls.join(",")))
 }
 
-/// Restarts one member after the other with this binary.
+/// Performs a rolling restart with `binary`.
 fn roll(cluster: &mut Cluster, binary: &Path, observations: &Observations) -> Result<()> {
     let endpoints = cluster.endpoints().join(",");
     cluster.set_binary(binary);

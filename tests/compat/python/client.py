@@ -1,4 +1,4 @@
-"""Drives a server with python-etcd3; prints what it sees, without what differs by server."""
+"""Exercises a server with python-etcd3 and prints the results, omitting server-specific values."""
 
 import os
 import sys
@@ -63,8 +63,8 @@ def watches(client):
 
 
 def locks(client):
-    # A second acquire while the lock is taken stops inside python-etcd3 0.12 itself: its wait
-    # function no longer fits the tenacity that it asks for. So locks are taken in turn.
+    # Acquire sequentially: a contended acquire fails inside python-etcd3 0.12, whose wait function
+    # is incompatible with its tenacity dependency.
     for _ in range(3):
         lock = client.lock("name", ttl=20)
         print("acquired", lock.acquire(timeout=5), lock.is_acquired(), lock.refresh()[0].TTL)
@@ -81,7 +81,7 @@ def main():
     if sys.argv[1] in in_json:
         in_json[sys.argv[1]](host, int(port))
         sys.stdout.flush()
-        # Patroni's watchers never end by themselves.
+        # Patroni's watcher threads never exit.
         os._exit(0)
     client = etcd3.client(host=host, port=int(port), timeout=10)
     parts = {"kv": kv, "lease": leases, "watch": watches, "lock": locks}

@@ -1,4 +1,4 @@
-"""Drives the JSON gateway, with etcd3gw and by hand; prints what it sees, without what differs by server."""
+"""Exercises the JSON gateway with etcd3gw and raw HTTP. The output omits server-specific values."""
 
 import base64
 import json
@@ -12,7 +12,7 @@ def text(value):
     return base64.b64encode(value.encode()).decode()
 
 
-# The revision at which the program began: what clients before it wrote may differ by a retry.
+# The starting revision, which may vary if an earlier client retried a write.
 FIRST = 0
 
 
@@ -21,9 +21,9 @@ def since_first(name, value):
 
 
 def plain(response):
-    """A response without what differs by run: the term, and where revisions began."""
+    """Normalizes a response by dropping the term and making revisions relative."""
     if isinstance(response, dict):
-        # `error` is how the gateway of older releases calls the message, where it is a text.
+        # Older gateways return the message as a string in `error`.
         hidden = {"raft_term", "error"} if isinstance(response.get("error"), str) else {"raft_term"}
         return {name: since_first(name, value) for name, value in response.items() if name not in hidden}
     if isinstance(response, list):
@@ -45,7 +45,7 @@ class ByHand:
         shown = plain(response.json())
         if not message:
             shown.pop("message", None)
-        # Etcd 3.4 has a status of its own for code 9.
+        # etcd 3.4 maps code 9 to a different HTTP status.
         status = 400 if response.status_code == 412 else response.status_code
         print(path, body, status, kind, json.dumps(shown, sort_keys=True))
         return response.json()
@@ -56,7 +56,7 @@ class ByHand:
             for _ in range(count):
                 row = next(row for row in rows if row)
                 shown = plain(json.loads(row))
-                # Of events from the past etcd names the revision of now, and detcd theirs.
+                # For historical events, etcd reports the current revision and detcd the event's.
                 header = shown.get("result", {}).get("header", {})
                 header.pop("revision", None)
                 print(path, response.status_code, json.dumps(shown, sort_keys=True))
@@ -90,7 +90,7 @@ def calls(by_hand):
         print(path, by_hand.post(path, {"key": a}).status_code)
     for method in ("GET", "PUT"):
         response = requests.request(method, by_hand.base + "/v3/kv/range", timeout=10)
-        # Which of the two is a matter of etcd's release.
+        # The status depends on the etcd release.
         print(method, response.status_code in (405, 501))
     return int(first)
 

@@ -1,13 +1,13 @@
-"""Takes the Helm chart through docs/operations/helm.md, with the release's image and under a real kubelet.
+"""Tests the Helm chart by following docs/operations/helm.md with the release image and a real kubelet.
 
-All pods have a memory limit. A client writes through the Service all the time, and no acknowledged
-write may be lost. `cargo xtask nightly kubernetes` fetches the programs, makes a release, and runs:
+All pods have a memory limit. A client writes continuously through the Service, and no acknowledged
+write may be lost. `cargo xtask nightly kubernetes` fetches the tools, builds a release and runs:
 
     python3 tests/compat/python/helm_chart.py --release DIR --kubernetes DIR --runtime DIR [TEST...]
 
-The first directory has the files of a release whose image is called example.test/detcd.
-`kubeadm_cluster.Cluster` describes the others. Besides that, `--kubernetes` has kube-proxy, helm,
-coredns, prometheus and weed. It needs root and cgroups v1.
+`--release` contains the artifacts of a release whose image is example.test/detcd. See
+`kubeadm_cluster.Cluster` for the other directories. `--kubernetes` must also contain kube-proxy,
+helm, coredns, prometheus and weed. Requires root and cgroups v1.
 """
 
 import argparse
@@ -35,7 +35,7 @@ VOLUME_COUNT = 80
 
 
 def start(arguments, directory):
-    """Starts a cluster of one node, whose own store is detcd too."""
+    """Starts a single-node cluster that is itself backed by detcd."""
     [archive] = arguments.release.glob("*.tar.gz")
     with tarfile.open(archive) as files:
         files.extractall(directory / "release", filter="data")

@@ -1,12 +1,12 @@
-"""Replaces and restarts every member under a real kube-apiserver that writes all the time.
+"""Replaces and restarts every member while a real kube-apiserver writes continuously.
 
-The members have kubeadm's flags and certificates, and at least 100 MB of data. The same is done to
-etcd, and detcd may not fail more requests than etcd does. No acknowledged write may be lost.
+The members use kubeadm's flags and certificates and hold at least 100 MB. The test also runs
+against etcd, and detcd must not fail more requests than etcd. No acknowledged write may be lost.
 
     python3 tests/compat/python/kube_apiserver.py --detcd target/release/detcd --etcd DIR --kubernetes DIR
 
-The first directory has etcd and etcdctl, 3.6 or later. The second has kube-apiserver and kubeadm
-(conda-forge: kubernetes-server). It takes some ten minutes, and needs only loopback.
+`--etcd` contains etcd and etcdctl 3.6 or later. `--kubernetes` contains kube-apiserver and kubeadm
+(conda-forge: kubernetes-server). The test takes about ten minutes and uses only loopback.
 """
 
 import argparse
@@ -31,7 +31,7 @@ BALLAST, BALLAST_BYTES = 210, 500_000
 
 
 def wait(what, done, seconds=180, pause_seconds=0.2):
-    """Calls `done` until it returns something true, and returns that."""
+    """Polls `done` and returns its first truthy result."""
     until, last = time.time() + seconds, None
     while time.time() < until:
         try:
@@ -44,7 +44,7 @@ def wait(what, done, seconds=180, pause_seconds=0.2):
 
 
 def free_ports(count):
-    """Ports below those that the kernel gives to connections."""
+    """Finds free ports below the ephemeral range."""
     found = []
     for port in range(20000 + os.getpid() % 500 * 20, 32000):
         with socket.socket() as probe, contextlib.suppress(OSError):
@@ -65,7 +65,7 @@ class ControlPlane:
         self.api_port, self.ports = ports[9], [ports[3 * m : 3 * m + 3] for m in range(3)]
         kubeadm = f"{options.kubernetes}/kubeadm"
         version = self.output([kubeadm, "version", "-o", "short"]).strip().split("-")[0]
-        # The advertised address only goes into certificates. kubeadm refuses loopback there.
+        # The advertised address is used only in certificates, but kubeadm rejects loopback.
         self.output(
             [kubeadm, "init", "phase", "certs", "all", f"--cert-dir={self.pki}",
              f"--kubernetes-version={version}", "--apiserver-advertise-address=192.0.2.1",
@@ -120,7 +120,7 @@ class ControlPlane:
         process.wait(60)
 
     def join(self, member, cluster):
-        """What `kubeadm join` does: adds a learner, starts it, and promotes it."""
+        """Emulates `kubeadm join` by adding, starting and promoting a learner."""
         other = next(m for m in cluster if m != member)
         add = ["member", "add", f"m{member}", "--learner", f"--peer-urls={self.url(member, 1)}"]
         added = wait(f"adding m{member}", lambda: self.etcdctl(other, *add))["member"]["ID"]
@@ -129,7 +129,7 @@ class ControlPlane:
         self.wait_ready(member)
 
     def replace(self, member):
-        """What `kubeadm reset` does, and a join at the same address."""
+        """Emulates `kubeadm reset`, then rejoins at the same address."""
         other = (member + 1) % 3
         listed = self.etcdctl(other, "member", "list")["members"]
         old = next(m["ID"] for m in listed if m["name"] == f"m{member}")
@@ -195,7 +195,7 @@ def write(plane, writer, is_over, written, failures):
 
 
 def exercise(plane):
-    """Returns the number of acknowledged writes, and the errors of the others."""
+    """Returns the number of acknowledged writes and the errors from failed ones."""
     plane.start(0, [0], "new")
     plane.wait_ready(0)
     plane.join(1, [0, 1])

@@ -1,4 +1,4 @@
-"""Deletes a namespace under a real controller manager, and brings it back by the runbook.
+"""Deletes a namespace under a real controller manager and recovers it by following the runbook.
 
     python3 tests/compat/python/kube_namespace.py target/debug [SERVER]
 
@@ -75,14 +75,14 @@ def stop_controllers(plane):
 
 
 def await_controllers(plane):
-    """Waits until the garbage collector and the namespace controller have done later work."""
+    """Waits for the garbage collector and namespace controller to process a newly created marker."""
     owner = {"apiVersion": "v1", "kind": "Namespace", "name": "gone", "uid": "gone"}
     create(plane, "/api/v1/namespaces", {"metadata": {"name": "orphan", "ownerReferences": [owner]}})
     wait("the controllers", lambda: not exists(plane, "/api/v1/namespaces/orphan"), pause_seconds=1)
 
 
 def fill(plane, namespace):
-    """Creates a namespace. Its Secret belongs to a custom resource, and no controller could remake it."""
+    """Creates a namespace with a Secret that is owned by a custom resource and cannot be regenerated."""
     for line in [
         f"create namespace {namespace}",
         "create deployment web --image=web",
@@ -100,7 +100,7 @@ def fill(plane, namespace):
 
 
 def objects(plane, namespace):
-    """The identity, the mark of deletion and the contents of a namespace and of each of its objects."""
+    """The UID, deletion timestamp and contents of a namespace and each of its objects."""
     items = json.loads(kubectl(plane, "get", KINDS, "-o=json", f"--namespace={namespace}"))["items"]
     items.append(json.loads(kubectl(plane, "get", "namespace", namespace, "-o=json")))
     return {
@@ -121,7 +121,7 @@ def prepare(plane, archive):
 
 
 def make_mistake(plane, archive, is_compacted):
-    """Deletes `shop`. Then revokes a right, and changes `shop-prod`; no undo may revert these."""
+    """Deletes `shop`, then revokes a permission and changes `shop-prod`. Undo must keep the latter two."""
     kubectl(plane, "create", "clusterrolebinding", "intern", "--clusterrole=admin", "--user=intern")
     kubectl(plane, "create", "rolebinding", "guest", "--clusterrole=view", "--user=guest", "--namespace=shop-prod")
 

@@ -43,13 +43,13 @@ def kubectl(plane, *words):
 
 
 def config_maps(plane):
-    """The uid and the data of each, by name."""
+    """The UID and data of each ConfigMap, by name."""
     items = json.loads(kubectl(plane, "get", "configmaps", "-o", "json"))["items"]
     return {item["metadata"]["name"]: (item["metadata"]["uid"], item["data"]) for item in items}
 
 
 def archived_revision(plane, archive):
-    """Returns the cluster's present revision, once the archive can restore it."""
+    """Returns the cluster's current revision once it has been archived."""
     revision = json.loads(detcdctl(plane, "get", "any", "-w", "json"))["header"]["revision"]
     read = ["archive", "get", archive, "any", f"--at={revision}", "-w", "json"]
     wait("the archiver", lambda: detcdctl(plane, *read))
@@ -81,7 +81,7 @@ def exercise(plane):
     assert len(before) == COUNT, len(before)
     good = archived_revision(plane, archive)
 
-    # On a slow machine, one request may time out before it has deleted all.
+    # On a slow machine, a request may time out before deleting everything.
     wait("the deletion", lambda: kubectl(plane, "delete", "--raw", CONFIG_MAPS))
     assert not config_maps(plane)
     detcdctl(plane, "compact", str(archived_revision(plane, archive)))

@@ -1,4 +1,4 @@
-"""What `move_kubeadm.py` and `move_patroni.py` share: typing a page, and clients that time a move."""
+"""Helpers for `move_kubeadm.py` and `move_patroni.py` that run tutorials and measure downtime."""
 
 import argparse
 import http.client
@@ -16,7 +16,7 @@ from kube_apiserver import wait
 TUTORIALS = Path(__file__).resolve().parents[3] / "docs/tutorials"
 # The resolution of the measured downtime.
 REQUEST_INTERVAL_SECONDS = 0.25
-# The pages wait in loops without an end. This is enough for a very busy machine.
+# The tutorials' wait loops have no timeout. This one is long enough for a very busy machine.
 STEP_SECONDS_MAX = 600
 
 
@@ -30,11 +30,11 @@ def parse_options(description, more_directories):
 
 
 class Page:
-    """Types the commands of a tutorial.
+    """Runs a tutorial's commands.
 
-    In the page, a comment such as `# On each node` says where the commands below it run. `machines`
-    maps these words ("each node") to a list of objects that have the `run` of a `Node`.
-    `placeholders` maps words in the commands to what a reader would write instead.
+    A comment such as `# On each node` specifies where the commands below it run. `machines` maps
+    such phrases ("each node") to lists of objects with a `Node`-style `run` method. `placeholders`
+    maps placeholders in the commands to their values.
     """
 
     def __init__(self, name, machines, placeholders):
@@ -65,13 +65,13 @@ class Page:
 
 
 def type_commands(machine, commands):
-    """Runs commands as if the machine had one shell that stays open, and keeps its variables."""
+    """Runs commands as if in a persistent shell, preserving variables between calls."""
     script = f"touch .variables\n. ./.variables\nset -a\n{commands}export -p > .variables"
     return machine.run(script, timeout=STEP_SECONDS_MAX)
 
 
 def copy_backup(nodes):
-    """Copies the first node's backup to the others, where the pages leave the means to the reader."""
+    """Copies the first node's backup to the others, a step that the tutorials leave to the reader."""
     for node in nodes[1:]:
         shutil.copy(nodes[0].disk / "root/backup.db", node.disk / "root")
 
@@ -94,7 +94,7 @@ def assert_serves(server, nodes):
 
 
 class Client(threading.Thread):
-    """Calls `request` again and again, each time with a new name. It returns whether it succeeded."""
+    """Repeatedly calls `request` with a new name. `request` returns whether it succeeded."""
 
     def __init__(self, name, request):
         super().__init__(name=name, daemon=True)
@@ -127,7 +127,7 @@ def await_progress(clients):
 
 
 def longest_pause(clients, since):
-    """The longest time in seconds in which none of these clients had a success."""
+    """The longest gap, in seconds, between successful requests from any of these clients."""
     times = sorted(moment for client in clients for moment in client.times if moment > since)
     return max(later - earlier for earlier, later in itertools.pairwise([since, *times]))
 

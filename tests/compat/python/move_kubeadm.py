@@ -1,9 +1,9 @@
-"""Follows docs/tutorials/kubeadm.md on nodes that kubeadm has made, under real kubelets.
+"""Follows docs/tutorials/kubeadm.md on kubeadm nodes with real kubelets.
 
-The commands come from the page. The cluster begins a move and gives up, moves to detcd, and goes
-back to etcd. Meanwhile a client creates objects through each API server. After each of the three,
-the hashes must be equal, no acknowledged object may be lost, the pods must still run, and a new one
-must start. It prints the downtimes that the page states.
+Using the page's commands, the test aborts a migration, migrates to detcd, and rolls back to etcd,
+while a client creates objects through each API server. After each phase, hashes must match, no
+acknowledged object may be lost, existing pods must still run, and a new pod must start. The test
+prints the downtimes quoted on the page.
 
     python3 tests/compat/python/move_kubeadm.py --detcd DIR --etcd DIR --kubernetes DIR \\
         --runtime DIR [--members 1]
@@ -26,7 +26,7 @@ from kubeadm_cluster import PAUSE_IMAGE, REPOSITORY, Cluster, contain
 from move import STEP_SECONDS_MAX, Client, Page
 
 IMAGE = f"{REPOSITORY}/detcd:0.0.0"
-# Objects that give the backup the size of a small cluster's.
+# Filler objects that make the backup as large as a small cluster's.
 BALLAST_COUNT = 60
 BALLAST_BYTES = 500_000
 
@@ -47,12 +47,12 @@ def stored_versions(node):
 
 
 def pod_processes(nodes):
-    """The processes of the pods that `start_pod` has made, as pairs of a node's name and an id."""
+    """The processes of the pods created by `start_pod`, as (node name, PID) pairs."""
     return {(node.name, pid) for node in nodes for pid in node.run("pgrep -xf 'pause workload' || true").split()}
 
 
 def start_pod(nodes):
-    """Adds a pod, which takes the controller manager, the scheduler, a kubelet and their watches."""
+    """Starts a pod, which exercises the controller manager, scheduler, kubelet and their watches."""
     count = len(pod_processes(nodes))
     command = f"kubectl create deployment workload-{count} --image={PAUSE_IMAGE} -- pause workload"
     nodes[0].run(command)

@@ -1,9 +1,9 @@
-"""Follows docs/tutorials/patroni.md, with two nodes of Patroni and PostgreSQL, and a store under systemd.
+"""Follows docs/tutorials/patroni.md with two Patroni/PostgreSQL nodes and a store under systemd.
 
-The commands come from the page. The store has TLS and users. It begins a move and gives up, moves
-to detcd, and goes back to etcd. It then moves both ways again, so slowly that the leader key
-expires. The hashes must be equal, and no acknowledged write may be lost. PostgreSQL must take every
-write, and may neither restart nor fail over. It prints the downtimes that the page states.
+The store uses TLS and authentication. Using the page's commands, the test aborts a migration,
+migrates to detcd, and rolls back to etcd. It then repeats both directions slowly enough for the
+leader key to expire. Hashes must match, no acknowledged write may be lost, and PostgreSQL must
+accept every write without a restart or failover. The test prints the downtimes quoted on the page.
 
     python3 tests/compat/python/move_patroni.py --detcd DIR --etcd DIR --patroni DIR --postgres DIR \\
         --runtime DIR [--members 1]
@@ -32,8 +32,8 @@ PASSWORD = "secret"
 LEADER_KEY = "/service/orders/leader"
 API_PORTS = [8008, 8009]
 DATABASE_PORTS = [5432, 5433]
-# After a long outage, Patroni denies its primary from its first read until it has the lock again.
-# That takes two requests to the store, and this is two seconds of the load balancer's checks.
+# After a long outage, Patroni fails the primary health check between its first read and reacquiring
+# the lock, which takes two store requests. This allows two seconds of failed checks.
 DENIALS_MAX = 8
 
 # The page's firewall rule needs Patroni to have a user of its own. That user may read all files,
@@ -44,8 +44,8 @@ AS_PATRONI = [
     "--securebits=+no_setuid_fixup", "--inh-caps=+dac_read_search", "--ambient-caps=+dac_read_search",
 ]
 
-# A system manager would set up the whole machine. This is a user's manager, which is given the
-# directory of the system's units, with nothing else in it.
+# A systemd system instance would configure the whole machine, so run a user instance pointed at an
+# emptied system unit directory.
 START_SYSTEMD = """
 mkdir -p /run/systemd/system /run/user .config/systemd /usr/local/bin
 rm -rf /etc/systemd/system /etc/systemd/user /usr/lib/systemd/user/*.wants
@@ -59,7 +59,7 @@ chmod +x /usr/local/bin/systemctl
 XDG_RUNTIME_DIR=/run/user /lib/systemd/systemd --user --log-target=console > /var/log/systemd.log 2>&1 &
 """
 
-# The package's own unit needs a system manager. The stage `virtual-machines` runs it.
+# The packaged unit needs a system instance and is tested by the `virtual-machines` stage.
 UNIT = """[Service]
 Type=notify
 User={server}
@@ -119,7 +119,7 @@ def install_servers(node, nodes):
         node.run(f"cat > /etc/systemd/system/{server}.service", input=UNIT.format(server=server))
     wait("systemd", lambda: node.run("systemctl daemon-reload; echo ready"))
 
-    # A user's manager expects no notifications from services of other users.
+    # A systemd user instance does not expect notifications from other users' services.
     node.run("chmod a+rwx /run/user/systemd /run/user/systemd/notify")
     node.run("systemctl enable --now --no-block etcd")
 
@@ -222,7 +222,7 @@ class DatabaseMachine:
             return subprocess.Popen(command, env=self.environment, cwd=self.home, stdout=log, stderr=log)
 
     def run(self, script, **options):
-        """Like that of a `Node`. The commands run as root."""
+        """Like `Node.run`. The commands run as root."""
         try:
             return output("sh", "-ec", f"exec 2>&1\n{script}", env=self.environment, cwd=self.home, **options)
         except subprocess.CalledProcessError as error:
@@ -239,16 +239,16 @@ class DatabaseMachine:
         return self.ask_patroni(number, "/patroni")[1]
 
     def is_primary(self):
-        """What a load balancer learns of the first node."""
+        """Runs a load balancer's primary check against the first node."""
         return self.ask_patroni(0, "/primary")[0] == 200
 
     def roles(self):
-        """What a failover or a restart of PostgreSQL would change."""
+        """Returns the status fields that a failover or PostgreSQL restart would change."""
         statuses = [self.status(0), self.status(1)]
         return [(one["role"], one["timeline"], one["postmaster_start_time"]) for one in statuses]
 
     def put(self, node, key):
-        """Puts a key as Patroni's user of the system, so that the page's rule cuts it off too."""
+        """Writes a key as Patroni's OS user, so that the page's firewall rule blocks it too."""
         token = self._post(node, "auth/authenticate", {"name": "root", "password": PASSWORD})["token"]
         body = {"key": base64.b64encode(key.encode()).decode()}
         return "header" in self._post(node, "kv/put", body, f"-HAuthorization: {token}")
@@ -258,9 +258,9 @@ class DatabaseMachine:
         return json.loads(output(*AS_PATRONI, *curl, f"https://{node.address}:2379/v3/{path}", env=self.environment))
 
     def kill(self):
-        """Ends Patroni and PostgreSQL at once, so that their files can be removed.
+        """Stops Patroni and PostgreSQL immediately so that their files can be removed.
 
-        Patroni's own shutdown would never end: it waits for PostgreSQL's process, which nobody reaps here.
+        A graceful Patroni shutdown would hang waiting for PostgreSQL, which is never reaped here.
         """
         for number, process in enumerate(self.processes):
             process.kill()
@@ -306,7 +306,7 @@ def check_move(title, page, clients, replace_steps, server, is_slow=False):
     move.await_progress(clients)
     downtime = move.longest_pause(clients, began)
 
-    # A wrong decision of Patroni would come in its first rounds after the pause.
+    # If Patroni makes a wrong decision, it does so in the first cycles after resuming.
     resumed_at = time.time()
     for number in range(2):
         wait("two rounds of Patroni", lambda: databases.status(number)["dcs_last_seen"] > resumed_at + 15)

@@ -1,4 +1,4 @@
-"""Two members of a Patroni cluster, without their databases: Patroni's own code keeps its state in etcd."""
+"""Exercises Patroni's DCS code with two cluster members and no databases."""
 
 import logging
 import threading
@@ -23,7 +23,7 @@ def member(name, host, port, more):
 
 
 def show(when, dcs):
-    # Each keeps what it has seen, and hears of what the other one did a moment later.
+    # Each member caches the cluster state and sees the other's changes after a short delay.
     time.sleep(0.5)
     cluster = dcs.get_cluster()
     print(
@@ -39,7 +39,7 @@ def show(when, dcs):
 
 
 def woken_by(dcs, change):
-    """Whether a watcher of the leader's key wakes up at a change, long before its time is up."""
+    """Whether a watch on the leader key wakes up on a change, well before its timeout."""
     begin = time.monotonic()
     timer = threading.Timer(1, change)
     timer.start()
@@ -53,7 +53,7 @@ def both(what, first, second=None):
 
 
 def run(host, port, more={}):
-    """`more` has the settings of Patroni for TLS and a password."""
+    """`more` holds Patroni's TLS and password settings."""
     logging.disable(logging.CRITICAL)
     one, two = (member(name, host, port, more) for name in ("one", "two"))
     show("at first", one)

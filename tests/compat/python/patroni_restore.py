@@ -1,7 +1,7 @@
-"""Patroni goes on when its cluster is restored under the same names, URLs and token.
+"""Checks that Patroni keeps working after a restore with the same names, URLs and token.
 
-Patroni remembers the highest term of a cluster, and refuses members with a lower one. A restore
-starts at term 1, so it needs another cluster id.
+Patroni remembers a cluster's highest term and rejects members with a lower one. A restored cluster
+starts at term 1, so it needs a new cluster ID.
 
     python tests/compat/python/patroni_restore.py target/debug [FIRST_PORT]
 """

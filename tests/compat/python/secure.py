@@ -12,7 +12,7 @@ ROOT = {"name": "root", "password": "a b/c"}
 def run(url, ca_file):
     session = requests.Session()
     session.verify = ca_file
-    # Otherwise a variable of the environment would name other authorities.
+    # Otherwise an environment variable could override the CA bundle.
     session.trust_env = False
 
     def call(path, body):

@@ -25,7 +25,7 @@ KillMode=process
 /// A fresh system. `/root/new.deb` is this version, and `/root/old.deb` the last release.
 pub(super) struct Debian {
     pub(super) guest: Guest,
-    /// It holds the drive, and so is dropped after the guest.
+    /// Owns the disk image, so it must be dropped after the guest.
     _files: BootFiles,
 }
 

@@ -1,7 +1,7 @@
 //! A drive with a volatile write cache, which nbdkit serves to a guest.
 //!
-//! With a plain file as its drive, a guest would keep every write that has left its kernel. The log
-//! bypasses the page cache, so a missing sync would go unnoticed.
+//! A plain image file would retain every write that leaves the guest kernel. Since the WAL bypasses
+//! the page cache, a missing fsync would then go unnoticed.
 
 use anyhow::{Result, ensure};
 use harness::{Run, retry};
@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::Duration;
 
-/// A sparse file of this size holds the drive.
+/// The size of the sparse backing file.
 const SIZE_BYTES: u64 = 1 << 30;
 
-/// A drive. What is written to it reaches its file only when the guest flushes the cache.
+/// A drive whose writes reach the backing file only when the guest flushes the cache.
 pub(super) struct Drive {
     file: PathBuf,
     socket: PathBuf,
@@ -21,7 +21,7 @@ pub(super) struct Drive {
 }
 
 impl Drive {
-    /// Makes a drive in `dir` with an empty file system, such as `xfs`, and its default options.
+    /// Creates a drive in `dir`, formatted with `file_system` (such as `xfs`) and default options.
     pub(super) fn format(dir: &Path, file_system: &str) -> Result<Drive> {
         let file = dir.join(format!("{file_system}.img"));
         File::create(&file)?.set_len(SIZE_BYTES)?;
@@ -32,12 +32,12 @@ impl Drive {
         Ok(Drive { file, socket, nbdkit })
     }
 
-    /// Its name for qemu.
+    /// The drive's address for qemu.
     pub(super) fn address(&self) -> String {
         format!("nbd:unix:{}", self.socket.display())
     }
 
-    /// Loses all that is in the cache. A flush that is under way is left half done.
+    /// Discards the write cache, interrupting any flush in progress.
     pub(super) fn power_off(&mut self) -> Result<()> {
         Ok(self.nbdkit.kill()?)
     }

@@ -1,6 +1,6 @@
-//! A virtual machine, and a shell in it.
+//! Runs a virtual machine and executes shell commands in it.
 //!
-//! Its only network leads to some ports on the loopback address of the host.
+//! Its only network access is through ports forwarded from the host's loopback address.
 
 use crate::common::settings;
 use anyhow::{Context, Result, bail, ensure};
@@ -13,24 +13,24 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-/// An emulated processor is some twenty times slower than the real one.
+/// An emulated CPU is about 20 times slower than the host's.
 const TIMEOUT: Duration = Duration::from_secs(300);
-/// How a test waits for a change in a guest.
+/// The polling policy for waiting on a guest.
 const WAIT: Wait = Wait::up_to(TIMEOUT).pause_ms(250);
 
-/// Each connection to this port of a guest gets a shell of root.
+/// Each connection to this guest port gets a root shell.
 const SHELL_PORT: u16 = 23;
 /// The shell prints this before the exit code of a script.
 const EXIT_MARK: &str = "exit code: ";
 
 const MODULES: [&str; 7] =
     ["virtio_pci", "virtio_blk", "virtio_net", "crc32c_generic", "ext4", "xfs", "tcp_bbr"];
-/// All but the first only save time.
+/// All options but the first are only for speed.
 const KERNEL_OPTIONS: &str = "console=ttyS0 quiet mitigations=off cryptomgr.notests no_timer_check";
-/// Without udev, systemd would wait in vain for the device of a login prompt.
+/// Without udev, systemd would wait for a getty device that never appears.
 const DEBIAN_OPTIONS: &str = "root=/dev/vda systemd.getty_auto=no";
 
-/// The files from which guests boot, in a directory that is removed with this value.
+/// The guest boot files, in a directory that is removed on drop.
 pub(super) struct BootFiles {
     pub(super) dir: PathBuf,
     kernel: PathBuf,
@@ -69,7 +69,7 @@ impl Drop for BootFiles {
     }
 }
 
-/// Copies `MODULES` and those that they need. The names of the copies give the order of loading.
+/// Copies `MODULES` and their dependencies, naming the copies so that they sort in load order.
 fn copy_modules(packages: &Path, version: &str, to: &Path) -> Result<()> {
     Command::new("depmod").arg("-b").arg(packages).arg(version).try_run_ok()?;
     let mut modprobe = Command::new("modprobe");
@@ -103,7 +103,7 @@ pub(super) struct Machine<'a> {
 /// A running guest. Dropping it kills qemu, so the guest's kernel writes nothing more.
 pub(super) struct Guest {
     qemu: Child,
-    /// The ports of the host that lead to `Machine::ports`, and then the one of the shell.
+    /// The host ports forwarded to `Machine::ports`, followed by the shell's port.
     host_ports: Vec<u16>,
     console: PathBuf,
 }
@@ -135,7 +135,7 @@ impl Guest {
         }
 
         let guest = Guest { qemu: qemu.stdin(Stdio::null()).spawn()?, host_ports, console };
-        // qemu would repeat an early attempt to connect only after many seconds.
+        // Wait for the network, since qemu takes many seconds to retry a premature connection.
         retry(WAIT, || {
             let console = guest.console();
             ensure!(console.contains("the network is up"), "no boot:\n{console}");
@@ -145,17 +145,17 @@ impl Guest {
         Ok(guest)
     }
 
-    /// The URL that leads to the port with this index in `Machine::ports`.
+    /// The host URL for the port at `index` in `Machine::ports`.
     pub(super) fn url(&self, index: usize) -> String {
         format!("http://127.0.0.1:{}", self.host_ports[index])
     }
 
-    /// What the guest has printed on its console.
+    /// Returns the guest's console output.
     pub(super) fn console(&self) -> String {
         String::from_utf8_lossy(&fs::read(&self.console).unwrap_or_default()).into_owned()
     }
 
-    /// Runs a script as root. Returns its output and error output, without space at the ends.
+    /// Runs a script as root and returns its combined stdout and stderr, trimmed.
     ///
     /// # Errors
     /// If one of its commands fails, or the guest does not respond.
@@ -183,7 +183,7 @@ impl Guest {
         retry(WAIT, || self.run(script))
     }
 
-    /// Runs a script, and fails unless it prints exactly this.
+    /// Runs a script and fails unless its output equals `expected`.
     pub(super) fn expect(&self, script: &str, expected: &str) -> Result<()> {
         let output = self.run(script)?;
         ensure!(output == expected, "{script}\nprinted\n{output}\ninstead of\n{expected}");

@@ -1,10 +1,10 @@
-//! Tests under a real kernel, in virtual machines that qemu emulates. They need no KVM.
+//! Tests that run on a real kernel in qemu virtual machines. KVM is not required.
 //!
-//! - [`package`]: the Debian package under systemd, by the manual.
-//! - [`power_cuts`]: members on ext4 and XFS whose machine loses its power.
-//! - [`stalled_clients`]: a memory limit of cgroups v2, and clients that stop reading.
+//! - [`package`]: the Debian package under systemd, following the manual.
+//! - [`power_cuts`]: power failures on ext4 and XFS.
+//! - [`stalled_clients`]: clients that stop reading, under a cgroups v2 memory limit.
 //!
-//! | variable | names |
+//! | variable | meaning |
 //! |---|---|
 //! | `DETCD_KERNEL` | a directory with Debian's kernel and `busybox-static`, unpacked |
 //! | `DETCD_DEBIAN` | a Debian system with systemd, from `debootstrap` |

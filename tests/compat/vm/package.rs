@@ -1,4 +1,4 @@
-//! Uses the Debian package under systemd, as the manual tells an operator to.
+//! Tests the Debian package under systemd by following the manual.
 
 use super::debian::Debian;
 use super::guest::Guest;
@@ -9,7 +9,7 @@ use std::path::Path;
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const ARCHIVE: &str = "/var/lib/detcd-archive";
 const READ: &str = "detcdctl get account --print-value-only";
-/// What the runbooks call the member of the package's own settings.
+/// The runbook variables for the package's default configuration.
 const MEMBER: &str =
     "NAME=default PEER_URL=http://localhost:2380 ALL=default=http://localhost:2380";
 
@@ -29,7 +29,7 @@ pub(crate) fn from_install_to_purge() -> Result<()> {
     restores_from_the_archive(guest)?;
     backs_up_by_the_timer(guest)?;
 
-    // The step that prepares a machine for a cluster of three.
+    // This step prepares a machine to join a three-member cluster.
     let move_aside = "systemctl stop detcd\n\
                       detcdutl move-aside --data-dir /var/lib/detcd/default.etcd\n\
                       systemctl start --no-block detcd";
@@ -46,14 +46,14 @@ pub(crate) fn from_install_to_purge() -> Result<()> {
     Ok(())
 }
 
-/// Upgrades a member of the last release that has both kinds of backups, and takes it back.
+/// Upgrades from the previous release with both kinds of backup enabled, then downgrades.
 pub(crate) fn upgrade_and_back() -> Result<()> {
     let debian = Debian::boot()?;
     let guest = &debian.guest;
 
     guest.run("apt install -y ./old.deb")?;
     guest.run("detcdctl put account 100 --command-timeout=60s --dial-timeout=60s")?;
-    // With this edit, the upgrade stops at a question if the package's own settings have changed.
+    // With a locally edited config, dpkg prompts during the upgrade if the packaged one changed.
     guest.run("echo 'quota-backend-bytes: 1000000000' >> /etc/detcd/detcd.yaml")?;
     enable_backups(guest)?;
 
@@ -77,7 +77,7 @@ pub(crate) fn upgrade_and_back() -> Result<()> {
     guest.expect(&format!("{READ} --command-timeout=60s --dial-timeout=60s"), "200")
 }
 
-/// Returns commands after checking that a page of the manual has them.
+/// Checks that `commands` appear in a manual page and returns them.
 fn quote<'a>(page: &str, commands: &'a str) -> Result<&'a str> {
     let text = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(page))?;
     ensure!(text.contains(commands), "{page} no longer has\n{commands}");
@@ -121,7 +121,7 @@ fn restarts_after_a_crash(guest: &Guest) -> Result<()> {
 fn keeps_all_through_a_reboot(guest: &Guest) -> Result<()> {
     let boot_id = guest.run("cat /proc/sys/kernel/random/boot_id")?;
     guest.run("detcdctl put account 300")?;
-    // The shell may end before it reports.
+    // The shell may be killed before it reports a status.
     drop(guest.run("systemctl reboot"));
     guest.wait_for(&format!("grep -v {boot_id} /proc/sys/kernel/random/boot_id"))?;
 
@@ -132,7 +132,7 @@ fn keeps_all_through_a_reboot(guest: &Guest) -> Result<()> {
     guest.expect(READ, "300")?;
     put_and_archive(guest, "400")?;
 
-    // systemd has neither killed a unit at the shutdown, nor seen one fail.
+    // Both units must have stopped cleanly at shutdown.
     let stops = "journalctl -b -1 -u detcd -u detcd-archive -o cat _PID=1 | tail -n 8";
     let stops = guest.run(stops)?;
     ensure!(stops.matches("Deactivated successfully").count() == 2, "the shutdown:\n{stops}");
@@ -150,7 +150,7 @@ fn restores_from_the_archive(guest: &Guest) -> Result<()> {
     restore(guest, "restored.db")?;
     guest.expect(READ, "400")?;
 
-    // The archiver refuses the restored cluster, and systemd does not insist.
+    // The archiver rejects the restored cluster, and systemd does not restart it.
     guest.run("systemctl start detcd-archive")?;
     guest.wait_for("systemctl is-failed detcd-archive")?;
     guest.expect("systemctl show -P ExecMainStatus detcd-archive", "6")?;

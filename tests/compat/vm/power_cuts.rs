@@ -1,7 +1,7 @@
-//! Cuts the power of a machine under writes, compactions and checkpoints. It runs two clusters of
-//! one member, one on ext4 and one on XFS, so neither has another member to repair it.
+//! Cuts a machine's power during writes, compactions and checkpoints. The machine runs two
+//! single-member clusters, on ext4 and XFS, so neither can be repaired by a peer.
 //!
-//! After each cut, both must start by themselves, and hold all that they have acknowledged.
+//! After each cut, both must restart unaided and retain every acknowledged write.
 
 use super::drive::Drive;
 use super::guest::{BootFiles, Guest, Machine};
@@ -20,11 +20,11 @@ use std::time::Duration;
 const FILE_SYSTEMS: [&str; 2] = ["ext4", "xfs"];
 const DEVICES: [&str; 2] = ["/dev/vda", "/dev/vdb"];
 const CLIENT_PORTS: [u16; 2] = [2379, 2479];
-/// Frequent checkpoints, and segments of the log of 8 MiB.
+/// Frequent checkpoints and 8 MiB WAL segments.
 const BUSY_FILES: &str =
     "--snapshot-count=20 --snapshot-catchup-entries=5 --memory-limit-bytes=67108864";
 
-/// The clients write for this long, and a quarter more, before a cut.
+/// Clients write for 1.25 times this long before each cut.
 const WRITING_MS: Range<u64> = 1500..4000;
 /// Before every tenth round there is an additional cut, this long after the members were started.
 const STARTING_MS: Range<u64> = 0..500;
@@ -64,15 +64,15 @@ pub(crate) fn with_syncs() -> Result<()> {
     Ok(())
 }
 
-/// The control: without syncs, the same check must find a loss on both file systems.
+/// A negative control: without fsync, the same check must detect data loss on both file systems.
 pub(crate) fn without_syncs() -> Result<()> {
     let mut testbed = Testbed::new("--unsafe-no-fsync")?;
     let guest = testbed.boot()?;
     for member in 0..FILE_SYSTEMS.len() {
         testbed.check(&guest, member)?;
     }
-    // With this, only the last moment is lost. Otherwise the member would find its files corrupt,
-    // and the check of its keys would not be tried.
+    // Sync periodically so that only the latest writes are lost. Otherwise the member would detect
+    // corruption and the key check would never run.
     guest.run("sync; (while sleep 0.5; do sync; done) >/dev/null 2>&1 &")?;
     testbed.cut_under_writes(guest, Cache::Lost)?;
 
@@ -95,15 +95,15 @@ pub(crate) fn without_syncs() -> Result<()> {
     Ok(())
 }
 
-/// What a cut does to the write caches of the drives.
+/// The effect of a power cut on the drives' write caches.
 #[derive(Clone, Copy, PartialEq)]
 enum Cache {
     Lost,
-    /// As with a battery. The drives then have writes that no flush has covered.
+    /// Like a battery-backed cache, which preserves unflushed writes.
     Kept,
 }
 
-/// What outlasts a cut: the drives, and what the clients know.
+/// The state that survives a power cut: the drives and the clients' acknowledged writes.
 struct Testbed {
     drives: Vec<Drive>,
     files: BootFiles,
@@ -165,7 +165,7 @@ impl Testbed {
         })
     }
 
-    /// Runs the clients, and cuts the power. They must have had no error before that.
+    /// Runs the clients and cuts the power. Any earlier client error fails the test.
     fn cut_under_writes(&mut self, guest: Guest, cache: Cache) -> Result<()> {
         let urls = [guest.url(0), guest.url(1)];
         let writing = Duration::from_millis(self.rng.random_range(WRITING_MS));
@@ -179,7 +179,7 @@ impl Testbed {
                 for (count, url) in checkpoint_counts.iter_mut().zip(&urls) {
                     *count += checkpoint_count(url).await?;
                 }
-                // Otherwise each cut would come just after a page of metrics.
+                // Otherwise every cut would directly follow a metrics scrape.
                 tokio::time::sleep(writing / 4).await;
                 anyhow::Ok(())
             };
@@ -191,7 +191,7 @@ impl Testbed {
             }
 
             cut_power(guest, drives, cache)?;
-            // The clients count the responses that were on their way.
+            // Let the clients count the responses that were in flight.
             let _errors = tokio::join!(on_ext4, on_xfs);
             Ok(())
         })
@@ -214,7 +214,7 @@ fn cut_power(guest: Guest, drives: &mut [Drive], cache: Cache) -> Result<()> {
         return Ok(());
     }
 
-    // The drives go first, or they would finish the flush that they have begun.
+    // Power off the drives first, or they would complete any flush in progress.
     drives.iter_mut().try_for_each(Drive::power_off)?;
     drop(guest);
     drives.iter_mut().try_for_each(Drive::power_on)

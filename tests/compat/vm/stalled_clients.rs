@@ -1,5 +1,5 @@
-//! Tests that a member stays within a memory limit of cgroups v2 while its clients do not read.
-//! Unlike version 1, such a limit includes the socket buffers.
+//! Tests that a member stays within a cgroups v2 memory limit when its clients stop reading. Unlike
+//! in v1, the limit includes socket buffers.
 
 use super::debian::Debian;
 use super::guest::Guest;
@@ -32,9 +32,9 @@ pub(crate) fn run() -> Result<()> {
     let debian = Debian::boot()?;
     let guest = &debian.guest;
 
-    // BBR makes the kernel grow the socket buffers most.
+    // BBR produces the largest socket buffers.
     guest.run("echo bbr > /proc/sys/net/ipv4/tcp_congestion_control")?;
-    // The default follows the small memory of the guest, and would protect the member.
+    // The default scales with the guest's small memory and would mask the problem.
     guest.run("echo 1000000 1000000 1000000 > /proc/sys/net/ipv4/tcp_mem")?;
     guest.run("apt install -y ./new.deb")?;
     guest.run(&format!("systemctl set-property detcd MemoryMax={LIMIT_MIB}M"))?;
@@ -46,7 +46,7 @@ pub(crate) fn run() -> Result<()> {
     Ok(())
 }
 
-/// Stalls this many watchers of a restarted member. Returns how many are not evicted.
+/// Restarts the member, stalls `count` watchers, and returns how many were not evicted.
 fn withstands(guest: &Guest, count: usize) -> Result<usize> {
     guest.run("systemctl restart detcd")?;
     let show_pid = "systemctl show -P MainPID detcd";
@@ -58,7 +58,7 @@ fn withstands(guest: &Guest, count: usize) -> Result<usize> {
 
     let peak_mib = mib(guest, &format!("cat {CGROUP}/memory.peak"))?;
     let sockets_mib = mib(guest, &format!("sed -n 's/^sock //p' {CGROUP}/memory.stat"))?;
-    // The sockets of the member's port, 2379, that are established and have output.
+    // Count established sockets on port 2379 with a nonempty send queue.
     let kept = guest.run("grep -Pc ':094B \\S+ 01 (?!0{8})' /proc/net/tcp")?.parse()?;
     println!(
         "{count} stalled watchers: {kept} are left, a peak of {peak_mib} MiB, \

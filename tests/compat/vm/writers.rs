@@ -1,8 +1,8 @@
-//! Clients that write to one member until it is gone, and know exactly what it must hold then.
+//! Clients that write to a member until it fails and then verify exactly what it retained.
 //!
-//! Each writer numbers its puts, and sends one at a time. The number decides the key and the value.
-//! So all of a writer's keys follow from the count of its puts. That count is the number of
-//! acknowledged puts, or one more if the put in flight has been kept.
+//! Each writer sends numbered puts one at a time, deriving the key and value from the number, so
+//! its put count determines all of its keys. That count must equal the number of acknowledged puts,
+//! plus one if the in-flight put survived.
 
 use crate::common::grpc::connect_lazy;
 use anyhow::{Context, Result, bail, ensure};
@@ -20,9 +20,9 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 const WRITERS: usize = 4;
-/// A writer overwrites its keys in turn, so that compactions have work, and the data stays small.
+/// Writers overwrite their keys round-robin, which keeps the data small and gives compaction work.
 const KEYS_PER_WRITER: usize = 15;
-/// Values have these lengths in turn: within a block of the drive, and across many.
+/// The value sizes to cycle through, from less than one disk block to many.
 const VALUE_BYTES: [usize; 7] = [20, 300, 5000, 100, 1500, 30_000, 700];
 const COMPACTION_PAUSE: Duration = Duration::from_millis(400);
 
@@ -60,7 +60,7 @@ impl Writers {
         self.compaction_count.get()
     }
 
-    /// Puts and compacts until a client has an error, and returns that.
+    /// Puts and compacts until a client fails, and returns the error.
     pub(super) async fn run(&self, url: &str) -> Status {
         let kv = KvClient::new(connect_lazy(url));
         let mut clients = vec![self.compact_until_error(kv.clone()).boxed_local()];
@@ -101,8 +101,8 @@ impl Writers {
         }
     }
 
-    /// Checks that a restarted member has all that it had acknowledged, and nothing that nobody
-    /// wrote. From now on, the puts in flight that it has kept count as acknowledged.
+    /// Checks that a restarted member has every acknowledged write and no phantom writes. In-flight
+    /// puts that survived count as acknowledged from then on.
     pub(super) async fn check(&self, url: &str) -> Result<()> {
         let channel = connect_lazy(url);
         let mut kv = KvClient::new(channel.clone());
@@ -162,7 +162,7 @@ fn key(writer: usize, index: usize) -> String {
     format!("{writer}/{index:02}")
 }
 
-/// The value of a writer's put with this number. It does not compress.
+/// The incompressible value for a writer's put `number`.
 fn value(writer: usize, number: usize) -> Vec<u8> {
     let mut bytes = vec![0; VALUE_BYTES[number % VALUE_BYTES.len()]];
     StdRng::seed_from_u64((number * WRITERS + writer) as u64).fill_bytes(&mut bytes);

@@ -1,8 +1,8 @@
-//! Runs every command of etcdctl in every output format, with etcdctl and with detcdctl, on etcd
-//! and on detcd. All four outputs must be equal, but for ids and times.
+//! Runs every etcdctl command in every output format, using etcdctl and detcdctl against both etcd
+//! and detcd. All four outputs must match, except for IDs and times.
 //!
-//! The outcome is compared with the table in `docs/reference/compatibility.md`, which has a column
-//! for each version of etcdctl. `REWRITE=1` rewrites the column.
+//! The results are checked against the table in `docs/reference/compatibility.md`, which has one
+//! column per etcdctl version. `REWRITE=1` updates the column.
 
 use super::runner::{self, Client};
 use super::script::{self, Action, Line};
@@ -18,7 +18,7 @@ const FORMATS: [&str; 5] = ["simple", "table", "json", "fields", "protobuf"];
 const PAGE: &str = "docs/reference/compatibility.md";
 /// The beginning of the table's first line.
 const TABLE_START: &str = "| command | ";
-/// These commands only contain others.
+/// Commands that only group subcommands.
 const GROUPS: [&str; 9] =
     ["lease", "member", "endpoint", "alarm", "snapshot", "user", "role", "auth", "downgrade"];
 
@@ -55,13 +55,13 @@ pub(crate) fn run() -> Result<()> {
     Ok(())
 }
 
-/// Runs the script four times in each format. The rows have the order of the script.
+/// Runs the script for each pairing and format. Rows are in script order.
 fn compare(etcd: &Path, etcdctl: &Path) -> Result<Vec<Row>> {
     let detcd = settings::this_build();
     let detcdctl = Path::new(harness::binary("detcdctl"));
     let lines = script::read("formats", "run")?;
 
-    // At the same addresses, members have the same ids.
+    // Reusing the addresses yields the same member IDs.
     let addresses = Cluster::prepare(detcd, 1, &[])?.addresses();
 
     // The first pairing is the reference.
@@ -127,7 +127,7 @@ fn find_or_add_row(rows: &mut Vec<Row>, command: String) -> &mut Row {
 
 /// The command of a line in the script, without options and arguments.
 fn command_name(line: &Line) -> String {
-    // The only command in the background is a watch.
+    // The only background command is `watch`.
     if matches!(line.action, Action::Stop { .. }) {
         return "watch".to_string();
     }
@@ -138,7 +138,7 @@ fn command_name(line: &Line) -> String {
     }
 }
 
-/// The version of etcdctl without its last number, such as `3.5`.
+/// Returns etcdctl's major and minor version, such as `3.5`.
 fn minor_version(etcdctl: &Path) -> Result<String> {
     let printed = Command::new(etcdctl).arg("version").env("ETCDCTL_API", "3").try_run()?.stdout;
 
@@ -149,12 +149,12 @@ fn minor_version(etcdctl: &Path) -> Result<String> {
     Ok(minor.to_string())
 }
 
-/// The page with the outcome for one version of etcdctl in its table.
+/// Returns `page` with the table column for `version` updated.
 fn with_column(page: &str, version: &str, rows: &[Row]) -> Result<String> {
     let start = page.find(TABLE_START).with_context(|| format!("{PAGE} has no table"))?;
     let end = start + page[start..].find("\n\n").context("the table has no end")?;
 
-    // The line below the header only has dashes.
+    // Skip the separator line below the header.
     let mut old_lines = page[start..end].lines().map(split_cells);
     let mut header = old_lines.next().context("the table is empty")?;
     let old_rows: BTreeMap<String, Vec<String>> =

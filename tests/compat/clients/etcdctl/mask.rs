@@ -1,4 +1,4 @@
-//! Removes from the output of etcdctl what differs from run to run, or from server to server.
+//! Masks the parts of etcdctl's output that vary between runs or servers.
 
 /// The fields whose numbers depend on elections.
 const RANDOM_FIELDS: [&str; 4] =
@@ -11,7 +11,7 @@ const VARYING_WORDS: [&str; 7] = ["kB", "MB", "B", "ms", "s", "true", "false"];
 pub(super) enum Mask {
     /// Numbers, units and booleans. Most ids are computed from addresses, so they must be equal.
     Numbers,
-    /// Ids too. Their order is another one each time, so the words of each line are sorted.
+    /// Also masks IDs. Their order varies, so the words in each line are sorted.
     NumbersAndIds,
 }
 
@@ -35,7 +35,7 @@ impl Mask {
         let mut masked = String::new();
         let mut word = String::new();
 
-        // The added space ends the last word.
+        // The trailing space flushes the last word.
         for letter in line.chars().chain([' ']) {
             if letter.is_alphanumeric() || letter == '.' {
                 word.push(letter);
@@ -65,7 +65,7 @@ impl Mask {
     }
 }
 
-/// Removes the leader and the term, which are random, and how etcdctl 3.7 draws a table.
+/// Masks the nondeterministic leader and term, and normalizes etcdctl 3.7's table borders.
 pub(super) fn scrub(output: &str) -> String {
     let mut text: String = output.chars().map(ascii_border).collect();
     for field in RANDOM_FIELDS {
@@ -74,7 +74,7 @@ pub(super) fn scrub(output: &str) -> String {
     text
 }
 
-/// Ids have 64 bits, few of them zeros at the front. They are printed in hexadecimal or decimal.
+/// Recognizes a 64-bit ID in hexadecimal or decimal, assuming that it has few leading zeros.
 pub(super) fn is_id(word: &str) -> bool {
     word.len() >= 12 && is_hexadecimal(word)
 }
@@ -83,7 +83,7 @@ fn is_hexadecimal(word: &str) -> bool {
     word.chars().all(|letter| letter.is_ascii_hexdigit())
 }
 
-/// Turns the box-drawing characters of Unicode into the borders of older tables.
+/// Converts Unicode box-drawing characters to the ASCII borders used by older versions.
 fn ascii_border(letter: char) -> char {
     match letter {
         '\u{2500}' => '-',

@@ -19,7 +19,7 @@ use std::path::Path;
 
 const SCRIPTS: [&str; 5] = ["kv", "cluster", "lease", "watch", "lock"];
 
-/// etcdctl prints the same on both servers, and `detcdctl` prints that too.
+/// Checks that etcdctl's output is the same on both servers and that `detcdctl` matches it.
 pub(crate) fn run() -> Result<()> {
     let etcdctl = settings::tool("DETCD_ETCDCTL")?;
     let agreement = on_both_servers(|cluster| run_scripts(&etcdctl, cluster))?;
@@ -28,11 +28,11 @@ pub(crate) fn run() -> Result<()> {
     let cluster = Cluster::start_like(&settings::server(), &agreement.addresses)?;
     let mut found = run_scripts(Path::new(harness::binary("detcdctl")), &cluster)?;
 
-    // Each version of etcdctl has other columns for the state of the members.
+    // The member status columns vary between etcdctl versions.
     expected.retain(|output| output.name != "cluster");
     found.retain(|output| output.name != "cluster");
 
-    // These names have changed in etcdctl 3.7.
+    // These names changed in etcdctl 3.7.
     for output in &mut expected {
         output.text = output
             .text
@@ -45,8 +45,8 @@ pub(crate) fn run() -> Result<()> {
 }
 
 fn run_scripts(etcdctl: &Path, cluster: &Cluster) -> Result<Vec<Printed>> {
-    // Use one endpoint, so that all headers come from the same member. Commands that need all
-    // members find them by themselves.
+    // Use one endpoint so that all headers come from the same member. Cluster-wide commands
+    // discover the other members.
     let endpoint = &cluster.members[0].client_url;
     let client = Client { etcdctl, endpoint, format: "simple", dir: &std::env::temp_dir() };
 

@@ -14,7 +14,7 @@ pub(super) struct Process {
     reader: JoinHandle<()>,
 }
 
-/// How a client has ended, and what it has printed. The standard output may be protobuf.
+/// A client's exit code and output. Stdout may contain binary protobuf.
 pub(super) struct Finished {
     pub(super) exit_code: Option<i32>,
     pub(super) stdout: Vec<u8>,
@@ -33,9 +33,9 @@ impl Process {
         Ok(Process { child, stdout, reader })
     }
 
-    /// Gives the process its input, and waits for its end. Kills it after the timeout.
+    /// Writes `input` to the process and waits for it to exit, killing it after `timeout`.
     pub(super) fn finish(mut self, input: &str, timeout: Duration) -> Result<Finished> {
-        // The write may fail, because a command that reads no input may already have ended.
+        // The write may fail if the command has exited without reading its input.
         let mut stdin = self.child.stdin.take().expect("a pipe");
         drop(stdin.write_all(input.as_bytes()));
         drop(stdin);
@@ -59,7 +59,7 @@ impl Process {
     }
 
     pub(super) fn kill(mut self) {
-        // It may already have ended by itself.
+        // The process may have exited already.
         drop(self.child.kill());
         drop(self.child.wait());
     }

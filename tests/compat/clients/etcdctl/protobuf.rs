@@ -1,17 +1,17 @@
-//! Shows a protobuf message of an unknown type as text: numbers of fields with their values.
+//! Renders a protobuf message of unknown type as field numbers and values.
 
 /// The wire types that etcd's responses use.
 const VARINT: u64 = 0;
 const LENGTH_DELIMITED: u64 = 2;
-/// Bytes that would have a field with a higher number are no message of etcd.
+/// A higher field number means that the bytes are not an etcd message.
 const FIELD_NUMBER_MAX: u64 = 1000;
 
-/// The fields of a message, or the bytes as text if they are no message.
+/// Renders the message's fields, falling back to plain text if `bytes` is not a message.
 pub(super) fn to_text(bytes: &[u8]) -> String {
     decode_message(bytes).unwrap_or_else(|| String::from_utf8_lossy(bytes).into_owned())
 }
 
-/// The fields of a message, one a line. None if the bytes are no message.
+/// Renders one field per line, or returns `None` if `bytes` is not a message.
 fn decode_message(mut bytes: &[u8]) -> Option<String> {
     let mut lines = String::new();
     while !bytes.is_empty() {
@@ -49,7 +49,7 @@ fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
         let (first, rest) = bytes.split_first()?;
         *bytes = rest;
 
-        // Each byte has seven bits of the number. Its highest bit says whether more follow.
+        // Each byte carries seven value bits and a continuation bit.
         number |= u64::from(first & 0x7f) << shift;
         if first & 0x80 == 0 {
             return Some(number);

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// Limit for a command in the foreground, and for the silence of one in the background.
+/// The timeout for a foreground command, or for output from a background command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The value of a variable whose command has not printed one.
@@ -21,13 +21,13 @@ const MISSING: &str = "nothing";
 pub(super) struct Client<'a> {
     pub(super) etcdctl: &'a Path,
     pub(super) endpoint: &'a str,
-    /// The format of its output; commands that do not have it use `simple`.
+    /// The output format. Commands that do not support it use `simple`.
     pub(super) format: &'a str,
-    /// Where the commands run.
+    /// The working directory.
     pub(super) dir: &'a Path,
 }
 
-/// Runs a script. Returns one text for each line: the line itself, and what it has printed.
+/// Runs a script and returns each line together with its output.
 pub(super) fn run(lines: &[Line], client: Client<'_>) -> Result<Vec<String>> {
     let mut runner = Runner {
         client,
@@ -51,14 +51,14 @@ struct Runner<'a> {
     client: Client<'a>,
     variables: BTreeMap<String, String>,
     background: BTreeMap<String, Process>,
-    /// The texts of the lines that have run.
+    /// The lines run so far, with their output.
     records: Vec<String>,
 }
 
-/// The result of a command in the foreground.
+/// The result of a foreground command.
 struct Output {
     exit_code: Option<i32>,
-    /// The standard output, followed by the errors.
+    /// Stdout followed by stderr.
     text: String,
 }
 
@@ -98,7 +98,7 @@ impl Runner<'_> {
 
         let mut text = self.decode(&finished.stdout);
         for error in finished.stderr.lines() {
-            // The client's own log contains times and addresses. Only detcdctl gives hints.
+            // Drop log lines, which contain times and addresses, and detcdctl's extra hints.
             if !error.starts_with('{') && !error.starts_with("Hint: ") {
                 text += &format!("{error}\n");
             }
@@ -106,8 +106,8 @@ impl Runner<'_> {
         Ok(Output { exit_code: finished.exit_code, text })
     }
 
-    /// Waits until a command in the background has printed this many lines and then pauses. Ends
-    /// the command, and returns its output.
+    /// Waits for a background command to print `line_count` lines and go quiet, then kills it and
+    /// returns its output.
     fn stop(&mut self, name: &str, line_count: usize) -> Result<String> {
         let mut process = self.background.remove(name).context("it was not started")?;
 
@@ -145,7 +145,7 @@ impl Runner<'_> {
         command
     }
 
-    /// Puts the value of a variable into an argument like `--flag=$NAME` or `$NAME`.
+    /// Expands the variable in an argument such as `--flag=$NAME` or `$NAME`.
     fn expand(&self, argument: &str) -> String {
         if let Some((flag, name)) = argument.split_once("=$")
             && let Some(value) = self.variables.get(name)
@@ -167,7 +167,7 @@ impl Runner<'_> {
         }
     }
 
-    /// The first id in the output of a line that has not occurred before.
+    /// Finds the first previously unseen ID in a line's output.
     fn find_new_id<'a>(&self, line: &Line, output: &'a str) -> Option<&'a str> {
         let earlier = self.records.concat() + &line.text;
         let mut words = output.split(|letter: char| !letter.is_ascii_alphanumeric());
@@ -187,7 +187,7 @@ impl Runner<'_> {
         text
     }
 
-    /// Replaces the values of variables by their names.
+    /// Replaces variable values with their names.
     fn with_variable_names(&self, text: &str) -> String {
         let mut text = text.to_string();
         for (name, value) in &self.variables {
@@ -210,8 +210,8 @@ impl Runner<'_> {
     }
 }
 
-/// Whether a command can print its response in this format. If it can't, etcdctl does the work all
-/// the same, and detcdctl does not.
+/// Whether a command supports this output format. With an unsupported format, etcdctl still
+/// executes the command, whereas detcdctl does not.
 fn has_format(command: &str, format: &str) -> bool {
     match format {
         "table" => starts_with_any(command, &["member list", "endpoint ", "snapshot status"]),

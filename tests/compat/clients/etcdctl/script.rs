@@ -1,26 +1,25 @@
 //! Reads scripts of etcdctl commands.
 //!
-//! A line is a command, quoted as in a shell. Lines with `| text` after it are its input. A command
-//! may begin with one of these marks:
-//! - `~`: its output is compared with numbers masked and lines sorted.
-//! - `*`: like `~`, with ids masked too, and with the words of each line sorted.
-//! - `= NAME`: the new id in its output becomes `$NAME`. One of the marks above may come first.
-//! - `@ NAME FIELD`: the same for this field of its output with `-w fields`.
-//! - `& NAME`: it runs in the background until `stop NAME LINES`, which waits for this many lines,
-//!   and for the end of those that come at the same time.
+//! Each line is a shell-quoted command, optionally followed by `| text` lines that provide its
+//! input. A command may start with a marker:
+//! - `~`: compare the output with numbers masked and lines sorted.
+//! - `*`: like `~`, but also mask IDs and sort the words in each line.
+//! - `= NAME`: store the new ID in the output as `$NAME`. May follow `~` or `*`.
+//! - `@ NAME FIELD`: store a field of the `-w fields` output as `$NAME`.
+//! - `& NAME`: run in the background until `stop NAME LINES`, which waits for that many lines and
+//!   for any others that arrive with them.
 //!
-//! `#` begins a comment. `RUN` is replaced by a word that only this run uses, for keys that no
-//! other run has touched.
+//! `#` starts a comment. `RUN` is replaced with a word unique to the run, to create fresh keys.
 
 use super::mask::Mask;
 use anyhow::{Context, Result};
 
 /// One command of a script.
 pub(super) struct Line {
-    /// The line as the script has it.
+    /// The original script line.
     pub(super) text: String,
     pub(super) action: Action,
-    /// The arguments for etcdctl, without the marks.
+    /// The etcdctl arguments, without markers.
     pub(super) arguments: Vec<String>,
     pub(super) input: String,
 }
@@ -28,15 +27,15 @@ pub(super) struct Line {
 pub(super) enum Action {
     /// Records the output. `id_name` is the variable for the new id in it.
     Record { mask: Option<Mask>, id_name: Option<String> },
-    /// Keeps a field of the output in a variable, and records nothing.
+    /// Stores an output field in a variable without recording the output.
     KeepField { name: String, field: String },
     /// Starts the command in the background.
     Start { name: String },
-    /// Records the output of a command in the background, and ends it.
+    /// Stops a background command and records its output.
     Stop { name: String, line_count: usize },
 }
 
-/// Reads `testdata/NAME.txt`, with `run_word` in the place of `RUN`.
+/// Reads `testdata/NAME.txt`, substituting `run_word` for `RUN`.
 pub(super) fn read(name: &str, run_word: &str) -> Result<Vec<Line>> {
     let path = format!("{}/tests/compat/testdata/{name}.txt", env!("CARGO_MANIFEST_DIR"));
     let script = std::fs::read_to_string(&path).with_context(|| format!("reading {path}"))?;
@@ -88,7 +87,7 @@ fn parse_line(text: &str) -> Result<Line> {
 /// Splits a line into words like a shell: at spaces, except within quotes.
 fn split_words(line: &str) -> Vec<String> {
     let mut words = Vec::new();
-    // None between words. `""` is a word, although it has no letters.
+    // `None` between words, to distinguish that from the empty word `""`.
     let mut word: Option<String> = None;
     let mut is_quoted = false;
 

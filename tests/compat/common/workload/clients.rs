@@ -9,18 +9,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tonic::Status;
 
-/// Clients of one member. The last one only reads: if a leader is cut off, a client that also
-/// writes waits for its writes, and would miss stale reads there.
+/// The last client of each member is read-only. On a partitioned leader, a client that also writes
+/// would block on its writes and miss stale reads.
 const CLIENTS_PER_MEMBER: usize = 3;
-/// A client gives a call up after this time.
+/// The request timeout.
 const CALL_TIMEOUT: Duration = Duration::from_millis(1000);
 /// The time between two requests of one client.
 const PAUSE: Duration = Duration::from_millis(25);
-/// The same after a failure. It is longer, because each write of unknown outcome makes the check of
-/// the history harder.
+/// The pause after a failure. It is longer because each write with an unknown outcome makes the
+/// history more expensive to check.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(250);
 
-/// The history of the clients of one cluster. All times are relative to its start.
+/// The client history for one cluster. Times are relative to the start of the history.
 pub(crate) struct Observations {
     begin: Instant,
     stop: AtomicBool,
@@ -40,12 +40,12 @@ impl Observations {
         self.begin.elapsed()
     }
 
-    /// The time in the unit of a history.
+    /// The current history timestamp.
     pub(super) fn now_ns(&self) -> u64 {
         self.now().as_nanos() as u64
     }
 
-    /// Tells the clients to end after their present calls.
+    /// Tells the clients to stop after their in-flight requests.
     pub(super) fn stop(&self) {
         self.stop.store(true, Ordering::Relaxed);
     }
@@ -133,8 +133,8 @@ async fn run_client(number: usize, urls: &[String], seed: u64, observations: &Ob
         observations.record(Operation { client, member, request, called, returned, outcome });
 
         if has_failed {
-            // The old connection may send its packets again only seconds after the network has
-            // healed.
+            // Reconnect, since the old connection may not retransmit until seconds after the
+            // network heals.
             kv = KvClient::new(connect_lazy(&urls[member]));
             tokio::time::sleep(PAUSE_AFTER_FAILURE).await;
         } else {
@@ -143,7 +143,7 @@ async fn run_client(number: usize, urls: &[String], seed: u64, observations: &Ob
     }
 }
 
-/// The outcome of a failed call, as far as the client knows it.
+/// Classifies an RPC error from the client's point of view.
 fn failure(status: &Status) -> Outcome {
     if status.message() == "tcp connect error" {
         Outcome::Failed("no connection".to_string())

@@ -1,6 +1,6 @@
-//! A workload for real clusters. Its clients record every call, and their history is checked.
+//! A workload for real clusters that records every request and checks the resulting history.
 //!
-//! The store must be empty at the start, because the checker expects that.
+//! The checker requires an initially empty store.
 
 pub(crate) mod clients;
 pub(crate) mod watchers;
@@ -24,7 +24,7 @@ pub(crate) fn run_during<T>(
     })
 }
 
-/// Asks each member for all changes, and checks them with the history of the clients.
+/// Fetches all changes from each member and checks them against the client history.
 pub(crate) fn check_cluster(urls: &[String], observations: &Observations) -> Result<()> {
     let mut history = observations.history();
     history.streams = watchers::all_changes(urls, observations)?;
@@ -32,8 +32,8 @@ pub(crate) fn check_cluster(urls: &[String], observations: &Observations) -> Res
     Ok(())
 }
 
-/// Checks the history and what the watchers were told. Returns the history without writes of
-/// unknown outcome, for an external checker: a search over dozens of such writes would never end.
+/// Checks the history and the watch events. Returns the history with unknown outcomes resolved,
+/// because an external checker could not search through dozens of them in reasonable time.
 pub(crate) fn check_history(history: &History) -> Result<History> {
     let calls = history.operations.len();
     let done = history.acknowledged();

@@ -1,4 +1,4 @@
-//! Watchers that ask each member for all changes since the store was empty.
+//! Watchers that replay each member's entire change history.
 
 use super::clients::Observations;
 use crate::common::grpc::{block_on, connect_lazy};
@@ -10,10 +10,10 @@ use pb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;
 use std::time::Duration;
 
-/// Limit for the pause between two messages.
+/// The maximum wait between messages.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The changes that each member reports, up to its present revision.
+/// Returns the changes that each member reports, up to its current revision.
 pub(crate) fn all_changes(urls: &[String], observations: &Observations) -> Result<Vec<Stream>> {
     let mut streams = Vec::new();
     for (member, url) in urls.iter().enumerate() {
@@ -33,7 +33,7 @@ async fn changes(member: usize, url: &str, observations: &Observations) -> Resul
         ..Default::default()
     };
     let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    // The stream stays open as long as its requests do.
+    // Keep the request stream open so that the watch stays open.
     let requests = futures::stream::iter([request]).chain(futures::stream::pending());
 
     let mut stream = Stream {
@@ -52,7 +52,7 @@ async fn changes(member: usize, url: &str, observations: &Observations) -> Resul
 
     while stream.owed.is_none_or(|owed| stream.seen() < owed) {
         let message = tokio::time::timeout(MESSAGE_TIMEOUT, responses.message()).await;
-        // The checker of watches says what is missing.
+        // The watch checker reports any missing events.
         let Some(response) = message.unwrap_or(Ok(None))? else { break };
 
         if response.canceled {

@@ -1,4 +1,4 @@
-//! The ways in which the files of a member are damaged.
+//! Ways to corrupt a member's files.
 
 use sim_machine::random::SimRng;
 use std::collections::BTreeMap;
@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
 const BLOCK_BYTES: u64 = 4096;
-/// The size of the end of a file, which is damaged more often than the rest.
+/// The length of a file's tail, which is corrupted more often than the rest.
 const TAIL_BYTES: u64 = 300;
 
-/// The contents of files, by their paths.
+/// File contents by path.
 pub(super) type Files = BTreeMap<PathBuf, Vec<u8>>;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,9 +20,9 @@ pub(super) enum Damage {
     ZeroedBlock,
     CutFile,
     DeletedFile,
-    /// One file has the content that it had a moment ago.
+    /// One file is rolled back to a recent copy.
     OlderFile,
-    /// All files are as they were a moment ago.
+    /// All files are rolled back to a recent copy.
     OlderDirectory,
 }
 
@@ -40,7 +40,7 @@ impl Damage {
         Damage::ALL[below(rng, Damage::ALL.len() as u64) as usize]
     }
 
-    /// Damages a random place below `dir`, and describes that place. `older` is an earlier copy.
+    /// Corrupts a random location under `dir` and describes it. `older` is an earlier copy.
     pub(super) fn apply(self, dir: &Path, older: &Files, rng: &mut SimRng) -> io::Result<String> {
         let files = read_files(dir)?;
         if self == Damage::OlderDirectory {
@@ -102,7 +102,7 @@ impl fmt::Display for Damage {
     }
 }
 
-/// The files below `dir`, except for the reserve.
+/// Reads all files under `dir` except the disk reserve.
 pub(super) fn read_files(dir: &Path) -> io::Result<Files> {
     let mut files = Files::new();
     for entry in fs::read_dir(dir)? {
@@ -141,7 +141,7 @@ fn replace_files(present: &Files, older: &Files) -> io::Result<()> {
     Ok(())
 }
 
-/// A random file. In half of the cases, only those of the WAL are candidates.
+/// Picks a random file, restricted to WAL segments half of the time.
 fn draw_file(mut files: Files, rng: &mut SimRng) -> (PathBuf, Vec<u8>) {
     if chance(rng, 50) {
         files.retain(|path, _| path.extension().is_some_and(|extension| extension == "wal"));
@@ -156,7 +156,7 @@ fn draw_offset(bytes: &[u8], rng: &mut SimRng) -> u64 {
     if chance(rng, 70) { below(rng, used) } else { used - 1 - below(rng, used.min(TAIL_BYTES)) }
 }
 
-/// The size of a file without the zeros at its end, and at least 1.
+/// The file size excluding trailing zeros, and at least 1.
 fn used_bytes(bytes: &[u8]) -> u64 {
     let last_used = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
     last_used as u64 + 1

@@ -1,6 +1,6 @@
-//! Damages the files of one follower at a time, in a cluster of three under load, and checks the
-//! history of its clients. The member is killed before the damage or after it, and started again.
-//! Nothing else is done for it.
+//! Corrupts one follower's files at a time in a three-member cluster under load, and checks the
+//! client history. The member is killed before or after the corruption, then restarted with no
+//! other intervention.
 //!
 //! `DETCD_ROUNDS` is the number of faults.
 
@@ -21,10 +21,10 @@ use std::time::{Duration, Instant};
 const MEMBERS: usize = 3;
 const FLAGS: [&str; 3] = ["--snapshot-count=200", "--resident-bytes=0", "--election-timeout=3000"];
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
-/// The check of a history gets harder with each kill, so a new cluster starts after this many.
+/// Each kill makes the history more expensive to check, so use a new cluster after this many.
 const FAULTS_PER_CLUSTER: u64 = 10;
 
-/// How long members took until they served again.
+/// How long members took to resume serving.
 type RecoveryTimes = BTreeMap<Damage, Vec<Duration>>;
 
 pub(crate) fn run() -> Result<()> {
@@ -74,7 +74,7 @@ fn damage_a_follower(
     let victim = *followers.get(below(rng, 2) as usize).context("fewer than two followers")?;
     let dir = cluster.members[victim].dir.join("member");
 
-    // The member goes on writing, so that this copy becomes an older state.
+    // The member keeps writing, so this copy becomes stale.
     let older = damage::read_files(&dir)?;
     sleep(Duration::from_millis(rng.between(500, 2000)));
 

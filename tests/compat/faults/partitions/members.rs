@@ -1,4 +1,4 @@
-//! Starts the members of one cluster, each in its network namespace, and asks for their status.
+//! Starts each member in its own network namespace and queries member status.
 
 use crate::common::grpc::connect_lazy;
 use crate::faults::network;
@@ -12,9 +12,9 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 const FLAGS: [&str; 2] = ["--heartbeat-interval=50", "--election-timeout=500"];
-/// Limit until all members serve, and for reaching the same state.
+/// The timeout for all members to become ready, or to converge.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Limit for the response of a member that can be reached.
+/// The response timeout for a reachable member.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -84,7 +84,7 @@ impl Members {
         }
     }
 
-    /// Fails unless all processes still run.
+    /// Fails if any member has exited.
     pub(super) fn check_running(&mut self) -> Result<()> {
         if let Some(member) = self.cluster.find_ended()? {
             bail!("member {member} ended");

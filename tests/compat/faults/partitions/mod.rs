@@ -1,13 +1,13 @@
-//! Tests partitions of a real network: members are processes in network namespaces with packet
-//! filters between them, and the history of their clients is checked.
+//! Tests real network partitions by running members in network namespaces with packet filters
+//! between them, then checking the client history.
 //!
 //! A connected quorum must accept writes within a time limit. After the partition has healed, all
 //! members must accept writes and have the same state, each member must report all changes to a
 //! watcher, and the history must be linearizable. The test needs Linux, root and iproute2.
 //!
-//! `DETCD_HISTORIES` names a directory for the histories, which `tests/compat/judge` can check.
-//! `DETCD_ROUNDS` says how often each partition is repeated. If `DETCD_TEST_DIR` and
-//! `DETCD_TEST_KEEP` are set, the data and the logs of the members are kept there.
+//! `DETCD_HISTORIES` sets a directory in which to save histories for `tests/compat/judge`, and
+//! `DETCD_ROUNDS` the number of times each partition is repeated. If `DETCD_TEST_KEEP` and
+//! `DETCD_TEST_DIR` are both set, member data and logs are kept in the latter.
 
 mod members;
 mod partition;
@@ -18,7 +18,7 @@ use anyhow::{Result, ensure};
 use partition::Partition;
 use std::process::ExitCode;
 
-/// The variable that names the partition to a process that runs in its own namespaces.
+/// The environment variable that passes the partition name to the namespaced child process.
 pub(crate) const INSIDE: &str = "DETCD_INSIDE_PARTITION";
 
 pub(crate) fn names() -> [&'static str; 6] {
@@ -32,7 +32,7 @@ pub(crate) fn run(name: &str) -> Result<()> {
     Ok(())
 }
 
-/// Tests one partition, and prints its faults.
+/// Tests one partition and prints any failures.
 pub(crate) fn run_inside(name: &str) -> ExitCode {
     let partition = Partition::ALL.into_iter().find(|partition| partition.name() == name);
     let partition = partition.expect("the parent process has named it");

@@ -1,18 +1,18 @@
-//! The kinds of partitions: which links each one cuts, and which members must still accept writes.
+//! Partition types, with the links that each blocks and the members that must still accept writes.
 
 use crate::faults::network::{CLIENTS, Cut};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Partition {
-    /// The leader and the other members lose each other's packets.
+    /// The leader is isolated from its peers in both directions.
     LeaderAlone,
-    /// The leader loses the packets of the other members, but they get the leader's.
+    /// The leader can send to its peers but not receive from them.
     LeaderDeaf,
-    /// The other members lose the packets of the leader, but the leader gets theirs.
+    /// The leader can receive from its peers but not send to them.
     LeaderMute,
     /// Two of five members on each side, and one member that both sides reach.
     Bridge,
-    /// The leader is isolated again and again, each time for a fraction of a second.
+    /// The leader is repeatedly isolated for a fraction of a second.
     Flapping,
     /// The members reach each other, but the clients do not reach the leader.
     ClientsCutOff,
@@ -44,7 +44,7 @@ impl Partition {
         if self == Partition::Bridge { 5 } else { 3 }
     }
 
-    /// The links that are cut.
+    /// The links to block.
     pub(super) fn cuts(self, leader: usize) -> Vec<Cut> {
         let others = self.others(leader);
         match self {

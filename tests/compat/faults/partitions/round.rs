@@ -1,4 +1,4 @@
-//! Runs one partition on a new cluster. The store begins empty, because the checker expects that.
+//! Runs one partition on a new cluster, since the checker requires an initially empty store.
 
 use super::members::Members;
 use super::partition::Partition;
@@ -15,13 +15,12 @@ use std::thread::sleep;
 use std::time::Duration;
 
 const PARTITION_DURATION: Duration = Duration::from_secs(6);
-/// A connected quorum must accept writes again within this time, and all members after the
-/// partition has healed. It is eight election timeouts: enough for an election or two, and for a
-/// client call that times out.
+/// The deadline for a connected quorum to accept writes again, and for all members to do so after
+/// healing. Eight election timeouts allow for an election or two plus a request timeout.
 const WRITE_GAP_MAX: Duration = Duration::from_secs(4);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Runs a partition as often as requested. Returns its faults: one does not hide the others.
+/// Runs the configured number of rounds and returns all failures, not just the first.
 pub(super) fn run(partition: Partition) -> Result<Vec<Error>> {
     let seed: u64 = settings::value("DETCD_SEED", 1);
     let round_count: u64 = settings::value("DETCD_ROUNDS", 2);
@@ -55,7 +54,7 @@ pub(super) fn run(partition: Partition) -> Result<Vec<Error>> {
     Ok(faults)
 }
 
-/// Cuts links for a while, heals them, and checks which writes the clients could make.
+/// Partitions the network, heals it, and checks write availability.
 fn cut_and_heal(
     partition: Partition,
     seed: u64,
@@ -101,7 +100,7 @@ fn cut_and_heal(
     Ok(())
 }
 
-/// Keeps the links cut for the length of a partition.
+/// Applies the partition for its full duration.
 fn hold(partition: Partition, leader: usize, seed: u64) -> Result<()> {
     let cuts = partition.cuts(leader);
     network::cut(&cuts)?;

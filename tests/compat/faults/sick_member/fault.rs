@@ -1,7 +1,7 @@
-//! What may be wrong with the sick member, and how each fault begins and ends.
+//! Injects and removes the faults that degrade a member.
 //!
-//! Go makes its system calls itself, so the library of `harness::faults` does not reach etcd. These
-//! faults come from the kernel instead, except for the wrong clock.
+//! Go bypasses libc for system calls, so the `harness::faults` library has no effect on etcd. All
+//! faults except clock skew are therefore injected through the kernel.
 
 use super::observer::Observer;
 use super::testbed::{self, Certificate, MEMBERS, PEER_PORT, SICK, Testbed};
@@ -17,16 +17,16 @@ use std::thread;
 use std::time::Duration;
 
 const NEW_ADDRESS: &str = "10.0.0.100";
-/// A token bucket for all that a member sends.
+/// A token bucket filter for a member's outgoing traffic.
 const SLOW_LINK: &str = "tbf rate 10mbit burst 32kb latency 400ms";
 const FILLER: &str = "filler";
 /// How often, and for how long, all disks stall together.
 const SHARED_STALLS: u32 = 3;
 const SHARED_STALL: Duration = Duration::from_millis(1500);
-/// The time between two steps of a fault that has several.
+/// The pause between the steps of a multi-step fault.
 const STEP_PAUSE: Duration = Duration::from_secs(3);
 const SYNCS: &str = "fsync,fdatasync";
-/// The system calls that only change files. Plain `write` is missing, because sockets use it too.
+/// System calls that modify only files. `write` is excluded because sockets use it too.
 const FILE_CHANGES: &str = "fsync,fdatasync,fallocate,ftruncate,/^pwrite,/^rename,/^unlink,/^mkdir";
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -45,7 +45,7 @@ pub(super) enum Fault {
     NewAddress,
     ExpiredCertificate,
     WrongClock,
-    // These hit several members.
+    // These affect several members.
     TwoSlowDisks,
     AllSlowDisks,
     AllSlowAndKilled,
@@ -70,7 +70,7 @@ impl Fault {
         Fault::WrongClock,
     ];
 
-    /// The faults of several members, among them the leader.
+    /// Faults that affect several members, including the leader.
     pub(super) const OF_SEVERAL: [Fault; 4] =
         [Fault::TwoSlowDisks, Fault::AllSlowDisks, Fault::AllSlowAndKilled, Fault::AllDisksStall];
 
@@ -102,7 +102,7 @@ impl Fault {
         self != Fault::WrongClock
     }
 
-    /// Does what must be done before the members start.
+    /// Performs any setup needed before the members start.
     pub(super) fn prepare(self, testbed: &mut Testbed) -> Result<()> {
         if self == Fault::ExpiredCertificate {
             testbed.use_tls()?;
@@ -142,7 +142,7 @@ impl Injected {
                 let peers: Vec<usize> = (0..MEMBERS).filter(|member| *member != SICK).collect();
                 network::cut(&Cut::both_ways(&[SICK], &peers))?;
             }
-            // TCP needs packets both ways, so a direction is that in which connections are made.
+            // TCP needs packets both ways, so the direction refers to which side connects.
             Fault::NoInbound => network::block(SICK, Port::Destination(PEER_PORT))?,
             Fault::NoOutbound => network::block(SICK, Port::Source(PEER_PORT))?,
             // The last member is a follower in every case.
@@ -160,7 +160,7 @@ impl Injected {
                 testbed.cluster.members[SICK].peer_url = url;
                 testbed.restart_sick(Certificate::Valid)?;
             }
-            // Only a handshake checks a certificate, so its expiry shows at the next restart.
+            // Certificates are checked only during handshakes, so restart to expose the expiry.
             Fault::ExpiredCertificate => testbed.restart_sick(Certificate::Expired)?,
             Fault::WrongClock => {
                 let libraries = fs::read_to_string(format!("/proc/{pid}/maps"))?;
@@ -178,7 +178,7 @@ impl Injected {
         Ok(Injected { fault, straces, frozen })
     }
 
-    /// Does what an operator would do about the fault.
+    /// Resolves the fault as an operator would.
     pub(super) fn end(self, testbed: &mut Testbed, observer: &mut Observer) -> Result<()> {
         for strace in self.straces {
             strace.detach()?;
@@ -206,7 +206,7 @@ impl Injected {
             | Fault::AllDisksStall => {}
         }
 
-        // A member that can't write may exit. After any other exit, the case does not recover.
+        // A member that cannot write may exit. Any other exit counts as a failure to recover.
         let may_exit = matches!(self.fault, Fault::FullDisk | Fault::ReadOnlyDisk);
         if may_exit && testbed.cluster.find_ended()? == Some(SICK) {
             testbed.restart_sick(Certificate::Valid)?;
@@ -254,7 +254,7 @@ fn delay_syncs(pids: &[u32], delay: &str) -> io::Result<Vec<Strace>> {
     pids.iter().map(|pid| Strace::attach(*pid, SYNCS, &effect)).collect()
 }
 
-/// An strace that is attached to a member. It ends with that process at the latest.
+/// An strace process attached to a member. It exits when the member does, if not before.
 struct Strace {
     process: Child,
     log_path: String,

@@ -1,15 +1,15 @@
-//! Measures what sick members among three cost etcd's Go client, with etcd and with detcd. It
-//! makes the table of `docs/reference/single-member-failures.md`, which explains the faults and
-//! the columns.
+//! Measures how degraded members in a three-member cluster affect etcd's Go client, for both etcd
+//! and detcd. Generates the table in `docs/reference/single-member-failures.md`, which explains the
+//! faults and columns.
 //!
-//! Each case runs in a copy of this process, in network and mount namespaces of its own. The test
-//! needs root, iproute2, strace, loop devices, `mkfs.ext4`, `DETCD_ETCD` and `DETCD_CLIENT`.
+//! Each case runs in a child process with its own network and mount namespaces. Requires root,
+//! iproute2, strace, loop devices, `mkfs.ext4`, `DETCD_ETCD` and `DETCD_CLIENT`.
 //!
 //! | variable | effect |
 //! |---|---|
 //! | `DETCD_ROWS=full disk,leader: killed` | only the rows whose names contain one of these |
-//! | `DETCD_JOBS` | how many cases run side by side |
-//! | `DETCD_VERBOSE=true` | print the errors of the failed calls |
+//! | `DETCD_JOBS` | how many cases run in parallel |
+//! | `DETCD_VERBOSE=true` | print request errors |
 //! | `REWRITE=1` | write the table into its page, if all rows were measured |
 
 mod fault;
@@ -30,13 +30,13 @@ use std::time::{Duration, Instant};
 use std::{fmt, thread};
 use testbed::{SICK, Testbed};
 
-/// The variable that names its case to a process that runs in its own namespaces.
+/// The environment variable that passes the case to the namespaced child process.
 pub(crate) const INSIDE: &str = "DETCD_INSIDE_SICK_MEMBER";
 
-/// Twice the TTL of the leases, so that one which is not renewed has time to expire.
+/// Twice the lease TTL, so that an unrenewed lease has time to expire.
 const FAULT_DURATION: Duration = Duration::from_secs(20);
 
-/// What the sick member is when its fault begins.
+/// The degraded member's role when the fault starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 enum Role {
     Follower,
@@ -71,7 +71,7 @@ type Case = (Row, Server);
 #[derive(Debug, Serialize, Deserialize)]
 struct Measurement {
     during_fault: Observation,
-    /// Whether all members and all watches served again after the fault had ended.
+    /// Whether all members and watches recovered after the fault ended.
     has_recovered: bool,
 }
 
@@ -146,7 +146,7 @@ fn broken_promises(row: Row, measurements: &Measurements) -> Vec<&'static str> {
     broken
 }
 
-/// Cases mostly wait, so more of them run at once than there are cores.
+/// Cases are mostly idle, so the parallelism may exceed the core count.
 fn measure_all(cases: &[Case]) -> Measurements {
     let queue = &Mutex::new(cases.iter());
     let jobs = settings::value("DETCD_JOBS", 6);
@@ -200,7 +200,7 @@ pub(crate) fn run_inside(case: &str) -> ExitCode {
 fn measure(row: Row, server: Server) -> Result<Measurement> {
     let binary = match server {
         Server::Etcd => settings::tool("DETCD_ETCD")?,
-        // A static server would ignore the library that shifts its clock.
+        // A statically linked server would ignore the preloaded clock skew library.
         Server::Detcd if row.fault == Fault::WrongClock => settings::this_build().to_path_buf(),
         Server::Detcd => settings::server(),
     };

@@ -1,4 +1,4 @@
-//! Controls the Go client, `go/observer.go`, by commands on its standard input.
+//! Controls the Go client in `go/observer.go` through its stdin.
 
 use super::testbed::{CA_FILE, Testbed};
 use crate::common::settings;
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdout, Command, Stdio};
 
-/// When `timeout` ends a client that hangs. A case usually needs half a minute.
+/// The time after which a hung client is killed. A case usually takes 30 seconds.
 const TIMEOUT: &str = "240s";
 
 /// What the client saw between `start` and `stop`.
@@ -18,9 +18,9 @@ pub(super) struct Observation {
     pub(super) puts: Calls,
     pub(super) reads: Calls,
     pub(super) lost_leases: u64,
-    /// The longest time for which one of the watches got no event.
+    /// The longest gap between events on any watch.
     pub(super) silence_ms: u64,
-    /// By how much the term of the last member has risen.
+    /// The increase in the last member's term.
     pub(super) elections: u64,
 }
 
@@ -34,7 +34,7 @@ pub(super) struct Calls {
     pub(super) last_served_ms: u64,
 }
 
-/// The client's process. It ends with its input, when this value is dropped.
+/// The client process. Dropping this closes its stdin, which makes it exit.
 pub(super) struct Observer {
     process: Child,
     replies: BufReader<ChildStdout>,
@@ -56,7 +56,7 @@ impl Observer {
         Ok(Observer { process, replies })
     }
 
-    /// Opens watches and keep-alive streams on every member, and moves leadership to this one.
+    /// Opens watches and keep-alive streams on every member and transfers leadership to `leader`.
     pub(super) fn prepare(&mut self, leader: usize) -> Result<()> {
         self.ask(&format!("prepare {leader}"))
     }
@@ -66,12 +66,12 @@ impl Observer {
         self.ask("start")
     }
 
-    /// Makes no more calls, and waits for the open ones.
+    /// Stops sending requests and waits for those in flight.
     pub(super) fn stop(&mut self) -> Result<Observation> {
         self.ask("stop")
     }
 
-    /// Tells the cluster a new peer URL of the sick member.
+    /// Updates the degraded member's peer URL.
     pub(super) fn update_peer_url(&mut self, url: &str) -> Result<()> {
         self.ask(&format!("update-peer-url {url}"))
     }
@@ -84,7 +84,7 @@ impl Observer {
     fn ask<T: DeserializeOwned>(&mut self, command: &str) -> Result<T> {
         writeln!(self.process.stdin.as_mut().expect("it is a pipe"), "{command}")?;
 
-        // After a failure, the line is the error's text.
+        // On failure, the line contains the error message.
         let mut reply = String::new();
         self.replies.read_line(&mut reply)?;
         serde_json::from_str(&reply).with_context(|| format!("{command}: {reply:?}"))
@@ -93,7 +93,7 @@ impl Observer {
 
 impl Drop for Observer {
     fn drop(&mut self) {
-        // Waiting closes its input first.
+        // `wait` closes stdin first.
         drop(self.process.wait());
     }
 }

@@ -1,4 +1,4 @@
-//! The table of the measurements, in Markdown.
+//! Renders the measurements as a Markdown table.
 
 use super::observer::Calls;
 use super::{Measurement, Measurements, Row, Server};
@@ -44,7 +44,7 @@ fn figures(measurement: Option<&Measurement>) -> [String; 5] {
     ]
 }
 
-/// It is rounded up, so that 0 means none.
+/// Rounds up, so that 0 means no failures.
 fn failed_percent(calls: &Calls) -> u64 {
     (100 * calls.failed).div_ceil(calls.made)
 }

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub(super) const MEMBERS: usize = 3;
-/// The member that gets the fault.
+/// The member into which faults are injected.
 pub(super) const SICK: usize = 0;
 pub(super) const PEER_PORT: u16 = 2380;
 /// The CAs that members and the client trust. Each case has a `/run` of its own.
@@ -51,7 +51,7 @@ impl Testbed {
         Ok(Testbed { cluster, tls: None })
     }
 
-    /// Turns on TLS for clients and peers, before the start.
+    /// Enables client and peer TLS. Must be called before `start`.
     pub(super) fn use_tls(&mut self) -> Result<()> {
         let hosts: Vec<_> = (0..MEMBERS).map(|index| network::address(index).to_string()).collect();
         let hosts: Vec<&str> = hosts.iter().map(String::as_str).collect();
@@ -71,7 +71,7 @@ impl Testbed {
         Ok(())
     }
 
-    /// Starts all members, and waits until they serve.
+    /// Starts all members and waits until they are ready.
     pub(super) fn start(&mut self) -> Result<()> {
         for index in 0..MEMBERS {
             self.spawn(index, Certificate::Valid)?;
@@ -82,7 +82,7 @@ impl Testbed {
         Ok(())
     }
 
-    /// Kills the sick member if it runs, and starts it again. Does not wait for it.
+    /// Restarts the degraded member, killing it first if needed. Does not wait for readiness.
     pub(super) fn restart_sick(&mut self, certificate: Certificate) -> Result<()> {
         self.cluster.kill(SICK)?;
         self.spawn(SICK, certificate)

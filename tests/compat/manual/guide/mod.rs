@@ -1,7 +1,7 @@
-//! Tests what an operator types: everyday commands, and the procedures for three incidents (no
-//! leader, space exceeded, corrupt data), step by step on three real members.
+//! Runs everyday operator commands and three incident procedures (no leader, space exceeded and
+//! corrupt data) against a real three-member cluster.
 //!
-//! The etcdctl must be one that can still restore backups (up to 3.5).
+//! Requires etcdctl 3.5 or earlier, which can still restore backups.
 
 mod steps;
 
@@ -99,7 +99,7 @@ impl Shell<'_> {
         Ok(())
     }
 
-    /// Replaces the data directory of each member by one that is restored from the backup.
+    /// Replaces each member's data directory with one restored from the backup.
     fn restore(&self, cluster: &Cluster) -> Result<()> {
         let initial_cluster: Vec<String> = cluster
             .members

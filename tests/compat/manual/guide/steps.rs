@@ -1,11 +1,11 @@
-//! The commands of the guide, with what they must print.
+//! The guide's commands and their expected output.
 
-/// What an operator types at one time.
+/// A group of commands that an operator runs together.
 pub(super) struct Step {
     pub(super) name: &'static str,
-    /// Lines for the shell. `$FIRST` is the URL of the first member.
+    /// Shell commands. `$FIRST` is the first member's URL.
     pub(super) commands: &'static str,
-    /// Texts that must occur somewhere in the standard output.
+    /// Strings that must appear in stdout.
     pub(super) expected: &'static [&'static str],
 }
 

@@ -19,7 +19,7 @@ pub(super) struct Size {
     pub(super) height: u16,
 }
 
-/// The absolute path for a picture, or for the page that it is made from.
+/// The absolute path for a screenshot or its source page.
 pub(super) fn output_path(name: &str, extension: &str) -> Result<PathBuf> {
     fs::create_dir_all(OUTPUT_DIR)?;
     Ok(path::absolute(format!("{OUTPUT_DIR}/{name}.{extension}"))?)
@@ -37,7 +37,7 @@ pub(super) fn screenshot(url: &str, name: &str, size: Size) -> Result<()> {
     let mut command = Command::new(settings::tool("DETCD_CHROMIUM")?);
     command.args(["--headless", "--disable-gpu", "--disable-background-networking"]);
 
-    // Chromium has no sandbox for root, and refuses to start unless it is told so.
+    // Chromium does not start as root unless its sandbox is disabled.
     let is_root = fs::metadata(&profile)?.uid() == 0;
     if is_root {
         command.arg("--no-sandbox");

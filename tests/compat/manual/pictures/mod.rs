@@ -1,7 +1,7 @@
-//! Makes the pictures of the manual from real runs, with Chromium: `top` on a healthy cluster and
-//! in an outage, the timeline of that outage and of a simulated one, and the live page.
+//! Generates the manual's screenshots from real runs using Chromium: `top` on a healthy cluster and
+//! during an outage, timelines of that outage and a simulated one, and the live page.
 //!
-//! They go to `target/pictures`. `REWRITE=1` copies those that the manual shows to `docs/images`.
+//! Output goes to `target/pictures`. `REWRITE=1` copies the manual's images to `docs/images`.
 
 mod chromium;
 mod screen;
@@ -25,7 +25,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const ROWS: u16 = 24;
 /// Long enough to fill the charts of a narrow screen.
 const HEALTHY_TIME: Duration = Duration::from_secs(30);
-/// The beginnings of the first line of `top`.
+/// Prefixes of `top`'s summary line.
 const HEALTHY_SUMMARY: &str = "3 of 3 members respond, led by";
 const OUTAGE_SUMMARY: &str = "1 of 3 members respond, no leader";
 
@@ -42,7 +42,7 @@ const LOADS: [Load; 4] = [
     Load { prefix: "/service/orders/members/db-", pause_ms: 400 },
 ];
 
-/// The pictures of a real cluster that loses two of three members, and gets them back.
+/// Captures a real cluster as it loses two of its three members and recovers.
 pub(crate) fn real() -> Result<()> {
     let mut cluster = Cluster::prepare(&settings::server(), 3, &[])?;
     start_members(&mut cluster)?;
@@ -93,14 +93,14 @@ pub(crate) fn real() -> Result<()> {
     Ok(())
 }
 
-/// The live page while the disks of both followers stall, and the leader stays: light and dark,
-/// wide and narrow.
+/// Captures the live page in light, dark, wide and narrow variants while both followers' disks
+/// stall without a leader change.
 pub(crate) fn live() -> Result<()> {
     let dir = scratch_dir("live")?;
     let library = faults::library(&dir)?;
     let mut cluster = Cluster::prepare(&settings::server(), 3, &[])?;
 
-    // The syncs of a member hang while its file exists.
+    // A member's fsyncs hang while its file exists.
     let hang_files = [0, 1, 2].map(|index| dir.join(format!("hang-{index}")));
     for (member, file) in cluster.members.iter_mut().zip(&hang_files) {
         let fault = format!("SYNC_HANGS_WHILE={}", file.display());
@@ -135,7 +135,7 @@ pub(crate) fn live() -> Result<()> {
     Ok(fs::remove_dir_all(dir)?)
 }
 
-/// The timeline of the README.
+/// Captures the timeline shown in the README.
 pub(crate) fn simulated() -> Result<()> {
     let replay = ["replay", &format!("incidents/{INCIDENT}")];
     simulator(Path::new("."), &replay).stdin(Stdio::null()).try_run_ok()?;
@@ -144,7 +144,7 @@ pub(crate) fn simulated() -> Result<()> {
     chromium::screenshot_file(Path::new(&page), "timeline", Size { width: 1280, height: 800 })
 }
 
-/// Starts the members under the names of the tutorials, and waits until they serve.
+/// Starts the members with the names used in the tutorials and waits until they are ready.
 fn start_members(cluster: &mut Cluster) -> Result<()> {
     for (index, member) in cluster.members.iter_mut().enumerate() {
         member.name = format!("m{}", index + 1);
@@ -165,7 +165,7 @@ fn wait_for_screen(top: &Terminal, summary: &str) -> vt100::Screen {
 }
 
 impl Load {
-    /// Writes and reads keys for ever. Errors are expected.
+    /// Writes and reads keys forever. Errors are expected.
     async fn run(self, endpoints: Vec<String>) {
         let config = Config { endpoints, ..Config::default() };
         let mut client = Client::connect(config).await.expect("the members serve");

@@ -1,4 +1,4 @@
-//! Makes a picture of a terminal's screen, by way of HTML.
+//! Takes a terminal screenshot by rendering the screen as HTML.
 
 use super::chromium::{self, Size};
 use anyhow::Result;
@@ -7,9 +7,9 @@ use vt100::{Cell, Color, Screen};
 /// The size of one character.
 const CELL: Size = Size { width: 9, height: 18 };
 const BACKGROUND: &str = "#111";
-/// The first colours of a terminal: black, red, green, yellow, blue, magenta and cyan.
+/// The first ANSI colors: black, red, green, yellow, blue, magenta and cyan.
 const COLOURS: [&str; 7] = ["#111", "#f66", "#6d6", "#ec5", "#59f", "#d7d", "#5cd"];
-/// Unicode's bars, from one eighth of a cell to a full one.
+/// The Unicode block elements, from one eighth of a cell to a full cell.
 const LOWEST_BAR: u32 = 0x2581;
 const FULL_BAR: u32 = 0x2588;
 
@@ -54,7 +54,7 @@ fn cell_to_html(cell: &Cell) -> String {
         std::mem::swap(&mut front, &mut back);
     }
 
-    // Bars are drawn, because fonts leave gaps between them.
+    // Draw bars with CSS, because font glyphs leave gaps between them.
     let letter = u32::from(cell.contents().chars().next().unwrap_or(' '));
     if (LOWEST_BAR..=FULL_BAR).contains(&letter) {
         let percent = (letter - LOWEST_BAR + 1) * 100 / 8;

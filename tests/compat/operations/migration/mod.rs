@@ -1,8 +1,8 @@
-//! Moves one state from etcd to detcd and back, with backups and restores, and compares what the
-//! servers report about it after each step.
+//! Migrates a store from etcd to detcd and back using backup and restore, comparing the reported
+//! state after each step.
 //!
-//! The etcdctl must be one that can still restore backups (up to 3.5). `DETCD_KEYS=1000000` moves
-//! this many keys. Each step prints its time and memory.
+//! Requires etcdctl 3.5 or earlier, which can still restore backups. `DETCD_KEYS` sets the number
+//! of keys, for example 1000000. Each step prints its duration and memory usage.
 
 mod state;
 mod three_members;
@@ -30,7 +30,7 @@ pub(crate) fn run() -> Result<()> {
     Ok(std::fs::remove_dir_all(&dir)?)
 }
 
-/// `dir` takes the backups.
+/// Backups are written to `dir`.
 async fn move_one_member(etcd: &Path, etcdctl: &Path, dir: &Path) -> Result<()> {
     let detcd = settings::this_build();
     let detcdutl = Path::new(harness::binary("detcdutl"));
@@ -53,7 +53,7 @@ async fn move_one_member(etcd: &Path, etcdctl: &Path, dir: &Path) -> Result<()> 
         ensure!(now == before, "step {step}, {name}:\nbefore {before:?}\nnow    {now:?}");
         println!("step {step}, {name}: {now:?}");
 
-        // The state can still be changed.
+        // The restored store must accept writes.
         state::put(&channel, "behind", &format!("step {step}"), NO_LEASE).await?;
         before = state::read_facts(&channel).await?;
         println!("  memory: {:.0} MiB", usage::peak_rss_mib(&cluster.pids()));
@@ -98,8 +98,8 @@ fn restore(tool: &Path, cluster: &Cluster, backup: &Path, flags: &[&str]) -> Res
     Ok(())
 }
 
-/// A directory that etcd's tool restored with `--wal-dir` is accepted if both directories are
-/// given. If one is missing, the error says what to do.
+/// detcd accepts a directory that etcd restored with `--wal-dir` if both directories are given.
+/// Otherwise, the error must explain the fix.
 async fn check_separate_wal_dir(etcdctl: &Path, backup: &Path, before: &Facts) -> Result<()> {
     let mut cluster = Cluster::prepare(settings::this_build(), 1, &QUOTA)?;
     let wal_dir = cluster.members[0].dir.with_extension("wal");

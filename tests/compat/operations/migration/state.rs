@@ -1,4 +1,4 @@
-//! The state that the migration moves: how it is created, described and saved.
+//! Creates, summarizes and backs up the state to migrate.
 
 use anyhow::Result;
 use detcd_proto::etcdserverpb as pb;
@@ -16,10 +16,10 @@ const WRITERS: usize = 200;
 pub(super) const NO_LEASE: i64 = 0;
 const FIRST_LEASE: i64 = 71;
 const SECOND_LEASE: i64 = 72;
-/// It has no keys, and its id needs nearly all bits.
+/// A lease with no keys and an ID near the top of the range.
 const EMPTY_LEASE: i64 = 1 << 62;
 
-/// The facts about a state that must not change.
+/// The properties that a migration must preserve.
 #[derive(Debug, PartialEq)]
 pub(super) struct Facts {
     hash: u32,

@@ -1,5 +1,5 @@
-//! Moves an etcd cluster of three to detcd in the ways that operators try: one member at a time, by
-//! the advice that detcd prints, and with the tools of both.
+//! Migrates a three-member etcd cluster to detcd in the ways that operators are likely to try: one
+//! member at a time, following detcd's hints, and mixing both projects' tools.
 
 use crate::common::settings;
 use anyhow::{Context, Result, ensure};
@@ -13,7 +13,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// A member that responds too late counts as absent, and the machine may be busy.
 const LONG_ELECTION_TIMEOUT: &str = "--election-timeout=10000";
 
-/// Runs all steps. `dir` takes the backup.
+/// Runs all steps, writing the backup to `dir`.
 pub(super) fn run(etcd: &Path, etcdctl: &Path, dir: &Path) -> Result<()> {
     let mut cluster = Cluster::start(etcd, MEMBERS, &[])?;
     let backup = dir.join("three.db");
@@ -29,7 +29,7 @@ pub(super) fn run(etcd: &Path, etcdctl: &Path, dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// An empty detcd in the place of an etcd member neither joins nor bootstraps a cluster.
+/// An empty detcd that replaces an etcd member must neither join nor bootstrap a cluster.
 fn check_that_servers_do_not_mix(cluster: &mut Cluster) -> Result<()> {
     cluster.kill(2)?;
     let empty_dir = format!("--data-dir={}.empty", cluster.members[2].dir.display());
@@ -43,7 +43,7 @@ fn check_that_servers_do_not_mix(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Starts detcd on each directory of etcd with kubeadm's settings, and does what it says.
+/// Starts detcd on each etcd data directory with kubeadm's settings and follows the printed hint.
 fn follow_the_advice(cluster: &mut Cluster, backup: &Path) -> Result<()> {
     for index in 0..MEMBERS {
         cluster.kill(index)?;
@@ -63,7 +63,7 @@ fn follow_the_advice(cluster: &mut Cluster, backup: &Path) -> Result<()> {
     start_as_one_cluster(cluster)
 }
 
-/// Members that etcd's tool has restored form a cluster with one that detcd's tool has restored.
+/// Members restored by etcd's tool and by detcd's must form a single cluster.
 fn restore_with_both_tools(cluster: &mut Cluster, etcdctl: &Path, backup: &Path) -> Result<()> {
     let tools = [etcdctl, Path::new(harness::binary("detcdutl")), etcdctl];
     for (index, tool) in tools.into_iter().enumerate() {
@@ -80,13 +80,13 @@ fn restore_with_both_tools(cluster: &mut Cluster, etcdctl: &Path, backup: &Path)
     start_as_one_cluster(cluster)
 }
 
-/// Whether `snapshot restore` takes this flag of the server.
+/// Whether `snapshot restore` also accepts this server flag.
 fn is_restore_flag(flag: &str) -> bool {
     let name = flag.split('=').next().unwrap_or_default();
     ["listen", "client", "state"].iter().all(|word| !name.contains(word))
 }
 
-/// kubeadm tells each member of itself and of those before it.
+/// kubeadm's `--initial-cluster` lists only the member itself and those that joined before it.
 fn kubeadm_members(cluster: &Cluster, index: usize) -> String {
     let members: Vec<String> = cluster.members[..=index]
         .iter()
@@ -95,7 +95,7 @@ fn kubeadm_members(cluster: &Cluster, index: usize) -> String {
     format!("--initial-cluster={}", members.join(","))
 }
 
-/// Starts all members. Each must have the backup, and see what the first one writes.
+/// Starts all members and checks that each has the restored data and sees the first one's writes.
 fn start_as_one_cluster(cluster: &mut Cluster) -> Result<()> {
     for index in 0..MEMBERS {
         cluster.spawn_with(index, &[&kubeadm_members(cluster, index)])?;
@@ -112,7 +112,7 @@ fn start_as_one_cluster(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Starts a member, which must fail.
+/// Starts a member that is expected to fail, and returns its log.
 fn log_of_refused_start(cluster: &mut Cluster, index: usize, flags: &[&str]) -> Result<String> {
     cluster.spawn_with(index, flags)?;
     let status = cluster.wait_exit(index, TIMEOUT)?;
@@ -123,7 +123,7 @@ fn log_of_refused_start(cluster: &mut Cluster, index: usize, flags: &[&str]) -> 
     Ok(log)
 }
 
-/// Repeats a command until it works, because an election may be under way.
+/// Retries a command until it succeeds, since an election may be in progress.
 fn ctl(cluster: &Cluster, index: usize, words: &[&str]) -> Result<String> {
     let url = &cluster.members[index].client_url;
     Ok(retry(Wait::up_to(TIMEOUT).pause_ms(100), || detcdctl(url).args(words).try_run_ok())?)

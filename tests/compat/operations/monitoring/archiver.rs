@@ -1,4 +1,4 @@
-//! Makes the alerts about the continuous backup fire and end.
+//! Triggers and resolves the continuous backup alerts.
 
 use super::prometheus::AlertState::{Firing, Resolved};
 use super::prometheus::Prometheus;
@@ -8,11 +8,11 @@ use harness::{Archiver, Cluster, detcdctl};
 use std::fs;
 use std::path::PathBuf;
 
-/// An archiver, and a member for it that does not run at first.
+/// An archiver and its source member, which is initially stopped.
 pub(super) struct ArchivedMember {
     pub(super) archiver: Archiver,
     cluster: Cluster,
-    /// The archiver needs it to verify the archive.
+    /// The archiver's scratch directory for verification.
     scratch_dir: PathBuf,
 }
 
@@ -39,7 +39,7 @@ impl ArchivedMember {
             prometheus.wait_for(alert, Resolved)?;
         }
 
-        // Damage would be repaired before Prometheus sees it. This failure lasts.
+        // Corruption would be repaired before the next scrape, so cause a persistent failure.
         let aside = self.scratch_dir.with_file_name("aside");
         fs::rename(&self.scratch_dir, &aside)?;
         prometheus.wait_for("detcdArchiveVerificationFailed", Firing)?;

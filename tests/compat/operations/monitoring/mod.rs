@@ -1,7 +1,7 @@
-//! Lets a real Prometheus watch real members. It runs every query of the dashboard. Alerts must
-//! fire and end: members stop, the space runs out, a disk is slow, a certificate ends soon. Every
-//! series that they or etcd's own alerts and dashboards read must have come from a member or
-//! an archiver.
+//! Monitors real members with a real Prometheus. Runs every dashboard query and checks that alerts
+//! fire and resolve for stopped members, an exceeded quota, a slow disk and an expiring
+//! certificate. Every series used by detcd's or etcd's alerts and dashboards must be exported by a
+//! member or an archiver.
 
 mod archiver;
 mod prometheus;
@@ -19,9 +19,9 @@ use std::process::Command;
 use std::time::Duration;
 
 const FLAGS: [&str; 2] = ["--quota-backend-bytes=2000000", "--metrics=extensive"];
-/// A certificate that ends after this time raises an alert.
+/// A certificate lifetime short enough to trigger the expiry alert.
 const FIVE_DAYS: Duration = Duration::from_secs(5 * 86_400);
-/// How etcd's alert `etcdMembersDown` finds a member that is down but not scraped.
+/// The query that etcd's `etcdMembersDown` alert uses to detect a down member that is not scraped.
 const UNREACHED: &str = "sum by (To) (rate(etcd_network_peer_sent_failures_total[10s])) > 0.01";
 
 pub(crate) fn run() -> Result<()> {
@@ -55,7 +55,7 @@ pub(crate) fn run() -> Result<()> {
     queries::check_selectors(&prometheus)
 }
 
-/// A certificate ends soon. Its renewal first fails, and then succeeds.
+/// A certificate is about to expire. Its renewal fails at first and then succeeds.
 fn check_certificate_alerts(prometheus: &Prometheus, in_use: &Certificates) -> Result<()> {
     prometheus.wait_for("detcdCertificateEnds", Firing)?;
 
@@ -69,8 +69,8 @@ fn check_certificate_alerts(prometheus: &Prometheus, in_use: &Certificates) -> R
     prometheus.wait_for("detcdTLSReloadFailed", Resolved)
 }
 
-/// Gives a member a very slow disk, and a full one for its audit log, for a while. (A test machine
-/// may be slow by itself.)
+/// Temporarily gives a member a slow disk and a full audit log disk. The delay is large because the
+/// test machine's disk may already be slow.
 fn check_slow_disk_alerts(prometheus: &Prometheus, cluster: &mut Cluster) -> Result<()> {
     const SLOW: usize = 2;
     let library = faults::library(&prometheus.dir)?;
@@ -105,8 +105,8 @@ fn check_outage_alerts(prometheus: &Prometheus, cluster: &mut Cluster) -> Result
     prometheus.wait_for("etcdNoLeader", Firing)?;
     prometheus.wait_for("etcdInsufficientMembers", Firing)?;
 
-    // With kubeadm's gate, the only running member waits for the others to compare its data. No
-    // alert may call that data corrupt.
+    // With kubeadm's feature gate, the only running member waits for its peers to compare hashes.
+    // That must not be reported as corruption.
     cluster.kill(2)?;
     cluster.spawn_with(2, &["--feature-gates=InitialCorruptCheck=true"])?;
     prometheus.wait_for("detcdMemberNotServing", Firing)?;
@@ -123,14 +123,14 @@ fn check_outage_alerts(prometheus: &Prometheus, cluster: &mut Cluster) -> Result
 
 /// Fills the quota, and frees it again.
 fn check_quota_alert(prometheus: &Prometheus, cluster: &Cluster) -> Result<()> {
-    // The small values fill what the large ones leave.
+    // Small values fill the space left by the large ones.
     for size in [100_000, 1000] {
         let value = "x".repeat(size);
         while ctl(cluster, &["put", "full", &value]) {}
     }
     prometheus.wait_for("etcdDatabaseQuotaExceeded", Firing)?;
 
-    // Only a compaction frees the space of what was deleted.
+    // Deleted keys use space until they are compacted.
     ctl(cluster, &["del", "full"]);
     let mut revision = 2;
     while ctl(cluster, &["compaction", &revision.to_string()]) {

@@ -1,4 +1,4 @@
-//! A real Prometheus with the packaged alerts, and its API.
+//! Runs Prometheus with the packaged alerts and queries its API.
 
 use anyhow::{Context, Result, bail, ensure};
 use harness::{Archiver, Cluster, Wait, free_ports, http, retry, scratch_dir};
@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 pub(super) const ALERTS: &str = "packaging/prometheus/alerts.yaml";
-/// How long an alert or the result of a query may take.
+/// The timeout when waiting for an alert or query result.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL_MS: u64 = 200;
 
@@ -26,7 +26,7 @@ pub(super) struct Targets<'a> {
     pub(super) archiver: &'a Archiver,
 }
 
-/// A running Prometheus. Dropping it ends the process, and removes its directory.
+/// A running Prometheus. Dropping it kills the process and removes its directory.
 pub(super) struct Prometheus {
     child: Child,
     address: String,
@@ -62,7 +62,7 @@ impl Prometheus {
         Ok(data["result"].as_array().map_or(0, Vec::len))
     }
 
-    /// Waits until a query has so many results.
+    /// Waits until a query returns `count` results.
     pub(super) fn wait_for_results(&self, query: &str, count: usize) -> Result<()> {
         retry(Wait::up_to(TIMEOUT).pause_ms(POLL_INTERVAL_MS), || {
             let found = self.count_results(query).with_context(|| query.to_string())?;
@@ -75,7 +75,7 @@ impl Prometheus {
         self.wait_during(|| {}, alert, wanted)
     }
 
-    /// Like `wait_for`, while some work is done again and again.
+    /// Like `wait_for`, but calls `work` repeatedly while waiting.
     pub(super) fn wait_during(
         &self,
         work: impl Fn(),
@@ -114,7 +114,7 @@ impl Prometheus {
         Ok(names)
     }
 
-    /// Calls the API, and returns what is in `data`.
+    /// Calls the API and returns the response's `data` field.
     fn get(&self, path: &str) -> Result<Value> {
         let request = http::Request::get(&self.address, path);
         let body = request.send().with_context(|| path.to_string())?.body;

@@ -1,1 +1,1 @@
-"""The tests of the Helm chart. `../helm_chart.py` runs them."""
+"""Helm chart tests, run by `../helm_chart.py`."""

@@ -1,4 +1,4 @@
-"""Backups with a password and their alerts, and the continuous backup into a claim and a bucket."""
+"""Tests password-authenticated backups, their alerts, and continuous backup to a PVC and a bucket."""
 
 import json
 
@@ -99,7 +99,7 @@ def start_s3(node):
     s3 = f"-s3 -s3.config=s3/users.json -s3.port.iceberg=0 -s3.port={S3_PORT} -s3.cert.file=s3/s3.crt -s3.key.file=s3/s3.key"
     node.spawn("weed", f"weed -logtostderr server {server} {s3}")
 
-    # A bucket is a directory of the filer, which needs no signed request.
+    # A bucket is just a filer directory, which can be created without a signed request.
     node.run(f"curl -sf --retry 60 --retry-delay 2 --retry-all-errors -X POST {node.address}:8888/buckets/backups/")
 
 
@@ -110,7 +110,7 @@ def in_archiver(bed, words):
 def wait_for_archive(bed, target, flags=""):
     """Waits until the archive has all writes so far. Returns their revision."""
     bed.kubectl(f"rollout status {ARCHIVER} --timeout={TIMEOUT_SECONDS}s")
-    # The archive begins with its first base, so only a later revision is sure to be in it.
+    # The archive starts at its first base snapshot, so only later revisions are guaranteed.
     bed.wait("a base", lambda: [in_archiver(bed, f"archive get {target} k --at latest {flags}")])
     revision = bed.revision()
     bed.wait("the archive", lambda: [in_archiver(bed, f"archive get {target} k --at {revision} {flags}")])
@@ -118,7 +118,7 @@ def wait_for_archive(bed, target, flags=""):
 
 
 def restore_from_archive(bed, target):
-    """Follows docs/operations/helm.md: undoes a deletion, and then restores the cluster to before another."""
+    """Follows docs/operations/helm.md to undo one deletion, then restore to a point before another."""
     with bed.writer.paused():
         revision = wait_for_archive(bed, target)
         bed.ctl("del --prefix k")

@@ -1,4 +1,4 @@
-"""The life of a cluster with authentication, in which nobody uses a member command."""
+"""Tests the lifecycle of an authenticated cluster without manual membership commands."""
 
 import json
 import shutil
@@ -68,7 +68,7 @@ def upgrade(bed):
     assert set(bed.containers(0, 1, 2)).isdisjoint(containers)
     assert bed.secret(f"{NAME}-peer") == certificate
 
-    # A renewed certificate has the same CA, so members with either work together.
+    # The renewed certificate has the same CA, so old and new certificates interoperate.
     bed.kubectl(f"delete secret {NAME}-peer")
     bed.helm("image.tag=last")
     assert bed.settle("renew a certificate", 3) == before
@@ -114,7 +114,7 @@ def lose_a_majority(bed):
     after = bed.settle("go on from the last volume", 3)
     assert after[1] == before[1]
 
-    # The request has counted only once.
+    # The force request must take effect only once.
     bed.kubectl(f"delete pod {member(1)}")
     assert bed.settle("restart that member", 3) == after
 
@@ -135,14 +135,14 @@ def check_what_is_guarded(bed):
     rules = json.loads(bed.kubectl(f"get prometheusrule {NAME} -o json"))["spec"]["groups"][0]["rules"]
     assert rules and all(f'namespace="{NAMESPACE}"' in rule["expr"] for rule in rules)
 
-    # The member has found the limit of its container.
+    # The member must detect its container's memory limit.
     metrics = bed.node.run(f"curl -sf {bed.pods()[member(0)]['status']['podIP']}:2381/metrics")
     [quota] = [line for line in metrics.splitlines() if line.startswith("detcd_key_memory_quota_bytes ")]
     assert 0 < int(quota.split()[1]) < MEMORY_LIMIT_MIB << 20, quota
 
 
 def opens_client_port(bed, secret):
-    """Whether a client is served with the certificate in this Secret, or without any."""
+    """Whether a client can connect with this Secret's certificate, or with none if `secret` is None."""
     flags = f"--endpoints={endpoint(0)} --cacert=ca.crt"
     if secret:
         for file, content in bed.secret(f"{NAME}-{secret}").items():

@@ -1,4 +1,4 @@
-"""The commands of docs/operations/helm.md that work on the volumes of stopped members."""
+"""Tests the commands in docs/operations/helm.md that operate on stopped members' volumes."""
 
 from .testbed import PAGE, member
 
@@ -30,7 +30,7 @@ def stopped_members(bed):
     for number in [0, 1]:
         bed.wait_for_log(member(number), "has data, and no leader that responds")
 
-    # The name server still denies the names of these new pods, so the member has to ask again.
+    # DNS does not resolve the new pods' names yet, so the member has to retry.
     bed.kubectl(f"exec {member(2)} -- detcdutl force-new-cluster --data-dir=/var/lib/detcd/data")
     bed.write_with_certificate()
     assert bed.settle("go on from a stopped member", 3)[2] == before[2]
@@ -45,7 +45,7 @@ def stopped_members(bed):
 
 
 def run_offline(bed, subcommand):
-    """Runs the page's examples of this subcommand of detcdutl, and returns their outputs."""
+    """Runs the page's examples for a detcdutl subcommand and returns their output."""
     lines = [line.strip() for line in PAGE.read_text().splitlines()]
     examples = [line for line in lines if line.startswith("offline data-") and line.split()[2] == subcommand]
     assert examples, f"the page has no example of {subcommand}"

@@ -1,6 +1,6 @@
-"""A real Prometheus on the node, which is configured from the chart's objects.
+"""Runs Prometheus on the node, configured from the chart's objects.
 
-The Prometheus Operator does not run. `_scrape_config` does for a ServiceMonitor what it would do.
+The Prometheus Operator is not installed. `_scrape_config` emulates its ServiceMonitor handling.
 """
 
 import json
@@ -28,7 +28,7 @@ def add_operator_kinds(bed):
 
 
 class Prometheus:
-    """It runs within a `with` block."""
+    """A context manager that runs Prometheus."""
 
     def __init__(self, bed):
         self.bed = bed
@@ -59,7 +59,7 @@ class Prometheus:
         return [series["metric"] for series in json.loads(printed)["data"]["result"]]
 
     def alerts(self):
-        """The names of the alerts whose condition holds, also if they do not fire yet."""
+        """The names of all pending and firing alerts."""
         return {labels["alertname"] for labels in self.query("ALERTS")}
 
 

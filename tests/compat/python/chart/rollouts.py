@@ -1,4 +1,4 @@
-"""Values that are wrong, and upgrades while pods are not ready."""
+"""Tests invalid values and upgrades with unready pods."""
 
 import re
 import subprocess
@@ -61,7 +61,7 @@ def install_with_a_wrong_image(bed):
 
 
 def upgrade_to_a_wrong_image(bed):
-    """Only the last pod is down, and Kubernetes replaces it first. So the chart must allow that."""
+    """The chart must allow an upgrade when only the last pod is down, since it is replaced first."""
     notes = bed.helm("image.tag=wrong")
     assert "delete pod" not in notes, notes
     wait_for_wrong_image(bed, 2)
@@ -80,7 +80,7 @@ def upgrade_while_a_member_is_down(bed):
     with bed.volume_unmountable(0):
         bed.check_refused("image.tag=last", f"these pods are not ready: {member(0)}.")
         bed.check_refused("replicas=2", "scaling down to 2 would lose the quorum")
-        # This restarts no member.
+        # This does not restart any member.
         bed.helm("networkPolicy=false")
 
         notes = bed.helm("image.tag=last,updateStrategy=OnDelete")
@@ -99,7 +99,7 @@ def upgrade_while_a_member_is_down(bed):
     bed.settle("finish the upgrade", 3)
     assert all(pod["spec"]["containers"][0]["image"] == f"{bed.image}:last" for pod in bed.pods().values())
 
-    # Of five members, one may be down while another restarts.
+    # With five members, one may be down while another restarts.
     bed.helm("replicas=5")
     bed.settle("scale to 5", 5)
     with bed.volume_unmountable(0):

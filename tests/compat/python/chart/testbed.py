@@ -1,4 +1,4 @@
-"""One release of the chart in a real cluster: helm, its pods and volumes, and a client that writes."""
+"""Manages a Helm release in a real cluster, including its pods, volumes and a background writer."""
 
 import base64
 import contextlib
@@ -19,7 +19,7 @@ NAMESPACE = "store"
 RELEASE = "db"
 NAME = "db-detcd"
 MEMORY_LIMIT_MIB = 256
-# Enough for the kubelet's longest pauses between restarts in these tests, on a busy machine.
+# Long enough for the kubelet's longest restart backoff in these tests, on a busy machine.
 TIMEOUT_SECONDS = 400
 WRITE_INTERVAL_SECONDS = 0.5
 
@@ -39,14 +39,14 @@ def is_ready(pod):
 
 
 class Writer(threading.Thread):
-    """Writes a new key again and again, from the node and through the Service."""
+    """Continuously writes new keys from the node through the Service."""
 
     def __init__(self, node):
         super().__init__(daemon=True)
         self.node = node
         self.acknowledged = []
         self.failure_count = 0
-        # The flags of detcdctl. Nothing is written while they are `None`.
+        # The detcdctl flags. `None` pauses writing.
         self.flags = None
         self.lock = threading.Lock()
         self.start()
@@ -64,7 +64,7 @@ class Writer(threading.Thread):
                     self.failure_count += 1
 
     def use(self, flags):
-        """Returns once no write with the former flags is under way."""
+        """Switches to `flags` after any in-flight write has finished."""
         with self.lock:
             self.flags = flags
 
@@ -84,17 +84,17 @@ class Testbed:
         self.chart = chart
         self.image = image
         self.writer = Writer(node)
-        # What detcdctl needs in a member's pod, besides the pod's variables.
+        # Extra detcdctl flags needed in a member's pod, beyond its environment variables.
         self.login = ""
 
     def create_namespace(self):
-        """The namespace enforces the strictest standard for pods."""
+        """Creates the namespace with the `restricted` Pod Security Standard."""
         self.kubectl(f"create namespace {NAMESPACE}")
         self.kubectl(f"label namespace {NAMESPACE} pod-security.kubernetes.io/enforce=restricted")
         self.kubectl(f"config set-context --current --namespace={NAMESPACE}")
 
     def remove_release(self):
-        """Leaves nothing that the next test could find."""
+        """Removes the release and all its state, to isolate the next test."""
         self.writer.use(None)
         self.writer.acknowledged = []
         self.writer.failure_count = 0
@@ -109,7 +109,7 @@ class Testbed:
         self.kubectl("create -f -", input=json.dumps(resource))
 
     def get(self, path):
-        """An object or a list of the core API in the namespace, such as `pods`."""
+        """Fetches a namespaced core API object or list, such as `pods`."""
         with contextlib.closing(self.node.connect(timeout_seconds=60)) as connection:
             status, body = ask(connection, "GET", f"/api/v1/namespaces/{NAMESPACE}/{path}")
         assert status == 200, body
@@ -133,7 +133,7 @@ class Testbed:
             raise AssertionError(f"helm has accepted {values}")
 
     def pods(self):
-        """The members' pods by name. Fails if any pod has been killed for its memory."""
+        """The member pods by name. Fails if any pod was OOM-killed."""
         members = {}
         for pod in self.get("pods")["items"]:
             name = pod["metadata"]["name"]
@@ -143,7 +143,7 @@ class Testbed:
         return members
 
     def containers(self, *numbers):
-        """The ids of these members' containers. Any restart changes one."""
+        """The members' container IDs, which change on every restart."""
         pods = self.pods()
         return [pods[member(number)]["status"]["containerStatuses"][0]["containerID"] for number in numbers]
 
@@ -170,7 +170,7 @@ class Testbed:
         self.create({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name}, "spec": spec})
 
     def volume(self, claim):
-        """The directory of a claim, as this process sees it."""
+        """The host path of a claim's volume."""
         name = self.get(f"persistentvolumeclaims/{claim}")["spec"]["volumeName"]
         return self.node.disk / VOLUMES.lstrip("/") / name
 
@@ -184,7 +184,7 @@ class Testbed:
         self.writer.use(f"--endpoints=http://{NAME}.{NAMESPACE}.svc:2379 {self.login}")
 
     def settle(self, step, replicas):
-        """Waits until exactly the pods are the voters, and checks the data. Returns their ids."""
+        """Waits until the voters match the pods, checks the data, and returns the member IDs."""
         started_at = time.monotonic()
         self.kubectl(f"rollout status statefulset/{NAME} --timeout={TIMEOUT_SECONDS}s")
         ids = self.wait(step, lambda: self._voters(replicas))
@@ -204,11 +204,11 @@ class Testbed:
         self.wait("a write", lambda: self.writer.flags is None or len(self.writer.acknowledged) >= target)
 
     def keys(self, number=0):
-        # The empty line after each key is among them, so that the set is never empty.
+        # The result includes blank lines, so the set is never empty.
         return set(self.ctl("get --prefix k --keys-only", number).split("\n"))
 
     def _voters(self, replicas):
-        """The ids of the members, if they are all voters, and exactly the ready pods."""
+        """Returns the member IDs if all members are voters and match the ready pods exactly."""
         names = [member(number) for number in range(replicas)]
         pods = self.pods()
         if sorted(pods) != names or not all(map(is_ready, pods.values())):
@@ -255,18 +255,18 @@ class Testbed:
             self.node.run(f"kill -{name} {pid}")
 
     def crash(self, *numbers):
-        """Deletes pods. Their members are frozen first, so that they can't stop in order."""
+        """Deletes pods, freezing their members first to prevent a graceful shutdown."""
         self.signal("STOP", *numbers)
         self.kubectl("delete pod --grace-period=1 " + " ".join(map(member, numbers)))
 
     def lose(self, *numbers):
-        """These members crash, and lose their volumes."""
+        """Crashes these members and deletes their volumes."""
         self.kubectl("delete pvc --wait=false " + " ".join(f"data-{member(number)}" for number in numbers))
         self.crash(*numbers)
 
     @contextlib.contextmanager
     def volume_unmountable(self, number):
-        """Crashes a member, whose next pod then can't start. Yields where its volume is meanwhile."""
+        """Crashes a member and moves its volume so that the pod cannot restart. Yields the new path."""
         volume = self.volume(f"data-{member(number)}")
         hidden = volume.rename(volume.with_suffix(".hidden"))
         self.crash(number)
@@ -280,7 +280,7 @@ class Testbed:
         return self.kubectl(f"logs job/{job}")
 
     def print_state(self):
-        """Prints what helps to understand a failure."""
+        """Prints diagnostics after a failure."""
         script = """kubectl get pods,pvc; kubectl get events | tail -n 30
             for pod in $(kubectl get pods -o name); do echo $pod; kubectl logs --all-containers --tail=15 $pod || true; done"""
         print(self.node.run(script))

@@ -1,4 +1,4 @@
-"""A Kubernetes cluster that kubeadm makes on this machine, with real kubelets and containerd.
+"""A local kubeadm cluster with real kubelets and containerd.
 
     contain(seconds_max=3600)
     cluster = Cluster(directory, kubernetes, runtime, etcd, node_count=3)
@@ -6,9 +6,9 @@
     cluster.add_image("example.test/detcd:0.0.0", {"etcd": "target/release/detcd"})
     print(cluster.nodes[0].run("kubectl get pods --all-namespaces"))
 
-Each node is a set of namespaces (`boot.sh`), and has a whole control plane with kubeadm's default
-settings. The nodes and the test share a bridge that leads nowhere else. `addons.py` adds what
-ordinary pods need. It needs root and cgroups v1, and writes only below `directory`.
+Each node is a set of namespaces (`boot.sh`) running a full control plane with kubeadm's defaults.
+The nodes and the test share an isolated bridge. `addons.py` adds support for ordinary pods.
+Requires root and cgroups v1, and writes only under `directory`.
 """
 
 import http.client
@@ -55,12 +55,12 @@ KUBELET_CONFIG = {
     "cgroupDriver": "cgroupfs",
     "oomScoreAdj": 0,
     "failSwapOn": False,
-    # The disk is the host's, and a collected image could not be pulled again.
+    # The disk is shared with the host, and a garbage-collected image could not be pulled again.
     "evictionHard": {"nodefs.available": "0%", "imagefs.available": "0%"},
     "imageGCHighThresholdPercent": 100,
 }
 
-# All that kubeadm needs of systemd. `boot.sh` starts the kubelet again.
+# A minimal systemctl stub for kubeadm. `boot.sh` restarts the kubelet.
 SYSTEMCTL = """#!/bin/sh
 case "$*" in
 "stop kubelet") touch /run/kubelet.stopped ;;
@@ -84,7 +84,7 @@ def create_network():
 
 
 class Node:
-    """One machine. What it writes to /etc, /var and /root is in its `disk`, under the same path."""
+    """A machine whose writes to /etc, /var and /root are stored at the same paths under `disk`."""
 
     def __init__(self, number, directory, programs):
         self.name = f"node{number}"
@@ -111,7 +111,7 @@ class Node:
             (self.disk / path).write_text(text)
 
     def boot(self):
-        """Starts the node with what its disk has, and waits for containerd."""
+        """Boots the node from its disk and waits for containerd."""
         self.cgroups = create_cgroups(self.name)
         unshare = ["unshare", "-nmpCui", "--propagation", "private", "--kill-child", "--mount-proc"]
         variables = {
@@ -126,8 +126,8 @@ class Node:
         self.process = subprocess.Popen(command, env=ENVIRONMENT | variables)
         self.pid = wait(self.name, lambda: output("pgrep", "-P", str(self.process.pid)).strip(), 30)
 
-        # The kernel may not have removed the device of the last boot yet. The hardware address
-        # stays the same, because the neighbours remember it.
+        # Use a new device name, since the previous one may still exist. Keep the MAC address, which
+        # neighbors have cached.
         self.boot_count += 1
         port = f"{self.name}-{self.boot_count}"
         hardware = "02:00:" + ":".join(f"{int(byte):02x}" for byte in self.address.split("."))
@@ -145,9 +145,9 @@ class Node:
             remove_cgroup(group)
 
     def run(self, script, **options):
-        """Runs shell commands as root in /root, and returns what they print to both outputs.
+        """Runs shell commands as root in /root and returns their combined stdout and stderr.
 
-        `options` are those of `subprocess.run`. Raises `CalledProcessError` if a command fails.
+        `options` are passed to `subprocess.run`. Raises `CalledProcessError` if a command fails.
         """
         command = self._in_cgroups("nsenter", "--target", self.pid, "--all", "sh", "-ec", f"cd\n{script}")
         try:
@@ -159,7 +159,7 @@ class Node:
             raise
 
     def spawn(self, name, command):
-        """Starts a shell command that ends with the node. It prints to /var/log/NAME.log there."""
+        """Starts a background command that logs to /var/log/NAME.log and is killed with the node."""
         self.run(f"setsid --fork {command} < /dev/null >> /var/log/{name}.log 2>&1")
 
     def _in_cgroups(self, *command):
@@ -167,18 +167,18 @@ class Node:
         return ["sh", "-ec", enter + 'exec "$@"', "sh", *command]
 
     def connect(self, timeout_seconds):
-        """A connection to this node's API server, with an administrator's rights."""
+        """Connects to this node's API server as an administrator."""
         context = ssl.create_default_context(cafile=self.disk / "etc/kubernetes/pki/ca.crt")
         context.load_cert_chain(self.disk / "root/admin.pem")
         return http.client.HTTPSConnection(self.address, 6443, context=context, timeout=timeout_seconds)
 
 
 class Cluster:
-    """Control plane nodes, each with a member of etcd.
+    """Control plane nodes, each running an etcd member.
 
-    `kubernetes` is a directory with kubeadm, kubelet, kubectl and the control plane's programs.
-    Debian's containerd, runc and containernetworking-plugins are unpacked in `runtime`. `etcd` is
-    the program for etcd's image. `tools` are further programs for the `PATH` of the nodes.
+    `kubernetes` contains kubeadm, kubelet, kubectl and the control plane binaries. `runtime`
+    contains Debian's unpacked containerd, runc and containernetworking-plugins. `etcd` is the
+    binary for the etcd image, and `tools` are extra binaries for the nodes' `PATH`.
     """
 
     def __init__(self, directory, kubernetes, runtime, etcd, node_count, tools=()):
@@ -230,7 +230,7 @@ class Cluster:
             "etcd": {"local": {"imageTag": self.etcd_version}},
         }
         if len(self.nodes) == 1:
-            # Nobody could take over, and on a busy machine they would exit with a lost lease.
+            # There is no standby, and on a busy machine they would lose their lease and exit.
             alone = {"extraArgs": [{"name": "leader-elect", "value": "false"}]}
             config |= {"controllerManager": alone, "scheduler": alone}
 
@@ -239,7 +239,7 @@ class Cluster:
         return re.search(r"kubeadm join .*?--certificate-key \w+", printed, re.S)[0]
 
     def add_image(self, tag, programs, user="0"):
-        """Puts an image on all nodes. The arguments are those of `write_image`."""
+        """Imports an image on all nodes. See `write_image` for the arguments."""
         path = self.directory / "image.tar"
         write_image(path, tag, programs, user)
         for node in self.nodes:

@@ -1,17 +1,17 @@
-"""What pods need beyond kubeadm's control plane: Services, DNS and volumes.
+"""Adds Services, DNS and volumes to kubeadm's control plane.
 
-This is for a cluster of one node. kube-proxy and CoreDNS run there as processes, so they must be
-among the cluster's `tools`, and Debian's iptables must be unpacked in its `runtime`.
+Supports single-node clusters only. kube-proxy and CoreDNS run as plain processes, so they must be
+in the cluster's `tools`, and Debian's iptables must be unpacked in its `runtime`.
 """
 
 import json
 
 from kube_apiserver import wait
 
-# The address that kubeadm tells the kubelet.
+# The DNS address that kubeadm configures for the kubelet.
 DNS_ADDRESS = "10.96.0.10"
-# The cache is that of kubeadm's CoreDNS: the name of a new pod can be wrong for 30 seconds.
-# The second block stands for the Internet, in which no name exists.
+# As with kubeadm's CoreDNS, a new pod's name can be stale for 30 seconds. The second block returns
+# NXDOMAIN for all external names.
 COREFILE = f"""cluster.local in-addr.arpa ip6.arpa {{
     bind {DNS_ADDRESS}
     errors
@@ -38,7 +38,7 @@ VOLUMES = "/var/volumes"
 
 
 def start_addons(node, volume_count):
-    """Lets pods run on this node. Each of the volumes serves one claim, and is never used again."""
+    """Enables pods on this node. Each volume serves one claim and is never reused."""
     node.run(f"kubectl taint node {node.name} node-role.kubernetes.io/control-plane-")
     _start_proxy(node)
     _start_dns(node)
@@ -55,7 +55,7 @@ def _start_proxy(node):
 def _start_dns(node):
     node.run(f"ip address add {DNS_ADDRESS}/32 dev lo; cat > Corefile", input=COREFILE)
     node.spawn("coredns", "coredns -conf Corefile")
-    # There is no `ndots:5`, as pods have. So NAME.NAMESPACE.svc is first tried as it is.
+    # Unlike pods, the node has no `ndots:5`, so NAME.NAMESPACE.svc is first tried as is.
     node.run("cat > /etc/resolv.conf", input=f"nameserver {DNS_ADDRESS}\nsearch cluster.local\n")
     wait("CoreDNS", lambda: node.run("getent hosts kubernetes.default.svc"))
 

@@ -1,6 +1,6 @@
 #!/bin/sh
-# The first process of a node, in the node's new namespaces. It hides the host's files and kernel
-# settings, and then runs containerd and the kubelet. When it is killed, all of the node stops.
+# The init process of a node, running in the node's namespaces. It hides the host's files and kernel
+# settings, then runs containerd and the kubelet. Killing it stops the whole node.
 #
 # NAME, ADDRESS, GATEWAY  the node's host name and network
 # DISK                    a directory for all that survives a restart of the node
@@ -13,7 +13,7 @@ set -eu
 
 hostname "$NAME"
 
-# Mounted anew in a cgroup namespace, each hierarchy shows only this node's group.
+# When remounted in a cgroup namespace, each hierarchy shows only this node's group.
 mount -t tmpfs tmpfs /sys/fs/cgroup
 for controllers in $HIERARCHIES; do
     directory=/sys/fs/cgroup/${controllers#name=}
@@ -43,7 +43,7 @@ for directory in /proc/sys /sys /; do
     mount -o remount,bind,ro $directory
 done
 
-# The kubelet insists on writing these, which no namespace covers.
+# The kubelet always writes these sysctls, which are not namespaced.
 for setting in vm/overcommit_memory vm/panic_on_oom kernel/panic kernel/panic_on_oops \
     kernel/keys/root_maxkeys kernel/keys/root_maxbytes; do
     cat /proc/sys/$setting > /run/${setting##*/}
@@ -52,7 +52,7 @@ done
 mount --bind /dev/null /dev/kmsg
 mount --make-rshared /
 
-# The parent plugs the cable in.
+# Wait for the parent to attach the network interface.
 until ip link show eth0 > /dev/null 2>&1; do sleep 0.1; done
 ip link set lo up
 ip address add "$ADDRESS/24" dev eth0
@@ -61,7 +61,7 @@ ip route add default via "$GATEWAY"
 
 containerd >> /var/log/containerd.log 2>&1 &
 
-# What kubeadm's unit for the kubelet does.
+# Emulate kubeadm's systemd unit for the kubelet.
 while sleep 1; do
     [ ! -f /run/kubelet.stopped ] || continue
     [ -f /var/lib/kubelet/config.yaml ] && [ -f /var/lib/kubelet/kubeadm-flags.env ] || continue

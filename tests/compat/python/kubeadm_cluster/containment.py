@@ -1,4 +1,4 @@
-"""Runs a test in namespaces of its own, and removes its cgroups when it ends."""
+"""Runs a test in new namespaces and removes its cgroups afterward."""
 
 import os
 import subprocess
@@ -6,12 +6,12 @@ import sys
 import time
 from pathlib import Path
 
-# Set in the contained process: how the names of this run's cgroups begin.
+# Holds this run's cgroup name prefix. Set only in the contained process.
 PREFIX_VARIABLE = "DETCD_CGROUP_PREFIX"
 
 
 def own_cgroups():
-    """The directory of this process's group in each hierarchy of cgroups v1, by controllers."""
+    """This process's cgroup directory in each v1 hierarchy, keyed by controller list."""
     groups = {}
     for line in Path("/proc/self/cgroup").read_text().splitlines():
         _, controllers, path = line.split(":", 2)
@@ -21,14 +21,14 @@ def own_cgroups():
 
 
 def create_cgroups(name):
-    """Creates a child of each current group, whose limits so still hold. Returns the directories."""
+    """Creates a child of each current cgroup, so existing limits still apply. Returns the directories."""
     children = []
     for parent in own_cgroups().values():
         child = parent / (os.environ[PREFIX_VARIABLE] + name)
         child.mkdir()
         children.append(child)
 
-        # A new cpuset is empty, and takes no process.
+        # A new cpuset is empty and cannot accept processes.
         for setting in ["cpuset.cpus", "cpuset.mems"]:
             if (parent / setting).exists():
                 (child / setting).write_text((parent / setting).read_text())
@@ -36,7 +36,7 @@ def create_cgroups(name):
 
 
 def remove_cgroup(top):
-    """Removes a group and those below it. Waits for their killed processes to be gone."""
+    """Removes a cgroup recursively, waiting for its killed processes to exit."""
     deadline = time.monotonic() + 60
     while top.exists():
         try:
@@ -49,9 +49,9 @@ def remove_cgroup(top):
 
 
 def contain(seconds_max):
-    """Starts this program again in new network, mount and PID namespaces, and returns only there.
+    """Re-executes this program in new network, mount and PID namespaces. Returns only in the child.
 
-    The first process waits for at most `seconds_max`, cleans up, and exits with the test's code.
+    The parent waits up to `seconds_max`, cleans up, and exits with the test's status.
     The kernel removes the processes, mounts and network devices together with the namespaces.
     """
     if PREFIX_VARIABLE in os.environ:
@@ -71,7 +71,7 @@ def contain(seconds_max):
 
 
 def clean_up(prefix):
-    """Waits for the end of the input, and then removes the cgroups of a run."""
+    """Waits for EOF on stdin, then removes the run's cgroups."""
     sys.stdin.read()
     for parent in own_cgroups().values():
         for group in parent.glob(prefix + "*"):

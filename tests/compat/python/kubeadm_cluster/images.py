@@ -1,4 +1,4 @@
-"""Builds container images from local programs, because the nodes reach no registry."""
+"""Builds container images from local binaries, since the nodes cannot reach a registry."""
 
 import hashlib
 import io
@@ -21,7 +21,8 @@ def write_image(path, tag, programs, user="0"):
         for name, program in programs.items():
             archive.add(program, f"usr/local/bin/{name}")
 
-        # ldd does not list the loader for conda's Go programs, which need it too. It does for sh.
+        # Include sh because ldd omits the dynamic loader for conda's Go binaries, which need it
+        # too.
         libraries = subprocess.run(["ldd", "/bin/sh", *programs.values()], capture_output=True, text=True).stdout
         for needed, found in set(re.findall(r"^\s+(\S+) => (/\S+)", libraries, re.M)):
             archive.add(found, f"lib/{needed}")

@@ -18,7 +18,7 @@ stop() {
   pid=
 }
 
-# Starts a server, and waits until it is ready or has written UNTIL. Prints the exit code if it ends.
+# Starts a server and waits until it is ready or logs UNTIL. Prints the exit code if it exits.
 serve() {
   stop
   : >log
@@ -38,7 +38,7 @@ member() {
   stop
 }
 
-# Prints "ok" if a server gets as far as its data directory, where it finds a file in its way.
+# Prints "ok" if the server gets as far as opening its data directory, which is blocked by a file.
 reads_settings() {
   cp file.yml ../blocked/ 2>/dev/null
   cd ../blocked

@@ -1,5 +1,5 @@
-# The operator undoes a deletion. Then all members are lost, and are restored from the archive with
-# the writes that came after its base.
+# The operator undoes a deletion. All members are then lost and restored from the archive, including
+# the writes made after its base snapshot.
 ARCHIVE=vault
 PREFIX=key/
 

@@ -1,4 +1,4 @@
-# m1 is lost, and m2 has cut its log at the eighth put. Most keys are only in the log that it replaced.
+# m1 is lost, and m2 truncated its log at the eighth put. Most keys exist only in m2's old log.
 crash_with_m3_lagging
 rm -r m1/var
 on 2 corrupt_put 8

@@ -1,8 +1,7 @@
-# Three machines with the Debian package, for the scenarios beside this file.
+# Emulates three machines with the Debian package for the scenarios in this directory.
 #
-# Machine N is the directory mN, with the address 127.0.0.N. The unit and the data directory are
-# those of packaging/. The test has neither systemd nor a second user, so functions stand in for systemctl
-# and chown.
+# Machine N is the directory mN with the address 127.0.0.N. The unit and data directory come from
+# packaging/. The test has neither systemd nor a second user, so systemctl and chown are stubbed.
 
 set -E -o pipefail
 trap 'echo "failed: $BASH_COMMAND"; tail -n 8 m?/log' ERR
@@ -15,10 +14,10 @@ on() { # on N COMMAND...
   "${@:2}"
 }
 
-# Moves the absolute paths of a text into the machine's directory.
+# Rewrites absolute paths on stdin to point into the machine's directory.
 relocate() { sed -E "s# /(var|etc)/# $PWD/$NAME/\1/#g; s#/usr/bin/##"; }
 
-# Types the commands of a section of a runbook.
+# Runs the commands in a runbook section.
 follow() { # follow 'PAGE: HEADING'
   echo "== $NAME follows $1"
   relocate < "$1" > typed.sh
@@ -48,7 +47,7 @@ end_process() { # end_process SIGNAL
   fi
 }
 
-# What root has restored, the unit's user can't read until it is given to that user.
+# Files restored by root are unreadable to the service user until they are chowned.
 detcdutl() {
   if [ "$1 $2" = "snapshot restore" ]; then touch $NAME/owned-by-root; fi
   command detcdutl "$@"
@@ -59,7 +58,7 @@ chown() {
   rm $NAME/owned-by-root
 }
 
-# These loops end with the process, or at the time limit of the test.
+# These loops fail if the process exits, and are otherwise bounded by the test's timeout.
 await_serving() {
   until detcdctl --endpoints $CLIENT_URL get ready 2> /dev/null; do kill -0 $(< $NAME/pid); sleep 0.1; done
 }
@@ -88,7 +87,7 @@ start_cluster() { # start_cluster SIZE
   for n in $(seq $1); do on $n await_serving; done
 }
 
-# Three members, of which m3 has 5 keys and the others 30. All are down.
+# Leaves three stopped members: m3 with 5 keys and the others with 30.
 crash_with_m3_lagging() {
   start_cluster 3
   on 3 put_keys 1 5

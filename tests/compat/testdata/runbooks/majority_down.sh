@@ -1,4 +1,4 @@
-# Two of three members are down, and the survivor lags. Getting its data out must cost nothing.
+# Two of three members are down and the survivor lags. Salvaging its data must be nondestructive.
 crash_with_m3_lagging
 
 before=$(on 3 fingerprint)

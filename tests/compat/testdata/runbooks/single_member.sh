@@ -1,7 +1,7 @@
 # A single member crashes, and one bit flips in its eleventh put. Only that put may be lost.
 start_cluster 1
 on 1 put_keys 1 30
-# Like the writes of Kubernetes, this one depends on a revision behind the hole.
+# Like a Kubernetes write, this transaction depends on a revision after the corrupt entry.
 printf 'mod("key/20") = "21"\n\nput key/20 updated\n\n\n' | detcdctl txn | expect SUCCESS
 on 1 systemctl kill detcd
 on 1 corrupt_put 11
@@ -14,7 +14,7 @@ on 1 follow 'disaster: Start the restored members'
 on 1 expect_keys 29
 detcdctl get key/20 | expect updated
 
-# Entries that a checkpoint covers are not needed, not even its last one. A defrag writes one.
+# Entries covered by a checkpoint are not needed, including the last. `defrag` forces a checkpoint.
 on 1 put_keys 31 35
 detcdctl defrag
 on 1 put_keys 36 40

@@ -1,4 +1,4 @@
-# Both directories of a member are mount points. Each move keeps the log with its data directory.
+# The data and WAL directories are mount points. Each set-aside copy must stay paired with its WAL.
 for dir in m1/$DATA m1/var/wal; do mkdir -p $dir; mount -t tmpfs volume $dir; done
 MORE_SETTINGS='wal-dir: /var/wal'
 
@@ -9,7 +9,7 @@ for count in 1 2; do
   (detcdutl move-aside --data-dir m1/$DATA --wal-dir m1/var/wal 2>&1 || true) | expect 'is locked'
   on 1 systemctl kill detcd
 
-  # Commands for a copy of the data directory leave the logs of its original alone.
+  # Commands run on a copy of the data directory must not touch the original's WAL.
   cp -a m1/$DATA copy-$count
   (detcdutl move-aside --data-dir copy-$count 2>&1 || true) | expect 'a copy of the log'
   detcdutl set-aside remove --data-dir copy-$count

@@ -1,5 +1,5 @@
 #!/bin/busybox sh
-# The first process of a guest. It starts the network, and then Debian or a shell for the test.
+# The guest's init process. It brings up the network, then starts Debian or a shell for the test.
 set -e
 /bin/busybox --install -s /bin
 mkdir -p /dev /proc /sys /mnt
@@ -7,12 +7,12 @@ mount -t devtmpfs dev /dev
 mount -t proc proc /proc
 
 for module in /modules/*; do
-  # A driver for an instruction that this processor lacks does not load, and is not needed.
+  # Modules that need a missing CPU feature fail to load, but are not required.
   insmod "$module" || true
 done
 ip link set lo up
 ip link set eth0 up
-# The address that qemu's own network gives to a guest.
+# The guest address in qemu's user-mode network.
 ip address add 10.0.2.15/24 dev eth0
 echo "the network is up"
 
