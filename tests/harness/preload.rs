@@ -1,15 +1,15 @@
-//! A library that injects faults into a real member, by replacing functions of the C library.
-//! `harness::faults` builds it, and loads it with `LD_PRELOAD`.
+//! Injects faults into a real member by intercepting libc functions. `harness::faults` builds this
+//! library and loads it with `LD_PRELOAD`.
 //!
 //! | variable | fault |
 //! |---|---|
 //! | `SYNC_MS` | each sync takes this much longer |
-//! | `SYNC_HANGS_WHILE` | syncs hang while this file exists; if it holds a number, for so many ms |
+//! | `SYNC_HANGS_WHILE` | syncs hang while this file exists; it may contain a limit in ms |
 //! | `HANG_PATH` | opening a path that contains this text hangs |
 //! | `CLOCK_AHEAD_S` | the wall clock is ahead by this much |
-//! | `HOSTS` | name lookups are slow or fail, as this file says; see `getaddrinfo` |
-//! | `NO_ENTROPY` | there are no random numbers |
-//! | `NO_IPV6` | there is no IPv6 |
+//! | `HOSTS` | name lookups are slow or fail, as configured in this file; see `getaddrinfo` |
+//! | `NO_ENTROPY` | random numbers are unavailable |
+//! | `NO_IPV6` | IPv6 is unavailable |
 
 use std::ffi::{CStr, CString, c_char, c_int, c_long, c_void};
 
@@ -28,16 +28,16 @@ unsafe extern "C" {
     fn usleep(microseconds: u32) -> c_int;
 }
 
-/// The function of this name in the libraries after this one.
+/// Looks up the next definition of `name` in the library search order.
 fn next(name: &CStr) -> *mut c_void {
     const RTLD_NEXT: usize = usize::MAX;
-    // SAFETY: the name ends with a zero.
+    // SAFETY: `name` is NUL-terminated.
     unsafe { dlsym(RTLD_NEXT as *mut c_void, name.as_ptr()) }
 }
 
 /// The number in an environment variable, or 0 if it is not set.
 fn setting(name: &CStr) -> i32 {
-    // SAFETY: the text of a variable ends with a zero, and no member changes its environment.
+    // SAFETY: the value is NUL-terminated, and members never modify their environment.
     unsafe {
         let text = getenv(name.as_ptr());
         if text.is_null() { 0 } else { atoi(text) }
@@ -55,7 +55,7 @@ pub extern "C" fn fdatasync(file: c_int) -> c_int {
     }
 
     let pause = setting(c"SYNC_MS").unsigned_abs() * 1000;
-    // SAFETY: this is the type of the C library's function.
+    // SAFETY: the signature matches libc's.
     unsafe {
         usleep(pause);
         let sync: extern "C" fn(c_int) -> c_int = std::mem::transmute(next(c"fdatasync"));
@@ -64,11 +64,11 @@ pub extern "C" fn fdatasync(file: c_int) -> c_int {
 }
 
 /// # Safety
-/// `time` points to a place for the time.
+/// `time` must be valid for writes.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn clock_gettime(clock: c_int, time: *mut Timespec) -> c_int {
     const REALTIME: c_int = 0;
-    // SAFETY: this is the type of the C library's function, and the caller vouches for the place.
+    // SAFETY: the signature matches libc's, and the caller guarantees that `time` is valid.
     unsafe {
         let read: extern "C" fn(c_int, *mut Timespec) -> c_int =
             std::mem::transmute(next(c"clock_gettime"));
@@ -84,7 +84,7 @@ pub unsafe extern "C" fn clock_gettime(clock: c_int, time: *mut Timespec) -> c_i
 pub extern "C" fn socket(family: c_int, kind: c_int, protocol: c_int) -> c_int {
     const AF_INET6: c_int = 10;
     const EAFNOSUPPORT: c_int = 97;
-    // SAFETY: this is the type of the C library's function, and each thread has its own error.
+    // SAFETY: the signature matches libc's, and `errno` is thread-local.
     unsafe {
         if family == AF_INET6 && setting(c"NO_IPV6") != 0 {
             *__errno_location() = EAFNOSUPPORT;
@@ -111,11 +111,11 @@ type LookUp = unsafe extern "C" fn(
     *mut *mut AddrInfo,
 ) -> c_int;
 
-/// Takes names that end in `.test` from the file `HOSTS`. Each of its lines has a name, the
-/// milliseconds that its lookup takes, and its addresses. Without any, the name server fails.
+/// Resolves `.test` names from the `HOSTS` file. Each line has a name, a lookup delay in
+/// milliseconds and a list of addresses. An empty list simulates a name server failure.
 ///
 /// # Safety
-/// As for the C library's function.
+/// Same requirements as libc's `getaddrinfo`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn getaddrinfo(
     host: *const c_char,
@@ -125,8 +125,8 @@ pub unsafe extern "C" fn getaddrinfo(
 ) -> c_int {
     const NO_NAME: c_int = -2;
     const TRY_AGAIN: c_int = -3;
-    // SAFETY: this is the type of the C library's function, and the caller vouches for the
-    // pointers. The library frees a list entry by entry, so lists can be joined.
+    // SAFETY: the signature matches libc's, and the caller guarantees that the pointers are valid.
+    // libc frees a list entry by entry, so lists can be concatenated.
     unsafe {
         let look_up: LookUp = std::mem::transmute(next(c"getaddrinfo"));
         let name = if host.is_null() { "".into() } else { CStr::from_ptr(host).to_string_lossy() };
@@ -156,10 +156,10 @@ pub unsafe extern "C" fn getaddrinfo(
 /// Never returns for a path that contains `HANG_PATH`, and prints `hangs: PATH` to stderr.
 ///
 /// # Safety
-/// `path` ends with a zero.
+/// `path` must be NUL-terminated.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn open64(path: *const c_char, flags: c_int, mode: c_int) -> c_int {
-    // SAFETY: this is the type of the C library's function, and all texts end with a zero.
+    // SAFETY: the signature matches libc's, and all strings are NUL-terminated.
     unsafe {
         let part = getenv(c"HANG_PATH".as_ptr());
         if !part.is_null() && !strstr(path, part).is_null() {
@@ -179,7 +179,7 @@ pub extern "C" fn getrandom(bytes: *mut c_void, length: usize, flags: u32) -> is
     if setting(c"NO_ENTROPY") != 0 && length > 0 && flags == 0 {
         return 0;
     }
-    // SAFETY: this is the type of the C library's function.
+    // SAFETY: the signature matches libc's.
     let get: extern "C" fn(*mut c_void, usize, u32) -> isize =
         unsafe { std::mem::transmute(next(c"getrandom")) };
     get(bytes, length, flags)

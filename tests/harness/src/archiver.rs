@@ -10,16 +10,19 @@ use std::time::Duration;
 /// Generous, because the machine may be busy, and some steps are due only after a minute.
 const TIMEOUT: Duration = Duration::from_secs(240);
 
-/// The process of an archiver. Dropping this value kills it.
+/// An archiver process, killed on drop.
 pub struct Archiver {
-    /// Where it serves `/health` and `/metrics`, as `HOST:PORT`.
+    /// The `HOST:PORT` that serves `/health` and `/metrics`.
     pub address: String,
     child: Child,
     log_dir: PathBuf,
 }
 
 impl Archiver {
-    /// Starts it without waiting. `detcdctl` is a command that has only global options so far.
+    /// Spawns an archiver without waiting for it. `detcdctl` must have only global options set.
+    ///
+    /// # Errors
+    /// Fails if no port is free, or if the log file or the process cannot be created.
     pub fn spawn(mut detcdctl: Command, target: &str, flags: &[&str]) -> io::Result<Archiver> {
         let address = format!("127.0.0.1:{}", free_ports(1)?[0]);
         let log_dir = scratch_dir("archiver")?;
@@ -33,17 +36,20 @@ impl Archiver {
         Ok(Archiver { address, child, log_dir })
     }
 
-    /// The id of its process.
+    /// Returns the process ID.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// All that it has logged.
+    /// Returns the log output so far.
     pub fn log(&self) -> String {
         fs::read_to_string(self.log_dir.join("log")).expect("the log was created at the start")
     }
 
-    /// The value of the metric `detcd_archive_SUFFIX`.
+    /// Returns the value of the `detcd_archive_SUFFIX` metric.
+    ///
+    /// # Errors
+    /// Fails if the HTTP request fails or the metric is missing.
     pub fn metric(&self, suffix: &str) -> io::Result<f64> {
         let page = http::Request::get(&self.address, "/metrics").send()?.body;
         let name = format!("detcd_archive_{suffix} ");
@@ -52,24 +58,36 @@ impl Archiver {
     }
 
     /// Waits until a metric is at least `minimum`.
+    ///
+    /// # Errors
+    /// Fails on timeout.
     pub fn wait_for_metric(&self, suffix: &str, minimum: f64) -> io::Result<()> {
         self.wait_until(&format!("{suffix} >= {minimum}"), || {
             self.metric(suffix).is_ok_and(|value| value >= minimum)
         })
     }
 
-    /// Waits until the archive has this revision, and a base.
+    /// Waits until the archive contains `revision` and a base snapshot.
+    ///
+    /// # Errors
+    /// Fails on timeout.
     pub fn wait_for_revision(&self, revision: i64) -> io::Result<()> {
         self.wait_for_metric("revision", revision as f64)?;
         self.wait_for_metric("base_timestamp_seconds", 1.0)
     }
 
-    /// Waits until its log contains `text`.
+    /// Waits until the log contains `text`.
+    ///
+    /// # Errors
+    /// Fails on timeout.
     pub fn wait_for_log(&self, text: &str) -> io::Result<()> {
         self.wait_until(text, || self.log().contains(text))
     }
 
-    /// Waits until it ends. Fails unless it has this exit code, and has logged `text`.
+    /// Waits for the archiver to exit.
+    ///
+    /// # Errors
+    /// Fails unless it exits in time with `code` and has logged `text`.
     pub fn expect_exit(mut self, code: i32, text: &str) -> io::Result<()> {
         let status = wait_or_kill(&mut self.child, TIMEOUT)?;
         if status.code() != Some(code) || !self.log().contains(text) {
@@ -78,7 +96,10 @@ impl Archiver {
         Ok(())
     }
 
-    /// Stops it as systemd would, which lets it store the last writes.
+    /// Sends SIGTERM, as systemd would, so that the archiver flushes its last writes.
+    ///
+    /// # Errors
+    /// Fails if the archiver does not shut down cleanly.
     pub fn stop(self) -> io::Result<()> {
         signal(self.pid(), "-TERM");
         self.expect_exit(0, "stopped at revision")
@@ -95,7 +116,7 @@ impl Archiver {
 
 impl Drop for Archiver {
     fn drop(&mut self) {
-        // The process may have ended by itself; then both calls change nothing.
+        // Both calls are no-ops if the process has already exited.
         drop(self.child.kill());
         drop(self.child.wait());
         drop(fs::remove_dir_all(&self.log_dir));

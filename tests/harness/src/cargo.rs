@@ -1,4 +1,4 @@
-//! Runs cargo from inside a test, for the binaries of other packages.
+//! Runs cargo from a test to build other packages' binaries.
 
 use std::collections::BTreeMap;
 use std::env;
@@ -8,7 +8,7 @@ use std::sync::Mutex;
 
 /// The path of `detcd`, `detcdctl` or `detcdutl`, built with the profile of the running test.
 ///
-/// Cargo builds only the binaries of a test's own package, so the first call builds this one.
+/// Cargo only builds the binaries of the test's own package, so the first call builds `name`.
 ///
 /// # Panics
 /// If the build fails.
@@ -30,7 +30,7 @@ fn build(name: &str) -> String {
 
     let mut command = cargo();
     command.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."));
-    // With a test among its targets, the build has the features of `cargo test` and reuses it.
+    // Including a test target selects the same features as `cargo test`, so its build is reused.
     command.args(["build", "--quiet", "--bin", name, "--test", "ctl", "--profile"]).arg(profile);
     command.arg("--target-dir").arg(target_dir);
     assert!(command.status().is_ok_and(|status| status.success()), "cannot build {name}");
@@ -38,8 +38,8 @@ fn build(name: &str) -> String {
     profile_dir.join(name).display().to_string()
 }
 
-/// A command for cargo, without the variables that the outer cargo has set for this test. Build
-/// scripts watch some of them, so the inner cargo would rebuild most dependencies.
+/// Returns a cargo command without the variables that the outer cargo set for this test. Build
+/// scripts track some of them, so keeping them would rebuild most dependencies.
 pub(crate) fn cargo() -> Command {
     let mut command = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     for (name, _) in env::vars_os() {

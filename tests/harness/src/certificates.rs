@@ -1,4 +1,4 @@
-//! Certificates for members on loopback and for their clients.
+//! TLS certificates for test members and clients.
 
 use crate::{Cluster, scratch_dir};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
@@ -9,7 +9,7 @@ use std::{fs, io};
 
 /// A CA, and one certificate that members and clients share. Its common name is `root`.
 ///
-/// Invariant: when this value is dropped, the files are removed.
+/// The files are removed on drop.
 pub struct Certificates {
     dir: PathBuf,
 }
@@ -21,22 +21,34 @@ impl Drop for Certificates {
 }
 
 impl Certificates {
-    /// Writes new ones into a directory of their own.
+    /// Generates certificates in a new scratch directory.
+    ///
+    /// # Errors
+    /// Fails if the certificates cannot be generated or written.
     pub fn new() -> Result<Certificates, Box<dyn Error>> {
         Certificates::valid_for(None)
     }
 
-    /// Like `new`, with a certificate that expires after this time.
+    /// Like `new`, but the certificate expires after `time`.
+    ///
+    /// # Errors
+    /// Same as `new`.
     pub fn valid_for(time: Option<Duration>) -> Result<Certificates, Box<dyn Error>> {
         Certificates::make(&["localhost", "127.0.0.1"], time)
     }
 
     /// Like `new`, with a certificate for these host names and addresses.
+    ///
+    /// # Errors
+    /// Same as `new`.
     pub fn for_hosts(hosts: &[&str]) -> Result<Certificates, Box<dyn Error>> {
         Certificates::make(hosts, None)
     }
 
     /// Like `for_hosts`, with a certificate that expires now.
+    ///
+    /// # Errors
+    /// Same as `new`.
     pub fn expired_for_hosts(hosts: &[&str]) -> Result<Certificates, Box<dyn Error>> {
         Certificates::make(hosts, Some(Duration::ZERO))
     }
@@ -64,22 +76,22 @@ impl Certificates {
         Ok(certificates)
     }
 
-    /// The CA file.
+    /// The path to the CA certificate.
     pub fn ca(&self) -> String {
         self.file("ca.crt")
     }
 
-    /// The file of the certificate.
+    /// The path to the certificate.
     pub fn certificate(&self) -> String {
         self.file("root.crt")
     }
 
-    /// The file of the certificate's key.
+    /// The path to the private key.
     pub fn key(&self) -> String {
         self.file("root.key")
     }
 
-    /// The flags with which members show and check these on their peer ports.
+    /// The flags that configure peer TLS with these certificates.
     pub fn peer_flags(&self) -> [String; 3] {
         [
             format!("--peer-cert-file={}", self.certificate()),
@@ -94,17 +106,23 @@ impl Certificates {
 
     /// Starts members with TLS on all ports. Peers must always present a certificate, and clients
     /// must if `client_auth` is set.
+    ///
+    /// # Errors
+    /// Same as `Cluster::start`.
     pub fn start(&self, binary: &Path, count: usize, client_auth: bool) -> io::Result<Cluster> {
         self.prepare(binary, count, client_auth)?.start_all()
     }
 
-    /// Like `start`, but starts nothing.
+    /// Like `start`, but does not start the members.
+    ///
+    /// # Errors
+    /// Same as `Cluster::prepare`.
     pub fn prepare(&self, binary: &Path, count: usize, client_auth: bool) -> io::Result<Cluster> {
         let mut flags = vec!["--peer-client-cert-auth=true".to_string()];
         for port in ["", "peer-"] {
             flags.push(format!("--{port}cert-file={}", self.certificate()));
             flags.push(format!("--{port}key-file={}", self.key()));
-            // With this file, a port asks each client for a certificate.
+            // Setting a trusted CA makes the port request client certificates.
             if client_auth || port == "peer-" {
                 flags.push(format!("--{port}trusted-ca-file={}", self.ca()));
             }

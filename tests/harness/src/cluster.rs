@@ -1,4 +1,4 @@
-//! Starts members of a cluster as real processes on loopback, and ends each of them by its id.
+//! Runs cluster members as real processes on loopback and kills them by PID.
 //!
 //! The binary may be detcd or etcd: both are started with the same flags.
 
@@ -13,33 +13,33 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-/// A member writes this into its log when it can serve clients.
+/// The log message that signals readiness.
 const READY: &str = "ready to serve client requests";
-/// How long a member may take until then.
+/// The timeout for a member to become ready.
 const READY_MAX: Duration = Duration::from_secs(30);
 /// How long to wait for a member to write its queued log lines, before the log is read.
 const LOG_MAX: Duration = Duration::from_secs(1);
 
 /// One member: its name, addresses and directory, and its process while it runs.
 pub struct Member {
-    /// Its `--name`.
+    /// The value of `--name`.
     pub name: String,
-    /// Its data directory.
+    /// The data directory.
     pub dir: PathBuf,
-    /// Where clients reach it.
+    /// The advertised client URL.
     pub client_url: String,
-    /// Where the other members reach it.
+    /// The advertised peer URL.
     pub peer_url: String,
-    /// A command that starts the binary in another environment; it comes before the binary's name.
+    /// A wrapper command, prepended to the command line to run the binary in another environment.
     pub launcher: Vec<String>,
-    /// The members of the cluster that it joins, in the form of `--initial-cluster`. None for an
-    /// initial member.
+    /// The `--initial-cluster` value used to join an existing cluster. `None` for an initial
+    /// member.
     joins: Option<String>,
     child: Option<Child>,
 }
 
 impl Member {
-    /// The member with this index, on two free ports and with a directory below `cluster_dir`.
+    /// Allocates two free ports and a directory under `cluster_dir` for member `index`.
     fn new(index: usize, cluster_dir: &Path) -> io::Result<Member> {
         let name = format!("m{index}");
         let ports = free_ports(2)?;
@@ -55,15 +55,15 @@ impl Member {
     }
 }
 
-/// A cluster of processes of one binary, in a directory of its own.
+/// A cluster of member processes with its own scratch directory.
 ///
-/// Invariant: when this value is dropped, its processes end and its directory is removed.
+/// Dropping it kills the processes and removes the directory.
 pub struct Cluster {
-    /// In the order in which they were added.
+    /// The members, in the order they were added.
     pub members: Vec<Member>,
     binary: PathBuf,
     dir: PathBuf,
-    /// Flags that all members get, after the usual ones.
+    /// Extra flags appended to every member's command line.
     extra: Vec<String>,
     /// One for each initial member after `start_apart`. Otherwise empty.
     delayed_ports: Vec<DelayedPort>,
@@ -79,12 +79,18 @@ struct DelayedPort {
 }
 
 impl Cluster {
-    /// Starts `count` members with fresh data and waits until all of them serve.
+    /// Starts `count` members with fresh data and waits until all are ready.
+    ///
+    /// # Errors
+    /// Fails if `prepare` fails, or if a member cannot be spawned or does not become ready.
     pub fn start(binary: &Path, count: usize, extra: &[&str]) -> io::Result<Cluster> {
         Cluster::prepare(binary, count, extra)?.start_all()
     }
 
-    /// Like `start`, with this round trip between the members.
+    /// Like `start`, but adds a round-trip delay between members.
+    ///
+    /// # Errors
+    /// Fails like `start`, or if a forwarder cannot be started.
     pub fn start_apart(
         binary: &Path,
         count: usize,
@@ -100,7 +106,7 @@ impl Cluster {
         cluster.start_all()
     }
 
-    /// Cuts or mends the way to the peer port of a member, in a cluster from `start_apart`.
+    /// Blocks or unblocks a member's peer port. Requires a cluster created by `start_apart`.
     pub fn set_peer_port_cut(&self, index: usize, is_cut: bool) {
         self.delayed_ports[index].forwarder.set_cut(is_cut);
     }
@@ -116,7 +122,10 @@ impl Cluster {
         Ok(self)
     }
 
-    /// Chooses names, ports and directories, but starts nothing.
+    /// Allocates names, ports and directories without starting any member.
+    ///
+    /// # Errors
+    /// Fails if the scratch directory cannot be created or too few ports are free.
     pub fn prepare(binary: &Path, count: usize, extra: &[&str]) -> io::Result<Cluster> {
         let mut cluster = Cluster {
             members: Vec::new(),
@@ -132,9 +141,12 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Starts a cluster with the names and addresses of another one, which must have ended.
+    /// Starts a cluster with the names and addresses of another one, which must be stopped.
     ///
-    /// Ids are computed from names and addresses, so both clusters have the same ids.
+    /// IDs are derived from names and addresses, so both clusters have the same IDs.
+    ///
+    /// # Errors
+    /// Same as `start`.
     pub fn start_like(binary: &Path, other: &[(String, String)]) -> io::Result<Cluster> {
         let mut cluster = Cluster::prepare(binary, other.len(), &[])?;
         for (member, (client_url, peer_url)) in cluster.members.iter_mut().zip(other) {
@@ -145,26 +157,38 @@ impl Cluster {
     }
 
     /// Prepares one more member, but does not start it. Returns its index.
+    ///
+    /// # Errors
+    /// Fails if too few ports are free.
     pub fn add(&mut self) -> io::Result<usize> {
         let index = self.members.len();
         self.members.push(Member::new(index, &self.dir)?);
         Ok(index)
     }
 
-    /// Starts a member that joins the cluster of `others`, and waits until it serves.
+    /// Starts a member that joins the cluster of `others`, and waits until it is ready.
+    ///
+    /// # Errors
+    /// Fails if the member cannot be spawned or does not become ready.
     pub fn join(&mut self, index: usize, others: &[usize]) -> io::Result<()> {
         self.begin_join(index, others)?;
         self.wait_ready(index, READY_MAX)
     }
 
     /// Starts a member that joins the cluster of `others`.
+    ///
+    /// # Errors
+    /// Same as `spawn`.
     pub fn begin_join(&mut self, index: usize, others: &[usize]) -> io::Result<()> {
         let all = others.iter().chain([&index]).map(|other| &self.members[*other]);
         self.members[index].joins = Some(initial_cluster(all));
         self.spawn(index)
     }
 
-    /// Removes all data of a member that is not running.
+    /// Deletes a stopped member's data directory.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be removed.
     pub fn wipe(&self, index: usize) -> io::Result<()> {
         assert!(!self.is_running(index), "member {index} runs");
         fs::remove_dir_all(&self.members[index].dir)
@@ -216,17 +240,23 @@ impl Cluster {
         flags
     }
 
-    /// Starts another binary from now on. Members that run go on with theirs.
+    /// Sets the binary for future starts. Running members are unaffected.
     pub fn set_binary(&mut self, binary: &Path) {
         self.binary = binary.to_path_buf();
     }
 
-    /// Starts one member with the data in its directory, and with a new log file.
+    /// Starts a member with its existing data directory and a new log file.
+    ///
+    /// # Errors
+    /// Fails if the log file cannot be created or the process cannot be spawned.
     pub fn spawn(&mut self, index: usize) -> io::Result<()> {
         self.spawn_with(index, &[])
     }
 
-    /// Like `spawn`, with more flags for this start.
+    /// Like `spawn`, with extra flags for this start only.
+    ///
+    /// # Errors
+    /// Same as `spawn`.
     pub fn spawn_with(&mut self, index: usize, more: &[&str]) -> io::Result<()> {
         assert!(self.members[index].child.is_none(), "member {index} runs already");
         let log = File::create(self.log_path(index))?;
@@ -250,8 +280,11 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until the member can serve clients. If its process ends first, the error contains its
-    /// log.
+    /// Waits until the member is ready to serve clients.
+    ///
+    /// # Errors
+    /// Fails with the tail of the log if the member exits or `limit` elapses first. Also fails if
+    /// the log or the process status cannot be read.
     pub fn wait_ready(&mut self, index: usize, limit: Duration) -> io::Result<()> {
         let begin = Instant::now();
         loop {
@@ -273,7 +306,7 @@ impl Cluster {
     /// Waits until the member's log contains `text`.
     ///
     /// # Panics
-    /// After the timeout, with the log.
+    /// Panics on timeout, printing the log.
     pub async fn wait_for_log(&self, index: usize, text: &str, wait: impl Into<Wait>) {
         let outcome = retry_async(wait, async || {
             let log = self.log(index).expect("a member that was started has a log");
@@ -285,7 +318,10 @@ impl Cluster {
         }
     }
 
-    /// Waits until the member's process ends by itself. Returns `None` if it outlasts `limit`.
+    /// Waits for the member to exit. Returns `None` if it is still running after `limit`.
+    ///
+    /// # Errors
+    /// Fails if the process status cannot be read.
     pub fn wait_exit(&mut self, index: usize, limit: Duration) -> io::Result<Option<ExitStatus>> {
         let child = self.members[index].child.as_mut().expect("a member that was started");
         let status = wait_for_exit(child, limit)?;
@@ -295,7 +331,10 @@ impl Cluster {
         Ok(status)
     }
 
-    /// Finds a member whose process has ended by itself.
+    /// Returns the index of a member that has exited on its own, if any.
+    ///
+    /// # Errors
+    /// Fails if a process status cannot be read.
     pub fn find_ended(&mut self) -> io::Result<Option<usize>> {
         for (index, member) in self.members.iter_mut().enumerate() {
             if let Some(child) = &mut member.child
@@ -308,7 +347,10 @@ impl Cluster {
         Ok(None)
     }
 
-    /// Kills one member at once, like kill -9. Its data stays.
+    /// Kills a member with SIGKILL, keeping its data.
+    ///
+    /// # Errors
+    /// Fails if the process cannot be killed or reaped.
     pub fn kill(&mut self, index: usize) -> io::Result<()> {
         if let Some(mut child) = self.members[index].child.take() {
             child.kill()?;
@@ -317,17 +359,26 @@ impl Cluster {
         Ok(())
     }
 
-    /// Asks one member to end (SIGTERM) and does not wait for it.
+    /// Sends SIGTERM to a member without waiting for it to exit.
+    ///
+    /// # Errors
+    /// Same as `signal`.
     pub fn terminate(&self, index: usize) -> io::Result<()> {
         self.signal(index, "-TERM")
     }
 
-    /// Suspends one member (SIGSTOP). As with a lost machine, calls hang and are not refused.
+    /// Suspends a member with SIGSTOP. As with a dead machine, requests hang instead of failing.
+    ///
+    /// # Errors
+    /// Same as `signal`.
     pub fn freeze(&self, index: usize) -> io::Result<()> {
         self.signal(index, "-STOP")
     }
 
     /// Sends a signal, such as `-HUP`, to one member.
+    ///
+    /// # Errors
+    /// Fails if `kill` cannot be run. Its exit status is ignored.
     pub fn signal(&self, index: usize, signal: &str) -> io::Result<()> {
         let child = self.members[index].child.as_ref().expect("a member that was started");
         Command::new("kill").args([signal, &child.id().to_string()]).status()?;
@@ -339,7 +390,10 @@ impl Cluster {
         self.members[index].child.is_some()
     }
 
-    /// The output of the member since its last start, with all that it has logged before this call.
+    /// Returns the member's output since its last start, after waiting for queued log lines.
+    ///
+    /// # Errors
+    /// Fails if the log file cannot be read.
     pub fn log(&self, index: usize) -> io::Result<String> {
         if let Some(child) = &self.members[index].child {
             wait_for_log_writer(child.id());
@@ -365,8 +419,8 @@ fn last_lines(text: &str, count: usize) -> String {
     lines[lines.len().saturating_sub(count)..].join("\n")
 }
 
-/// detcd writes its log in the background, so a client can get a response before the line about it
-/// is in the file. Waits until the writer is idle, for at most `LOG_MAX`.
+/// Waits up to `LOG_MAX` for the log writer to become idle. detcd logs asynchronously, so a
+/// response can arrive before the corresponding line is in the file.
 fn wait_for_log_writer(pid: u32) {
     let deadline = Instant::now() + LOG_MAX;
     while is_logging(pid) && Instant::now() < deadline {
@@ -374,7 +428,7 @@ fn wait_for_log_writer(pid: u32) {
     }
 }
 
-/// Whether a log writer, which is a thread named `lines`, is running (R) or waits for the disk (D).
+/// Whether a log writer thread (named `lines`) is running (R) or waiting for the disk (D).
 fn is_logging(pid: u32) -> bool {
     let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     let mut states = threads.flat_map(|thread| fs::read_to_string(thread.path().join("stat")));
@@ -385,7 +439,7 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         for member in &mut self.members {
             if let Some(mut child) = member.child.take() {
-                // The process may have ended by itself; then both calls change nothing.
+                // Both calls are no-ops if the process has already exited.
                 drop(child.kill());
                 drop(child.wait());
             }

@@ -1,4 +1,4 @@
-//! Runs programs to their end, and collects their output as text.
+//! Runs programs to completion and captures their output as text.
 
 use crate::binary;
 use std::io::{self, Write};
@@ -9,38 +9,41 @@ use std::{fmt, thread};
 
 const EXIT_POLL_PAUSE: Duration = Duration::from_millis(5);
 
-/// A command for `detcdctl` that talks to `endpoints`, a list of URLs with commas between them.
+/// Returns a `detcdctl` command for `endpoints`, a comma-separated list of URLs.
 pub fn detcdctl(endpoints: &str) -> Command {
     let mut command = Command::new(binary("detcdctl"));
     command.args(["--endpoints", endpoints]);
     command
 }
 
-/// A command for `detcdutl`.
+/// Returns a `detcdutl` command.
 pub fn detcdutl() -> Command {
     Command::new(binary("detcdutl"))
 }
 
-/// Panics unless this server is a real etcd. A test calls it before it records expected responses,
-/// because ours would always agree with themselves.
+/// Panics unless `server` is etcd. Call this before recording expected responses, since comparing
+/// detcd with its own recording would prove nothing.
 pub fn assert_is_etcd(server: &Path) {
     let version = Command::new(server).arg("--version").run_ok();
     assert!(!version.contains("detcd"), "only etcd may be recorded: name it in DETCD_PROGRAM");
 }
 
-/// How a program ended, and what it printed. Bytes that are not UTF-8 become U+FFFD.
+/// A program's exit status and output. Invalid UTF-8 is replaced with U+FFFD.
 #[derive(Debug)]
 pub struct Output {
-    /// Its exit code, or the signal that killed it.
+    /// The exit code or terminating signal.
     pub status: ExitStatus,
-    /// Its standard output.
+    /// The standard output.
     pub stdout: String,
-    /// Its error output.
+    /// The standard error.
     pub stderr: String,
 }
 
 impl Output {
-    /// Returns the standard output if the program succeeded, or else an error with all output.
+    /// Returns stdout if the program succeeded.
+    ///
+    /// # Errors
+    /// Returns an error containing all output if the program failed.
     pub fn into_result(self) -> io::Result<String> {
         if !self.status.success() {
             return Err(io::Error::other(self.to_string()));
@@ -48,7 +51,7 @@ impl Output {
         Ok(self.stdout)
     }
 
-    /// The standard output, followed by the error output.
+    /// Returns stdout followed by stderr.
     pub fn combined(&self) -> String {
         format!("{}{}", self.stdout, self.stderr)
     }
@@ -70,22 +73,28 @@ impl fmt::Display for Output {
     }
 }
 
-/// Ways to run a [`Command`]. Each blocks the thread until the program ends.
+/// Extension methods that run a [`Command`] and block until it exits.
 pub trait Run {
     /// Runs a program that may fail. Panics if it can't be started.
     fn run(&mut self) -> Output;
 
-    /// Like `run`, with a standard input. The input must fit into a pipe (64 KiB), unless the
-    /// program reads it before it prints much.
+    /// Like `run`, but writes `input` to stdin. The input must fit in the pipe buffer (64 KiB),
+    /// unless the program reads it before producing much output.
     fn run_with_input(&mut self, input: &str) -> Output;
 
     /// Runs a program and returns its standard output. Panics unless it succeeds.
     fn run_ok(&mut self) -> String;
 
     /// Like `run`, but returns an error instead of panicking.
+    ///
+    /// # Errors
+    /// Fails if the program cannot be started.
     fn try_run(&mut self) -> io::Result<Output>;
 
     /// Like `run_ok`, but returns an error instead of panicking.
+    ///
+    /// # Errors
+    /// Fails if the program cannot be started or exits unsuccessfully.
     fn try_run_ok(&mut self) -> io::Result<String>;
 
     /// Whether the program can be started and succeeds.
@@ -103,7 +112,7 @@ impl Run for Command {
         self.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = self.spawn().expect("the program starts");
 
-        // The write may fail, because a program that reads no input may already have ended.
+        // The write may fail if the program has exited without reading its input.
         let mut stdin = child.stdin.take().expect("it is piped");
         drop(stdin.write_all(input.as_bytes()));
         drop(stdin);
@@ -138,7 +147,10 @@ pub fn signal(pid: u32, name: &str) {
     Command::new("kill").args([name, &pid.to_string()]).run_ok();
 }
 
-/// Waits until the child ends, and kills it if that takes longer than `timeout`.
+/// Waits for the child to exit, killing it after `timeout`.
+///
+/// # Errors
+/// Fails if the child cannot be waited for or killed. A timeout is not an error.
 pub fn wait_or_kill(child: &mut Child, timeout: Duration) -> io::Result<ExitStatus> {
     if let Some(status) = wait_for_exit(child, timeout)? {
         return Ok(status);
@@ -147,7 +159,7 @@ pub fn wait_or_kill(child: &mut Child, timeout: Duration) -> io::Result<ExitStat
     child.wait()
 }
 
-/// Waits until the child ends. Returns `None` if it still runs after `timeout`.
+/// Waits for the child to exit. Returns `None` if it is still running after `timeout`.
 pub(crate) fn wait_for_exit(
     child: &mut Child,
     timeout: Duration,

@@ -1,32 +1,32 @@
 //! Chooses `--connection-threads` for the members of a test.
 //!
-//! By default, a member serves its clients from the main thread on up to two cores, and from
-//! several threads on more. So each machine would test only one of the two. Instead, the members of
-//! a cluster take turns. The name of the test decides for the first member, so that tests with one
-//! member cover both too, and a test runs in the same way each time.
+//! By default, a member serves clients from the main thread on machines with up to two cores and
+//! from several threads otherwise, so a given machine would test only one mode. To cover both,
+//! cluster members alternate between them. The first member's mode is derived from the test name,
+//! which is reproducible and spreads single-member tests across both modes.
 
 use std::process::Command;
 use std::{env, thread};
 
-/// Unlike the flag, the variable does not keep etcd from starting. A test's own flag overrides it.
+/// etcd rejects the flag but tolerates the variable. A flag passed by the test takes precedence.
 const VARIABLE: &str = "ETCD_CONNECTION_THREADS";
 const THREAD_COUNTS: [usize; 2] = [0, 2];
 
-/// The choice for the members of one cluster.
+/// Assigns thread counts to the members of one cluster.
 pub(crate) struct ConnectionThreads {
-    /// Where the first member begins in `THREAD_COUNTS`, modulo its length.
+    /// The first member's index into `THREAD_COUNTS`, modulo its length.
     offset: usize,
 }
 
 impl ConnectionThreads {
-    /// The choice for the calling test. None if the environment has chosen, and in optimised
-    /// builds, because benchmarks must measure the server's default.
+    /// Returns the assignment for the calling test, or `None` if the variable is already set or
+    /// this is an optimized build, since benchmarks must measure the server's default.
     pub(crate) fn for_this_test() -> Option<ConnectionThreads> {
         if env::var_os(VARIABLE).is_some() || !cfg!(debug_assertions) {
             return None;
         }
 
-        // Rust's test runner names each thread after its test. That of `tests/compat` does not.
+        // libtest names each thread after its test, but the `tests/compat` runner does not.
         let thread = thread::current();
         let test = thread.name().unwrap_or("main");
         Some(ConnectionThreads { offset: test.bytes().map(usize::from).sum() })

@@ -1,14 +1,17 @@
-//! Gives real members a slow disk or a wrong clock.
+//! Injects faults such as slow disks and clock skew into real members.
 
 use crate::Run;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{fs, io};
 
-/// The library that is loaded into a member; see its source.
+/// The source of the `LD_PRELOAD` library, which documents the available faults.
 const SOURCE: &str = include_str!("../preload.rs");
 
-/// Builds the library in a directory, with the compiler that has built this test.
+/// Builds the library in `dir` with `rustc`.
+///
+/// # Errors
+/// Fails if the source cannot be written or compiled.
 pub fn library(dir: &Path) -> io::Result<PathBuf> {
     let source = dir.join("preload.rs");
     let library = dir.join("preload.so");

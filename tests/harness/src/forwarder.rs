@@ -1,5 +1,5 @@
-//! A TCP forwarder that delays both directions, as distance does. It limits no bandwidth, and
-//! can be cut.
+//! A TCP proxy that adds latency in both directions and can simulate a partition. It does not limit
+//! bandwidth.
 
 #![expect(clippy::disallowed_methods, reason = "no simulation uses these threads")]
 
@@ -10,11 +10,11 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// The most bytes of one read, and the most reads that are on their way in one direction.
+/// The maximum size of a read, and the maximum number of reads in flight per direction.
 const READ_BYTES: usize = 256 << 10;
 const READS_MAX: usize = 4096;
 
-/// Listens until it is dropped. A connection ends when one of its two ends closes it.
+/// A proxy that listens until dropped. A connection lasts until either side closes it.
 pub struct Forwarder {
     /// The URL to use in place of the target's.
     pub url: String,
@@ -25,12 +25,15 @@ pub struct Forwarder {
 #[derive(Default)]
 struct Link {
     is_cut: bool,
-    /// The sockets of the connections since the last cut.
+    /// The sockets opened since the last partition.
     sockets: Vec<TcpStream>,
 }
 
 impl Forwarder {
     /// Forwards a free port to `target`, a URL `http://HOST:PORT`.
+    ///
+    /// # Errors
+    /// Fails if no loopback port can be bound.
     pub fn start(target: &str, round_trip: Duration) -> io::Result<Forwarder> {
         let listener = TcpListener::bind("127.0.0.1:0")?;
         let url = format!("http://{}", listener.local_addr()?);
@@ -60,13 +63,13 @@ impl Forwarder {
         Ok(Forwarder { url, is_dropped, link })
     }
 
-    /// With `true`, closes all connections, and each new one until it is called with `false`.
+    /// Starts or heals a partition. While partitioned, all existing and new connections are closed.
     pub fn set_cut(&self, is_cut: bool) {
         let mut link = self.link.lock().expect("no holder panics");
         link.is_cut = is_cut;
         if is_cut {
             for socket in link.sockets.drain(..) {
-                // It may be closed already.
+                // The socket may already be closed.
                 drop(socket.shutdown(Shutdown::Both));
             }
         }
@@ -76,7 +79,7 @@ impl Forwarder {
 impl Drop for Forwarder {
     fn drop(&mut self) {
         self.is_dropped.store(true, Ordering::SeqCst);
-        // This wakes the thread that listens.
+        // Wake the listener thread.
         drop(TcpStream::connect(address(&self.url)));
     }
 }
@@ -91,7 +94,7 @@ fn forward(client: &TcpStream, server: &TcpStream, round_trip: Duration) -> io::
     delay(server.try_clone()?, client.try_clone()?, round_trip / 2)
 }
 
-/// Copies one direction, with a thread that reads and one that writes.
+/// Forwards one direction using a reader thread and a writer thread.
 fn delay(mut from: TcpStream, mut to: TcpStream, time: Duration) -> io::Result<()> {
     to.set_nodelay(true)?;
     let (sender, reads) = mpsc::sync_channel(READS_MAX);

@@ -1,11 +1,11 @@
-//! Freezes a file system, as a snapshot of a volume does.
+//! Freezes a file system, as a volume snapshot does.
 
 use std::io::{self, Read};
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-/// It thaws when its input ends, so also if the test is killed.
+/// Thaws the file system when stdin closes, which also happens if the test is killed.
 const SCRIPT: &str = r#"
     findmnt --noheadings --output SOURCE --mountpoint "$0" | grep -q ^/dev/loop || exit 1
     trap '' PIPE TERM HUP
@@ -15,8 +15,8 @@ const SCRIPT: &str = r#"
     fsfreeze --unfreeze "$0"
 "#;
 
-/// A file system on which every change hangs, until this is dropped. Drop it before its members,
-/// because a process that hangs there can't be killed.
+/// A guard that blocks all writes to a file system until dropped. Drop it before the cluster,
+/// because a process blocked on a frozen file system cannot be killed.
 pub struct FrozenFileSystem {
     script: Child,
 }
@@ -25,12 +25,12 @@ impl FrozenFileSystem {
     /// Freezes the file system at `mount_point`.
     ///
     /// # Errors
-    /// Without root, or if no loop device is mounted there. That protects the machine's own disks.
+    /// Fails without root or if the mount is not a loop device, which protects the host's disks.
     pub fn freeze(mount_point: &Path) -> io::Result<FrozenFileSystem> {
         let mut command = Command::new("sh");
         command.args(["-c", SCRIPT]).arg(mount_point).stdin(Stdio::piped()).stdout(Stdio::piped());
 
-        // In a group of its own, the script survives a Ctrl-C.
+        // Use a separate process group so that the script survives Ctrl-C.
         let mut frozen = FrozenFileSystem { script: command.process_group(0).spawn()? };
 
         // The script prints an empty line once the file system is frozen.
@@ -44,7 +44,7 @@ impl FrozenFileSystem {
 
 impl Drop for FrozenFileSystem {
     fn drop(&mut self) {
-        // This closes the script's input first.
+        // `wait` closes the script's stdin first.
         drop(self.script.wait());
     }
 }

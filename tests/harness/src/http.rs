@@ -1,27 +1,27 @@
-//! An HTTP/1 client that sends one request on each connection.
+//! A minimal HTTP/1 client that sends one request per connection.
 //!
-//! Tests count connections, forge `Host` headers and expect refusals. So this client has no pool,
-//! follows no redirect, uses no proxy, and treats no status as an error. Tests of malformed
-//! requests and of streams use sockets directly.
+//! Tests count connections, forge `Host` headers and expect rejections, so this client has no
+//! pooling, redirects or proxy support, and never treats a status code as an error. Tests for
+//! malformed requests and streaming use sockets directly.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// Fetches `path` from the server at `url`, blocking the thread. Panics if no response comes.
+/// Sends a blocking GET for `path` to `url`. Panics if there is no response.
 #[track_caller]
 pub fn get(url: &str, path: &str) -> Response {
     Request::get(url, path).send().expect("the server responds")
 }
 
-/// Like [`get`], but lets the other tasks of the test run meanwhile.
+/// The async version of [`get`].
 pub async fn get_async(url: &str, path: &str) -> Response {
     let response = Request::get(url, path).send_async().await;
     response.unwrap_or_else(|error| panic!("no response from {url}{path}: {error}"))
 }
 
-/// A request. It uses HTTP/1.0 by default, so that the response never comes in chunks.
+/// An HTTP request. Defaults to HTTP/1.0 to avoid chunked responses.
 pub struct Request {
     /// Where to connect, as `HOST:PORT`.
     address: String,
@@ -29,7 +29,7 @@ pub struct Request {
     path: String,
     version: &'static str,
     host: String,
-    /// Further headers, each as `name: value`.
+    /// Additional headers, each as `name: value`.
     headers: Vec<String>,
     body: String,
 }
@@ -59,7 +59,7 @@ impl Request {
         Request::new("POST", url, path)
     }
 
-    /// Uses HTTP/1.1. If the server responds in chunks, their lengths stay in the body.
+    /// Uses HTTP/1.1. Chunked responses are not decoded.
     pub fn http_1_1(mut self) -> Request {
         self.version = "HTTP/1.1";
         self.header("connection", "close")
@@ -91,19 +91,28 @@ impl Request {
         self.send_on(TcpStream::connect(&self.address)?)
     }
 
-    /// Like `send`, but also fails if the server is silent for `timeout`.
+    /// Like `send`, with a read timeout.
+    ///
+    /// # Errors
+    /// Fails like `send`, or if the server sends nothing for `timeout`.
     pub fn send_with_timeout(&self, timeout: Duration) -> io::Result<Response> {
         let stream = TcpStream::connect(&self.address)?;
         stream.set_read_timeout(Some(timeout))?;
         self.send_on(stream)
     }
 
-    /// Like `send`, but lets the other tasks of the test run meanwhile.
+    /// The async version of `send`.
+    ///
+    /// # Errors
+    /// Same as `send`.
     pub async fn send_async(&self) -> io::Result<Response> {
         self.send_async_on(tokio::net::TcpStream::connect(self.address.as_str()).await?).await
     }
 
-    /// Like `send_async`, on the caller's connection, for example one from another source address.
+    /// Like `send_async`, but uses an existing connection, such as one from another source address.
+    ///
+    /// # Errors
+    /// Fails on an I/O error or an invalid response.
     pub async fn send_async_on(&self, mut stream: tokio::net::TcpStream) -> io::Result<Response> {
         stream.write_all(&self.encode()).await?;
 
@@ -112,7 +121,7 @@ impl Request {
         Response::parse(&text)
     }
 
-    /// The bytes of the request, for a test that has its own connection, such as one with TLS.
+    /// Serializes the request for tests that manage their own connection, for example over TLS.
     pub fn encode(&self) -> Vec<u8> {
         let mut lines = vec![
             format!("{} {} {}", self.method, self.path, self.version),
@@ -144,7 +153,10 @@ pub struct Response {
 }
 
 impl Response {
-    /// Parses all that a server sent. Fails if the head is incomplete or has no status code.
+    /// Parses a complete response.
+    ///
+    /// # Errors
+    /// Fails if the head is incomplete or has no status code.
     pub fn parse(text: &str) -> io::Result<Response> {
         if let Some((head, body)) = text.split_once("\r\n\r\n")
             && let Some(code) = head.split(' ').nth(1)

@@ -1,4 +1,4 @@
-//! What the tests and benchmarks of real processes share.
+//! Shared helpers for tests and benchmarks that run real processes.
 //!
 //! | to | use |
 //! |---|---|

@@ -11,11 +11,14 @@ use std::{env, fs, io, process};
 const PORT_MIN: u32 = 10_240;
 const PORT_MAX: u32 = 32_767;
 
-/// The ports that this process has tried last. The tests that got them may not have bound them yet.
+/// Ports recently tried by this process, which the tests that received them may not have bound yet.
 static RECENT_PORTS: Mutex<Vec<u16>> = Mutex::new(Vec::new());
 const RECENT_PORTS_MAX: usize = 2000;
 
-/// Finds `count` different ports on loopback that are free at this moment.
+/// Finds `count` distinct loopback ports that are currently free.
+///
+/// # Errors
+/// Fails if not enough free ports are found.
 pub fn free_ports(count: usize) -> io::Result<Vec<u16>> {
     let mut recent = RECENT_PORTS.lock().expect("no holder panics");
     let excess = recent.len().saturating_sub(RECENT_PORTS_MAX);
@@ -36,7 +39,7 @@ pub fn free_ports(count: usize) -> io::Result<Vec<u16>> {
     listeners.iter().map(|listener| Ok(listener.local_addr()?.port())).collect()
 }
 
-/// Draws as many ports as the range has. Processes that run side by side get different sequences.
+/// Yields as many random ports as the range contains. Concurrent processes get different sequences.
 fn random_ports() -> impl Iterator<Item = u16> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let mut state = now.subsec_nanos() ^ process::id().wrapping_mul(0x9E37_79B9);
@@ -50,6 +53,9 @@ fn random_ports() -> impl Iterator<Item = u16> {
 }
 
 /// Creates an empty directory, in `DETCD_TEST_DIR` if that is set. The caller removes it.
+///
+/// # Errors
+/// Fails if the directory cannot be created.
 pub fn scratch_dir(label: &str) -> io::Result<PathBuf> {
     let base = env::var_os("DETCD_TEST_DIR").map_or_else(env::temp_dir, PathBuf::from);
     let mut number = 0;

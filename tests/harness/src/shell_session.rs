@@ -1,4 +1,4 @@
-//! Runs several steps in one shell, and tells their outputs apart.
+//! Runs several steps in one shell and captures each step's output separately.
 
 use crate::{Output, Run};
 use std::io;
@@ -7,15 +7,15 @@ use std::process::{Command, Stdio};
 /// The shell prints this line after each step.
 const SEPARATOR: &str = "=== end of step ===\n";
 
-/// What a shell printed while it ran a list of steps.
+/// The output of a shell that ran a list of steps.
 ///
 /// The steps share variables and background jobs, as if a user typed them. Join them with
 /// [`ShellSession::script`], give the script to a shell, and run that with
 /// [`ShellSession::record`].
 pub struct ShellSession {
-    /// The standard output of each step. If the shell ended early, the later ones are missing.
+    /// The stdout of each step. Later steps are missing if the shell exited early.
     pub steps: Vec<String>,
-    /// How many steps ran to their end.
+    /// The number of steps that completed.
     pub finished_count: usize,
     /// The exit status and the whole output of the shell.
     pub shell: Output,
@@ -27,7 +27,10 @@ impl ShellSession {
         steps.into_iter().map(|step| format!("{step}\nprintf '{SEPARATOR}'\n")).collect()
     }
 
-    /// Runs a shell that executes such a script. Fails only if the shell can't be started.
+    /// Runs a shell that executes a script built by `script`.
+    ///
+    /// # Errors
+    /// Fails only if the shell cannot be started.
     pub fn record(shell: &mut Command) -> io::Result<ShellSession> {
         let output = shell.stdin(Stdio::null()).try_run()?;
         Ok(ShellSession {

@@ -1,4 +1,4 @@
-//! Starts the simulator through the alias `cargo sim`, so that both share one build.
+//! Runs the simulator through the `cargo sim` alias, so that tests share its build.
 
 use std::path::Path;
 use std::process::Command;

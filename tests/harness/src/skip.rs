@@ -3,10 +3,10 @@
 use std::io::{self, Write};
 use std::thread;
 
-/// Reports that the calling test, or a part of it, can't run here. The caller then leaves it out.
+/// Reports that all or part of the calling test cannot run here. The caller must then skip it.
 ///
-/// Rust's test runner can't skip a test that has started, and will call it "ok". So this prints the
-/// line `SKIPPED test: reason`, by which `cargo xtask` counts the test as skipped, not as passed.
+/// libtest cannot skip a running test and will report "ok". This prints `SKIPPED test: reason` so
+/// that `cargo xtask` counts the test as skipped instead.
 pub fn skip(reason: &str) {
     // The test runner names each thread after its test.
     let thread = thread::current();

@@ -1,4 +1,4 @@
-//! A program in a terminal of its own, which `script` of util-linux provides.
+//! Runs a program in a pseudoterminal, using util-linux's `script`.
 
 use crate::command::wait_for_exit;
 use crate::retry;
@@ -10,14 +10,17 @@ use std::time::Duration;
 /// Generous, because the machine may be busy.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A running program and its screen. Dropping it ends the program.
+/// A running program and its screen. Dropping it terminates the program.
 pub struct Terminal {
     child: Child,
     parser: Arc<Mutex<vt100::Parser>>,
 }
 
 impl Terminal {
-    /// Runs a command line of the shell on a screen of this size.
+    /// Runs a shell command in a terminal of the given size.
+    ///
+    /// # Errors
+    /// Fails if `script` cannot be spawned.
     pub fn start(line: &str, columns: u16, rows: u16) -> io::Result<Terminal> {
         let line = format!("stty cols {columns} rows {rows}; exec {line}");
         let mut command = Command::new("script");
@@ -41,15 +44,15 @@ impl Terminal {
         Ok(Terminal { child, parser })
     }
 
-    /// What the screen shows now.
+    /// Returns the current screen contents.
     pub fn screen(&self) -> vt100::Screen {
         self.parser.lock().expect("no holder panics").screen().clone()
     }
 
-    /// Repeats `work` until the lines of the screen are as wanted, and returns them.
+    /// Repeats `work` until the screen text satisfies `is_wanted`, and returns that text.
     ///
     /// # Panics
-    /// With the screen, after two minutes.
+    /// Panics after two minutes, printing the screen.
     pub fn wait_for(&self, is_wanted: impl Fn(&str) -> bool, mut work: impl FnMut()) -> String {
         let outcome = retry(TIMEOUT, || {
             work();
@@ -59,12 +62,18 @@ impl Terminal {
         outcome.unwrap_or_else(|text| panic!("the screen stays\n{text}"))
     }
 
-    /// Types these keys.
+    /// Sends keystrokes to the program.
+    ///
+    /// # Errors
+    /// Fails if writing to the terminal fails.
     pub fn press(&mut self, keys: &str) -> io::Result<()> {
         self.child.stdin.as_mut().expect("a pipe").write_all(keys.as_bytes())
     }
 
-    /// Waits for the end of the program, for two minutes at most.
+    /// Waits for the program to exit.
+    ///
+    /// # Errors
+    /// Fails after two minutes, or if the process status cannot be read.
     pub fn wait_exit(&mut self) -> io::Result<ExitStatus> {
         wait_for_exit(&mut self.child, TIMEOUT)?.ok_or_else(|| io::ErrorKind::TimedOut.into())
     }

@@ -1,4 +1,4 @@
-//! Reads and writes transcripts: files of commands, each with the output that it must print.
+//! Reads and writes transcripts: files of commands and their expected output.
 //!
 //! ```text
 //! # A put needs a value.
@@ -13,27 +13,27 @@
 //! |---|---|
 //! | `#` | a comment; blank lines are skipped too |
 //! | `$ ` | a command |
-//! | `> ` | more words of that command |
+//! | `> ` | a continuation of that command |
 //! | two spaces | a line of its standard output; a single `.` is an empty one |
-//! | `! ` | a line of its error output |
+//! | `! ` | a line of its standard error |
 //! | `= ` | its exit code, if that is not 0 |
 //! | `LABEL$ ` | a command that runs only if the test selects this label |
 //! | `LABEL: ` | a line of the standard output that is expected only with this label |
 //!
-//! With labels, one file serves programs that differ on purpose, such as `etcd` and `detcd`.
+//! Labels let one file cover intentional differences between programs such as `etcd` and `detcd`.
 
 use std::path::Path;
 use std::{fmt, fs, io};
 
-/// Stands for an empty line of the standard output. Editors would remove the usual two spaces.
+/// Marks an empty stdout line, since editors would strip the usual two spaces.
 const EMPTY_LINE: &str = ".";
 
-/// Commands, each with what it must print. The test decides how to run them.
+/// Commands and their expected output. The test decides how to run them.
 ///
-/// `Display` writes the format of the files, without comments and labels.
+/// `Display` writes the file format, without comments or labels.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Transcript {
-    /// The commands, in the order of the file.
+    /// The commands, in file order.
     pub steps: Vec<Step>,
 }
 
@@ -42,11 +42,11 @@ pub struct Transcript {
 pub struct Step {
     /// The command, as one line.
     pub command: String,
-    /// Its standard output. Each line ends with a newline.
+    /// The expected stdout. Each line ends with a newline.
     pub stdout: String,
-    /// Its error output. Each line ends with a newline.
+    /// The expected stderr. Each line ends with a newline.
     pub stderr: String,
-    /// Its exit code.
+    /// The expected exit code.
     pub exit_code: i32,
 }
 
@@ -64,7 +64,7 @@ impl Transcript {
 
     fn parse(text: &str, is_selected: &dyn Fn(&str) -> bool) -> io::Result<Transcript> {
         let mut steps: Vec<Step> = Vec::new();
-        // The lines below a command that is not selected are skipped with it.
+        // Skipping a command also skips its output lines.
         let mut is_skipping = false;
 
         for line in text.lines() {

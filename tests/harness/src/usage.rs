@@ -1,4 +1,4 @@
-//! Reads how much CPU time, memory and disk space processes and the machine use.
+//! Measures the CPU, memory and disk usage of processes and the machine.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -9,12 +9,12 @@ const TICKS_PER_SECOND: f64 = 100.0;
 /// The field `utime` of a `stat` file, counted from 1. System time follows it.
 const USER_TIME_FIELD: usize = 14;
 
-/// CPU seconds that these processes have used. A process that has ended counts 0.
+/// The total CPU seconds used by these processes. Exited processes count as 0.
 pub fn cpu_seconds(pids: &[u32]) -> f64 {
     pids.iter().map(|pid| cpu_ticks(&format!("/proc/{pid}/stat")) as f64 / TICKS_PER_SECOND).sum()
 }
 
-/// The directory in `/proc` of each thread of these processes. A process that has ended has none.
+/// The `/proc` directory of each thread in these processes, skipping exited processes.
 pub fn threads(pids: &[u32]) -> Vec<PathBuf> {
     let listings = pids.iter().filter_map(|pid| fs::read_dir(format!("/proc/{pid}/task")).ok());
     listings.flatten().flatten().map(|thread| thread.path()).collect()
@@ -25,7 +25,7 @@ pub fn own_cpu_seconds() -> f64 {
     cpu_ticks("/proc/self/stat") as f64 / TICKS_PER_SECOND
 }
 
-/// Seconds that the CPUs of the machine were busy.
+/// The total busy time of the machine's CPUs, in seconds.
 pub fn machine_busy_seconds() -> f64 {
     let text = fs::read_to_string("/proc/stat").unwrap_or_default();
     let fields: Vec<u64> = text
@@ -45,41 +45,41 @@ pub fn machine_busy_seconds() -> f64 {
     busy as f64 / TICKS_PER_SECOND
 }
 
-/// The sum of the processes' resident memory at its peak, in MiB.
+/// The sum of the processes' peak RSS, in MiB.
 pub fn peak_rss_mib(pids: &[u32]) -> f64 {
     sum_status_mib(pids, "VmHWM:")
 }
 
-/// The sum of the processes' resident memory at this moment, in MiB.
+/// The sum of the processes' current RSS, in MiB.
 pub fn rss_mib(pids: &[u32]) -> f64 {
     sum_status_mib(pids, "VmRSS:")
 }
 
-/// The part of [`rss_mib`] that no file backs, so that the kernel cannot drop it.
+/// The part of [`rss_mib`] that is not file-backed, and so cannot be dropped by the kernel.
 pub fn anonymous_mib(pids: &[u32]) -> f64 {
     sum_status_mib(pids, "RssAnon:")
 }
 
-/// Resets the peak memory of these processes to the present value.
+/// Resets each process's peak RSS to its current RSS.
 pub fn reset_peak_rss(pids: &[u32]) {
     for pid in pids {
-        // The kernel may not have this file. Then the peak since the start of the process counts.
+        // If the kernel lacks this file, the peak covers the whole process lifetime.
         drop(fs::write(format!("/proc/{pid}/clear_refs"), "5"));
     }
 }
 
-/// How many file descriptors a process has open, including sockets. 0 if it has ended.
+/// The number of open file descriptors, including sockets, or 0 if the process has exited.
 pub fn open_files(pid: u32) -> usize {
     fs::read_dir(format!("/proc/{pid}/fd")).map_or(0, Iterator::count)
 }
 
-/// The bytes that are allocated to the files below a directory.
+/// The disk space allocated to all files under `dir`, in bytes.
 pub fn disk_bytes(dir: &Path) -> u64 {
     let Ok(entries) = fs::read_dir(dir) else { return 0 };
     let sizes = entries.flatten().map(|entry| match entry.metadata() {
         Ok(metadata) if metadata.is_dir() => disk_bytes(&entry.path()),
         Ok(metadata) => metadata.blocks() * 512,
-        // The file was deleted meanwhile.
+        // The file was deleted concurrently.
         Err(_) => 0,
     });
     sizes.sum()

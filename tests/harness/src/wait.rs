@@ -1,4 +1,4 @@
-//! Polls until something happens or a timeout passes.
+//! Polling helpers with timeouts.
 //!
 //! All functions make at least one attempt. They check the timeout only after a failed attempt, and
 //! never interrupt one. An attempt that can hang therefore needs a timeout of its own.
@@ -35,7 +35,7 @@ impl From<Duration> for Wait {
 /// Blocks the thread until `condition` is true.
 ///
 /// # Panics
-/// After the timeout. The message contains `what`, for example "a leader is elected".
+/// Panics on timeout. The message includes `what`, for example "a leader is elected".
 #[track_caller]
 pub fn eventually(wait: impl Into<Wait>, what: &str, mut condition: impl FnMut() -> bool) {
     let wait = wait.into();
@@ -43,7 +43,7 @@ pub fn eventually(wait: impl Into<Wait>, what: &str, mut condition: impl FnMut()
     assert!(outcome.is_ok(), "not within {:?}: {what}", wait.timeout);
 }
 
-/// Like [`eventually`], but lets the other tasks of the test run meanwhile.
+/// The async version of [`eventually`].
 pub async fn eventually_async(
     wait: impl Into<Wait>,
     what: &str,
@@ -58,7 +58,7 @@ pub async fn eventually_async(
 /// Blocks the thread until `attempt` succeeds, and returns its value.
 ///
 /// # Errors
-/// After the timeout, the error of the last attempt.
+/// Returns the last attempt's error on timeout.
 pub fn retry<T, E>(
     wait: impl Into<Wait>,
     mut attempt: impl FnMut() -> Result<T, E>,
@@ -74,7 +74,10 @@ pub fn retry<T, E>(
     }
 }
 
-/// Like [`retry`], but lets the other tasks of the test run meanwhile.
+/// The async version of [`retry`].
+///
+/// # Errors
+/// Returns the last attempt's error on timeout.
 pub async fn retry_async<T, E>(
     wait: impl Into<Wait>,
     mut attempt: impl AsyncFnMut() -> Result<T, E>,

@@ -1,6 +1,6 @@
-//! Writes histories as JSON for an independent checker, which shares no code with ours
-//! (`tests/compat/judge`): what the clients saw in a run, and a falsified copy of it. Each file
-//! contains our own verdict.
+//! Exports histories as JSON for `tests/compat/judge`, an independent checker that shares no code
+//! with this crate. Each run yields the observed history and a falsified copy, both labeled with
+//! this crate's verdict.
 
 use crate::Nanos;
 use crate::linearizability::{self, Verdict};
@@ -26,7 +26,7 @@ pub fn write(dir: &Path, name: &str, history: &History, seed: u64) -> io::Result
     let verdict = match linearizability::check(&falsified) {
         Err(_) => "violated",
         Ok(Verdict::Inconclusive) => "inconclusive",
-        // A write of unknown outcome may have made it true.
+        // A write with an unknown outcome may explain the falsified read.
         Ok(Verdict::Consistent) => "consistent",
     };
     save(dir, &format!("{name}-false"), verdict, &falsified)
@@ -66,8 +66,8 @@ fn reads_newest_state(range: &Range) -> bool {
     !range.serializable && range.revision == 0
 }
 
-/// The same history with one read that is wrong: it saw the state before a write that had been
-/// acknowledged when it was called, or it missed a key.
+/// Returns a copy of the history with one incorrect read, which either misses a previously
+/// acknowledged write or omits a key.
 fn falsify(history: &History, model: &Model, seed: u64) -> Option<History> {
     let mut rng = StdRng::seed_from_u64(seed);
     let is_stale = rng.random_bool(0.5);
@@ -112,7 +112,7 @@ fn stale_reply(history: &History, model: &Model, range: &Range, called: Nanos) -
     Some(Reply { revision, body: model.range_at(range, revision) })
 }
 
-/// The response to a read, as if it had found nothing. `None` if it did find nothing.
+/// Returns the read response with its keys removed, or `None` if it was already empty.
 fn without_keys(reply: &Reply) -> Option<Reply> {
     let ReplyBody::Range { kvs, .. } = &reply.body else { return None };
     if kvs.is_empty() {

@@ -1,7 +1,7 @@
-//! Draws requests for the clients of real processes, and checks what these clients saw.
+//! Generates client workloads for real processes and checks the resulting histories.
 //!
-//! Such a test can't see the Raft log, so the checkers work from the responses alone. They expect
-//! that the store begins empty, that nobody else writes keys, and that nothing is compacted.
+//! These tests cannot see the Raft log, so the checkers rely on responses alone. They assume an
+//! initially empty store, no other writers and no compaction.
 
 pub mod judge;
 pub mod linearizability;

@@ -1,11 +1,12 @@
 //! Linearizability: operations take effect once, between call and return, in revision order.
 //!
-//! Revisions are a total order of the writes, and every response carries one. So the order needs no
-//! search: writes are replayed in revision order against the model, reads must match the model at
-//! their revision, and no operation may come before one that returned before it was called. What
-//! remains open is which of the writes with an unknown outcome fill the revisions that no
-//! acknowledged write explains. That is a search, and it is bounded: one that runs out of steps is
-//! inconclusive, not passed.
+//! Revisions totally order the writes and every response carries one, so there is no need to search
+//! for an order. Writes are replayed against the model in revision order, reads must match the
+//! model at their revision, and no operation may precede one that returned before it was called.
+//!
+//! A search is needed only to assign writes with unknown outcomes to the revisions that no
+//! acknowledged write explains. If it exceeds its step limit, the result is inconclusive rather
+//! than a pass.
 
 mod refusals;
 
@@ -17,13 +18,13 @@ use crate::violation::{Guarantee, Violation};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The highest number of attempts to place a write of unknown outcome, over all revisions.
+/// The maximum total number of attempts to place writes with unknown outcomes.
 const STEPS_MAX: u64 = 400_000;
-/// How often the order of these writes may differ from that of their calls: at first rarely, and in
-/// the end as often as it takes. If one exception was early and shows late, a search that tries all
-/// orders of the last writes first would never reach it.
+/// The number of deviations from call order allowed in each pass of the search. Without this
+/// iterative deepening, the search would permute the last writes first and never reach an early
+/// deviation whose effect shows up late.
 const EXCEPTIONS_MAX: [usize; 4] = [1, 2, 3, usize::MAX];
-/// Many responses show the same revision. This many of its versions are kept to identify its write.
+/// The number of observed versions kept per revision to identify the write that created it.
 const OBSERVED_PER_REVISION_MAX: usize = 8;
 
 /// The result for a history in which no violation was found.
@@ -35,13 +36,19 @@ pub enum Verdict {
     Inconclusive,
 }
 
-/// Checks `history`.
+/// Checks `history` for linearizability.
+///
+/// # Errors
+/// Returns the violation if the history is not linearizable or contains an unjustified rejection.
 pub fn check(history: &History) -> Result<Verdict, Violation> {
     replay(history).map(|(verdict, _)| verdict)
 }
 
-/// Checks `history`, and returns the states that it went through. They are the true ones if the
-/// verdict is `Consistent`.
+/// Checks `history` and returns the replayed model, which is accurate if the verdict is
+/// `Consistent`.
+///
+/// # Errors
+/// Same as `check`.
 pub fn replay(history: &History) -> Result<(Verdict, Model), Violation> {
     run(history).map(|(verdict, replay)| (verdict, replay.model))
 }
@@ -58,12 +65,15 @@ fn run(history: &History) -> Result<(Verdict, Replay<'_>), Violation> {
     Ok((verdict, replay))
 }
 
-/// The history without writes of unknown outcome, for checkers whose search is less limited than
-/// ours. Writes that explain a revision are marked as done and as returned at the very end. The
-/// others are left out, as if they never took effect.
+/// Resolves all unknown outcomes, for checkers whose search is less constrained than this one.
+/// Writes that explain a revision are marked as completed at the very end of the history. The rest
+/// are dropped, as if they never took effect.
 ///
-/// If this history is linearizable, so is the original one. Returns `None` if the search ran out of
-/// steps.
+/// If the result is linearizable, so is the original. Returns `None` if the search exceeded its
+/// step limit.
+///
+/// # Errors
+/// Same as `check`.
 pub fn settle(history: &History) -> Result<Option<History>, Violation> {
     let (verdict, mut replay) = run(history)?;
     if verdict == Verdict::Inconclusive {
@@ -86,22 +96,22 @@ pub fn settle(history: &History) -> Result<Option<History>, Violation> {
 /// A revision that no acknowledged write explains, and the attempts to explain it.
 struct Gap {
     revision: i64,
-    /// The writes of unknown outcome that could have made it, in the order of their calls.
+    /// The writes with unknown outcomes that could have created this revision, in call order.
     candidates: Vec<usize>,
-    /// How many of them have been tried.
+    /// The number of candidates tried.
     tried: usize,
-    /// How many of them fitted here, but led to a violation at a later revision.
+    /// The number of candidates that fit here but caused a violation at a later revision.
     exceptions: usize,
 }
 
-/// The call or the return of an operation. These sort by time.
+/// An operation's call or return, ordered by time.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Moment {
     at: Nanos,
     place: Place,
 }
 
-/// Where an operation takes effect. The write of a revision comes before all that read it.
+/// An operation's position in the linearization. A revision's write precedes its reads.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Place {
     revision: i64,
@@ -111,13 +121,13 @@ struct Place {
 }
 
 impl Place {
-    /// Reads of one revision may take effect in any order, so the index does not count.
+    /// Ignores the index, since reads at the same revision may take effect in any order.
     fn is_after(self, other: Place) -> bool {
         (self.revision, self.is_read) > (other.revision, other.is_read)
     }
 }
 
-/// The replay of a history against the model. It names operations by their index in the history.
+/// Replays a history against the model. Operations are identified by their index in the history.
 ///
 /// Invariant: `filled` holds one operation for each gap below the revision of the model.
 struct Replay<'a> {
@@ -127,11 +137,11 @@ struct Replay<'a> {
     writes: BTreeMap<i64, usize>,
     /// The acknowledged operations that saw the state of each revision without writing.
     reads: BTreeMap<i64, Vec<usize>>,
-    /// Writes with an unknown outcome, by the moment of their call.
+    /// Writes with an unknown outcome, in call order.
     unknown: Vec<usize>,
-    /// The versions that any response showed, by the revision that made them.
+    /// The key versions seen in responses, keyed by the revision that created them.
     observed: BTreeMap<i64, Vec<&'a KeyValue>>,
-    /// The deletions that a watcher was told of.
+    /// The deletions seen by watchers.
     deleted: BTreeMap<i64, Vec<&'a str>>,
     /// Which write of unknown outcome explains which revision.
     filled: BTreeMap<i64, usize>,
@@ -141,9 +151,9 @@ struct Replay<'a> {
     highest: i64,
     /// The attempts so far to place a write of unknown outcome.
     steps: u64,
-    /// The element of `EXCEPTIONS_MAX` that limits the present pass.
+    /// The `EXCEPTIONS_MAX` limit for the current pass.
     exceptions_max: usize,
-    /// A candidate was left out because there were too many exceptions.
+    /// Whether a candidate was skipped because of `exceptions_max`.
     is_cut_short: bool,
 }
 
@@ -219,8 +229,8 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    /// A read of an old state is recorded under that state's revision, so that it is checked as
-    /// soon as the replay gets there. Such reads tell the writes of unknown outcome apart.
+    /// Records a historical read under the revision that it read, so that it is checked as soon as
+    /// the replay gets there. Such reads help disambiguate writes with unknown outcomes.
     fn add_read(&mut self, i: usize, header_revision: i64) -> Result<(), Violation> {
         let seen = match &self.operations[i].request {
             Request::Range(range) if range.revision > header_revision => {
@@ -233,8 +243,8 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    /// Watch events help to identify writes of unknown outcome, as reads do. Whether the events are
-    /// correct is checked by the checker of watches.
+    /// Like reads, watch events help identify writes with unknown outcomes. The events themselves
+    /// are validated by the watch checker.
     fn observe_streams(&mut self, streams: &'a [Stream]) {
         let deliveries = streams.iter().flat_map(|s| &s.deliveries);
 
@@ -269,7 +279,7 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Replays every revision, with more and more exceptions from the order of the calls.
+    /// Replays every revision, allowing more deviations from call order on each pass.
     fn run(&mut self) -> Result<Verdict, Violation> {
         let mut verdict = Ok(Verdict::Inconclusive);
         for exceptions_max in EXCEPTIONS_MAX {
@@ -285,7 +295,7 @@ impl<'a> Replay<'a> {
         verdict
     }
 
-    /// Replays every revision, going back to an earlier gap when nothing fits any more.
+    /// Replays every revision, backtracking to an earlier gap when no candidate fits.
     fn replay_all(&mut self) -> Result<Verdict, Violation> {
         let mut gaps: Vec<Gap> = Vec::new();
         let mut furthest_failure: Option<(i64, Violation)> = None;
@@ -308,7 +318,7 @@ impl<'a> Replay<'a> {
                 furthest_failure = Some((next, violation));
             }
 
-            // Go back to the last gap that has another candidate.
+            // Backtrack to the last gap with an untried candidate.
             loop {
                 if self.steps > STEPS_MAX {
                     return Ok(Verdict::Inconclusive);
@@ -371,10 +381,10 @@ impl<'a> Replay<'a> {
         self.filled.split_off(&revision);
     }
 
-    /// The writes of unknown outcome that could have made `revision`.
+    /// Returns the writes with unknown outcomes that could have created `revision`.
     ///
-    /// If several writes are equal, the first is enough. The others can explain a later revision as
-    /// well, because the deadlines of revisions do not decrease.
+    /// Only the first of several identical writes is needed. The others remain eligible for later
+    /// revisions because revision deadlines never decrease.
     fn candidates(&self, revision: i64) -> Vec<usize> {
         let used: BTreeSet<usize> = self.filled.values().copied().collect();
         let deadline = self.deadlines.get(&revision).copied().unwrap_or(Nanos::MAX);
@@ -404,7 +414,7 @@ impl<'a> Replay<'a> {
                 m.mod_revision == revision
                     && m.create_revision == kv.create_revision
                     && m.version == kv.version
-                    // A read of keys only shows no value.
+                    // A keys-only read returns no value.
                     && (m.value == kv.value || kv.value.is_empty())
             });
             if !same {

@@ -1,9 +1,7 @@
-//! A sequential model of the key-value service: it gives the responses of a single member without
-//! faults.
+//! A sequential model of the KV service that behaves like a single fault-free member.
 //!
-//! It was written from the API's documentation and not from the server's code, and it is made to be
-//! read. It keeps every version of every key, so that a checker can ask for the state at any
-//! revision.
+//! The model is based on the API documentation rather than the server code, and is optimized for
+//! readability. It keeps every version of every key so that checkers can query any revision.
 
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -22,7 +20,7 @@ pub struct KeyValue {
     pub(crate) lease: i64,
 }
 
-/// One change, as a watcher gets it.
+/// A change as delivered to a watcher.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct WatchEvent {
     pub(crate) key: String,
@@ -33,8 +31,8 @@ pub(crate) struct WatchEvent {
     pub(crate) prev: Option<KeyValue>,
 }
 
-/// A key or a range of keys, by the API's rules for `range_end`: empty is the one key, a zero byte
-/// is everything from the key on, anything else is the first key that is not in it.
+/// A key or key range. As with the API's `range_end`, an empty end selects a single key, a zero
+/// byte selects all keys from `key` onward, and any other end is an exclusive upper bound.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Span {
     /// The first key.
@@ -49,12 +47,12 @@ impl Span {
         Span { key: key.into(), end: String::new() }
     }
 
-    /// Every key there is.
+    /// The entire keyspace.
     pub fn all() -> Span {
         Span { key: "\0".into(), end: "\0".into() }
     }
 
-    /// Whether `key` is in it.
+    /// Whether the span contains `key`.
     pub(crate) fn contains(&self, key: &str) -> bool {
         match self.end.as_str() {
             "" => key == self.key,
@@ -68,9 +66,9 @@ impl Span {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Range {
     pub(crate) span: Span,
-    /// 0 is the newest state.
+    /// The revision to read, or 0 for the latest.
     pub revision: i64,
-    /// 0 is no limit.
+    /// 0 means unlimited.
     pub(crate) limit: i64,
     pub(crate) serializable: bool,
     pub(crate) count_only: bool,
@@ -99,7 +97,7 @@ pub struct Put {
     pub(crate) key: String,
     pub(crate) value: String,
     pub(crate) prev_kv: bool,
-    /// 0 is none.
+    /// 0 means no lease.
     pub(crate) lease: i64,
 }
 
@@ -148,7 +146,7 @@ pub struct Txn {
 }
 
 impl Txn {
-    /// Whether it puts a key and deletes it too. Then it is refused in every state.
+    /// Whether the transaction both puts and deletes a key, which is always rejected.
     pub(crate) fn writes_twice(&self) -> bool {
         self.success.iter().any(|request| match request {
             Request::Delete(delete) => self.puts_into(&delete.span),
@@ -163,7 +161,7 @@ impl Txn {
     }
 }
 
-/// The request of a client.
+/// A client request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub enum Request {
     /// `KV.Range`.
@@ -180,8 +178,8 @@ pub enum Request {
 pub(crate) const NO_LEASE: i64 = 1 << 40;
 
 impl Request {
-    /// Whether the request could create a revision. A put with a lease that does not exist is
-    /// refused, with the whole transaction around it.
+    /// Whether the request could create a revision. A put with a nonexistent lease is rejected,
+    /// along with any enclosing transaction.
     pub fn may_write(&self) -> bool {
         match self {
             Request::Range(_) => false,
@@ -193,7 +191,7 @@ impl Request {
         }
     }
 
-    /// Whether the request is refused in every state.
+    /// Whether the request is rejected regardless of the state.
     fn is_refused(&self) -> bool {
         matches!(self, Request::Put(put) if put.lease == NO_LEASE)
     }
@@ -232,7 +230,7 @@ impl ReplyBody {
         }
     }
 
-    /// Every version of a key that the response shows.
+    /// Calls `see` for every key version in the response.
     pub(crate) fn each_kv<'a>(&'a self, see: &mut dyn FnMut(&'a KeyValue)) {
         match self {
             ReplyBody::Range { kvs, .. } => kvs.iter().for_each(see),
@@ -243,7 +241,7 @@ impl ReplyBody {
     }
 }
 
-/// A response with the revision of its header.
+/// A response and its header revision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Reply {
     pub(crate) revision: i64,
@@ -264,7 +262,7 @@ pub struct Model {
     versions: BTreeMap<String, Vec<Version>>,
 }
 
-/// What one revision did to a key.
+/// One version of a key.
 #[derive(Clone, Debug)]
 struct Version {
     revision: i64,
@@ -288,7 +286,7 @@ impl Model {
         self.versions.get(key).and_then(|versions| version_at(versions, at))
     }
 
-    /// Carries out `request` and returns the response.
+    /// Executes `request` and returns the response.
     pub(crate) fn apply(&mut self, request: &Request) -> Reply {
         let next = self.revision + 1;
         let body = self.execute(request, next);
@@ -329,8 +327,7 @@ impl Model {
         ReplyBody::Range { kvs, count, more }
     }
 
-    /// The changes of `revision` within `span`, in the order in which watchers get them: that of
-    /// the writes.
+    /// The changes to `span` at `revision`, in write order, as watchers receive them.
     pub(crate) fn changes(&self, revision: i64, span: &Span) -> Vec<WatchEvent> {
         let Some(keys) = self.order.get(&revision) else { return Vec::new() };
         keys.iter().filter(|key| span.contains(key)).map(|key| self.change(key, revision)).collect()
@@ -353,7 +350,7 @@ impl Model {
         self.order.entry(revision).or_default().push(key.into());
     }
 
-    /// Forgets everything after revision `revision`.
+    /// Rolls the model back to `revision`.
     pub(crate) fn undo_to(&mut self, revision: i64) {
         assert!(revision <= self.revision, "{revision} is beyond {}", self.revision);
         for versions in self.versions.values_mut() {
@@ -365,13 +362,13 @@ impl Model {
         self.revision = revision;
     }
 
-    /// The keys from the start of `span` on. Those beyond its end may be among them.
+    /// Iterates from the start of `span`, possibly past its end.
     fn candidates(&self, span: &Span) -> impl Iterator<Item = (&String, &Vec<Version>)> {
         let count_max = if span.end.is_empty() { 1 } else { usize::MAX };
         self.versions.range(span.key.clone()..).take(count_max)
     }
 
-    /// Carries out `request`, whose writes get the revision `next`.
+    /// Executes `request`, writing at revision `next`.
     fn execute(&mut self, request: &Request, next: i64) -> ReplyBody {
         match request {
             Request::Range(range) => {

@@ -1,4 +1,4 @@
-//! The history of a run: every operation of a client, with the times of its call and its return.
+//! The history of a run: every client operation with its call and return times.
 
 use crate::Nanos;
 use crate::model::{Reply, Request};
@@ -10,15 +10,16 @@ use std::collections::BTreeSet;
 pub enum Outcome {
     /// The request was acknowledged.
     Done(Reply),
-    /// The server refused the request because of its contents and the state. It had no effect.
+    /// The server rejected the request based on its contents and the current state. It had no
+    /// effect.
     Refused(Refusal),
-    /// It certainly had no effect: it was never proposed.
+    /// The request was never proposed, so it definitely had no effect.
     Failed(String),
-    /// It may have taken effect, may still do so, or never.
+    /// The request may have taken effect, may do so later, or may never.
     Unknown(String),
 }
 
-/// A refusal whose truth can be checked.
+/// A rejection reason that the checker can verify.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
     Compacted,
@@ -26,28 +27,28 @@ pub enum Refusal {
     LeaseNotFound,
 }
 
-/// One call of one client.
+/// A single client request and its outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// The number of the client.
+    /// The client ID.
     pub client: u64,
-    /// The member that was asked.
+    /// The member that the request was sent to.
     pub member: usize,
-    /// What was sent.
+    /// The request sent.
     pub request: Request,
     /// The time of the call, in nanoseconds since the run began.
     pub called: Nanos,
     /// The time at which the client learned the outcome. If that is unknown, the time at which the
     /// client gave up.
     pub returned: Nanos,
-    /// What the client learned.
+    /// The outcome observed by the client.
     pub outcome: Outcome,
 }
 
 /// Everything that clients saw in a run.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    /// In the order in which they returned.
+    /// The operations, in completion order.
     pub operations: Vec<Operation>,
     /// The watch streams.
     pub streams: Vec<Stream>,
@@ -83,7 +84,7 @@ impl History {
 
         let deliveries = self.streams.iter().flat_map(|stream| &stream.deliveries);
         let seen = deliveries.flat_map(|delivery| &delivery.events).map(|event| event.revision);
-        // Each of them needs a write of unknown outcome, so there can't be more than operations.
+        // Each one needs a write with an unknown outcome, so the operation count is an upper bound.
         let most = highest + self.operations.len() as i64;
         highest = seen.filter(|revision| *revision <= most).fold(highest, i64::max);
 

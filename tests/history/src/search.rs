@@ -1,6 +1,6 @@
-//! An independent linearizability checker for short histories, which ignores revisions. It is the
-//! search of Wing and Gong, with Lowe's memory of visited states. It shares no reasoning with
-//! `linearizability`, so the results of the two can be compared.
+//! An independent linearizability checker for short histories that ignores revisions. It uses the
+//! Wing and Gong algorithm with Lowe's memoization, and shares no logic with `linearizability`, so
+//! the two can be cross-checked.
 
 use crate::Nanos;
 use crate::model::{Model, NEWEST, Range, Request, Span};
@@ -12,15 +12,15 @@ use std::collections::BTreeSet;
 pub(crate) enum Finding {
     Linearizable,
     NotLinearizable,
-    /// It ran out of steps.
+    /// The step limit was exceeded.
     Inconclusive,
 }
 
 struct Search<'a> {
     operations: Vec<&'a Operation>,
-    /// For each operation, whether it is in the order so far.
+    /// Whether each operation has been linearized.
     done: Vec<bool>,
-    /// The number of acknowledged operations that are not in the order yet.
+    /// The number of acknowledged operations not yet linearized.
     left: usize,
     /// Each visited state: `done`, and the contents of the store.
     seen: BTreeSet<(Vec<bool>, String)>,
@@ -29,7 +29,7 @@ struct Search<'a> {
 
 /// Whether there is an order of `operations` that the model could have produced.
 ///
-/// Serializable reads and refusals say nothing about the order and are left out.
+/// Serializable reads and rejected requests do not constrain the order and are ignored.
 pub(crate) fn search(operations: &[Operation], steps_max: u64) -> Finding {
     let operations: Vec<&Operation> = operations.iter().filter(|o| takes_part(o)).collect();
     let done = vec![false; operations.len()];
@@ -54,7 +54,7 @@ fn takes_part(operation: &Operation) -> bool {
 }
 
 impl Search<'_> {
-    /// Whether the remaining operations can follow. Returns `None` if it runs out of steps.
+    /// Whether the remaining operations can be linearized, or `None` at the step limit.
     fn extend(&mut self, model: &Model) -> Option<bool> {
         if self.left == 0 {
             return Some(true);

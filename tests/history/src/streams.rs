@@ -8,20 +8,20 @@ use crate::model::{Span, WatchEvent};
 pub struct Delivery {
     pub(crate) at: Nanos,
     pub(crate) events: Vec<WatchEvent>,
-    /// A progress report: everything up to this revision was delivered.
+    /// A progress notification: all events up to this revision have been delivered.
     pub(crate) progress: Option<i64>,
 }
 
 /// The messages of one stream.
 #[derive(Clone, Debug)]
 pub struct Stream {
-    /// The number of the watcher.
+    /// The watcher's client ID.
     pub client: u64,
     /// The member that served the stream.
     pub member: usize,
     /// The watched keys.
     pub span: Span,
-    /// The watcher asked for previous values.
+    /// Whether the watcher requested previous values.
     pub prev_kv: bool,
     /// The first revision that the watcher must get.
     pub start: i64,
@@ -31,15 +31,14 @@ pub struct Stream {
     pub closed: Nanos,
     /// The messages, in order.
     pub deliveries: Vec<Delivery>,
-    /// The revision up to which all events had to be there when the stream was closed, if the
-    /// watcher waited for them.
+    /// The revision that the stream had to reach before closing, if the watcher waited for one.
     pub owed: Option<i64>,
-    /// The time at which the server cancelled it without a request.
+    /// When the server canceled the stream unprompted, if it did.
     pub cut_off: Option<Nanos>,
 }
 
 impl Stream {
-    /// The highest revision in an event or a progress report of the stream.
+    /// The highest revision seen in any event or progress notification.
     pub fn seen(&self) -> i64 {
         let events = self.deliveries.iter().flat_map(|delivery| &delivery.events);
         let reports = self.deliveries.iter().filter_map(|delivery| delivery.progress);

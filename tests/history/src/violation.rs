@@ -1,4 +1,4 @@
-//! What a checker reports.
+//! Violations reported by the checkers.
 
 use crate::Nanos;
 use std::fmt;
@@ -8,7 +8,7 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Guarantee {
     Linearizability,
-    // The guarantees of a watch; the module `watch` explains each one.
+    // Watch guarantees, described in the `watch` module.
     Ordered,
     Unique,
     Atomic,
@@ -18,11 +18,11 @@ pub(crate) enum Guarantee {
     PrevKv,
 }
 
-/// A broken guarantee.
+/// A violated guarantee.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
     pub(crate) guarantee: Guarantee,
-    /// The time at which it was found, if there is one.
+    /// When the violation was detected, if known.
     pub(crate) at: Option<Nanos>,
     pub(crate) text: String,
 }

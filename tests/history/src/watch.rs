@@ -1,18 +1,18 @@
-//! Watch: the events of a stream are ordered, unique, atomic, resumable, reliable and bookmarkable.
+//! Checks that watch streams are ordered, unique, atomic, resumable, reliable and bookmarkable.
 //!
-//! The replay of the history gives the true changes of every revision. Each stream is compared with
-//! them, from its first revision to the last one that it showed. So a client that resumes after the
-//! last revision that it saw misses nothing and sees nothing twice.
+//! Replaying the history yields the expected changes at every revision. Each stream is compared
+//! with them from its start revision to the last one it reported, which ensures that a client
+//! resuming from there sees neither gaps nor duplicates.
 //!
 //! | guarantee | an event ... |
 //! |---|---|
-//! | Ordered | never comes after an event of a later place |
-//! | Unique | never comes twice |
-//! | Atomic | comes in the same message as all others of its revision |
-//! | Resumable | is the first one that was due from the requested revision |
-//! | Reliable | is true, and none before it is missing |
-//! | Bookmarkable | never comes, and is never missing, after a progress report that covers it |
-//! | PrevKv | shows the previous version of its key |
+//! | Ordered | never arrives after a later event |
+//! | Unique | is never delivered twice |
+//! | Atomic | arrives in the same message as the rest of its revision |
+//! | Resumable | that starts a stream is the first one at or after the requested revision |
+//! | Reliable | is correct, and no earlier event is missing |
+//! | Bookmarkable | always arrives before any progress notification that covers it |
+//! | PrevKv | includes the previous version of its key |
 
 use crate::Nanos;
 use crate::model::{Model, WatchEvent};
@@ -20,7 +20,10 @@ use crate::streams::Stream;
 use crate::violation::{Guarantee, Violation};
 use std::collections::BTreeSet;
 
-/// Checks one stream against the true changes in `model`.
+/// Checks a stream against the expected changes in `model`.
+///
+/// # Errors
+/// Returns the first violated watch guarantee.
 pub fn check(model: &Model, stream: &Stream) -> Result<(), Violation> {
     if let Some(at) = stream.cut_off {
         return Err(broken(stream, Guarantee::Reliable, Some(at), "canceled without being asked"));
@@ -37,8 +40,8 @@ fn broken(stream: &Stream, guarantee: Guarantee, at: Option<Nanos>, text: &str) 
     Violation::new(guarantee, at, format!("{who}: {text}"))
 }
 
-/// Checks what the messages alone can show: order, repetitions, split revisions, and events that a
-/// progress report had covered.
+/// Runs the checks that need no model: ordering, duplicates, split revisions, and events already
+/// covered by a progress notification.
 fn check_order(stream: &Stream) -> Result<(), Violation> {
     let mut seen: BTreeSet<(i64, &str)> = BTreeSet::new();
     let mut reached = 0;
@@ -82,7 +85,7 @@ fn check_order(stream: &Stream) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Checks that a watcher which waited for the newest revision until the end was told of it.
+/// Checks that a watcher that waited for the final revision reached it.
 fn check_final_revision(stream: &Stream) -> Result<(), Violation> {
     let Some(owed) = stream.owed else { return Ok(()) };
     let seen = stream.seen();
@@ -96,7 +99,7 @@ fn check_final_revision(stream: &Stream) -> Result<(), Violation> {
     Err(broken(stream, Guarantee::Reliable, Some(stream.closed), &text))
 }
 
-/// Checks that each event is true.
+/// Checks that each event matches the model.
 fn check_events(model: &Model, stream: &Stream) -> Result<(), Violation> {
     for delivery in &stream.deliveries {
         let fail =
@@ -134,7 +137,7 @@ fn check_complete(model: &Model, stream: &Stream) -> Result<(), Violation> {
     Ok(())
 }
 
-/// Names the guarantee that is broken when the event `due` is not in its place.
+/// Determines which guarantee is violated when the event `due` is missing or misplaced.
 fn explain_missing(stream: &Stream, delivered: &[&WatchEvent], due: &WatchEvent) -> Violation {
     if delivered.iter().any(|event| is_same_change(event, due)) {
         let text = format!("{due:?} is not in the order of the writes");
@@ -185,7 +188,7 @@ mod tests {
         model
     }
 
-    /// The true stream over a and b from revision 2: 2, 4 (two events), 5, 6.
+    /// The correct stream for keys a and b from revision 2: 2, 4 (two events), 5, 6.
     fn true_stream(model: &Model) -> Stream {
         let span = Span { key: "a".into(), end: "c".into() };
         let delivery =
@@ -212,14 +215,14 @@ mod tests {
         let model = five_writes();
         check(&model, &true_stream(&model)).expect("true");
 
-        // If nothing was demanded at the end, the stream may stop after any revision.
+        // Without a required final revision, the stream may stop after any revision.
         let mut cut = true_stream(&model);
         cut.owed = None;
         cut.deliveries.truncate(2);
         check(&model, &cut).expect("true so far");
     }
 
-    /// Asserts that the true stream breaks this guarantee after `change`.
+    /// Asserts that applying `change` to the correct stream violates `guarantee`.
     #[track_caller]
     fn rejected(guarantee: Guarantee, change: impl Fn(&mut Stream)) {
         let model = five_writes();

@@ -1,4 +1,4 @@
-//! Translates between the model's requests and the messages of the API.
+//! Converts between model types and protobuf messages.
 
 use crate::Nanos;
 use crate::model::{
@@ -137,7 +137,7 @@ fn key_value(kv: mvccpb::KeyValue) -> KeyValue {
     }
 }
 
-/// A key or a value as the API takes it.
+/// Converts a key or value to its wire type.
 pub fn bytes(text: &str) -> Bytes {
     Bytes::copy_from_slice(text.as_bytes())
 }
@@ -146,7 +146,7 @@ fn text(bytes: &Bytes) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// A message of a watch, received at `at`.
+/// Converts a watch response received at time `at`.
 pub fn delivery(at: Nanos, response: api::WatchResponse) -> Delivery {
     let revision = response.header.as_ref().map_or(0, |h| h.revision);
     let events: Vec<WatchEvent> = response.events.into_iter().map(event).collect();
@@ -165,7 +165,10 @@ fn event(event: mvccpb::Event) -> WatchEvent {
     }
 }
 
-/// Sends a request to a member once.
+/// Sends a request without retrying.
+///
+/// # Errors
+/// Returns the gRPC status if the RPC fails. Use `failure` to classify it.
 pub async fn send(client: &mut KvClient<Channel>, request: &Request) -> Result<Reply, Status> {
     Ok(match request {
         Request::Range(r) => range_reply(client.range(range(r)).await?.into_inner()),
@@ -175,12 +178,12 @@ pub async fn send(client: &mut KvClient<Channel>, request: &Request) -> Result<R
     })
 }
 
-/// The outcome of a failed call, as far as its client knows. A request has failed only if it was
-/// certainly never proposed. Otherwise its outcome is unknown.
+/// Classifies an RPC error from the client's point of view. A request counts as failed only if it
+/// was definitely never proposed; otherwise its outcome is unknown.
 pub fn failure(status: &Status) -> Outcome {
     let message = status.message();
 
-    // Errors of the transport are not listed: a request may arrive before its connection breaks.
+    // Transport errors are excluded, since a request may arrive before its connection fails.
     let never_sent = [
         "etcdserver: no leader",
         "etcdserver: too many requests",

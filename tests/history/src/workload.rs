@@ -1,7 +1,7 @@
-//! Draws the requests of the clients, each client from a random stream of its own.
+//! Generates client requests, using a separate RNG for each client.
 //!
-//! Every written value is unique (`c3-17` is the 17th write of client 3). So a client that reads a
-//! value knows which write made it.
+//! Every written value is unique (`c3-17` is client 3's 17th write), so any value that is read
+//! identifies its write.
 
 use crate::model::{
     Compare, Delete, NO_LEASE, Operand, Put, Range, Relation, Reply, ReplyBody, Request, Span, Txn,
@@ -11,16 +11,16 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::collections::BTreeMap;
 
-/// What clients ask for.
+/// The workload parameters.
 #[derive(Clone, Debug)]
 pub struct Workload {
-    /// The number of keys that they share.
+    /// The number of keys shared by the clients.
     pub keys: u64,
-    /// The mix of their requests.
+    /// The request mix.
     pub weights: Weights,
 }
 
-/// How often each kind of request is drawn, relative to the others.
+/// The relative frequency of each request type.
 #[derive(Clone, Debug)]
 pub struct Weights {
     /// Puts.
@@ -35,7 +35,7 @@ pub struct Weights {
     pub transaction: u64,
 }
 
-/// The requests of one client.
+/// Generates one client's requests.
 pub struct Generator {
     rng: StdRng,
     client: u64,
@@ -51,10 +51,10 @@ pub struct Generator {
 }
 
 impl Generator {
-    /// The generator of one client.
+    /// Creates the generator for `client`.
     pub fn new(seed: u64, client: u64, workload: &Workload) -> Generator {
         Generator {
-            // Small seeds and numbers of clients use different bits, so no two streams are equal.
+            // Small seeds and client IDs occupy different bits, so each stream is distinct.
             rng: StdRng::seed_from_u64(seed.rotate_left(32) ^ client),
             client,
             workload: workload.clone(),
@@ -164,8 +164,8 @@ impl Generator {
         self.rng.random_range(newest.saturating_sub(age_max).max(1)..=newest + 1) as i64
     }
 
-    /// Compares what this client saw of up to three keys, writes them if nothing changed, and reads
-    /// them otherwise.
+    /// Generates a compare-and-swap on up to three keys, which writes them if they are unchanged
+    /// since this client last saw them and reads them otherwise.
     fn transaction(&mut self) -> Request {
         let mut keys: Vec<String> = (0..self.rng.random_range(1..=3)).map(|_| self.key()).collect();
         keys.sort();
@@ -189,7 +189,7 @@ impl Generator {
         Request::Txn(txn)
     }
 
-    /// What a transaction does with one of its keys if the comparisons hold: mostly a put.
+    /// Generates a success-branch operation on `key`, usually a put.
     fn operation_on(&mut self, key: &str) -> Request {
         match self.rng.random_range(0..8) {
             0 => Request::Delete(Delete { span: Span::one(key), prev_kv: true }),
@@ -201,26 +201,26 @@ impl Generator {
         }
     }
 
-    /// Makes one transaction in three an unusual one.
+    /// Turns one transaction in three into an edge case.
     fn add_edge_case(&mut self, txn: &mut Txn) {
         match self.rng.random_range(0..12) {
-            // The whole transaction is refused if this revision does not exist yet.
+            // The whole transaction is rejected if this revision does not exist yet.
             0 => {
                 let span = Span::one(self.key());
                 let revision = self.recent_revision(40);
                 txn.success.push(Request::Range(Range { revision, ..Range::of(span) }));
             }
-            // The whole transaction is refused, including the operations before this one.
+            // The whole transaction is rejected, including the preceding operations.
             1 => {
                 let put = Put::of("odd", format!("o{}-{}", self.client, self.writes));
                 txn.success.push(Request::Put(Put { lease: NO_LEASE, ..put }));
             }
-            // The client wants to know only whether the comparisons hold.
+            // A compare-only transaction.
             2 => {
                 txn.success.clear();
                 txn.failure.clear();
             }
-            // The whole transaction is refused, because it would write this key twice.
+            // The whole transaction is rejected because it writes this key twice.
             3 => {
                 let key = self.key();
                 let put = Put::of(key.clone(), format!("o{}-{}", self.client, self.writes));

@@ -1,4 +1,4 @@
-//! Checks that requests were refused only for a reason, and answered only if they were allowed.
+//! Checks that every rejection was justified and that no invalid request succeeded.
 
 use super::{Replay, describe};
 use crate::model::Request;
@@ -6,8 +6,8 @@ use crate::operations::{Operation, Outcome, Refusal};
 use crate::violation::Violation;
 
 impl Replay<'_> {
-    /// Checks that every refusal is explained. A revision is in the future only if no client had
-    /// seen it before, and none is ever compacted.
+    /// Checks that every rejection is justified. A revision counts as future only if no client has
+    /// seen it yet, and no revision is ever compacted.
     pub(super) fn check_refusals(&self) -> Result<(), Violation> {
         for (i, operation) in self.operations.iter().enumerate() {
             let asked = match &operation.request {
@@ -29,7 +29,7 @@ impl Replay<'_> {
                 Outcome::Done(_) if writes_twice(&operation.request) => {
                     return Err(self.violation(i, "done although it writes a key twice"));
                 }
-                // Requests name only a lease that does not exist.
+                // The only lease that requests ever use does not exist.
                 Outcome::Refused(Refusal::LeaseNotFound)
                 | Outcome::Done(_)
                 | Outcome::Failed(_)
@@ -39,7 +39,7 @@ impl Replay<'_> {
         Ok(())
     }
 
-    /// An operation that had shown `revision` or a later one before `by` was called.
+    /// Finds an operation that observed `revision` or later before `by` was called.
     fn seen_before(&self, revision: i64, by: &Operation) -> Option<usize> {
         if matches!(&by.request, Request::Range(range) if range.serializable) {
             return None;

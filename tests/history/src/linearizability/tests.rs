@@ -1,12 +1,12 @@
-//! Tests with true and falsified histories.
+//! Tests the checker against valid and falsified histories.
 
 use super::*;
 use crate::model::{Compare, Delete, Operand, Put, Range, Relation, Span, Txn, WatchEvent};
 use crate::operations::Refusal;
 use crate::streams::Delivery;
 
-/// Writes a history. A model carries out every operation, so each response is true until a test
-/// falsifies it.
+/// Builds a history by running each operation against a model, so every response is correct until a
+/// test falsifies it.
 struct HistoryBuilder {
     model: Model,
     history: History,
@@ -278,7 +278,7 @@ fn an_early_exception_from_the_order_is_found_behind_many_others() {
     let first = builder.unknown(put("a", "1"), false);
     builder.unknown(put("a", "2"), true);
     builder.model.apply(&builder.history.operations[first].request.clone());
-    // Nothing shows the order of these.
+    // The order of these writes is unobservable.
     for key in 'b'..'n' {
         builder.unknown(put(&key.to_string(), "1"), true);
     }
