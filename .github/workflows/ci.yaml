@@ -1,5 +1,5 @@
-# The stages are in tests/xtask/src, and fetch most of their tools. A stage that is skipped for lack
-# of one fails its job.
+# The stages are defined in tests/xtask/src and fetch most of their own tools. A stage that is
+# skipped because of a missing tool fails its job.
 name: ci
 on:
   push:
@@ -18,7 +18,7 @@ jobs:
       matrix:
         machine: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.machine }}
-    # The stages compare with Debian's etcd, and make namespaces.
+    # The stages compare against Debian's etcd and create namespaces.
     container:
       image: rust:1.95-bookworm
       options: --privileged --init
@@ -60,8 +60,8 @@ jobs:
         machine: [ubuntu-24.04]
         include:
           - { stage: release, machine: ubuntu-24.04-arm }
-          # Its nodes need cgroups v1, which GitHub's machines lack. Register a runner that has
-          # booted with systemd.unified_cgroup_hierarchy=0.
+          # This stage needs cgroups v1, which GitHub-hosted runners lack. Register a runner booted
+          # with systemd.unified_cgroup_hierarchy=0.
           - { stage: kubernetes, machine: self-hosted }
     runs-on: ${{ matrix.machine }}
     container:
@@ -69,7 +69,7 @@ jobs:
       options: --privileged --init --volume /dev:/dev
     timeout-minutes: 240
     steps:
-      # Two stages build the last release.
+      # Two stages need the git history to build the previous release.
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0
@@ -85,7 +85,7 @@ jobs:
       - if: matrix.stage == 'other-machines'
         run: apt-get install -y gcc-aarch64-linux-gnu libc6-dev-arm64-cross
       - run: cargo xtask nightly --no-skips ${{ matrix.stage }}
-  # Each machine begins at a random seed, so they need not agree on anything.
+  # Each runner starts from a random seed, so no coordination is needed.
   search:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     strategy:

@@ -1,4 +1,4 @@
-# A tag such as v0.6.0 pushes the images, and makes a draft of a release with all files.
+# Pushing a tag such as v0.6.0 publishes the images and creates a draft release with all artifacts.
 name: release
 on:
   push:
@@ -6,7 +6,7 @@ on:
 permissions:
   contents: read
 jobs:
-  # Each machine makes the files for its own processor.
+  # Each runner builds the artifacts for its own architecture.
   build:
     strategy:
       matrix:
@@ -42,7 +42,7 @@ jobs:
       - uses: actions/download-artifact@v4
         with:
           path: target
-      # Both machines have made the chart, and a list of checksums.
+      # Both runners produce the chart and a checksum file.
       - name: Join the files
         run: |
           mv target/amd64 target/publish
@@ -50,7 +50,7 @@ jobs:
           mv ../arm64/*arm64* .
           grep arm64 ../arm64/SHA256SUMS >> SHA256SUMS
           sha256sum --check SHA256SUMS
-      # The files exist only if the tag is the version in Cargo.toml.
+      # The files exist only if the tag matches the version in Cargo.toml.
       - name: Push the images
         run: |
           VERSION=${GITHUB_REF_NAME#v}

@@ -1,6 +1,6 @@
-//! The stage for other machines than this one: arm64 Linux under qemu-user, and macOS.
+//! The cross-compilation stage, covering arm64 Linux (under qemu-user) and macOS.
 //!
-//! The workflow also runs the tests on real machines of both kinds.
+//! The CI workflow also runs the tests natively on both platforms.
 
 use crate::Result;
 use crate::tools::{require, require_binaries};
@@ -13,7 +13,7 @@ const TARGET_DIR: &str = "target/cross";
 const ARM64_COMPILER: &str = "aarch64-linux-gnu-gcc";
 /// From Debian's `qemu-user`.
 const QEMU: &str = "qemu-aarch64";
-/// The arguments with which cargo builds the simulator.
+/// The cargo arguments for building the simulator.
 const SIMULATED: [&str; 2] = ["--package=detcd-sim", "--config=build.rustflags=['--cfg','madsim']"];
 
 pub(crate) fn run(sh: &Shell) -> Result {
@@ -25,20 +25,22 @@ pub(crate) fn run(sh: &Shell) -> Result {
     check_for_macos(sh)
 }
 
-/// An unoptimised simulator for arm64 must give the traces whose hashes an optimised one has
-/// written on x86-64.
+/// Checks that an unoptimized arm64 simulator reproduces the trace hashes recorded by an optimized
+/// x86-64 build.
 fn compare_traces_on_arm64(sh: &Shell) -> Result {
     sh.set_var("CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_LINKER", ARM64_COMPILER);
     cmd!(sh, "cargo build --locked --target {ARM64} {SIMULATED...}").run()?;
 
-    // Debian's `libc6-arm64-cross` has the C library here.
+    // Debian's `libc6-arm64-cross` installs libc here.
     sh.set_var("QEMU_LD_PREFIX", "/usr/aarch64-linux-gnu");
     Ok(cmd!(sh, "{QEMU} {TARGET_DIR}/{ARM64}/debug/sim hashes sim/trace-hashes.toml").run()?)
 }
 
-/// Type-checks all that plain `cargo test` builds without `--cfg madsim`. Nothing is linked or run.
+/// Type-checks everything that `cargo test` builds without `--cfg madsim`. Nothing is linked or
+/// run.
 fn check_for_macos(sh: &Shell) -> Result {
-    // The C code of ring and mimalloc would need Apple's SDK. A check needs no object files.
+    // Stub out the C toolchain: ring and mimalloc would need Apple's SDK, and `cargo check` does
+    // not use their object files.
     sh.set_var("CC_aarch64_apple_darwin", "true");
     sh.set_var("AR_aarch64_apple_darwin", "true");
 

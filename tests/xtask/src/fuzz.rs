@@ -1,11 +1,11 @@
-//! The stage that runs the fuzzers of `fuzz/` with libFuzzer.
+//! The stage that runs the libFuzzer targets in `fuzz/`.
 
 use crate::Result;
 use crate::tools::{self, require, work};
 use std::thread;
 use xshell::{Shell, cmd};
 
-/// An address sanitizer finds nothing in safe code, and one unit for each crate leaves a core idle.
+/// AddressSanitizer finds nothing in safe code, and one codegen unit per crate leaves a core idle.
 const FUZZ_BUILD: [&str; 2] = ["--sanitizer=none", "--codegen-units=16"];
 
 /// Runs each fuzzer for half a minute, two at a time.
@@ -16,7 +16,7 @@ pub(crate) fn run(sh: &Shell) -> Result {
     }
     cmd!(sh, "cargo +nightly fuzz build {FUZZ_BUILD...}").run()?;
 
-    // The seed changes only with src/, so that a failure can be repeated.
+    // Derive the seed from src/ so that failures are reproducible.
     let tree = cmd!(sh, "git rev-parse HEAD:src").read().ok();
     let seed = tree.and_then(|tree| u32::from_str_radix(tree.get(..7)?, 16).ok()).unwrap_or(1);
     let targets = cmd!(sh, "cargo +nightly fuzz list").read()?;
@@ -46,7 +46,7 @@ fn fuzz_one(target: &str, seed: u32) -> Result {
         .args(["-max_total_time=30", "-timeout=120", "-rss_limit_mb=4096"])
         .ignore_status()
         .output()?;
-    // Without the lines of progress, and the dictionary that libFuzzer recommends.
+    // Filter out progress lines and libFuzzer's recommended dictionary.
     let log = String::from_utf8_lossy(&output.stderr);
     let lines = log.lines().filter(|line| !line.starts_with(['#', '"']));
     let lines: Vec<&str> = lines.filter(|line| !line.contains("NEW_FUNC")).collect();

@@ -1,6 +1,6 @@
-//! The stage with real kubelets: the move from etcd and back, and the Helm chart.
+//! The stage that tests the Helm chart, migration from etcd and rollback with real kubelets.
 //!
-//! Its nodes are those of `tests/compat/python/kubeadm_cluster`. They need root and cgroups v1.
+//! The nodes are set up by `tests/compat/python/kubeadm_cluster` and require root and cgroups v1.
 
 use crate::tools::{self, NEW_ETCD, require, require_binaries, work};
 use crate::{Result, published, release};
@@ -22,7 +22,7 @@ pub(crate) fn run(sh: &Shell) -> Result {
     move_patroni(sh)
 }
 
-/// Fetches Kubernetes, and what the chart's test runs beside it. Returns the programs' directory.
+/// Fetches Kubernetes and the chart test's other dependencies. Returns their `bin` directory.
 fn fetch_kubernetes(sh: &Shell) -> PathBuf {
     // Debian's Prometheus can't discover pods.
     let beside = ["kubernetes-helm", "coredns", "prometheus", "seaweedfs"];
@@ -46,7 +46,7 @@ fn move_patroni(sh: &Shell) -> Result {
     move_and_return(sh, "move_patroni.py", &programs)
 }
 
-/// Runs a script of `tests/compat/python` with these further flags, for one member and for three.
+/// Runs a `tests/compat/python` script with extra `flags` against one- and three-member clusters.
 fn move_and_return(sh: &Shell, script: &str, flags: &[String]) -> Result {
     let etcd = tools::etcd_release(sh, NEW_ETCD)?;
     tools::etcdutl_release(sh, NEW_ETCD)?;

@@ -1,4 +1,4 @@
-//! Builds the last release from the history of the repository, for the tests of upgrades.
+//! Builds the previous release from git history for the upgrade tests.
 
 use crate::Result;
 use crate::tools::{cargo_deb, require, work};
@@ -8,9 +8,9 @@ use xshell::{Shell, cmd};
 /// 0.5.0.
 const COMMIT: &str = "d8684efaf5c5d68ffdb3e1c4f4bb603fd748d7e9";
 
-/// Builds its programs without optimisation, and returns their directory.
+/// Builds the previous release's binaries without optimization and returns their directory.
 pub(crate) fn build(sh: &Shell) -> Result<PathBuf> {
-    // A shallow clone lacks it.
+    // The commit is missing in a shallow clone.
     require(cmd!(sh, "git cat-file -e {COMMIT}"));
     let source = sh.create_dir(source_dir())?;
     cmd!(sh, "git archive --output {source}.tar {COMMIT}").run()?;
@@ -22,7 +22,7 @@ pub(crate) fn build(sh: &Shell) -> Result<PathBuf> {
     Ok(target_dir(sh).join("debug"))
 }
 
-/// Makes its Debian package, with its own units and scripts. Returns the file.
+/// Builds the previous release's Debian package, with its own units and scripts. Returns the path.
 pub(crate) fn package(sh: &Shell) -> Result<PathBuf> {
     cargo_deb(sh);
     build(sh)?;

@@ -1,4 +1,4 @@
-//! `cargo xtask`: runs the checks of the project with the tools that they need, and makes releases.
+//! `cargo xtask` runs the project's checks, fetches the tools they need, and builds releases.
 
 mod cross;
 mod fuzz;
@@ -49,7 +49,7 @@ fn run(arguments: &[&str]) -> Result<ExitCode> {
     match arguments {
         ["ci", names @ ..] => return run_set(stages::CI, names),
         ["nightly", names @ ..] => return run_set(nightly::NIGHTLY, names),
-        // As a process without cargo's variables, like a stage.
+        // Re-execute without cargo's environment variables, as for a stage.
         ["release", rest @ ..] => {
             let xtask = env::current_exe()?;
             runner::forward(cmd!(sh, "{xtask} run-release {rest...}").into())?;

@@ -1,7 +1,7 @@
-//! Builds the manual with mdBook, and checks every link of the result.
+//! Builds the manual with mdBook and checks every link in the output.
 //!
-//! The pages stay where readers of the repository look for them, and link to each other by their
-//! paths there. So those in `docs/SUMMARY.md` are copied into a tree of the same shape.
+//! Pages live in their conventional repository locations and use relative links, so the pages
+//! listed in `docs/SUMMARY.md` are copied into a tree with the same layout.
 
 use crate::Result;
 use crate::tools::{self, work};
@@ -10,7 +10,7 @@ use xshell::{Shell, cmd};
 
 const SUMMARY: &str = "docs/SUMMARY.md";
 const OUTPUT: &str = "target/manual";
-/// Linked files that are copied beside the pages. Links to others, such as code, become text.
+/// Extensions of linked files to copy into the book. Other links, such as to code, become text.
 const COPIED: [&str; 6] = ["png", "svg", "yaml", "json", "service", "timer"];
 
 pub(crate) fn run(sh: &Shell) -> Result {
@@ -46,7 +46,7 @@ fn copy_summary(sh: &Shell, book: &Path) -> Result<Vec<PathBuf>> {
     Ok(pages)
 }
 
-/// Copies the pages into the book, with the files of the kinds in `COPIED` that they link to.
+/// Copies the pages into the book, along with linked files whose extension is in `COPIED`.
 fn copy_pages(sh: &Shell, book: &Path, pages: &[PathBuf]) -> Result {
     let mut files = Vec::new();
     for page in pages {
@@ -72,7 +72,7 @@ fn copy_pages(sh: &Shell, book: &Path, pages: &[PathBuf]) -> Result {
     Ok(())
 }
 
-/// Gives each link of a page a new target. With `None`, only its text stays.
+/// Rewrites each link target with `change`. Returning `None` replaces the link with its text.
 fn with_links(page: &str, mut change: impl FnMut(&str) -> Option<String>) -> String {
     let mut parts = page.split("](");
     let mut text = parts.next().unwrap_or_default().to_string();
@@ -90,7 +90,7 @@ fn with_links(page: &str, mut change: impl FnMut(&str) -> Option<String>) -> Str
     text
 }
 
-/// The file that a link of a page names, from the same root as the page.
+/// Resolves `link` to a path relative to the same root as `page`.
 fn resolve(page: &Path, link: &str) -> PathBuf {
     let file = link.split('#').next().unwrap_or_default();
     let mut path = page.to_path_buf();
@@ -108,7 +108,7 @@ fn resolve(page: &Path, link: &str) -> PathBuf {
     path
 }
 
-/// Fails unless each file and anchor that a page of the book names exists. Returns their number.
+/// Checks that every file and anchor linked from `page` exists. Returns the number of links.
 fn check_links(sh: &Shell, book: &Path, page: &Path) -> Result<usize> {
     let html = sh.read_file(book.join(page))?;
     let text = html.split("<main>").nth(1).and_then(|rest| rest.split("</main>").next());

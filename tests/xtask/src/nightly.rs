@@ -1,6 +1,6 @@
-//! The stages that must hold in a release: the slow checks, and those that need many foreign tools.
+//! Nightly stages, which are slow or need many third-party tools. All must pass for a release.
 //!
-//! Each has one subject. `docs/reference/evidence.md` names the commit at which it has last passed.
+//! Each stage covers one area. `docs/reference/evidence.md` records the last commit it passed on.
 
 use crate::runner::{Stage, stage};
 use crate::stages::compat;
@@ -23,14 +23,14 @@ pub(crate) const NIGHTLY: &[Stage] = &[
     stage("other-machines", 60, cross::run),
 ];
 
-/// Looks for known vulnerabilities of the dependencies. Their list is on the internet.
+/// Checks dependencies for known vulnerabilities. Requires internet access.
 fn advisories(sh: &Shell) -> Result {
     tools::conda(sh, "cargo-deny", "cargo-deny");
     require(cmd!(sh, "cargo-deny fetch db"));
     Ok(cmd!(sh, "cargo-deny --workspace check advisories").run()?)
 }
 
-/// The programs of others as clients: of etcd's API, and of our HTTP/2.
+/// Tests third-party etcd and HTTP/2 clients.
 fn clients(sh: &Shell) -> Result {
     let python_packages = ["-r", "tests/compat/python/requirements.txt"];
     tools::etcd(sh)?;
@@ -45,13 +45,13 @@ fn clients(sh: &Shell) -> Result {
     compat(sh, "http2::")
 }
 
-/// What an operator does: settings, an upgrade from the last release, monitoring, and continuous
-/// backups into a real S3 server.
+/// Tests operator workflows: configuration, upgrading from the previous release, monitoring, and
+/// continuous backup to a real S3 server.
 fn operations(sh: &Shell) -> Result {
     require(cmd!(sh, "unshare --user --map-root-user --net ip link set lo up"));
     tools::etcd(sh)?;
     compat(sh, "every_setting")?;
-    // The control of the stage `deployments`: etcd must pass the same steps.
+    // A control for the `deployments` stage: etcd must pass the same steps.
     compat(sh, "deployments::etcd")?;
 
     sh.set_var("DETCD_OLD", last_release::build(sh)?.join("detcd"));
@@ -64,7 +64,7 @@ fn operations(sh: &Shell) -> Result {
     archive(sh)
 }
 
-/// Archives detcd and etcd, and undoes a mistake under Kubernetes' API server.
+/// Tests archiving against detcd and etcd, and undo against a Kubernetes API server.
 fn archive(sh: &Shell) -> Result {
     require_binaries(&["python3"]);
     tools::conda(sh, "weed", "seaweedfs");
@@ -76,43 +76,43 @@ fn archive(sh: &Shell) -> Result {
         tools::etcdutl_release(sh, version)?;
         sh.set_var("DETCD_ETCD", &etcd);
 
-        // That test starts a server on what detcdutl has restored, which etcd can't read.
+        // This test starts a server on a directory restored by detcdutl, which etcd cannot read.
         let only_for_detcd = "--skip=a_history_that_cannot_be_compared";
         let tests = cmd!(sh, "cargo test --test archive -- --include-ignored {only_for_detcd}");
         tests.env("DETCD_PROGRAM", etcd).run()?;
     }
 
-    // Against detcd, the stage `cluster` runs the other tests.
+    // The `cluster` stage runs the remaining tests against detcd.
     cmd!(sh, "cargo test --test archive -- --ignored").run()?;
     cmd!(sh, "python3 -B tests/compat/python/kube_namespace.py target/debug").run()?;
     Ok(cmd!(sh, "python3 -B tests/compat/python/kube_undo.py target/debug").run()?)
 }
 
-/// Makes the pictures of the manual, and types the tutorial that breaks a line of Raft.
+/// Generates the manual's images and runs the tutorial that injects a Raft bug.
 fn tutorials(sh: &Shell) -> Result {
     sh.set_var("DETCD_CHROMIUM", tools::chromium());
     compat(sh, "pictures::")?;
     compat(sh, "simulator_tutorial")
 }
 
-/// Checks the simulator itself, and the orders of threads, which it does not have.
+/// Validates the simulator and tests thread interleavings, which it does not model.
 fn simulator(sh: &Shell) -> Result {
-    // A checker that shares no code with ours reads what the clients of 200 seeds saw.
+    // Cross-check the client histories of 200 seeds with an independent checker.
     let checker = tools::go(sh, "judge")?;
     let histories = work("histories");
     cmd!(sh, "cargo sim histories --seeds 200 --mode lite {histories}").run()?;
     cmd!(sh, "{checker} {histories}").run()?;
 
-    // The tools must name the causes of 1,000 outages that nobody has seen before.
+    // The diagnostic tools must identify the causes of 1,000 previously unseen outages.
     cmd!(sh, "cargo sim diagnosis").run()?;
-    // Each incident must fail with the bug that it tells of.
+    // Each incident must fail when the bug that it describes is reintroduced.
     cmd!(sh, "cargo sim mutants incidents").run()?;
 
     let packages = ["--package=detcd-env", "--package=detcd-server"];
     Ok(cmd!(sh, "cargo test {packages...} --lib --features shuttle thread_orders").run()?)
 }
 
-/// Real processes under damaged files, full file systems, partitions, and one sick member.
+/// Tests real processes with corrupt files, full disks, partitions and a degraded member.
 fn faults(sh: &Shell) -> Result {
     require_binaries(&["mkfs.ext4", "mkfs.xfs", "mkfs.btrfs", "debugfs", "strace"]);
     require(cmd!(sh, "losetup --find"));
@@ -123,7 +123,7 @@ fn faults(sh: &Shell) -> Result {
     cmd!(sh, "cargo test --test cluster -- {file_systems...}").run()?;
     partitions(sh)?;
 
-    // etcd is optimised too. On a busy machine, a debug build would show its own slowness.
+    // Use an optimized build, like etcd's. On a busy machine, a debug build would skew the results.
     use_release_and_new_etcd(sh)?;
     sh.set_var("DETCD_CLIENT", tools::go(sh, "go")?);
     compat(sh, "sick_member")
@@ -139,7 +139,7 @@ fn partitions(sh: &Shell) -> Result {
     Ok(cmd!(sh, "{checker} {histories}").run()?)
 }
 
-/// Greedy, fuzzed and very many clients. The limits are meant for an optimised server.
+/// Tests greedy clients, fuzzed requests and large fleets. The limits assume an optimized server.
 fn overload(sh: &Shell) -> Result {
     use_release_and_new_etcd(sh)?;
 
@@ -147,14 +147,14 @@ fn overload(sh: &Shell) -> Result {
     let floods = cmd!(sh, "cargo test --test cluster starvation -- --test-threads=1");
     floods.env("DETCD_FLOOD", "full").run()?;
 
-    // On two cores, a member would serve its connections from its only thread.
+    // On two cores, a member would default to serving connections from its main thread.
     cmd!(sh, "cargo compat fuzzed::storm").env("ETCD_CONNECTION_THREADS", "2").run()?;
 
     sh.set_var("DETCD_FLEETS", tools::go(sh, "fleets")?);
     compat(sh, "fleets::")
 }
 
-/// Names the static server of a release, and the newest etcd, to the tests of this shell.
+/// Points the tests at the static release binary and the newest etcd.
 fn use_release_and_new_etcd(sh: &Shell) -> Result {
     sh.set_var("DETCD_PROGRAM", release::build(sh)?.join("detcd"));
     sh.set_var("DETCD_ETCD", tools::etcd_release(sh, tools::NEW_ETCD)?.join("etcd"));

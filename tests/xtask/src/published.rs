@@ -1,4 +1,4 @@
-//! Makes a release and uses its files: three members run from the image.
+//! Builds a release and tests its artifacts, including a three-member cluster run from the image.
 
 use crate::Result;
 use crate::release::{BINARIES, PUBLIC_CAS, Release, VERSION, architecture, buildah};
@@ -12,12 +12,12 @@ use xshell::{Cmd, Shell, cmd};
 
 /// The internal command that runs `in_namespaces`.
 pub(crate) const CHILD: &str = "run-image";
-/// The name of the image, which `tests/compat/python/helm_chart.py` expects too.
+/// The image name, which must match `tests/compat/python/helm_chart.py`.
 const IMAGE: &str = "example.test/detcd";
-/// The members find their ports free, and end with the stage.
+/// New namespaces guarantee free ports and that the members exit with the stage.
 const UNSHARE: [&str; 5] = ["--mount", "--net", "--pid", "--fork", "--mount-proc"];
 
-/// Makes the release in this directory of the run, and returns its path.
+/// Builds the release in `dir` under the work directory and returns its path.
 pub(crate) fn make(sh: &Shell, dir: &str) -> Result<PathBuf> {
     conda(sh, "helm", "kubernetes-helm");
     let release = Release { image: IMAGE, out: work(dir) };
@@ -41,14 +41,14 @@ pub(crate) fn run(sh: &Shell) -> Result {
     cmd!(sh, "tar -xzf {name}.tar.gz").run()?;
     cmd!(sh, "dpkg -x detcd_{VERSION}_{arch}.deb {deb}").run()?;
     for binary in BINARIES {
-        // There is no library in this root.
+        // The chroot has no shared libraries, so this verifies static linking.
         let version = if binary == "detcd" { "--version" } else { "version" };
         let printed = cmd!(sh, "chroot {name} /{binary} {version}").read()?;
         assert!(printed.contains(&format!(" {VERSION}+")), "{printed}");
         cmd!(sh, "cmp {name}/{binary} {deb}/usr/bin/{binary}").run()?;
     }
 
-    // There is no source tree in this directory.
+    // The simulator must work without a source tree.
     let simulator = sh.current_dir().join(&name).join("detcd-sim");
     let story = cmd!(sh, "{simulator} replay no-leader-partition").read()?;
     assert!(story.contains("no leader for "), "{story}");
@@ -64,8 +64,8 @@ pub(crate) fn run(sh: &Shell) -> Result {
     Ok(cmd!(sh, "unshare {UNSHARE...} {xtask} {CHILD}").run()?)
 }
 
-/// Publishes the image as the workflow does, but into a directory. It must be listed for the
-/// processor of this machine.
+/// Publishes the image as the workflow does, but to a directory, and checks that the manifest lists
+/// the host architecture.
 fn check_joined_images(sh: &Shell, release_dir: &Path) -> Result {
     let dir = sh.create_dir(work("joined"))?;
     let settings = dir.join("storage.conf");
@@ -83,7 +83,7 @@ fn check_joined_images(sh: &Shell, release_dir: &Path) -> Result {
     Ok(())
 }
 
-/// The test of the image. It runs as the first process of new namespaces.
+/// Tests the image. Runs as PID 1 in new namespaces.
 pub(crate) fn in_namespaces(sh: &Shell) -> Result {
     cmd!(sh, "ip link set lo up").run()?;
     sh.change_dir(work("publish"));
@@ -114,14 +114,14 @@ pub(crate) fn in_namespaces(sh: &Shell) -> Result {
     Ok(())
 }
 
-/// A member in a container of its own, which has the member's name.
+/// A member running in a container named after it.
 struct Member {
     /// Member 1 has the name `m1`, and the ports 12379 and 12380.
     number: u8,
     command: &'static str,
     /// The options of `buildah run`.
     options: &'static [&'static str],
-    /// Where its data must end up, below the root of the container.
+    /// The expected data directory, relative to the container root.
     data_dir: &'static str,
     /// The user that must own the data.
     user_id: u32,
@@ -136,7 +136,7 @@ const MEMBERS: [Member; 3] = [
         data_dir: "var/lib/detcd/m1.etcd",
         user_id: 2379,
     },
-    // The command and the user of kubeadm.
+    // The command and user that kubeadm uses.
     Member {
         number: 2,
         command: "etcd --data-dir=/var/lib/etcd",
@@ -144,7 +144,7 @@ const MEMBERS: [Member; 3] = [
         data_dir: "var/lib/etcd",
         user_id: 0,
     },
-    // Our own name.
+    // The native binary name.
     Member {
         number: 3,
         command: "detcd --data-dir=/var/lib/etcd",
@@ -163,7 +163,7 @@ impl Member {
         format!("http://localhost:{}2380", self.number)
     }
 
-    /// Creates its container from the image, and starts it there.
+    /// Creates a container from the image and starts the member in it.
     fn spawn(&self, sh: &Shell) -> Result<Child> {
         let name = self.name();
         let image = format!("oci-archive:detcd-{VERSION}-image-{}.tar", architecture());
@@ -182,7 +182,7 @@ impl Member {
         Ok(Command::from(inside(sh, &name, self.options, &line)).spawn()?)
     }
 
-    /// Checks the owner of its data, and that its container has the public CAs.
+    /// Checks data directory ownership and that the container has the public CA bundle.
     fn check_files(&self, sh: &Shell) -> Result {
         let name = self.name();
         let root = containers(sh).args(["mount", &name]).read()?;
@@ -194,7 +194,7 @@ impl Member {
     }
 }
 
-/// A command of buildah for the containers of this stage.
+/// Returns a buildah command that uses this stage's container storage.
 fn containers(sh: &Shell) -> Cmd<'_> {
     buildah(sh, &work("containers"))
 }

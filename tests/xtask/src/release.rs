@@ -1,6 +1,6 @@
-//! `cargo xtask release`: makes all files of a release for the processor of this machine.
+//! `cargo xtask release` builds all release artifacts for the host architecture.
 //!
-//! The workflow runs it on an amd64 and on an arm64 machine, and joins their files.
+//! The release workflow runs it on amd64 and arm64 and combines the results.
 
 use crate::Result;
 use crate::tools::{cargo_deb, require, require_binaries};
@@ -12,24 +12,24 @@ use xshell::{Cmd, Shell, cmd};
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 pub(crate) const BINARIES: [&str; 3] = ["detcd", "detcdctl", "detcdutl"];
 pub(crate) const CHART: &str = "packaging/helm/detcd";
-/// The public CAs of this machine, which the image gets too. An archive in S3 needs them.
+/// The host's public CA bundle, copied into the image for access to S3 archives.
 pub(crate) const PUBLIC_CAS: &str = "/etc/ssl/certs/ca-certificates.crt";
-/// All that goes into the binaries.
+/// The source paths that affect the binaries.
 const SOURCES: [&str; 5] = ["src", "proto", "build.rs", "Cargo.toml", "Cargo.lock"];
 const PACKAGES: [&str; 2] = ["--package=detcd", "--package=detcdctl"];
-/// etcd's names, and the binary that behaves like each.
+/// etcd's binary names and the detcd binary that each links to.
 const LINKS: [(&str, &str); 3] =
     [("etcd", "detcd"), ("etcdctl", "detcdctl"), ("etcdutl", "detcdctl")];
 
-/// What the command line chooses.
+/// The command-line options.
 pub(crate) struct Release<'a> {
-    /// The name of the image without its tag, also in the chart.
+    /// The image name without a tag, also used in the chart.
     pub(crate) image: &'a str,
-    /// The directory for the files. What it holds is deleted.
+    /// The output directory. Its existing contents are deleted.
     pub(crate) out: PathBuf,
 }
 
-/// The name that Debian and images have for this machine's processor.
+/// The host architecture, as named by Debian and container images.
 pub(crate) fn architecture() -> &'static str {
     match env::consts::ARCH {
         "x86_64" => "amd64",
@@ -48,14 +48,13 @@ fn target() -> String {
     format!("{}-unknown-linux-musl", env::consts::ARCH)
 }
 
-/// Builds the static binaries, which keep the names of functions for backtraces. Returns their
-/// directory.
+/// Builds the static binaries, keeping symbols for backtraces, and returns their directory.
 pub(crate) fn build(sh: &Shell) -> Result<PathBuf> {
     let target = target();
     require_binaries(&["musl-gcc"]);
     require(cmd!(sh, "rustup target add {target}"));
 
-    // They name the last commit that has changed them, and not the one at which they were compiled.
+    // Embed the last commit that changed the sources rather than HEAD.
     let commit = cmd!(sh, "git log -1 --format=%H -- {SOURCES...}").read()?;
     cmd!(sh, "cargo build --locked --release --target {target} {PACKAGES...} --target-dir=target")
         .env("DETCD_COMMIT", &commit[..8])
@@ -71,7 +70,7 @@ fn build_simulator(sh: &Shell) -> Result<PathBuf> {
     Ok(sh.current_dir().join("target/sim/simulated/sim"))
 }
 
-/// Makes the Debian package of the binaries that `build` has made.
+/// Packages the binaries produced by `build` for Debian.
 pub(crate) fn package(sh: &Shell, file: &Path) -> Result {
     cargo_deb(sh);
     let pack = cmd!(sh, "cargo deb --package detcd --no-build --no-strip");
@@ -179,7 +178,7 @@ impl<'a> Release<'a> {
     }
 }
 
-/// The crates in the binaries, in the format CycloneDX 1.5. Those of tests are not among them.
+/// Generates a CycloneDX 1.5 SBOM for the binaries, excluding test dependencies.
 fn bill_of_materials(sh: &Shell, target: &str) -> Result<String> {
     let shape = ["--edges=normal,no-proc-macro", "--prefix=none", "--format={p}|{l}|"];
     let tree = cmd!(sh, "cargo tree --locked {PACKAGES...} --target {target} {shape...}").read()?;
@@ -195,7 +194,7 @@ fn bill_of_materials(sh: &Shell, target: &str) -> Result<String> {
     ))
 }
 
-/// The component of a line such as `ring v0.17.14|Apache-2.0 AND ISC|`.
+/// Converts a line such as `ring v0.17.14|Apache-2.0 AND ISC|` to an SBOM component.
 fn component(line: &str) -> Option<String> {
     let (package, rest) = line.split_once('|')?;
     let mut words = package.split(' ');
@@ -203,7 +202,7 @@ fn component(line: &str) -> Option<String> {
     let version = words.next()?.strip_prefix('v')?;
     let license = rest.split('|').next()?.replace('/', " OR ").replace("  ", " ");
 
-    // Our own crates have their path here, and are not in the registry.
+    // Workspace crates have a path in this position and are not in the registry.
     let purl = match words.next() {
         Some(_) => String::new(),
         None => format!(r#""purl": "pkg:cargo/{name}@{}", "#, version.replace('+', "%2B")),

@@ -16,19 +16,19 @@ use xshell::Shell;
 
 /// The internal command that runs one stage.
 pub(crate) const CHILD: &str = "run-stage";
-/// The variable that names the temporary directory of a run. The tests read it too.
+/// The environment variable that holds the run's temporary directory. Tests read it too.
 pub(crate) const WORK_DIR: &str = "DETCD_TEST_DIR";
 /// The exit status of a skipped stage, as in Automake. Its last line of output is the reason.
 const SKIPPED: i32 = 77;
-/// Begins the line `SKIPPED test: reason`, which `harness::skip` prints for a single test.
+/// The prefix of the `SKIPPED test: reason` lines printed by `harness::skip`.
 const SKIPPED_TEST: &str = "SKIPPED ";
-/// Cargo's lines of progress, which are not printed.
+/// Prefixes of cargo's progress lines, which are suppressed.
 const PROGRESS: [&str; 4] = ["Compiling ", "Checking ", "Downloaded ", "Downloading "];
 
-/// One check. It counts as one test, unless its output has the totals of `cargo test`.
+/// A CI stage. It counts as one test unless its output contains `cargo test` totals.
 pub(crate) struct Stage {
     pub(crate) name: &'static str,
-    /// Enough for a build from nothing on two slow cores.
+    /// The timeout, long enough for a clean build on two slow cores.
     pub(crate) minutes_max: u64,
     pub(crate) run: fn(&Shell) -> Result,
 }
@@ -41,16 +41,16 @@ pub(crate) const fn stage(
     Stage { name, minutes_max, run }
 }
 
-/// What a skipped stage or test means for a run.
+/// How to treat a skipped stage or test.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Skips {
     /// A developer's machine may lack a tool.
     Pass,
-    /// The machines of the workflow must have everything.
+    /// CI runners must have every tool.
     Fail,
 }
 
-/// Numbers of tests, by outcome.
+/// Test counts by outcome.
 #[derive(Debug, Default, PartialEq)]
 struct Counts {
     passed: usize,
@@ -64,13 +64,13 @@ impl Counts {
     }
 }
 
-/// Ends the current stage as skipped, because the machine lacks a tool or a kernel feature.
+/// Exits the current stage as skipped because a tool or kernel feature is missing.
 pub(crate) fn skip(reason: impl fmt::Display) -> ! {
     println!("\n{reason}");
     process::exit(SKIPPED)
 }
 
-/// Runs all stages, also after a failure. The last lines repeat the failures and give the totals.
+/// Runs all stages, continuing after failures, then prints a failure summary and totals.
 pub(crate) fn run<'a>(
     stages: impl Iterator<Item = &'a Stage>,
     skipping: Skips,
@@ -82,7 +82,7 @@ pub(crate) fn run<'a>(
 
     let xtask = env::current_exe()?;
     let begin = Instant::now();
-    // It is removed when it is dropped.
+    // The directory is removed on drop.
     let work = Shell::new()?.create_temp_dir()?;
 
     let mut total = Counts::default();
@@ -124,13 +124,13 @@ pub(crate) fn run<'a>(
     Ok(if total.is_success(skipping) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Replaces this process by the command. Returns only if that fails.
+/// Replaces this process with `command`. Returns only on failure.
 pub(crate) fn forward(mut command: Command) -> Result {
     Err(without_cargo_variables(&mut command).exec().into())
 }
 
-/// Removes what `cargo run` has set for us. Build scripts watch some of these variables, so that an
-/// inner cargo would rebuild most dependencies.
+/// Removes the variables set by `cargo run`. Build scripts track some of them, so a nested cargo
+/// would otherwise rebuild most dependencies.
 fn without_cargo_variables(command: &mut Command) -> &mut Command {
     for (name, _) in env::vars_os() {
         let text = name.to_string_lossy();
@@ -153,7 +153,7 @@ fn run_child(
     let file = File::create(&path)?;
     let mut output = BufReader::new(File::open(&path)?);
 
-    // The tests of most stages keep a core busy, unlike those of plain `cargo test`.
+    // Unlike plain `cargo test`, most stages run CPU-bound tests.
     let test_threads = thread::available_parallelism()?;
     let mut child = without_cargo_variables(&mut Command::new(xtask))
         .args([CHILD, stage.name])
@@ -176,7 +176,7 @@ fn run_child(
             || Instant::now() > deadline
             || interrupted.load(Ordering::Relaxed);
 
-        // An incomplete line waits in `line` for its end, unless the stage is over.
+        // Buffer a partial line until it is complete or the stage exits.
         while output.read_until(b'\n', &mut line)? > 0 && (is_over || line.ends_with(b"\n")) {
             let text = String::from_utf8_lossy(&line).trim_end().to_string();
             line.clear();
@@ -187,7 +187,8 @@ fn run_child(
         }
     }
 
-    // SAFETY: the call takes no pointers. It also ends what a finished stage has left running.
+    // SAFETY: `killpg` takes no pointers. This also kills processes left behind by a finished
+    // stage.
     unsafe { libc::killpg(child.id().try_into()?, libc::SIGKILL) };
     let status = child.wait()?.code();
     fs::remove_file(path)?;
@@ -218,17 +219,17 @@ fn count(log: &[String], is_success: bool) -> Counts {
     Counts { passed: passed.saturating_sub(skipped), failed, skipped }
 }
 
-/// Adds up the numbers that these lines have as their word at `index`.
+/// Sums the numbers in column `index` of these lines.
 fn sum_column(lines: &[&String], index: usize) -> usize {
     lines.iter().filter_map(|line| line.split(' ').nth(index)?.parse::<usize>().ok()).sum()
 }
 
-/// What the tests of a stage have skipped, each as `test: reason`.
+/// Returns a stage's skip reports, each as `test: reason`.
 fn skip_reports(log: &[String]) -> impl Iterator<Item = &str> {
     log.iter().filter_map(|line| line.strip_prefix(SKIPPED_TEST))
 }
 
-/// The lines of a failed stage that say most about the failure.
+/// Extracts the most relevant lines from a failed stage's log.
 fn excerpt(log: &[String]) -> impl Iterator<Item = String> {
     const ERROR_LINES_MAX: usize = 20;
     const LINES_PER_PANIC: usize = 16;

@@ -1,20 +1,20 @@
-//! The stages that must hold on every change. Those of [`crate::nightly`] must hold in a release.
+//! The stages that must pass on every change. A release must also pass [`crate::nightly`].
 //!
-//! The tests of real processes all use the build of plain `cargo test`. Another list of packages or
-//! features would rebuild the dependencies.
+//! All real-process tests reuse the plain `cargo test` build, because selecting different packages
+//! or features would rebuild the dependencies.
 
 use crate::Result;
 use crate::runner::{Stage, stage};
 use crate::tools::{self, require, require_binaries};
 use xshell::{Shell, cmd};
 
-/// What must hold on every change.
+/// The stages that run on every change.
 pub(crate) const CI: &[Stage] = &[
     stage("format", 2, |sh| Ok(cmd!(sh, "cargo fmt --all -- --check").run()?)),
     stage("lints", 20, |sh| {
         let clippy = ["clippy", "--workspace", "--all-features"];
         cmd!(sh, "cargo {clippy...} --all-targets -- -D warnings").run()?;
-        // For cargo, all targets are those of plain `cargo test`.
+        // `--all-targets` covers only the tests that plain `cargo test` runs.
         Ok(cmd!(sh, "cargo {clippy...} --test cluster --test archive -- -D warnings").run()?)
     }),
     stage("docs", 15, |sh| {
@@ -26,11 +26,11 @@ pub(crate) const CI: &[Stage] = &[
     stage("cluster", 40, |sh| {
         Ok(cmd!(sh, "cargo test --no-fail-fast --test cluster --test archive").run()?)
     }),
-    // With this profile, the build scripts and macros of the simulator are used again.
+    // This profile reuses the simulator's compiled build scripts and macros.
     stage("lints-simulated", 15, |sh| {
         Ok(cmd!(sh, "cargo clippy --profile simulated {SIMULATOR...} -- -D warnings").run()?)
     }),
-    // The fuzzers are a workspace of their own, which nothing else would compile.
+    // The fuzz targets are in a separate workspace that nothing else compiles.
     stage("fuzz-targets", 15, |sh| {
         require_binaries(&["c++"]);
         let fuzz = "--manifest-path=fuzz/Cargo.toml";

@@ -1,5 +1,5 @@
-//! Fetches foreign tools, each with its own package manager. If a tool can't be fetched, the stage
-//! is skipped.
+//! Fetches third-party tools with their native package managers. A stage is skipped if one of its
+//! tools cannot be fetched.
 
 use crate::Result;
 use crate::runner::{WORK_DIR, skip};
@@ -8,8 +8,8 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use xshell::{Cmd, Shell, cmd};
 
-/// The releases of etcd that the nightly stages build: the last patches of the oldest and of the
-/// newest line that the archiver supports.
+/// The etcd releases built by the nightly stages: the latest patches of the oldest and newest
+/// series that the archiver supports.
 pub(crate) const OLD_ETCD: &str = "v3.5.37";
 pub(crate) const NEW_ETCD: &str = "v3.7.5";
 
@@ -33,7 +33,7 @@ fn is_in(path: &OsStr, binary: &str) -> bool {
     env::split_paths(path).any(|dir| dir.join(binary).exists())
 }
 
-/// Unless the binary is installed, puts a package of conda-forge on the `PATH` of this shell.
+/// Adds a conda-forge package to the shell's `PATH`, unless `binary` is already installed.
 pub(crate) fn conda(sh: &Shell, binary: &str, package: &str) {
     let mut path = sh.var_os("PATH").unwrap_or_default();
     if is_in(&path, binary) {
@@ -57,9 +57,9 @@ pub(crate) fn require_binaries(binaries: &[&str]) {
     }
 }
 
-/// Skips the stage unless the tests can make a network of their own, and disturb it.
+/// Skips the stage unless tests can create network namespaces and filter their packets.
 pub(crate) fn require_network_namespaces(sh: &Shell) {
-    /// Everything that the tests need of the kernel.
+    /// Exercises every kernel feature that the tests need.
     const PROBE: &str = "mount -t tmpfs tmpfs /run; ip netns add m0; \
         ip link add bridge type bridge; ip link add port0 type veth peer name eth0 netns m0; \
         tc qdisc add dev bridge clsact; tc filter add dev bridge ingress protocol ip pref 1 \
@@ -78,7 +78,7 @@ pub(crate) fn debian(sh: &Shell, package: &str, binary: &str) -> Result<PathBuf>
     Ok(paths.into_iter().find(|path| path.exists()).ok_or("the package lacks the binary")?)
 }
 
-/// Unpacks Debian's containerd with what it runs, and iptables, into one directory. Returns that.
+/// Unpacks Debian's containerd, its dependencies and iptables into one directory, and returns it.
 pub(crate) fn container_runtime(sh: &Shell) -> Result<PathBuf> {
     const CONTAINERD: [&str; 3] = ["containerd", "runc", "containernetworking-plugins"];
     const IPTABLES: [&str; 4] = ["iptables", "libxtables12", "libip4tc2", "libip6tc2"];
@@ -105,7 +105,7 @@ pub(crate) fn unpack_debian(sh: &Shell, packages: &[&str], dir: &Path) -> Result
     Ok(())
 }
 
-/// Names Debian's etcd and etcdctl to the tests.
+/// Points the tests at Debian's etcd and etcdctl.
 pub(crate) fn etcd(sh: &Shell) -> Result {
     let etcd = debian(sh, "etcd-server", "etcd")?;
     require(cmd!(sh, "{etcd} --version"));
@@ -114,7 +114,7 @@ pub(crate) fn etcd(sh: &Shell) -> Result {
     Ok(())
 }
 
-/// Builds a release of etcd, such as `v3.7.1`, from its Go module. Returns its directory.
+/// Builds an etcd release, such as `v3.7.1`, from its Go module and returns the output directory.
 pub(crate) fn etcd_release(sh: &Shell, version: &str) -> Result<PathBuf> {
     let dir = sh.create_dir(work(version))?;
     let server = "go.etcd.io/etcd/server/v3";
@@ -125,7 +125,7 @@ pub(crate) fn etcd_release(sh: &Shell, version: &str) -> Result<PathBuf> {
     Ok(dir)
 }
 
-/// Builds the `etcdutl` of a release, beside the server of `etcd_release`.
+/// Builds a release's `etcdutl` in the same directory as `etcd_release`.
 pub(crate) fn etcdutl_release(sh: &Shell, version: &str) -> Result {
     let tool = "go.etcd.io/etcd/etcdutl/v3";
     let _dir = sh.push_dir(work(version));
@@ -133,7 +133,7 @@ pub(crate) fn etcdutl_release(sh: &Shell, version: &str) -> Result {
     Ok(cmd!(sh, "go build -buildvcs=false -o etcdutl {tool}").run()?)
 }
 
-/// Creates a Python environment with these arguments of `pip install`. Returns its interpreter.
+/// Creates a virtual environment, passes `packages` to `pip install`, and returns the interpreter.
 pub(crate) fn python(sh: &Shell, name: &str, packages: &[&str]) -> PathBuf {
     let dir = work(name);
     require(cmd!(sh, "python3 -m venv {dir}"));
@@ -150,7 +150,7 @@ pub(crate) fn go(sh: &Shell, dir: &str) -> Result<PathBuf> {
     Ok(binary)
 }
 
-/// Builds the tool that `go.mod` names in a directory of `tests/compat`. Returns the binary.
+/// Builds the tool declared by `go.mod` in a `tests/compat` subdirectory and returns its path.
 pub(crate) fn go_tool(sh: &Shell, dir: &str) -> Result<PathBuf> {
     let binary = work(dir);
     let _dir = sh.push_dir(format!("tests/compat/{dir}"));
@@ -159,7 +159,7 @@ pub(crate) fn go_tool(sh: &Shell, dir: &str) -> Result<PathBuf> {
     Ok(binary)
 }
 
-/// Fetches the libraries of `tests/compat/java`. Returns their directory.
+/// Fetches the dependencies of `tests/compat/java` and returns their directory.
 pub(crate) fn java_libraries(sh: &Shell) -> PathBuf {
     require_binaries(&["java", "mvn"]);
 
@@ -169,7 +169,7 @@ pub(crate) fn java_libraries(sh: &Shell) -> PathBuf {
     jars
 }
 
-/// Fetches the library of `tests/compat/node`. Returns the directory `node_modules`.
+/// Fetches the dependencies of `tests/compat/node` and returns the `node_modules` directory.
 pub(crate) fn node_modules(sh: &Shell) -> PathBuf {
     require_binaries(&["node", "npm"]);
 
@@ -181,7 +181,7 @@ pub(crate) fn node_modules(sh: &Shell) -> PathBuf {
 /// Installs a tool from crates.io, as `NAME` or `NAME@VERSION`, unless it is installed.
 pub(crate) fn cargo_install(sh: &Shell, tool: &str) {
     if !is_installed(tool.split_once('@').map_or(tool, |(name, _)| name)) {
-        // Full optimisation would take minutes, and the tool runs for seconds.
+        // A fully optimized build takes minutes, while the tool only runs for seconds.
         let settings = [("LTO", "off"), ("OPT_LEVEL", "1"), ("CODEGEN_UNITS", "16")];
         let quick = settings.map(|(name, value)| (format!("CARGO_PROFILE_RELEASE_{name}"), value));
         require(cmd!(sh, "cargo install --quiet --locked {tool}").envs(quick));
@@ -193,7 +193,7 @@ pub(crate) fn cargo_deb(sh: &Shell) {
     cargo_install(sh, "cargo-deb@3.8.0");
 }
 
-/// The installed Chromium. It needs too many libraries to be unpacked here.
+/// Finds the system's Chromium, which has too many dependencies to unpack locally.
 pub(crate) fn chromium() -> PathBuf {
     let path = env::var_os("PATH").unwrap_or_default();
     let found = env::split_paths(&path).map(|dir| dir.join("chromium")).find(|file| file.exists());

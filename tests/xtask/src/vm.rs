@@ -7,7 +7,7 @@ use std::env;
 use std::path::PathBuf;
 use xshell::{Shell, cmd};
 
-/// Tests the package of a release in Debian with systemd, and cuts the power under its server.
+/// Tests the release package on Debian with systemd, and the server under power failures.
 pub(crate) fn run(sh: &Shell) -> Result {
     fetch_kernel(sh)?;
     require_binaries(&["nbdkit", "mkfs.xfs"]);
@@ -22,7 +22,7 @@ pub(crate) fn run(sh: &Shell) -> Result {
     Ok(cmd!(sh, "cargo compat vm::").run()?)
 }
 
-/// Checks that guests can run here, and names Debian's kernel and busybox to the tests.
+/// Checks that guests can run here and points the tests at Debian's kernel and busybox.
 fn fetch_kernel(sh: &Shell) -> Result {
     if env::consts::ARCH != "x86_64" {
         skip("the guests are for x86-64");
@@ -31,7 +31,7 @@ fn fetch_kernel(sh: &Shell) -> Result {
 
     let dir = work("kernel");
     if !dir.join("boot").exists() {
-        // This package has no files. It depends on the current kernel.
+        // This metapackage depends on the current kernel package.
         let listed = cmd!(sh, "apt-cache depends linux-image-cloud-amd64").read();
         let listed = listed.unwrap_or_else(|_| skip("apt does not know Debian's kernel"));
         let kernel = listed.lines().find_map(|line| line.trim().strip_prefix("Depends: "));
@@ -43,7 +43,7 @@ fn fetch_kernel(sh: &Shell) -> Result {
     Ok(())
 }
 
-/// Installs a small Debian system into a directory, and returns that. It takes root.
+/// Bootstraps a minimal Debian system and returns its directory. Requires root.
 fn debian_root(sh: &Shell) -> Result<PathBuf> {
     require_binaries(&["debootstrap"]);
 
