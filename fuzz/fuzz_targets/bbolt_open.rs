@@ -1,4 +1,4 @@
-//! Any bytes as a backup: reading it gives its items or an error, and never a panic.
+//! Opens arbitrary bytes as a backup. Reading may fail, but must never panic.
 #![no_main]
 
 use detcd_env::{Disk, MemDisk};
@@ -15,7 +15,7 @@ fuzz_target!(|bytes: &[u8]| {
     let disk: &dyn Disk = &disk;
     let Ok(backup) = block_on(BackupFile::open(disk, path, true)) else { return };
 
-    // Any result will do. These calls only must not panic.
+    // Only panics matter, so ignore the results.
     drop(block_on(backup.status()));
     drop(block_on(backup.hash_kv(0)));
     drop(block_on(backup.decode()).map(|decoded| decoded.lessor().err()));

@@ -1,5 +1,5 @@
-//! Any certificates, revocation lists, keys and signatures: the checks never panic, and accept no
-//! forged certificate. `fuzz_input` describes the input.
+//! Fuzzes certificates, revocation lists, keys and signatures. Verification must never panic or
+//! accept a forged certificate. See `fuzz_input` for the input format.
 #![no_main]
 
 #[path = "../../tests/tls/fuzz_input.rs"]

@@ -1,4 +1,4 @@
-//! Any text as a configuration file, as arguments, and as lists of addresses: an error or a value.
+//! Parses arbitrary text as a configuration file, command-line arguments and a URL list.
 #![no_main]
 
 use detcd_config::url::Url;
@@ -8,7 +8,7 @@ use libfuzzer_sys::fuzz_target;
 fuzz_target!(|bytes: &[u8]| {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
 
-    // Any result will do. These calls only must not panic.
+    // Only panics matter, so ignore the results.
     let _ = duration::parse(text);
     drop(Url::parse_list(text));
 

@@ -1,5 +1,5 @@
-//! A data file whose bytes are any, or that was written and then changed in one place: reading it
-//! gives an error, or the records that were written.
+//! Reads arbitrary bytes, or a valid file with one flipped bit, as a data file. Reading must either
+//! fail or return the records that were written.
 #![no_main]
 
 use bytes::Bytes;
@@ -25,7 +25,7 @@ struct Readable {
     is_complete: bool,
 }
 
-/// One record for each three bytes, in the order of their revisions.
+/// Generates one record per three input bytes, in revision order.
 fn records(bytes: &[u8]) -> Vec<Record> {
     let mut records = Vec::new();
     let mut main = 1;
@@ -79,7 +79,7 @@ fn read(disk: &MemDisk) -> Readable {
     }
 }
 
-/// Flips one bit of a file, which the whole input chooses. Returns the offset of its byte.
+/// Flips one bit of a file, chosen by hashing the input, and returns its byte offset.
 fn flip_bit(disk: &MemDisk, path: &Path, mode: u8, bytes: &[u8]) -> usize {
     let hash = bytes
         .iter()

@@ -1,5 +1,5 @@
-//! Any bytes as calls of clients, on a server with everything behind it: what they leave is the
-//! same state from the log, from a checkpoint and from a backup.
+//! Sends fuzzed requests to a complete server, then checks that recovering from the WAL, a
+//! checkpoint and a backup all yield the same state.
 #![no_main]
 
 #[path = "../../tests/end_to_end/machine.rs"]

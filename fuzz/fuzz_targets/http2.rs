@@ -1,5 +1,5 @@
-//! Any frames on an HTTP/2 connection: no panic, no hang, no response that breaks the protocol or
-//! differs from its request, and no call that outlives the connection.
+//! Sends arbitrary frames to an HTTP/2 echo server. Checks for panics, hangs, protocol violations,
+//! incorrect echoes and requests that outlive the connection.
 #![no_main]
 
 use detcd_net::http2::{Call, Calls, Driver, Frame, Head, SETTINGS, Session, Settings};
@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, WriteHalf};
 use tonic::codegen::http::Response;
 
-// The kinds of frames (RFC 9113, section 6).
+// Frame types (RFC 9113, section 6).
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
@@ -19,7 +19,7 @@ const GOAWAY: u8 = 7;
 const WINDOW_UPDATE: u8 = 8;
 const CONTINUATION: u8 = 9;
 
-/// The flag `END_STREAM`, and also `ACK`.
+/// The `END_STREAM` flag, which shares its value with `ACK`.
 const END: u8 = 1;
 const END_HEADERS: u8 = 4;
 const PADDED: u8 = 8;
@@ -27,16 +27,16 @@ const PADDED: u8 = 8;
 const FRAME_BYTES_MAX: usize = 16 << 10;
 /// The size of every window until the client changes it.
 const DEFAULT_WINDOW_BYTES: usize = 65_535;
-/// The id of the setting `SETTINGS_INITIAL_WINDOW_SIZE`.
+/// The identifier of `SETTINGS_INITIAL_WINDOW_SIZE`.
 const INITIAL_WINDOW_SIZE: [u8; 2] = [0, 4];
 
-// In the input, the low bits of one byte are the kind of a frame, and the high bits are options.
+// One input byte holds the frame type in its low bits and options in its high bits.
 const KIND_MASK: u8 = 0x0f;
 /// Adds one byte to the payload.
 const ONE_MORE_BYTE: u8 = 0x20;
 /// Repeats the payload up to the full size of a frame.
 const FULL_SIZE: u8 = 0x40;
-/// Lets the calls run after this frame.
+/// Yields to the request handlers after this frame.
 const THEN_YIELD: u8 = 0x80;
 
 /// Responds to each request with its own headers and body.
@@ -55,7 +55,7 @@ impl Calls for Echo {
     }
 }
 
-/// What the client has sent on a stream, or with id 0 on the connection, and what came back.
+/// Tracks the data sent and received on a stream. ID 0 is the connection itself.
 #[derive(Default)]
 struct Stream {
     /// The request's body, or the payloads of pings.
@@ -76,11 +76,11 @@ impl Stream {
     }
 }
 
-/// Knows what a client may get for its frames.
+/// Models which responses are valid for the frames that the client sent.
 #[derive(Default)]
 struct Model {
     streams: BTreeMap<u32, Stream>,
-    /// The widest first window of streams that the client has set.
+    /// The largest initial stream window that the client has set.
     first_window: usize,
 }
 
@@ -106,7 +106,7 @@ impl Model {
         }
     }
 
-    /// Asserts that the server may send these frames in response to those that were noted.
+    /// Asserts that the server's frames are a valid response to the recorded client frames.
     fn check(mut self, mut responses: &[u8]) {
         assert_eq!(responses.get(3), Some(&SETTINGS), "the settings come first");
         let connection_window = DEFAULT_WINDOW_BYTES + self.streams.entry(0).or_default().updates;
@@ -118,7 +118,7 @@ impl Model {
             let Frame { kind, stream: id, payload, .. } = frame;
             let stream = self.streams.get_mut(&id).expect("the client has used this stream");
 
-            // No other frame may come between those of one block of headers.
+            // A header block must not be interleaved with other frames.
             assert_eq!(unfinished_headers, (kind == CONTINUATION).then_some(id), "{frame:?}");
             let is_in_block = matches!(kind, HEADERS | CONTINUATION) && !frame.has(END_HEADERS);
             unfinished_headers = is_in_block.then_some(id);
@@ -129,7 +129,7 @@ impl Model {
                     stream.has_headers = true;
                     stream.has_ended = frame.has(END);
 
-                    // In HPACK, an update of the table's size may come before the status.
+                    // An HPACK table size update may precede the status.
                     let block = payload.strip_prefix(&[0x20]).unwrap_or(payload);
                     assert!(block.starts_with(b"\0\x07:status\x03"), "{frame:?}");
                 }
@@ -159,10 +159,10 @@ fn number(bytes: &[u8]) -> usize {
     bytes.iter().take(4).fold(0, |number, byte| number << 8 | usize::from(*byte))
 }
 
-/// Sends the input as frames, and notes them in the model.
+/// Sends the input as frames and records them in the model.
 ///
-/// Each frame of the input has four bytes before its payload: length, kind, flags and stream. Such
-/// short numbers let the fuzzer find valid frames.
+/// Each input frame has a four-byte header: length, type, flags and stream. One-byte fields make it
+/// easier for the fuzzer to find valid frames.
 async fn send_frames(
     mut input: &[u8],
     socket: &mut WriteHalf<DuplexStream>,
@@ -193,7 +193,7 @@ async fn send_frames(
     socket.shutdown().await
 }
 
-/// Runs one connection from its start to its end.
+/// Runs one connection to completion.
 async fn connect(input: &[u8]) {
     let settings = Settings {
         streams_max: 4,
@@ -205,7 +205,7 @@ async fn connect(input: &[u8]) {
     let (client, socket) = tokio::io::duplex(4096);
     let driver = tokio::spawn(Driver::new(socket, session.clone(), Echo).run());
 
-    // The server may close the connection at any frame, so errors of the client do not count.
+    // The server may close the connection at any frame, so ignore client errors.
     let (mut reading, mut writing) = tokio::io::split(client);
     let mut model = Model::default();
     let mut responses = Vec::new();
@@ -217,7 +217,7 @@ async fn connect(input: &[u8]) {
     driver.await.expect("it does not panic").expect("the socket works");
     model.check(&responses);
 
-    // Each call holds the session, so it has no other owner once they have all ended.
+    // Each request holds a reference to the session, so only ours remains once they finish.
     for _ in 0..100 {
         if Arc::strong_count(&session) == 1 {
             return;

@@ -1,11 +1,11 @@
-//! Any bytes as a manifest: an error, or a manifest that comes back when it is written and read.
+//! Decodes arbitrary bytes as a manifest. Anything that decodes must survive a round trip.
 #![no_main]
 
 use detcd_storage::manifest::Manifest;
 use libfuzzer_sys::fuzz_target;
 use std::path::Path;
 
-/// The checksum at the end of a manifest, without which no changed byte would get any further.
+/// The size of the trailing checksum, which must be recomputed for mutations to reach the parser.
 const CRC_BYTES: usize = 4;
 
 fn check(bytes: &[u8]) {
@@ -19,7 +19,7 @@ fn check(bytes: &[u8]) {
 fuzz_target!(|bytes: &[u8]| {
     check(bytes);
 
-    // Once more with the right checksum.
+    // Try again with a valid checksum.
     let Some(body_bytes) = bytes.len().checked_sub(CRC_BYTES) else { return };
     let mut sealed = bytes.to_vec();
     let crc = crc32c::crc32c(&sealed[..body_bytes]);

@@ -1,5 +1,5 @@
-//! Puts, deletes and compactions on the store and on a map of whole snapshots: reads at every
-//! revision that is left give the same.
+//! Applies puts, deletes and compactions to the store and to a reference model. Reads must agree at
+//! every uncompacted revision.
 #![no_main]
 
 use bytes::Bytes;
@@ -10,7 +10,7 @@ use libfuzzer_sys::fuzz_target;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// More steps say nothing more and cost memory: the reference model keeps every revision whole.
+/// More steps would only waste memory, since the model keeps a full snapshot per revision.
 const STEPS_MAX: usize = 200;
 
 /// What a read returns for one key.
@@ -47,7 +47,7 @@ impl Model {
         self.commit(snapshot);
     }
 
-    /// Returns the number of deleted keys. If there are none, the revision stays.
+    /// Returns the number of deleted keys. Deleting nothing does not advance the revision.
     fn delete(&mut self, range: Range<Bytes>) -> usize {
         let mut snapshot = self.snapshots[&self.revision].clone();
         let count_before = snapshot.len();
@@ -66,7 +66,7 @@ impl Model {
     }
 }
 
-/// One of eight keys, so that the steps often meet.
+/// Picks one of only eight keys, so that operations often overlap.
 fn key(byte: u8) -> Bytes {
     vec![b'a' + byte % 8].into()
 }

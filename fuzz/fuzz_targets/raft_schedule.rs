@@ -1,9 +1,9 @@
-//! A seed for the Raft fuzzer's cores, and how long it runs: no invariant breaks.
+//! Runs the Raft fuzzer with a seed and step count taken from the input.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
 
-/// Steps of one history: long enough for some elections.
+/// The step limit per run, enough for several elections.
 const STEPS_MAX: usize = 4000;
 
 fuzz_target!(|bytes: &[u8]| {

@@ -1,4 +1,4 @@
-//! Any bytes as a request of the log and of a client: decoding and checking give a response.
+//! Decodes and validates arbitrary bytes as log entries and client requests.
 #![no_main]
 
 use bytes::Bytes;
@@ -30,7 +30,7 @@ fuzz_target!(|bytes: &[u8]| {
         }
     }
 
-    // These checks may refuse the request, but must not panic.
+    // Validation may reject the request, but must not panic.
     if let Ok(request) = etcdserverpb::RangeRequest::decode(bytes) {
         drop(validation::check_range(&request));
     }

@@ -1,5 +1,5 @@
-//! Any bytes as the log's only segment: opening it gives the log or an error, and what was opened
-//! opens again to the same.
+//! Opens arbitrary bytes as a single-segment WAL. If that succeeds, reopening must yield the same
+//! contents.
 #![no_main]
 
 use detcd_env::{Disk, MemDisk};
@@ -21,7 +21,7 @@ fuzz_target!(|bytes: &[u8]| {
         return;
     };
 
-    // Opening may have cut off a torn end. What it has left must be a whole log.
+    // The first open may have truncated a torn tail. The remainder must be a valid WAL.
     let (_, second) = block_on(Wal::open(disk, dir, 0, WalOptions::default()))
         .unwrap_or_else(|error| panic!("opened once and not again: {error}"));
     assert_eq!(first.entries, second.entries, "the entries of a repaired log");

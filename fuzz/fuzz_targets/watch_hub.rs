@@ -1,5 +1,6 @@
-//! Writes, compactions, watchers, slow readers and bounded steps in any order: each watcher gets
-//! the events of its range without a gap, and in the end all, unless a compaction cancels it.
+//! Interleaves writes, compactions, new watchers, slow reads and bounded catch-up steps. Each
+//! watcher must eventually receive every event in its range, without gaps, unless a compaction
+//! cancels it.
 #![no_main]
 
 use bytes::Bytes;
@@ -32,7 +33,7 @@ struct Reader {
     keys: Range<Bytes>,
     start_revision: i64,
     received: Vec<Event>,
-    /// Whether the watcher was cancelled, because the events that it needs are compacted.
+    /// Whether the watcher was canceled by a compaction.
     is_cancelled: bool,
 }
 
@@ -57,8 +58,8 @@ impl Reader {
         }
     }
 
-    /// Asserts that it has received its events of `history` from the first on, and without a gap.
-    /// Returns the number of those that it still lacks.
+    /// Asserts that the received events are a prefix of the matching events in `history`. Returns
+    /// the number still missing.
     fn check(&self, history: &[Event]) -> usize {
         let expected: Vec<&Event> = history.iter().filter(|event| self.wants(event)).collect();
         let received: Vec<&Event> = self.received.iter().collect();
@@ -76,7 +77,7 @@ impl Reader {
 struct World {
     store: Store,
     hub: Hub,
-    /// All events so far. No compaction shortens it.
+    /// All events so far, including compacted ones.
     history: Vec<Event>,
     readers: Vec<Reader>,
 }
@@ -94,7 +95,7 @@ impl World {
         }
     }
 
-    /// Takes one step of the input: its kind, and two arguments.
+    /// Executes one input step, consisting of a kind and two arguments.
     fn step(&mut self, [kind, a, b]: [u8; 3]) {
         match kind % 10 {
             0..4 => self.put(key(a % KEY_COUNT), vec![b].into()),
@@ -105,7 +106,7 @@ impl World {
                 self.watch(key(first)..key(first + 1 + b % 4), start_revision);
             }
             6 => {
-                // The store refuses a revision that is compacted already, which does no harm.
+                // Ignore the error if the revision is already compacted.
                 let _ = self.store.compact(self.store.revision() - i64::from(a % 16));
             }
             7 => {
@@ -126,12 +127,12 @@ impl World {
         }
     }
 
-    /// Lets every reader read to the end, and asserts that none lacks an event.
+    /// Drains every reader and asserts that no events are missing.
     fn finish(&mut self) {
         for _ in 0..STEPS_MAX * 4 {
             let has_more = self.hub.catch_up(&self.store, StepBudget::default());
 
-            // Reading makes room in the queues, so watchers that were parked can go on.
+            // Reading frees queue space, which lets parked watchers resume.
             let mut response_count = 0;
             for reader in &mut self.readers {
                 response_count += reader.read(&mut self.hub, usize::MAX);
@@ -193,7 +194,7 @@ impl World {
     }
 }
 
-/// The keys are the letters from `a` on.
+/// Keys are single letters, starting at `a`.
 fn key(index: u8) -> Bytes {
     vec![b'a' + index].into()
 }

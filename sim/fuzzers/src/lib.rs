@@ -1,7 +1,7 @@
-//! Fuzzers that need no simulated runtime: [`raft`] drives the Raft core alone, and [`requests`]
-//! makes unusual requests for simulated and real members.
+//! Fuzzers that need no simulated runtime: [`raft`] drives the Raft core in isolation, and
+//! [`requests`] generates edge-case requests for simulated and real members.
 
-// Only the simulator and the tests use this crate, so what is obvious needs no comment.
+// This crate is internal to the simulator and tests, so obvious items need no documentation.
 #![allow(missing_docs)]
 
 pub mod raft;

@@ -1,4 +1,5 @@
-//! Copies the tree, puts switches into the server's code, and builds `target/instrumented/sim`.
+//! Copies the source tree, inserts mutation switches into the server code, and builds
+//! `target/instrumented/sim`.
 
 mod sites;
 
@@ -14,7 +15,7 @@ type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
 type Files = BTreeMap<String, Vec<u8>>;
 
 const OUT: &str = "target/instrumented";
-/// These modules get switches, with all modules below them.
+/// The roots of the module trees to instrument.
 const ROOTS: [&str; 8] = [
     "src/raft/src/lib.rs",
     "src/state/src/lib.rs",
@@ -36,8 +37,8 @@ const CRATES: [&str; 9] = [
     "src/archive",
     "sim/cli",
 ];
-/// Each file's site numbers begin at a multiple of this. So a new site seldom renumbers the sites
-/// of other files, which would have to be compiled again.
+/// Each file's site numbers start at a multiple of this, so adding a site rarely renumbers other
+/// files and forces them to recompile.
 const ALIGNMENT: usize = 32;
 const MANIFEST: &str = "[package]\nname = \"switches\"\nedition = \"2024\"\n";
 const PROBE: &str = "pub(crate) use switches::marks;\n\
@@ -47,7 +48,7 @@ fn main() -> Result {
     std::env::set_current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."))?;
     let mut files = read_tree()?;
 
-    // The known bugs need no other switches, and without those the build is much faster.
+    // The known bugs need no other switches, and omitting those speeds up the build considerably.
     let is_for_known_bugs = std::env::args().any(|argument| argument == "known");
     instrument(&mut files, if is_for_known_bugs { &[] } else { &ROOTS })?;
     write_copy(&files)?;
@@ -67,7 +68,7 @@ fn text(files: &Files, path: &str) -> Result<String> {
     Ok(String::from_utf8(bytes.clone())?)
 }
 
-/// Puts in the switches of the known bugs, and of all sites in the module trees at `roots`.
+/// Inserts switches for the known bugs and for all sites in the module trees at `roots`.
 fn instrument(files: &mut Files, roots: &[&str]) -> Result {
     let mut table = Vec::new();
     let mut edits = known_bugs(files, &mut table)?;
@@ -110,7 +111,7 @@ fn module_paths(parent: &str, module: &str) -> [String; 2] {
 }
 
 fn apply_edits(mut source: String, mut edits: Vec<Edit>) -> String {
-    // The sort is stable, so insertions at one place stay nested.
+    // The sort is stable, so insertions at the same offset stay correctly nested.
     edits.sort_by_key(|edit| edit.range.start);
 
     // Editing from the end keeps the offsets of the remaining edits valid.
@@ -135,7 +136,7 @@ fn add_switches_crate(files: &mut Files, table: &[String]) -> Result {
     Ok(())
 }
 
-/// The edits of `sim/mutants.toml`, by file. A test of the simulator makes sure that they fit.
+/// Returns the edits in `sim/mutants.toml` by file. A simulator test checks that they apply.
 fn known_bugs(files: &Files, table: &mut Vec<String>) -> Result<BTreeMap<String, Vec<Edit>>> {
     let list: toml::Table = text(files, "sim/mutants.toml")?.parse()?;
     let mut edits: BTreeMap<String, Vec<Edit>> = BTreeMap::new();
@@ -162,20 +163,20 @@ fn field(table: &toml::Value, name: &str) -> String {
     table[name].as_str().unwrap_or_default().to_string()
 }
 
-/// Joins `replacement` into one line without comments, and adds as many line ends as `original`
-/// has. So the code after it keeps its line numbers.
+/// Collapses `replacement` into one line without comments, then pads it to the line count of
+/// `original` so that subsequent line numbers are preserved.
 fn keep_line_count(replacement: &str, original: &str) -> String {
     let code = replacement.lines().filter(|line| !line.trim_start().starts_with("//"));
     let line_ends = "\n".repeat(original.matches('\n').count());
     code.collect::<Vec<_>>().join(" ") + &line_ends
 }
 
-/// Writes the copy. It touches only the files that have changed, so that cargo rebuilds little.
+/// Writes the instrumented tree, touching only changed files to minimize rebuilds.
 fn write_copy(files: &Files) -> Result {
     let tree = Path::new(OUT).join("tree");
     let list = Path::new(OUT).join("files");
 
-    // Remove the files that only the previous copy had.
+    // Remove stale files from the previous copy.
     for old in fs::read_to_string(&list).unwrap_or_default().lines() {
         if !files.contains_key(old) && tree.join(old).exists() {
             fs::remove_file(tree.join(old))?;
@@ -204,7 +205,7 @@ fn build() -> Result {
         return Err("the instrumented copy does not build".into());
     }
 
-    // Replacing the binary by a rename does not disturb a search that runs the old one.
+    // Rename into place so that a search running the old binary is unaffected.
     fs::copy(out.join("build/simulated/sim"), out.join("sim.new"))?;
     Ok(fs::rename(out.join("sim.new"), out.join("sim"))?)
 }

@@ -1,15 +1,15 @@
-//! Finds the sites of mutants in a file, and puts a switch at each. Lines stay where they are.
+//! Finds the mutation sites in a file and inserts a switch at each, preserving line numbers.
 
 use std::ops::Range;
 use syn::spanned::Spanned;
 use syn::visit::{self, Visit};
 use syn::{Attribute, BinOp, Expr, ImplItem, Item, Stmt};
 
-/// The beginnings of assignments to a variable whose value was moved out. They get no switch,
-/// because the borrow checker would reject the code that skips them.
+/// Prefixes of assignments that reinitialize a moved variable. They are not instrumented, because
+/// the borrow checker would reject code that skips them.
 const REFILLS: [&str; 1] = ["attempts = rest"];
 
-/// A range of bytes, and the text that takes its place.
+/// A byte range and its replacement text.
 pub(crate) struct Edit {
     pub(crate) range: Range<usize>,
     pub(crate) text: String,
@@ -20,7 +20,7 @@ pub(crate) struct Edit {
 pub(crate) struct Sites<'a> {
     pub(crate) path: &'a str,
     pub(crate) source: &'a str,
-    /// One line for each site of the whole tree: place, kind and text. Its index is its number.
+    /// The location, kind and source text of every site in the tree, indexed by site number.
     pub(crate) table: &'a mut Vec<String>,
     /// The ranges that known bugs replace.
     pub(crate) taken: Vec<Range<usize>>,
@@ -54,7 +54,7 @@ impl Sites<'_> {
         self.edits.push(Edit { range: at..at, text: text.into() });
     }
 
-    /// Wraps a condition in `flip(site, ...)`. One with a `let` can't be wrapped.
+    /// Wraps a condition in `flip(site, ...)`, unless it contains a `let`.
     fn condition(&mut self, condition: &Expr) {
         let site = if has_let(condition) { None } else { self.add("flip", condition, None) };
         let Some(site) = site else { return self.visit_expr(condition) };
@@ -65,7 +65,7 @@ impl Sites<'_> {
         self.insert(range.end, ")");
     }
 
-    /// Whether a mutant may skip this statement, and the code still compiles.
+    /// Whether the code still compiles if a mutant can skip this statement.
     fn can_drop(&self, expr: &Expr) -> bool {
         match expr {
             Expr::Await(inner) => self.can_drop(&inner.base),
@@ -78,7 +78,7 @@ impl Sites<'_> {
             Expr::Assign(assign) => {
                 !words(self.text(&assign.left)).any(|word| self.unset.contains(&word))
             }
-            // As a statement, this is `+=` or the like.
+            // A binary expression used as a statement is a compound assignment such as `+=`.
             Expr::MethodCall(_) | Expr::Binary(_) => true,
             _ => false,
         }
@@ -103,7 +103,7 @@ fn has_let(condition: &Expr) -> bool {
     }
 }
 
-/// Whether the simulator is built without an item.
+/// Whether an item is excluded from the simulator build.
 fn is_left_out(attributes: &[Attribute]) -> bool {
     let lists = attributes.iter().filter_map(|attribute| attribute.meta.require_list().ok());
     lists.filter(|list| list.path.is_ident("cfg")).any(|list| {
@@ -112,7 +112,7 @@ fn is_left_out(attributes: &[Attribute]) -> bool {
     })
 }
 
-/// Whether a function gets switches. A `const fn` could not call them.
+/// Whether to instrument a function. A `const fn` cannot call the switches.
 fn gets_switches(attributes: &[Attribute], signature: &syn::Signature) -> bool {
     !is_left_out(attributes) && signature.constness.is_none()
 }

@@ -1,4 +1,5 @@
-//! The switches. This is no module of the tool: it becomes a crate of the instrumented copy.
+//! Runtime mutation switches. This file is compiled as a crate of the instrumented tree, not as a
+//! module of this tool.
 
 use std::cell::Cell;
 use std::sync::LazyLock;
@@ -21,7 +22,7 @@ thread_local! {
     static MARKS: [Cell<u8>; SITES_MAX] = const { [const { Cell::new(0) }; SITES_MAX] };
 }
 
-/// The marks that this thread has left, by site.
+/// Returns the marks recorded by this thread, indexed by site.
 pub fn marks() -> Vec<u8> {
     MARKS.with(|marks| marks.iter().map(Cell::get).collect())
 }
@@ -38,7 +39,7 @@ pub fn on(site: usize) -> bool {
     mark(site, TRUE)
 }
 
-/// A condition, which its mutant flips.
+/// Returns `value`, negated if this site's mutant is active.
 #[inline(never)]
 pub fn flip(site: usize, value: bool) -> bool {
     let is_active = mark(site, if value { TRUE } else { FALSE });
@@ -58,7 +59,7 @@ fn bound(site: usize, value: bool, is_equal: bool) -> bool {
 
 macro_rules! comparison {
     ($name:ident, $operator:tt) => {
-        /// A comparison. Its mutant gives the other result for equal operands.
+        /// A comparison whose mutant inverts the result for equal operands.
         pub fn $name<A: PartialOrd<B> + ?Sized, B: ?Sized>(site: usize, a: &A, b: &B) -> bool {
             bound(site, a $operator b, a == b)
         }

@@ -1,4 +1,4 @@
-//! Checks the guarantees of Raft by observing each member's `RaftCore` and disk.
+//! Checks Raft's invariants by observing each member's `RaftCore` and disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use detcd_raft::{
 use crate::raft::disk::Image;
 use crate::raft::violation::Violation;
 
-/// What the checker remembers of one running member.
+/// The last observed state of a running member.
 #[derive(Clone, Copy, Default)]
 struct Seen {
     term: Term,
@@ -18,7 +18,7 @@ struct Seen {
     /// The last committed entry that was seen in its log, even if only other members know that it
     /// is committed.
     held_index: Index,
-    /// Whether it campaigned, or asked for pre-votes.
+    /// Whether the member was a candidate or pre-candidate.
     campaigns: bool,
     /// Whether it has `Loss::Unknown`, and so may have forgotten votes.
     is_recovering: bool,
@@ -28,7 +28,7 @@ struct Seen {
 #[derive(Clone, Copy)]
 struct Vote {
     candidate: NodeId,
-    /// The term and the index of the last entry that the candidate had when it asked.
+    /// The term and index of the candidate's last entry when it requested the vote.
     last_entry: (Term, Index),
 }
 
@@ -38,16 +38,16 @@ pub(crate) struct Checker {
     leaders: BTreeMap<Term, NodeId>,
     /// For (index, term): the entry, and the term of the entry before it.
     entries: BTreeMap<(Index, Term), (Entry, Term)>,
-    /// Committed entries from index 2 on (index 1 is the initial members' snapshot), with the term
-    /// of the member that first knew them as committed.
+    /// Committed entries starting at index 2 (index 1 is the bootstrap snapshot), each with the
+    /// term of the first member to commit it.
     committed: Vec<(Entry, Term)>,
     applied: BTreeMap<Index, Entry>,
-    /// Each vote that binds its voter, by term and voter.
+    /// Binding votes, keyed by term and voter.
     votes: BTreeMap<(Term, NodeId), Vote>,
-    /// The term and the index of the last entry in a request for votes, by term and candidate.
+    /// The last log term and index of each vote request, keyed by term and candidate.
     campaigns: BTreeMap<(Term, NodeId), (Term, Index)>,
     seen: BTreeMap<NodeId, Seen>,
-    /// The members that have lost their vote at some time.
+    /// Members that have ever lost their persisted vote.
     forgetful: BTreeSet<NodeId>,
 }
 
@@ -69,7 +69,7 @@ impl Checker {
         self.committed.get(offset as usize).map(|(entry, _)| entry)
     }
 
-    /// A member starts. Checks that it has not forgotten anything that it had promised.
+    /// Checks that a starting member still has the state that it was required to persist.
     pub(crate) fn started(&mut self, core: &RaftCore) -> Result<(), Violation> {
         let id = core.id();
         let hard = core.hard_state();
@@ -117,11 +117,11 @@ impl Checker {
         self.check_kept(core)
     }
 
-    /// When a member has recovered from losing its votes, checks those that it gave in later terms
-    /// than its own, since it may now vote in these terms again.
+    /// Checks the votes that a member cast in terms above its current one once it has recovered
+    /// from losing them, since it may now vote in those terms again.
     ///
-    /// Such a vote is harmless only as `docs/internals/raft.md` argues it: the candidate could not
-    /// report the term, because it has lost it too or was removed, and its campaign can never
+    /// As `docs/internals/raft.md` explains, such a vote is harmless only if the candidate could
+    /// not report the term (it lost the term too, or was removed) and its campaign can never
     /// succeed.
     fn check_forgotten_votes(&mut self, core: &RaftCore) -> Result<(), Violation> {
         let id = core.id();
@@ -160,9 +160,9 @@ impl Checker {
         earlier.all(|(entry, _)| (entry.term, entry.index) <= last_entry)
     }
 
-    /// Checks that a committed entry never leaves a log again, even if its member does not know yet
-    /// that it is committed. A leader without that entry is never elected, and only a leader of a
-    /// later term shortens a log.
+    /// Checks that a committed entry is never removed from a log, even if the member does not yet
+    /// know it is committed. Only a later leader can truncate a log, and every such leader has the
+    /// entry.
     fn check_kept(&mut self, core: &RaftCore) -> Result<(), Violation> {
         let id = core.id();
         let held_index = self.seen.get(&id).map_or(0, |seen| seen.held_index);
@@ -184,7 +184,8 @@ impl Checker {
         self.committed_at(index).is_some_and(|entry| core.term_at(index) == Some(entry.term))
     }
 
-    /// Checks that term and commit index never decrease, and that a vote stays for its term.
+    /// Checks that term and commit index never decrease and that a vote never changes within a
+    /// term.
     fn check_monotonic(&mut self, core: &RaftCore) -> Result<(), Violation> {
         let id = core.id();
         let hard = core.hard_state();
@@ -245,8 +246,8 @@ impl Checker {
         Ok(())
     }
 
-    /// Checks that only voters campaign, and none with a committed change of membership that it has
-    /// not applied. It would count an outdated quorum.
+    /// Checks that only voters campaign, and never with a committed but unapplied membership
+    /// change, which would make them use an outdated quorum.
     fn check_campaign(&mut self, core: &RaftCore) -> Result<(), Violation> {
         let campaigns = matches!(core.role(), RoleKind::PreCandidate | RoleKind::Candidate);
         let seen = self.seen.entry(core.id()).or_default();
@@ -275,8 +276,8 @@ impl Checker {
         }
     }
 
-    /// Checks that a member has applied only entries that it regards as persisted, and that the
-    /// last of those is really on its disk.
+    /// Checks that a member applies only persisted entries, and that its last persisted entry is
+    /// actually on disk.
     fn check_persisted(&self, core: &RaftCore, image: &Image) -> Result<(), Violation> {
         let id = core.id();
         let persisted = core.persisted_index();
@@ -298,8 +299,8 @@ impl Checker {
         Ok(())
     }
 
-    /// Checks the entries that a member has newly committed: they equal those that others have
-    /// committed, and a leader commits only what is on the disks of a quorum.
+    /// Checks that newly committed entries match those committed by other members, and that a
+    /// leader commits only entries that are durable on a quorum.
     fn check_commit<'a>(
         &mut self,
         core: &RaftCore,
@@ -345,8 +346,8 @@ impl Checker {
         Ok(())
     }
 
-    /// Entries enter a log. Checks that the same index and term always mean the same entry, after
-    /// the same previous one.
+    /// Checks the log matching property for appended entries: the same index and term imply the
+    /// same entry and the same predecessor.
     pub(crate) fn written(&mut self, core: &RaftCore, entries: &[Entry]) -> Result<(), Violation> {
         for entry in entries {
             let Some(before) = core.term_at(entry.index - 1) else { continue };
@@ -367,8 +368,8 @@ impl Checker {
         Ok(())
     }
 
-    /// Checks an entry that is handed out for applying: it is durable, directly follows index
-    /// `after`, and is the same on all members.
+    /// Checks that an entry about to be applied is durable, directly follows index `after`, and is
+    /// identical on all members.
     pub(crate) fn applies(
         &mut self,
         id: NodeId,
@@ -398,8 +399,8 @@ impl Checker {
         Ok(())
     }
 
-    /// Checks that an installed snapshot is not of a later term than the member's own. Otherwise
-    /// the member could be elected in the snapshot's term, which would then have two logs.
+    /// Checks that an installed snapshot's term does not exceed the member's. Otherwise the member
+    /// could be elected in the snapshot's term, producing two different logs for that term.
     pub(crate) fn installed(&self, core: &RaftCore, term: Term) -> Result<(), Violation> {
         if term > core.term() {
             let id = core.id();
@@ -411,8 +412,8 @@ impl Checker {
         Ok(())
     }
 
-    /// Checks a message that is sent: a member votes for only one candidate in a term. A request
-    /// for votes counts as a vote for the sender.
+    /// Checks an outgoing message against the rule of one vote per term. A vote request counts as a
+    /// vote for its sender.
     pub(crate) fn sent(&mut self, message: &Message) -> Result<(), Violation> {
         let Message { from, to, term, ref payload } = *message;
         let candidate = match payload {

@@ -1,4 +1,4 @@
-//! The disk of one member of the group: the durable data, and the writes that are not durable yet.
+//! A member's simulated disk, consisting of durable data and pending writes.
 
 use std::collections::VecDeque;
 
@@ -6,7 +6,7 @@ use detcd_raft::{ConfState, Entry, HardState, Index, Loss, Message, Recovered, T
 
 use sim_machine::random::SimRng;
 
-/// A durable state of the state machine.
+/// A durable checkpoint of the state machine.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Manifest {
     pub(crate) index: Index,
@@ -35,7 +35,7 @@ impl Image {
         self.entries.clear();
     }
 
-    /// Appends or overwrites an entry. A gap is a bug of the writer.
+    /// Appends or overwrites an entry. Panics if that would leave a gap.
     fn append(&mut self, entry: Entry) {
         let last = self.base + self.entries.len() as u64;
         assert!(entry.index > self.base, "entry {} at or below {}", entry.index, self.base);
@@ -91,12 +91,12 @@ pub(crate) struct SyncedWrite {
     pub(crate) messages: Vec<Message>,
 }
 
-/// The disk: an image, and the writes handed over but not synced.
+/// A durable image plus the writes that have been submitted but not synced.
 #[derive(Default)]
 pub(crate) struct Disk {
     pub(crate) image: Image,
     waiting: VecDeque<Write>,
-    /// Durable writes that the core has not been told of yet.
+    /// Durable writes not yet reported to the core.
     synced: VecDeque<SyncedWrite>,
 }
 
@@ -109,7 +109,7 @@ impl Disk {
         self.waiting.is_empty() && self.synced.is_empty()
     }
 
-    /// Whether a write is durable and the core does not know it yet.
+    /// Whether any durable write has yet to be reported to the core.
     pub(crate) fn has_unreported_sync(&self) -> bool {
         !self.synced.is_empty()
     }
@@ -125,14 +125,13 @@ impl Disk {
         }
     }
 
-    /// The next durable write that the core does not know yet, with the messages that may leave
-    /// now.
+    /// Takes the next unreported durable write, along with the messages that it unblocks.
     pub(crate) fn next_synced(&mut self) -> Option<SyncedWrite> {
         self.synced.pop_front()
     }
 
-    /// The power fails. Any number of waiting writes are complete, and one more may be there in
-    /// part.
+    /// Simulates a power failure. A random prefix of the pending writes survives, and the last of
+    /// them may be torn.
     pub(crate) fn power_fail(&mut self, rng: &mut SimRng) {
         let survivors = rng.index(self.waiting.len() + 1);
         for position in 0..survivors {
@@ -180,7 +179,7 @@ impl Disk {
         }
     }
 
-    /// A checkpoint or an installed snapshot becomes durable at once and whole.
+    /// Atomically persists a checkpoint or an installed snapshot.
     pub(crate) fn put_manifest(&mut self, manifest: Manifest) {
         assert!(manifest.index >= self.image.manifest.index, "the manifest goes back");
         self.image.manifest = manifest;
@@ -188,8 +187,8 @@ impl Disk {
 
     /// Removes the durable entries up to `index`, if the manifest covers them.
     pub(crate) fn release(&mut self, index: Index) {
-        // A real log does its work in order, so a release must not overtake a waiting write to the
-        // same entries.
+        // The real WAL processes operations in order, so a release must not overtake a pending
+        // write to the same entries.
         if self.waiting.iter().filter_map(first_index).any(|first| first <= index) {
             return;
         }
@@ -204,7 +203,7 @@ impl Disk {
     }
 }
 
-/// The first index of the log that a write changes, if it changes the log.
+/// The first log index that a write modifies, if any.
 fn first_index(write: &Write) -> Option<Index> {
     match write.restart {
         Some((base, _)) => Some(base),

@@ -1,22 +1,22 @@
-//! The faults of a run, and how frequent they are.
+//! Fault types and rates for a run.
 
 use crate::raft::disk::Image;
 use detcd_raft::NodeId;
 use sim_machine::random::SimRng;
 
-/// Which faults a run has. Each class is on or off for the whole run. So some runs
-/// have many kinds of faults, and others have few kinds but go deeper.
+/// The faults enabled in a run. Each class is on or off for the whole run, so some runs combine
+/// many kinds of faults while others explore a few in depth.
 pub(crate) struct FaultProfile {
     /// The number of initial voters.
     pub(crate) founders: u64,
-    /// Whether the group begins with a learner too, which has the id after the voters.
+    /// Whether the group starts with a learner, whose ID follows those of the voters.
     pub(crate) has_learner: bool,
     pub(crate) pre_vote: bool,
     pub(crate) check_quorum: bool,
     pub(crate) drop_per_mille: u64,
     pub(crate) duplicate_per_mille: u64,
     pub(crate) reorder: bool,
-    /// After how many of a thousand inputs the `Ready` is left for later, to batch more inputs.
+    /// The probability of deferring `Ready` processing after an input, to batch inputs.
     pub(crate) batch_per_mille: u64,
     pub(crate) crashes: bool,
     pub(crate) conf_changes: bool,
@@ -24,24 +24,24 @@ pub(crate) struct FaultProfile {
     pub(crate) transfers: bool,
     pub(crate) cuts: bool,
     pub(crate) reads: bool,
-    /// How many of a thousand steps sync a disk.
+    /// The probability that a step syncs a disk.
     pub(crate) sync_per_mille: u64,
-    /// How many of a thousand steps apply entries.
+    /// The probability that a step applies entries.
     pub(crate) apply_per_mille: u64,
-    /// How many of a thousand steps are ticks.
+    /// The probability that a step is a tick.
     pub(crate) tick_per_mille: u64,
-    /// How many of a thousand messages on a cut link are lost.
+    /// The probability that a message on a partitioned link is dropped.
     pub(crate) cut_loses_per_mille: u64,
     /// The length of the run, as a multiple of the usual number of steps.
     pub(crate) length: usize,
-    /// Only a majority comes back after the faults.
+    /// Whether only a bare majority is running after healing.
     pub(crate) loses_a_minority: bool,
-    /// Leadership is handed over once more after the faults.
+    /// Whether to transfer leadership after healing.
     pub(crate) hands_over: bool,
 }
 
 impl FaultProfile {
-    /// Draws which faults a run has, and how often. Chances are per mille.
+    /// Generates a random profile. Probabilities are per mille.
     pub(crate) fn draw(rng: &mut SimRng) -> FaultProfile {
         FaultProfile {
             founders: *rng.pick(&[1, 2, 3, 3, 3, 4, 5]),
@@ -69,10 +69,10 @@ impl FaultProfile {
     }
 }
 
-/// Decides when a disk loses durable data. The module `losses` carries that out.
+/// Decides when a disk loses durable data. The `losses` module injects the loss.
 pub(crate) struct Losses {
     pub(crate) rng: SimRng,
-    /// How many of a thousand steps copy or damage a disk; 0 in most runs.
+    /// The probability that a step copies or damages a disk; 0 in most runs.
     pub(crate) per_mille: u64,
     /// An earlier copy of one disk.
     pub(crate) copy: Option<(NodeId, Image)>,

@@ -1,4 +1,4 @@
-//! The end of a run: the faults stop, and the group must recover by itself.
+//! The healing phase: fault injection stops and the group must recover unaided.
 
 use bytes::Bytes;
 use detcd_raft::{Index, Loss, NodeId};
@@ -6,10 +6,10 @@ use detcd_raft::{Index, Loss, NodeId};
 use crate::raft::violation::Violation;
 use crate::raft::{ELECTION_TICKS, Group};
 
-/// The time limit for the recovery. A group that still makes progress gets ten times as long.
+/// The recovery deadline, extended up to tenfold while the group is making progress.
 const HEAL_TICKS_MAX: u64 = 300;
 
-/// The data of an entry that is proposed after the faults end, to show that the group works again.
+/// The payload proposed after healing to verify that the group has recovered.
 const MARKER: &[u8] = b"after the storm";
 
 impl Group {
@@ -46,8 +46,8 @@ impl Group {
             self.stats.heal_ticks = tick;
             self.tick_without_faults(&ids)?;
 
-            // Time counts from the last progress. Catching up with a long log takes many ticks,
-            // and its last entry may remove the leader, so that an election only begins then.
+            // Measure from the last progress: catching up on a long log takes many ticks, and its
+            // last entry may remove the leader and trigger another election.
             let durable = self.durable_entries();
             if durable != durable_before {
                 durable_before = durable;
@@ -67,7 +67,7 @@ impl Group {
             }
             let Some(leader) = leader else { continue };
 
-            // A change of leader may drop the marker, so it is proposed once in each term.
+            // A leader change may drop the marker, so propose it once per term.
             let core = self.core(leader).expect("a leader runs");
             let term = core.term();
             let conf = core.conf_state().clone();
@@ -75,7 +75,7 @@ impl Group {
                 proposed_in_term = term;
             }
 
-            // Removed members are switched off, as an operator would do.
+            // Shut down removed members, as an operator would.
             for id in &ids {
                 if conf.contains(*id) {
                     self.start(*id)?;
@@ -99,7 +99,7 @@ impl Group {
         Err(Violation::Liveness(format!("not all is applied after {ticks} ticks{members}")))
     }
 
-    /// Whether a member runs, has recovered from any loss, and has applied the log up to `last`.
+    /// Whether a member is running, has recovered from any data loss, and has applied up to `last`.
     fn has_caught_up(&self, id: NodeId, last: Index) -> bool {
         let member = &self.members[&id];
         let has_recovered = member.core.as_ref().is_some_and(|core| core.loss() == Loss::None);
@@ -137,7 +137,7 @@ impl Group {
         Err(Violation::StableLeadership(format!("{leader} did not hand over to {target}{members}")))
     }
 
-    /// Describes each member in one line, for the analysis of a failure.
+    /// Describes each member on one line, for failure messages.
     pub(super) fn describe(&self) -> String {
         let mut text = String::new();
         for (id, member) in &self.members {
@@ -179,7 +179,7 @@ impl Group {
             .map(|core| core.id())
     }
 
-    /// Gives one tick to each of `ids`, followed by four rounds of work without faults.
+    /// Ticks each of `ids` once, then runs four fault-free processing rounds.
     pub(super) fn tick_without_faults(&mut self, ids: &[NodeId]) -> Result<(), Violation> {
         for id in ids {
             self.pass_time(*id, 1)?;
@@ -202,7 +202,7 @@ impl Group {
         Ok(())
     }
 
-    /// Syncs all writes of a member, including those that it makes in reaction to a sync.
+    /// Syncs all of a member's writes, including those triggered by a completed sync.
     fn sync_until_idle(&mut self, id: NodeId) -> Result<(), Violation> {
         self.member(id).disk.sync(usize::MAX);
         while !self.members[&id].disk.is_idle() {

@@ -1,8 +1,8 @@
-//! Crashes the leader of an idle group, and tells the others one by one that it is gone. A member
-//! that can win must be elected without waiting for an election timeout. One that can't win must
-//! not hold up the others.
+//! Crashes the leader of an idle group and notifies the followers one by one. A member that can win
+//! must be elected without waiting for an election timeout, and one that cannot must not delay the
+//! others.
 //!
-//! This comes last and has a random generator of its own, so it does not change the run before it.
+//! This phase runs last and has its own RNG, so it does not affect the rest of the run.
 
 use detcd_raft::{NodeId, Payload, RaftCore, RoleKind, majority};
 
@@ -31,7 +31,7 @@ impl Group {
     }
 
     /// Waits until all running voters follow one leader and have applied all entries. Returns the
-    /// leader and the others, if these are a quorum.
+    /// leader and its followers, provided the followers alone form a quorum.
     fn quiesce(&mut self, ids: &[NodeId]) -> Result<Option<(NodeId, Vec<NodeId>)>, Violation> {
         for _ in 0..REST_TICKS {
             self.tick_without_faults(ids)?;
@@ -57,15 +57,15 @@ impl Group {
         self.core(id).expect("only the leader was crashed")
     }
 
-    /// The ticks that `id` waits before it campaigns, once it knows that `loser` can't lead. Voters
-    /// take turns in the order of their ids, one heartbeat apart.
+    /// The number of ticks that `id` waits to campaign after learning that `loser` cannot lead.
+    /// Campaigns are staggered in ID order, one heartbeat apart.
     fn campaign_delay(&mut self, id: NodeId, loser: NodeId) -> u32 {
         let voters = self.survivor(id).conf_state().voters.clone();
         let before = voters.iter().filter(|voter| **voter < id && **voter != loser).count();
         1 + before as u32 * HEARTBEAT_TICKS
     }
 
-    /// Tells a member that its leader is gone, and lets its time pass until it campaigns.
+    /// Notifies a member that its leader is gone, then ticks it until it campaigns.
     fn notice_exit_and_campaign(&mut self, id: NodeId, leader: NodeId) -> Result<(), Violation> {
         self.survivor(id).suspect(leader);
         self.drain(id)?;
@@ -82,7 +82,7 @@ impl Group {
         }
     }
 
-    /// Delivers all messages and those that follow from them, and lets the disks work.
+    /// Delivers all pending messages and any that they trigger, syncing disks in between.
     fn settle(&mut self, survivors: &[NodeId]) -> Result<(), Violation> {
         for _ in 0..ROUNDS {
             for message in self.network.drain() {
@@ -95,8 +95,8 @@ impl Group {
         Ok(())
     }
 
-    /// A member asks for pre-votes while the others do not know yet that the leader is gone. They
-    /// answer once they know.
+    /// A member requests pre-votes before its peers learn that the leader is gone. They must
+    /// respond once they do.
     fn ask_before_the_others_know(
         &mut self,
         leader: NodeId,
@@ -122,8 +122,8 @@ impl Group {
         )))
     }
 
-    /// One member has an entry that another one lacks. Its request for pre-votes is lost. Then the
-    /// other one asks it, and can't win. So the first member must ask again soon.
+    /// An up-to-date member's pre-vote requests are lost. It then receives a request from a lagging
+    /// member that cannot win, and must campaign again promptly.
     fn ask_with_a_worse_log(
         &mut self,
         leader: NodeId,
@@ -133,7 +133,7 @@ impl Group {
         let ahead =
             survivors.iter().copied().filter(|id| *id != behind).max().expect("a quorum of two");
 
-        // A new entry reaches everybody but `behind`.
+        // Replicate a new entry to every member except `behind`.
         self.propose(leader)?;
         self.drain(leader)?;
         for _ in 0..ROUNDS {
@@ -155,7 +155,7 @@ impl Group {
         self.notice_exit_and_campaign(ahead, leader)?;
         self.network.drain();
 
-        // `behind` campaigns next, and only `ahead` hears it.
+        // `behind` campaigns next, and only `ahead` receives its request.
         self.notice_exit_and_campaign(behind, leader)?;
         for message in self.network.take_on_link(behind, ahead) {
             self.deliver_and_drain(message)?;

@@ -1,5 +1,5 @@
-//! Disks that lose a part of the log, or go back to an earlier copy. The driver knows of the loss,
-//! as it does when a checksum fails.
+//! Injects data loss by truncating a log or rolling a disk back to an earlier copy. The driver is
+//! aware of the loss, as it would be after a checksum failure.
 
 use detcd_raft::{Loss, NodeId};
 
@@ -10,8 +10,8 @@ use crate::raft::violation::Violation;
 use sim_machine::random::SimRng;
 
 impl Group {
-    /// With a small chance, does one of two things in alternation: saves a copy of a random
-    /// member's disk, or restarts that member with data lost, perhaps by a rollback to the copy.
+    /// With a small probability, either copies a random member's disk or, if a copy exists,
+    /// restarts that member with data loss, possibly by rolling back to the copy.
     pub(super) fn step_losses(&mut self) -> Result<(), Violation> {
         let Losses { rng, per_mille, copy } = &mut self.losses;
         if !rng.chance(*per_mille) {
@@ -24,7 +24,7 @@ impl Group {
             return Ok(());
         };
 
-        // Only one disk has a loss at a time.
+        // Only one disk may be missing data at a time.
         if self.members.keys().any(|other| *other != id && self.has_loss(*other)) {
             return Ok(());
         }
@@ -36,8 +36,8 @@ impl Group {
         self.start(id)
     }
 
-    /// Whether a loss may leave the group without a leader for good: a configuration has so few
-    /// voters that it needs each of them.
+    /// Whether data loss may leave the group permanently leaderless, because some configuration
+    /// needs every voter for a quorum.
     pub(super) fn may_be_beyond_repair(&self) -> bool {
         let mut voter_counts = self.members.values().map(|member| member.machine.conf.voters.len());
         let needs_every_voter = voter_counts.any(|count| (1..=2).contains(&count));
@@ -49,14 +49,14 @@ impl Group {
     }
 }
 
-/// Either cuts off the end of the log, or rolls the whole disk back to `earlier`.
+/// Either truncates the log or rolls the whole disk back to `earlier`.
 fn lose_data(image: &mut Image, earlier: Image, rng: &mut SimRng) {
-    // The checker must still know which entries were durable once.
+    // The checker needs to know which entries were previously durable.
     let mut lost = std::mem::take(&mut image.lost);
     lost.extend(image.entries.iter().map(|entry| (entry.index, entry.term)));
     lost.extend((0..=image.manifest.index).map(|index| (index, 0)));
 
-    // Only entries after those that the manifest covers are cut off.
+    // Truncate only entries that the manifest does not cover.
     let covered = image.manifest.index.saturating_sub(image.base) as usize;
     if let Some(last) = image.entries.last()
         && covered < image.entries.len()

@@ -1,5 +1,4 @@
-//! One member of the group: a core, its disk, its state machine, and the data on its way between
-//! them.
+//! A group member: a Raft core, a disk, a state machine and the queues between them.
 
 use std::collections::VecDeque;
 
@@ -9,7 +8,7 @@ use detcd_raft::{ConfChange, Config, Entry, EntryKind, Index, NodeId, RaftCore};
 use crate::raft::disk::{Disk, Manifest};
 use sim_machine::random::SimRng;
 
-/// A snapshot that arrived and waits to be installed.
+/// A received snapshot awaiting installation.
 pub(crate) struct PendingInstall {
     pub(crate) from: NodeId,
     pub(crate) state: Manifest,
@@ -17,11 +16,11 @@ pub(crate) struct PendingInstall {
     pub(crate) prepared: bool,
 }
 
-/// How the install of a snapshot ended.
+/// The outcome of a snapshot installation.
 pub(crate) struct FinishedInstall {
     /// The sender of the snapshot.
     pub(crate) from: NodeId,
-    /// False if the core refused the snapshot.
+    /// False if the core rejected the snapshot.
     pub(crate) installed: bool,
 }
 
@@ -32,9 +31,9 @@ pub(crate) struct Member {
     pub(crate) disk: Disk,
     /// The state machine: only its position and configuration matter here.
     pub(crate) machine: Manifest,
-    /// Committed entries that wait to be applied.
+    /// Committed entries waiting to be applied.
     pub(crate) applying: VecDeque<Entry>,
-    /// The last index that the core has handed out for applying.
+    /// The last index that the core has delivered to the state machine.
     pub(crate) handed_out: Index,
     /// The log's last index at the previous write. A write at or below it truncates the log.
     pub(crate) last_written: Index,
@@ -75,7 +74,8 @@ impl Member {
         self.core = Some(core);
     }
 
-    /// Cuts the member's power: it loses its memory, and a random part of its unsynced writes.
+    /// Simulates a power failure, which loses in-memory state and a random part of the unsynced
+    /// writes.
     pub(crate) fn crash(&mut self, rng: &mut SimRng) {
         self.core = None;
         self.disk.power_fail(rng);
@@ -83,7 +83,7 @@ impl Member {
         self.install = None;
     }
 
-    /// Applies up to `count` entries. Returns how many changes of membership were among them.
+    /// Applies up to `count` entries and returns the number of membership changes among them.
     pub(crate) fn apply(&mut self, count: usize) -> u64 {
         let Some(core) = &mut self.core else { return 0 };
         let mut changes = 0;
@@ -101,12 +101,12 @@ impl Member {
         changes
     }
 
-    /// Writes a checkpoint, and perhaps releases the log before it.
+    /// Writes a checkpoint and randomly compacts the log behind it.
     pub(crate) fn checkpoint(&mut self, rng: &mut SimRng) {
         let Some(core) = &mut self.core else { return };
         self.disk.put_manifest(self.machine.clone());
 
-        // The log in memory and the log on disk are shortened independently.
+        // The in-memory and on-disk logs are compacted independently.
         let keep = rng.below(4);
         let upto = self.machine.index.saturating_sub(keep);
         if rng.chance(700) {

@@ -1,10 +1,10 @@
-//! Tests the Raft core alone, without a runtime: many cores run in one loop, with messages that are
-//! lost, repeated and reordered, disks that lose unsynced data, and checks after every step.
+//! Fuzzes the Raft core in isolation, without a runtime. Several cores run in one loop while
+//! messages are dropped, duplicated and reordered and disks lose unsynced data. Invariants are
+//! checked after every step.
 //!
-//! `run(seed, steps)` makes one run from a seed. It has `steps` steps with
-//! faults. Then the faults end, and the group must elect a leader and apply a proposal within a
-//! limited time. A [`Violation`] names the broken guarantee. `cargo sim raft-fuzz` runs many seeds,
-//! and so does `cargo sim test`.
+//! `run(seed, steps)` injects faults for `steps` steps and then heals the group, which must elect a
+//! leader and apply a proposal within a deadline. A [`Violation`] identifies the violated
+//! guarantee. `cargo sim raft-fuzz` and `cargo sim test` both run many seeds.
 
 mod checker;
 mod disk;
@@ -38,15 +38,15 @@ use crate::raft::scenarios::Scenarios;
 use crate::raft::violation::Violation;
 use sim_machine::random::{SimRng, label_hash};
 
-/// Mixed into the state of each generator. The seeds of the regression tests depend on it.
+/// Mixed into each RNG's state. Changing it invalidates the regression seeds.
 const SALT: u64 = 0x5851_f42d_4c95_7f2d;
 
 const ELECTION_TICKS: u32 = 10;
 const HEARTBEAT_TICKS: u32 = 2;
-/// The share of groups that begin with a learner. Random changes seldom add one that lasts.
+/// The fraction of groups that start with a learner. Randomly added learners rarely last long.
 const LEARNER_PER_MILLE: u64 = 300;
 
-/// Counters of one run. They show whether the search reaches the intended situations.
+/// Per-run counters that show whether the fuzzer reaches the intended situations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
     pub(crate) steps: u64,
@@ -64,15 +64,15 @@ pub struct Stats {
     pub(crate) scenarios: u64,
     /// How often the leader of an idle group was crashed; see `leader_exit`.
     pub(crate) gone_leaders: u64,
-    /// Disks that lost entries, or went back to a copy.
+    /// Disks that lost entries or were rolled back.
     pub(crate) losses: u64,
     pub(crate) heal_ticks: u64,
 }
 
-/// Runs one run. The same seed and steps give the same `Stats`.
+/// Runs the fuzzer once. The same `seed` and `steps` always produce the same `Stats`.
 ///
 /// # Errors
-/// The first guarantee that is broken. A panic counts as one.
+/// Returns the first violated guarantee. A panic counts as a violation.
 pub fn run(seed: u64, steps: usize) -> Result<Stats, Violation> {
     let has_learner = SimRng::new(seed, "learner").chance(LEARNER_PER_MILLE);
     let outcome = catch_unwind(AssertUnwindSafe(|| Group::new(seed, has_learner).run(steps)));
@@ -85,7 +85,7 @@ pub fn run(seed: u64, steps: usize) -> Result<Stats, Violation> {
     })
 }
 
-/// The end of a snapshot transfer, which the leader has not been told of yet.
+/// A snapshot transfer result not yet reported to the leader.
 struct SnapshotReport {
     leader: NodeId,
     follower: NodeId,
@@ -98,14 +98,14 @@ struct Group {
     profile: FaultProfile,
     scenarios: Scenarios,
     losses: Losses,
-    /// The random generator of `leader_exit`, the last part of a run.
+    /// The RNG for `leader_exit`, the final phase of a run.
     exit_rng: SimRng,
     network: Network,
     members: BTreeMap<NodeId, Member>,
     checker: Checker,
     rules: Rules,
     reports: Vec<SnapshotReport>,
-    /// A leader that is cut off and whose clock is slow: it will be deposed without noticing.
+    /// An isolated leader with a slow clock, which will be deposed without noticing.
     stale_leader: Option<NodeId>,
     /// For each read: the last committed index when it began.
     reads: BTreeMap<u64, Index>,
@@ -115,7 +115,7 @@ struct Group {
 }
 
 impl Group {
-    /// Draws the faults and the members of a run from `seed`. No member is started yet.
+    /// Generates the fault profile and members from `seed`, without starting the members.
     fn new(seed: u64, has_learner: bool) -> Group {
         let mut rng = SimRng::from_state(seed ^ SALT);
         let mut profile = FaultProfile::draw(&mut rng);
@@ -155,7 +155,7 @@ impl Group {
             stats: Stats::default(),
         };
 
-        // Changes of membership need two spare members, which start with empty disks.
+        // Membership changes need two spare members, which start with empty disks.
         let spares = if group.profile.conf_changes { 2 } else { 0 };
         for id in 1..=group.profile.founders + u64::from(group.profile.has_learner) + spares {
             let config = group.draw_config(id);
@@ -168,7 +168,7 @@ impl Group {
         group
     }
 
-    /// Draws a member's Raft settings. The size limits are often tiny, so that runs reach them.
+    /// Generates a member's Raft settings. Size limits are often tiny so that runs hit them.
     fn draw_config(&mut self, id: NodeId) -> Config {
         Config {
             id,
@@ -186,8 +186,8 @@ impl Group {
         }
     }
 
-    /// Starts all members and takes random steps with faults. Then ends the faults, and checks that
-    /// the group recovers.
+    /// Starts all members, runs random steps with faults, then heals the group and checks that it
+    /// recovers.
     fn run(&mut self, steps: usize) -> Result<Stats, Violation> {
         let ids: Vec<NodeId> = self.members.keys().copied().collect();
         for id in &ids {
@@ -197,7 +197,7 @@ impl Group {
         for _ in 0..steps * self.profile.length {
             self.stats.steps += 1;
             self.random_step()?;
-            // The scenarios need every voter intact, so a run has either them or losses.
+            // Scenarios need every voter intact, so they are never combined with data loss.
             if self.losses.are_on() { self.step_losses()? } else { self.step_scenarios()? }
         }
 
@@ -213,7 +213,7 @@ impl Group {
         self.members.get_mut(&id).expect("a member of the group")
     }
 
-    /// The ids of all members but `id`, whether they run or not.
+    /// The IDs of all members except `id`, running or not.
     fn others(&self, id: NodeId) -> Vec<NodeId> {
         self.members.keys().copied().filter(|other| *other != id).collect()
     }
@@ -228,7 +228,7 @@ impl Group {
         self.members.values().filter_map(|member| member.core.as_ref())
     }
 
-    /// Starts a member from its disk, unless it runs already.
+    /// Starts a member from its disk, unless it is already running.
     fn start(&mut self, id: NodeId) -> Result<(), Violation> {
         let seed = self.rng.next();
         let member = self.members.get_mut(&id).expect("a member of the group");
@@ -262,8 +262,8 @@ impl Group {
         Ok(())
     }
 
-    /// Checks that a member which is told to campaign has the whole log. Otherwise it would depose
-    /// the leader for nothing.
+    /// Checks that the target of a leadership transfer has the whole log. Otherwise its campaign
+    /// would depose the leader needlessly.
     fn check_successor(&self, leader: NodeId, successor: NodeId) -> Result<(), Violation> {
         let Some(leader_core) = &self.members[&leader].core else { return Ok(()) };
         let Some(successor_core) = &self.members[&successor].core else { return Ok(()) };
@@ -299,7 +299,7 @@ impl Group {
         }
     }
 
-    /// Gives a message to its receiver, or drops it if the receiver is down.
+    /// Delivers a message, or drops it if the recipient is down.
     fn deliver(&mut self, message: Message) -> Result<(), Violation> {
         let to = message.to;
         match self.members.get_mut(&to).and_then(|member| member.core.as_mut()) {
@@ -316,7 +316,7 @@ impl Group {
         self.drain(to)
     }
 
-    /// Gives `ticks` ticks to one member, and delivers no message meanwhile.
+    /// Advances one member by `ticks` ticks without delivering any messages.
     fn pass_time(&mut self, id: NodeId, ticks: u32) -> Result<(), Violation> {
         for _ in 0..ticks {
             if let Some(core) = self.core(id) {
@@ -327,8 +327,8 @@ impl Group {
         Ok(())
     }
 
-    /// Call this after each input to a member's `RaftCore`. It usually handles the output (`Ready`)
-    /// at once, but sometimes leaves it for later, like a server that batches its inputs.
+    /// Must be called after each input to a `RaftCore`. Usually processes the `Ready` immediately,
+    /// but sometimes defers it, like a server that batches inputs.
     fn after_input(&mut self, id: NodeId) -> Result<(), Violation> {
         if self.rng.chance(self.profile.batch_per_mille) {
             return self.check(id);
@@ -336,7 +336,7 @@ impl Group {
         self.drain(id)
     }
 
-    /// Shows the current state of a member to the checker.
+    /// Runs the checker on a member's current state.
     fn check(&mut self, id: NodeId) -> Result<(), Violation> {
         let members = &self.members;
         if let Some(core) = &members[&id].core {
@@ -431,7 +431,7 @@ impl Group {
         self.checker.read(id, committed_at_start, index)
     }
 
-    /// Lets a follower download a snapshot that reaches at least `index`. The download may fail.
+    /// Simulates a follower downloading a snapshot at or after `index`. The download may fail.
     fn fetch_snapshot(&mut self, follower: NodeId, leader: NodeId, index: Index) {
         let source = &self.members[&leader];
         let is_available = source.core.is_some() && source.machine.index >= index;
@@ -445,7 +445,7 @@ impl Group {
             Some(PendingInstall { from: leader, state, prepared: false });
     }
 
-    /// Continues to install the snapshot that a member has downloaded, if there is one.
+    /// Advances a member's pending snapshot installation, if any.
     fn install(&mut self, id: NodeId) -> Result<(), Violation> {
         let member = self.members.get_mut(&id).expect("a member of the group");
         if let Some(FinishedInstall { from, installed }) = member.step_install(&mut self.rng) {
@@ -471,7 +471,7 @@ impl Group {
         self.after_input(id)
     }
 
-    /// Gives the snapshot report at `position` to its leader.
+    /// Delivers the snapshot report at `position` to its leader.
     fn report_snapshot(&mut self, position: usize) -> Result<(), Violation> {
         let SnapshotReport { leader, follower, succeeded } = self.reports.swap_remove(position);
         if let Some(core) = self.core(leader) {
@@ -480,7 +480,7 @@ impl Group {
         self.after_input(leader)
     }
 
-    /// Proposes one to three entries with new data. The member may refuse them.
+    /// Proposes one to three new entries, which the member may reject.
     fn propose(&mut self, id: NodeId) -> Result<(), Violation> {
         self.next_proposal += 1;
         let mut data = self.next_proposal.to_be_bytes().to_vec();
@@ -507,7 +507,7 @@ impl Group {
         self.after_input(id)
     }
 
-    /// Lets a member apply up to `count` committed entries.
+    /// Applies up to `count` committed entries on a member.
     fn apply(&mut self, id: NodeId, count: usize) -> Result<(), Violation> {
         let member = self.members.get_mut(&id).expect("a member of the group");
         self.stats.conf_changes += member.apply(count);
@@ -528,21 +528,21 @@ mod tests {
         assert!(totals.reaches_everything(), "some kind of event never happened: {totals:?}");
     }
 
-    /// Runs a seed that was found before groups began with learners.
+    /// Replays a seed found before the fuzzer generated initial learners.
     fn violation_of_old_seed(seed: u64) -> Option<Violation> {
         Group::new(seed, /* has_learner */ false).run(500).err()
     }
 
-    /// A false alarm. A leader refused a new member, because it was promoting a learner. That
-    /// learner had long been silent, so the leader rightly stepped down. The scenario had counted
-    /// two voters, and took the second for the new member.
+    /// Regression test for a false positive. A leader rejected a new member because it was
+    /// promoting a learner, then correctly stepped down because that learner was unresponsive. The
+    /// scenario counted two voters and mistook the second for the new member.
     #[test]
     fn a_promoted_learner_is_not_taken_for_a_new_member() {
         assert_eq!(violation_of_old_seed(118_484_984), None);
     }
 
-    /// A candidate lost its disk before anybody had adopted its term, and later voted for another
-    /// member in that term. Nobody could have told it the term, and its campaign could not win.
+    /// A candidate lost its disk before any peer adopted its term, then voted for another member in
+    /// that term. No peer could have reported the term, and the campaign could not win.
     #[test]
     fn a_campaign_that_nobody_remembers_binds_nobody() {
         assert_eq!(violation_of_old_seed(11_719_496_528_472_047_615), None);

@@ -1,4 +1,4 @@
-//! The network between the cores: it loses, repeats, delays and reorders messages.
+//! A simulated network that drops, duplicates, delays and reorders messages.
 
 use std::collections::BTreeSet;
 
@@ -6,21 +6,21 @@ use detcd_raft::{Message, NodeId};
 
 use sim_machine::random::SimRng;
 
-/// Messages on their way, and the directed links that are cut.
+/// In-flight messages and partitioned links. Links are directional.
 #[derive(Default)]
 pub(crate) struct Network {
     messages: Vec<Message>,
     cut: BTreeSet<(NodeId, NodeId)>,
     pub(crate) drop_per_mille: u64,
     pub(crate) duplicate_per_mille: u64,
-    /// How many of a thousand messages on a cut link are lost when they are drawn. The others wait
-    /// until the link works again, as they would in a TCP connection.
+    /// The probability that a message picked from a partitioned link is dropped. Otherwise it waits
+    /// for the link to heal, as it would on a TCP connection.
     pub(crate) cut_loses_per_mille: u64,
     /// Whether a message may overtake others on its link.
     pub(crate) reorder: bool,
 }
 
-/// The result of drawing a message.
+/// The result of picking a random message.
 pub(crate) enum Drawn {
     Nothing,
     Lost(Message),
@@ -28,7 +28,7 @@ pub(crate) enum Drawn {
 }
 
 impl Network {
-    /// If there are more messages, the oldest are lost, as in a full queue.
+    /// The queue capacity. On overflow, the oldest messages are dropped.
     const MESSAGES_MAX: usize = 2000;
 
     /// Queues a message. If the queue overflows, drops the oldest message and returns it.
@@ -67,22 +67,22 @@ impl Network {
         Drawn::Arrives(self.messages.remove(chosen))
     }
 
-    /// Takes out all messages in order, for a network that works.
+    /// Removes and returns all messages in order, for fault-free delivery.
     pub(crate) fn drain(&mut self) -> Vec<Message> {
         std::mem::take(&mut self.messages)
     }
 
-    /// Takes out all messages of some kind, in order.
+    /// Removes and returns all matching messages, in order.
     pub(crate) fn take(&mut self, of_kind: impl Fn(&Message) -> bool) -> Vec<Message> {
         self.messages.extract_if(.., |message| of_kind(message)).collect()
     }
 
-    /// Takes out all messages from one member to another, in order.
+    /// Removes and returns all messages on one link, in order.
     pub(crate) fn take_on_link(&mut self, from: NodeId, to: NodeId) -> Vec<Message> {
         self.take(|message| message.from == from && message.to == to)
     }
 
-    /// Puts messages back that were taken out, before all others.
+    /// Returns messages to the front of the queue.
     pub(crate) fn put_back(&mut self, messages: Vec<Message>) {
         self.messages.splice(..0, messages);
     }

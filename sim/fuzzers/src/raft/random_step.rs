@@ -24,7 +24,7 @@ impl Group {
         1 + self.rng.below(self.members.len() as u64)
     }
 
-    /// Draws a member: usually a leader, if there is one.
+    /// Picks a random member, preferring leaders.
     fn leader_or_any(&mut self) -> NodeId {
         let leaders: Vec<NodeId> =
             self.cores().filter(|core| core.is_leader()).map(|core| core.id()).collect();
@@ -35,7 +35,7 @@ impl Group {
         }
     }
 
-    /// Draws one step and carries it out.
+    /// Executes one random step.
     pub(super) fn random_step(&mut self) -> Result<(), Violation> {
         match self.draw_step() {
             Step::Tick => self.tick_any(),
@@ -58,7 +58,7 @@ impl Group {
         }
     }
 
-    /// Each kind of step has its share of a thousand. The rest goes to delivering messages.
+    /// Picks a step by its per-mille weight. The remaining weight goes to message delivery.
     fn draw_step(&mut self) -> Step {
         let shares = [
             (Step::Tick, self.profile.tick_per_mille),
@@ -103,7 +103,7 @@ impl Group {
         }
     }
 
-    /// Sometimes syncs a few writes of a random member. Then tells it of one finished sync.
+    /// Randomly syncs a few of a member's writes, then reports one completed sync to its core.
     fn sync_any(&mut self) -> Result<(), Violation> {
         let id = self.any_member();
         if self.rng.chance(500) {
@@ -113,7 +113,7 @@ impl Group {
         self.tell_synced(id)
     }
 
-    /// Lets one of the rarer events happen, if this run has it.
+    /// Triggers a rare event, if the fault profile enables it.
     fn rare_event(&mut self) -> Result<(), Violation> {
         match self.rng.below(9) {
             0 if self.profile.crashes => {
@@ -149,7 +149,7 @@ impl Group {
         }
     }
 
-    /// Proposes a random membership change, usually to a leader. It may be refused.
+    /// Proposes a random membership change, usually to a leader. It may be rejected.
     fn change_membership(&mut self) -> Result<(), Violation> {
         let id = self.leader_or_any();
         let node = self.any_member();
@@ -177,7 +177,7 @@ impl Group {
         self.after_input(id)
     }
 
-    /// Cuts links in one or both directions, or repairs all links.
+    /// Partitions links in one or both directions, or heals all links.
     fn cut_or_heal(&mut self) {
         if self.rng.chance(400) {
             self.network.heal();
@@ -204,8 +204,7 @@ impl Group {
         }
     }
 
-    /// Cuts a member off completely and slows its clock down. Messages that are on their way still
-    /// arrive.
+    /// Isolates a member and slows its clock. In-flight messages still arrive.
     pub(super) fn make_stale_leader(&mut self, alone: NodeId) {
         self.network.heal();
         self.stale_leader = Some(alone);
@@ -215,7 +214,7 @@ impl Group {
         }
     }
 
-    /// Tells a random core to campaign, or that a peer is gone or unreachable, true or not.
+    /// Makes a random core campaign, or reports a peer as gone or unreachable, possibly falsely.
     fn random_input(&mut self) -> Result<(), Violation> {
         let id = self.any_member();
         let peer = self.any_member();
@@ -251,7 +250,7 @@ impl super::Stats {
         self.heal_ticks += other.heal_ticks;
     }
 
-    /// Whether a sweep reached every kind of event that it should reach.
+    /// Whether a sweep covered every expected kind of event.
     pub(crate) fn reaches_everything(&self) -> bool {
         [
             self.leaders,

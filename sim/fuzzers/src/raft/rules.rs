@@ -1,26 +1,26 @@
-//! Checks that each read and each commit has the evidence that Raft demands.
+//! Checks that every read and commit is justified by the messages that Raft requires.
 //!
-//! A broken rule seldom does harm. A leader that serves a read without a quorum is wrong only if
-//! another has been elected, and has committed meanwhile. `checker` waits for that harm. These
-//! checks follow the messages instead, and fail the first time that the evidence is missing.
+//! Breaking a protocol rule rarely has a visible effect. For example, a read served without a
+//! quorum is stale only if another leader has committed in the meantime. While `checker` detects
+//! such effects, this module tracks messages and fails on the first unjustified action.
 
 use crate::raft::violation::Violation;
 use detcd_raft::{Index, Message, NodeId, Payload, RaftCore, Term};
 use std::collections::BTreeMap;
 
-/// What the members have told each other. A term has one leader, so it also stands for that leader.
-/// Reads are numbered in the order in which they begin.
+/// A summary of the messages exchanged. Each term has at most one leader, so a term also identifies
+/// its leader. Reads are numbered in the order they start.
 #[derive(Default)]
 pub(crate) struct Rules {
     /// The newest read that has begun.
     newest_read: u64,
-    /// For a term and a round of heartbeats: the newest read when the round was first sent.
+    /// The newest read when each heartbeat round was first sent, keyed by term and round.
     rounds: BTreeMap<(Term, u64), u64>,
-    /// For a term and a follower: the newest read of the rounds whose responses have arrived.
+    /// The newest read confirmed by a heartbeat response, keyed by term and follower.
     confirmed_by: BTreeMap<(Term, NodeId), u64>,
     /// The newest read that a quorum has confirmed to some leader.
     confirmed: u64,
-    /// For a term and a follower: the highest index whose acknowledgement has arrived.
+    /// The highest acknowledged index received by the leader, keyed by term and follower.
     acknowledged: BTreeMap<(Term, NodeId), Index>,
     /// The last term that each member has led.
     led: BTreeMap<NodeId, Term>,
@@ -31,8 +31,8 @@ impl Rules {
         self.newest_read = read;
     }
 
-    /// A heartbeat may name only a commit index that its receiver has acknowledged, because the
-    /// receiver's later entries may differ from the leader's.
+    /// A heartbeat's commit index must not exceed what the follower has acknowledged, because the
+    /// follower's later entries may differ from the leader's.
     pub(crate) fn sent(&mut self, message: &Message) -> Result<(), Violation> {
         let Payload::Heartbeat { commit, read_seq, .. } = message.payload else { return Ok(()) };
         self.rounds.entry((message.term, read_seq)).or_insert(self.newest_read);
@@ -45,7 +45,7 @@ impl Rules {
         Ok(())
     }
 
-    /// Gives a message to `core`, and checks what that commits because of it.
+    /// Delivers a message to `core` and checks any resulting commit.
     pub(crate) fn deliver(
         &mut self,
         core: &mut RaftCore,
@@ -58,7 +58,7 @@ impl Rules {
 
         let commit = core.commit_index();
         let is_justified = if core.is_leader() {
-            // Copies count only for an entry of the leader's own term (paper, figure 8).
+            // Only current-term entries commit by counting replicas (Raft paper, figure 8).
             commit == before || core.term_at(commit) == Some(core.term())
         } else {
             commit <= allowed
@@ -102,7 +102,7 @@ impl Rules {
             reads.push(if voter == core.id() { self.newest_read } else { confirmed });
         }
 
-        // From the top, the middle one is the newest that a majority has reached.
+        // The median is the newest read that a majority has confirmed.
         reads.sort_unstable();
         if let Some(&read) = reads.iter().rev().nth(reads.len() / 2) {
             self.confirmed = self.confirmed.max(read);

@@ -1,8 +1,7 @@
-//! Directed scenarios: steps that lead to a situation in which a mistake would show, and which
-//! random steps seldom reach.
+//! Directed scenarios that set up bug-prone situations that random steps rarely reach.
 //!
-//! They do only what a network or a clock could do: messages are late, links are cut, and the time
-//! of one member passes faster than that of another.
+//! Scenarios use only realistic network and clock faults: delayed messages, partitions and clock
+//! drift.
 
 use detcd_raft::{ConfChange, Message, NodeId, Payload, Term};
 
@@ -11,17 +10,17 @@ use crate::raft::scenarios::{HeldResponses, Kind};
 use crate::raft::violation::Violation;
 use crate::raft::{ELECTION_TICKS, Group};
 
-/// How many of a thousand steps start a scenario, and how many continue one.
+/// The per-step probabilities of starting and of advancing a scenario.
 const STARTS_PER_MILLE: u64 = 8;
 const STEPS_PER_MILLE: u64 = 400;
-/// A scenario that has not worked after this many steps is given up.
+/// A scenario is abandoned if it has not completed after this many steps.
 const STEPS_MAX: u32 = 1_500;
 
-/// The most ticks that a scenario waits for an election, a leadership transfer or a commit.
+/// The maximum number of ticks to wait for an election, a leadership transfer or a commit.
 const CALM_TICKS: u32 = 5 * ELECTION_TICKS;
 
 impl Group {
-    /// Starts a scenario, or continues the present one.
+    /// Starts a scenario or advances the current one.
     pub(super) fn step_scenarios(&mut self) -> Result<(), Violation> {
         let Some(mut pending) = self.scenarios.pending.take() else {
             if self.scenarios.kinds.is_empty() || !self.scenarios.rng.chance(STARTS_PER_MILLE) {
@@ -48,7 +47,7 @@ impl Group {
         Ok(())
     }
 
-    /// Makes all links work again.
+    /// Heals all partitions.
     pub(super) fn heal_network(&mut self) {
         self.network.heal();
         self.stale_leader = None;
@@ -101,8 +100,8 @@ impl Group {
         Ok(())
     }
 
-    /// Waits until the next leader has committed an entry. Then the old leader gets a read, and the
-    /// late responses. Returns whether the scenario has ended.
+    /// Waits for the next leader to commit an entry, then sends the old leader a read followed by
+    /// the delayed responses. Returns whether the scenario is finished.
     fn step_late_responses(&mut self, pending: &mut HeldResponses) -> Result<bool, Violation> {
         let leader = pending.leader;
         let still_leads =
@@ -134,7 +133,7 @@ impl Group {
         self.cores().any(|core| core.term() > pending.term && core.has_committed_in_term())
     }
 
-    /// Lets time pass for one of the other members.
+    /// Ticks a random member other than `leader`.
     fn tick_other(&mut self, leader: NodeId) -> Result<(), Violation> {
         let others = self.others(leader);
         let id = *self.scenarios.rng.pick(&others);
@@ -144,7 +143,7 @@ impl Group {
         self.after_input(id)
     }
 
-    /// Draws one of the other voters. Returns it, and the rest of them.
+    /// Picks a random voter other than `leader`, and returns it along with the remaining voters.
     fn draw_partner(&mut self, leader: NodeId) -> (NodeId, Vec<NodeId>) {
         let voters = self.core(leader).map(|core| core.conf_state().voters.clone());
         let others: Vec<NodeId> =
@@ -153,7 +152,7 @@ impl Group {
         (partner, others.into_iter().filter(|id| *id != partner).collect())
     }
 
-    /// Gives a leader some entries that reach only one follower. Returns its acknowledgements.
+    /// Proposes entries, replicates them only to `partner`, and returns its acknowledgments.
     fn propose_to_one(
         &mut self,
         leader: NodeId,
@@ -184,8 +183,8 @@ impl Group {
         Ok(acks)
     }
 
-    /// Delivers messages only within `group`, until one of its members leads a term after `term`.
-    /// Returns that leader, and drops all messages in flight, so its first entry reaches nobody.
+    /// Delivers messages only within `group` until it elects a leader in a term after `term`.
+    /// Returns that leader and drops all in-flight messages, so its first entry is not replicated.
     fn elect_among(&mut self, group: &[NodeId], term: Term) -> Result<Option<NodeId>, Violation> {
         for _ in 0..CALM_TICKS {
             for id in group {
@@ -217,7 +216,7 @@ impl Group {
             .take(|message| group.contains(&message.from) && group.contains(&message.to)))
     }
 
-    /// Syncs the writes that wait on a member's disk, and tells its core of each.
+    /// Syncs a member's pending writes and reports each one to its core.
     pub(super) fn sync_all(&mut self, id: NodeId) -> Result<(), Violation> {
         self.member(id).disk.sync(usize::MAX);
         while self.members[&id].core.is_some() && self.members[&id].disk.has_unreported_sync() {
@@ -226,9 +225,9 @@ impl Group {
         self.drain(id)
     }
 
-    /// A leader and one follower have entries that the others lack. The others elect a leader.
-    /// All members take its log, and it hands over to the first leader. That one now gets the old
-    /// acknowledgements.
+    /// Replicates entries to a single follower, then has the remaining members elect a new leader
+    /// whose log overwrites them. Finally, transfers leadership back to the first leader and
+    /// delivers the stale acknowledgments.
     fn repeat_acks(&mut self, leader: NodeId) -> Result<(), Violation> {
         let term = self.core(leader).map_or(0, |core| core.term());
         let (partner, rest) = self.draw_partner(leader);
@@ -272,7 +271,7 @@ impl Group {
         }
         let missing = highest.saturating_sub(core.last_index());
 
-        // The sender of the acknowledgements must not really get the new entries.
+        // The member that sent the acknowledgments must not actually receive the new entries.
         self.network.cut(leader, partner);
         for _ in 0..missing {
             self.propose(leader)?;
@@ -295,12 +294,12 @@ impl Group {
         let (partner, rest) = self.draw_partner(leader);
         self.propose_to_one(leader, partner, 1)?;
 
-        // The rest elect a second leader, whose conflicting entry reaches nobody.
+        // The rest elect a second leader, whose conflicting entry is not replicated.
         let Some(second) = self.elect_among(&rest, term)? else { return Ok(()) };
         self.sync_all(second)?;
         self.network.drain();
 
-        // All but the second leader elect a third, which spreads the first entry.
+        // All but the second leader elect a third, which replicates the first entry.
         let mut others = rest.clone();
         others.retain(|id| *id != second);
         others.extend([leader, partner]);
@@ -369,8 +368,8 @@ impl Group {
         Ok(())
     }
 
-    /// Lets the only voter add a second one, and checks that it keeps leading for an election
-    /// timeout although the new voter does not answer.
+    /// Adds a second voter to a single-voter group and checks that the leader stays leader for an
+    /// election timeout even though the new voter does not respond.
     fn add_to_single_leader(&mut self, leader: NodeId) -> Result<(), Violation> {
         let Some(core) = self.core(leader) else { return Ok(()) };
         let term = core.term();
@@ -389,7 +388,7 @@ impl Group {
         self.stats.conf_changes += member.apply(usize::MAX);
         self.drain(leader)?;
 
-        // The leader refuses the new member if another change is under way.
+        // The leader rejects the new member if another change is in progress.
         if !self.core(leader).is_some_and(|core| core.conf_state().voters.contains(&new_member)) {
             return Ok(());
         }

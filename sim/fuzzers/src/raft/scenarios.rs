@@ -1,5 +1,4 @@
-//! The kinds of scenarios of a run, and the present scenario. `scenario_steps` carries them
-//! out.
+//! Scenario selection and state. See `scenario_steps` for the implementations.
 
 use detcd_raft::{Message, NodeId, Term};
 
@@ -9,27 +8,26 @@ use sim_machine::random::SimRng;
 /// A kind of scenario.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// A deposed leader gets the responses to its last heartbeats when another member leads
-    /// already. They must not confirm a read that began later.
+    /// A deposed leader receives responses to its last heartbeats after a new leader is elected.
+    /// They must not confirm a read that started later.
     LateResponses,
-    /// A leader and a minority have entries that the others lack. The leader is deposed, all
-    /// members take the entries of the next leader, and then the first one leads again.
-    /// Acknowledgements from its first term must not count.
+    /// A leader replicates entries to a minority, is deposed, and is re-elected after its successor
+    /// has overwritten them. Acknowledgments from its first term must be ignored.
     LateAcks,
-    /// An entry of an earlier term reaches a majority, but the leader's own first entry does not.
-    /// Then it is not committed yet, because a member without it can still be elected (figure 8 of
-    /// the Raft paper).
+    /// An entry from an earlier term reaches a majority, but the leader's own first entry does not.
+    /// The older entry is not yet committed, because a member without it can still be elected (Raft
+    /// paper, figure 8).
     EarlierTerm,
     /// A leader that receives no messages must step down.
     InboundCut,
-    /// A member that is alone must not raise its term, because it would depose a leader with it
-    /// later. It must also stop following a leader that it does not hear.
+    /// An isolated member must not increment its term, which would depose the leader when it
+    /// rejoins. It must also stop following an unreachable leader.
     Alone,
-    /// A member stops applying until another member's state replaces its own. Its log continues
-    /// meanwhile.
+    /// A member stops applying entries until its state is replaced by a peer's. Log replication
+    /// continues in the meantime.
     Rebuild,
-    /// A leader that was alone adds a member. It must go on leading while the new member has not
-    /// had the time to answer.
+    /// A single-voter leader adds a member, and must not step down before that member has had time
+    /// to respond.
     NewMember,
 }
 
@@ -50,7 +48,7 @@ pub(crate) struct Scenarios {
 }
 
 impl Scenarios {
-    /// Draws the kinds of scenarios. Each kind is on or off for the whole run.
+    /// Randomly enables or disables each kind of scenario for the whole run.
     pub(crate) fn draw(mut rng: SimRng, profile: &mut FaultProfile) -> Scenarios {
         let all = [
             Kind::LateResponses,
@@ -69,7 +67,7 @@ impl Scenarios {
         }
 
         if kinds.contains(&Kind::LateAcks) || kinds.contains(&Kind::EarlierTerm) {
-            // In these, a leader and one follower must be a minority, which takes five voters.
+            // These scenarios need five voters, so that the leader and one follower are a minority.
             profile.founders = 5;
         }
         Scenarios { rng, kinds, pending: None }

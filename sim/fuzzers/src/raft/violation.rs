@@ -1,6 +1,6 @@
-//! The guarantees that a run can break.
+//! The invariant violations that the fuzzer detects.
 
-/// A broken guarantee. Each variant carries a description of what happened.
+/// A violated guarantee. Each variant carries a description of what happened.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Violation {
     /// One term has two leaders.
@@ -18,7 +18,7 @@ pub enum Violation {
     /// An entry counts as persisted, committed or applied before it is on the required disks.
     #[error("CommittedIsDurable: {0}")]
     CommittedIsDurable(String),
-    /// A member commits an entry, or tells another to, without the evidence that Raft demands.
+    /// A member commits an entry, or tells a peer to, in violation of Raft's commit rules.
     #[error("CommitRule: {0}")]
     CommitRule(String),
     /// A member campaigns with an outdated configuration.
@@ -39,7 +39,7 @@ pub enum Violation {
     /// A read was answered twice.
     #[error("ReadOnce: {0}")]
     ReadOnce(String),
-    /// Leadership changes without need, or does not change when it should.
+    /// Leadership changes unnecessarily, or fails to change when it should.
     #[error("StableLeadership: {0}")]
     StableLeadership(String),
     /// The group makes no progress although it could.

@@ -1,8 +1,8 @@
-//! Fuzzed requests for every call of the client port, drawn from the descriptors of `proto/`. They
-//! contain boundary values, and are cancelled at random times and retried.
+//! Generates fuzzed requests for every client RPC from the `proto/` descriptors. Requests contain
+//! boundary values and are canceled at random times and retried.
 //!
-//! A request depends only on the seed and its number; the ids and the revision of the cluster are
-//! filled in. So its number is enough to send it again.
+//! Apart from the cluster's IDs and revision, a request depends only on the seed and its sequence
+//! number, so it can be reproduced from that number.
 
 pub mod sanitize;
 
@@ -18,7 +18,7 @@ use rand::{Rng, SeedableRng};
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-/// The services, with the relative frequency of their calls.
+/// The services and their relative weights.
 const SERVICES: &[(&str, u32)] = &[
     ("etcdserverpb.KV", 50),
     ("etcdserverpb.Lease", 15),
@@ -31,9 +31,9 @@ const SERVICES: &[(&str, u32)] = &[
     ("grpc.health.v1.Health", 2),
 ];
 
-/// The names of locks and elections, which are also prefixes of keys.
+/// Lock and election names, also used as key prefixes.
 const NAMES: [&str; 4] = ["a", "odd", "\0", "lock"];
-/// Leases that a client may choose, and that many requests share.
+/// Client-chosen lease IDs shared by many requests.
 pub(crate) const LEASES: [i64; 6] = [1, 2, 3, 0x7a, 1000, i64::MAX];
 const TEXTS: [&str; 10] = [
     "",
@@ -48,14 +48,14 @@ const TEXTS: [&str; 10] = [
     "http://127.0.0.1:1/x",
 ];
 const NUMBERS: [i64; 8] = [0, -1, 1, 2, i64::MIN, i64::MAX, i32::MAX as i64 + 1, 1000];
-/// The deepest nesting of a message.
+/// The maximum message nesting depth.
 const DEPTH_MAX: usize = 12;
 
-/// The ids and keys of the cluster, so that requests are not refused at once.
+/// Known cluster state, used to generate requests that are not rejected outright.
 pub struct Known {
-    /// The ids of the members.
+    /// The member IDs.
     pub members: Vec<u64>,
-    /// The id of the leader.
+    /// The leader's ID.
     pub leader: u64,
     /// A recent revision.
     pub revision: AtomicI64,
@@ -77,21 +77,20 @@ pub struct FuzzedRequest {
 }
 
 impl FuzzedRequest {
-    /// Whether the call may correctly take forever: a lock that another client holds, or a watch
-    /// without events.
+    /// Whether the RPC may legitimately block forever, such as on a held lock or an idle watch.
     pub fn may_wait(&self) -> bool {
         let waits = ["Lock", "Campaign", "Observe", "Watch"].contains(&self.method.name());
         waits || (self.open && self.method.is_client_streaming())
     }
 }
 
-/// The RPCs of one service, and how often it is drawn relative to the others.
+/// A service's RPCs and its relative weight.
 struct WeightedService {
     weight: u32,
     methods: Vec<MethodDescriptor>,
 }
 
-/// Draws requests for all RPCs of the client port.
+/// Generates requests for all client RPCs.
 pub struct Fuzzer {
     seed: u64,
     services: Vec<WeightedService>,
@@ -113,7 +112,7 @@ impl Fuzzer {
         Fuzzer { seed, services, txn }
     }
 
-    /// Draws the request with this number. It is sanitized, so it does not harm other clients.
+    /// Generates request `number`, sanitized so that it does not disrupt other clients.
     pub fn draw(&self, number: u64, known: &Known) -> FuzzedRequest {
         let seed = self.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ number;
         let mut fields =
@@ -168,7 +167,7 @@ fn nest(txn: &MessageDescriptor, mut inner: DynamicMessage, depth: usize) -> Dyn
     inner
 }
 
-/// Draws the values of one request.
+/// Generates the field values for one request.
 struct FieldFuzzer<'a> {
     rng: StdRng,
     known: &'a Known,
@@ -181,7 +180,7 @@ impl FieldFuzzer<'_> {
         self.rng.random_range(0..100) < percent
     }
 
-    /// Draws whether a value is huge, with a chance of one in `one_in`. A request has at most one.
+    /// Returns true with probability `1 / one_in`, at most once per request.
     fn draw_huge(&mut self, one_in: u32) -> bool {
         let is_huge = self.huge_values_left > 0 && self.rng.random_range(0..one_in) == 0;
         if is_huge {
@@ -194,8 +193,8 @@ impl FieldFuzzer<'_> {
         *values.choose(&mut self.rng).expect("a list with values")
     }
 
-    /// Draws the timeout of each attempt. Up to four attempts are cancelled within 5 ms. Usually a
-    /// last one waits for the response, but only up to 40 ms if the call may block for ever.
+    /// Generates a timeout for each attempt. Up to four attempts are canceled within 5 ms. A final
+    /// attempt usually waits for the response, for at most 40 ms if the RPC may block forever.
     fn timeouts(&mut self, may_wait: bool) -> Vec<Option<Duration>> {
         let mut timeouts = Vec::new();
         while self.chance(40) && timeouts.len() < 4 {
@@ -212,8 +211,8 @@ impl FieldFuzzer<'_> {
         timeouts
     }
 
-    /// Draws a protobuf message of type `kind`, nested in `depth` others, with a random subset of
-    /// its fields set. Chances are in percent.
+    /// Generates a message of type `kind` at nesting level `depth`, with a random subset of its
+    /// fields set. Probabilities are percentages.
     fn message(&mut self, kind: &MessageDescriptor, depth: usize) -> DynamicMessage {
         let mut message = DynamicMessage::new(kind.clone());
 
@@ -225,7 +224,7 @@ impl FieldFuzzer<'_> {
             }
         }
 
-        // Most requests are refused without their key, so it is nearly always set.
+        // Most requests are rejected without a key, so nearly always set it.
         for field in kind.fields().filter(|field| field.containing_oneof().is_none()) {
             let is_key = ["key", "name", "ID"].contains(&field.name());
             if self.chance(if is_key { 95 } else { 40 }) {
@@ -259,8 +258,8 @@ impl FieldFuzzer<'_> {
         message.set_field(field, Value::List(values));
     }
 
-    /// Draws one value of the field's type. A `uint64` is treated as a member id, and 6% of the
-    /// enum values are undefined ones.
+    /// Generates a value of the field's type. A `uint64` is treated as a member ID, and 6% of enum
+    /// values are out of range.
     fn value(&mut self, field: &FieldDescriptor, depth: usize) -> Value {
         match field.kind() {
             Kind::Message(kind) => Value::Message(self.message(&kind, depth + 1)),
@@ -279,7 +278,7 @@ impl FieldFuzzer<'_> {
         }
     }
 
-    /// A number that fits its field, or a boundary value.
+    /// Generates a plausible number for the field, or a boundary value.
     fn number(&mut self, field: &FieldDescriptor) -> i64 {
         let name = field.name();
         let is_lease_id = field.parent_message().name().starts_with("Lease") && name == "ID";
@@ -290,7 +289,7 @@ impl FieldFuzzer<'_> {
             return self.pick(&LEASES);
         }
         if name == "TTL" {
-            // The last two are the highest valid TTL in seconds, and one more.
+            // The last two are the maximum TTL in seconds and one above it.
             return self.pick(&[1, 5, 60, 1_000_000, 9_000_000_000, 9_000_000_001]);
         }
         if name.contains("rev") {
@@ -300,7 +299,7 @@ impl FieldFuzzer<'_> {
         self.rng.random_range(0..6)
     }
 
-    /// The id of a member, or an unused id.
+    /// Picks a real or unused member ID.
     fn member(&mut self) -> u64 {
         let unknown = [0, 1, u64::MAX, i64::MAX as u64 + 1];
         let member = self.rng.random_range(0..8_usize);
@@ -314,7 +313,7 @@ impl FieldFuzzer<'_> {
         self.pick(&TEXTS).to_string()
     }
 
-    /// Bytes for a key, the end of a range, a name or a value.
+    /// Generates a key, range end, name or value.
     fn bytes(&mut self, name: &str) -> Bytes {
         if self.draw_huge(300) {
             let count = self.pick(&[1000, 70_000]);
@@ -334,7 +333,7 @@ impl FieldFuzzer<'_> {
             3 => Bytes::from_static(b"\xff\xfe\x80"),
             4 => Bytes::from_static(b"\xff\xff\xff\xff"),
             5..8 if name == "key" => {
-                // The key that a lock or an election makes for a lease.
+                // The key that a lock or election creates for a lease.
                 format!("{prefix}/{:x}", self.pick(&LEASES)).into()
             }
             5 if name == "range_end" => Bytes::from_static(b"\0"),

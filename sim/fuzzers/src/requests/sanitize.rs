@@ -1,5 +1,5 @@
-//! Makes fuzzed requests harmless. A correct server would carry out a request that deletes the keys
-//! of other clients, raises an alarm, removes a member or moves the leader. Those are rewritten.
+//! Rewrites fuzzed requests that are valid but would disrupt the test by deleting other clients'
+//! keys, raising an alarm, removing a member or transferring leadership.
 
 use super::Known;
 use bytes::Bytes;
@@ -7,7 +7,7 @@ use detcd_proto::etcdserverpb::AlarmType;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use prost_reflect::{DynamicMessage, ReflectMessage, Value};
 
-/// The keys of the ordinary clients begin with this.
+/// The key prefix used by ordinary (non-fuzzing) clients.
 pub const ORDINARY: &[u8] = b"ordinary/";
 /// The first key after all keys with the prefix `ORDINARY`.
 const ORDINARY_END: &[u8] = b"ordinary0";
@@ -15,7 +15,7 @@ const ORDINARY_END: &[u8] = b"ordinary0";
 /// A TTL that is longer than any run.
 const LASTING_S: i64 = 1_000_000;
 
-/// Makes a message and those inside it harmless.
+/// Sanitizes a message recursively.
 pub fn sanitize(message: &mut DynamicMessage, known: &Known) {
     match message.descriptor().name() {
         "DeleteRangeRequest" => sanitize_keys(message),
@@ -23,20 +23,20 @@ pub fn sanitize(message: &mut DynamicMessage, known: &Known) {
         "AlarmRequest" if raises_alarm(message) => {
             message.set_field_by_name("action", Value::EnumNumber(AlarmAction::Deactivate as i32));
         }
-        // The id of a real member is replaced by one that nobody has.
+        // Replace a real member ID with an unused one.
         "MemberRemoveRequest" | "MemberUpdateRequest"
             if known.members.contains(&number_field(message, "ID")) =>
         {
             message.set_field_by_name("ID", Value::U64(7));
         }
-        // A short lease must not take a shared id. With 0, the server chooses the id.
+        // A short-lived lease must not use a shared ID. 0 lets the server choose.
         "LeaseGrantRequest" if known.lasting => {
             let ttl = message.get_field_by_name("TTL").and_then(|ttl| ttl.as_i64());
             if ttl.is_none_or(|ttl| ttl < LASTING_S) {
                 message.set_field_by_name("ID", Value::I64(0));
             }
         }
-        // Without a lease the server makes one with a TTL of a minute.
+        // Without a lease, the server would grant one with a one-minute TTL.
         "LockRequest" | "CampaignRequest"
             if known.lasting && !message.has_field_by_name("lease") =>
         {
@@ -70,12 +70,12 @@ fn raises_alarm(request: &DynamicMessage) -> bool {
         && stopping_writes.contains(&number_field(request, "alarm"))
 }
 
-/// Shrinks the range of a deletion so that it has no key of the ordinary clients.
+/// Narrows a delete range to exclude the ordinary clients' keys.
 fn sanitize_keys(message: &mut DynamicMessage) {
     let key = bytes_field(message, "key");
     let end = bytes_field(message, "range_end");
 
-    // A zero byte as the end means that the range has no end.
+    // A `range_end` of a single zero byte means unbounded.
     let reaches_ordinary_keys = end[..] == *b"\0" || end[..] > *ORDINARY;
     if key[..] < *ORDINARY && reaches_ordinary_keys {
         message.set_field_by_name("range_end", Value::Bytes(Bytes::from_static(ORDINARY)));
