@@ -1,6 +1,6 @@
 //! Elects one leader among several processes. If the leader dies, another process takes over.
 //!
-//! Start a server with `cargo run`, and then this in two terminals, with different names:
+//! Start a server with `cargo run`, then run this example in two terminals with different names:
 //! `cargo run --example leader_election -- blue`
 
 use detcd_client::{Client, Config};
@@ -11,7 +11,7 @@ use std::error::Error;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Leadership ends this long after the leader was last heard of.
+/// Leadership expires this long after the leader's last lease renewal.
 const TTL: Duration = Duration::from_secs(5);
 
 #[tokio::main(flavor = "current_thread")]
@@ -44,8 +44,8 @@ async fn lead(client: &Client, name: String, lease: i64) -> Result<(), Box<dyn E
     Ok(())
 }
 
-/// Renews the lease every second. Returns when the lease has ended, or may have ended because no
-/// renewal was answered in time.
+/// Renews the lease every second. Returns once the lease has expired, or may have expired because
+/// no renewal was acknowledged in time.
 async fn keep(mut client: Client, lease: i64) {
     let mut renewed = Instant::now();
     loop {
@@ -53,7 +53,7 @@ async fn keep(mut client: Client, lease: i64) {
         match timeout(TTL - renewed.elapsed().min(TTL), client.renew_lease(lease)).await {
             Ok(Ok(Some(_))) => renewed = asked,
             Ok(Ok(None)) | Err(_) => return,
-            // The connection is broken. The next attempt makes a new one.
+            // The connection failed. The next attempt reconnects.
             Ok(Err(_)) => {}
         }
         sleep(Duration::from_secs(1)).await;

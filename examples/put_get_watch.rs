@@ -1,7 +1,7 @@
-//! Watches a folder of keys, writes into it, and reads it.
+//! Watches a key prefix, writes a key under it, and reads it back.
 //!
-//! Start a server with `cargo run`, and then `cargo run --example put_get_watch`.
-//! Any other client of etcd works as well.
+//! Start a server with `cargo run`, then run `cargo run --example put_get_watch`. Any other etcd
+//! client works too.
 
 use detcd_client::{Client, Config};
 use detcd_proto::etcdserverpb::{PutRequest, RangeRequest, WatchCreateRequest};
@@ -19,7 +19,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let range_end = FOLDER.1.into();
     let create = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
     let mut changes = client.watch(create).await?;
-    // The first response says that the watch has begun.
+    // The first response confirms that the watch was created.
     changes.message().await?;
 
     let put =

@@ -1,7 +1,7 @@
 //! Sends puts as plain HTTP/2 frames.
 //!
-//! The clients share the cores with the server and the archiver. A gRPC library would take more CPU
-//! time than both, above all in an unoptimised build, and so hide the archiver's limit.
+//! The clients share CPU cores with the server and the archiver. A gRPC library would use more CPU
+//! than both, especially in a debug build, and hide the archiver's throughput limit.
 
 use anyhow::{Result, bail, ensure};
 use detcd_proto::etcdserverpb::PutRequest;
@@ -24,7 +24,7 @@ const END_HEADERS: u8 = 4;
 const INITIAL_WINDOW_BYTES: usize = 65_535;
 const FRAME_BYTES_MAX: usize = 16_384;
 
-/// Room for all responses of a run, so that this window is never renewed.
+/// Large enough for all responses in a run, so the window never needs an update.
 const RECEIVE_WINDOW_BYTES: u32 = 2_000_000_000;
 const TIMEOUT: Duration = Duration::from_secs(60);
 const PUT_HEADERS: [(&str, &str); 6] = [
@@ -44,7 +44,7 @@ pub(crate) struct Connection {
     send_window_bytes: usize,
     sent_count: u32,
     ended_count: u32,
-    /// Only a successful call has a message in its response.
+    /// The number of response messages. Only successful RPCs return one.
     message_count: u32,
 }
 
@@ -72,7 +72,7 @@ impl Connection {
 
     /// Queues a put, which must fit into one frame.
     pub(crate) fn send(&mut self, put: &PutRequest) -> Result<()> {
-        // gRPC puts a flag for compression and the length before each message.
+        // gRPC prefixes each message with a compression flag and its length.
         let message = put.encode_to_vec();
         let body = [&[0][..], &(message.len() as u32).to_be_bytes(), &message].concat();
         ensure!(body.len() <= FRAME_BYTES_MAX, "a put of {} bytes is too large", body.len());
@@ -82,7 +82,7 @@ impl Connection {
         }
         self.send_window_bytes -= body.len();
 
-        // The streams of a client have odd numbers.
+        // Client-initiated streams have odd IDs.
         let stream = 2 * self.sent_count + 1;
         self.sent_count += 1;
         self.write_frame(HEADERS, END_HEADERS, stream, &self.header_block.clone())?;

@@ -1,4 +1,4 @@
-//! Measures what a continuous backup costs, how fast it follows, and how long a restore takes.
+//! Measures continuous backup overhead, archiver throughput and restore time.
 //!
 //! The archive is a directory on the members' disk. All data is below `DETCD_TEST_DIR` or the
 //! temporary directory, needs about 8 GB at the default size, and is removed at the end.
@@ -20,7 +20,7 @@ const BASE_VALUE_BYTES: usize = 4000;
 const PUT_VALUE_BYTES: usize = 256;
 const PUT_KEYS: usize = 10_000;
 const SAMPLE_PAUSE: Duration = Duration::from_millis(50);
-/// How often the latency is measured without and with the archiver, and for how long each time.
+/// The number and duration of latency measurements with and without the archiver.
 const LATENCY_ROUNDS: usize = 4;
 const LATENCY_SECONDS: usize = 6;
 
@@ -39,7 +39,7 @@ struct Options {
     repeats: NonZeroUsize,
 }
 
-/// The path of an optimised binary, which `cargo build --release --bins` has made.
+/// The path to a release binary built by `cargo build --release --bins`.
 fn binary(name: &str) -> PathBuf {
     Path::new(env!("CARGO_BIN_EXE_detcd")).with_file_name(name)
 }
@@ -49,21 +49,21 @@ fn start_cluster(member_count: usize) -> Result<Cluster> {
     Ok(Cluster::start(&binary("detcd"), member_count, &flags)?)
 }
 
-/// A tool that runs in the cluster's directory, so that its files are removed with that.
+/// Builds a command that runs in the cluster's directory, so its files are cleaned up with it.
 fn tool(name: &str, cluster: &Cluster) -> Command {
     let mut command = Command::new(binary(name));
     command.current_dir(dir_of(cluster)).env("ETCDCTL_ENDPOINTS", cluster.endpoints().join(","));
     command
 }
 
-/// Starts an archiver that does not verify, and waits for its base.
+/// Starts an archiver with verification disabled and waits for its base snapshot.
 fn start_archiver(cluster: &Cluster, target: &str) -> Result<Archiver> {
     let archiver = Archiver::spawn(tool("detcdctl", cluster), target, &["--verify-every=0"])?;
     archiver.wait_for_revision(1)?;
     Ok(archiver)
 }
 
-/// Runs a tool with the words of `line`. Returns the seconds that it took.
+/// Runs a tool with the arguments in `line` and returns the elapsed seconds.
 fn time(name: &str, cluster: &Cluster, line: &str) -> Result<f64> {
     let begin = Instant::now();
     tool(name, cluster).args(line.split(' ')).try_run_ok()?;
@@ -71,7 +71,7 @@ fn time(name: &str, cluster: &Cluster, line: &str) -> Result<f64> {
 }
 
 fn main() -> Result<()> {
-    // Cargo adds `--bench` to what it was given.
+    // Cargo appends `--bench` to the arguments.
     let options = Options::parse_from(std::env::args().filter(|word| word != "--bench"));
 
     measure_latency(&options)?;
@@ -91,7 +91,7 @@ fn measure_latency(options: &Options) -> Result<()> {
     let puts = Puts::new(PUT_KEYS, PUT_VALUE_BYTES, options.repeats.get())?;
     let _warm_up = puts.paced(&endpoints, 1)?;
 
-    // The two cases take turns, so that a drift of the machine affects both.
+    // Alternate the two cases so that drift in machine performance affects both.
     let mut without = Vec::new();
     let mut with = Vec::new();
     for round in 0..LATENCY_ROUNDS {
@@ -113,7 +113,7 @@ fn measure_latency(options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// Fills the member, takes a base, and writes the revisions as fast as the member takes them.
+/// Populates the member, takes a base snapshot, then writes revisions as fast as possible.
 fn measure_following(options: &Options, cluster: &Cluster) -> Result<()> {
     let url = &cluster.members[0].client_url;
     let key_count = options.megabytes * 1_000_000 / BASE_VALUE_BYTES;
@@ -128,7 +128,7 @@ fn measure_following(options: &Options, cluster: &Cluster) -> Result<()> {
     let cpu_secs_before = usage::cpu_seconds(&[archiver.pid()]);
     let begin = Instant::now();
 
-    // While the clients write, sample how far the archive is behind.
+    // Sample the archive lag while the clients write.
     let mut age_secs_max: f64 = 0.0;
     thread::scope(|scope| {
         let flood = scope.spawn(|| puts.flood(url, options.revisions));
@@ -153,7 +153,7 @@ fn measure_following(options: &Options, cluster: &Cluster) -> Result<()> {
     Ok(archiver.stop()?)
 }
 
-/// A restarted archiver verifies at once, in a child process. It also merges the last segments.
+/// A restarted archiver verifies immediately, in a child process, and merges the last segments.
 fn measure_verification(cluster: &Cluster) -> Result<()> {
     let begin = Instant::now();
     let archiver = Archiver::spawn(tool("detcdctl", cluster), "archive", &[])?;
@@ -180,7 +180,7 @@ fn measure_verification(cluster: &Cluster) -> Result<()> {
     Ok(archiver.stop()?)
 }
 
-/// Both ways end with a data directory. The plain snapshot has the same records as the archive.
+/// Times restoring a data directory from the archive and from a snapshot with the same records.
 fn measure_restores(cluster: &mut Cluster) -> Result<()> {
     time("detcdctl", cluster, "snapshot save plain.db")?;
     cluster.kill(0)?;
@@ -202,7 +202,7 @@ fn measure_restores(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Returns the seconds that it took, and removes the snapshot and the result.
+/// Returns the elapsed seconds. Removes the snapshot and the restored directory afterward.
 fn restore_snapshot(cluster: &Cluster, name: &str) -> Result<f64> {
     let file = dir_of(cluster).join(name);
     let megabytes = file.metadata()?.len() / 1_000_000;

@@ -1,4 +1,4 @@
-//! The two loads: puts at a fixed rate, and as many as the server takes.
+//! Put workloads: fixed rate and maximum throughput.
 
 use crate::connection::Connection;
 use anyhow::Result;
@@ -23,8 +23,8 @@ pub(crate) struct Puts {
 }
 
 impl Puts {
-    /// Sequences with different sizes of values have different keys. Each run of random bytes in
-    /// the values occurs `repeats` times, so with 1 they do not compress.
+    /// Each value size uses a distinct set of keys. Each run of random bytes in a value is repeated
+    /// `repeats` times, so 1 makes the values incompressible.
     pub(crate) fn new(key_count: usize, value_bytes: usize, repeats: usize) -> Result<Puts> {
         let mut random = vec![0; (NOISE_BYTES + value_bytes).div_ceil(repeats)];
         File::open("/dev/urandom")?.read_exact(&mut random)?;
@@ -48,14 +48,14 @@ impl Puts {
         Ok(())
     }
 
-    /// Sends 1,000 puts a second, spread over the members. Returns their latencies.
+    /// Sends 1,000 puts per second, spread across the members, and returns their latencies.
     pub(crate) fn paced(&self, urls: &[String], seconds: usize) -> Result<Vec<Duration>> {
         let begin = Instant::now();
         let latencies = on_each_client(|client| {
             let mut connection = Connection::open(&urls[client % urls.len()])?;
             let mut latencies = Vec::new();
             for number in (client..seconds * 1000).step_by(CLIENTS) {
-                // If the previous put has delayed this one, that counts. Oversleeping does not.
+                // Latency includes delay caused by the previous put, but not timer overshoot.
                 let mut due = begin + Duration::from_millis(number as u64);
                 if let Some(pause) = due.checked_duration_since(Instant::now()) {
                     thread::sleep(pause);
@@ -81,7 +81,7 @@ impl Puts {
     }
 }
 
-/// Runs `work` on one thread for each client, with the number of that client.
+/// Runs `work` on one thread per client, passing the client's index.
 fn on_each_client<T: Send>(work: impl Fn(usize) -> Result<T> + Sync) -> Result<Vec<T>> {
     let work = &work;
     thread::scope(|scope| {
