@@ -1,5 +1,5 @@
 #!/bin/sh
-# Publishes the images of a release under one name, from which each machine pulls its own:
+# Publishes a release's images as one multi-architecture image:
 #
 #   sh join-images.sh docker://REGISTRY/detcd:VERSION detcd-*-image-*.tar
 set -eu

@@ -1,7 +1,8 @@
-# The static pod that kubeadm writes to /etc/kubernetes/manifests/etcd.yaml, with detcd in the place
-# of etcd. The paths, the probes and all flags but one are kubeadm's own; NODE and IP are those of
-# the machine, and REGISTRY is where you have pushed the image.
-# The data of an existing cluster must be imported, on all nodes from one file: docs/tutorials/kubeadm.md.
+# kubeadm's static pod manifest (/etc/kubernetes/manifests/etcd.yaml) with detcd replacing etcd. The
+# paths, probes and all but one flag are unchanged. Replace NODE and IP with the machine's name and
+# address, and REGISTRY with the registry that holds the image.
+#
+# To migrate an existing cluster, restore the same backup on every node: docs/tutorials/kubeadm.md.
 apiVersion: v1
 kind: Pod
 metadata:
@@ -28,8 +29,8 @@ spec:
         - --listen-metrics-urls=http://127.0.0.1:2381
         - --listen-peer-urls=https://IP:2380
         - --name=NODE
-        # Not kubeadm's. Its one CA signs for members and clients, but only the certificates of
-        # members name hosts, and all of them name this one.
+        # Added for detcd. kubeadm uses one CA for members and clients, but only member certificates
+        # contain host names, and they all include this one.
         - --peer-cert-allowed-hostname=localhost
         - --peer-cert-file=/etc/kubernetes/pki/etcd/peer.crt
         - --peer-client-cert-auth=true
@@ -57,7 +58,7 @@ spec:
         failureThreshold: 24
       resources:
         requests: {cpu: 100m, memory: 100Mi}
-      # kubeadm lets etcd run as root, and its files belong to root.
+      # kubeadm runs etcd as root, so its files are owned by root.
       securityContext: {runAsUser: 0}
       volumeMounts:
         - {mountPath: /var/lib/etcd, name: etcd-data}

@@ -1,6 +1,6 @@
-# Alerts for detcd and etcd. Those that etcd has too keep their names; the limits are those of
-# etcd's documentation, or stricter. Prometheus must scrape the members under a job whose name
-# contains `etcd`. Each alert names the page that says what to do (docs/runbooks/).
+# Alerts for detcd and etcd. Alerts shared with etcd keep their names and use etcd's documented
+# thresholds or stricter ones. Prometheus must scrape the members under a job whose name contains
+# `etcd`. Each alert links to its runbook in docs/runbooks/.
 groups:
   - name: detcd
     rules:
@@ -12,8 +12,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has no leader, so writes fail."
           runbook: docs/runbooks/no-leader.md
-      # A voter that is up counts as 0 in a state in which a quorum can't rely on it. A learner does
-      # not count on either side; one that is down is remembered for a day.
+      # A voter that is up but cannot contribute to a quorum counts as 0. Learners are excluded from
+      # both sides, and a learner that goes down is remembered for a day.
       - alert: etcdInsufficientMembers
         expr: |
           sum by (job) (
@@ -108,7 +108,7 @@ groups:
         annotations:
           summary: "At this rate the quota of {{ $labels.instance }} is full within four hours."
           runbook: docs/runbooks/space-exceeded.md
-      # This one needs --metrics=extensive. Lock and Campaign wait on purpose.
+      # Requires --metrics=extensive. Lock and Campaign are excluded because they block by design.
       - alert: etcdGRPCRequestsSlow
         expr: |
           histogram_quantile(0.99, sum by (job, instance, grpc_method, le) (rate(grpc_server_handling_seconds_bucket{job=~".*(etcd|detcd).*",grpc_method!~"Defragment|Lock|Campaign",grpc_type="unary"}[5m]))) > 0.15
@@ -156,7 +156,7 @@ groups:
         annotations:
           summary: "{{ $value }} corrupt files of {{ $labels.instance }} are not repaired."
           runbook: docs/runbooks/corruption.md
-      # The histograms count only syncs that have ended, so they show nothing while one hangs.
+      # The histograms count only completed fsyncs, so they show nothing while one hangs.
       - alert: detcdDiskStalled
         expr: |
           detcd_disk_stall_seconds{job=~".*(etcd|detcd).*"} >= 10
@@ -228,7 +228,7 @@ groups:
           summary: "The keys of {{ $labels.instance }} take {{ $value | humanizePercentage }} of their memory. Writes are refused at 100 %."
           runbook: docs/reference/limits.md
       # The job of `detcdctl backup --continuous` must begin with `archiver`. It must not contain
-      # `etcd`, or the alerts above take the archiver for a member.
+      # `etcd`, or the alerts above would treat the archiver as a member.
       - alert: detcdArchiverDown
         expr: |
           up{job=~"archiver.*"} == 0

@@ -1,5 +1,5 @@
-# For each alert, the metrics of a member in trouble: it must fire at that minute, and not at the
-# start. `promtool test rules` runs this; the test `monitoring` calls it.
+# Each test feeds an alert the metrics of an unhealthy member and checks that it fires at the given
+# time but not at the start. The `monitoring` test runs this file with `promtool test rules`.
 rule_files: [alerts.yaml]
 evaluation_interval: 1m
 tests:
@@ -428,7 +428,7 @@ tests:
       - eval_time: 12m
         expr: count(ALERTS{alertname="detcdArchiveVerificationFailed",alertstate="firing"}) or vector(0)
         exp_samples: [{value: 1}]
-  # The clock of a test begins at 0, so this verification is a day old after ten minutes.
+  # The test clock starts at 0, so this verification is a day old after ten minutes.
   - name: detcdArchiveIsNotVerified
     interval: 1m
     input_series:

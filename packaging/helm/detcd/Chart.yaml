@@ -2,7 +2,7 @@ apiVersion: v2
 name: detcd
 description: A distributed key-value store with the etcd v3 API
 type: application
-# Both are the version in Cargo.toml.
+# Both must match the version in Cargo.toml.
 version: 0.6.0
 appVersion: 0.6.0
 kubeVersion: ">=1.27.0-0"

@@ -1,82 +1,82 @@
-# docs/operations/helm.md explains these.
+# See docs/operations/helm.md for details.
 
-# The number of members, at most 9. 0 stops all and keeps the cluster.
+# The number of members, at most 9. 0 stops all members but preserves the cluster.
 replicas: 3
 
 image:
   repository: detcd
-  # The version of this chart if it is empty.
+  # Defaults to the chart version.
   tag: ""
   pullPolicy: IfNotPresent
   pullSecrets: []
 
-# How a change of the image or the settings reaches the members. With RollingUpdate, Kubernetes
-# restarts one after the other. With OnDelete, a member changes only when you delete its pod.
+# How image and configuration changes are rolled out. RollingUpdate restarts members one at a time.
+# OnDelete updates a member only when you delete its pod.
 updateStrategy: RollingUpdate
 
-# How much history is kept; 0 for all, until the quota is full.
+# How much key history to retain. 0 keeps everything until the quota is reached.
 compactionRetention: 1h
 
-# More flags of detcd (docs/reference/settings.md).
+# Extra detcd flags (docs/reference/settings.md).
 args: []
 
-# The volume of each member. Kubernetes refuses to change these later.
+# Each member's volume. These values cannot be changed after installation.
 storage:
   size: 8Gi
   className: ""
 
-# For each pod: the members, the backups and the archiver.
+# Resources for each member, backup and archiver pod.
 resources:
   requests: {cpu: 100m, memory: 256Mi}
 
 tls:
-  # Clients need TLS and a certificate. Members always do.
+  # Require mTLS for clients. Peers always use mTLS.
   clients: true
-  # Secrets of your own, with ca.crt, tls.crt and tls.key. The chart makes those that are not named.
+  # Existing Secrets with ca.crt, tls.crt and tls.key. The chart generates any that are left empty.
   peerSecret: ""
   serverSecret: ""
   clientSecret: ""
-  # The lifetime of the certificates that the chart makes. Its CAs last 100 years.
+  # The validity of generated certificates. Generated CAs are valid for 100 years.
   days: 3650
   clusterDomain: cluster.local
 
 auth:
-  # A Secret with the keys username and password, of a user who has the role root. The backups and
-  # the archiver log in with it. They need it if authentication is on and tls.clients is false.
+  # A Secret with the username and password keys for a user with the root role, used by backups and
+  # the archiver. Required if authentication is enabled and tls.clients is false.
   passwordSecret: ""
 
-# Backups on a schedule.
+# Scheduled backups.
 backup:
-  # A PersistentVolumeClaim of your own. Without one, there are no backups.
+  # An existing PersistentVolumeClaim. Backups are disabled if this is empty.
   claim: ""
   schedule: "0 */6 * * *"
   keep: 28
-  # A file in that claim, or "latest", from which a single empty member begins.
+  # A file on that claim, or "latest", to restore into a single empty member.
   restore: ""
-  # With monitoring, an alert fires after this time without a backup. Adapt it to the schedule.
+  # If monitoring is enabled, alert after this long without a backup. Adjust to the schedule.
   alertAfter: 13h
 
-# The continuous backup (docs/reference/archive.md). To turn it on, set either claim or bucket.
+# Continuous backup (docs/reference/archive.md). Set either claim or bucket to enable it.
 archive:
-  # A PersistentVolumeClaim of your own.
+  # An existing PersistentVolumeClaim.
   claim: ""
-  # Such as s3://backups/prod.
+  # For example, s3://backups/prod.
   bucket: ""
-  # A Secret whose keys become variables, such as AWS_ACCESS_KEY_ID. They are also files in
-  # /etc/detcd/bucket, so that AWS_CA_BUNDLE can name one.
+  # A Secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID. They are also
+  # mounted as files in /etc/detcd/bucket, so AWS_CA_BUNDLE can point to one.
   bucketSecret: ""
-  # A ServiceAccount of your own for the archiver, such as one with a role that may use the bucket.
+  # An existing ServiceAccount for the archiver, for example one with access to the bucket.
   serviceAccount: ""
-  # More flags of the archiver, such as --retention=30d.
+  # Extra archiver flags, such as --retention=30d.
   args: []
-  # Set this once after a restore. Otherwise the archiver refuses the restored cluster.
+  # Set this once after a restore, or the archiver will reject the restored cluster.
   allowNewCluster: false
-  # A time, a revision or "latest", from which a single empty member begins.
+  # A timestamp, revision or "latest" to restore into a single empty member.
   restore: ""
-  # The generation of that moment, if the archive has several.
+  # The generation to restore from, if the archive has several.
   restoreTimeline: ""
 
-# These need the Prometheus Operator.
+# Requires the Prometheus Operator.
 monitoring:
   enabled: false
   # Labels by which your Prometheus selects the ServiceMonitor and the PrometheusRule.

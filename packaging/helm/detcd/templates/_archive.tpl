@@ -1,6 +1,6 @@
-{{/* What the archiver and a restore from its archive have in common. */}}
+{{/* Helpers shared by the archiver and by restores from its archive. */}}
 
-{{/* The target of the continuous backup, as detcdctl names it. It is empty if there is none. */}}
+{{/* The continuous backup target in detcdctl's syntax, or empty if disabled. */}}
 {{- define "detcd.archiveTarget" -}}
 {{- if and .Values.archive.claim .Values.archive.bucket }}
 {{- fail "set either archive.claim or archive.bucket, not both" }}

@@ -1,6 +1,6 @@
-{{/* Checks that refuse an upgrade before it changes anything. They print nothing. */}}
+{{/* Checks that reject an unsafe upgrade before it changes anything. They render no output. */}}
 
-{{/* The backup or the moment that is to be restored. It is empty without a restore. */}}
+{{/* The backup or point in time to restore, or empty if no restore is requested. */}}
 {{- define "detcd.restore" -}}
 {{ .Values.backup.restore }}{{ with .Values.archive.restore }}{{ include "detcd.text" . }}{{ end }}
 {{- end }}
@@ -20,7 +20,7 @@
 {{- end }}
 {{- end }}
 
-{{/* A restore keeps the data that it finds, so it must not seem to have replaced any. */}}
+{{/* A restore never overwrites existing data, so fail rather than appear to have replaced it. */}}
 {{- define "detcd.checkVolumesAreEmpty" -}}
 {{- if include "detcd.restore" . }}
 {{- range include "detcd.claims" . | fromJsonArray }}
@@ -32,11 +32,11 @@
 {{- end }}
 
 {{/*
-Refuses a rollout that would lose the quorum: (list . RUNNING_REPLICAS).
+Rejects a rollout that would lose quorum. Arguments: (list . RUNNING_REPLICAS).
 
-Kubernetes replaces the pods from the highest ordinal down, and waits until each new pod is ready.
-It does not look at the lower ones. So if pod 0 of three is down, it still restarts pod 2, and one
-member is left. If pod 2 is down instead, that pod is replaced first, which is safe.
+Kubernetes replaces pods from the highest ordinal down, waiting for each new pod to become ready but
+ignoring lower ordinals. If pod 0 of three is down, it still restarts pod 2, leaving only one
+member. If pod 2 is down instead, that pod is replaced first, which is safe.
 */}}
 {{- define "detcd.checkRollout" -}}
 {{- $root := first . }}
@@ -65,9 +65,9 @@ then, and those below it that are down now are still down.
 {{- end }}
 
 {{/*
-Refuses to scale down to pods that are no quorum: (list . RUNNING_REPLICAS).
+Rejects a scale-down if the remaining pods lack quorum. Arguments: (list . RUNNING_REPLICAS).
 
-The leader would not remove the other members, but Kubernetes would end their pods all the same.
+The leader would not remove the other members, but Kubernetes would still terminate their pods.
 */}}
 {{- define "detcd.checkScaleDown" -}}
 {{- $root := first . }}
@@ -88,7 +88,7 @@ The leader would not remove the other members, but Kubernetes would end their po
 {{- end }}
 {{- end }}
 
-{{/* Members with different CAs reject each other, so only a full stop can change it: (list . RUNNING). */}}
+{{/* Members with different CAs reject each other, so a CA change needs a full shutdown: (list . RUNNING). */}}
 {{- define "detcd.checkPeerCa" -}}
 {{- $root := first . }}
 {{- $new := $root.Values.tls.peerSecret | default (printf "%s-peer" (include "detcd.name" $root)) }}

@@ -10,18 +10,18 @@
 {{- end }}
 
 {{/*
-The revision at which a cluster begins that is restored now: 100,000 for each second since 2026.
+The starting revision for a cluster restored now: 100,000 per second since the start of 2026.
 
-It must be above every revision that a client has seen, including those after an earlier restore
-that no backup has recorded. A fixed bump would use those again. The clock grows faster than the
-revision of any cluster.
+It must exceed every revision that a client has seen, including revisions after an earlier restore
+that were never backed up. A fixed bump would reuse those, whereas this value grows faster than any
+cluster's revision.
 */}}
 {{- define "detcd.revisionOfNow" -}}
 {{- $startOf2026 := 1767225600 }}
 {{- mul (sub (now | unixEpoch) $startOf2026) 100000 }}
 {{- end }}
 
-{{/* The pod of a member, as the template of the StatefulSet. */}}
+{{/* The StatefulSet's pod template. */}}
 {{- define "detcd.memberPod" -}}
 {{- $name := include "detcd.name" . }}
 {{- $scheme := include "detcd.scheme" . }}
@@ -33,7 +33,7 @@ metadata:
 spec:
   {{- include "detcd.pod" . | nindent 2 }}
   serviceAccountName: {{ $name }}
-  # A member that is scaled away runs until it has been removed. Other stops take seconds.
+  # On scale-down, a member runs until it is removed. Other shutdowns take seconds.
   terminationGracePeriodSeconds: 120
   priorityClassName: {{ .Values.priorityClassName | quote }}
   topologySpreadConstraints: {{ toJson .Values.topologySpreadConstraints }}
@@ -78,14 +78,14 @@ spec:
         - snapshot
         - restore
         - {{ quote $snapshot }}
-        # This container runs at each start of the pod.
+        # This container runs every time the pod starts.
         - --keep-existing
         - --name=$(POD)
         - --data-dir=/var/lib/detcd/data
         - --initial-advertise-peer-urls={{ $peerUrl }}
         - --initial-cluster=$(POD)={{ $peerUrl }}
         - --initial-cluster-token=restore-{{ .Release.Revision }}
-        # Watchers of the earlier cluster must notice.
+        # Make sure that the previous cluster's watchers notice the restore.
         - --bump-revision-to={{ include "detcd.revisionOfNow" . }}
         - --bump-revision=1000000000
         - --mark-compacted
@@ -112,7 +112,7 @@ spec:
         - --listen-client-urls={{ $scheme }}://0.0.0.0:2379
         - --listen-peer-urls=https://0.0.0.0:2380
         - --listen-metrics-urls=http://0.0.0.0:2381
-        # The alert on slow requests needs this.
+        # Required by the slow request alert.
         - --metrics=extensive
         - --advertise-client-urls={{ $scheme }}://$(POD).{{ include "detcd.domain" . }}:2379
         - --initial-advertise-peer-urls={{ $peerUrl }}
@@ -120,7 +120,7 @@ spec:
         - --peer-key-file=/etc/detcd/peer/tls.key
         - --peer-trusted-ca-file=/etc/detcd/peer/ca.crt
         - --peer-client-cert-auth
-        # That CA signs only for members, and the reverse lookup of a new pod's address lags.
+        # The peer CA signs only member certificates, and reverse DNS lags for new pods.
         - --peer-skip-client-san-verification
         {{- if .Values.tls.clients }}
         - --cert-file=/etc/detcd/server/tls.crt
@@ -139,13 +139,13 @@ spec:
         - {name: client, containerPort: 2379}
         - {name: peer, containerPort: 2380}
         - {name: metrics, containerPort: 2381}
-      # It passes while a member loads its data, waits for a cluster or has no leader.
+      # Passes even while the member is loading data, waiting for a cluster or leaderless.
       livenessProbe:
         httpGet: {path: /livez, port: metrics}
         periodSeconds: 10
         timeoutSeconds: 10
         failureThreshold: 6
-      # It passes for a voter that has caught up with a leader.
+      # Passes once the member is a voter and has caught up with a leader.
       readinessProbe:
         httpGet: {path: /readyz, port: metrics}
         periodSeconds: 5

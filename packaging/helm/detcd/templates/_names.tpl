@@ -1,6 +1,6 @@
 {{/*
-The name contains "detcd". With "-backup" it must fit the 52 letters of a CronJob. Each template
-begins with it, so this is also the place to refuse the values of an older chart.
+The name always contains "detcd" and, with "-backup" appended, must fit the 52-character CronJob
+limit. Every template includes it first, so it also rejects values from an older chart.
 */}}
 {{- define "detcd.name" -}}
 {{- if not .Values.updateStrategy }}{{ fail "these values are those of an older chart: use --reset-then-reuse-values instead of --reuse-values" }}{{ end -}}
@@ -10,12 +10,12 @@ begins with it, so this is also the place to refuse the values of an older chart
 {{- $name -}}
 {{- end }}
 
-{{/* The names of all claims that members may have, in JSON. */}}
+{{/* All possible member PVC names, as a JSON array. */}}
 {{- define "detcd.claims" -}}
 [{{ range until 9 }}{{ if . }}, {{ end }}"data-{{ include "detcd.name" $ }}-{{ . }}"{{ end }}]
 {{- end }}
 
-{{/* The host name of a member is its pod's name, a dot, and this. */}}
+{{/* The DNS suffix that follows a member's pod name. */}}
 {{- define "detcd.domain" -}}
 {{ include "detcd.name" . }}-members.{{ .Release.Namespace }}.svc
 {{- end }}
@@ -34,7 +34,7 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 app.kubernetes.io/component: member
 {{- end }}
 
-{{/* What all pods have. */}}
+{{/* Settings common to all pods. */}}
 {{- define "detcd.pod" -}}
 enableServiceLinks: false
 securityContext: {{ toJson .Values.podSecurityContext }}
@@ -43,7 +43,7 @@ nodeSelector: {{ toJson .Values.nodeSelector }}
 tolerations: {{ toJson .Values.tolerations }}
 {{- end }}
 
-{{/* What all containers have. */}}
+{{/* Settings common to all containers. */}}
 {{- define "detcd.container" -}}
 image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
@@ -54,7 +54,7 @@ securityContext:
   capabilities: {drop: [ALL]}
 {{- end }}
 
-{{/* The variables with which detcdctl finds its certificate. */}}
+{{/* detcdctl's TLS environment variables. */}}
 {{- define "detcd.clientVariables" -}}
 {{- if .Values.tls.clients -}}
 - {name: ETCDCTL_CACERT, value: /etc/detcd/client/ca.crt}
@@ -63,7 +63,7 @@ securityContext:
 {{- end }}
 {{- end }}
 
-{{/* The variables with which the backups and the archiver reach the cluster, and log in. */}}
+{{/* The endpoint and credential variables for backup jobs and the archiver. */}}
 {{- define "detcd.backupVariables" -}}
 - name: ETCDCTL_ENDPOINTS
   value: {{ include "detcd.scheme" . }}://{{ include "detcd.name" . }}.{{ .Release.Namespace }}.svc:2379
@@ -85,7 +85,7 @@ securityContext:
     defaultMode: 288 # 0440
 {{- end }}
 
-{{/* A text or a whole number as text. helm would print 1000000 from a file as 1e+06. */}}
+{{/* Formats a string or integer. Helm would otherwise render 1000000 from a values file as 1e+06. */}}
 {{- define "detcd.text" -}}
 {{ if kindIs "string" . }}{{ . }}{{ else }}{{ int64 . }}{{ end }}
 {{- end }}

@@ -1,5 +1,5 @@
 {{- $name := include "detcd.name" . }}
-# The members may read the number of their replicas and their claims, and nothing else.
+# Members may read only their replica count and their PVCs.
 apiVersion: v1
 kind: ServiceAccount
 metadata:

@@ -21,15 +21,15 @@ spec:
       {{- with .Values.archive.serviceAccount }}
       serviceAccountName: {{ quote . }}
       {{- end }}
-      # The archiver does not call Kubernetes. For a cloud's role, a webhook mounts another token.
+      # The archiver does not use the Kubernetes API. Cloud IAM webhooks mount a separate token.
       automountServiceAccountToken: false
       containers:
-        # It has no probe. It retries by itself, so a restart would cure nothing.
+        # No probes: the archiver retries on its own, so a restart would not help.
         - name: archiver
           {{- include "detcd.container" . | nindent 10 }}
           {{- include "detcd.bucketVariables" . | nindent 10 }}
           env:
-            # The root file system is read-only. `kubectl exec` finds the directory here too.
+            # The root file system is read-only. This also applies to `kubectl exec` commands.
             - {name: TMPDIR, value: /scratch}
             {{- include "detcd.backupVariables" . | nindent 12 }}
           command:
@@ -57,7 +57,7 @@ spec:
         {{- include "detcd.secretVolume" (list . "client") | nindent 8 }}
         {{- end }}
 ---
-# For Prometheus, which must also find an archiver that keeps exiting.
+# Lets Prometheus discover the archiver even while it is crash-looping.
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,6 +1,6 @@
 {{- /*
-One CA signs for the peer port and another for the client port, because whoever may use the peer
-port needs no permission. Secrets that exist are kept, so a deleted one is renewed by the same CA.
+The peer and client ports use separate CAs, because access to the peer port bypasses authorization.
+Existing Secrets are kept, so a deleted certificate is reissued by the same CA.
 */}}
 {{- $name := include "detcd.name" . }}
 {{- $tls := .Values.tls }}
@@ -31,7 +31,7 @@ port needs no permission. Secrets that exist are kept, so a deleted one is renew
 {{- /* The data of each Secret, by its name. */}}
 {{- $secrets := dict }}
 {{- range $issuer, $certificates := $issued }}
-  {{- /* Use the CA that exists, or else make one that lasts a hundred years. */}}
+  {{- /* Reuse the existing CA, or generate one that is valid for 100 years. */}}
   {{- $caName := printf "%s-%s" $name $issuer }}
   {{- $ca := dict }}
   {{- with (lookup "v1" "Secret" $namespace $caName).data }}
@@ -41,7 +41,7 @@ port needs no permission. Secrets that exist are kept, so a deleted one is renew
   {{- end }}
   {{- $_ := set $secrets $caName (dict "tls.crt" (b64enc $ca.Cert) "tls.key" (b64enc $ca.Key)) }}
 
-  {{- /* Keep each certificate that this CA has signed, and make the others anew. */}}
+  {{- /* Keep the certificates signed by this CA and regenerate the rest. */}}
   {{- range $certificates }}
     {{- $secret := printf "%s-%s" $name .kind }}
     {{- $data := (lookup "v1" "Secret" $namespace $secret).data | default dict }}
@@ -62,7 +62,8 @@ metadata:
   name: {{ $secret }}
   labels: {{- include "detcd.labels" $ | nindent 4 }}
   {{- if hasSuffix "-ca" $secret }}
-  # Like the volumes, it outlives the release: it may have signed the certificates of applications.
+  # Like the volumes, the CA outlives the release, since it may have signed application
+  # certificates.
   annotations: {helm.sh/resource-policy: keep}
   {{- end }}
 data: {{ toJson $data }}

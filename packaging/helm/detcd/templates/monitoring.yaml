@@ -20,7 +20,7 @@ metadata:
   name: {{ $name }}-archiver
   labels: {{ toJson $labels }}
 spec:
-  # The job is called "archiver". With "etcd" in its name, other alerts would take it for a member.
+  # The job is named "archiver", because member alerts match any job name containing "etcd".
   jobLabel: app.kubernetes.io/component
   selector:
     matchLabels: {{- include "detcd.archiver" . | nindent 6 }}
@@ -28,7 +28,7 @@ spec:
     - port: metrics
 {{- end }}
 ---
-{{- /* The alerts of each release look only at its own pods. The members' job is their Service. */}}
+{{- /* Scope the alerts to this release's pods. The members' job is named after their Service. */}}
 {{- $members := printf "job=\"%s-members\",namespace=\"%s\"" $name .Release.Namespace }}
 {{- $archiver := printf "service=\"%s-archiver\",namespace=\"%s\"" $name .Release.Namespace }}
 {{- $alerts := .Files.Get "alerts.yaml" | replace "job=~\".*(etcd|detcd).*\"" $members }}
@@ -53,7 +53,7 @@ spec:
         {{- if .Values.backup.claim }}
         {{- $window := .Values.backup.alertAfter }}
         - alert: detcdNoRecentBackup
-          # The second line spares a cluster that is too new to have a backup.
+          # The second line excludes clusters that are too new to have a backup.
           expr: |
             sum by (job, namespace) (increase(grpc_server_handled_total{grpc_method="Snapshot",grpc_code="OK",{{ $members }}}[{{ $window }}])) == 0
             and on (job, namespace) up{ {{- $members }}} offset {{ $window }}

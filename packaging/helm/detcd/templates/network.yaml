@@ -1,5 +1,5 @@
 {{- $name := include "detcd.name" . }}
-# For clients: the members that are ready.
+# The client Service, which routes to ready members only.
 apiVersion: v1
 kind: Service
 metadata:
@@ -10,7 +10,7 @@ spec:
   ports:
     - {name: client, port: 2379}
 ---
-# The host names of the members, who must find each other before they are ready.
+# DNS names for the members, which must find each other before they are ready.
 apiVersion: v1
 kind: Service
 metadata:

@@ -1,7 +1,7 @@
 {{- $name := include "detcd.name" . }}
 {{- $pod := include "detcd.memberPod" . }}
 {{- $checksum := print .Values.updateStrategy $pod | sha256sum }}
-{{- /* The annotations tell what the last upgrade has set. `helm template` sees none. */}}
+{{- /* The annotations record the last upgrade's settings. `helm template` cannot see them. */}}
 {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- $before := dig "metadata" "annotations" dict $running }}
 {{- if ne (include "detcd.restore" .) (get $before "detcd/restore") }}
@@ -26,14 +26,14 @@ metadata:
     detcd/pod-checksum: {{ quote $checksum }}
 spec:
   serviceName: {{ $name }}-members
-  # No pod has this number in its settings, so scaling restarts none.
+  # The replica count is not part of the pod spec, so scaling does not restart pods.
   replicas: {{ int .Values.replicas }}
-  # A member is ready only with a quorum, so none may wait for another.
+  # Readiness requires a quorum, so pods must start in parallel.
   podManagementPolicy: Parallel
   updateStrategy:
     type: {{ .Values.updateStrategy }}
     {{- if eq .Values.updateStrategy "OnDelete" }}
-    # Kubernetes has filled this in, and refuses it together with OnDelete.
+    # Clear the default that Kubernetes filled in, which is invalid with OnDelete.
     rollingUpdate: null
     {{- end }}
   selector:
@@ -55,7 +55,7 @@ metadata:
   name: {{ $name }}
   labels: {{- include "detcd.labels" . | nindent 4 }}
 spec:
-  # Of three members, a second missing one would stop all writes.
+  # In a three-member cluster, a second unavailable member would stop all writes.
   maxUnavailable: 1
   selector:
     matchLabels: {{- include "detcd.members" . | nindent 6 }}
