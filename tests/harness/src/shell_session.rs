@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn steps_share_a_shell_until_it_ends() {
+    fn steps_share_a_shell_until_it_exits() {
         let steps = ["word=one", "echo $word", "exit 3", "echo never"].map(String::from);
         let script = ShellSession::script(&steps);
 

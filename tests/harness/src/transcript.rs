@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_transcript_is_written_as_it_was_read() {
+    fn transcript_round_trips() {
         let text = "$ get a\n  a\n.\n    indented\n$ put\n! Error: no key\n!\n= 128\n";
         let transcript = Transcript::parse(text, &|_| false).unwrap();
 

@@ -105,7 +105,7 @@ mod tests {
 
     #[tokio::test]
     #[should_panic(expected = "a leader is elected")]
-    async fn a_timeout_says_what_did_not_happen() {
+    async fn timeout_message_names_the_condition() {
         eventually_async(Duration::ZERO, "a leader is elected", async || false).await;
     }
 }

@@ -496,7 +496,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_is_one_revision_and_undo_takes_it_back_whole() {
+    fn transaction_uses_one_revision_and_is_undone_atomically() {
         let mut model = Model::default();
         model.apply(&put("a", "1"));
         let txn = Request::Txn(Txn {

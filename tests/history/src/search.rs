@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn both_checkers_agree_on_true_and_on_falsified_histories() {
+    fn checkers_agree_on_valid_and_falsified_histories() {
         let mut rng = StdRng::seed_from_u64(11);
         let mut passed = 0;
         let mut rejected = 0;

@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_true_stream_passes() {
+    fn valid_stream_passes() {
         let model = five_writes();
         check(&model, &true_stream(&model)).expect("true");
 
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn each_false_stream_is_rejected_under_its_name() {
+    fn invalid_stream_reports_the_violated_guarantee() {
         rejected(Guarantee::Resumable, |s| {
             s.deliveries.remove(3);
             s.deliveries.remove(0);

@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_are_changed_or_become_text() {
+    fn links_are_rewritten_or_replaced_with_text() {
         let page = Path::new("docs/runbooks/a.md");
         let change = |link: &str| {
             Some(resolve(page, link).display().to_string()).filter(|path| path.ends_with(".md"))

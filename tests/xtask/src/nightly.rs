@@ -166,7 +166,7 @@ mod tests {
     use super::NIGHTLY;
 
     #[test]
-    fn the_workflow_runs_each_stage_and_the_page_of_evidence_reports_it() {
+    fn every_stage_is_in_the_workflow_and_the_evidence_page() {
         let workflow = include_str!("../../../.github/workflows/ci.yaml");
         let evidence = include_str!("../../../docs/reference/evidence.md");
 

@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn the_chart_has_the_version_of_the_binaries() {
+    fn chart_version_matches_the_binaries() {
         let chart = include_str!("../../../packaging/helm/detcd/Chart.yaml");
         assert!(chart.contains(&format!("\nversion: {VERSION}\nappVersion: {VERSION}\n")));
     }

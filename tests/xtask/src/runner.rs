@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn a_skip_fails_a_run_that_allows_none() {
+    fn skipped_test_fails_a_no_skips_run() {
         let with_skip = Counts { passed: 9, failed: 0, skipped: 1 };
 
         assert!(with_skip.is_success(Skips::Pass));
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stage_passes_only_with_success_and_a_test_that_ran() {
+    fn stage_must_succeed_and_run_at_least_one_test() {
         let totals = |p: u8, f: u8| format!("test result: ok. {p} passed; {f} failed; 7 ignored");
         assert_eq!(count(&[], true), counts(1, 0));
         assert_eq!(count(&[], false), counts(0, 1));

@@ -217,7 +217,7 @@ mod tests {
     use detcd_raft::EntryKind;
 
     #[test]
-    fn the_log_is_not_released_past_a_write_that_waits() {
+    fn release_does_not_overtake_a_pending_write() {
         let entry =
             |index| Entry { term: 1, index, kind: EntryKind::Normal, data: bytes::Bytes::new() };
         let mut disk = Disk::default();

@@ -520,7 +520,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_few_histories_reach_every_kind_of_event() {
+    fn short_sweep_covers_every_event_kind() {
         let mut totals = Stats::default();
         for seed in 0..200 {
             totals.add(&run(seed, 400).unwrap_or_else(|error| panic!("seed {seed}: {error}")));
@@ -537,19 +537,19 @@ mod tests {
     /// promoting a learner, then correctly stepped down because that learner was unresponsive. The
     /// scenario counted two voters and mistook the second for the new member.
     #[test]
-    fn a_promoted_learner_is_not_taken_for_a_new_member() {
+    fn promoted_learner_is_not_mistaken_for_a_new_member() {
         assert_eq!(violation_of_old_seed(118_484_984), None);
     }
 
     /// A candidate lost its disk before any peer adopted its term, then voted for another member in
     /// that term. No peer could have reported the term, and the campaign could not win.
     #[test]
-    fn a_campaign_that_nobody_remembers_binds_nobody() {
+    fn vote_in_a_forgotten_campaign_is_not_binding() {
         assert_eq!(violation_of_old_seed(11_719_496_528_472_047_615), None);
     }
 
     #[test]
-    fn a_seed_has_one_history() {
+    fn same_seed_produces_the_same_run() {
         for seed in 0..50 {
             assert_eq!(run(seed, 300), run(seed, 300), "seed {seed}");
         }

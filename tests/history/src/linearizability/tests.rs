@@ -68,7 +68,7 @@ fn delete(key: &str) -> Request {
 }
 
 #[test]
-fn a_true_history_passes() {
+fn valid_history_passes() {
     let mut builder = HistoryBuilder::new();
     builder.done(put("a", "1"));
     builder.done(get("a"));
@@ -86,7 +86,7 @@ fn a_true_history_passes() {
 }
 
 #[test]
-fn a_last_write_that_only_a_watcher_saw_is_explained() {
+fn final_write_seen_only_by_a_watcher_is_accepted() {
     let mut builder = HistoryBuilder::new();
     builder.done(put("a", "1"));
     builder.unknown(put("a", "2"), false);
@@ -165,7 +165,7 @@ fn a_write_applied_twice_is_rejected() {
 }
 
 #[test]
-fn a_refused_write_that_was_applied_is_rejected() {
+fn applying_a_rejected_write_is_a_violation() {
     let mut builder = HistoryBuilder::new();
     builder.done(put("a", "1"));
     builder.model.apply(&put("a", "2"));
@@ -204,7 +204,7 @@ fn falsified_responses_are_rejected() {
 }
 
 #[test]
-fn refusals_need_a_reason() {
+fn unjustified_rejection_is_a_violation() {
     let old = |revision| Request::Range(Range { revision, ..Range::of(Span::one("a")) });
     let mut builder = HistoryBuilder::new();
     builder.done(put("a", "1"));
@@ -224,7 +224,7 @@ fn refusals_need_a_reason() {
 }
 
 #[test]
-fn a_value_from_nowhere_is_rejected() {
+fn reading_an_unwritten_value_is_a_violation() {
     let mut builder = HistoryBuilder::new();
     builder.done(put("a", "1"));
     builder.unknown(put("a", "2"), false);
@@ -269,7 +269,7 @@ fn a_settled_history_has_the_writes_that_took_effect() {
 }
 
 #[test]
-fn an_early_exception_from_the_order_is_found_behind_many_others() {
+fn search_finds_an_early_reordering_among_many_unknown_writes() {
     let mut builder = HistoryBuilder::new();
     let value_is = |value: &str| {
         let operand = Operand::Value(value.into());
