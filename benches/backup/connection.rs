@@ -94,7 +94,7 @@ impl Connection {
         while self.ended_count < self.sent_count {
             self.read_frame()?;
         }
-        ensure!(self.message_count == self.sent_count, "the server has refused a put");
+        ensure!(self.message_count == self.sent_count, "the server rejected a put");
         Ok(())
     }
 

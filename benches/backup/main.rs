@@ -136,7 +136,7 @@ fn measure_following(options: &Options, cluster: &Cluster) -> Result<()> {
             age_secs_max = age_secs_max.max(archiver.metric("age_seconds")?);
             thread::sleep(SAMPLE_PAUSE);
         }
-        flood.join().expect("no client panics")
+        flood.join().unwrap()
     })?;
     let written_secs = begin.elapsed().as_secs_f64();
 
@@ -215,5 +215,5 @@ fn restore_snapshot(cluster: &Cluster, name: &str) -> Result<f64> {
 }
 
 fn dir_of(cluster: &Cluster) -> &Path {
-    cluster.members[0].dir.parent().expect("a member is in the directory of its cluster")
+    cluster.members[0].dir.parent().unwrap()
 }

@@ -87,6 +87,6 @@ fn on_each_client<T: Send>(work: impl Fn(usize) -> Result<T> + Sync) -> Result<V
     thread::scope(|scope| {
         let clients: Vec<_> =
             (0..CLIENTS).map(|client| scope.spawn(move || work(client))).collect();
-        clients.into_iter().map(|client| client.join().expect("no client panics")).collect()
+        clients.into_iter().map(|client| client.join().unwrap()).collect()
     })
 }

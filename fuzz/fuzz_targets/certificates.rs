@@ -10,9 +10,9 @@ use std::{env, fs, process};
 
 fuzz_target!(|bytes: &[u8]| {
     let dir = env::temp_dir().join(format!("detcd-fuzz-certificates-{}", process::id()));
-    fs::create_dir_all(&dir).expect("a temporary directory");
+    fs::create_dir_all(&dir).unwrap();
 
     fuzz_input::check(bytes, &dir);
 
-    fs::remove_dir_all(&dir).expect("it was just created");
+    fs::remove_dir_all(&dir).unwrap();
 });

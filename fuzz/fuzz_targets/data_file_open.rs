@@ -85,7 +85,7 @@ fn flip_bit(disk: &MemDisk, path: &Path, mode: u8, bytes: &[u8]) -> usize {
         .iter()
         .fold(usize::from(mode), |hash, byte| hash.wrapping_mul(31) ^ usize::from(*byte));
 
-    let mut contents = disk.contents(path).expect("it was written");
+    let mut contents = disk.contents(path).unwrap();
     let offset = hash % contents.len();
     contents[offset] ^= 1 << (mode / 4 % 8);
     disk.set_contents(path, contents);
@@ -97,7 +97,7 @@ fuzz_target!(|bytes: &[u8]| {
     let dir = Path::new(DIR);
     let path = dir.join(data_file::file_name(ID));
     let disk = MemDisk::new();
-    block_on(disk.create_dir_all(dir)).expect("a directory in memory");
+    block_on(disk.create_dir_all(dir)).unwrap();
 
     // In an even mode, the input is the file itself.
     if mode % 2 == 0 {
@@ -111,16 +111,16 @@ fuzz_target!(|bytes: &[u8]| {
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     let format = if mode % 4 == 1 { Format::Plain } else { Format::Compressed };
     let made = block_on(write_file(&shared, dir, (ID, format), written.iter().cloned(), |_, _| {}));
-    if made.expect("a disk in memory").is_none() {
+    if made.unwrap().is_none() {
         return;
     }
     let intact = Readable { records: written, is_complete: true };
-    assert_eq!(read(&disk), intact, "a data file that nobody changed");
+    assert_eq!(read(&disk), intact, "unmodified file should round-trip");
 
     let offset = flip_bit(&disk, &path, mode, bytes);
     let found = read(&disk);
-    assert!(intact.records.starts_with(&found.records), "what verifies is what was written");
+    assert!(intact.records.starts_with(&found.records), "read records that were never written");
     if found.is_complete {
-        assert_eq!(found, intact, "byte {offset} changed, and nothing was noticed");
+        assert_eq!(found, intact, "undetected corruption at byte {offset}");
     }
 });

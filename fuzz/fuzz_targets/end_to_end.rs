@@ -8,6 +8,6 @@ mod machine;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|bytes: &[u8]| {
-    let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     runtime.block_on(machine::end_to_end(bytes));
 });

@@ -108,13 +108,15 @@ impl Model {
 
     /// Asserts that the server's frames are a valid response to the recorded client frames.
     fn check(mut self, mut responses: &[u8]) {
-        assert_eq!(responses.get(3), Some(&SETTINGS), "the settings come first");
+        assert_eq!(responses.get(3), Some(&SETTINGS), "first frame should be SETTINGS");
         let connection_window = DEFAULT_WINDOW_BYTES + self.streams.entry(0).or_default().updates;
         let first_window = self.first_window.max(DEFAULT_WINDOW_BYTES);
 
         let mut data_bytes = 0;
         let mut unfinished_headers = None;
-        while let Some(frame) = Frame::take(&mut responses).expect("no frame is too long") {
+        while let Some(frame) =
+            Frame::take(&mut responses).expect("frame should fit the size limit")
+        {
             let Frame { kind, stream: id, payload, .. } = frame;
             let stream = self.streams.get_mut(&id).expect("the client has used this stream");
 
@@ -139,8 +141,11 @@ impl Model {
                     stream.has_ended = frame.has(END);
 
                     data_bytes += bytes;
-                    assert!(stream.echoed <= first_window + stream.updates, "beyond its window");
-                    assert!(data_bytes <= connection_window, "beyond the window of the connection");
+                    assert!(
+                        stream.echoed <= first_window + stream.updates,
+                        "stream window exceeded"
+                    );
+                    assert!(data_bytes <= connection_window, "connection window exceeded");
                 }
                 (PING, 0, 8) if frame.has(END) => stream.echo(payload),
                 (RST_STREAM, 1.., 4) => stream.has_ended = true,
@@ -148,7 +153,7 @@ impl Model {
                 (WINDOW_UPDATE, _, 4) => assert!((1..1 << 31).contains(&number(payload))),
                 (SETTINGS, 0, bytes) => assert_eq!(bytes % 6, 0),
                 (PING, 0, 8) | (CONTINUATION, 1.., _) => {}
-                _ => panic!("no server may send {frame:?}"),
+                _ => panic!("invalid server frame: {frame:?}"),
             }
         }
     }
@@ -214,7 +219,7 @@ async fn connect(input: &[u8]) {
         reading.read_to_end(&mut responses)
     );
 
-    driver.await.expect("it does not panic").expect("the socket works");
+    driver.await.unwrap().unwrap();
     model.check(&responses);
 
     // Each request holds a reference to the session, so only ours remains once they finish.
@@ -224,10 +229,10 @@ async fn connect(input: &[u8]) {
         }
         tokio::task::yield_now().await;
     }
-    panic!("a call outlives its connection");
+    panic!("a request outlived its connection");
 }
 
 fuzz_target!(|input: &[u8]| {
-    let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     runtime.block_on(connect(input));
 });

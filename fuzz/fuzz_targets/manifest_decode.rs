@@ -12,7 +12,7 @@ fn check(bytes: &[u8]) {
     let path = Path::new("fuzzed");
     if let Ok(manifest) = Manifest::decode(bytes, path) {
         let again = Manifest::decode(&manifest.encode(), path);
-        assert_eq!(again.expect("it was just written"), manifest);
+        assert_eq!(again.expect("encoded manifest should decode"), manifest);
     }
 }
 

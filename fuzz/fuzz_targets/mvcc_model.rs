@@ -73,7 +73,7 @@ fn key(byte: u8) -> Bytes {
 
 fn put(store: &mut Store, model: &mut Model, key: Bytes, value: Bytes) {
     let request = PutRequest { key: key.clone(), value: value.clone(), ..Default::default() };
-    store.put(&request, &|_| false).expect("a put without a lease");
+    store.put(&request, &|_| false).unwrap();
     model.put(key, value);
 }
 
@@ -84,7 +84,7 @@ fn delete(store: &mut Store, model: &mut Model, range: Range<Bytes>) {
         ..Default::default()
     };
     let deletion = Transaction::deletion(request);
-    let (changes, _) = store.write_whole(deletion, &|_| false).expect("never refused");
+    let (changes, _) = store.write_whole(deletion, &|_| false).unwrap();
 
     assert_eq!(changes.len(), model.delete(range), "deleted keys");
 }

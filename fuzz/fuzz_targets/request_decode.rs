@@ -14,19 +14,19 @@ const TXN_OPS_MAX: usize = 128;
 fuzz_target!(|bytes: &[u8]| {
     if let Ok(request) = request::try_decode(&Bytes::copy_from_slice(bytes)) {
         let again = request::try_decode(&Bytes::from(request.encode_to_vec()));
-        assert_eq!(again.as_ref(), Ok(&request), "what is encoded decodes to the same");
+        assert_eq!(again.as_ref(), Ok(&request), "message should round-trip");
     }
 
     if let Ok(batch) = raftpb::PeerBatch::decode(bytes) {
         let again = raftpb::PeerBatch::decode(batch.encode_to_vec().as_slice());
-        assert_eq!(again.as_ref(), Ok(&batch), "what is encoded decodes to the same");
+        assert_eq!(again.as_ref(), Ok(&batch), "message should round-trip");
     }
 
     if let Ok(request) = etcdserverpb::TxnRequest::decode(bytes) {
         let op = request::Op::Txn(request);
         if validation::validate(&op, TXN_OPS_MAX).is_ok() {
             let request = request::decode(&request::encode(7, &Identity::Anonymous, op.clone()));
-            assert_eq!(request.op, Some(op), "what is admitted can be read from the log");
+            assert_eq!(request.op, Some(op), "accepted request should decode from the log");
         }
     }
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 fuzz_target!(|bytes: &[u8]| {
     let dir = Path::new("/wal");
     let disk = MemDisk::new();
-    block_on(disk.create_dir_all(dir)).expect("a directory in memory");
+    block_on(disk.create_dir_all(dir)).unwrap();
     let name = SegmentName { sequence: 0, first_index: 1 };
     disk.set_contents(&dir.join(name.file_name()), bytes.to_vec());
 
@@ -23,7 +23,7 @@ fuzz_target!(|bytes: &[u8]| {
 
     // The first open may have truncated a torn tail. The remainder must be a valid WAL.
     let (_, second) = block_on(Wal::open(disk, dir, 0, WalOptions::default()))
-        .unwrap_or_else(|error| panic!("opened once and not again: {error}"));
-    assert_eq!(first.entries, second.entries, "the entries of a repaired log");
-    assert_eq!(first.hard_state, second.hard_state, "the state of a repaired log");
+        .unwrap_or_else(|error| panic!("failed to reopen the WAL: {error}"));
+    assert_eq!(first.entries, second.entries, "entries changed on reopen");
+    assert_eq!(first.hard_state, second.hard_state, "hard state changed on reopen");
 });

@@ -48,7 +48,7 @@ impl Reader {
     }
 
     fn receive(&mut self, response: WatchResponse) {
-        assert!(!self.is_cancelled, "a response after the end: {response:?}");
+        assert!(!self.is_cancelled, "response after cancellation: {response:?}");
         self.is_cancelled = response.canceled;
 
         for event in response.events {
@@ -153,14 +153,14 @@ impl World {
 
     fn put(&mut self, key: Bytes, value: Bytes) {
         let request = PutRequest { key, value, ..Default::default() };
-        let put = self.store.put(&request, &|_| false).expect("a put without a lease");
+        let put = self.store.put(&request, &|_| false).unwrap();
         self.publish(put.changes);
     }
 
     fn delete(&mut self, key: Bytes, range_end: Bytes) {
         let request = DeleteRangeRequest { key, range_end, ..Default::default() };
         let deletion = Transaction::deletion(request);
-        let (changes, _) = self.store.write_whole(deletion, &|_| false).expect("never refused");
+        let (changes, _) = self.store.write_whole(deletion, &|_| false).unwrap();
         self.publish(changes);
     }
 

@@ -40,8 +40,8 @@ pub(super) fn on_both_servers(
 
 /// Fails unless each pair of outputs is equal. Prints the first lines that differ.
 pub(super) fn compare(expected: &[Printed], found: &[Printed]) -> Result<()> {
-    assert!(!expected.is_empty(), "a client ran");
-    assert_eq!(expected.len(), found.len(), "the same clients ran on both");
+    assert!(!expected.is_empty(), "no clients ran");
+    assert_eq!(expected.len(), found.len(), "client counts differ");
 
     let mut faults = 0;
     for (expected, found) in expected.iter().zip(found) {

@@ -22,8 +22,8 @@ pub(super) fn run(binary: &Path, cluster: &mut Cluster) -> Result<Option<String>
         .stderr(Stdio::null())
         .spawn()
         .with_context(|| format!("starting {}", binary.display()))?;
-    let mut stdin = child.stdin.take().expect("a pipe");
-    let mut stdout = BufReader::new(child.stdout.take().expect("a pipe"));
+    let mut stdin = child.stdin.take().unwrap();
+    let mut stdout = BufReader::new(child.stdout.take().unwrap());
 
     // The program has its own timeout, so this read cannot hang.
     let mut text = String::new();
@@ -55,5 +55,5 @@ async fn find_leader(urls: &[String]) -> Result<usize> {
             return Ok(index);
         }
     }
-    bail!("no member leads")
+    bail!("no leader found")
 }

@@ -55,7 +55,7 @@ pub(crate) fn run() -> Result<()> {
     let detcd = Shell::detcd();
 
     let cases: Vec<Case> = flags_known_to(&etcd)?.into_iter().flat_map(cases_of).collect();
-    assert!(cases.len() > 600, "etcd knows most flags");
+    assert!(cases.len() > 600, "etcd should support most flags");
     println!("{} cases", cases.len());
 
     // Parsing the settings is fast, so fully start the servers only where the results differ.

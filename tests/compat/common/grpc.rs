@@ -6,7 +6,7 @@ use tonic::transport::{Channel, Endpoint};
 
 /// Runs a future to completion on a new single-threaded runtime.
 pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
-    let runtime = Builder::new_current_thread().enable_all().build().expect("a runtime");
+    let runtime = Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(future)
 }
 
@@ -21,5 +21,5 @@ pub(crate) fn connect_lazy(url: &str) -> Channel {
 }
 
 pub(crate) fn endpoint(url: &str) -> Endpoint {
-    Endpoint::from_shared(url.to_string()).expect("an address of a member")
+    Endpoint::from_shared(url.to_string()).unwrap()
 }

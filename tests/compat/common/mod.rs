@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// Fails if `count` is nonzero. The caller has already printed the individual failures.
 pub(crate) fn no_faults(count: usize) -> Result<()> {
-    ensure!(count == 0, "{count} faults; see the output above");
+    ensure!(count == 0, "{count} failures; see the output above");
     Ok(())
 }
 

@@ -25,7 +25,7 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
     // Older images treat a data directory without `member/snap` as corrupt.
     ensure!(site.nodes[1].dir.join("member/snap").is_dir(), "there is no member/snap");
     let has_kept_data = restart(site, 1, &[0, 2])?;
-    ensure!(has_kept_data, "a member has lost its data at a restart");
+    ensure!(has_kept_data, "member lost its data on restart");
     site.expect_cluster(&THREE, "first")?;
 
     join(site, 3, &THREE)?;
@@ -127,7 +127,7 @@ fn restart(site: &mut Site, index: usize, others: &[usize]) -> Result<bool> {
     start(site, index, existing.clone())?;
     retry(WAIT, || {
         let log = site.log(index);
-        ensure!(log.contains(CONNECTED) || is_outside(&log), "the script waits for ever");
+        ensure!(log.contains(CONNECTED) || is_outside(&log), "the script would hang");
         Ok(())
     })?;
     site.stop(index)?;

@@ -74,7 +74,7 @@ fn start(site: &mut Site, index: usize, cluster: &[usize], state: &str) -> Resul
 
 /// Joins the last of `nodes` to the cluster formed by the others.
 fn join(site: &mut Site, nodes: &[usize]) -> Result<()> {
-    let (index, others) = nodes.split_last().expect("a node joins");
+    let (index, others) = nodes.split_last().unwrap();
     site.add(others, *index, &[])?;
 
     // A playbook rerun treats this error as success. Skip the check with two voters, which have no

@@ -111,7 +111,7 @@ impl Site {
     }
 
     pub(super) fn start(&mut self, index: usize, variables: &Pairs, flags: &Pairs) -> Result<()> {
-        assert!(self.nodes[index].child.is_none(), "node {index} runs");
+        assert!(self.nodes[index].child.is_none(), "node {index} is already running");
         let log = File::create(self.log_path(index))?;
 
         let child = Command::new(&self.programs.server)
@@ -133,7 +133,7 @@ impl Site {
         }
 
         retry(WAIT, || {
-            ensure!(child.try_wait()?.is_some(), "node {index} does not stop");
+            ensure!(child.try_wait()?.is_some(), "node {index} did not stop");
             Ok(())
         })?;
         self.nodes[index].child = None;

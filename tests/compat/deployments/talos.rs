@@ -78,7 +78,7 @@ fn join(site: &mut Site, index: usize) -> Result<()> {
 
     let promote = format!("member promote {id}");
     let is_promoted = site.ctl(others, &promote)?.status.success();
-    ensure!(!is_promoted, "a learner was promoted before its start");
+    ensure!(!is_promoted, "learner was promoted before it started");
 
     let cluster = site.initial_cluster(&FOUR[..=index]);
     start(site, index, &[("initial-cluster", &cluster), ("initial-cluster-state", "existing")])?;

@@ -50,7 +50,7 @@ impl Call {
             request.metadata_mut().insert("token", token.parse().expect("tokens are ASCII"));
         }
 
-        let path = self.path.parse().expect("a path");
+        let path = self.path.parse().unwrap();
         let first_response = async {
             let mut responses = client.streaming(request, path, Raw).await?.into_inner();
             responses.message().await

@@ -239,7 +239,7 @@ async fn find_leader(cluster: &Cluster) -> Result<usize> {
                 return Ok(index);
             }
         }
-        anyhow::bail!("no member leads")
+        anyhow::bail!("no leader found")
     })
     .await
 }

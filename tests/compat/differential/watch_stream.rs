@@ -38,17 +38,17 @@ impl WatchStream {
     pub(super) async fn open(server: &Server, first_requests: &[pb::WatchRequest]) -> WatchStream {
         let (requests, receiver) = mpsc::unbounded();
         for request in first_requests {
-            requests.unbounded_send(request.clone()).expect("the receiver is at hand");
+            requests.unbounded_send(request.clone()).unwrap();
         }
 
         let mut client = WatchClient::new(server.channel.clone());
-        let responses = client.watch(receiver).await.expect("a stream").into_inner();
+        let responses = client.watch(receiver).await.unwrap().into_inner();
         WatchStream { requests, responses, received: Received::default() }
     }
 
     pub(super) fn send(&self, requests: &[pb::WatchRequest]) {
         for request in requests {
-            self.requests.unbounded_send(request.clone()).expect("an open stream");
+            self.requests.unbounded_send(request.clone()).unwrap();
         }
     }
 

@@ -147,7 +147,7 @@ impl<'a> Rounds<'a> {
 /// detcd does. Releases before 3.4.34 and 3.5.16 lose it (etcd issue 18089).
 async fn keeps_tombstones(etcd: &Server) -> bool {
     let mut client = MaintenanceClient::new(etcd.channel.clone());
-    let status = client.status(pb::StatusRequest::default()).await.expect("etcd says what it is");
+    let status = client.status(pb::StatusRequest::default()).await.unwrap();
     let version = status.into_inner().version;
 
     let parts: Vec<u64> = version.split('.').map(|part| part.parse().unwrap_or(0)).collect();

@@ -183,7 +183,7 @@ pub(super) fn run(line: &str) -> Result<()> {
 
 fn command(line: &str) -> Command {
     let mut words = line.split(' ');
-    let mut command = Command::new(words.next().expect("a line has a word"));
+    let mut command = Command::new(words.next().unwrap());
     command.args(words);
     command
 }

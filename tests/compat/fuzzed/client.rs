@@ -55,7 +55,7 @@ impl Client {
     }
 
     async fn send_grpc(&mut self, fuzzed: &Fuzzed, messages: Vec<Bytes>) -> Response {
-        let path = format!("/{}", fuzzed.full_name()).parse().expect("names make a path");
+        let path = format!("/{}", fuzzed.full_name()).parse().unwrap();
         let mut client = Grpc::new(self.channel.clone()).max_decoding_message_size(usize::MAX);
         if let Err(error) = client.ready().await {
             return refused(&Status::unavailable(error.to_string()));

@@ -71,7 +71,7 @@ impl<'a> Fuzzers<'a> {
     }
 
     pub(super) fn print(&self, duration: Duration) {
-        let codes = self.codes.lock().expect("no panic here");
+        let codes = self.codes.lock().unwrap();
         for (code, count) in codes.iter() {
             println!("{count:>9} {code}");
         }
@@ -87,7 +87,7 @@ impl<'a> Fuzzers<'a> {
     pub(super) fn find_fatal_requests(&self) -> Result<()> {
         let Options { binary, seed, .. } = self.options;
         let mut cluster = Cluster::start(binary, 1, &[])?;
-        let numbers = self.recent_numbers.lock().expect("no panic here").clone();
+        let numbers = self.recent_numbers.lock().unwrap().clone();
 
         println!("the last requests, each by itself:");
         for number in numbers {
@@ -129,13 +129,13 @@ impl<'a> Fuzzers<'a> {
             for cancel_after in &request.timeouts {
                 let code = self.send(&mut client, &request, *cancel_after).await;
                 let label = code.map_or("given up".to_string(), |code| format!("{code:?}"));
-                *self.codes.lock().expect("no panic here").entry(label).or_default() += 1;
+                *self.codes.lock().unwrap().entry(label).or_default() += 1;
             }
         }
     }
 
     fn remember(&self, number: u64) {
-        let mut numbers = self.recent_numbers.lock().expect("no panic here");
+        let mut numbers = self.recent_numbers.lock().unwrap();
         numbers.push_back(number);
         if numbers.len() > RECENT_MAX {
             numbers.pop_front();

@@ -11,7 +11,7 @@ pub(super) fn text(message: &DynamicMessage) -> String {
     let options = SerializeOptions::new().use_proto_field_name(true);
     let mut text = Vec::new();
     let mut writer = serde_json::Serializer::new(&mut text);
-    message.serialize_with_options(&mut writer, &options).expect("a message has a JSON form");
+    message.serialize_with_options(&mut writer, &options).unwrap();
     String::from_utf8(text).expect("JSON is UTF-8")
 }
 
@@ -47,5 +47,5 @@ pub(super) fn broken(text: &str, rng: &mut StdRng) -> String {
         &nested_arrays,
         &nested_txns,
     ];
-    texts.choose(rng).expect("not empty").to_string()
+    texts.choose(rng).unwrap().to_string()
 }

@@ -50,7 +50,7 @@ impl Observations {
     }
 
     pub(super) fn begin_fuzzing(&self) {
-        *self.phase.lock().expect("no panic here") = Phase::BesideFuzzers;
+        *self.phase.lock().unwrap() = Phase::BesideFuzzers;
     }
 
     /// Tells the ordinary clients to stop.
@@ -66,7 +66,7 @@ impl Observations {
     pub(super) fn fault(&self, text: String) {
         let kind: String = text.chars().filter(|letter| !letter.is_ascii_digit()).collect();
 
-        let mut faults = self.faults.lock().expect("no panic here");
+        let mut faults = self.faults.lock().unwrap();
         let count = faults.entry(kind).or_default();
         *count += 1;
         if *count <= PRINTED_FAULTS_MAX {
@@ -75,7 +75,7 @@ impl Observations {
     }
 
     pub(super) fn fault_count(&self) -> usize {
-        self.faults.lock().expect("no panic here").values().sum()
+        self.faults.lock().unwrap().values().sum()
     }
 
     /// Awaits a request and records its latency. An error is counted as a failure.
@@ -99,7 +99,7 @@ impl Observations {
 
     /// Prints latencies and operation counts.
     pub(super) fn print(&self) {
-        let mut latencies = self.latencies.lock().expect("no panic here");
+        let mut latencies = self.latencies.lock().unwrap();
         for ((kind, phase), times) in latencies.iter_mut() {
             let phase = match phase {
                 Phase::Alone => "alone",
@@ -123,8 +123,8 @@ impl Observations {
     }
 
     fn record_latency(&self, kind: &'static str, latency: Duration) {
-        let phase = *self.phase.lock().expect("no panic here");
-        let mut latencies = self.latencies.lock().expect("no panic here");
+        let phase = *self.phase.lock().unwrap();
+        let mut latencies = self.latencies.lock().unwrap();
         latencies.entry((kind, phase)).or_default().push(latency);
     }
 }

@@ -138,7 +138,7 @@ async fn watch(channel: Channel, observations: &Observations) -> Result<()> {
     };
     let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let (requests, receiver) = mpsc::unbounded();
-    requests.unbounded_send(request).expect("an open stream");
+    requests.unbounded_send(request).unwrap();
     let mut responses = WatchClient::new(channel).watch(receiver).await?.into_inner();
 
     loop {
@@ -172,7 +172,7 @@ async fn keep_alive(channel: Channel, observations: &Observations) {
     observations.timed("put", kv.put(put)).await;
 
     let (requests, receiver) = mpsc::unbounded();
-    requests.unbounded_send(pb::LeaseKeepAliveRequest { id }).expect("an open stream");
+    requests.unbounded_send(pb::LeaseKeepAliveRequest { id }).unwrap();
     let stream = leases.lease_keep_alive(receiver);
     let Some(mut responses) = observations.timed("keep", stream).await else { return };
 

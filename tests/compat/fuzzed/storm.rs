@@ -88,8 +88,8 @@ fn run_clients(
 
         stop_probe.store(true, Ordering::Relaxed);
         observations.stop();
-        ordinary.join().expect("the ordinary clients do not panic");
-        probe.join().expect("the probe does not panic")
+        ordinary.join().unwrap();
+        probe.join().unwrap()
     })
 }
 

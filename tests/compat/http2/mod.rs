@@ -38,7 +38,7 @@ pub(crate) fn h2spec() -> Result<()> {
 
 fn run_h2spec(h2spec: &Path, cluster: Cluster, flags: &[&str]) -> Result<()> {
     let address = address(&cluster);
-    let (host, port) = address.split_once(':').expect("it has a port");
+    let (host, port) = address.split_once(':').unwrap();
 
     let mut command = Command::new(h2spec);
     command
@@ -94,7 +94,7 @@ fn start_member() -> Result<Cluster> {
 
 /// The member's client address as `HOST:PORT`.
 fn address(cluster: &Cluster) -> String {
-    let (_, address) = cluster.members[0].client_url.split_once("://").expect("it is a URL");
+    let (_, address) = cluster.members[0].client_url.split_once("://").unwrap();
     address.to_string()
 }
 

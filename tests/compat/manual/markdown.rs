@@ -41,7 +41,7 @@ pub(super) fn examples(page: &str) -> Vec<Example> {
             (None, _) if line.starts_with("```") => block = Some(Block::Other),
             (Some(_), "```") => block = None,
             (Some(Block::Commands), _) => {
-                let example = examples.last_mut().expect("it was just begun");
+                let example = examples.last_mut().unwrap();
                 example.commands += &format!("{line}\n");
             }
             (Some(Block::Output), _) => {

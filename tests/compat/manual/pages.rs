@@ -38,7 +38,7 @@ const SIMULATOR: &str = "detcd-sim";
 pub(crate) fn check(page: &str) -> Result<()> {
     let mut binaries = vec![settings::tool("DETCD_ETCD")?, settings::tool("DETCD_ETCDCTL")?];
     let examples = markdown::examples(&fs::read_to_string(find_page(page))?);
-    ensure!(!examples.is_empty(), "it has no commands");
+    ensure!(!examples.is_empty(), "page has no commands");
 
     let dir = scratch_dir("page")?;
     if examples.iter().any(|example| example.commands.contains(SIMULATOR)) {
@@ -53,7 +53,7 @@ pub(crate) fn check(page: &str) -> Result<()> {
 /// Runs the tutorial that injects a Raft bug, in a copy of the repository.
 pub(crate) fn simulator_tutorial() -> Result<()> {
     let examples = markdown::examples(&fs::read_to_string(find_page("simulator"))?);
-    ensure!(!examples.is_empty(), "it has no commands");
+    ensure!(!examples.is_empty(), "page has no commands");
     build_simulator()?;
 
     // Preserve modification times so that cargo rebuilds only what the tutorial changes.
@@ -119,7 +119,7 @@ fn link_simulator(dir: &Path) -> Result<PathBuf> {
 fn find_page(page: &str) -> PathBuf {
     let docs = Path::new(REPOSITORY).join("docs");
     let paths = ["tutorials", "operations"].map(|part| docs.join(format!("{part}/{page}.md")));
-    paths.into_iter().find(|path| path.exists()).expect("each of PAGES is in one of these")
+    paths.into_iter().find(|path| path.exists()).expect("page should exist")
 }
 
 /// `PATH`, with the directories of these binaries and of this build in front.

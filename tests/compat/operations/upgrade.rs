@@ -61,7 +61,7 @@ fn roll(cluster: &mut Cluster, binary: &Path, observations: &Observations) -> Re
             wait_for("a write", || observations.has_written(member, from, observations.now()));
         let log = cluster.log(member)?;
         written.with_context(|| format!("member {member}, with this log:\n{log}"))?;
-        ensure!(log.contains("installed"), "member {member} has needed no snapshot:\n{log}");
+        ensure!(log.contains("installed"), "member {member} installed no snapshot:\n{log}");
 
         let findings = ctl(&endpoints, "doctor")?;
         let is_mixed = member < MEMBERS - 1;
@@ -81,7 +81,7 @@ fn stop(cluster: &mut Cluster, member: usize) -> Result<()> {
 
     cluster.terminate(member)?;
     let status = cluster.wait_exit(member, TIMEOUT)?;
-    ensure!(status.is_some(), "member {member} does not end");
+    ensure!(status.is_some(), "member {member} did not exit");
     Ok(())
 }
 
@@ -94,7 +94,7 @@ fn have_equal_hashes(endpoints: &str) -> bool {
 
 fn wait_for(what: &str, is_done: impl Fn() -> bool) -> Result<()> {
     retry(Wait::up_to(TIMEOUT).pause_ms(200), || {
-        ensure!(is_done(), "gave up waiting for {what}");
+        ensure!(is_done(), "timed out waiting for {what}");
         Ok(())
     })
 }

@@ -83,7 +83,7 @@ def check_move(title, page, clients, manifest_step, restore_steps, server):
 
     printed = [page.follow(heading) for heading in restore_steps]
     hash_after = move.common_hash(printed[-1], nodes)
-    assert hash_after == hash_before, f"the hash {hash_before} has become {hash_after}"
+    assert hash_after == hash_before, f"hash changed from {hash_before} to {hash_after}"
 
     page.follow("8. Start the API servers")
     move.await_progress(clients)

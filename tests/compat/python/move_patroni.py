@@ -296,7 +296,7 @@ def check_move(title, page, clients, replace_steps, server, is_slow=False):
         page.follow(heading)
 
     hash_after = move.common_hash(page.follow("6. Compare the hashes"), nodes)
-    assert hash_after == hash_before, f"the hash {hash_before} has become {hash_after}"
+    assert hash_after == hash_before, f"hash changed from {hash_before} to {hash_after}"
     if is_slow:
         wait("the end of the leader key", lambda: not read(nodes[0], LEADER_KEY), pause_seconds=1)
 
@@ -314,7 +314,7 @@ def check_move(title, page, clients, replace_steps, server, is_slow=False):
     assert read(nodes[0], LEADER_KEY) == [LEADER_KEY, "patroni0"]
 
     denials = load_balancer.failures[denials_before:]
-    assert len(denials) <= DENIALS_MAX, f"Patroni has denied its primary: {denials}"
+    assert len(denials) <= DENIALS_MAX, f"too many failed primary checks: {denials}"
 
     move.assert_serves(server, nodes)
     acknowledged = move.acknowledged(clients)

@@ -65,7 +65,7 @@ fn serve(file: &Path, socket: &Path) -> Result<Child> {
     let child = nbdkit.spawn()?;
 
     retry(Duration::from_secs(60), || {
-        ensure!(socket.exists(), "nbdkit does not listen");
+        ensure!(socket.exists(), "nbdkit is not listening");
         Ok(())
     })?;
     Ok(child)

@@ -138,7 +138,7 @@ impl Guest {
         // Wait for the network, since qemu takes many seconds to retry a premature connection.
         retry(WAIT, || {
             let console = guest.console();
-            ensure!(console.contains("the network is up"), "no boot:\n{console}");
+            ensure!(console.contains("the network is up"), "guest did not boot:\n{console}");
             Ok(())
         })?;
         guest.wait_for("true").with_context(|| format!("no shell:\n{}", guest.console()))?;
@@ -167,7 +167,9 @@ impl Guest {
         shell.write_all(input.as_bytes())?;
 
         let mut bytes = Vec::new();
-        shell.read_to_end(&mut bytes).with_context(|| format!("no end of\n{script}"))?;
+        shell
+            .read_to_end(&mut bytes)
+            .with_context(|| format!("script did not finish:\n{script}"))?;
         let printed = String::from_utf8_lossy(&bytes);
         let Some((output, code)) = printed.rsplit_once(EXIT_MARK) else {
             bail!("the shell has ended during\n{script}\nafter printing\n{printed}");

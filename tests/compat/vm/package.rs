@@ -62,7 +62,7 @@ pub(crate) fn upgrade_and_back() -> Result<()> {
 
     guest.run("apt install -y ./new.deb; detcdctl endpoint health")?;
     let new_version = running_version(guest)?;
-    ensure!(new_version.starts_with(VERSION), "after the upgrade, {new_version} runs");
+    ensure!(new_version.starts_with(VERSION), "running {new_version} after the upgrade");
     let archiver = guest.run("readlink /proc/$(systemctl show -P MainPID detcd-archive)/exe")?;
     ensure!(archiver == "/usr/bin/detcdctl", "the archiver was not restarted: it runs {archiver}");
     guest.run("grep ^quota-backend-bytes /etc/detcd/detcd.yaml")?;
@@ -73,7 +73,7 @@ pub(crate) fn upgrade_and_back() -> Result<()> {
 
     guest.run("apt install -y --allow-downgrades ./old.deb")?;
     let version = running_version(guest)?;
-    ensure!(version == old_version, "after going back, {version} runs");
+    ensure!(version == old_version, "running {version} after the downgrade");
     guest.expect(&format!("{READ} --command-timeout=60s --dial-timeout=60s"), "200")
 }
 

@@ -58,7 +58,7 @@ pub(crate) fn with_syncs() -> Result<()> {
             "{file_system}: {cuts} cuts, {puts} puts, {compactions} compactions, \
              {checkpoints} checkpoints"
         );
-        ensure!(compactions > cuts && checkpoints > cuts, "the cuts have met too little work");
+        ensure!(compactions > cuts && checkpoints > cuts, "too few compactions or checkpoints");
     }
     println!("{interrupted_starts} more cuts have interrupted a start");
     Ok(())
@@ -91,7 +91,7 @@ pub(crate) fn without_syncs() -> Result<()> {
             println!("{file_system} without syncs: the member refuses its corrupt files");
         }
     }
-    ensure!(has_lost_puts, "no member has started, so the check of the keys was not tried");
+    ensure!(has_lost_puts, "no member started, so the key check never ran");
     Ok(())
 }
 
@@ -185,8 +185,8 @@ impl Testbed {
             };
             tokio::select! {
                 biased;
-                error = &mut on_ext4 => bail!("on ext4, a call has failed: {error}"),
-                error = &mut on_xfs => bail!("on xfs, a call has failed: {error}"),
+                error = &mut on_ext4 => bail!("request failed on ext4: {error}"),
+                error = &mut on_xfs => bail!("request failed on xfs: {error}"),
                 waited = until_cut => waited?,
             }
 
@@ -226,5 +226,5 @@ async fn checkpoint_count(url: &str) -> Result<usize> {
     let count = page.lines().find_map(|line| {
         line.strip_prefix("etcd_debugging_snap_save_total_duration_seconds_count ")
     });
-    Ok(count.context("there is no count of checkpoints")?.parse()?)
+    Ok(count.context("checkpoint count metric is missing")?.parse()?)
 }

@@ -89,7 +89,7 @@ impl Writers {
 
             let read = pb::RangeRequest { key: "none".into(), ..Default::default() };
             let revision = match kv.range(read).await {
-                Ok(response) => response.into_inner().header.expect("a header").revision,
+                Ok(response) => response.into_inner().header.unwrap().revision,
                 Err(error) => return error,
             };
             match kv.compact(pb::CompactionRequest { revision, physical: false }).await {

@@ -43,7 +43,7 @@ impl Archiver {
 
     /// Returns the log output so far.
     pub fn log(&self) -> String {
-        fs::read_to_string(self.log_dir.join("log")).expect("the log was created at the start")
+        fs::read_to_string(self.log_dir.join("log")).unwrap()
     }
 
     /// Returns the value of the `detcd_archive_SUFFIX` metric.

@@ -20,7 +20,7 @@ pub fn binary(name: &'static str) -> &'static str {
 
 /// Builds a binary into the target directory of the running test, and returns its path.
 fn build(name: &str) -> String {
-    let test = env::current_exe().expect("a test knows its own path");
+    let test = env::current_exe().unwrap();
     let profile_dir = test.ancestors().nth(2).expect("tests are in TARGET/PROFILE/deps");
     let target_dir = profile_dir.parent().expect("tests are in TARGET/PROFILE/deps");
     let profile = match profile_dir.file_name() {

@@ -190,7 +190,7 @@ impl Cluster {
     /// # Errors
     /// Fails if the directory cannot be removed.
     pub fn wipe(&self, index: usize) -> io::Result<()> {
-        assert!(!self.is_running(index), "member {index} runs");
+        assert!(!self.is_running(index), "member {index} is still running");
         fs::remove_dir_all(&self.members[index].dir)
     }
 
@@ -258,12 +258,12 @@ impl Cluster {
     /// # Errors
     /// Same as `spawn`.
     pub fn spawn_with(&mut self, index: usize, more: &[&str]) -> io::Result<()> {
-        assert!(self.members[index].child.is_none(), "member {index} runs already");
+        assert!(self.members[index].child.is_none(), "member {index} is already running");
         let log = File::create(self.log_path(index))?;
 
         let launcher = self.members[index].launcher.iter().map(OsStr::new);
         let mut words = launcher.chain([self.binary.as_os_str()]);
-        let mut command = Command::new(words.next().expect("the binary at least"));
+        let mut command = Command::new(words.next().unwrap());
         if let Some(threads) = &self.connection_threads {
             threads.configure(&mut command, index);
         }
@@ -292,7 +292,7 @@ impl Cluster {
                 return Ok(());
             }
 
-            let child = self.members[index].child.as_mut().expect("a member that was started");
+            let child = self.members[index].child.as_mut().expect("member should be running");
             let ended = child.try_wait()?;
             if ended.is_some() || begin.elapsed() > limit {
                 let tail = last_lines(&self.log(index)?, 20);
@@ -309,7 +309,7 @@ impl Cluster {
     /// Panics on timeout, printing the log.
     pub async fn wait_for_log(&self, index: usize, text: &str, wait: impl Into<Wait>) {
         let outcome = retry_async(wait, async || {
-            let log = self.log(index).expect("a member that was started has a log");
+            let log = self.log(index).expect("member log should exist");
             if log.contains(text) { Ok(()) } else { Err(log) }
         })
         .await;
@@ -323,7 +323,7 @@ impl Cluster {
     /// # Errors
     /// Fails if the process status cannot be read.
     pub fn wait_exit(&mut self, index: usize, limit: Duration) -> io::Result<Option<ExitStatus>> {
-        let child = self.members[index].child.as_mut().expect("a member that was started");
+        let child = self.members[index].child.as_mut().expect("member should be running");
         let status = wait_for_exit(child, limit)?;
         if status.is_some() {
             self.members[index].child = None;
@@ -380,7 +380,7 @@ impl Cluster {
     /// # Errors
     /// Fails if `kill` cannot be run. Its exit status is ignored.
     pub fn signal(&self, index: usize, signal: &str) -> io::Result<()> {
-        let child = self.members[index].child.as_ref().expect("a member that was started");
+        let child = self.members[index].child.as_ref().expect("member should be running");
         Command::new("kill").args([signal, &child.id().to_string()]).status()?;
         Ok(())
     }

@@ -25,7 +25,7 @@ pub fn detcdutl() -> Command {
 /// detcd with its own recording would prove nothing.
 pub fn assert_is_etcd(server: &Path) {
     let version = Command::new(server).arg("--version").run_ok();
-    assert!(!version.contains("detcd"), "only etcd may be recorded: name it in DETCD_PROGRAM");
+    assert!(!version.contains("detcd"), "recording requires DETCD_PROGRAM to point to etcd");
 }
 
 /// A program's exit status and output. Invalid UTF-8 is replaced with U+FFFD.
@@ -104,20 +104,20 @@ pub trait Run {
 impl Run for Command {
     #[track_caller]
     fn run(&mut self) -> Output {
-        self.try_run().expect("the program starts")
+        self.try_run().expect("program should start")
     }
 
     #[track_caller]
     fn run_with_input(&mut self, input: &str) -> Output {
         self.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = self.spawn().expect("the program starts");
+        let mut child = self.spawn().expect("program should start");
 
         // The write may fail if the program has exited without reading its input.
-        let mut stdin = child.stdin.take().expect("it is piped");
+        let mut stdin = child.stdin.take().unwrap();
         drop(stdin.write_all(input.as_bytes()));
         drop(stdin);
 
-        child.wait_with_output().expect("its output can be read").into()
+        child.wait_with_output().unwrap().into()
     }
 
     #[track_caller]

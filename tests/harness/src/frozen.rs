@@ -34,7 +34,7 @@ impl FrozenFileSystem {
         let mut frozen = FrozenFileSystem { script: command.process_group(0).spawn()? };
 
         // The script prints an empty line once the file system is frozen.
-        let output = frozen.script.stdout.as_mut().expect("it is piped");
+        let output = frozen.script.stdout.as_mut().unwrap();
         if output.read(&mut [0])? == 0 {
             return Err(io::Error::other(format!("cannot freeze {}", mount_point.display())));
         }

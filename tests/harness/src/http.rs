@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 /// Sends a blocking GET for `path` to `url`. Panics if there is no response.
 #[track_caller]
 pub fn get(url: &str, path: &str) -> Response {
-    Request::get(url, path).send().expect("the server responds")
+    Request::get(url, path).send().expect("server should respond")
 }
 
 /// The async version of [`get`].

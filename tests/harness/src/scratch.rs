@@ -48,7 +48,7 @@ fn random_ports() -> impl Iterator<Item = u16> {
         // A linear congruential generator. Its low bits are the least random.
         state = state.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
         let port = PORT_MIN + (state >> 8) % (PORT_MAX - PORT_MIN + 1);
-        u16::try_from(port).expect("it is at most PORT_MAX")
+        u16::try_from(port).unwrap()
     })
 }
 

@@ -14,5 +14,5 @@ pub fn skip(reason: &str) {
     let line = format!("\nSKIPPED {test}: {reason}\n");
 
     // The test runner would hide the output of `eprintln!`, because the test does not fail.
-    io::stderr().write_all(line.as_bytes()).expect("the error output is open");
+    io::stderr().write_all(line.as_bytes()).unwrap();
 }

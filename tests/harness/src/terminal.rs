@@ -28,11 +28,11 @@ impl Terminal {
         command.env("SHELL", "/bin/sh").env_remove("NO_COLOR");
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
 
-        let rows = rows.try_into().expect("it is not 0");
-        let columns = columns.try_into().expect("it is not 0");
+        let rows = rows.try_into().expect("terminal size should be nonzero");
+        let columns = columns.try_into().expect("terminal size should be nonzero");
         let parser = Arc::new(Mutex::new(vt100::Parser::new(rows, columns, 0)));
 
-        let mut output = child.stdout.take().expect("a pipe");
+        let mut output = child.stdout.take().unwrap();
         let shared = parser.clone();
         #[expect(clippy::disallowed_methods, reason = "it reads from a real process")]
         std::thread::spawn(move || {
@@ -59,7 +59,7 @@ impl Terminal {
             let text = self.screen().rows(0, u16::MAX).collect::<Vec<_>>().join("\n");
             if is_wanted(&text) { Ok(text) } else { Err(text) }
         });
-        outcome.unwrap_or_else(|text| panic!("the screen stays\n{text}"))
+        outcome.unwrap_or_else(|text| panic!("timed out waiting for the screen:\n{text}"))
     }
 
     /// Sends keystrokes to the program.
@@ -67,7 +67,7 @@ impl Terminal {
     /// # Errors
     /// Fails if writing to the terminal fails.
     pub fn press(&mut self, keys: &str) -> io::Result<()> {
-        self.child.stdin.as_mut().expect("a pipe").write_all(keys.as_bytes())
+        self.child.stdin.as_mut().unwrap().write_all(keys.as_bytes())
     }
 
     /// Waits for the program to exit.

@@ -40,7 +40,7 @@ impl From<Duration> for Wait {
 pub fn eventually(wait: impl Into<Wait>, what: &str, mut condition: impl FnMut() -> bool) {
     let wait = wait.into();
     let outcome = retry(wait, || if condition() { Ok(()) } else { Err(()) });
-    assert!(outcome.is_ok(), "not within {:?}: {what}", wait.timeout);
+    assert!(outcome.is_ok(), "condition not met within {:?}: {what}", wait.timeout);
 }
 
 /// The async version of [`eventually`].
@@ -52,7 +52,7 @@ pub async fn eventually_async(
     let wait = wait.into();
     let outcome =
         retry_async(wait, async || if condition().await { Ok(()) } else { Err(()) }).await;
-    assert!(outcome.is_ok(), "not within {:?}: {what}", wait.timeout);
+    assert!(outcome.is_ok(), "condition not met within {:?}: {what}", wait.timeout);
 }
 
 /// Blocks the thread until `attempt` succeeds, and returns its value.

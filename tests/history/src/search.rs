@@ -115,7 +115,7 @@ mod tests {
     fn random_history(rng: &mut StdRng) -> History {
         let mut effects: Vec<(Nanos, u64, Request)> = Vec::new();
         for n in 0..rng.random_range(3..=9) {
-            let key = *["a", "b"].choose(rng).expect("two keys");
+            let key = *["a", "b"].choose(rng).unwrap();
             let request = match rng.random_range(0..4) {
                 0 | 1 => Request::Put(Put {
                     prev_kv: rng.random_bool(0.3),
@@ -191,7 +191,7 @@ mod tests {
             match by_search {
                 Finding::Linearizable => passed += 1,
                 Finding::NotLinearizable => rejected += 1,
-                Finding::Inconclusive => panic!("short histories are decided"),
+                Finding::Inconclusive => panic!("search should finish on a short history"),
             }
         }
 

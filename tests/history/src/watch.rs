@@ -213,13 +213,13 @@ mod tests {
     #[test]
     fn valid_stream_passes() {
         let model = five_writes();
-        check(&model, &true_stream(&model)).expect("true");
+        check(&model, &true_stream(&model)).unwrap();
 
         // Without a required final revision, the stream may stop after any revision.
         let mut cut = true_stream(&model);
         cut.owed = None;
         cut.deliveries.truncate(2);
-        check(&model, &cut).expect("true so far");
+        check(&model, &cut).unwrap();
     }
 
     /// Asserts that applying `change` to the correct stream violates `guarantee`.
@@ -229,7 +229,7 @@ mod tests {
         let mut stream = true_stream(&model);
         change(&mut stream);
 
-        let violation = check(&model, &stream).expect_err("a false stream");
+        let violation = check(&model, &stream).expect_err("stream should be rejected");
         assert_eq!(violation.guarantee, guarantee, "{violation}");
     }
 
@@ -269,7 +269,7 @@ mod tests {
 
         rejected(Guarantee::Atomic, |s| drop(s.deliveries[1].events.pop()));
         rejected(Guarantee::Atomic, |s| {
-            let late = s.deliveries[1].events.pop().expect("two events");
+            let late = s.deliveries[1].events.pop().unwrap();
             let at = s.deliveries[1].at;
             s.deliveries.insert(2, Delivery { at, events: vec![late], progress: None });
         });

@@ -156,7 +156,7 @@ pub fn delivery(at: Nanos, response: api::WatchResponse) -> Delivery {
 
 fn event(event: mvccpb::Event) -> WatchEvent {
     let is_deletion = event.r#type() == mvccpb::event::EventType::Delete;
-    let kv = key_value(event.kv.expect("an event names its key"));
+    let kv = key_value(event.kv.expect("event should have a key"));
     WatchEvent {
         key: kv.key.clone(),
         revision: kv.mod_revision,

@@ -21,7 +21,7 @@ pub(crate) fn run(sh: &Shell) -> Result {
     let seed = tree.and_then(|tree| u32::from_str_radix(tree.get(..7)?, 16).ok()).unwrap_or(1);
     let targets = cmd!(sh, "cargo +nightly fuzz list").read()?;
     let targets: Vec<&str> = targets.lines().collect();
-    assert!(!targets.is_empty(), "there are fuzz targets");
+    assert!(!targets.is_empty(), "no fuzz targets found");
 
     // The scope panics if one of its threads does.
     thread::scope(|scope| {

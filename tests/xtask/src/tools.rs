@@ -15,7 +15,7 @@ pub(crate) const NEW_ETCD: &str = "v3.7.5";
 
 /// A path in the temporary directory that all stages of a run share.
 pub(crate) fn work(name: &str) -> PathBuf {
-    PathBuf::from(env::var_os(WORK_DIR).expect("the runner sets it")).join(name)
+    PathBuf::from(env::var_os(WORK_DIR).expect("runner should set the work directory")).join(name)
 }
 
 /// Skips the stage if the command fails.

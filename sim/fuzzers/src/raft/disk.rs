@@ -181,7 +181,7 @@ impl Disk {
 
     /// Atomically persists a checkpoint or an installed snapshot.
     pub(crate) fn put_manifest(&mut self, manifest: Manifest) {
-        assert!(manifest.index >= self.image.manifest.index, "the manifest goes back");
+        assert!(manifest.index >= self.image.manifest.index, "manifest index decreased");
         self.image.manifest = manifest;
     }
 

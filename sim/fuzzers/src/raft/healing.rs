@@ -68,7 +68,7 @@ impl Group {
             let Some(leader) = leader else { continue };
 
             // A leader change may drop the marker, so propose it once per term.
-            let core = self.core(leader).expect("a leader runs");
+            let core = self.core(leader).expect("leader should be running");
             let term = core.term();
             let conf = core.conf_state().clone();
             if proposed_in_term != term && core.propose(vec![Bytes::from_static(MARKER)]).is_ok() {
@@ -84,7 +84,7 @@ impl Group {
                 }
             }
 
-            let last = self.core(leader).expect("a leader runs").last_index();
+            let last = self.core(leader).expect("leader should be running").last_index();
             let mut expected =
                 conf.voters.iter().chain(&conf.learners).filter(|id| ids.contains(id));
             let all_caught_up = expected.all(|id| self.has_caught_up(*id, last));
@@ -114,7 +114,8 @@ impl Group {
 
     /// Checks that without faults a leadership transfer succeeds within an election timeout.
     fn hand_over(&mut self, leader: NodeId, ids: &[NodeId]) -> Result<(), Violation> {
-        let voters = self.core(leader).expect("a leader runs").conf_state().voters.clone();
+        let voters =
+            self.core(leader).expect("leader should be running").conf_state().voters.clone();
         let others: Vec<NodeId> =
             ids.iter().copied().filter(|id| *id != leader && voters.contains(id)).collect();
         if !self.profile.hands_over || others.is_empty() {
@@ -122,7 +123,7 @@ impl Group {
         }
 
         let target = *self.rng.pick(&others);
-        let core = self.core(leader).expect("a leader runs");
+        let core = self.core(leader).expect("leader should be running");
         core.transfer_leader(target)
             .map_err(|refused| Violation::Liveness(format!("{refused:?}")))?;
         self.stats.transfers += 1;

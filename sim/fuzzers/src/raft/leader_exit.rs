@@ -36,7 +36,8 @@ impl Group {
         for _ in 0..REST_TICKS {
             self.tick_without_faults(ids)?;
             let Some(leader) = self.settled_leader() else { continue };
-            let leader_core = self.members[&leader].core.as_ref().expect("a leader runs");
+            let leader_core =
+                self.members[&leader].core.as_ref().expect("leader should be running");
             let voters = &leader_core.conf_state().voters;
 
             let running: Vec<&RaftCore> =
@@ -131,7 +132,7 @@ impl Group {
     ) -> Result<(), Violation> {
         let behind = *self.exit_rng.pick(survivors);
         let ahead =
-            survivors.iter().copied().filter(|id| *id != behind).max().expect("a quorum of two");
+            survivors.iter().copied().filter(|id| *id != behind).max().expect("need two survivors");
 
         // Replicate a new entry to every member except `behind`.
         self.propose(leader)?;

@@ -30,7 +30,7 @@ impl Group {
         }
 
         self.crash(id);
-        let member = self.members.get_mut(&id).expect("a member");
+        let member = self.members.get_mut(&id).expect("member should exist");
         lose_data(&mut member.disk.image, earlier, &mut self.losses.rng);
         self.stats.losses += 1;
         self.start(id)

@@ -92,7 +92,7 @@ impl Member {
             self.machine.index = entry.index;
             self.machine.term = entry.term;
             if entry.kind == EntryKind::ConfChange {
-                let change = decode(&entry.data).expect("the fuzzer encoded it");
+                let change = decode(&entry.data).unwrap();
                 self.machine.conf = core.apply_conf_change(&change);
                 changes += 1;
             }

@@ -210,7 +210,7 @@ impl Group {
     }
 
     fn member(&mut self, id: NodeId) -> &mut Member {
-        self.members.get_mut(&id).expect("a member of the group")
+        self.members.get_mut(&id).expect("member should exist")
     }
 
     /// The IDs of all members except `id`, running or not.
@@ -231,7 +231,7 @@ impl Group {
     /// Starts a member from its disk, unless it is already running.
     fn start(&mut self, id: NodeId) -> Result<(), Violation> {
         let seed = self.rng.next();
-        let member = self.members.get_mut(&id).expect("a member of the group");
+        let member = self.members.get_mut(&id).expect("member should exist");
         if member.core.is_none() {
             member.start(seed);
             self.checker.started(member.core.as_ref().expect("just started"))?;
@@ -240,7 +240,7 @@ impl Group {
     }
 
     fn crash(&mut self, id: NodeId) {
-        let member = self.members.get_mut(&id).expect("a member of the group");
+        let member = self.members.get_mut(&id).expect("member should exist");
         if member.core.is_some() {
             self.stats.crashes += 1;
             member.crash(&mut self.rng);
@@ -388,7 +388,7 @@ impl Group {
 
     /// Checks a write and hands it to the member's disk, which syncs it in a later step.
     fn queue_write(&mut self, id: NodeId, write: Write) -> Result<(), Violation> {
-        let member = self.members.get_mut(&id).expect("a member of the group");
+        let member = self.members.get_mut(&id).expect("member should exist");
         let core = member.core.as_ref().expect("only a running member writes");
         self.checker.written(core, &write.entries)?;
 
@@ -402,7 +402,7 @@ impl Group {
 
     /// Checks a committed entry and hands it to the state machine, which applies it later.
     fn queue_for_apply(&mut self, id: NodeId, entry: Entry) -> Result<(), Violation> {
-        let member = self.members.get_mut(&id).expect("a member of the group");
+        let member = self.members.get_mut(&id).expect("member should exist");
         if member.install.as_ref().is_some_and(|install| install.prepared) {
             let index = entry.index;
             return Err(Violation::StateMachineSafety(format!(
@@ -447,7 +447,7 @@ impl Group {
 
     /// Advances a member's pending snapshot installation, if any.
     fn install(&mut self, id: NodeId) -> Result<(), Violation> {
-        let member = self.members.get_mut(&id).expect("a member of the group");
+        let member = self.members.get_mut(&id).expect("member should exist");
         if let Some(FinishedInstall { from, installed }) = member.step_install(&mut self.rng) {
             self.stats.installs += u64::from(installed);
             if installed && let Some(core) = &member.core {
@@ -460,7 +460,7 @@ impl Group {
 
     /// Tells a core that a write is durable, and sends the messages that waited for it.
     fn tell_synced(&mut self, id: NodeId) -> Result<(), Violation> {
-        let member = self.members.get_mut(&id).expect("a member of the group");
+        let member = self.members.get_mut(&id).expect("member should exist");
         let Some(core) = &mut member.core else { return Ok(()) };
         if let Some(SyncedWrite { seq, messages }) = member.disk.next_synced() {
             core.persisted(seq);
@@ -509,7 +509,7 @@ impl Group {
 
     /// Applies up to `count` committed entries on a member.
     fn apply(&mut self, id: NodeId, count: usize) -> Result<(), Violation> {
-        let member = self.members.get_mut(&id).expect("a member of the group");
+        let member = self.members.get_mut(&id).expect("member should exist");
         self.stats.conf_changes += member.apply(count);
         self.after_input(id)
     }

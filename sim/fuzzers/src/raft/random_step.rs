@@ -128,7 +128,7 @@ impl Group {
             3 if self.profile.conf_changes => self.change_membership(),
             4 if self.profile.checkpoints => {
                 let id = self.any_member();
-                let member = self.members.get_mut(&id).expect("a member of the group");
+                let member = self.members.get_mut(&id).expect("member should exist");
                 member.checkpoint(&mut self.rng);
                 self.after_input(id)
             }

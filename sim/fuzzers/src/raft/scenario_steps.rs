@@ -245,7 +245,7 @@ impl Group {
             if other == leader {
                 return self.redeliver_acks(leader, partner, acks);
             }
-            let core = self.core(other).expect("a leader runs");
+            let core = self.core(other).expect("leader should be running");
             core.transfer_leader(leader).ok();
             self.drain(other)?;
         }
@@ -380,11 +380,11 @@ impl Group {
 
         // As the only voter, the leader commits and applies the change alone.
         let change = ConfChange::AddVoter(new_member);
-        let core = self.core(leader).expect("looked at above");
+        let core = self.core(leader).unwrap();
         core.propose_conf_change(encode(&change), change).ok();
         self.drain(leader)?;
         self.sync_all(leader)?;
-        let member = self.members.get_mut(&leader).expect("a member of the group");
+        let member = self.members.get_mut(&leader).expect("member should exist");
         self.stats.conf_changes += member.apply(usize::MAX);
         self.drain(leader)?;
 
@@ -412,7 +412,7 @@ impl Group {
         }
 
         let id = *self.scenarios.rng.pick(&ids);
-        let member = self.members.get_mut(&id).expect("a member of the group");
+        let member = self.members.get_mut(&id).expect("member should exist");
         let may_begin = member.install.is_none() && member.handed_out <= state.index;
         if may_begin && let Some(core) = &mut member.core {
             core.hold_apply();

@@ -100,15 +100,15 @@ pub struct Fuzzer {
 impl Fuzzer {
     /// A fuzzer whose requests depend only on `seed` and their number.
     pub fn new(seed: u64) -> Fuzzer {
-        let pool = DescriptorPool::decode(pb::DESCRIPTORS).expect("made by the build script");
+        let pool = DescriptorPool::decode(pb::DESCRIPTORS).unwrap();
 
         let mut services = Vec::new();
         for &(name, weight) in SERVICES {
-            let service = pool.get_service_by_name(name).expect("a service of proto/");
+            let service = pool.get_service_by_name(name).unwrap();
             services.push(WeightedService { weight, methods: service.methods().collect() });
         }
 
-        let txn = pool.get_message_by_name("etcdserverpb.TxnRequest").expect("a message of KV");
+        let txn = pool.get_message_by_name("etcdserverpb.TxnRequest").unwrap();
         Fuzzer { seed, services, txn }
     }
 
@@ -156,7 +156,7 @@ impl Fuzzer {
 
 /// Nests a transaction in `depth` others.
 fn nest(txn: &MessageDescriptor, mut inner: DynamicMessage, depth: usize) -> DynamicMessage {
-    let success = txn.get_field_by_name("success").expect("a field of TxnRequest");
+    let success = txn.get_field_by_name("success").unwrap();
     let Kind::Message(op) = success.kind() else { unreachable!("operations are messages") };
     for _ in 0..depth {
         let mut holder = DynamicMessage::new(op.clone());
@@ -190,7 +190,7 @@ impl FieldFuzzer<'_> {
     }
 
     fn pick<T: Copy>(&mut self, values: &[T]) -> T {
-        *values.choose(&mut self.rng).expect("a list with values")
+        *values.choose(&mut self.rng).unwrap()
     }
 
     /// Generates a timeout for each attempt. Up to four attempts are canceled within 5 ms. A final
@@ -219,7 +219,7 @@ impl FieldFuzzer<'_> {
         for oneof in kind.oneofs() {
             let fields: Vec<FieldDescriptor> = oneof.fields().collect();
             if !self.chance(4) {
-                let field = fields.choose(&mut self.rng).expect("a choice has fields");
+                let field = fields.choose(&mut self.rng).unwrap();
                 self.field(&mut message, field, depth);
             }
         }

@@ -86,11 +86,11 @@ fn sanitize_keys(message: &mut DynamicMessage) {
 
 /// The value of a field that is a `uint64` or an enum.
 fn number_field(message: &DynamicMessage, name: &str) -> u64 {
-    let value = message.get_field_by_name(name).expect("a field of this message");
-    value.as_u64().or(value.as_enum_number().map(|variant| variant as u64)).expect("a number")
+    let value = message.get_field_by_name(name).unwrap();
+    value.as_u64().or(value.as_enum_number().map(|variant| variant as u64)).unwrap()
 }
 
 fn bytes_field(message: &DynamicMessage, name: &str) -> Bytes {
-    let value = message.get_field_by_name(name).expect("a field of a deletion");
-    value.as_bytes().expect("bytes").clone()
+    let value = message.get_field_by_name(name).unwrap();
+    value.as_bytes().unwrap().clone()
 }

@@ -122,7 +122,7 @@ fn find_or_add_row(rows: &mut Vec<Row>, command: String) -> &mut Row {
         return &mut rows[index];
     }
     rows.push(Row { command, different_formats: BTreeSet::new() });
-    rows.last_mut().expect("it was just added")
+    rows.last_mut().unwrap()
 }
 
 /// The command of a line in the script, without options and arguments.

@@ -26,7 +26,7 @@ impl Process {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().with_context(|| format!("starting {command:?}"))?;
 
-        let pipe = child.stdout.take().expect("a pipe");
+        let pipe = child.stdout.take().unwrap();
         let stdout = Arc::new(Mutex::new(Vec::new()));
         let sink = stdout.clone();
         let reader = thread::Builder::new().spawn(move || collect(pipe, &sink))?;
@@ -36,22 +36,22 @@ impl Process {
     /// Writes `input` to the process and waits for it to exit, killing it after `timeout`.
     pub(super) fn finish(mut self, input: &str, timeout: Duration) -> Result<Finished> {
         // The write may fail if the command has exited without reading its input.
-        let mut stdin = self.child.stdin.take().expect("a pipe");
+        let mut stdin = self.child.stdin.take().unwrap();
         drop(stdin.write_all(input.as_bytes()));
         drop(stdin);
 
         let exit_code = wait_or_kill(&mut self.child, timeout)?.code();
 
         let mut stderr = String::new();
-        self.child.stderr.take().expect("a pipe").read_to_string(&mut stderr)?;
-        self.reader.join().expect("the reader does not panic");
-        let stdout = self.stdout.lock().expect("the reader does not panic").clone();
+        self.child.stderr.take().unwrap().read_to_string(&mut stderr)?;
+        self.reader.join().unwrap();
+        let stdout = self.stdout.lock().unwrap().clone();
         Ok(Finished { exit_code, stdout, stderr })
     }
 
     /// The standard output so far.
     pub(super) fn stdout(&self) -> Vec<u8> {
-        self.stdout.lock().expect("the reader does not panic").clone()
+        self.stdout.lock().unwrap().clone()
     }
 
     pub(super) fn is_running(&mut self) -> bool {
@@ -68,6 +68,6 @@ impl Process {
 fn collect(mut pipe: ChildStdout, sink: &Mutex<Vec<u8>>) {
     let mut chunk = [0_u8; 4096];
     while let Ok(count @ 1..) = pipe.read(&mut chunk) {
-        sink.lock().expect("no panic here").extend_from_slice(&chunk[..count]);
+        sink.lock().unwrap().extend_from_slice(&chunk[..count]);
     }
 }

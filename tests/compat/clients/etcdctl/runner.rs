@@ -109,7 +109,7 @@ impl Runner<'_> {
     /// Waits for a background command to print `line_count` lines and go quiet, then kills it and
     /// returns its output.
     fn stop(&mut self, name: &str, line_count: usize) -> Result<String> {
-        let mut process = self.background.remove(name).context("it was not started")?;
+        let mut process = self.background.remove(name).context("no such background command")?;
 
         let begin = Instant::now();
         let mut previous_size = 0;

@@ -51,7 +51,7 @@ impl Observations {
     }
 
     pub(crate) fn history(&self) -> History {
-        self.history.lock().expect("no panic here").clone()
+        self.history.lock().unwrap().clone()
     }
 
     /// The longest time between `from` and `to` in which none of these members acknowledged a
@@ -59,7 +59,7 @@ impl Observations {
     pub(crate) fn longest_gap(&self, members: &[usize], from: Duration, to: Duration) -> Duration {
         let from_ns = from.as_nanos() as u64;
         let to_ns = to.as_nanos() as u64;
-        let history = self.history.lock().expect("no panic here");
+        let history = self.history.lock().unwrap();
 
         let mut last_write_ns = from_ns;
         let mut longest_ns = 0;
@@ -83,7 +83,7 @@ impl Observations {
     }
 
     fn record(&self, operation: Operation) {
-        self.history.lock().expect("no panic here").push(operation);
+        self.history.lock().unwrap().push(operation);
     }
 }
 

@@ -59,7 +59,7 @@ impl Members {
                     return Ok(position);
                 }
             }
-            bail!("members {asked:?} know no leader")
+            bail!("members {asked:?} report no leader")
         })
         .await
     }
@@ -87,7 +87,7 @@ impl Members {
     /// Fails if any member has exited.
     pub(super) fn check_running(&mut self) -> Result<()> {
         if let Some(member) = self.cluster.find_ended()? {
-            bail!("member {member} ended");
+            bail!("member {member} exited");
         }
         Ok(())
     }

@@ -35,7 +35,7 @@ pub(crate) fn run(name: &str) -> Result<()> {
 /// Tests one partition and prints any failures.
 pub(crate) fn run_inside(name: &str) -> ExitCode {
     let partition = Partition::ALL.into_iter().find(|partition| partition.name() == name);
-    let partition = partition.expect("the parent process has named it");
+    let partition = partition.unwrap();
 
     let faults = match network::build().and_then(|()| round::run(partition)) {
         Ok(faults) => faults,

@@ -94,9 +94,9 @@ fn cut_and_heal(
 
     ensure!(
         longest_gap <= WRITE_GAP_MAX,
-        "a member of a connected quorum took no write for {longest_gap:.1?}"
+        "a member of a connected quorum accepted no writes for {longest_gap:.1?}"
     );
-    recovery.context("after the healing")?;
+    recovery.context("after healing")?;
     Ok(())
 }
 
@@ -136,7 +136,10 @@ fn wait_for_writes(members: &[usize], observations: &Observations) -> Result<Dur
         let waiting = members.iter().find(|member| !observations.has_written(**member, from, now));
         let Some(member) = waiting else { return Ok(now - from) };
 
-        ensure!(now <= from + WRITE_GAP_MAX, "member {member} took no write for {WRITE_GAP_MAX:?}");
+        ensure!(
+            now <= from + WRITE_GAP_MAX,
+            "member {member} accepted no writes for {WRITE_GAP_MAX:?}"
+        );
         sleep(POLL_INTERVAL);
     }
 }

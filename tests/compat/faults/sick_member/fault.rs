@@ -164,7 +164,7 @@ impl Injected {
             Fault::ExpiredCertificate => testbed.restart_sick(Certificate::Expired)?,
             Fault::WrongClock => {
                 let libraries = fs::read_to_string(format!("/proc/{pid}/maps"))?;
-                assert!(libraries.contains("preload.so"), "the member has the true clock");
+                assert!(libraries.contains("preload.so"), "clock skew library is not loaded");
             }
             Fault::TwoSlowDisks => straces = delay_syncs(&testbed.cluster.pids()[..2], "1500ms")?,
             Fault::AllSlowDisks => straces = delay_syncs(&testbed.cluster.pids(), "900ms")?,
@@ -278,7 +278,10 @@ impl Strace {
         self.process.wait()?;
 
         let log = fs::read_to_string(&self.log_path)?;
-        assert!(log.contains("(DELAYED)") || log.contains("(INJECTED)"), "no call was hit: {log}");
+        assert!(
+            log.contains("(DELAYED)") || log.contains("(INJECTED)"),
+            "no fault injected: {log}"
+        );
         Ok(())
     }
 }

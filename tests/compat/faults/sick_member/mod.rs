@@ -184,7 +184,7 @@ fn measure_in_namespaces(case: Case) -> Result<Measurement> {
 
 /// Measures one case, and prints the result as JSON.
 pub(crate) fn run_inside(case: &str) -> ExitCode {
-    let (row, server) = serde_json::from_str(case).expect("the parent process wrote it");
+    let (row, server) = serde_json::from_str(case).unwrap();
     match measure(row, server) {
         Ok(measurement) => {
             println!("{}", serde_json::to_string(&measurement).unwrap());

@@ -52,7 +52,7 @@ impl Observer {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()?;
-        let replies = BufReader::new(process.stdout.take().expect("it is a pipe"));
+        let replies = BufReader::new(process.stdout.take().unwrap());
         Ok(Observer { process, replies })
     }
 
@@ -82,7 +82,7 @@ impl Observer {
     }
 
     fn ask<T: DeserializeOwned>(&mut self, command: &str) -> Result<T> {
-        writeln!(self.process.stdin.as_mut().expect("it is a pipe"), "{command}")?;
+        writeln!(self.process.stdin.as_mut().unwrap(), "{command}")?;
 
         // On failure, the line contains the error message.
         let mut reply = String::new();

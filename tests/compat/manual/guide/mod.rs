@@ -144,7 +144,7 @@ fn stop_members(cluster: &mut Cluster) -> Result<()> {
     }
     for index in 0..cluster.members.len() {
         let status = cluster.wait_exit(index, MEMBER_TIMEOUT)?;
-        ensure!(status.is_some(), "member {index} does not stop");
+        ensure!(status.is_some(), "member {index} did not stop");
     }
     Ok(())
 }

@@ -168,7 +168,7 @@ impl Load {
     /// Writes and reads keys forever. Errors are expected.
     async fn run(self, endpoints: Vec<String>) {
         let config = Config { endpoints, ..Config::default() };
-        let mut client = Client::connect(config).await.expect("the members serve");
+        let mut client = Client::connect(config).await.expect("client should connect");
 
         let begin = Instant::now();
         for number in 0.. {

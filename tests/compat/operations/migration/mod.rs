@@ -94,7 +94,7 @@ fn restore(tool: &Path, cluster: &Cluster, backup: &Path, flags: &[&str]) -> Res
         .arg(format!("--data-dir={}", member.dir.display()))
         .args(flags)
         .try_run_ok()
-        .context("the backup is not restored")?;
+        .context("failed to restore the backup")?;
     Ok(())
 }
 

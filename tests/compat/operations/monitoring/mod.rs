@@ -111,7 +111,7 @@ fn check_outage_alerts(prometheus: &Prometheus, cluster: &mut Cluster) -> Result
     cluster.spawn_with(2, &["--feature-gates=InitialCorruptCheck=true"])?;
     prometheus.wait_for("detcdMemberNotServing", Firing)?;
     let quarantined = prometheus.count_results("max_over_time(detcd_quarantined[10m]) > 0")?;
-    ensure!(quarantined == 0, "a member that waits for the others is called quarantined");
+    ensure!(quarantined == 0, "member waiting for peers was reported as quarantined");
 
     cluster.spawn(0)?;
     cluster.spawn(1)?;

@@ -94,7 +94,7 @@ impl Prometheus {
             }
 
             if begin.elapsed() > TIMEOUT {
-                bail!("{alert} does not become {wanted:?}; these fire: {firing:?}");
+                bail!("{alert} did not become {wanted:?}; firing: {firing:?}");
             }
             std::thread::sleep(Duration::from_millis(POLL_INTERVAL_MS));
         }

@@ -60,7 +60,7 @@ pub(super) fn check_selectors(prometheus: &Prometheus) -> Result<()> {
 
     for selector in &selectors {
         let count = prometheus.count_results(&format!("count_over_time({selector}[1h])"))?;
-        ensure!(count > 0, "no member has served {selector}");
+        ensure!(count > 0, "no series matches {selector}");
     }
     println!("{} selectors have matched series of real members", selectors.len());
     Ok(())

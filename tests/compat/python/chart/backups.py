@@ -23,7 +23,7 @@ def passwords(bed):
     members = bed.containers(0, 1, 2)
 
     with Prometheus(bed) as prometheus:
-        assert "detcdNoRecentBackup" not in prometheus.alerts(), "the cluster seems new"
+        assert "detcdNoRecentBackup" not in prometheus.alerts(), "a new cluster should not trigger the alert"
         bed.kubectl(f"create job --from=cronjob/{NAME}-backup refused")
         bed.wait_for_log("job/refused", "user name is empty")
         bed.wait("the alert", lambda: "detcdNoRecentBackup" in prometheus.alerts())
@@ -36,7 +36,7 @@ def passwords(bed):
     bed.add_claim("archive")
     bed.helm("archive.claim=archive")
     wait_for_archive(bed, "/archive")
-    assert bed.containers(0, 1, 2) == members, "backups restart no member"
+    assert bed.containers(0, 1, 2) == members, "enabling backups should not restart members"
 
     check_alerts_of_pods(bed)
     restore_from_archive(bed, "/archive")

@@ -34,7 +34,7 @@ def scale(bed):
     for replicas in [3, 5, 3]:
         bed.helm(f"replicas={replicas}")
         assert bed.settle(f"scale to {replicas}", replicas)[0] == first_id
-    assert bed.containers(0) == container, "scaling restarts no other pod"
+    assert bed.containers(0) == container, "scaling should not restart other pods"
 
 
 def lose_a_volume(bed):

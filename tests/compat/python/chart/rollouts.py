@@ -93,7 +93,7 @@ def upgrade_while_a_member_is_down(bed):
         bed.wait_for_writes(10)
 
     bed.wait("pod 0", lambda: bed.is_ready(0))
-    assert bed.containers(1, 2) == healthy, "the quorum has kept running"
+    assert bed.containers(1, 2) == healthy, "healthy members should not restart"
 
     bed.helm("updateStrategy=RollingUpdate")
     bed.settle("finish the upgrade", 3)

@@ -46,7 +46,7 @@ impl HistoryBuilder {
     }
 
     fn rejected(&self, why: &str) {
-        let violation = check(&self.history).expect_err("a false history");
+        let violation = check(&self.history).expect_err("history should be rejected");
         assert!(violation.text.contains(why), "{}", violation.text);
     }
 
@@ -92,7 +92,7 @@ fn final_write_seen_only_by_a_watcher_is_accepted() {
     builder.unknown(put("a", "2"), false);
     builder.unknown(put("b", "3"), true);
 
-    let kv = builder.model.get("b", 3).expect("it was applied").clone();
+    let kv = builder.model.get("b", 3).unwrap().clone();
     let event = WatchEvent { key: "b".into(), revision: 3, kv: Some(kv), prev: None };
     let delivery = Delivery { at: 99, events: vec![event], progress: None };
     let stream = Stream {
@@ -109,7 +109,7 @@ fn final_write_seen_only_by_a_watcher_is_accepted() {
     };
     builder.history.streams.push(stream.clone());
 
-    let (verdict, model) = replay(&builder.history).expect("a true history");
+    let (verdict, model) = replay(&builder.history).unwrap();
     assert_eq!(verdict, Verdict::Consistent);
     crate::watch::check(&model, &stream).expect("the write explains the event");
 }
@@ -259,7 +259,7 @@ fn a_settled_history_has_the_writes_that_took_effect() {
     builder.unknown(put("a", "2"), false);
     builder.unknown(put("b", "3"), true);
     builder.done(Request::Range(Range::of(Span::all())));
-    let settled = settle(&builder.history).expect("a true history").expect("a short search");
+    let settled = settle(&builder.history).unwrap().unwrap();
     let outcomes: Vec<&Outcome> = settled.operations.iter().map(|o| &o.outcome).collect();
     let done = |revision| Outcome::Done(Reply { revision, body: ReplyBody::Put { prev: None } });
     assert_eq!(outcomes[..2], [&done(2), &done(3)]);
