@@ -9,7 +9,7 @@ pub const MANY_KEYS: u64 = 300;
 
 /// How many clients there are, and what they do.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(default = "Workload::standard", deny_unknown_fields)]
 pub struct Workload {
     /// The number of ordinary clients, which send the requests of `weights`.
     pub clients: u64,
@@ -21,41 +21,29 @@ pub struct Workload {
     pub timeout_ms: u64,
     /// When the ordinary clients begin. An incident sets this to a time after the first election,
     /// so that every failed call is due to its faults.
-    #[serde(default)]
     pub start_ms: u64,
-    #[serde(default)]
     pub watchers: u64,
     /// Clients that hold leases.
-    #[serde(default)]
     pub lease_clients: u64,
     /// Clients that use locks and elections.
-    #[serde(default)]
     pub lock_clients: u64,
     /// Clients that ask for the lock all at once and leave together.
-    #[serde(default)]
     pub lock_waiters: u64,
     /// Clients that take backups, one after the other.
-    #[serde(default)]
     pub backups: u64,
     /// Whether a continuous backup runs, with faults of its own (`runner/archive`).
-    #[serde(default)]
     pub archiver: bool,
     /// Clients that send fuzzed requests.
-    #[serde(default)]
     pub fuzz_clients: u64,
     /// How many of the ordinary clients balance their calls over the members. Each of the others
     /// calls a single member.
-    #[serde(default)]
     pub balanced_clients: u64,
     /// Clients that send calls back to back just as a fault begins, so that it hits calls in
     /// flight.
-    #[serde(default)]
     pub rushing_clients: u64,
     /// Whether the ordinary clients turn authentication on, and sign in.
-    #[serde(default)]
     pub users: bool,
     /// Whether a further client keeps taking passwords and permissions from these users.
-    #[serde(default)]
     pub revokes: bool,
     /// The mix of requests.
     pub weights: Weights,
@@ -63,7 +51,7 @@ pub struct Workload {
 
 /// The relative frequency of each kind of request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(default, deny_unknown_fields)]
 pub struct Weights {
     /// Puts.
     pub put: u64,
@@ -78,11 +66,22 @@ pub struct Weights {
     /// Compactions.
     pub compact: u64,
     /// Any call of KV, Lease, Auth, Cluster and Maintenance, with any fields.
-    #[serde(default)]
     pub any: u64,
 }
 
 impl Workload {
+    /// The defaults of a plan file: four clients that read and write a dozen keys.
+    pub fn standard() -> Workload {
+        Workload {
+            clients: 4,
+            operations: 900,
+            keys: 12,
+            timeout_ms: 6_000,
+            weights: Weights { put: 6, get: 6, range: 2, delete: 1, ..Weights::default() },
+            ..Workload::default()
+        }
+    }
+
     /// Draws the number of clients of each kind, and their mix of requests. Chances are per mille.
     pub fn draw(seed: u64, mode: Mode) -> Workload {
         let mut rng = SimRng::new(seed, "workload");

@@ -47,11 +47,12 @@ pub enum Target {
 }
 
 /// Which messages of the target are cut off.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Direction {
     In,
     Out,
+    #[default]
     Both,
 }
 
@@ -95,11 +96,13 @@ pub enum Fault {
     /// Cuts the links between the target and all other members.
     Isolate {
         target: Target,
+        #[serde(default)]
         direction: Direction,
         for_ms: u64,
     },
     /// Cuts these links, each in one direction. Partitions, bridges and rings are sets of links.
     CutLinks {
+        #[serde(default)]
         shape: Shape,
         links: Vec<(usize, usize)>,
         for_ms: u64,
@@ -455,7 +458,7 @@ pub enum Fault {
 }
 
 /// How the links of a cut were chosen. This is only for people who read the plan.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Shape {
     Halves,
@@ -464,6 +467,7 @@ pub enum Shape {
     /// Every member reaches only its two neighbours.
     Ring,
     /// Single links, each in one direction.
+    #[default]
     Directed,
 }
 

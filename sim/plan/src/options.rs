@@ -68,87 +68,74 @@ impl Mode {
 
 /// The cluster and its surroundings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(default, deny_unknown_fields)]
 pub struct Options {
     pub members: usize,
     pub heartbeat_ms: u64,
     pub election_ms: u64,
     pub wal_segment_bytes: u64,
     /// Whether the log has a directory of its own, outside of the data directory.
-    #[serde(default)]
     pub wal_elsewhere: bool,
     /// Whether members start as kubeadm starts them: with `InitialCorruptCheck`.
-    #[serde(default)]
     pub kubeadm: bool,
     /// The number of entries that are applied between two checkpoints.
     pub checkpoint_entries: u64,
-    #[serde(default)]
     pub checkpoints: Checkpoints,
     /// The shortest and the longest one-way delay of a message.
     pub latency_us: (u64, u64),
     /// The shortest and the longest duration of an fsync.
     pub fsync_us: (u64, u64),
     /// How many of a thousand reads are not in the page cache.
-    #[serde(default)]
     pub cold_reads_per_mille: u64,
-    #[serde(default)]
     pub disks: Disks,
     /// The capacity of a watch stream's queue, in revisions.
-    #[serde(default = "default_watch_queue")]
     pub watch_queue: usize,
     /// The most changes that lagging watchers get in one batch.
-    #[serde(default = "default_catch_up_changes")]
     pub catch_up_changes: usize,
     /// The most keys that a member reads or changes before it releases the lock on its state.
-    #[serde(default = "default_apply_step_keys")]
     pub apply_step_keys: usize,
     /// The simulated time that a member needs to visit one record of its state, in nanoseconds. The
     /// release build needs about 100 ns. Higher values make the small state of a run as slow as a
     /// large one.
-    #[serde(default)]
     pub record_ns: u64,
     /// How many members begin with an older build, and the feature version of that build.
-    #[serde(default)]
     pub old_members: usize,
-    #[serde(default = "default_old_feature_version")]
     pub old_feature_version: u32,
     /// The most requests that may be pending on one member.
-    #[serde(default = "default_pending_max")]
     pub pending_max: usize,
-    #[serde(default)]
     pub backups: Backups,
     /// The rate of each member's clock, in thousandths of the true rate.
     pub clock_rates: Vec<u64>,
     /// The quota of each member in bytes. If the list is empty, no member has a quota.
-    #[serde(default)]
     pub quotas: Vec<i64>,
     /// How long automatic compaction keeps history; 0 means forever.
-    #[serde(default)]
     pub auto_compaction_ms: u64,
     /// How often a leader saves the remaining time of long leases.
-    #[serde(default = "default_lease_checkpoints")]
     pub lease_checkpoint_ms: u64,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub host_names: Option<HostNames>,
     /// If this is set, members talk to each other in bytes on TCP connections, as clients always
     /// do. Otherwise their messages are passed as values.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub wire: Option<Wire>,
-    #[serde(default)]
     pub source: SettingsSource,
     /// Further flags of all members, by name.
-    #[serde(default)]
     pub flags: BTreeMap<String, String>,
     /// Further limits that have no flag, by name (`settings.rs`).
-    #[serde(default)]
     pub limits: BTreeMap<String, u64>,
-    #[serde(default)]
     pub thresholds: Thresholds,
+}
+
+impl Default for Options {
+    /// The defaults of a plan file: three members with the shipped settings, on a fast LAN.
+    fn default() -> Options {
+        Options { latency_us: (200, 900), fsync_us: (300, 2_000), ..Options::shipped(3) }
+    }
 }
 
 /// What kind of disks and file systems the members have. `DiskFaults` explains the fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(default, deny_unknown_fields)]
 pub struct Disks {
     pub sector_bytes: u64,
     pub copies_on_write: bool,
@@ -185,7 +172,7 @@ impl Disks {
 
 /// How sockets behave.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(default, deny_unknown_fields)]
 pub struct Wire {
     /// The size of a socket's buffer. When it is full, a write is short or waits.
     pub buffer_bytes: usize,
@@ -238,7 +225,7 @@ pub enum SettingsSource {
 
 /// Which of the server's thresholds are lowered, and how far. The trace ends with their values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(default, deny_unknown_fields)]
 pub struct Thresholds {
     pub seed: u64,
     pub lowered_per_mille: u64,
@@ -246,7 +233,6 @@ pub struct Thresholds {
     pub(crate) spread: u64,
     /// Whether those may be lowered too at which calls wait or are refused. That makes a healthy
     /// cluster slow, so it suits only plans that are not judged for their timing.
-    #[serde(default)]
     pub may_throttle: bool,
 }
 
@@ -257,7 +243,7 @@ fn default_old_feature_version() -> u32 {
 
 /// DNS and address faults, for runs in which each initial member has two peer URLs with host names.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(default, deny_unknown_fields)]
 pub struct HostNames {
     /// The time that each lookup takes.
     pub lookup_ms: u64,
@@ -287,7 +273,7 @@ impl HostNames {
 
 /// How a member reads its state for a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(default, deny_unknown_fields)]
 pub struct Backups {
     /// The number of records that are read at once. Other tasks run in between.
     pub(crate) chunk_records: usize,
@@ -319,7 +305,7 @@ impl Backups {
 /// When checkpoints are made, what stays of the log and in memory after them, and how they are
 /// sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(default, deny_unknown_fields)]
 pub struct Checkpoints {
     /// A checkpoint is due after this many bytes of entries, even if there are few entries.
     pub(crate) log_bytes: u64,
@@ -332,9 +318,7 @@ pub struct Checkpoints {
     /// The size of one piece when a checkpoint is sent to another member.
     pub(crate) piece_bytes: usize,
     /// The speed of the scrub, and the shortest time from the start of one scrub to the next.
-    #[serde(default = "default_scrub_bytes")]
     pub(crate) scrub_bytes_per_second: u64,
-    #[serde(default = "default_scrub_interval")]
     pub(crate) scrub_interval_ms: u64,
 }
 
@@ -348,8 +332,8 @@ impl Default for Checkpoints {
             keep_bytes: shipped.keep_bytes,
             resident_bytes: shipped.resident_bytes,
             piece_bytes: shipped.piece_bytes,
-            scrub_bytes_per_second: default_scrub_bytes(),
-            scrub_interval_ms: default_scrub_interval(),
+            scrub_bytes_per_second: shipped.scrub_bytes_per_second,
+            scrub_interval_ms: shipped.scrub_interval.as_millis() as u64,
         }
     }
 }
@@ -369,26 +353,6 @@ impl Checkpoints {
             scrub_interval_ms: scrub.log_between(200, 60_000),
         }
     }
-}
-
-fn default_scrub_bytes() -> u64 {
-    CheckpointOptions::default().scrub_bytes_per_second
-}
-
-fn default_scrub_interval() -> u64 {
-    CheckpointOptions::default().scrub_interval.as_millis() as u64
-}
-
-fn default_watch_queue() -> usize {
-    1_024
-}
-
-fn default_catch_up_changes() -> usize {
-    Limits::default().catch_up_changes
-}
-
-fn default_apply_step_keys() -> usize {
-    Limits::default().apply_step_keys
 }
 
 fn default_lease_checkpoints() -> u64 {
@@ -469,9 +433,9 @@ impl Options {
             fsync_us: (100, 3_000),
             cold_reads_per_mille: 0,
             disks: Disks::default(),
-            watch_queue: default_watch_queue(),
-            catch_up_changes: default_catch_up_changes(),
-            apply_step_keys: default_apply_step_keys(),
+            watch_queue: 1_024,
+            catch_up_changes: Limits::default().catch_up_changes,
+            apply_step_keys: Limits::default().apply_step_keys,
             record_ns: 0,
             old_members: 0,
             pending_max: default_pending_max(),

@@ -26,44 +26,65 @@ pub(crate) const DURATION_MS_MAX: u64 = 480_000;
 /// Everything that a run depends on: seed, mode, cluster options, workload and faults. Edit it as
 /// TOML; `docs/internals/simulation.md` describes the format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(default, deny_unknown_fields)]
 pub struct Plan {
     pub seed: u64,
     pub mode: Mode,
     /// How long clients work and faults begin, before the cluster is healed.
     pub duration_ms: u64,
     /// The scripted checks that run after the cluster has healed.
-    #[serde(default)]
     pub checks: Vec<PostHealCheck>,
     /// For an incident: the row of `sim/mutants.toml` with which it must fail.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub mutant: Option<String>,
     /// For an incident: the coverage points that the run must reach, or its story is no longer
     /// true.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub shows: Vec<String>,
     pub options: Options,
     pub workload: Workload,
-    #[serde(default)]
     pub actions: Vec<Action>,
     /// In the mode `availability`, this takes the place of the actions.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub condition: Option<LastingCondition>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub second_phase: Option<Phase>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub disaster: Option<Disaster>,
     /// A majority loses data (`runner/beyond_raft`). The run takes only the seed, the network and
     /// the thresholds from this plan.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub beyond_raft: bool,
     /// The members are the pods of a StatefulSet (`runner/statefulset`). The run draws its own
     /// faults and clients.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub statefulset: bool,
     /// The run fuzzes one member without a network (`runner/store`). It draws its own faults.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub fuzzes_store: bool,
+}
+
+impl Default for Plan {
+    /// The plan of an empty file: three members under light load for 20 seconds, without faults.
+    fn default() -> Plan {
+        Plan {
+            seed: 1,
+            mode: Mode::Safety,
+            duration_ms: 20_000,
+            checks: Vec::new(),
+            mutant: None,
+            shows: Vec::new(),
+            options: Options::default(),
+            workload: Workload::standard(),
+            actions: Vec::new(),
+            condition: None,
+            second_phase: None,
+            disaster: None,
+            beyond_raft: false,
+            statefulset: false,
+            fuzzes_store: false,
+        }
+    }
 }
 
 /// Why [`Plan::from_toml`] refused a text.
@@ -222,18 +243,9 @@ impl Plan {
             seed,
             mode,
             duration_ms,
-            checks: Vec::new(),
             options: Options::draw(seed, mode, size),
             workload: Workload::draw(seed, mode),
-            actions: Vec::new(),
-            condition: None,
-            second_phase: None,
-            mutant: None,
-            shows: Vec::new(),
-            disaster: None,
-            beyond_raft: false,
-            statefulset: false,
-            fuzzes_store: false,
+            ..Plan::default()
         };
         if size == Size::Small {
             plan.workload.make_small(seed);
@@ -768,5 +780,18 @@ mod tests {
 
         with_cut(2).unwrap();
         assert_eq!(with_cut(3).unwrap_err().to_string(), "`links` must be from 0 to 2");
+    }
+
+    #[test]
+    fn omitted_fields_take_their_defaults() {
+        assert_eq!(Plan::from_toml(""), Ok(Plan::default()));
+
+        let text = "options.members = 5\noptions.checkpoints.keep_entries = 7\n\
+                    workload.weights.put = 1";
+        let mut expected = Plan::default();
+        expected.options.members = 5;
+        expected.options.checkpoints.keep_entries = 7;
+        expected.workload.weights = Weights { put: 1, ..Weights::default() };
+        assert_eq!(Plan::from_toml(text), Ok(expected));
     }
 }

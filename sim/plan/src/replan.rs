@@ -8,7 +8,7 @@
 
 use crate::clients::{Weights, Workload};
 use crate::fault::{Action, Direction, Fault, Shape, Target};
-use crate::options::{Mode, Options};
+use crate::options::Options;
 use crate::plan::{DURATION_MS_MAX, Plan};
 use anyhow::Context;
 use detcd_env::flight::line::{Summary, What};
@@ -259,9 +259,7 @@ pub(crate) fn plain_plan(options: Options) -> Plan {
     let timeout_ms = 5_000 + 2 * options.election_ms;
     Plan {
         seed: 0,
-        mode: Mode::Safety,
         duration_ms: 0,
-        checks: Vec::new(),
         options,
         workload: Workload {
             clients: 4,
@@ -279,15 +277,7 @@ pub(crate) fn plain_plan(options: Options) -> Plan {
             },
             ..Workload::default()
         },
-        actions: Vec::new(),
-        condition: None,
-        second_phase: None,
-        mutant: None,
-        shows: Vec::new(),
-        disaster: None,
-        beyond_raft: false,
-        statefulset: false,
-        fuzzes_store: false,
+        ..Plan::default()
     }
 }
 
