@@ -7,7 +7,7 @@ pub mod trigger;
 
 pub use kind::FaultKind;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sim_machine::random::SimRng;
 
 /// One fault, with the time at which it begins. The fault itself says how long it lasts.
@@ -28,7 +28,7 @@ impl Action {
 
 /// The member that a fault hits. It is determined when the fault begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
+#[serde(remote = "Self", rename_all = "kebab-case")]
 pub enum Target {
     Leader,
     /// The leader before the present one.
@@ -43,7 +43,30 @@ pub enum Target {
     Newcomer,
     /// The member at this position in the present list of members. The count wraps around.
     Any(usize),
+    /// A specific member, written as `"m1"` or `{ member = 1 }`.
     Member(usize),
+}
+
+// `remote = "Self"` turns the derived code into inherent functions, which these impls wrap.
+impl Serialize for Target {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        Target::serialize(self, serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Target {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Target, D::Error> {
+        let value = serde_json::Value::deserialize(deserializer)?;
+        match value.as_str().and_then(parse_member) {
+            Some(member) => Ok(Target::Member(member)),
+            None => Target::deserialize(value).map_err(serde::de::Error::custom),
+        }
+    }
+}
+
+/// Parses a member name as it appears in traces: `m1` is member 1.
+pub fn parse_member(name: &str) -> Option<usize> {
+    name.strip_prefix('m')?.parse().ok()
 }
 
 /// Which messages of the target are cut off.
@@ -94,6 +117,7 @@ impl Damage {
 pub enum Fault {
     // --- network ---
     /// Cuts the links between the target and all other members.
+    #[serde(alias = "partition")]
     Isolate {
         target: Target,
         #[serde(default)]
@@ -233,10 +257,13 @@ pub enum Fault {
     },
     Kill {
         target: Target,
+        #[serde(alias = "for_ms")]
         down_ms: u64,
     },
+    #[serde(alias = "crash")]
     PowerCut {
         target: Target,
+        #[serde(alias = "for_ms")]
         down_ms: u64,
     },
     PowerCutAll {
@@ -274,6 +301,7 @@ pub enum Fault {
         target: Target,
         for_ms: u64,
     },
+    #[serde(alias = "slow-fsync")]
     FsyncSlow {
         target: Target,
         from_ms: u64,
@@ -403,6 +431,7 @@ pub enum Fault {
     },
 
     // --- clocks ---
+    #[serde(alias = "clock-skew")]
     ClockRate {
         target: Target,
         per_mille: u64,

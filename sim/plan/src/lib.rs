@@ -19,6 +19,7 @@ pub mod post_heal_check;
 pub mod replan;
 pub mod second_phase;
 pub mod settings;
+pub mod spelling;
 mod subject;
 
 pub use plan::{Disaster, InvalidPlan, Plan};

@@ -13,7 +13,7 @@ use crate::nemesis::Frame;
 use crate::options::{HostNames, Mode, Options, Size, USUAL_CLOCK_RATES, Wire};
 use crate::post_heal_check::{PostHealCheck, suits_many_keys};
 use crate::second_phase::Phase;
-use crate::{nemesis, settings};
+use crate::{nemesis, settings, spelling};
 use serde::{Deserialize, Serialize};
 use sim_machine::random::SimRng;
 
@@ -91,7 +91,7 @@ impl Default for Plan {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidPlan {
     /// The text is not TOML, or a field is missing, unknown or of the wrong type.
-    #[error(transparent)]
+    #[error("{}", spelling::with_suggestion(.0))]
     Toml(#[from] toml::de::Error),
     /// A number is too high or too low.
     #[error(transparent)]
