@@ -4,7 +4,9 @@ use crate::incident::{self, INCIDENTS, Incident};
 use crate::instrumented::mutants;
 use crate::sweep::{Modes, Plans, Report, Sweep, VERSION, describe, verdict};
 use crate::what_if::{self, Change};
-use crate::{histories, known_outages, recorded, run, score, summary, test_seeds, threads};
+use crate::{
+    histories, known_outages, recorded, run, score, summary, test_seeds, threads, trace_checks,
+};
 use anyhow::{Context, Result, bail};
 use clap::{Args, Parser};
 use sim_machine::random::SimRng;
@@ -391,6 +393,7 @@ fn test(args: &SweepArgs) -> Result<()> {
     for seed in [1, 2, 3] {
         check_determinism(&plans.draw(seed))?;
     }
+    trace_checks::check_appended_fault()?;
 
     incident::replay_all(Path::new(INCIDENTS), jobs)?;
     incident::check_no_leader_stories(Path::new(INCIDENTS))?;

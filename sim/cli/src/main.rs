@@ -18,6 +18,7 @@ mod summary;
 mod sweep;
 mod test_seeds;
 mod threads;
+mod trace_checks;
 mod what_if;
 
 // Runs make many small allocations, at which mimalloc is fast. The choice of the allocator can't

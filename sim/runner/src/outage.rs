@@ -3,14 +3,13 @@
 use crate::faults::tasks;
 use detcd_timeline::fetch::{Depth, FetchError, Network, fetch};
 use detcd_timeline::recording::{Observations, WallMicros};
-use futures::future::{BoxFuture, join};
+use futures::future::{BoxFuture, join3};
 use sim_check::diagnosis::{Examined, SAMPLE_MS};
 use sim_check::history::refusals::NOT_SENT;
 use sim_cluster::event_log::SharedEventLog;
 use sim_cluster::members::cluster::{self, Cluster, EPOCH};
 use sim_cluster::network::addresses::client_url;
 use sim_cluster::network::http;
-use sim_cluster::owned::Owned;
 use sim_cluster::{clients, runtime};
 use sim_machine::time::MILLISECOND;
 use sim_machine::timer;
@@ -35,19 +34,14 @@ async fn simulate(Outage { plan, examined_at_ms, .. }: Outage) -> Examined {
     event_log.lock().phase_end = plan.duration_ms * MILLISECOND;
     clients::start(&cluster);
 
-    let mut faults = Vec::new();
-    let overrides = tasks::Overrides::default();
-    for (number, action) in plan.actions.into_iter().enumerate() {
-        let task = tasks::execute(cluster.clone(), number, action, overrides.clone());
-        faults.push(Owned(tokio::spawn(task)));
-    }
+    let faults = tasks::run_actions(&cluster, &plan.actions, 0, plan.duration_ms);
 
     // The tool's node exists from the start, so that faults can cut its links too.
     let tool = cluster.run_client(|caller| async move {
         let tool = Tool(caller.cluster);
         [tool.fetch_at(examined_at_ms[0]).await, tool.fetch_at(examined_at_ms[1]).await]
     });
-    let (observations, syncs) = join(tool, count_syncs(&cluster)).await;
+    let (observations, syncs, ()) = join3(tool, count_syncs(&cluster), faults).await;
 
     // madsim frees a killed task only when it is next due to run.
     cluster.kill_all();

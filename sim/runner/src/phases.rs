@@ -149,14 +149,7 @@ async fn run_phase(cluster: &Cluster, duration_ms: u64, actions: &[Action], firs
         cluster.spawn_client(|caller| clients::burst::rush(caller, times_ms));
     }
 
-    // Dropping these handles at the end of the phase aborts the fault tasks that still run.
-    let mut faults = Vec::new();
-    let overrides = tasks::Overrides::default();
-    for (number, action) in (first_number..).zip(actions) {
-        let task = tasks::execute(cluster.clone(), number, action.clone(), overrides.clone());
-        faults.push(Owned(tokio::spawn(task)));
-    }
-    tokio::time::sleep(Duration::from_millis(duration_ms)).await;
+    tasks::run_actions(cluster, actions, first_number, duration_ms).await;
 }
 
 /// Checks the history: each response must match the model, each failover must have been in time,

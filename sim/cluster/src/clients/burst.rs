@@ -23,6 +23,9 @@ pub async fn rush(mut caller: Caller, fault_times_ms: Vec<u64>) {
             }
         }
     }
+
+    // Closing the connections now would make the run depend on whether another fault follows.
+    sim_machine::timer::sleep(caller.time_left()).await;
 }
 
 /// Overloads one member with concurrent requests, and cancels some of them. The member must refuse

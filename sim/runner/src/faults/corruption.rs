@@ -59,8 +59,9 @@ pub(crate) async fn corrupt(cluster: &Cluster, fault: &Fault) {
         cluster.plan().actions.iter().all(|action| {
             matches!(action.fault, Fault::Corrupt { .. } | Fault::TransferLeader { .. })
         });
+    // Wait in either case, so that later faults in the plan do not affect the schedule.
+    tokio::time::sleep(Duration::from_nanos(FOUND_WITHIN)).await;
     if is_undisturbed {
-        tokio::time::sleep(Duration::from_nanos(FOUND_WITHIN)).await;
         record_intact_members(cluster, &[member]);
         report(cluster, &[member]);
     }

@@ -10,6 +10,7 @@ use sim_cluster::clients::{burst, greedy, lease_probe, membership, operator, sta
 use sim_cluster::members::cluster::Cluster;
 use sim_cluster::network::addresses::peer_address;
 use sim_cluster::network::sockets::{self, Impairment};
+use sim_cluster::owned::Owned;
 use sim_cluster::probes::durable_images;
 use sim_machine::clock::TRUE_RATE;
 use sim_machine::disk::faults::DiskFaults;
@@ -23,6 +24,7 @@ use std::net::IpAddr;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tokio::time::{Instant, sleep_until};
 
 fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
@@ -48,14 +50,44 @@ fn overrides_setting(fault: &Fault) -> bool {
     )
 }
 
-/// Waits for the time of an action and for its trigger, and carries it out.
+/// Starts each action when it is due, and aborts the unfinished ones after `duration_ms`. The
+/// timeline numbers the actions starting at `first_number`.
+///
+/// Every task consumes random numbers of the scheduler, so spawning the tasks up front would let
+/// a late action change the run from its start.
+pub(crate) async fn run_actions(
+    cluster: &Cluster,
+    actions: &[Action],
+    first_number: usize,
+    duration_ms: u64,
+) {
+    let start = Instant::now();
+    let mut schedule: Vec<_> = (first_number..).zip(actions).collect();
+    schedule.retain(|(_, action)| action.at_ms < duration_ms);
+    schedule.sort_by_key(|(_, action)| action.at_ms);
+
+    let mut running = Vec::new();
+    let overrides = Overrides::default();
+    for (number, action) in schedule {
+        // madsim sleeps for at least a millisecond, which would separate simultaneous actions.
+        let due = start + ms(action.at_ms);
+        if Instant::now() < due {
+            sleep_until(due).await;
+        }
+
+        let task = execute(cluster.clone(), number, action.clone(), overrides.clone());
+        running.push(Owned(tokio::spawn(task)));
+    }
+    sleep_until(start + ms(duration_ms)).await;
+}
+
+/// Executes an action that is due, after waiting for its trigger if it has one.
 pub(crate) async fn execute(
     cluster: Cluster,
     number: usize,
     mut action: Action,
     overrides: Overrides,
 ) {
-    sleep_ms(action.at_ms).await;
     if let Some(Trigger { event, nth }) = action.after {
         // The event may never come, so the timeline notes that the fault is waiting for it.
         let note = format!("{} waits for event {nth} of the kind {event:?}", action.fault.class());
