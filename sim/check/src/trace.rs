@@ -2,6 +2,7 @@
 
 use sim_machine::random::{FNV_OFFSET, fnv1a};
 use sim_machine::time::Nanos;
+use sim_plan::fault::parse_member;
 use std::fmt::Write;
 
 /// The number of lines that are kept if the whole trace is not wanted. They show how a run ended.
@@ -48,6 +49,19 @@ impl Trace {
         }
     }
 
+    /// Whether the whole trace is kept, including details.
+    pub fn keeps_all(&self) -> bool {
+        self.keep_all
+    }
+
+    /// Adds a Raft message or a log line to a full trace. Details are neither hashed nor counted,
+    /// so the hash of a run does not depend on whether they were recorded.
+    pub fn detail(&mut self, at: Nanos, text: std::fmt::Arguments<'_>) {
+        if self.keep_all {
+            self.kept.push_back(format!("{} {text}\n", Timestamp(at)));
+        }
+    }
+
     /// The hash of all lines.
     pub fn hash(&self) -> u64 {
         self.hash
@@ -64,8 +78,60 @@ impl Trace {
     }
 }
 
+/// A trace line, parsed for filtering.
+#[derive(Clone, Copy, Debug)]
+pub struct Line<'a> {
+    /// The simulated time in microseconds, or `None` for a line about the whole run.
+    pub at_us: Option<u64>,
+    text: &'a str,
+}
+
+/// The sending (`raft m0 -> m1 TEXT`) or the receipt (`raft m1 <- m0 TEXT`) of a Raft message.
+#[derive(Clone, Copy, Debug)]
+pub struct MessageLine<'a> {
+    pub from: usize,
+    pub to: usize,
+    pub is_receipt: bool,
+    pub text: &'a str,
+}
+
+impl<'a> Line<'a> {
+    pub fn parse(line: &'a str) -> Line<'a> {
+        if let Some((time, text)) = line.trim().split_once(' ')
+            && let Ok(at_us) = time.replace('.', "").parse()
+        {
+            return Line { at_us: Some(at_us), text };
+        }
+        Line { at_us: None, text: line }
+    }
+
+    pub fn is_message(&self) -> bool {
+        self.text.starts_with("raft ")
+    }
+
+    /// The Raft message on this line, if there is one and both members have a name.
+    pub fn message(&self) -> Option<MessageLine<'a>> {
+        let mut words = self.text.strip_prefix("raft ")?.splitn(4, ' ');
+        let member = parse_member(words.next()?)?;
+        let is_receipt = words.next()? == "<-";
+        let peer = parse_member(words.next()?)?;
+
+        let (from, to) = if is_receipt { (peer, member) } else { (member, peer) };
+        Some(MessageLine { from, to, is_receipt, text: words.next()? })
+    }
+
+    /// The member on which the event happened, which is the first one that the line names. Faults
+    /// and violations concern the whole cluster.
+    pub fn member(&self) -> Option<usize> {
+        if self.text.starts_with("nemesis") || self.text.starts_with("VIOLATION") {
+            return None;
+        }
+        self.text.split([' ', ',', ':']).find_map(parse_member)
+    }
+}
+
 /// Displays a time as seconds with six decimals, right-aligned in 11 columns.
-struct Timestamp(Nanos);
+pub(crate) struct Timestamp(pub(crate) Nanos);
 
 impl std::fmt::Display for Timestamp {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

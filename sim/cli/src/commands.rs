@@ -3,6 +3,7 @@
 use crate::incident::{self, INCIDENTS, Incident};
 use crate::instrumented::mutants;
 use crate::sweep::{Modes, Plans, Report, Sweep, VERSION, describe, verdict};
+use crate::trace_options::TraceOptions;
 use crate::what_if::{self, Change};
 use crate::{
     histories, known_outages, recorded, run, score, summary, test_seeds, threads, trace_checks,
@@ -39,6 +40,7 @@ const RAFT_STEPS: usize = 2_000;
 #[command(name = "detcd-sim", bin_name = incident::program(), version = VERSION)]
 enum Command {
     /// Sweep seeds (1,000 by default) and list those that fail, or run one with its whole trace
+    #[command(mut_group("TraceOptions", |group| group.requires("seed").conflicts_with("Seeds")))]
     Run {
         /// Run only this seed
         #[arg(long, conflicts_with_all = ["count", "first", "minutes", "counts"])]
@@ -49,6 +51,8 @@ enum Command {
         plans: PlanArgs,
         #[command(flatten)]
         sweep: SweepArgs,
+        #[command(flatten)]
+        trace: TraceOptions,
     },
     /// The deep search: run large plans of seeds that have not been run, for a given time
     Search {
@@ -66,6 +70,7 @@ enum Command {
     /// List the incidents that can be replayed
     Incidents,
     /// Print a run as a story and write its timeline page, or compare settings over many seeds
+    #[command(mut_group("TraceOptions", |group| group.conflicts_with_all(["seeds", "changes"])))]
     Replay {
         #[command(flatten)]
         source: Source,
@@ -78,9 +83,16 @@ enum Command {
         /// Also run it with another election_ms, heartbeat_ms or members; may be repeated
         #[arg(long = "set", value_name = "NAME=NUMBER")]
         changes: Vec<Change>,
+        #[command(flatten)]
+        trace: TraceOptions,
     },
-    /// Print the whole trace of a plan file, with its conditions and logs
-    Trace { file: String },
+    /// Print the trace of a plan, incident or seed, including member logs
+    Trace {
+        #[command(flatten)]
+        source: Source,
+        #[command(flatten)]
+        trace: TraceOptions,
+    },
     /// Check that a seed gives the same trace twice
     Twice(Seed),
     /// Print the plan of a seed
@@ -239,8 +251,10 @@ pub(crate) fn main() -> ExitCode {
 
 fn execute(command: Command) -> Result<()> {
     match command {
-        Command::Run { seed: Some(seed), plans, .. } => run_seed(seed, plans.plans())?,
-        Command::Run { seed: None, seeds, plans, sweep: args } => {
+        Command::Run { seed: Some(seed), plans, trace, .. } => {
+            run_seed(seed, plans.plans(), &trace)?;
+        }
+        Command::Run { seed: None, seeds, plans, sweep: args, .. } => {
             let sweep = Sweep {
                 first: seeds.first,
                 seeds: seeds.count(),
@@ -253,14 +267,14 @@ fn execute(command: Command) -> Result<()> {
         Command::Search { minutes, first, sweep: args } => deep_search(minutes, first, &args)?,
         Command::Test(args) => test(&args)?,
         Command::Incidents => print!("{}", incident::list(Path::new(INCIDENTS))?),
-        Command::Replay { source, page, seeds: None, changes } if changes.is_empty() => {
-            replay(&source.incident()?, page.as_deref())?;
+        Command::Replay { source, page, seeds: None, changes, trace } if changes.is_empty() => {
+            replay(&source.incident()?, page.as_deref(), &trace)?;
         }
         Command::Replay { source, seeds, changes, .. } => {
             let seeds = seeds.unwrap_or(what_if::DEFAULT_SEEDS);
             print!("{}", what_if::compare(&source.incident()?, &changes, seeds)?);
         }
-        Command::Trace { file } => print_trace(&Incident::read(&file)?.plan)?,
+        Command::Trace { source, trace } => print_trace(&source.incident()?, &trace)?,
         Command::Twice(seed) => check_determinism(&seed.plan())?,
         Command::Plan(seed) => print!("{}", seed.plan().to_toml()),
         Command::FromRecording { paths } => print!("{}", recorded::plan_text(&paths)?),
@@ -285,30 +299,33 @@ fn execute(command: Command) -> Result<()> {
 }
 
 /// Runs one seed, and prints its plan, its whole trace and the verdict.
-fn run_seed(seed: u64, plans: Plans) -> Result<()> {
+fn run_seed(seed: u64, plans: Plans, options: &TraceOptions) -> Result<()> {
     let outcome = run::run(&plans.draw(seed), true);
+    println!("# the plan\n{}\n# the trace", outcome.plan.to_toml());
+    options.print_trace(&outcome);
     print!("{}", describe(&outcome, plans));
     Ok(outcome.check()?)
 }
 
 /// Runs a plan with its whole trace kept, and prints the trace and the verdict.
-fn print_trace(plan: &Plan) -> Result<()> {
-    let outcome = run::run(plan, true);
-    println!("{}{}", outcome.trace.concat(), verdict(&outcome));
+fn print_trace(incident: &Incident, options: &TraceOptions) -> Result<()> {
+    let outcome = run::run(&incident.plan, true);
+    options.print_trace(&outcome);
+    println!("{}", verdict(&outcome));
     Ok(outcome.check()?)
 }
 
 /// Runs a plan, prints its story, and writes its timeline to `page`.
-fn replay(incident: &Incident, page: Option<&str>) -> Result<()> {
+fn replay(incident: &Incident, page: Option<&str>, options: &TraceOptions) -> Result<()> {
     let outcome = run::run(&incident.plan, true);
     if !incident.plan.lists_faults() {
-        print!("{}", outcome.trace.concat());
+        options.print_trace(&outcome);
         println!(
             "\nThe faults of this run are not in its plan, so it has a trace and no timeline."
         );
         println!("{}", verdict(&outcome));
     } else {
-        let (story, page) = incident.render(&outcome, page)?;
+        let (story, page) = incident.render(&outcome, page, options)?;
         print!("{story}");
         println!("\ntimeline: {}", page.display());
     }
@@ -394,6 +411,7 @@ fn test(args: &SweepArgs) -> Result<()> {
         check_determinism(&plans.draw(seed))?;
     }
     trace_checks::check_appended_fault()?;
+    trace_checks::check_details()?;
 
     incident::replay_all(Path::new(INCIDENTS), jobs)?;
     incident::check_no_leader_stories(Path::new(INCIDENTS))?;
@@ -496,6 +514,10 @@ mod tests {
         assert!(is_accepted("sim replay mine.toml --seeds 3 --set members=5"));
         assert!(!is_accepted("sim replay mine.toml --set members=5 --page mine.html"));
         assert!(!is_accepted("sim run --seed 0 --counts"));
+        assert!(is_accepted("sim run --seed 0 --messages --member m0,m1 --from 1 --to 2.5"));
+        assert!(!is_accepted("sim run --messages"));
+        assert!(!is_accepted("sim run --seeds 3 --messages"));
+        assert!(!is_accepted("sim replay mine.toml --seeds 3 --from 1"));
         assert!(!is_accepted("sim run --seeds 18446744073709551615"));
     }
 }

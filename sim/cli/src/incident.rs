@@ -4,6 +4,7 @@
 use crate::files::{self, FileError};
 use crate::shrink::{Shrunk, shrink};
 use crate::threads::WorkQueue;
+use crate::trace_options::TraceOptions;
 use crate::{recorded, run, threads};
 use anyhow::{Context, Result, bail};
 use detcd_timeline::record::CallOutcome;
@@ -146,6 +147,7 @@ impl Incident {
         &self,
         outcome: &Outcome,
         page: Option<&str>,
+        options: &TraceOptions,
     ) -> Result<(String, PathBuf), RenderError> {
         if !self.plan.lists_faults() {
             return Err(RenderError::FaultsNotInPlan);
@@ -161,7 +163,8 @@ impl Incident {
             record.facts.push(("seed".into(), self.plan.seed.to_string()));
             record.facts.push(("story".into(), story.body.clone()));
         }
-        let timeline = fold(&record);
+        let mut timeline = fold(&record);
+        options.annotate(&mut timeline, outcome);
 
         let path = match page {
             Some(page) => PathBuf::from(page),
@@ -331,7 +334,7 @@ pub(crate) fn keep_failure(plan: &Plan, violation: &Violation) -> Result<String>
 
     let incident =
         Incident { name, story: Some(Story { title, body }), names: Vec::new(), plan: shrunk };
-    let page = match incident.render(&outcome, None) {
+    let page = match incident.render(&outcome, None, &TraceOptions::default()) {
         Ok((_, page)) => format!("  timeline: {}", page.display()),
         Err(why) => format!("  no timeline: {why}"),
     };

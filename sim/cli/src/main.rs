@@ -19,6 +19,7 @@ mod sweep;
 mod test_seeds;
 mod threads;
 mod trace_checks;
+mod trace_options;
 mod what_if;
 
 // Runs make many small allocations, at which mimalloc is fast. The choice of the allocator can't

@@ -275,15 +275,11 @@ fn failure(seed: u64, violation: &Violation, plans: Plans) -> String {
     format!("FAILED seed {seed} of {VERSION}: {short}\n  see it: cargo sim replay {arguments}")
 }
 
-/// The output of `cargo sim run --seed`: the plan, the trace and the verdict.
+/// The end of the output of `cargo sim run --seed`: the verdict, totals and related commands.
 pub(crate) fn describe(outcome: &Outcome, plans: Plans) -> String {
     let plan = &outcome.plan;
-    let mut text = format!("# the plan\n{}\n", plan.to_toml());
-    text += "# the trace\n";
-    text += &outcome.trace.concat();
-
     let Totals { operations, acknowledged, unknown, faults, elections, .. } = outcome.totals;
-    text += &format!("# the verdict\n{}\n", verdict(outcome));
+    let mut text = format!("# the verdict\n{}\n", verdict(outcome));
     text += &format!("{operations} operations, {acknowledged} acknowledged, {unknown} unknown, ");
     text += &format!("{faults} faults, {elections} elections\n");
     text += &format!("trace: {} lines, hash {:016x}\n", outcome.trace_lines, outcome.trace_hash);

@@ -1,6 +1,6 @@
 //! Tests of traces that need the simulated runtime, and therefore run in `cargo sim test`.
 
-use crate::run;
+use crate::{run, trace_options};
 use anyhow::{Result, ensure};
 use sim_plan::Plan;
 use sim_plan::fault::{Action, Fault, Target};
@@ -18,6 +18,25 @@ pub(crate) fn check_appended_fault() -> Result<()> {
         difference.is_some_and(|(_, new)| new.trim_start().starts_with("1.900")),
         "a fault appended at 1.9 s first changes the trace at {difference:?}"
     );
+    Ok(())
+}
+
+/// Checks that a full trace has Raft messages and log lines, and that recording them does not
+/// change the run.
+pub(crate) fn check_details() -> Result<()> {
+    let traced = run::run(&short_plan(), true);
+    let untraced = run::run(&short_plan(), false);
+    ensure!(traced.trace_hash == untraced.trace_hash, "keeping the trace changes the run");
+
+    // A follower's log writer sends its acknowledgements, and its node task sends the rest.
+    let arrows = trace_options::arrows(&traced.trace);
+    for kind in ["Vote ", "Append ", "AppendResponse ", "Heartbeat "] {
+        let mut delivered = arrows.iter().filter(|arrow| arrow.received.is_some());
+        ensure!(delivered.any(|arrow| arrow.text.starts_with(kind)), "no {kind}message is traced");
+    }
+
+    let mut before_fault = traced.trace.iter().take_while(|line| !line.contains("nemesis"));
+    ensure!(before_fault.any(|line| line.contains(" log m0 INFO ")), "no startup log is traced");
     Ok(())
 }
 

@@ -6,6 +6,7 @@ mod causes;
 pub mod images;
 pub mod record;
 mod reports;
+pub(crate) mod tracer;
 mod transfer;
 mod triggers;
 
@@ -132,6 +133,8 @@ pub struct EventLog {
     clocks: Vec<SimClock>,
     /// The slot of each member id.
     pub ids: BTreeMap<u64, usize>,
+    /// Like `ids`, but includes members that the checkers do not observe. Used only for tracing.
+    traced_ids: BTreeMap<u64, usize>,
     /// The feature version of the build that each member runs or ran last
     /// (`detcd_state::apply::operations`).
     feature_versions: BTreeMap<usize, u32>,
@@ -194,6 +197,7 @@ impl SharedEventLog {
             cluster_feature_version: None,
             upgraded_at: None,
             clocks: Vec::new(),
+            traced_ids: BTreeMap::new(),
             ids,
         };
         SharedEventLog {

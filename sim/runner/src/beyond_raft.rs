@@ -62,7 +62,6 @@ pub(crate) async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
     let event_log = SharedEventLog::new(Default::default(), 0, keep_trace);
     sockets::begin(plan.seed, None);
     let world = World::new(&plan, event_log.clone());
-    let logs: Vec<MemOutput> = world.hosts.iter().map(|host| host.log.clone()).collect();
 
     let runtime = Handle::current();
     let operator = runtime.create_node().name("operator").ip([10, 0, 1, 1].into()).build();
@@ -73,13 +72,6 @@ pub(crate) async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
 
     let mut outcome = event_log.outcome(plan);
     outcome.totals.beyond_raft_runs = 1;
-    if keep_trace {
-        for (member, log) in logs.iter().enumerate() {
-            outcome
-                .trace
-                .extend(log.text().lines().map(|line| format!("log of m{member}: {line}\n")));
-        }
-    }
     outcome
 }
 

@@ -86,10 +86,6 @@ async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
     let mut outcome = outcome(&cluster);
     if keep_trace {
         outcome.trace.extend(event_log.lock().ledger.conditions.lines());
-        for member in 0..cluster.members() {
-            let [log, _] = cluster.logs(member);
-            outcome.trace.extend(log.lines().map(|line| format!("log of m{member}: {line}\n")));
-        }
     }
 
     // madsim frees a killed task only when it is next due to run, so let some time pass.

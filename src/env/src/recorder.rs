@@ -3,6 +3,7 @@
 //! They feed the simulator's checkers and the production flight recorder, and contain no keys or
 //! values.
 
+use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -145,6 +146,12 @@ pub trait Recorder: Send + Sync {
     /// Called with the data of each entry before it is applied, except for membership changes.
     /// Unlike an event, the data contains keys and values.
     fn applying(&self, _index: u64, _data: &[u8]) {}
+
+    /// Called when a Raft message for the member with ID `to` is passed to the transport.
+    fn message_sent(&self, _to: u64, _message: &dyn Display) {}
+
+    /// Called when a Raft message from the member with ID `from` reaches the node task.
+    fn message_received(&self, _from: u64, _message: &dyn Display) {}
 }
 
 /// Forwards all calls to two recorders.
@@ -159,6 +166,16 @@ impl Recorder for Both {
     fn applying(&self, index: u64, data: &[u8]) {
         self.0.applying(index, data);
         self.1.applying(index, data);
+    }
+
+    fn message_sent(&self, to: u64, message: &dyn Display) {
+        self.0.message_sent(to, message);
+        self.1.message_sent(to, message);
+    }
+
+    fn message_received(&self, from: u64, message: &dyn Display) {
+        self.0.message_received(from, message);
+        self.1.message_received(from, message);
     }
 }
 

@@ -1,6 +1,7 @@
 //! Basic Raft types and the messages exchanged between members.
 
 use std::collections::BTreeSet;
+use std::fmt;
 
 use bytes::Bytes;
 
@@ -134,6 +135,24 @@ pub struct Message {
     pub term: Term,
     /// The message body.
     pub payload: Payload,
+}
+
+/// Formats the term and payload on one line. Entry data is omitted, since it holds user values.
+impl fmt::Display for Message {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.payload {
+            Payload::Append { prev_index, prev_term, commit, entries } => f
+                .debug_struct("Append")
+                .field("prev_index", prev_index)
+                .field("prev_term", prev_term)
+                .field("commit", commit)
+                .field("entries", &entries.len())
+                .finish()?,
+            Payload::Propose { entries } => write!(f, "Propose {{ entries: {} }}", entries.len())?,
+            payload => write!(f, "{payload:?}")?,
+        }
+        write!(f, " in term {}", self.term)
+    }
 }
 
 /// A hint sent with an append rejection to help the leader find the last matching entry.

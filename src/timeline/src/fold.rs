@@ -72,6 +72,8 @@ pub fn fold(record: &Record) -> Timeline {
         watches,
         marks,
         violation,
+        messages: Vec::new(),
+        focus: None,
     };
     timeline.outages = outages(record, &timeline);
 

@@ -25,5 +25,5 @@ pub use fold::fold;
 pub use merge::merge;
 pub use page::{live_page, page};
 pub use story::story;
-pub use timeline::{Leadership, Micros, Outage, Timeline, length};
+pub use timeline::{Arrow, Leadership, Micros, Outage, Timeline, length};
 pub use utc::utc;

@@ -30,6 +30,26 @@ pub struct Timeline {
     pub(crate) watches: Vec<WatchBar>,
     pub(crate) marks: Vec<Mark>,
     pub(crate) violation: Option<Flag>,
+    /// The Raft messages to draw as arrows, sorted by send time. Only the simulator records them.
+    pub messages: Vec<Arrow>,
+    /// The period that the page shows initially. The default is the time around the violation,
+    /// or else the whole run.
+    pub focus: Option<(Micros, Micros)>,
+}
+
+/// A Raft message between two members.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Arrow {
+    /// The sender's position in the member list.
+    pub from: usize,
+    /// The receiver's position in the member list.
+    pub to: usize,
+    /// When the message was sent.
+    pub sent: Micros,
+    /// When it was received, or `None` if it never arrived.
+    pub received: Option<Micros>,
+    /// The message type, followed by its fields.
+    pub text: String,
 }
 
 /// The state of a member during some time.

@@ -74,7 +74,7 @@ impl Conditions {
     /// A line for each condition, for the end of a trace.
     pub fn lines(&self) -> impl Iterator<Item = String> {
         self.periods.iter().filter(|(period, _)| !period.is_empty()).map(|(period, condition)| {
-            let from = crate::trace::clock(period.start);
+            let from = crate::trace::Timestamp(period.start);
             let calm = Vec::from_iter(each(!condition.disturbed));
             format!("{from} condition: {:?}, undisturbed members {calm:?}\n", condition.leadership)
         })

@@ -1,6 +1,7 @@
 //! A simulated machine, on which the shipped daemon runs from its command line to its exit.
 
 use crate::event_log::SharedEventLog;
+use crate::event_log::tracer::Tracer;
 use crate::network::addresses::peer_address;
 use crate::network::sockets::{self, SimListener};
 use crate::network::{host_names, http};
@@ -9,7 +10,7 @@ use detcd_config::settings::Config;
 use detcd_config::url::Url;
 use detcd_daemon::{self as daemon, Host, HostError, Logs, Ports};
 use detcd_env::log::{Lines, MemOutput};
-use detcd_env::recorder::NoRecorder;
+use detcd_env::recorder::{Both, NoRecorder};
 use detcd_env::{Clock, Env, MemDisk, ProcessSignal, ProcessSignals, SeededSecrets};
 use detcd_net::{Connect, Listen, Route};
 use detcd_proto::{Channel, HttpService};
@@ -120,7 +121,11 @@ impl Host for Machine {
     }
 
     fn env(&self, _: &Config) -> Env {
-        self.env.clone()
+        let mut env = self.env.clone();
+        if let Some(tracer) = Tracer::new(&self.event_log, self.member) {
+            env.recorder = Arc::new(Both(env.recorder, Arc::new(tracer)));
+        }
+        env
     }
 
     fn signals(&self) -> io::Result<Box<dyn ProcessSignals>> {
@@ -133,8 +138,8 @@ impl Host for Machine {
         let node = madsim::plugin::node();
         LOGS.with_borrow_mut(|all| {
             // Replace the logs of the node's previous process.
-            all.retain(|(other, _)| *other != node);
-            all.push((node, logs.clone()));
+            all.retain(|(other, ..)| *other != node);
+            all.push((node, logs.clone(), Tracer::new(&self.event_log, self.member)));
         });
     }
 
@@ -241,7 +246,7 @@ impl Connect<Channel> for OverTcp {
 
 thread_local! {
     /// The logs of the processes of the run on this thread.
-    static LOGS: RefCell<Vec<(NodeId, Logs)>> = const { RefCell::new(Vec::new()) };
+    static LOGS: RefCell<Vec<(NodeId, Logs, Option<Tracer>)>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Passes each event of the server to the log of its process.
@@ -255,9 +260,12 @@ impl Subscriber for ProcessLogs {
     fn event(&self, event: &Event<'_>) {
         let node = madsim::plugin::node();
         LOGS.with_borrow(|all| {
-            for (owner, logs) in all {
+            for (owner, logs, tracer) in all {
                 if *owner == node && *event.metadata().level() <= logs.level() {
                     logs.push(event);
+                    if let Some(tracer) = tracer {
+                        tracer.log(event);
+                    }
                 }
             }
         });

@@ -1,7 +1,6 @@
 //! The part of Kubernetes that the members see: the API server, and the pods with their volumes.
 
 use super::observer::Observer;
-use detcd_env::log::MemOutput;
 use detcd_env::{Env, ProcessSignal, SeededSecrets};
 use detcd_server::{Kubernetes, KubernetesError};
 use futures::future::BoxFuture;
@@ -80,7 +79,6 @@ impl Kubernetes for ApiServer {
 struct Pod {
     node: NodeId,
     volume: SimDisk,
-    log: MemOutput,
     /// Sends signals to its process, and is closed once that has exited. `None` while it is down.
     process: Option<mpsc::Sender<ProcessSignal>>,
     /// Its process has got SIGTERM.
@@ -115,7 +113,6 @@ impl StatefulSet {
             pods.push(Pod {
                 node: node.ip(peer_address(pod).ip()).build().id(),
                 volume: SimDisk::new(plan.seed, &format!("disk/{pod}"), usual_disk(&plan.options)),
-                log: MemOutput::default(),
                 process: None,
                 is_terminating: false,
                 down_until: 0,
@@ -134,11 +131,6 @@ impl StatefulSet {
             cuts: BTreeMap::new(),
             faults_end: 0,
         }
-    }
-
-    /// The log of each pod, over all its processes.
-    pub(super) fn logs(&self) -> Vec<MemOutput> {
-        self.pods.iter().map(|pod| pod.log.clone()).collect()
     }
 
     pub(super) fn replicas(&self) -> usize {
@@ -300,7 +292,6 @@ impl StatefulSet {
         };
 
         let mut machine = Machine::new(pod, &self.options, env, self.event_log.clone());
-        machine.outputs[0] = self.pods[pod].log.clone();
         machine.kubernetes = Some(self.api_server.clone());
         let observer = self.observer.clone();
         machine.on_start = Box::new(move |server| observer.started(pod, &server.handle()));

@@ -49,7 +49,6 @@ pub(crate) async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
 
     let observer = Observer::new(event_log.clone());
     let set = StatefulSet::new(&plan, event_log.clone(), observer.clone());
-    let logs = set.logs();
     let operator = Operator {
         event_log: event_log.clone(),
         rng: SimRng::new(plan.seed, "statefulset/operator"),
@@ -67,11 +66,6 @@ pub(crate) async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
 
     let mut outcome = event_log.outcome(plan);
     outcome.totals.statefulset_runs = 1;
-    if keep_trace {
-        for (pod, log) in logs.iter().enumerate() {
-            outcome.trace.extend(log.text().lines().map(|line| format!("log of m{pod}: {line}\n")));
-        }
-    }
     outcome
 }
 

@@ -279,6 +279,8 @@ impl Node {
 
     /// Passes a peer's message to the core, unless it must be dropped or queued.
     fn receive(&mut self, message: Message) {
+        self.handles.context.recorder.message_received(message.from, &message);
+
         if self.proves_lost_members(&message) {
             self.core.report_unknown_leader(message.from);
         }

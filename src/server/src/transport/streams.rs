@@ -183,6 +183,7 @@ impl Peers {
         assert_eq!(message.from, me, "a message is sent in the name of another member");
 
         if let Some(peer) = self.get(message.to) {
+            self.handles.context.recorder.message_sent(message.to, &message);
             peer.send(message);
         }
     }
