@@ -285,6 +285,7 @@ fn execute(command: Command) -> Result<()> {
         Command::Shrink(source) => {
             let shrunk = incident::shrink_failure(&source.incident()?.plan)?;
             eprintln!("# {:?}, after {} runs", shrunk.guarantee, shrunk.runs);
+            eprint!("{}", shrunk.warning());
             print!("{}", shrunk.plan.to_toml());
         }
         Command::Hashes { file } => check_trace_hashes(&file)?,

@@ -9,7 +9,7 @@ use crate::{recorded, run, threads};
 use anyhow::{Context, Result, bail};
 use detcd_timeline::record::CallOutcome;
 use detcd_timeline::{Timeline, fold, page, story};
-use sim_check::guarantee::{Guarantee, Violation};
+use sim_check::guarantee::Violation;
 use sim_check::outcome::Outcome;
 use sim_machine::time::MILLISECOND;
 use sim_plan::InvalidPlan;
@@ -311,18 +311,22 @@ impl Group {
 
 /// Shrinks a failing plan, for two minutes at most. Returns an error if the plan does not fail.
 pub(crate) fn shrink_failure(plan: &Plan) -> Result<Shrunk, PlanPasses> {
-    let guarantee = violated_guarantee(plan).ok_or(PlanPasses { seed: plan.seed })?;
-    Ok(shrink(plan, guarantee, SHRINK_MAX, &violated_guarantee))
+    let violation = first_violation(plan).ok_or(PlanPasses { seed: plan.seed })?;
+
+    // A smaller plan need not reach the coverage points of the original.
+    let plan = Plan { shows: Vec::new(), ..plan.clone() };
+    Ok(shrink(&plan, &violation, SHRINK_MAX, &first_violation))
 }
 
-/// Runs a plan, and returns the first guarantee that it violates.
-fn violated_guarantee(plan: &Plan) -> Option<Guarantee> {
-    run::run(plan, false).violation.map(|violation| violation.guarantee)
+fn first_violation(plan: &Plan) -> Option<Violation> {
+    run::run(plan, false).violation
 }
 
 /// Shrinks a failing plan, and writes it with its timeline. Returns a text with both paths.
 pub(crate) fn keep_failure(plan: &Plan, violation: &Violation) -> Result<String> {
-    let Shrunk { plan: shrunk, guarantee, runs } = shrink_failure(plan)?;
+    let result = shrink_failure(plan)?;
+    let warning = result.warning();
+    let Shrunk { plan: shrunk, guarantee, runs, .. } = result;
     let outcome = run::run(&shrunk, true);
 
     let title = format!("{guarantee:?} broken by seed {}", plan.seed);
@@ -342,7 +346,7 @@ pub(crate) fn keep_failure(plan: &Plan, violation: &Violation) -> Result<String>
     let Plan { actions, workload, options, .. } = &incident.plan;
     Ok(format!(
         "seed {} shrunk in {} runs: {} of {} faults, {} of {} operations, {} members\n  \
-         replay: cargo sim replay {}\n{page}\n",
+         replay: cargo sim replay {}\n{page}\n{warning}",
         plan.seed,
         runs,
         actions.len(),

@@ -1,7 +1,8 @@
 //! Shrinks a failing plan: removes classes of faults, single faults, operations, clients, members
 //! and kinds of requests, as long as the same guarantee is still broken.
 
-use sim_check::guarantee::Guarantee;
+use sim_check::guarantee::{Guarantee, Violation};
+use sim_machine::time::{MILLISECOND, Nanos};
 use sim_plan::Plan;
 use sim_plan::clients::Workload;
 use sim_plan::fault::{Fault, Target};
@@ -15,18 +16,40 @@ pub(crate) struct Shrunk {
     pub(crate) plan: Plan,
     pub(crate) guarantee: Guarantee,
     pub(crate) runs: u64,
+    /// Whether the time limit left some simplifications untried.
+    timed_out: bool,
 }
 
-/// Shrinks `plan`, which breaks `guarantee`. `breaks` runs a plan and returns the guarantee that it
-/// broke.
+impl Shrunk {
+    /// A line that reports a timeout, or an empty string if shrinking finished.
+    pub(crate) fn warning(&self) -> &'static str {
+        if self.timed_out {
+            "WARNING: shrinking timed out; run `shrink` on the resulting plan to continue\n"
+        } else {
+            ""
+        }
+    }
+}
+
+/// Shrinks `plan`, which fails with `violation`. `breaks` runs a plan and returns its violation.
+/// Faults after the violation are dropped even if that exceeds `limit`.
 pub(crate) fn shrink(
     plan: &Plan,
-    guarantee: Guarantee,
+    violation: &Violation,
     limit: Duration,
-    breaks: &dyn Fn(&Plan) -> Option<Guarantee>,
+    breaks: &dyn Fn(&Plan) -> Option<Violation>,
 ) -> Shrunk {
-    let mut search =
-        Search { best: plan.clone(), guarantee, runs: 0, until: Instant::now() + limit, breaks };
+    let guarantee = violation.guarantee;
+    let mut search = Search {
+        best: plan.clone(),
+        guarantee,
+        violated_at: violation.at,
+        runs: 0,
+        until: Instant::now() + limit,
+        timed_out: false,
+        breaks,
+    };
+    search.drop_later_faults();
 
     // One simplification may allow another, so repeat until a whole round changes nothing.
     loop {
@@ -40,9 +63,12 @@ pub(crate) fn shrink(
         search.fewer_special_clients();
         search.simpler_options();
         search.simpler_requests();
+        // A simpler plan may fail earlier.
+        search.drop_later_faults();
 
-        if search.best == before || search.out_of_time() {
-            return Shrunk { plan: search.best, guarantee, runs: search.runs };
+        if search.best == before || search.timed_out {
+            let Search { best, runs, timed_out, .. } = search;
+            return Shrunk { plan: best, guarantee, runs, timed_out };
         }
     }
 }
@@ -70,20 +96,28 @@ struct Search<'a> {
     /// The smallest failing plan so far.
     best: Plan,
     guarantee: Guarantee,
+    /// When `best` violates the guarantee, if the checker reports a time.
+    violated_at: Option<Nanos>,
     runs: u64,
     until: Instant,
-    breaks: &'a dyn Fn(&Plan) -> Option<Guarantee>,
+    timed_out: bool,
+    breaks: &'a dyn Fn(&Plan) -> Option<Violation>,
 }
 
 impl Search<'_> {
-    fn out_of_time(&self) -> bool {
-        Instant::now() >= self.until
+    /// Calls [`Search::run`], unless the time limit has passed.
+    fn attempt(&mut self, plan: Plan) -> bool {
+        if plan != self.best && Instant::now() >= self.until {
+            self.timed_out = true;
+            return false;
+        }
+        self.run(plan)
     }
 
     /// Runs `plan`. If it violates the same guarantee, it becomes the best plan, and this returns
     /// true.
-    fn attempt(&mut self, plan: Plan) -> bool {
-        if plan == self.best || self.out_of_time() {
+    fn run(&mut self, plan: Plan) -> bool {
+        if plan == self.best {
             return false;
         }
 
@@ -93,11 +127,38 @@ impl Search<'_> {
         }
 
         self.runs += 1;
-        let fails = (self.breaks)(&plan) == Some(self.guarantee);
-        if fails {
-            self.best = plan;
+        match (self.breaks)(&plan) {
+            Some(violation) if violation.guarantee == self.guarantee => {
+                self.best = plan;
+                self.violated_at = violation.at;
+                true
+            }
+            _ => false,
         }
-        fails
+    }
+
+    /// Drops the faults that start after the violation, in at most three runs.
+    fn drop_later_faults(&mut self) {
+        let Some(at) = self.violated_at else { return };
+        let at_ms = at / MILLISECOND;
+        if at_ms >= self.best.duration_ms {
+            return;
+        }
+
+        // A wrong response is dated by its request, so faults may matter until that times out.
+        let timeout_at_ms = at_ms + self.best.workload.timeout_ms;
+        for (cutoff_ms, keeps_setup) in [(at_ms, false), (at_ms, true), (timeout_at_ms, true)] {
+            let mut plan = self.best.clone();
+            plan.actions.retain(|action| {
+                action.at_ms <= cutoff_ms || (keeps_setup && affects_setup(&action.fault))
+            });
+            if !keeps_setup {
+                plan.second_phase = None;
+            }
+            if self.run(plan) {
+                return;
+            }
+        }
     }
 
     /// Calls [`Search::attempt`] with a changed copy of the best plan.
@@ -213,6 +274,18 @@ impl Search<'_> {
     }
 }
 
+/// Whether the cluster or its clients are set up differently for this fault, so that removing it
+/// changes the run from the start.
+fn affects_setup(fault: &Fault) -> bool {
+    matches!(
+        fault,
+        Fault::AddMember { .. }
+            | Fault::ReplaceMember { .. }
+            | Fault::Corrupt { shows: false, .. }
+            | Fault::Upgrade { rolls_back: true, .. }
+    )
+}
+
 /// Reduces the duration and the operations to `percent`, and drops the faults after the new end.
 fn scale_down(plan: &mut Plan, percent: u64) {
     plan.duration_ms = plan.duration_ms * percent / 100;
@@ -288,18 +361,36 @@ mod tests {
             })
             .expect("some seed has them");
         // It fails whenever a kill and a pause are left and there are more than 40 operations.
+        let violation = Violation::new(Guarantee::Linearizability, None, "stale read");
         let breaks = |plan: &Plan| {
             let has = |class| plan.actions.iter().any(|a: &Action| a.fault.class() == class);
             let fails = has("kill") && has("pause") && plan.workload.operations > 40;
-            fails.then_some(Guarantee::Linearizability)
+            fails.then(|| violation.clone())
         };
         let limit = Duration::from_secs(60);
-        let shrunk = shrink(&plan, Guarantee::Linearizability, limit, &breaks);
+        let shrunk = shrink(&plan, &violation, limit, &breaks);
+        assert_eq!(shrunk.warning(), "");
         let classes: Vec<_> = shrunk.plan.actions.iter().map(|a| a.fault.class()).collect();
         assert_eq!(classes.len(), 2, "{classes:?}");
         assert!(shrunk.plan.workload.operations <= 100, "{}", shrunk.plan.workload.operations);
         assert_eq!(shrunk.plan.workload.clients, 1);
         assert_eq!(shrunk.plan.options.members, 1);
         assert!(!shrunk.plan.actions.iter().any(|a| matches!(a.fault, Fault::Loss { .. })));
+    }
+
+    #[test]
+    fn a_timeout_is_reported_and_leaves_no_faults_after_the_violation() {
+        let kill = |at_ms| Action::at(at_ms, Fault::Kill { target: Target::Leader, down_ms: 1 });
+        let plan = Plan { actions: [100, 600, 9_000].map(kill).into(), ..Plan::default() };
+        let violation = Violation::new(Guarantee::ApiModel, Some(500 * MILLISECOND), "stale read");
+
+        // The second fault occurs while the request is pending, and may or may not be needed.
+        for needed in [1, 2] {
+            let breaks = |plan: &Plan| (plan.actions.len() >= needed).then(|| violation.clone());
+            let shrunk = shrink(&plan, &violation, Duration::ZERO, &breaks);
+
+            assert_eq!(shrunk.plan.actions, plan.actions[..needed]);
+            assert!(shrunk.warning().contains("timed out"));
+        }
     }
 }
