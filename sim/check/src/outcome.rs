@@ -25,21 +25,25 @@ pub struct Outcome {
     pub history: Option<History>,
 }
 
-/// A run violated a guarantee. The text names the seed and the first violation.
+/// Why a run failed.
 #[derive(Clone, Debug, thiserror::Error)]
-#[error("seed {seed}: {violation}")]
-pub struct RunFailed {
-    seed: u64,
-    violation: Violation,
+pub enum RunFailed {
+    #[error("seed {seed}: {violation}")]
+    Violated { seed: u64, violation: Violation },
+    #[error("seed {seed}: the plan lists `{point}` in `shows`, but the run did not reach it")]
+    NotShown { seed: u64, point: String },
 }
 
 impl Outcome {
-    /// Returns an error if the run violated a guarantee.
+    /// Returns an error if the run violated a guarantee, or missed a coverage point in `shows`.
     pub fn check(&self) -> Result<(), RunFailed> {
-        match &self.violation {
-            Some(violation) => {
-                Err(RunFailed { seed: self.plan.seed, violation: violation.brief() })
-            }
+        let seed = self.plan.seed;
+        if let Some(violation) = &self.violation {
+            return Err(RunFailed::Violated { seed, violation: violation.brief() });
+        }
+
+        match self.plan.shows.iter().find(|point| self.coverage.count(point) == 0) {
+            Some(point) => Err(RunFailed::NotShown { seed, point: point.clone() }),
             None => Ok(()),
         }
     }

@@ -9,11 +9,12 @@ use crate::{recorded, run, threads};
 use anyhow::{Context, Result, bail};
 use detcd_timeline::record::CallOutcome;
 use detcd_timeline::{Timeline, fold, page, story};
+use sim_check::coverage;
 use sim_check::guarantee::Violation;
 use sim_check::outcome::Outcome;
 use sim_machine::time::MILLISECOND;
 use sim_plan::InvalidPlan;
-use sim_plan::Plan;
+use sim_plan::{Plan, spelling};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -88,6 +89,9 @@ pub(crate) enum ReadIncidentError {
     /// The file with this path holds no valid plan.
     #[error("{0}: {1}")]
     Invalid(PathBuf, Box<InvalidPlan>),
+    /// An entry of `shows` is not the name of a coverage point.
+    #[error("{path}: unknown coverage point `{point}` in `shows`; {hint}")]
+    UnknownPoint { path: PathBuf, point: String, hint: String },
 }
 
 /// Why [`Incident::render`] wrote no timeline.
@@ -134,6 +138,8 @@ impl Incident {
     pub(crate) fn parse(path: &Path, text: &str) -> Result<Incident, ReadIncidentError> {
         let plan = Plan::from_toml(text)
             .map_err(|error| ReadIncidentError::Invalid(path.to_path_buf(), Box::new(error)))?;
+        check_point_names(path, &plan)?;
+
         let names = text.lines().find_map(|line| line.strip_prefix(recorded::NAMES_PREFIX));
         let names = names.and_then(|names| serde_json::from_str(names).ok()).unwrap_or_default();
 
@@ -196,13 +202,7 @@ pub(crate) fn replay_all(dir: &Path, jobs: usize) -> Result<()> {
         let mut failures = Vec::new();
         while let Some(incident) = queue.pop() {
             let outcome = run::run(&incident.plan, false);
-            let missed_point =
-                incident.plan.shows.iter().find(|point| outcome.coverage.count(point) == 0);
-            let why = match (outcome.violation, missed_point) {
-                (Some(violation), _) => violation.to_string(),
-                (None, Some(point)) => format!("to tell its story, without {point:?}"),
-                (None, None) => continue,
-            };
+            let Err(why) = outcome.check() else { continue };
 
             let path = dir.join(&incident.name);
             failures.push(format!("FAILED {why}\n  see it: cargo sim replay {}", path.display()));
@@ -363,6 +363,20 @@ pub(crate) fn write_page(timeline: &Timeline, path: &Path) -> Result<(), FileErr
     files::write(path, page(timeline))
 }
 
+/// Rejects a plan whose `shows` names a coverage point that does not exist.
+fn check_point_names(path: &Path, plan: &Plan) -> Result<(), ReadIncidentError> {
+    let known: Vec<&str> = coverage::ALL.iter().map(|(name, _)| *name).collect();
+    let Some(point) = plan.shows.iter().find(|point| !known.contains(&point.as_str())) else {
+        return Ok(());
+    };
+
+    let hint = match spelling::closest(point, known.into_iter()) {
+        Some(name) => format!("did you mean `{name}`?"),
+        None => "see sim/check/src/coverage.rs".to_string(),
+    };
+    Err(ReadIncidentError::UnknownPoint { path: path.to_path_buf(), point: point.clone(), hint })
+}
+
 /// Finds the file of an incident, whose name may lack the directory and the extension.
 fn find(name: &str) -> Option<PathBuf> {
     for dir in ["", "sim/", "sim/incidents/"] {
@@ -433,5 +447,19 @@ mod tests {
             (title.as_str(), body.as_str()),
             ("No leader: two of three died", "They came back.")
         );
+    }
+
+    #[test]
+    fn a_misspelled_or_unreached_coverage_point_fails() {
+        let path = Path::new("mine.toml");
+        let error = Incident::parse(path, "shows = ['quorum lsot']").err().unwrap();
+        assert!(error.to_string().ends_with("did you mean `quorum lost`?"), "{error}");
+
+        let plan = Incident::parse(path, "shows = ['quorum lost']").unwrap().plan;
+        let mut outcome = Outcome { violation: None, ..Outcome::panicked(&plan, String::new()) };
+        assert!(outcome.check().is_err());
+
+        outcome.coverage.reach("quorum lost");
+        assert!(outcome.check().is_ok());
     }
 }

@@ -171,6 +171,7 @@ fn only_faults(plan: &Plan) -> Plan {
         condition: None,
         second_phase: None,
         checks: Vec::new(),
+        shows: Vec::new(),
         disaster: None,
         ..plan.clone()
     }
