@@ -11,3 +11,14 @@ fn the_default_sweep_holds_all_guarantees() {
     let status = command.status().expect("failed to run cargo");
     assert!(status.success(), "simulation failed; the failing seeds are printed above");
 }
+
+#[test]
+fn a_selected_seed_runs_alone() {
+    let mut command = simulator(Path::new(env!("CARGO_MANIFEST_DIR")), &["test"]);
+    command.env("MADSIM_TEST_SEED", "42").env_remove("MADSIM_TEST_NUM");
+
+    let output = String::from_utf8(command.output().unwrap().stdout).unwrap();
+
+    assert!(output.contains("1 seed passed (seeds 42 to 42)"), "{output}");
+    assert!(!output.contains("fuzzing") && !output.contains("sim/incidents"), "{output}");
+}

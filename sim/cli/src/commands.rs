@@ -404,9 +404,22 @@ fn fuzz_raft(seeds: &Seeds, jobs: usize) -> Result<()> {
 
 /// The simulator's part of `cargo test`.
 fn test(args: &SweepArgs) -> Result<()> {
-    let sweep = test_seeds::sweep(&|name| std::env::var(name).ok(), args.jobs)?;
-    let Sweep { jobs, plans, .. } = sweep;
+    let variable = |name: &str| std::env::var(name).ok();
+    let sweep = test_seeds::sweep(&variable, args.jobs)?;
+    if !test_seeds::are_selected(&variable) {
+        run_fixed_tests(sweep.plans, sweep.jobs)?;
+    }
 
+    println!("sweeping from seed {}", sweep.first);
+    let report = run_sweep(&sweep, args)?;
+    if test_seeds::must_reach_coverage(&sweep) {
+        report.check_coverage()?;
+    }
+    Ok(())
+}
+
+/// The tests that do not depend on the selected seeds: determinism, incidents and fuzzers.
+fn run_fixed_tests(plans: Plans, jobs: usize) -> Result<()> {
     check_trace_hashes(TRACE_HASHES)?;
     for seed in [1, 2, 3] {
         check_determinism(&plans.draw(seed))?;
@@ -426,14 +439,7 @@ fn test(args: &SweepArgs) -> Result<()> {
     check_determinism(&Plans::STORE.draw(1))?;
     println!("fuzzing the store with {TEST_STORE_SEEDS} seeds");
     let seeds = Some(TEST_STORE_SEEDS);
-    Sweep { first: 0, seeds, time: None, jobs, plans: Plans::STORE }.run().check()?;
-
-    println!("sweeping from seed {}", sweep.first);
-    let report = run_sweep(&sweep, args)?;
-    if test_seeds::must_reach_coverage(&sweep) {
-        report.check_coverage()?;
-    }
-    Ok(())
+    Sweep { first: 0, seeds, time: None, jobs, plans: Plans::STORE }.run().check()
 }
 
 /// Runs a plan twice, and checks that both traces are the same.

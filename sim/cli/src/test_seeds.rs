@@ -35,6 +35,12 @@ pub(crate) fn sweep(
     })
 }
 
+/// Whether the environment selects specific seeds, in which case the fixed tests are skipped.
+pub(crate) fn are_selected(variable: &dyn Fn(&str) -> Option<String>) -> bool {
+    let values = ["MADSIM_TEST_SEED", "MADSIM_TEST_NUM"].map(variable);
+    values.iter().flatten().any(|value| !value.is_empty())
+}
+
 /// Whether a sweep has all default seeds. Only those are known to reach every coverage point.
 pub(crate) fn must_reach_coverage(sweep: &Sweep) -> bool {
     sweep.first == 0 && sweep.seeds.is_some_and(|count| count >= DEFAULT_COUNT)
