@@ -9,7 +9,7 @@ use crate::{
     histories, known_outages, recorded, run, score, summary, test_seeds, threads, trace_checks,
 };
 use anyhow::{Context, Result, bail};
-use clap::{Args, Parser};
+use clap::{Args, CommandFactory, FromArgMatches, Parser};
 use sim_machine::random::SimRng;
 use sim_plan::Plan;
 use sim_plan::options::Size;
@@ -34,6 +34,9 @@ const FRESH_SEEDS: Range<u64> = (1 << 32)..(1 << 48);
 const TRACE_HASHES: &str = "sim/trace-hashes.toml";
 /// The number of steps with faults in one run of the Raft fuzzer.
 const RAFT_STEPS: usize = 2_000;
+/// The commands that `--help` lists separately, because only work on detcd itself needs them.
+const MAINTAINER_COMMANDS: [&str; 8] =
+    ["test", "search", "twice", "hashes", "diagnosis", "histories", "raft-fuzz", "mutants"];
 
 /// The deterministic simulator of detcd; see docs/internals/simulation.md.
 #[derive(Parser)]
@@ -240,13 +243,28 @@ struct SweepArgs {
 
 /// Runs `cargo sim` with the arguments of this process. Errors go to standard error.
 pub(crate) fn main() -> ExitCode {
-    match execute(Command::parse()) {
+    let command = Command::from_arg_matches(&parser().get_matches());
+    match execute(command.unwrap_or_else(|error| error.exit())) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("{error:#}");
             ExitCode::FAILURE
         }
     }
+}
+
+/// The argument parser. clap cannot group subcommands, so the second group is help text.
+fn parser() -> clap::Command {
+    let mut parser = Command::command();
+    let mut help = String::from("Maintainer commands:");
+    for name in MAINTAINER_COMMANDS {
+        parser = parser.mut_subcommand(name, |command| {
+            let about = command.get_about().expect("every command should have a doc comment");
+            help += &format!("\n  {name:14}  {about}");
+            command.hide(true)
+        });
+    }
+    parser.after_help(help)
 }
 
 fn execute(command: Command) -> Result<()> {
@@ -526,5 +544,14 @@ mod tests {
         assert!(!is_accepted("sim run --seeds 3 --messages"));
         assert!(!is_accepted("sim replay mine.toml --seeds 3 --from 1"));
         assert!(!is_accepted("sim run --seeds 18446744073709551615"));
+    }
+
+    #[test]
+    fn help_lists_maintainer_commands_separately() {
+        let help = parser().render_help().to_string();
+        let (common, maintainer) = help.split_once("Maintainer commands:").unwrap();
+
+        assert!(common.contains("\n  replay ") && !common.contains("\n  mutants "), "{help}");
+        assert!(maintainer.contains("\n  mutants "), "{help}");
     }
 }
