@@ -448,6 +448,7 @@ fn run_fixed_tests(plans: Plans, jobs: usize) -> Result<()> {
     incident::replay_all(Path::new(INCIDENTS), jobs)?;
     incident::check_no_leader_stories(Path::new(INCIDENTS))?;
     what_if::check_five_members()?;
+    what_if::check_total_partition()?;
     known_outages::check()?;
     score::run(0..TEST_OUTAGES, jobs)?;
 

@@ -235,6 +235,7 @@ impl Search<'_> {
 
     /// Tries the plan with fewer watchers, lease holders, lock holders and the like.
     fn fewer_special_clients(&mut self) {
+        self.attempt_change(|plan| plan.workload.probe_ms = 0);
         self.reduce_count(|workload| &mut workload.rushing_clients);
         self.reduce_count(|workload| &mut workload.watchers);
         self.reduce_count(|workload| &mut workload.lease_clients);

@@ -10,6 +10,7 @@ use detcd_timeline::record::{CallOutcome, Record};
 use detcd_timeline::{Micros, fold, length};
 use sim_machine::time::MILLISECOND;
 use sim_plan::Plan;
+use sim_plan::clients::PROBE_MS;
 use sim_plan::fault::Fault;
 use sim_plan::options::{Mode, Options};
 use std::ops::RangeInclusive;
@@ -162,10 +163,33 @@ pub(crate) fn check_five_members() -> Result<()> {
     Ok(())
 }
 
+/// Checks that a total partition of 5 s is measured as an outage of at least 5 s, even if a long
+/// election timeout keeps the leader from stepping down.
+pub(crate) fn check_total_partition() -> Result<()> {
+    let mut plan = only_faults(&Incident::read("no-leader-partition")?.plan);
+    plan.actions.retain(|action| matches!(action.fault, Fault::CutLinks { .. }));
+
+    for election_ms in [1_000, 4_000] {
+        plan.options.election_ms = election_ms;
+        let outage = measure(&plan)?.outage;
+        if outage < 5_000_000 {
+            bail!("a total partition of 5 s is reported as an outage of {}", time(outage));
+        }
+    }
+    Ok(())
+}
+
 /// The plan without all that follows its first faults. A lasting condition becomes its faults,
 /// because what it owes was computed for the old settings.
 fn only_faults(plan: &Plan) -> Plan {
+    // Outages cannot be measured reliably without the write probe.
+    let mut workload = plan.workload.clone();
+    if workload.probe_ms == 0 {
+        workload.probe_ms = PROBE_MS;
+    }
+
     Plan {
+        workload,
         mode: Mode::Safety,
         actions: plan.first_actions(),
         condition: None,

@@ -7,6 +7,9 @@ use sim_machine::random::SimRng;
 /// With this many keys or more, some transactions write or read a large part of them.
 pub const MANY_KEYS: u64 = 300;
 
+/// The default for [`Workload::probe_ms`], and therefore the resolution of measured outages.
+pub const PROBE_MS: u64 = 100;
+
 /// How many clients there are, and what they do.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default = "Workload::standard", deny_unknown_fields)]
@@ -45,6 +48,8 @@ pub struct Workload {
     pub users: bool,
     /// Whether a further client keeps taking passwords and permissions from these users.
     pub revokes: bool,
+    /// The interval of the fixed-rate writer that measures outages, or 0 to disable it.
+    pub probe_ms: u64,
     /// The mix of requests.
     pub weights: Weights,
 }
@@ -70,13 +75,14 @@ pub struct Weights {
 }
 
 impl Workload {
-    /// The defaults of a plan file: four clients that read and write a dozen keys.
+    /// The defaults of a plan file: four clients that read and write a dozen keys, and the probe.
     pub fn standard() -> Workload {
         Workload {
             clients: 4,
             operations: 900,
             keys: 12,
             timeout_ms: 6_000,
+            probe_ms: PROBE_MS,
             weights: Weights { put: 6, get: 6, range: 2, delete: 1, ..Weights::default() },
             ..Workload::default()
         }
@@ -121,6 +127,7 @@ impl Workload {
             fuzz_clients: draw_fuzz_clients(seed, mode),
             users: rng.chance(180),
             revokes: false,
+            probe_ms: 0,
             rushing_clients: *rng.pick(&[0, 0, 0, 3]),
             weights,
         }

@@ -6,7 +6,7 @@
 //! several seeds are tried, and the one is taken whose longest outage is closest to the recorded
 //! one.
 
-use crate::clients::{Weights, Workload};
+use crate::clients::{PROBE_MS, Weights, Workload};
 use crate::fault::{Action, Direction, Fault, Shape, Target};
 use crate::options::Options;
 use crate::plan::{DURATION_MS_MAX, Plan};
@@ -251,7 +251,9 @@ fn base_plan(recordings: &[Recording], members: usize) -> Plan {
     options.latency_us = (one_way_us / 2, one_way_us * 2);
     options.fsync_us = (sync_us / 2, sync_us * 2);
     options.clock_rates = vec![1000; members];
-    plain_plan(options)
+    let mut plan = plain_plan(options);
+    plan.workload.probe_ms = PROBE_MS;
+    plan
 }
 
 /// A plan with a few ordinary clients. It has no duration, no operations and no faults yet.

@@ -56,6 +56,8 @@ pub struct Caller {
     until: Nanos,
     channels: BTreeMap<usize, Channel>,
     balancer: Balancer,
+    /// Whether every request has the `hasleader` metadata, instead of a random share of them.
+    requires_leader: bool,
 }
 
 impl Cluster {
@@ -82,8 +84,11 @@ impl Cluster {
 impl Caller {
     /// A client with a new number.
     pub fn new(cluster: &Cluster) -> Caller {
+        Caller::numbered(cluster, cluster.next_client())
+    }
+
+    fn numbered(cluster: &Cluster, client: u64) -> Caller {
         let plan = cluster.plan();
-        let client = cluster.next_client();
         let mut generator = Generator::new(plan.seed, client, &plan.workload);
         generator.revision = cluster.event_log().lock().acknowledged_revision;
 
@@ -97,6 +102,7 @@ impl Caller {
             until: cluster.phase_end(),
             channels: BTreeMap::new(),
             balancer: Balancer::default(),
+            requires_leader: false,
         }
     }
 
@@ -116,6 +122,12 @@ impl Caller {
     pub fn send(mut self, member: usize, request: Request) {
         let cluster = self.cluster.clone();
         cluster.add_task(tokio::spawn(async move { drop(self.ask(member, request).await) }));
+    }
+
+    /// A handle for a concurrent request by this client, which fails if `member` has no leader.
+    pub(crate) fn requiring_leader(&mut self, member: usize) -> Caller {
+        let channels = [(member, self.channel(member))].into();
+        Caller { channels, requires_leader: true, ..Caller::numbered(&self.cluster, self.client) }
     }
 
     pub fn event_log(&self) -> &SharedEventLog {
@@ -267,7 +279,7 @@ impl Caller {
         channel: Channel,
         request: Request,
     ) -> Result<Response, Status> {
-        context.requires_leader = self.rng.chance(150);
+        context.requires_leader = self.requires_leader || self.rng.chance(150);
         let mut message = with_metadata(&context, request.clone());
         let has_deadline = self.rng.chance(200);
         if has_deadline {

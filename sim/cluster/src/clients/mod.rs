@@ -18,6 +18,7 @@ mod resident;
 pub(crate) mod scraper;
 pub mod stale_read_probe;
 pub mod watcher;
+mod write_probe;
 
 use crate::members::cluster::Cluster;
 use sim_machine::random::SimRng;
@@ -45,6 +46,9 @@ pub fn start(cluster: &Cluster) {
         cluster.spawn_client(fuzz_client::run);
     }
 
+    if workload.probe_ms > 0 {
+        cluster.spawn_client(write_probe::run);
+    }
     if workload.revokes {
         cluster.spawn_client(administrator::run);
     }

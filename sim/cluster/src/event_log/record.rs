@@ -11,6 +11,9 @@ use sim_check::history::{Context, Stream};
 use sim_machine::time::MILLISECOND;
 use sim_plan::Plan;
 
+/// The key of the write probe, whose requests have their own lane in the timeline.
+pub(crate) const PROBE_KEY: &str = "write-probe";
+
 /// Builds the data of a timeline, and takes the events out of `event_log` for it. Returns `None` if
 /// the run has kept no events.
 pub fn record(
@@ -67,8 +70,11 @@ fn timeline_call(plan: &Plan, call: &sim_check::history::Call) -> Option<Call> {
         Some(_) => CallOutcome::Unknown,
     };
 
-    let is_ordinary = client < plan.workload.clients;
-    let client = if is_ordinary { format!("client {client}") } else { "others".to_string() };
+    let client = match &call.request {
+        Request::Put(put) if put.key == PROBE_KEY => "write probe".to_string(),
+        _ if client < plan.workload.clients => format!("client {client}"),
+        _ => "others".to_string(),
+    };
     let is_write =
         matches!(call.request, Request::Put(_) | Request::DeleteRange(_) | Request::Txn(_));
     let words = call.to_string();

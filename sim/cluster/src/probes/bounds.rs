@@ -159,7 +159,10 @@ fn limits(plan: &Plan) -> Limits {
     let timeout_ms = workload.timeout_ms.min(options.election_ms).max(1);
     let calls_per_caller = request_timeout(plan).as_millis() as usize / timeout_ms as usize + 1;
     let calls = callers * calls_per_caller;
-    let requests = calls + burst_requests(plan) + stale_read_probes(plan);
+    // The write probe does not wait for responses.
+    let probes = (request_timeout(plan).as_millis() as u64).checked_div(workload.probe_ms);
+    let requests =
+        calls + probes.unwrap_or(0) as usize + burst_requests(plan) + stale_read_probes(plan);
 
     // Watchers and lock waiters use watch streams. The factor allows for broken streams that the
     // member has not noticed yet.
