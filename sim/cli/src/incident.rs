@@ -238,6 +238,13 @@ pub(crate) fn check_no_leader_stories(dir: &Path) -> Result<()> {
             bail!("{name} does not show one long outage:\n{text}");
         }
 
+        if !text.contains("failed with: etcdserver: no leader")
+            || text.matches(" status: ").count() != incident.plan.options.members
+            || !text.contains("diagnosis: No quorum")
+        {
+            bail!("{name} lacks the client error, a member's status or the diagnosis:\n{text}");
+        }
+
         let first_fault =
             incident.plan.actions.first().map_or(0, |action| action.at_ms * MILLISECOND);
         let mut early_calls = record.calls.iter().filter(|call| call.returned < first_fault);

@@ -260,7 +260,11 @@ impl Search<'_> {
         self.attempt_change(|plan| plan.options.clock_rates = vec![1000; plan.options.members]);
         self.attempt_change(|plan| plan.options.host_names = None);
         self.attempt_change(|plan| plan.options.wire = None);
-        self.attempt_change(|plan| plan.options.flags.clear());
+        self.attempt_change(|plan| {
+            // The diagnosis needs the flag that enables the flight recorder.
+            plan.workload.diagnose_at_ms = None;
+            plan.options.flags.clear();
+        });
         self.attempt_change(|plan| plan.options.limits.clear());
         self.attempt_change(|plan| plan.options.thresholds.lowered_per_mille = 0);
     }
@@ -292,6 +296,7 @@ fn scale_down(plan: &mut Plan, percent: u64) {
     plan.duration_ms = plan.duration_ms * percent / 100;
     plan.workload.operations = plan.workload.operations * percent / 100;
     plan.actions.retain(|action| action.at_ms < plan.duration_ms);
+    plan.workload.diagnose_at_ms.take_if(|at_ms| *at_ms >= plan.duration_ms);
 }
 
 /// Whether at most a minority is corrupt. Otherwise a smaller plan could fail for another reason.

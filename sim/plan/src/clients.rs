@@ -50,6 +50,9 @@ pub struct Workload {
     pub revokes: bool,
     /// The interval of the fixed-rate writer that measures outages, or 0 to disable it.
     pub probe_ms: u64,
+    /// When an operator queries each member's status and runs the diagnosis of `detcdctl doctor`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub diagnose_at_ms: Option<u64>,
     /// The mix of requests.
     pub weights: Weights,
 }
@@ -128,6 +131,7 @@ impl Workload {
             users: rng.chance(180),
             revokes: false,
             probe_ms: 0,
+            diagnose_at_ms: None,
             rushing_clients: *rng.pick(&[0, 0, 0, 3]),
             weights,
         }

@@ -454,6 +454,13 @@ impl Plan {
     pub fn from_toml(text: &str) -> Result<Plan, InvalidPlan> {
         let mut plan: Plan = toml::from_str(text)?;
         plan.actions.sort_by_key(|action| action.at_ms);
+        if let Some(at_ms) = plan.workload.diagnose_at_ms {
+            if at_ms >= plan.duration_ms {
+                return Err(InvalidPlan::ActionTooLate(at_ms));
+            }
+            // The diagnosis reads flight recordings, which simulated members omit by default.
+            plan.options.flags.entry("flight-recorder-bytes".into()).or_insert("1048576".into());
+        }
 
         plan.validate_numbers()?;
         plan.validate_options()?;

@@ -1,11 +1,16 @@
 //! Carries out an `Outage`, and fetches the recordings over the client ports as `detcdctl` does.
 
 use crate::faults::tasks;
+use detcd_proto::etcdserverpb::StatusResponse;
+use detcd_timeline::diagnosis::diagnose;
 use detcd_timeline::fetch::{Depth, FetchError, Network, fetch};
+use detcd_timeline::record::What;
 use detcd_timeline::recording::{Observations, WallMicros};
-use futures::future::{BoxFuture, join3};
+use futures::future::{BoxFuture, join, join_all, join3};
 use sim_check::diagnosis::{Examined, SAMPLE_MS};
+use sim_check::history::calls::{Request, Response};
 use sim_check::history::refusals::NOT_SENT;
+use sim_cluster::caller::Caller;
 use sim_cluster::event_log::SharedEventLog;
 use sim_cluster::members::cluster::{self, Cluster, EPOCH};
 use sim_cluster::network::addresses::client_url;
@@ -48,6 +53,52 @@ async fn simulate(Outage { plan, examined_at_ms, .. }: Outage) -> Examined {
     sleep(Duration::from_secs(1)).await;
     cluster.prune();
     Examined { observations, syncs, epoch: EPOCH.as_micros() as u64 }
+}
+
+/// Investigates the cluster at `at_ms` as an operator would, and adds each member's status and the
+/// diagnosis to the trace and the timeline.
+pub(crate) async fn investigate_at(cluster: Cluster, at_ms: u64) {
+    sleep_until(&cluster, at_ms).await;
+    cluster.spawn_client(|caller| investigate(caller, at_ms));
+}
+
+async fn investigate(caller: Caller, at_ms: u64) {
+    let cluster = &caller.cluster;
+    let members = cluster.current().into_iter();
+    let statuses = join_all(members.map(|member| report_status(caller.fork(), member)));
+    let (_, observations) = join(statuses, Tool(cluster.clone()).fetch_at(at_ms)).await;
+
+    let diagnosis = diagnose(&observations);
+    let headline = match diagnosis.headline() {
+        _ if observations.recordings.is_empty() => "No member responds.".to_string(),
+        Some(headline) => headline,
+        None if diagnosis.open().next().is_some() => "Faults detected.".to_string(),
+        None => "No faults detected.".to_string(),
+    };
+    report(cluster, None, format!("diagnosis: {headline}"));
+    for cause in diagnosis.open() {
+        report(cluster, None, format!("diagnosis: {}", diagnosis.describe(cause)));
+    }
+}
+
+async fn report_status(mut caller: Caller, member: usize) {
+    caller.timeout = REQUEST_TIMEOUT;
+    let text = match caller.ask(member, Request::Status(Default::default())).await {
+        Ok(Response::Status(StatusResponse { leader, raft_term, raft_index, errors, .. })) => {
+            let leader = caller.event_log().lock().ids.get(&leader).copied();
+            let leader = leader.map_or("none".to_string(), |leader| format!("m{leader}"));
+            format!("leader {leader}, term {raft_term}, index {raft_index}, errors {errors:?}")
+        }
+        Ok(other) => unreachable!("Status returned {other:?}"),
+        Err(error) => format!("unavailable ({})", error.message()),
+    };
+    report(&caller.cluster, Some(member), format!("status: {text}"));
+}
+
+fn report(cluster: &Cluster, member: Option<usize>, text: String) {
+    let prefix = member.map_or(String::new(), |member| format!("m{member} "));
+    cluster.event_log().line(format_args!("{prefix}{text}"));
+    cluster.event_log().keep(member, || What::Note(text));
 }
 
 async fn count_syncs(cluster: &Cluster) -> Vec<Vec<u64>> {

@@ -8,7 +8,7 @@
 
 use crate::faults::{disaster, log_damage, tasks};
 use crate::post_heal::{large_keyspace, lease_failover, planned, rollback, space, wrong_urls};
-use crate::{archive, beyond_raft, faults, heal, statefulset, store};
+use crate::{archive, beyond_raft, faults, heal, outage, statefulset, store};
 use sim_check::guarantee::Guarantee;
 use sim_check::history::Call;
 use sim_check::history::calls::Request;
@@ -99,6 +99,9 @@ async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
 async fn play(cluster: &Cluster) {
     let plan = cluster.plan();
     let backup = archive::Backup::start(cluster);
+    let diagnose = |at_ms| Owned(tokio::spawn(outage::investigate_at(cluster.clone(), at_ms)));
+    let _operator = plan.workload.diagnose_at_ms.map(diagnose);
+
     let first_actions = plan.first_actions();
     run_phase(cluster, plan.duration_ms, &first_actions, 0).await;
     heal::heal(cluster).await;

@@ -637,6 +637,7 @@ fn call_bar(call: &Call, clients: &[String]) -> CallBar {
             CallOutcome::Failed => "failed",
             CallOutcome::Unknown => "unknown",
         },
+        error: call.error.clone(),
         words: call.words.clone(),
     }
 }

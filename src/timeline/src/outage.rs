@@ -243,6 +243,7 @@ mod tests {
                 called: period.start * NANOS,
                 returned: period.end * NANOS,
                 outcome: *outcome,
+                error: None,
                 is_write: true,
                 words: String::new(),
             });

@@ -104,6 +104,8 @@ pub struct Call {
     pub returned: Nanos,
     /// How it ended.
     pub outcome: CallOutcome,
+    /// The error message that the client received, if any.
+    pub error: Option<String>,
     /// Whether it asks for a change of keys.
     pub is_write: bool,
     /// The call as text.

@@ -29,6 +29,7 @@ pub fn story(timeline: &Timeline) -> String {
     leaders(&mut out, timeline);
     outages(&mut out, timeline);
     clients(&mut out, timeline);
+    errors(&mut out, timeline);
     match &timeline.violation {
         Some(flag) => verdict(&mut out, timeline, flag),
         // Nothing checks the guarantees of a real cluster.
@@ -219,6 +220,20 @@ fn clients(out: &mut String, timeline: &Timeline) {
     }
 }
 
+/// Adds the errors that clients received, except for those that the request itself caused.
+fn errors(out: &mut String, timeline: &Timeline) {
+    let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
+    for call in timeline.calls.iter().filter(|call| call.outcome != "refused") {
+        if let Some(error) = &call.error {
+            *counts.entry(error).or_default() += 1;
+        }
+    }
+
+    for (error, count) in counts {
+        line(out, format_args!("{} failed with: {error}", counted(count, "request")));
+    }
+}
+
 /// Adds the broken guarantee. If it is about the members' logs, adds how far each was durable.
 fn verdict(out: &mut String, timeline: &Timeline, flag: &Flag) {
     let at = moment(timeline, flag.at);
@@ -342,6 +357,7 @@ mod tests {
             called: 4 * SECOND,
             returned: 8 * SECOND,
             outcome,
+            error: None,
             is_write: true,
             words: String::new(),
         };

@@ -153,6 +153,9 @@ pub(crate) struct CallBar {
     pub(crate) to: Micros,
     #[serde(rename = "answer")]
     pub(crate) outcome: &'static str,
+    /// The page shows the error as part of `words`.
+    #[serde(skip)]
+    pub(crate) error: Option<String>,
     pub(crate) words: String,
 }
 

@@ -78,7 +78,8 @@ fn timeline_call(plan: &Plan, call: &sim_check::history::Call) -> Option<Call> {
     let is_write =
         matches!(call.request, Request::Put(_) | Request::DeleteRange(_) | Request::Txn(_));
     let words = call.to_string();
-    Some(Call { client, member, called, returned: returned?, outcome, is_write, words })
+    let error = call.error().map(str::to_string);
+    Some(Call { client, member, called, returned: returned?, outcome, error, is_write, words })
 }
 
 /// The messages of one watch stream, with their times.
