@@ -56,4 +56,26 @@ mod tests {
         }
         assert_eq!(page.matches("</script>").count(), 2, "the data ended its element");
     }
+
+    #[test]
+    fn lane_colors_are_distinct_in_both_themes() {
+        let palettes: Vec<&str> = STYLE.split("--leader:").skip(1).collect();
+        assert_eq!(palettes.len(), 2);
+
+        for palette in palettes {
+            let (palette, _) = palette.split_once('}').unwrap();
+            let colors: Vec<[u8; 4]> = palette
+                .split('#')
+                .skip(1)
+                .map(|hex| u32::from_str_radix(&hex[..6], 16).unwrap().to_be_bytes())
+                .collect();
+
+            for (position, color) in colors.iter().enumerate() {
+                for other in &colors[..position] {
+                    let differs = color.iter().zip(other).any(|(a, b)| a.abs_diff(*b) >= 40);
+                    assert!(differs, "{color:02x?} resembles {other:02x?}");
+                }
+            }
+        }
+    }
 }

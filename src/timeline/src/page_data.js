@@ -17,7 +17,7 @@ const KINDS = {
   snapshot: "checkpoints", links: "links", other: "other",
 };
 const ANSWERS = {
-  done: "answered", late: "answered late", refused: "refused", failed: "failed",
+  done: "succeeded", late: "slow", refused: "rejected", failed: "failed",
   unknown: "outcome unknown",
 };
 
@@ -89,6 +89,10 @@ function faultsAt(at) {
 
 function memberName(member) {
   return member === null || member === undefined ? "nobody" : data.members[member].name;
+}
+
+function isUp(span) {
+  return !!span && !["down", "out", "unseen"].includes(span.state);
 }
 
 function roleOf(span) {

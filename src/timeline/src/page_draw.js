@@ -11,17 +11,17 @@ const OUTAGE = 20, GAP = 12, CALL = 15;
 
 // The visible period, the time under the cursor, and the selected position in the list of events.
 const view = { from: 0, to: END, at: null, chosen: -1 };
+const CHECKPOINT = "\u25c6";
 const FONT = '12px system-ui, "Segoe UI", "Helvetica Neue", Arial, sans-serif';
 
 let colours = {};
 function readColours() {
   const style = getComputedStyle(document.documentElement);
-  const names = ["paper", "panel", "ink", "soft", "line", "accent", "bad", "bad-soft", "good",
-    "warn", "down", "starting", "candidate", "pre", "unseen", "fault", "done", "late",
-    "refused", "failed", "unknown", "stall", "commit", "applied"];
+  const names = ["paper", "panel", "ink", "soft", "line", "accent", "warn", "commit", "applied",
+    "leader", "follower", "election", "leaderless", "down", "outage", "violation", "fault",
+    "stall", "done", "refused", "late", "failed"];
   colours = {};
   for (const name of names) colours[name] = style.getPropertyValue("--" + name).trim();
-  colours.members = data.members.map((_, m) => style.getPropertyValue("--m" + (m % 9)).trim());
 }
 
 // Computes the y coordinate of the top of each lane.
@@ -143,42 +143,30 @@ function drawAxis(pen) {
   pen.textAlign = "left";
 }
 
-// Draws who led when. Periods without a leader are hatched.
+// Draws the leader of each period.
 function drawReigns(pen) {
-  const gapHatch = hatch(pen, colours.bad);
   for (const reign of data.reigns) {
     const led = reign.member !== null;
-    pen.fillStyle = led ? colours.members[reign.member] : colours["bad-soft"];
+    pen.fillStyle = led ? colours.leader : colours.leaderless;
     const place = box(pen, reign.from, reign.to, lanes.reign, REIGN, led ? 1 : 2);
-    if (!led && place) {
-      pen.fillStyle = gapHatch;
-      pen.globalAlpha = 0.55;
-      box(pen, reign.from, reign.to, lanes.reign, REIGN, 2);
-      pen.globalAlpha = 1;
-    }
+
+    // Separate consecutive leaders.
+    pen.fillStyle = colours.paper;
+    box(pen, reign.from, reign.from, lanes.reign, REIGN);
 
     // A minority can't know whether the others had a leader.
     const isPartial = data.outages.some((outage) =>
       outage.is_partial && outage.from <= reign.from && reign.from < outage.to);
     const text = led ? `${memberName(reign.member)} leads, term ${reign.term}`
       : `no leader ${isPartial ? "in sight " : ""}${length(reign.to - reign.from)}`;
-    if (led) {
-      label(pen, text, place, lanes.reign + REIGN / 2, "#fff");
-    } else if (place && place.w > 40) {
-      pen.font = "600 " + FONT;
-      const room = Math.min(pen.measureText(text).width + 8, place.w - 6);
-      pen.fillStyle = colours["bad-soft"];
-      pen.fillRect(place.left + 2, lanes.reign + 4, room, REIGN - 8);
-      label(pen, text, place, lanes.reign + REIGN / 2, colours.bad);
-      pen.font = FONT;
-    }
+    label(pen, text, place, lanes.reign + REIGN / 2, led ? "#fff" : colours.ink);
   }
 }
 
 // Draws the times in which writes failed or could not commit.
 function drawOutages(pen) {
   for (const outage of data.outages) {
-    pen.fillStyle = colours.bad;
+    pen.fillStyle = colours.outage;
     const place = box(pen, outage.from, outage.to, lanes.outages, OUTAGE, 2);
     const text = `${outage.what} for ${length(outage.to - outage.from)}`;
     label(pen, text, place, lanes.outages + OUTAGE / 2, colours.paper);
@@ -201,24 +189,19 @@ function drawFaults(pen) {
   }
 }
 
-function stateColour(state, member) {
-  return { leader: colours.members[member], candidate: colours.candidate, down: colours.down,
-    "pre-candidate": colours.pre, starting: colours.starting, out: colours.bad,
-    running: colours.starting,
-    unseen: colours.unseen }[state];
+// The name of a span's color. Related states share one, and their labels tell them apart.
+function colourName(span) {
+  if (span.state === "follower") return span.leader === null ? "leaderless" : "follower";
+  return { leader: "leader", candidate: "election", "pre-candidate": "election", down: "down",
+    out: "down", starting: "leaderless", running: "panel", unseen: "panel" }[span.state];
 }
 
 // Draws one member's lane: its roles, pauses, index curves, faults and slow syncs.
 function drawMember(pen, lane, member, patterns) {
   const top = lanes.members[member];
   for (const span of lane.spans) {
-    const follows = span.state === "follower";
-    pen.fillStyle = follows
-      ? (span.leader === null ? colours.starting : colours.members[span.leader])
-      : stateColour(span.state, member);
-    pen.globalAlpha = follows ? (span.leader === null ? 0.55 : 0.2) : 1;
+    pen.fillStyle = colours[colourName(span)];
     const place = box(pen, span.from, span.to, top, ROLE);
-    pen.globalAlpha = 1;
     if (span.state === "down" || span.state === "out") {
       pen.fillStyle = patterns.down;
       box(pen, span.from, span.to, top, ROLE);
@@ -237,6 +220,12 @@ function drawMember(pen, lane, member, patterns) {
   }
 
   drawCurves(pen, lane, top + ROLE + 4);
+  // The last known indexes of an absent member are stale.
+  pen.fillStyle = colours.paper;
+  for (const span of lane.spans) {
+    if (!isUp(span)) box(pen, span.from, span.to, top + ROLE, CURVE);
+  }
+
   for (const fault of data.faults) {
     if (!fault.members.includes(member)) continue;
     pen.fillStyle = colours.fault;
@@ -297,29 +286,32 @@ function drawCurves(pen, lane, top) {
 }
 
 function drawClients(pen) {
+  const unknown = hatch(pen, colours.failed, 4);
   callsOf.forEach((calls, client) => {
     const y = lanes.clients[client];
+    const late = [];
     for (const call of calls) {
       if (call.to < view.from || call.from > view.to) continue;
-      pen.fillStyle = colours[call.answer];
-      pen.globalAlpha = call.answer === "done" ? 0.75 : 1;
+      pen.fillStyle = call.answer === "unknown" ? unknown : colours[call.answer];
       const place = box(pen, call.from, call.to, y + 2, CALL - 5, 1.5);
-      if (call.answer === "late") {
-        label(pen, `waits ${length(call.to - call.from)}`, place, y + CALL / 2, "#241a06");
-      }
+      // The write probe's requests overlap, so label only the first of them, and do so last.
+      const overlaps = late.length && call.from < late.at(-1).call.to;
+      if (call.answer === "late" && !overlaps) late.push({ call, place });
     }
-    pen.globalAlpha = 1;
+    for (const { call, place } of late) {
+      label(pen, `waits ${length(call.to - call.from)}`, place, y + CALL / 2, "#241a06");
+    }
   });
 }
 
-// Draws each watch stream as a band in the colour of its member, with a stroke for each message: a
-// tall one for events, a short one for a progress notification.
+// Draws each watch stream as a band with a stroke for each response: a tall one for events, and a
+// short one for a progress notification.
 function drawWatchers(pen) {
   watchesOf.forEach((watches, watcher) => {
     const y = lanes.watchers[watcher];
     for (const watch of watches) {
       if (watch.to < view.from || watch.from > view.to) continue;
-      pen.fillStyle = colours.members[watch.member];
+      pen.fillStyle = colours.done;
       pen.globalAlpha = 0.3;
       box(pen, watch.from, watch.to, y + 3, CALL - 7, 1.5);
       pen.globalAlpha = 0.9;
@@ -332,10 +324,10 @@ function drawWatchers(pen) {
   });
 }
 
-// A cross where a process ended, and a stroke for each checkpoint.
+// A cross where a process ended, and a diamond for each checkpoint.
 function drawMarks(pen) {
   const isSeen = (at) => at >= view.from && at <= view.to;
-  pen.strokeStyle = colours.bad;
+  pen.strokeStyle = colours.ink;
   pen.lineWidth = 2.2;
   data.members.forEach((lane, member) => {
     const y = lanes.members[member] + ROLE + CURVE / 2;
@@ -351,10 +343,10 @@ function drawMarks(pen) {
     }
   });
 
-  pen.fillStyle = colours.good;
+  pen.fillStyle = colours.ink;
   for (const mark of data.marks) {
     if (mark.kind !== "snapshot" || mark.member === null || !isSeen(mark.at)) continue;
-    pen.fillRect(x(mark.at) - 2, lanes.members[mark.member] + ROLE + CURVE - 2, 4, DISK);
+    pen.fillText(CHECKPOINT, x(mark.at) - 4, lanes.members[mark.member] + ROLE + CURVE + 6);
   }
 }
 
@@ -368,12 +360,12 @@ function drawNames(pen) {
     pen.fillText(text, 0, y, NAMES - 8);
   };
 
-  name("who leads", lanes.reign + REIGN / 2, colours.ink, "600 ");
-  if (data.outages.length) name("outages", lanes.outages + OUTAGE / 2, colours.bad, "600 ");
+  name("leader", lanes.reign + REIGN / 2, colours.ink, "600 ");
+  if (data.outages.length) name("outages", lanes.outages + OUTAGE / 2, colours.outage, "600 ");
   if (data.faults.length) name("faults", lanes.faults + FAULT / 2, colours.fault, "600 ");
   data.members.forEach((lane, member) => {
     const top = lanes.members[member];
-    name(lane.name, top + ROLE / 2, colours.members[member], "700 ");
+    name(lane.name, top + ROLE / 2, colours.ink, "700 ");
     const [first, row] = SHOWS_DURABLE ? [8, 11] : [11, 15];
     name("commit", top + ROLE + first, colours.commit);
     name("applied", top + ROLE + first + row, colours.applied);
@@ -428,7 +420,7 @@ function draw() {
   drawNames(pen);
   const flag = data.violation;
   drawLine(pen, view.at, colours.accent, view.at === null ? "" : moment(view.at), true);
-  if (flag) drawLine(pen, flag.at, colours.bad, `${flag.guarantee} broken`);
+  if (flag) drawLine(pen, flag.at, colours.violation, `${flag.guarantee} broken`);
   drawOverview();
 }
 
@@ -440,13 +432,12 @@ function drawOverview() {
   const place = (at) => NAMES + at / END * full;
   pen.clearRect(0, 0, overview.clientWidth, height);
   pen.fillStyle = colours.soft;
-  pen.fillText("all of it", 0, height / 2);
+  pen.fillText("overview", 0, height / 2);
   for (const reign of data.reigns) {
-    pen.fillStyle = reign.member === null ? colours.bad : colours.members[reign.member];
-    pen.globalAlpha = 0.55;
+    pen.fillStyle = reign.member === null ? colours.leaderless : colours.leader;
     pen.fillRect(place(reign.from), 8, Math.max(1, place(reign.to) - place(reign.from)), 10);
   }
-  pen.fillStyle = colours.bad;
+  pen.fillStyle = colours.outage;
   for (const outage of data.outages) {
     pen.fillRect(place(outage.from), 2, Math.max(2, place(outage.to) - place(outage.from)), 4);
   }
@@ -454,9 +445,8 @@ function drawOverview() {
   for (const fault of data.faults) {
     pen.fillRect(place(fault.from), 20, Math.max(2, place(fault.to) - place(fault.from)), 4);
   }
-  pen.globalAlpha = 1;
   if (data.violation) {
-    pen.fillStyle = colours.bad;
+    pen.fillStyle = colours.violation;
     pen.fillRect(place(data.violation.at) - 1, 2, 2, 28);
   }
 

@@ -48,15 +48,10 @@ function selectTime(at) {
     const span = spanAt(lane.spans, at);
     const index = indexAt(lane, at);
     const row = document.createElement("tr");
-    const up = span && !["down", "out", "unseen"].includes(span.state);
-    const cells = [lane.name, span ? roleOf(span) : "", up ? span.term || "" : "", index[1], index[2]];
+    const figures = isUp(span) ? [span.term || "", index[1], index[2]] : ["", "", ""];
+    const cells = [lane.name, span ? roleOf(span) : "", ...figures];
     if (SHOWS_DURABLE) cells.push(durableAt(lane, at));
     cells.forEach((text) => row.insertCell().textContent = text);
-
-    const dot = document.createElement("span");
-    dot.className = "dot";
-    dot.style.background = colours.members[member];
-    row.cells[0].prepend(dot);
     return row;
   }));
 
@@ -104,7 +99,7 @@ function tooltipAt(px, py) {
     lines.push(`${lane.name}: ${roleOf(span)}` +
       (span.term ? `, term ${span.term}` : "") +
       `\n${moment(span.from)} for ${length(span.to - span.from)}` +
-      `\ncommit ${commit}, applied ${applied}` +
+      (isUp(span) ? `\ncommit ${commit}, applied ${applied}` : "") +
       (SHOWS_DURABLE ? `, durable ${durableAt(lane, at)}` : ""));
     for (const [from, to] of lane.stalls) {
       if (near(from, to)) lines.push(`a sync takes ${length(to - from)}`);
@@ -175,12 +170,11 @@ function fillList() {
     const words = document.createElement("span");
     time.textContent = shortMoment(event.at);
     who.textContent = event.member === null ? "" : memberName(event.member);
-    if (event.member !== null) who.style.color = colours.members[event.member];
     words.textContent = event.words;
     button.type = "button";
     if (event.kind === "violation") button.className = "violation";
     if (event.kind === "fault") words.style.color = colours.fault;
-    if (event.kind === "crash") words.style.color = colours.bad;
+    if (event.kind === "crash") words.style.fontWeight = 600;
     button.append(time, who, words);
     button.addEventListener("click", () => choose(i));
     item.append(button);
@@ -244,63 +238,40 @@ function fillKinds() {
   }
 }
 
-// The colours that this timeline uses, each as [text, background, opacity].
-function legendEntries() {
-  const hatched = (line, ground) =>
-    `repeating-linear-gradient(135deg, ${line} 0 1px, ${ground} 1px 4px)`;
-  const spans = data.members.flatMap((lane) => lane.spans);
-  const followers = spans.filter((span) => span.state === "follower");
-  const entries = [];
-
-  // Each leader has a colour of its own, and its followers have a pale one.
-  data.members.forEach((lane, member) => {
-    if (lane.spans.some((span) => span.state === "leader")) {
-      entries.push([`${lane.name} leads`, colours.members[member], 1]);
-    }
-    if (followers.some((span) => span.leader === member)) {
-      entries.push([`follows ${lane.name}`, colours.members[member], 0.2]);
-    }
-  });
-  if (followers.some((span) => span.leader === null)) {
-    entries.push(["knows no leader", colours.starting, 0.55]);
-  }
-  for (const [state, text] of Object.entries(STATES)) {
-    const hasOwnColour = state !== "leader" && state !== "follower";
-    if (hasOwnColour && spans.some((span) => span.state === state)) {
-      entries.push([text, stateColour(state), 1]);
-    }
-  }
-
-  if (data.members.some((lane) => lane.pauses.length)) {
-    entries.push(["paused", hatched(colours.soft, colours.paper), 1]);
-  }
-  if (data.reigns.some((reign) => reign.member === null)) {
-    entries.push(["no leader", hatched(colours.bad, colours["bad-soft"]), 1]);
-  }
-  if (data.outages.length) entries.push(["outage", colours.bad, 1]);
-  if (data.faults.length) entries.push(["fault", colours.fault, 0.5]);
-  if (data.marks.some((mark) => mark.kind === "snapshot")) {
-    entries.push(["checkpoint", colours.good, 1]);
-  }
-  if (data.members.some((lane) => lane.stalls.length)) {
-    entries.push(["slow sync", colours.stall, 1]);
-  }
-  for (const [answer, text] of Object.entries(ANSWERS)) {
-    const isUsed = data.calls.some((call) => call.answer === answer);
-    if (isUsed) entries.push([text, colours[answer], 1]);
-  }
-  return entries;
+function hatched(colour) {
+  return `repeating-linear-gradient(135deg, ${colour} 0 1.5px, ${colours.paper} 1.5px 4px)`;
 }
 
-function fillLegend() {
-  const entries = legendEntries();
-  element("legend").replaceChildren(...entries.map(([text, colour, alpha]) => {
+// The legend's nodes for a heading and its [text, background] entries.
+function legendGroup(title, entries) {
+  if (!entries.length) return [];
+  const heading = document.createElement("b");
+  heading.textContent = title;
+  return [heading, ...entries.map(([text, background]) => {
     const entry = document.createElement("span"), swatch = document.createElement("i");
-    swatch.style.background = colour;
-    swatch.style.opacity = alpha;
-    entry.append(swatch, text);
+    swatch.style.background = background;
+    entry.append(background ? swatch : "", text);
     return entry;
-  }));
+  })];
+}
+
+// Lists the colors in use. Outages, faults and slow syncs have labeled lanes instead.
+function fillLegend() {
+  const used = new Set(data.members.flatMap((lane) => lane.spans).map(colourName));
+  const members = ["leader", "follower", "election", "leaderless", "down"]
+    .filter((name) => used.has(name)).map((name) => [name, colours[name]]);
+  if (data.members.some((lane) => lane.pauses.length)) {
+    members.push(["paused", hatched(colours.soft)]);
+  }
+  if (data.marks.some((mark) => mark.kind === "snapshot")) {
+    members.push([`${CHECKPOINT} checkpoint`, ""]);
+  }
+
+  const requests = Object.entries(ANSWERS)
+    .filter(([name]) => data.calls.some((call) => call.answer === name))
+    .map(([name, text]) => [text, name === "unknown" ? hatched(colours.failed) : colours[name]]);
+  element("legend").replaceChildren(
+    ...legendGroup("Members", members), ...legendGroup("Requests", requests));
 }
 
 // The columns of the list are as wide as the longest time and the longest name.
