@@ -5,8 +5,12 @@ use crate::timeline::Timeline;
 const FRAME: &str = include_str!("page.html");
 const STYLE: &str = include_str!("page.css");
 /// The script in the order in which its parts build on each other.
-const SCRIPT: [&str; 3] =
-    [include_str!("page_data.js"), include_str!("page_draw.js"), include_str!("page_input.js")];
+const SCRIPT: [&str; 4] = [
+    include_str!("page_data.js"),
+    include_str!("page_draw.js"),
+    include_str!("page_messages.js"),
+    include_str!("page_input.js"),
+];
 
 /// Draws the timeline.
 pub fn page(timeline: &Timeline) -> String {

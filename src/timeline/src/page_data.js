@@ -14,7 +14,7 @@ const STATES = {
 };
 const KINDS = {
   election: "elections", process: "starts", crash: "crashes", disk: "disk", fault: "faults",
-  snapshot: "checkpoints", links: "links", other: "other",
+  snapshot: "checkpoints", links: "links", other: "other", message: "messages",
 };
 const ANSWERS = {
   done: "succeeded", late: "slow", refused: "rejected", failed: "failed",
@@ -100,6 +100,11 @@ function roleOf(span) {
   return span.leader === null ? "no leader" : `follows ${memberName(span.leader)}`;
 }
 
+function describeMessage({ to, sent, received, text }) {
+  const delivery = received === null ? "not delivered" : `took ${length(received - sent)}`;
+  return `to ${memberName(to)}: ${text} (${delivery})`;
+}
+
 function load(timeline) {
   data = timeline;
   END = Math.max(data.end, 1);
@@ -109,11 +114,15 @@ function load(timeline) {
 
   // Every event, the violation among them, in order.
   events = data.marks.map((mark) => ({ ...mark }));
+  for (const message of data.messages) {
+    const words = describeMessage(message);
+    events.push({ at: message.sent, member: message.from, kind: "message", words, message });
+  }
   if (data.violation) {
     const { at, guarantee, words } = data.violation;
     events.push({ at, member: null, kind: "violation", words: `${guarantee} broken: ${words}` });
-    events.sort((a, b) => a.at - b.at);
   }
+  events.sort((a, b) => a.at - b.at);
 
   highestIndex = data.members.flatMap((lane) => [...lane.index, ...lane.durable])
     .reduce((highest, point) => Math.max(highest, point[1]), 1);

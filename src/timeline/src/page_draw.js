@@ -7,7 +7,7 @@ let longestName, NAMES, lanes;
 
 // The width of the right margin, and the heights of the rows, in CSS pixels.
 const RIGHT = 20, AXIS = 26, REIGN = 24, FAULT = 19, ROLE = 24, CURVE = 38, DISK = 14;
-const OUTAGE = 20, GAP = 12, CALL = 15;
+const OUTAGE = 20, GAP = 12, CALL = 15, LIFELINE = 64;
 
 // The visible period, the time under the cursor, and the selected position in the list of events.
 const view = { from: 0, to: END, at: null, chosen: -1 };
@@ -32,6 +32,8 @@ function layout() {
   lanes.outages = y; y += data.outages.length ? OUTAGE + 8 : 0;
   lanes.faults = y; y += Math.max(faultRows, data.faults.length ? 1 : 0) * FAULT;
   y += data.faults.length ? 10 : 0;
+  lanes.lifelines = data.messages.length ? data.members.map((_, i) => y + 10 + i * LIFELINE) : [];
+  if (data.messages.length) y = lanes.lifelines.at(-1) + 20;
   lanes.members = data.members.map(() => {
     const top = y;
     y += ROLE + CURVE + DISK + GAP;
@@ -372,6 +374,7 @@ function drawNames(pen) {
     if (SHOWS_DURABLE) name("durable", top + ROLE + first + 2 * row, colours.warn);
     if (lane.stalls.length) name("slow syncs", top + ROLE + CURVE + 5, colours.stall);
   });
+  lanes.lifelines.forEach((y, member) => name(`${memberName(member)} Raft`, y, colours.ink));
   data.clients.forEach((client, i) => {
     name(client, lanes.clients[i] + CALL / 2, colours.soft);
   });
@@ -417,6 +420,7 @@ function draw() {
   drawClients(pen);
   drawWatchers(pen);
   drawMarks(pen);
+  drawMessages(pen);
   drawNames(pen);
   const flag = data.violation;
   drawLine(pen, view.at, colours.accent, view.at === null ? "" : moment(view.at), true);

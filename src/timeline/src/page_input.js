@@ -1,7 +1,7 @@
 // --- input: hover, zoom, keys, the table of the moment, the list of events ---
 
 const tip = element("tip"), list = element("events"), filter = element("filter");
-const LISTED_MAX = 1500;
+const LISTED_MAX = 2500;
 const shownKinds = new Set(Object.keys(KINDS));
 let listed = [], pending = false;
 
@@ -67,7 +67,7 @@ function selectTime(at) {
 function tooltipAt(px, py) {
   const at = timeAt(px);
   const slack = (view.to - view.from) / 300;
-  const lines = [];
+  const lines = messagesAt(px, py);
   const near = (from, to) => from - slack <= at && at <= to + slack;
 
   if (data.violation && Math.abs(data.violation.at - at) < slack) {
@@ -293,7 +293,11 @@ const actions = {
   in: () => zoom(0.6, view.at === null ? undefined : view.at),
   out: () => zoom(1 / 0.6),
   fit: () => show(0, END),
-  broken: () => data.violation && goTo(data.violation.at, END / 4),
+  broken: () => {
+    if (!data.violation) return;
+    choose(listed.findIndex((event) => event.kind === "violation"));
+    show(...violationPeriod());
+  },
   outage: () => {
     if (!data.outages.length) return;
     const at = view.at === null ? -1 : view.at;
@@ -394,9 +398,10 @@ function begin() {
   setTheme(params.get("theme") || (dark ? "dark" : "light"));
   listen();
 
-  show(number("from", 0), number("to", END));
-  const firstOutage = data.outages.length ? data.outages[0].from : 0;
-  selectTime(number("at", data.violation ? data.violation.at : firstOutage));
+  const [from, to] = data.focus ?? (data.violation ? violationPeriod() : [0, END]);
+  show(number("from", from), number("to", to));
+  const moments = [data.violation?.at, ...data.outages.map((outage) => outage.from)];
+  selectTime(number("at", moments.find((at) => view.from <= at && at <= view.to) ?? view.from));
   scrollTo(lastUpTo(listed, view.at, (event) => event.at));
 }
 
