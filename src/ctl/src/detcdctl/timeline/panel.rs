@@ -18,6 +18,8 @@ use std::time::{Duration, Instant};
 
 /// The window for computing percentiles and counting leader changes.
 const METRICS_WINDOW: Duration = Duration::from_mins(1);
+/// A latency without a measurement for this long is shown with its age, and never as healthy.
+const STALE_AFTER: Duration = Duration::from_secs(5);
 const COMMIT_SECONDS_MAX: f64 = 0.025;
 const LEADER_CHANGES_MAX: f64 = 2.0;
 
@@ -115,27 +117,37 @@ impl MemberMetrics {
         let sync = if stall > 0.0 {
             Level::Bad.cell(format!("over {stall} s"))
         } else {
-            latency(rates.sync, SYNC_SECONDS_MAX)
+            self.latency(|rates| rates.sync, SYNC_SECONDS_MAX)
         };
         [
             Level::bad_if(!has_leader).cell(if has_leader { "yes" } else { "no" }),
             Level::bad_if(changes > LEADER_CHANGES_MAX).cell(changes.to_string()),
             sync,
-            latency(rates.commit, COMMIT_SECONDS_MAX),
+            self.latency(|rates| rates.commit, COMMIT_SECONDS_MAX),
             Level::bad_if(share > QUOTA_SHARE_MAX).cell(format!(
                 "{} ({})",
                 bytes(size),
                 percent(share)
             )),
-            latency(rates.trip, ROUND_TRIP_SECONDS_MAX),
+            self.latency(|rates| rates.trip, ROUND_TRIP_SECONDS_MAX),
         ]
     }
-}
 
-fn latency(seconds: Option<f64>, max: f64) -> Cell {
-    match seconds {
-        Some(seconds) => Level::bad_if(seconds > max).cell(time(seconds)),
-        None => Level::Unknown.cell("-"),
+    /// The cell for the percentile that `select` picks, with an alert threshold of `max` seconds.
+    fn latency(&self, select: fn(Rates) -> Option<f64>, max: f64) -> Cell {
+        let Some(seconds) = select(self.rates) else { return Level::Unknown.cell("-") };
+
+        // Histograms count only completed operations, so a partition leaves the old values intact.
+        let newest = self.samples.back().expect("a member should have a sample");
+        let unchanged = self.samples.iter().rev();
+        let unchanged = unchanged.take_while(|old| newest.since(old).and_then(select).is_none());
+        let age = unchanged.last().map_or(Duration::ZERO, |oldest| newest.at - oldest.at);
+        if age < STALE_AFTER {
+            return Level::bad_if(seconds > max).cell(time(seconds));
+        }
+
+        let level = if seconds > max { Level::Warn } else { Level::Unknown };
+        level.cell(format!("{} ({} s ago)", time(seconds), age.as_secs()))
     }
 }
 
@@ -266,4 +278,33 @@ fn metric_table(diagnosis: &Diagnosis, history: &MetricHistory) -> Vec<Vec<Cell>
         }
     }
     rows.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The round-trip cell after `idle_secs` in which no round trip completed.
+    fn round_trip_cell(idle_secs: u64) -> Cell {
+        let start = Instant::now();
+        let mut samples = VecDeque::new();
+        for second in 0..=10 + idle_secs {
+            let bucket = "etcd_network_peer_round_trip_time_seconds_bucket{le=\"0.001\"}";
+            let metrics = Metrics::parse(&format!("{bucket} {}\n", second.min(10)));
+            samples.push_back(Counters::of(&metrics, start + Duration::from_secs(second)));
+        }
+
+        let rates = samples.back().unwrap().since(&samples[0]).unwrap();
+        let [.., cell] = MemberMetrics { newest: Metrics::parse(""), samples, rates }.cells();
+        cell
+    }
+
+    #[test]
+    fn round_trips_from_before_a_partition_are_not_shown_as_healthy() {
+        assert!(matches!(round_trip_cell(1).level, Level::Good));
+
+        let stale = round_trip_cell(40);
+        assert!(matches!(stale.level, Level::Unknown));
+        assert!(stale.text.ends_with("(40 s ago)"), "{}", stale.text);
+    }
 }
