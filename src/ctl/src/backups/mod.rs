@@ -38,72 +38,73 @@ pub(crate) struct FileOptions {
 
 #[derive(Subcommand)]
 pub(crate) enum Snapshot {
-    /// Prints the hash, revision, keys and size of a backup.
+    /// Print a snapshot's hash, revision, key count and size.
     Status {
-        /// The backup.
+        /// Snapshot file.
         file: PathBuf,
     },
     Restore(Restore),
 }
 
-/// Prints the hash of a backup's keys, as `etcdctl endpoint hashkv` does.
+/// Print the hash of a snapshot's keys, like `etcdctl endpoint hashkv`.
 #[derive(Args)]
 #[group(skip)]
 pub(crate) struct Hashkv {
-    /// The backup.
+    /// Snapshot file.
     file: PathBuf,
-    /// Hash the keys up to this revision; 0 for the latest.
+    /// Revision to hash, or 0 for the latest.
     #[arg(long, default_value_t = 0)]
     rev: i64,
 }
 
-/// Does nothing: detcd's files need no defragmentation.
+/// Do nothing (detcd does not need defragmentation).
 #[derive(Args)]
 #[group(skip)]
 pub(crate) struct Defrag {
-    /// The member's data directory.
+    /// Path to the member's data directory.
     #[arg(long)]
     data_dir: PathBuf,
 }
 
-/// Makes a member's data directory from a backup of detcd or of etcd 3.4 or later.
+/// Restore a member's data directory from a detcd or etcd (3.4 or later) snapshot.
 #[derive(Args)]
 #[group(skip)]
 pub(crate) struct Restore {
-    /// The backup, or a directory of `detcdctl backup` for the newest one in it.
+    /// Snapshot file, or a `detcdctl backup` directory to restore its latest backup.
     file: PathBuf,
-    /// The name of this member.
+    /// Name of this member.
     #[arg(long, default_value = "default")]
     name: String,
-    /// All members of the new cluster.
+    /// Comma-separated list of all members of the new cluster.
     #[arg(long, default_value = "default=http://localhost:2380")]
     initial_cluster: String,
-    /// Part of the ids of the new cluster; restoring one backup twice needs a new token.
+    /// Token used to derive the new cluster's IDs. Use a new one each time you restore the same
+    /// snapshot.
     #[arg(long, default_value = "etcd-cluster")]
     initial_cluster_token: String,
-    /// URLs at which the other members reach this one.
+    /// Peer URLs that this member advertises to the cluster.
     #[arg(long, default_value = "http://localhost:2380")]
     initial_advertise_peer_urls: String,
-    /// The directory to make; NAME.etcd if it is not given.
+    /// Data directory to create. Defaults to NAME.etcd.
     #[arg(long, default_value = "")]
     data_dir: OsString,
-    /// A separate directory for the log; DATA_DIR/member/wal if not given.
+    /// Dedicated WAL directory. Defaults to DATA_DIR/member/wal.
     #[arg(long, default_value = "")]
     wal_dir: OsString,
-    /// Accept a file without a checksum, copied from a data directory.
+    /// Accept a file that has no checksum because it was copied from a data directory.
     #[arg(long)]
     skip_hash_check: bool,
-    /// Raise the revision by this number, so that no client has seen a later one.
+    /// Increase the revision by this amount, so that clients never see it go backward.
     #[arg(long, default_value_t = 0)]
     bump_revision: u64,
-    /// Raise the revision to this one. --bump-revision is needed too, and applies instead if the
-    /// backup has reached this revision already.
+    /// Increase the revision to this value. Requires --bump-revision, which applies instead if the
+    /// snapshot has already reached it.
     #[arg(long)]
     bump_revision_to: Option<i64>,
-    /// Compact at the raised revision (goes with --bump-revision).
+    /// Mark the bumped revision as compacted (required with --bump-revision).
     #[arg(long)]
     mark_compacted: bool,
-    /// Do nothing if the directory has the log of a member, as after an earlier restore.
+    /// Do nothing if the directory already contains a WAL, for example from an earlier restore.
     #[arg(long, conflicts_with = "wal_dir")]
     keep_existing: bool,
     #[arg(long, hide = true)]

@@ -44,16 +44,16 @@ Examples:
 S3 is configured by AWS_REGION, AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_ENDPOINT_URL and
 AWS_CA_BUNDLE. Without keys, the role of the pod or the machine is used.";
 
-/// Writes a backup to a directory, checks it, and deletes old ones.
+/// Take and verify a backup, and prune old ones.
 #[derive(Args)]
 #[command(after_help = AFTER_HELP)]
 pub(crate) struct Backup {
     #[arg(value_name = "DIRECTORY")]
     words: Vec<String>,
-    /// Number of backups to keep; 0 keeps all.
+    /// Number of backups to keep, or 0 to keep all.
     #[arg(long, default_value_t = 7, conflicts_with = "continuous")]
     keep: i64,
-    /// Keep running, and take a backup at this interval, such as 6h or 30m.
+    /// Keep running and take a backup at this interval, such as 6h or 30m.
     #[arg(long, default_value = "", conflicts_with = "continuous")]
     every: String,
     #[command(flatten)]

@@ -104,7 +104,7 @@ fn own_name() -> String {
     known.unwrap_or(NAME).to_string()
 }
 
-/// Reads and writes keys, and looks after a cluster.
+/// Command-line client for detcd and etcd clusters.
 #[derive(Parser)]
 #[command(name = NAME, infer_subcommands = true, after_help = OPTIONS_HINT)]
 enum Cli {
@@ -147,15 +147,15 @@ enum Cli {
     Timeline(timeline::Timeline),
     Du(usage::Du),
     History(archive::history::Flags),
-    /// Prints a script that lets a shell complete the commands.
+    /// Generate a shell completion script.
     #[command(after_help = "For bash: source <(detcdctl completion bash)")]
     Completion {
         #[arg(value_name = "shell")]
         shell: Shell,
     },
-    /// Prints the options of all commands.
+    /// List the global options.
     Options,
-    /// Prints the version.
+    /// Print the version.
     Version,
 }
 

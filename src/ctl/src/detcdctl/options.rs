@@ -16,58 +16,58 @@ use std::time::Duration;
 
 #[derive(Parser)]
 struct Flags {
-    /// Addresses of members, separated by commas.
+    /// Comma-separated list of member addresses.
     #[arg(long, default_value = "127.0.0.1:2379")]
     endpoints: Vec<String>,
-    /// Form of the output: simple, json, fields, table or protobuf.
+    /// Output format: simple, json, fields, table or protobuf.
     #[arg(long, short, default_value = "simple")]
     write_out: String,
-    /// Print keys, values and ids in hexadecimal.
+    /// Print keys, values and IDs in hexadecimal.
     #[arg(long)]
     hex: bool,
-    /// User, as NAME or NAME:PASSWORD; asks for a password that is missing.
+    /// Authenticate as NAME or NAME:PASSWORD. Prompts for the password if omitted.
     #[arg(long, default_value = "")]
     user: String,
-    /// Password of the user.
+    /// Password for --user.
     #[arg(long, default_value = "")]
     password: String,
-    /// Token of a user (JWT), instead of a name and a password.
+    /// Authenticate with this JWT instead of a username and password.
     #[arg(long, default_value = "")]
     auth_jwt_token: String,
-    /// Trust servers whose certificates are signed by the CAs in this file.
+    /// CA bundle for verifying server certificates.
     #[arg(long)]
     cacert: Option<String>,
-    /// File with the client certificate for TLS.
+    /// TLS client certificate.
     #[arg(long)]
     cert: Option<String>,
-    /// Private key of the certificate.
+    /// Private key for --cert.
     #[arg(long)]
     key: Option<String>,
-    /// Trust any certificate of the server (for tests only).
+    /// Skip server certificate verification (for testing only).
     #[arg(long)]
     insecure_skip_tls_verify: bool,
-    /// Use TLS only for https endpoints, or if a certificate is given.
+    /// Use plaintext unless the endpoint is an https URL or a certificate is specified.
     #[arg(long, default_value_t = true)]
     insecure_transport: bool,
-    /// Timeout of a short command, such as get or put.
+    /// Timeout for short-running commands, such as get or put.
     #[arg(long, default_value = "5s", value_parser = duration)]
     command_timeout: Duration,
-    /// Timeout of one attempt to connect.
+    /// Timeout for each connection attempt.
     #[arg(long, default_value = "2s", value_parser = duration)]
     dial_timeout: Duration,
-    /// Send a keepalive ping after a connection has been silent for this long.
+    /// Send a keepalive ping after a connection has been idle for this long.
     #[arg(long, default_value = "2s", value_parser = duration)]
     keepalive_time: Duration,
     /// Close a connection if a keepalive ping gets no response within this time.
     #[arg(long, default_value = "6s", value_parser = duration)]
     keepalive_timeout: Duration,
-    /// Limit for the size of a request; 0 for 2 MiB.
+    /// Maximum request size, or 0 for 2 MiB.
     #[arg(long, default_value_t = 0, value_parser = size)]
     max_request_bytes: usize,
-    /// Limit for the size of a response; 0 for 2 GiB.
+    /// Maximum response size, or 0 for 2 GiB.
     #[arg(long, default_value_t = 0, value_parser = size)]
     max_recv_bytes: usize,
-    /// Print the options, and each attempt to connect.
+    /// Print the effective options and each connection attempt.
     #[arg(long)]
     debug: bool,
     /// Not supported: use --endpoints.
@@ -76,7 +76,7 @@ struct Flags {
     /// Not supported: use --endpoints.
     #[arg(long, hide = true)]
     discovery_srv_name: Option<String>,
-    /// Ignored, whatever its value is.
+    /// Ignored.
     #[arg(long, hide = true, default_value_t = true)]
     insecure_discovery: bool,
 }

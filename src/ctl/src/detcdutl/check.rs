@@ -10,11 +10,11 @@ use detcd_env::{Clock, RealClock};
 use detcd_jwt::Jwt;
 use detcd_net::tls::{check_files, shares_ca};
 
-/// Checks the settings of a server, and lists what they leave open to unauthenticated clients.
+/// Validate a server configuration and report security risks.
 #[derive(Args)]
 #[command(after_help = "Example: detcdutl check --config-file /etc/detcd/detcd.yaml")]
 pub(crate) struct Check {
-    /// The flags of the server; its variables (ETCD_...) count too.
+    /// Server flags to check. ETCD_* environment variables also apply.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     flags: Vec<String>,
 }

@@ -26,7 +26,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 
-/// Works on backups and on the files of members.
+/// Offline tool for detcd snapshots and data directories.
 #[derive(Parser)]
 #[command(name = "detcdutl", version = env!("DETCD_VERSION"), infer_subcommands = true)]
 struct Cli {
@@ -38,41 +38,41 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Prints the version.
+    /// Print the version.
     Version,
     /// Makes a checked backup: the same as `detcdctl backup`.
     Backup {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
         words: Vec<String>,
     },
-    /// Prints a configuration file with all settings.
+    /// Print an example configuration file with all settings.
     ExampleConfig,
-    /// Inspects and restores backups in etcd's format.
+    /// Inspect and restore etcd-format snapshots.
     #[command(subcommand)]
     Snapshot(Snapshot),
     Hashkv(Hashkv),
     Defrag(Defrag),
     Triage(triage::Triage),
     MoveAside(move_aside::MoveAside),
-    /// Checks all files of a stopped member for corruption.
+    /// Check a stopped member's files for corruption.
     Verify {
-        /// The member's data directory.
+        /// Path to the member's data directory.
         #[arg(long)]
         data_dir: PathBuf,
     },
-    /// Makes a running member with --statefulset restart once with --force-new-cluster.
+    /// Restart a running --statefulset member once with --force-new-cluster.
     ForceNewCluster {
-        /// The member's data directory.
+        /// Path to the member's data directory.
         #[arg(long)]
         data_dir: PathBuf,
     },
     Salvage(salvage::Salvage),
     Check(check::Check),
     Timeline(timeline::Timeline),
-    /// Inspects the write-ahead log of a member.
+    /// Inspect a member's write-ahead log (WAL).
     #[command(subcommand)]
     Wal(wal_dump::Wal),
-    /// Lists or removes the old data that a repair has kept.
+    /// Manage set-aside copies of a member's data.
     #[command(subcommand)]
     SetAside(set_aside::SetAside),
 }

@@ -7,13 +7,13 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
-/// Moves the data of a stopped member into set-aside/, so that it can join or be restored again.
+/// Move a stopped member's data into set-aside/, so that the member can rejoin or be restored.
 #[derive(clap::Args)]
 pub(crate) struct MoveAside {
-    /// The member's data directory.
+    /// Path to the member's data directory.
     #[arg(long)]
     data_dir: PathBuf,
-    /// Its --wal-dir, if it has one.
+    /// The member's dedicated WAL directory, if any.
     #[arg(long)]
     wal_dir: Option<PathBuf>,
 }

@@ -8,17 +8,17 @@ use detcd_storage::{DataDir, FIRST_SEGMENT_BYTES, ReadableLog, SalvagedBackup, W
 use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
-/// Says what is lost in the data directory of a stopped member, and keeps what is intact.
+/// Recover the readable data from a stopped member, and report what was lost.
 #[derive(clap::Args)]
 pub(crate) struct Salvage {
-    /// The member's data directory.
+    /// Path to the member's data directory.
     #[arg(long)]
     data_dir: PathBuf,
-    /// Replaces the log by its part before the damage. Without it, nothing is changed.
+    /// Truncate the WAL at the first corruption. Without this flag, nothing is modified.
     #[arg(long)]
     write: bool,
-    /// Saves the keys that can be read, also behind a hole in the log and in corrupt data files, as
-    /// a backup. The directory is not changed.
+    /// Save all readable keys as a backup, including those after a WAL gap or in corrupt data
+    /// files. Does not modify the data directory.
     #[arg(long, value_name = "FILE", conflicts_with = "write")]
     backup: Option<PathBuf>,
 }

@@ -8,19 +8,19 @@ use std::path::PathBuf;
 
 #[derive(clap::Subcommand)]
 pub(crate) enum SetAside {
-    /// Shows each copy, its size, and why it was made.
+    /// List the copies, with the size of each and the reason it was made.
     List(Directories),
-    /// Deletes all copies for good. The member may be running.
+    /// Permanently delete all copies. The member may be running.
     Remove(Directories),
 }
 
 // Don't follow `wal.location`, which in a copied data directory points to the original's WAL.
 #[derive(clap::Args)]
 pub(crate) struct Directories {
-    /// The member's data directory.
+    /// Path to the member's data directory.
     #[arg(long)]
     data_dir: PathBuf,
-    /// Its --wal-dir, if it has one.
+    /// The member's dedicated WAL directory, if any.
     #[arg(long)]
     wal_dir: Option<PathBuf>,
 }

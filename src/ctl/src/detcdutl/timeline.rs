@@ -11,18 +11,18 @@ use detcd_timeline::{fold, merge, page, story};
 use std::io::{self, Write};
 use std::path::PathBuf;
 
-/// Shows who led, and what went wrong, from the flight recordings of members.
+/// Show leader changes and faults from members' flight recordings.
 ///
-/// The members may run. Times are UTC, written as in the members' logs. The recordings of some
-/// members are enough, because each one also tells what its member saw of the others.
+/// The members may be running. Times are in UTC, formatted as in the logs. Recordings from a subset
+/// of the members are sufficient, because each member also records its view of its peers.
 #[derive(Args)]
 #[group(skip)]
 pub(crate) struct Timeline {
-    /// Data directories, their parent, copies of their flight directories, files of those, or a
-    /// file of `detcdctl timeline --save`.
+    /// Data directories or their parent, copied flight directories or their files, or a file
+    /// written by `detcdctl timeline --save`.
     #[arg(value_name = "DIR|FILE", required = true)]
     recordings: Vec<PathBuf>,
-    /// Also draws an HTML page, a single file for any browser.
+    /// Also write the timeline as a self-contained HTML page.
     #[arg(long, value_name = "FILE")]
     page: Option<PathBuf>,
 }

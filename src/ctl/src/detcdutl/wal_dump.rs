@@ -20,24 +20,24 @@ pub(crate) enum Wal {
     Dump(Dump),
 }
 
-/// Shows the records of a log as they were written, and changes nothing.
+/// Print WAL records in the order they were written, without modifying the WAL.
 ///
-/// Entries that were overwritten later are shown too. Ends at the first record that does not
-/// verify. If the member is running, the last record may look incomplete.
+/// The output includes entries that were later overwritten, and stops at the first invalid record.
+/// If the member is running, the last record may appear incomplete.
 #[derive(Args)]
 #[group(skip)]
 #[command(group = ArgGroup::new("dir").args(["data_dir", "wal_dir"]).required(true))]
 pub(crate) struct Dump {
-    /// The member's data directory; its log is found wherever it is.
+    /// Path to the member's data directory. The WAL is located automatically.
     #[arg(long)]
     data_dir: Option<PathBuf>,
-    /// The directory of the log itself.
+    /// Path to the WAL directory.
     #[arg(long)]
     wal_dir: Option<PathBuf>,
-    /// The first index that is shown.
+    /// First log index to print.
     #[arg(long)]
     start_index: Option<u64>,
-    /// The last index that is shown.
+    /// Last log index to print.
     #[arg(long)]
     end_index: Option<u64>,
 }

@@ -31,23 +31,23 @@ pub(crate) struct Flags {
     /// Keep running, and archive every revision. DIRECTORY may then be s3://BUCKET/PREFIX.
     #[arg(long)]
     pub(crate) continuous: bool,
-    /// How far back a restore must be possible. Only time in which the archiver runs counts.
+    /// Point-in-time recovery window. Time during which the archiver is down does not count.
     #[arg(long, default_value = "7d", value_parser = moment::period, requires = "continuous")]
     retention: Duration,
-    /// How often to store new revisions; at least 1s. They are lost if the cluster is lost before.
+    /// How often to flush new revisions (at least 1s). Unflushed revisions cannot be restored.
     #[arg(long, default_value = "1s", value_parser = moment::period, requires = "continuous")]
     flush_every: Duration,
     /// How often to take a new base snapshot.
     #[arg(long, default_value = "24h", value_parser = moment::period, requires = "continuous")]
     base_every: Duration,
-    /// How often to run `archive verify --latest`; 0 for never.
+    /// How often to run `archive verify --latest`, or 0 to disable verification.
     #[arg(long, default_value = "6h", value_parser = moment::period_or_zero)]
     #[arg(requires = "continuous")]
     verify_every: Duration,
     /// Serve /health and /metrics at this address, such as 127.0.0.1:2382.
     #[arg(long, requires = "continuous")]
     listen_metrics: Option<String>,
-    /// If the cluster was restored or replaced, begin a new generation instead of failing.
+    /// Start a new generation instead of failing if the cluster was restored or replaced.
     #[arg(long, requires = "continuous")]
     allow_new_cluster: bool,
     #[command(flatten)]

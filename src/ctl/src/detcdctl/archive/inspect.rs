@@ -29,17 +29,17 @@ Examples:
 /// Which keys to read, and from where.
 #[derive(Args)]
 struct Selection {
-    /// An archive (a directory, or s3://BUCKET/PREFIX), or a snapshot file.
+    /// Archive (a directory or s3://BUCKET/PREFIX) or snapshot file.
     source: String,
-    /// The keys, prefixes or patterns.
+    /// Keys, prefixes or glob patterns.
     #[arg(value_name = "KEY", required = true, value_parser = bytes())]
     words: Vec<Bytes>,
     #[command(flatten)]
     matching: Matching,
-    /// Print no values.
+    /// Print only the keys.
     #[arg(long)]
     keys_only: bool,
-    /// The generation (see `archive list`), if several have this time or revision.
+    /// Generation to use if the time or revision is ambiguous (see `archive list`).
     #[arg(long, alias = "timeline")]
     generation: Option<i64>,
     #[command(flatten)]
@@ -78,30 +78,30 @@ impl Selection {
     }
 }
 
-/// Prints keys as they were at a time or a revision.
+/// Print keys as of a point in time.
 #[derive(Args)]
 #[command(after_help = GET_HELP)]
 pub(crate) struct Get {
     #[command(flatten)]
     selection: Selection,
-    /// A revision, a time such as 2026-03-01T14:30:00Z, or "10m ago".
+    /// Point in time: a revision, a timestamp such as 2026-03-01T14:30:00Z, or "10m ago".
     #[arg(long, default_value = "latest", value_parser = moment::point)]
     at: Point,
-    /// Print no keys.
+    /// Print only the values.
     #[arg(long, conflicts_with = "keys_only")]
     print_value_only: bool,
 }
 
-/// Shows what has changed between two times or revisions.
+/// Show the changes between two points in time.
 #[derive(Args)]
 #[command(after_help = DIFF_HELP)]
 pub(crate) struct Diff {
     #[command(flatten)]
     selection: Selection,
-    /// A revision, a time such as 2026-03-01T14:30:00Z, or "10m ago".
+    /// Starting point: a revision, a timestamp such as 2026-03-01T14:30:00Z, or "10m ago".
     #[arg(long, value_parser = moment::point)]
     from: Point,
-    /// The revision or time to compare it with.
+    /// End point, in the same format as --from.
     #[arg(long, default_value = "latest", value_parser = moment::point)]
     to: Point,
 }

@@ -12,11 +12,11 @@ const AFTER_HELP: &str = "\
 A generation is an unbroken history. A new one begins after a gap, or when the cluster was restored.
 This command reads only the names of the files; `archive verify` reads their contents.";
 
-/// Lists the revisions and times that can be restored, and the gaps.
+/// List the restorable revisions and times, and any gaps.
 #[derive(Args)]
 #[command(after_help = AFTER_HELP)]
 pub(crate) struct List {
-    /// A directory, or s3://BUCKET/PREFIX.
+    /// Archive location: a directory or s3://BUCKET/PREFIX.
     archive: String,
 }
 

@@ -7,10 +7,10 @@ use detcd_archive::{KeySet, Selector};
 
 #[derive(Args)]
 pub(super) struct Matching {
-    /// All keys that begin with KEY.
+    /// Match all keys with the prefix KEY.
     #[arg(long)]
     prefix: bool,
-    /// KEY is a pattern, in which * matches anything but a slash, and ** matches anything.
+    /// Treat KEY as a glob pattern, where * matches anything but a slash and ** matches anything.
     #[arg(long, conflicts_with = "prefix")]
     glob: bool,
 }

@@ -24,7 +24,7 @@ use crate::detcdctl::failure::Result;
 use crate::detcdctl::options::Options;
 use clap::Subcommand;
 
-/// Reads and restores what `backup --continuous` has archived.
+/// Manage continuous backups for point-in-time recovery.
 #[derive(Subcommand)]
 pub(crate) enum Command {
     List(list::List),

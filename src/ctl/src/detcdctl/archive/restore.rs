@@ -21,18 +21,18 @@ Examples:
   detcdctl archive restore /var/backups/archive snapshot.db
   detcdctl archive restore s3://bucket/prod snapshot.db --at 2026-03-01T14:30:00Z";
 
-/// Writes a snapshot of the cluster as it was at a time or a revision.
+/// Write a snapshot of the cluster as of a point in time.
 #[derive(Args)]
 #[command(after_help = AFTER_HELP)]
 pub(crate) struct Restore {
-    /// A directory, or s3://BUCKET/PREFIX.
+    /// Archive location: a directory or s3://BUCKET/PREFIX.
     archive: String,
-    /// The snapshot to write. It must not exist.
+    /// Snapshot file to create, which must not already exist.
     file: PathBuf,
-    /// A revision, a time such as 2026-03-01T14:30:00Z, or "10m ago".
+    /// Point in time: a revision, a timestamp such as 2026-03-01T14:30:00Z, or "10m ago".
     #[arg(long, default_value = "latest", value_parser = moment::point)]
     at: Point,
-    /// The generation (see `archive list`), if several have this time or revision.
+    /// Generation to use if the time or revision is ambiguous (see `archive list`).
     #[arg(long, alias = "timeline")]
     generation: Option<i64>,
     #[command(flatten)]

@@ -18,7 +18,7 @@ const LARGE_TEMPORARY_DIR: &str = "/var/tmp";
 /// The flag for temporary files.
 #[derive(Args, Default)]
 pub(super) struct Scratch {
-    /// Directory for temporary copies of a snapshot.
+    /// Directory for temporary snapshot files.
     #[arg(long)]
     scratch_dir: Option<PathBuf>,
 }

@@ -32,35 +32,35 @@ Examples:
   detcdctl undo /config/ --prefix --archive last-night.db
   detcdctl undo /teams/red '/apps/*/red/**' --glob --to '10m ago' --archive s3://bucket/prod";
 
-/// Puts keys back to how they were at a time or a revision.
+/// Revert keys to an earlier point in time.
 #[derive(Args)]
 #[command(after_help = AFTER_HELP)]
 pub(crate) struct Flags {
-    /// The keys, prefixes or patterns. They are put back in this order.
+    /// Keys, prefixes or glob patterns, reverted in the order given.
     #[arg(value_name = "KEY", required = true, value_parser = bytes())]
     words: Vec<Bytes>,
     #[command(flatten)]
     matching: Matching,
-    /// A revision, a time such as 2026-03-01T14:30:00Z, or "10m ago". With a backup file, the
-    /// default is the revision at which it was made.
+    /// Point in time: a revision, a timestamp such as 2026-03-01T14:30:00Z, or "10m ago". For a
+    /// backup file, defaults to the backup's revision.
     #[arg(long, value_parser = moment::point, required_unless_present = "archive")]
     to: Option<Point>,
-    /// Read the keys from this archive or backup file; needed for a time, or a compacted revision.
+    /// Archive or backup file to read from. Required for a time or a compacted revision.
     #[arg(long)]
     archive: Option<String>,
-    /// Take the keys from this generation of the archive, even if it is of another cluster.
+    /// Read from this archive generation, even if it belongs to another cluster.
     #[arg(long, alias = "timeline", requires = "archive")]
     generation: Option<i64>,
-    /// Only bring back deleted keys, and leave all existing ones alone.
+    /// Restore deleted keys only, leaving existing keys unchanged.
     #[arg(long)]
     only_deleted: bool,
-    /// Write keys whose lease still exists with that lease. This can bring back a released lock.
+    /// Restore leased keys with their lease if it still exists. This can recreate a released lock.
     #[arg(long)]
     with_leases: bool,
-    /// Write keys whose lease is gone without a lease, instead of leaving them out.
+    /// Restore keys whose lease no longer exists as permanent keys, instead of skipping them.
     #[arg(long)]
     detach_leases: bool,
-    /// List all changes, and make none.
+    /// List all changes without applying them.
     #[arg(long)]
     dry_run: bool,
     /// Do not ask for confirmation.

@@ -16,8 +16,7 @@ const TEXT_BYTES_MIN: usize = 4;
 /// The flag for a program that understands the values.
 #[derive(Args)]
 pub(super) struct Decoder {
-    /// Show each value as this program prints it, such as "auger decode". It gets the value on its
-    /// standard input.
+    /// Pipe each value through this command for display, such as "auger decode".
     #[arg(long)]
     decoder: Option<String>,
 }

@@ -12,16 +12,16 @@ const AFTER_HELP: &str = "\
 The archiver records the cluster's hash shortly after a compaction. A trial restore of that revision
 must have the same hash. The exit code is 3 if files are missing or corrupt.";
 
-/// Checks all files, makes a trial restore, and compares it with the cluster's hash.
+/// Verify all files, run a test restore, and compare its hash with the cluster's.
 #[derive(Args)]
 #[command(after_help = AFTER_HELP)]
 pub(crate) struct Verify {
-    /// A directory, or s3://BUCKET/PREFIX.
+    /// Archive location: a directory or s3://BUCKET/PREFIX.
     archive: String,
-    /// Only the newest base, and what follows it.
+    /// Verify only the latest base snapshot and the segments after it.
     #[arg(long)]
     latest: bool,
-    /// Only this generation.
+    /// Verify only this generation.
     #[arg(long, alias = "timeline")]
     generation: Option<i64>,
     #[command(flatten)]

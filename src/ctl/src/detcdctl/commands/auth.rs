@@ -26,63 +26,63 @@ const ROOT: &str = "root";
 /// The formats that etcdctl lacks for `auth status`, `user get` and `user list`.
 const UNSUPPORTED_FORMATS: [Format; 2] = [Format::Table, Format::Fields];
 
-/// Authentication: whether clients must log in.
+/// Enable or disable authentication.
 #[derive(Subcommand)]
 pub(crate) enum Auth {
-    /// Turns authentication on; needs a user named root.
+    /// Enable authentication (requires a root user).
     Enable {
         #[arg(hide = true)]
         words: Vec<String>,
     },
-    /// Turns authentication off.
+    /// Disable authentication.
     Disable {
         #[arg(hide = true)]
         words: Vec<String>,
     },
-    /// Prints whether authentication is on.
+    /// Show whether authentication is enabled.
     Status {
         #[arg(hide = true)]
         words: Vec<String>,
     },
 }
 
-/// Users, and the roles that they have.
+/// Manage users and their roles.
 #[derive(Subcommand)]
 pub(crate) enum User {
-    /// Adds a user; asks for a password that is missing.
+    /// Add a user.
     Add(AddUser),
-    /// Deletes a user.
+    /// Delete a user.
     Delete {
         #[arg(value_name = "NAME")]
         words: Vec<String>,
     },
-    /// Prints the roles of a user.
+    /// Show a user's roles.
     Get {
         #[arg(value_name = "NAME")]
         words: Vec<String>,
-        /// Print the permissions of these roles too.
+        /// Also show each role's permissions.
         #[arg(long)]
         detail: bool,
     },
-    /// Lists all users.
+    /// List all users.
     List {
         #[arg(hide = true)]
         words: Vec<String>,
     },
-    /// Changes the password of a user.
+    /// Change a user's password.
     Passwd {
         #[arg(value_name = "NAME")]
         words: Vec<String>,
-        /// Ask for the password; --interactive=false reads it from the input.
+        /// Prompt for the password. With --interactive=false, read it from stdin.
         #[arg(long, default_value_t = true)]
         interactive: bool,
     },
-    /// Gives a role to a user.
+    /// Grant a role to a user.
     GrantRole {
         #[arg(value_name = "USER ROLE")]
         words: Vec<String>,
     },
-    /// Takes a role from a user.
+    /// Revoke a role from a user.
     RevokeRole {
         #[arg(value_name = "USER ROLE")]
         words: Vec<String>,
@@ -93,44 +93,44 @@ pub(crate) enum User {
 pub(crate) struct AddUser {
     #[arg(value_name = "NAME[:PASSWORD]")]
     words: Vec<String>,
-    /// The password.
+    /// Password for the new user.
     #[arg(long, default_value = "")]
     new_user_password: String,
-    /// The user has a certificate, and no password.
+    /// Create a user without a password, for certificate authentication.
     #[arg(long)]
     no_password: bool,
-    /// Ask for the password; --interactive=false reads it from the input.
+    /// Prompt for the password. With --interactive=false, read it from stdin.
     #[arg(long, default_value_t = true)]
     interactive: bool,
 }
 
-/// Roles, and what they permit.
+/// Manage roles and their permissions.
 #[derive(Subcommand)]
 pub(crate) enum Role {
-    /// Adds a role.
+    /// Add a role.
     Add {
         #[arg(value_name = "ROLE")]
         words: Vec<String>,
     },
-    /// Deletes a role.
+    /// Delete a role.
     Delete {
         #[arg(value_name = "ROLE")]
         words: Vec<String>,
     },
-    /// Prints the permissions of a role.
+    /// Show a role's permissions.
     Get {
         #[arg(value_name = "ROLE")]
         words: Vec<String>,
     },
-    /// Lists all roles.
+    /// List all roles.
     List {
         #[arg(hide = true)]
         words: Vec<String>,
     },
-    /// Permits a role to use some keys.
+    /// Grant a role access to a key or range.
     #[command(mut_arg("words", |arg| arg.value_name("ROLE read|write|readwrite KEY [END]")))]
     GrantPermission(Keys),
-    /// Takes a permission back.
+    /// Revoke a role's access to a key or range.
     RevokePermission(Keys),
 }
 
@@ -138,10 +138,10 @@ pub(crate) enum Role {
 pub(crate) struct Keys {
     #[arg(value_name = "ROLE KEY [END]", value_parser = bytes())]
     words: Vec<Bytes>,
-    /// All keys that begin with KEY.
+    /// Match all keys with the prefix KEY.
     #[arg(long)]
     prefix: bool,
-    /// All keys from KEY on.
+    /// Match all keys greater than or equal to KEY.
     #[arg(long)]
     from_key: bool,
 }

@@ -24,29 +24,29 @@ const TEST_SECONDS: u64 = 60;
 /// etcdctl opens a connection for each client. That would make this process the bottleneck.
 const CLIENTS_PER_CONNECTION: usize = 10;
 
-/// Tests the throughput or the memory use of a cluster under load.
+/// Test the cluster's throughput or memory usage under load.
 #[derive(Subcommand)]
 pub(crate) enum Check {
-    /// Writes for a minute: 150 (s), 1000 (m), 8000 (l) or 15000 (xl) times a second.
+    /// Run a one-minute test at 150 (s), 1000 (m), 8000 (l) or 15000 (xl) writes per second.
     #[command(mut_arg("prefix", |arg| arg.default_value("/etcdctl-check-perf/")))]
     Perf(Load),
-    /// Prints the memory for 10000 (s), 100000 (m), 1 million (l) or 3 million keys (xl).
+    /// Measure memory usage with 10000 (s), 100000 (m), 1 million (l) or 3 million (xl) keys.
     #[command(mut_arg("prefix", |arg| arg.default_value("/etcdctl-check-datascale/")))]
     Datascale(Load),
 }
 
 #[derive(Args)]
 pub(crate) struct Load {
-    /// Size of the load: s, m, l or xl.
+    /// Workload size: s, m, l or xl.
     #[arg(long, default_value = "s")]
     load: String,
-    /// The keys that it writes begin with this.
+    /// Prefix for the test keys.
     #[arg(long, default_value = "")]
     prefix: String,
-    /// Compact the cluster at the end.
+    /// Compact the cluster after the test.
     #[arg(long)]
     auto_compact: bool,
-    /// Defragment the members at the end.
+    /// Defragment the members after the test.
     #[arg(long)]
     auto_defrag: bool,
 }

@@ -19,67 +19,68 @@ use prost::Message;
 /// The output formats that etcdctl does not support for membership changes.
 const UNSUPPORTED_FORMATS: [Format; 2] = [Format::Table, Format::Fields];
 
-/// The members of the cluster.
+/// Manage cluster membership.
 #[derive(Subcommand)]
 pub(crate) enum Members {
-    /// Lists the members.
+    /// List all members.
     List {
-        /// l: linearizable; s: serializable, which needs no quorum but may be stale.
+        /// Consistency level: l (linearizable) or s (serializable: needs no quorum, but may be
+        /// stale).
         #[arg(long, default_value = "l")]
         consistency: String,
     },
-    /// Adds a member, and prints the settings to start it with.
+    /// Add a member and print its startup configuration.
     Add {
         #[arg(value_name = "NAME")]
         words: Vec<String>,
-        /// Addresses at which the other members reach it.
+        /// Comma-separated peer URLs of the new member.
         #[arg(long, default_value = "")]
         peer_urls: String,
-        /// Add it as a learner, which gets the data but does not vote until it is promoted.
+        /// Add the member as a learner, which replicates data but does not vote until promoted.
         #[arg(long)]
         learner: bool,
     },
-    /// Removes a member for good.
+    /// Permanently remove a member.
     Remove {
         #[arg(value_name = "ID")]
         words: Vec<String>,
     },
-    /// Changes the addresses of a member.
+    /// Update a member's peer URLs.
     Update {
         #[arg(value_name = "ID")]
         words: Vec<String>,
-        /// The new addresses.
+        /// New peer URLs, separated by commas.
         #[arg(long, default_value = "")]
         peer_urls: String,
     },
-    /// Promotes a learner to a voting member.
+    /// Promote a learner to a voting member.
     Promote {
         #[arg(value_name = "ID")]
         words: Vec<String>,
     },
 }
 
-/// Makes another member the leader.
+/// Transfer leadership to another member.
 #[derive(Args)]
 pub(crate) struct MoveLeader {
     #[arg(value_name = "ID")]
     words: Vec<String>,
 }
 
-/// Prepares the cluster for an older version.
+/// Prepare the cluster for a downgrade.
 #[derive(Subcommand)]
 pub(crate) enum Downgrade {
-    /// Checks whether the cluster can go back to a version.
+    /// Check whether the cluster can be downgraded to a version.
     Validate {
         #[arg(value_name = "VERSION")]
         words: Vec<String>,
     },
-    /// Lets members of an older version join.
+    /// Start a downgrade, allowing members that run the older version to join.
     Enable {
         #[arg(value_name = "VERSION")]
         words: Vec<String>,
     },
-    /// Stops a downgrade that was enabled.
+    /// Cancel the current downgrade.
     Cancel,
 }
 

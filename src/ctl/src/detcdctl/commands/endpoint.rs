@@ -18,10 +18,10 @@ use detcd_proto::etcdserverpb::{
 use futures::future::join_all;
 use std::time::{Duration, Instant};
 
-/// The state of single members.
+/// Query the health and status of individual members.
 #[derive(Args)]
 pub(crate) struct Endpoint {
-    /// Ask all members of the cluster.
+    /// Use all endpoints from the cluster's member list.
     #[arg(long, global = true)]
     cluster: bool,
     #[command(subcommand)]
@@ -30,37 +30,37 @@ pub(crate) struct Endpoint {
 
 #[derive(Subcommand)]
 enum Query {
-    /// Checks whether members respond, and whether an alarm is raised.
+    /// Check that each endpoint responds and has no active alarms.
     Health,
-    /// Prints the version, the size and the log position of members.
+    /// Print each endpoint's version, database size and Raft status.
     Status,
-    /// Prints a hash of all data, to compare members.
+    /// Print a hash of each endpoint's keys, for comparing members.
     Hashkv {
-        /// The data at this revision; 0 for now.
+        /// Revision to hash, or 0 for the latest.
         #[arg(long, default_value_t = 0)]
         rev: i64,
     },
 }
 
-/// Asks members to give unused space back (detcd has none).
+/// Defragment members (unnecessary with detcd).
 #[derive(Args)]
 pub(crate) struct Defrag {
     #[arg(hide = true)]
     words: Vec<String>,
-    /// Ask all members of the cluster.
+    /// Use all endpoints from the cluster's member list.
     #[arg(long)]
     cluster: bool,
 }
 
-/// Alarms: no space, or corrupt data.
+/// List or clear NOSPACE and CORRUPT alarms.
 #[derive(Subcommand)]
 pub(crate) enum Alarm {
-    /// Lists the alarms that are raised.
+    /// List active alarms.
     List {
         #[arg(hide = true)]
         words: Vec<String>,
     },
-    /// Ends all alarms.
+    /// Clear all alarms.
     Disarm {
         #[arg(hide = true)]
         words: Vec<String>,

@@ -7,7 +7,7 @@ use crate::detcdctl::failure::{Failure, Result};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use detcd_proto::ETCD_VERSION;
 
-/// Works on the files of backups; detcdutl can do more.
+/// Offline tool for snapshot files (a subset of detcdutl).
 #[derive(Parser)]
 #[command(infer_subcommands = true)]
 struct Cli {
@@ -19,12 +19,12 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Inspects backups, and restores them.
+    /// Inspect and restore etcd-format snapshots.
     #[command(subcommand)]
     Snapshot(Snapshot),
     Hashkv(Hashkv),
     Defrag(Defrag),
-    /// Prints the version.
+    /// Print the version.
     Version,
 }
 

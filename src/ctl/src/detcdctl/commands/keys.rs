@@ -23,103 +23,103 @@ pub(crate) const UNBOUNDED: Bytes = Bytes::from_static(b"\0");
 /// How long `del KEY END` waits, so that the user can still cancel it. etcdctl does the same.
 const CONFIRM_DELAY: Duration = Duration::from_secs(2);
 
-/// Prints a key, or the keys from KEY up to END.
+/// Get a key or a range of keys.
 #[derive(Args)]
 pub(crate) struct Get {
     #[arg(value_name = "KEY [END]", value_parser = bytes())]
     words: Vec<Bytes>,
-    /// All keys that begin with KEY.
+    /// Match all keys with the prefix KEY.
     #[arg(long)]
     prefix: bool,
-    /// All keys from KEY on.
+    /// Match all keys greater than or equal to KEY.
     #[arg(long)]
     from_key: bool,
-    /// Maximum number of keys; 0 for all.
+    /// Maximum number of keys, or 0 for no limit.
     #[arg(long, default_value_t = 0)]
     limit: i64,
-    /// Read at this revision; 0 for the latest.
+    /// Revision to read at, or 0 for the latest.
     #[arg(long, default_value_t = 0)]
     rev: i64,
-    /// ASCEND or DESCEND.
+    /// Sort order: ASCEND or DESCEND.
     #[arg(long, default_value = "")]
     order: String,
-    /// CREATE, KEY, MODIFY, VALUE or VERSION.
+    /// Field to sort by: CREATE, KEY, MODIFY, VALUE or VERSION.
     #[arg(long, default_value = "")]
     sort_by: String,
-    /// l: linearizable; s: serializable, which needs no quorum but may be stale.
+    /// Consistency level: l (linearizable) or s (serializable: needs no quorum, but may be stale).
     #[arg(long, default_value = "l")]
     consistency: String,
     /// Print only the keys.
     #[arg(long)]
     keys_only: bool,
-    /// Only the number of keys (with -w fields).
+    /// Print only the number of keys (requires -w fields).
     #[arg(long)]
     count_only: bool,
     /// Print only the values.
     #[arg(long)]
     print_value_only: bool,
-    /// Only keys created at this revision or later.
+    /// Minimum creation revision.
     #[arg(long, default_value_t = 0)]
     min_create_rev: i64,
-    /// Only keys created at this revision or earlier.
+    /// Maximum creation revision.
     #[arg(long, default_value_t = 0)]
     max_create_rev: i64,
-    /// Only keys changed at this revision or later.
+    /// Minimum modification revision.
     #[arg(long, default_value_t = 0)]
     min_mod_rev: i64,
-    /// Only keys changed at this revision or earlier.
+    /// Maximum modification revision.
     #[arg(long, default_value_t = 0)]
     max_mod_rev: i64,
-    /// Get the response in chunks (RangeStream).
+    /// Stream the response in chunks (RangeStream).
     #[arg(long)]
     stream: bool,
 }
 
-/// Writes a key; reads the value from the input if it is not given.
+/// Set the value of a key.
 #[derive(Args)]
 #[command(after_help = "A value that begins with a dash comes after two dashes: put KEY -- -1")]
 pub(crate) struct Put {
     #[arg(value_name = "KEY [VALUE]", value_parser = bytes())]
     words: Vec<Bytes>,
-    /// Delete the key when this lease ends (id in hexadecimal).
+    /// Attach the key to this lease (hexadecimal ID).
     #[arg(long, default_value = "0")]
     lease: String,
     /// Print the previous value.
     #[arg(long)]
     prev_kv: bool,
-    /// Keep the value.
+    /// Keep the key's current value.
     #[arg(long)]
     ignore_value: bool,
-    /// Keep the lease.
+    /// Keep the key's current lease.
     #[arg(long)]
     ignore_lease: bool,
 }
 
-/// Deletes a key, or the keys from KEY up to END.
+/// Delete a key or a range of keys.
 #[derive(Args)]
 pub(crate) struct Del {
     #[arg(value_name = "KEY [END]", value_parser = bytes())]
     words: Vec<Bytes>,
-    /// All keys that begin with KEY.
+    /// Match all keys with the prefix KEY.
     #[arg(long)]
     prefix: bool,
-    /// All keys from KEY on.
+    /// Match all keys greater than or equal to KEY.
     #[arg(long)]
     from_key: bool,
-    /// Print the keys and values that were deleted.
+    /// Print the deleted keys and values.
     #[arg(long)]
     prev_kv: bool,
-    /// Delete up to END without waiting two seconds.
+    /// Delete a range without the two-second safety delay.
     #[arg(long)]
     range: bool,
 }
 
-/// Discards all versions of keys before a revision.
+/// Discard key history before a revision.
 #[derive(Args)]
 pub(crate) struct Compaction {
     #[arg(value_name = "REVISION")]
     words: Vec<String>,
-    /// Wait until the old versions are removed.
+    /// Wait until the old revisions are physically removed.
     #[arg(long)]
     physical: bool,
 }

@@ -12,34 +12,34 @@ use detcd_proto::etcdserverpb::{
 };
 use detcd_proto::{LeaseId, to_status};
 
-/// Keys that are deleted when nobody renews their lease.
+/// Manage leases, which delete their keys on expiry.
 #[derive(Subcommand)]
 pub(crate) enum Lease {
-    /// Creates a lease with the given time to live (TTL) in seconds.
+    /// Create a lease.
     Grant {
         #[arg(value_name = "SECONDS")]
         words: Vec<String>,
     },
-    /// Ends a lease and deletes its keys.
+    /// Revoke a lease and delete its keys.
     Revoke {
         #[arg(value_name = "LEASE")]
         words: Vec<String>,
     },
-    /// Prints the remaining time to live of a lease.
+    /// Show a lease's remaining time to live (TTL).
     Timetolive {
         #[arg(value_name = "LEASE")]
         words: Vec<String>,
-        /// Print its keys too.
+        /// Also list the attached keys.
         #[arg(long)]
         keys: bool,
     },
-    /// Lists all leases.
+    /// List all leases.
     List,
-    /// Renews a lease until this command is stopped.
+    /// Keep renewing a lease until interrupted.
     KeepAlive {
         #[arg(value_name = "LEASE")]
         words: Vec<String>,
-        /// Renew it once.
+        /// Renew the lease once and exit.
         #[arg(long)]
         once: bool,
     },

@@ -28,7 +28,7 @@ const DEFAULT_TTL: i64 = 60;
 /// The exit code of `lock` if its child is killed by a signal, as in etcdctl.
 const PROGRAM_KILLED: u8 = 255;
 
-/// Holds a lock until this command is stopped, or while a program runs.
+/// Hold a lock until interrupted, or while a command runs.
 #[derive(Args)]
 #[command(
     after_help = "Arguments that begin with a dash come after two dashes: lock NAME -- ls -l"
@@ -36,17 +36,17 @@ const PROGRAM_KILLED: u8 = 255;
 pub(crate) struct Lock {
     #[arg(value_name = "NAME [PROGRAM [ARGUMENT]...]", value_parser = bytes())]
     words: Vec<Bytes>,
-    /// Seconds for which the lock stays if this process dies.
+    /// Session TTL, which is how long the lock remains held if this process dies.
     #[arg(long, default_value_t = 10)]
     ttl: i64,
 }
 
-/// Takes part in an election, or prints who leads.
+/// Campaign in or observe a leader election.
 #[derive(Args)]
 pub(crate) struct Elect {
     #[arg(value_name = "NAME [VALUE]", value_parser = bytes())]
     words: Vec<Bytes>,
-    /// Print each leader, without taking part.
+    /// Observe the election without campaigning.
     #[arg(long, short)]
     listen: bool,
 }

@@ -24,42 +24,42 @@ const PAGE_KEYS: i64 = 1000;
 /// How often the number of copied changes is printed.
 const REPORT_EVERY: Duration = Duration::from_secs(30);
 
-/// Copies keys to another cluster until it is stopped, and prints how many.
+/// Continuously mirror keys to another cluster.
 #[derive(Args)]
 pub(crate) struct MakeMirror {
     #[arg(value_name = "DESTINATION")]
     words: Vec<String>,
-    /// Only keys that begin with this.
+    /// Mirror only keys with this prefix.
     #[arg(long, default_value = "")]
     prefix: String,
-    /// Copy only the changes from this revision on. With 0 or 1, copy all keys first.
+    /// Revision to start mirroring from. With 0 or 1, copy all existing keys first.
     #[arg(long, default_value_t = 0)]
     rev: i64,
-    /// Maximum number of changes in one transaction.
+    /// Maximum number of operations per transaction.
     #[arg(long, default_value_t = 128)]
     max_txn_ops: i64,
     /// Replace --prefix with this prefix at the destination.
     #[arg(long, default_value = "")]
     dest_prefix: String,
-    /// Remove the prefix from the copies.
+    /// Strip --prefix from keys at the destination.
     #[arg(long)]
     no_dest_prefix: bool,
-    /// Certificate for the destination.
+    /// TLS client certificate for the destination.
     #[arg(long, default_value = "")]
     dest_cert: String,
-    /// Private key of this certificate.
+    /// Private key for --dest-cert.
     #[arg(long, default_value = "")]
     dest_key: String,
-    /// CAs that the destination's certificate is signed by.
+    /// CA bundle for verifying the destination's certificate.
     #[arg(long, default_value = "")]
     dest_cacert: String,
-    /// Use TLS only for https, or if a file is given.
+    /// Use plaintext unless the destination is an https URL or a TLS file is specified.
     #[arg(long, default_value_t = true)]
     dest_insecure_transport: bool,
-    /// User at the destination, as NAME or NAME:PASSWORD.
+    /// Destination user, as NAME or NAME:PASSWORD.
     #[arg(long, default_value = "")]
     dest_user: String,
-    /// Password of this user.
+    /// Password for --dest-user.
     #[arg(long, default_value = "")]
     dest_password: String,
 }

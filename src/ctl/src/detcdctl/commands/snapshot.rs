@@ -17,10 +17,10 @@ use std::path::Path;
 const CHECKSUM_BYTES: u64 = 32;
 const SECTOR_BYTES: u64 = 512;
 
-/// Makes backups, and restores them.
+/// Save, inspect and restore snapshots.
 #[derive(Subcommand)]
 pub(crate) enum Snapshot {
-    /// Writes a backup of one member to a file.
+    /// Save a snapshot from one member to a file.
     Save {
         #[arg(value_name = "FILE")]
         words: Vec<String>,

@@ -34,7 +34,7 @@ each part:
 The parts of a key that can be compared: version, create, mod, value, lease.
 The operations: get, put, del, with the options that these commands have.";
 
-/// Runs several operations at once, depending on comparisons.
+/// Run an atomic transaction.
 #[derive(Args)]
 #[command(after_help = EXAMPLE)]
 pub(crate) struct Txn {

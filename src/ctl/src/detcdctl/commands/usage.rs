@@ -20,16 +20,16 @@ const PAGE_KEYS: i64 = 1000;
 /// all keys, such as `/registry/`, need not count toward the depth.
 const MORE_PARTS: usize = 4;
 
-/// Prints how much space keys take, grouped by prefix like directories.
+/// Show space usage by key prefix.
 #[derive(Args)]
 #[command(after_help = "It reads all values, at a single revision and from a single member.")]
 pub(crate) struct Du {
     #[arg(value_name = "[PREFIX]", value_parser = bytes())]
     words: Vec<Bytes>,
-    /// Number of path segments to group by, after the prefix that all keys share.
+    /// Number of path segments to group by, after the keys' common prefix.
     #[arg(long, default_value_t = 1)]
     depth: i64,
-    /// Number of groups to print, largest first; 0 for all.
+    /// Maximum number of groups to print, largest first, or 0 for no limit.
     #[arg(long, default_value_t = 20)]
     limit: i64,
 }

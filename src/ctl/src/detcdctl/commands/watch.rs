@@ -20,7 +20,7 @@ use std::ffi::OsString;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::sync::mpsc;
 
-/// Prints changes of a key, or of the keys from KEY up to END.
+/// Watch a key or a range of keys for changes.
 #[derive(Parser)]
 pub(crate) struct Watch {
     #[arg(value_name = "KEY [END]", value_parser = bytes())]
@@ -28,10 +28,10 @@ pub(crate) struct Watch {
     /// Run this for each change; the variables ETCD_WATCH_... describe it.
     #[arg(last = true, num_args = 0.., value_name = "PROGRAM [ARGUMENT]...")]
     program: Option<Vec<OsString>>,
-    /// All keys that begin with KEY.
+    /// Match all keys with the prefix KEY.
     #[arg(long)]
     prefix: bool,
-    /// Begin with the changes of this revision; 0 for new ones only.
+    /// Revision to start from, or 0 for new changes only.
     #[arg(long, default_value_t = 0)]
     rev: i64,
     /// Also print the previous value.
@@ -40,7 +40,7 @@ pub(crate) struct Watch {
     /// Periodically print the revision up to which all changes have been delivered.
     #[arg(long)]
     progress_notify: bool,
-    /// Read `watch ...` and `progress` from the input, one a line.
+    /// Read `watch ...` and `progress` commands from stdin, one per line.
     #[arg(long, short)]
     interactive: bool,
 }

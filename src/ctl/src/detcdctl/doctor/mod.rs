@@ -32,7 +32,7 @@ const PAST_FAULTS_MAX: usize = 3;
 /// Roughly how long a member takes to detect that it has lost contact with its peers.
 const RESPONSE_AGE_MAX: Duration = Duration::from_secs(1);
 
-/// Says what is wrong with the cluster, and what to do.
+/// Diagnose cluster problems and suggest fixes.
 #[derive(Args)]
 #[command(
     after_help = "Exits with 1 if writes fail or data is in danger, and with 2 if it can't see the \

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 const DEFAULT_WINDOW: Duration = Duration::from_hours(1);
 
-/// Shows who led and what went wrong: as text, as a page, or live.
+/// Show leader changes and faults as text, HTML or a live dashboard.
 #[derive(Args)]
 #[command(
     after_help = "It reads the members' flight recordings, and needs no quorum and no login. \
@@ -32,21 +32,21 @@ const DEFAULT_WINDOW: Duration = Duration::from_hours(1);
 pub(crate) struct Timeline {
     #[arg(hide = true)]
     words: Vec<String>,
-    /// Begin this long ago (10m) or at this time (2026-03-01T14:30:00Z). By default an hour before
-    /// the end, or 5m with --live.
+    /// Start time, as an age (10m) or a timestamp (2026-03-01T14:30:00Z). Defaults to one hour
+    /// before the end, or 5m with --live.
     #[arg(long)]
     since: Option<String>,
-    /// End this long ago or at this time, and not now.
+    /// End time, in the same format as --since. Defaults to now.
     #[arg(long)]
     until: Option<String>,
-    /// Also draw an HTML page, a single file for any browser.
+    /// Also write the timeline as a self-contained HTML page.
     #[arg(long)]
     page: Option<PathBuf>,
-    /// Also save the recordings as one file, for a bug report or a replay. With "-", print them in
-    /// place of the story.
+    /// Also save the recordings to a single file, for a bug report or a replay. With "-", print
+    /// them instead of the timeline.
     #[arg(long)]
     save: Option<PathBuf>,
-    /// Serve the page on 127.0.0.1, and keep it up to date. --live=PORT chooses the port.
+    /// Serve a live dashboard on 127.0.0.1, optionally on the given port.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "0")]
     #[arg(conflicts_with_all = ["until", "page", "save"])]
     live: Option<u64>,

@@ -43,7 +43,7 @@ const INBOX_SIZE: usize = 64;
 const PIPE_COLUMNS: u16 = 80;
 const INTERVAL_SECONDS_MAX: u64 = 3600;
 
-/// Shows members, load, latencies and the busiest keys, each second.
+/// Show a live view of members, load, latency and the busiest keys.
 #[derive(Args)]
 #[command(after_help = "Press s to sort the members by another column, and q to quit. A wide \
                         terminal shows more columns.\nTo see the busiest keys it watches all of \
@@ -51,10 +51,10 @@ const INTERVAL_SECONDS_MAX: u64 = 3600;
 pub(crate) struct Top {
     #[arg(hide = true)]
     words: Vec<String>,
-    /// Seconds between two samples.
+    /// Sampling interval.
     #[arg(long, default_value_t = 1)]
     interval: i64,
-    /// Print a single interval, without colours and charts.
+    /// Print one sample without colors or charts, and exit.
     #[arg(long)]
     once: bool,
 }

@@ -12,16 +12,18 @@ use report::Report;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-/// After a disaster: says which data directory is most complete, what would be lost, and what to
-/// run next. Changes nothing.
+/// Compare data directories after a disaster and recommend a recovery procedure.
+///
+/// Reports which directory is the most complete, what would be lost, and what to run next. Does not
+/// modify any data.
 #[derive(clap::Args)]
 #[command(after_help = "On each machine:  detcdutl triage DATA_DIR --save m1.json\n\
                         Then on any:      detcdutl triage m1.json m2.json")]
 pub(crate) struct Triage {
-    /// Data directories of stopped members, and files that --save has written.
+    /// Data directories of stopped members, or reports written by --save.
     #[arg(required = true, value_name = "PATH")]
     paths: Vec<PathBuf>,
-    /// Writes what was found to this file, to compare it on another machine. It holds no keys.
+    /// Save a report for comparison on another machine. The report contains no keys.
     #[arg(long)]
     save: Option<PathBuf>,
 }

@@ -30,28 +30,28 @@ Examples:
   detcdctl history /config/ --prefix --keys-only --archive /var/backups/archive
   detcdctl history '' --prefix --deletions --archive s3://bucket/prod";
 
-/// Prints when and how keys have changed.
+/// Show the change history of keys.
 #[derive(Args)]
 #[command(after_help = AFTER_HELP)]
 pub(crate) struct Flags {
-    /// The key, prefix or pattern.
+    /// Key, prefix or glob pattern.
     #[arg(value_name = "KEY", value_parser = bytes())]
     word: Bytes,
     #[command(flatten)]
     matching: Matching,
-    /// Number of most recent changes, or of bursts, to print; 0 for all.
+    /// Maximum number of recent changes or deletion bursts to print, or 0 for no limit.
     #[arg(long, default_value_t = 10)]
     limit: i64,
-    /// Read this archive instead of the cluster: a directory, or s3://BUCKET/PREFIX.
+    /// Read from this archive (a directory or s3://BUCKET/PREFIX) instead of the cluster.
     #[arg(long)]
     archive: Option<String>,
-    /// Only this generation of the archive.
+    /// Read only this archive generation.
     #[arg(long, alias = "timeline", requires = "archive")]
     generation: Option<i64>,
-    /// List the largest bursts of deletions instead. Keys with a lease are not counted.
+    /// List the largest bursts of deletions instead, excluding leased keys.
     #[arg(long)]
     deletions: bool,
-    /// Print no values.
+    /// Print only the keys.
     #[arg(long)]
     keys_only: bool,
     #[command(flatten)]
