@@ -7,7 +7,6 @@ use clap::{Arg, ArgAction, ArgMatches, Command};
 use detcd_config::go_syntax::{parse_bool, parse_int, parse_uint};
 use std::any::TypeId;
 use std::ffi::{OsStr, OsString};
-use std::path::PathBuf;
 
 /// A command-line parse error. The messages match etcdctl's.
 #[derive(Debug, thiserror::Error)]
@@ -105,13 +104,11 @@ fn go_flag(arg: Arg) -> Arg {
     let arg = arg.allow_hyphen_values(true);
     let kind = arg.get_value_parser().type_id();
     if kind == TypeId::of::<i64>() {
-        arg.value_name("N").value_parser(|text: &str| parse_int(text).ok_or("not an integer"))
+        arg.value_parser(|text: &str| parse_int(text).ok_or("not an integer"))
     } else if kind == TypeId::of::<u64>() {
-        arg.value_name("N").value_parser(|text: &str| parse_uint(text).ok_or("not a count"))
-    } else if kind == TypeId::of::<PathBuf>() {
-        arg.value_name("PATH")
+        arg.value_parser(|text: &str| parse_uint(text).ok_or("not a count"))
     } else {
-        arg.value_name("TEXT")
+        arg
     }
 }
 

@@ -11,5 +11,6 @@ mod backups;
 mod command_line;
 pub mod detcdctl;
 pub mod detcdutl;
+mod help;
 mod local_error;
 mod local_hint;

@@ -3,6 +3,7 @@
 
 pub(crate) mod table;
 
+use crate::help::examples;
 use crate::local_error::{LocalError, prefixed};
 use anyhow::{Result, bail};
 use clap::{Args, Subcommand};
@@ -28,7 +29,7 @@ pub(crate) const SUFFIX: &str = ".db";
 #[group(skip)]
 pub(crate) struct FileOptions {
     /// Output format.
-    #[arg(short, long, global = true, default_value = "simple")]
+    #[arg(short, long, value_name = "FORMAT", global = true, default_value = "simple")]
     #[arg(value_parser = ["simple", "fields", "json", "table"])]
     pub(crate) write_out: String,
     /// Ignored: no command waits for a lock.
@@ -53,7 +54,7 @@ pub(crate) struct Hashkv {
     /// Snapshot file.
     file: PathBuf,
     /// Revision to hash, or 0 for the latest.
-    #[arg(long, default_value_t = 0)]
+    #[arg(long, value_name = "REVISION", default_value_t = 0)]
     rev: i64,
 }
 
@@ -62,12 +63,15 @@ pub(crate) struct Hashkv {
 #[group(skip)]
 pub(crate) struct Defrag {
     /// Path to the member's data directory.
-    #[arg(long)]
+    #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
 }
 
 /// Restore a member's data directory from a detcd or etcd (3.4 or later) snapshot.
 #[derive(Args)]
+#[command(after_help = examples(&[
+    "detcdutl snapshot restore backup.db --data-dir /var/lib/detcd/default.etcd",
+]))]
 #[group(skip)]
 pub(crate) struct Restore {
     /// Snapshot file, or a `detcdctl backup` directory to restore its latest backup.
@@ -76,30 +80,30 @@ pub(crate) struct Restore {
     #[arg(long, default_value = "default")]
     name: String,
     /// Comma-separated list of all members of the new cluster.
-    #[arg(long, default_value = "default=http://localhost:2380")]
+    #[arg(long, value_name = "NAME=URL,...", default_value = "default=http://localhost:2380")]
     initial_cluster: String,
     /// Token used to derive the new cluster's IDs. Use a new one each time you restore the same
     /// snapshot.
-    #[arg(long, default_value = "etcd-cluster")]
+    #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster")]
     initial_cluster_token: String,
     /// Peer URLs that this member advertises to the cluster.
-    #[arg(long, default_value = "http://localhost:2380")]
+    #[arg(long, value_name = "URLS", default_value = "http://localhost:2380")]
     initial_advertise_peer_urls: String,
     /// Data directory to create. Defaults to NAME.etcd.
-    #[arg(long, default_value = "")]
+    #[arg(long, value_name = "DIR", default_value = "")]
     data_dir: OsString,
     /// Dedicated WAL directory. Defaults to DATA_DIR/member/wal.
-    #[arg(long, default_value = "")]
+    #[arg(long, value_name = "DIR", default_value = "")]
     wal_dir: OsString,
     /// Accept a file that has no checksum because it was copied from a data directory.
     #[arg(long)]
     skip_hash_check: bool,
     /// Increase the revision by this amount, so that clients never see it go backward.
-    #[arg(long, default_value_t = 0)]
+    #[arg(long, value_name = "COUNT", default_value_t = 0)]
     bump_revision: u64,
     /// Increase the revision to this value. Requires --bump-revision, which applies instead if the
     /// snapshot has already reached it.
-    #[arg(long)]
+    #[arg(long, value_name = "REVISION")]
     bump_revision_to: Option<i64>,
     /// Mark the bumped revision as compacted (required with --bump-revision).
     #[arg(long)]

@@ -8,6 +8,7 @@ use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::hint;
 use crate::detcdctl::options::Options;
 use crate::detcdctl::partial_file::PartialFile;
+use crate::help::positionals;
 use crate::local_error::prefixed;
 use clap::Args;
 use detcd_client::Client;
@@ -46,15 +47,16 @@ AWS_CA_BUNDLE. Without keys, the role of the pod or the machine is used.";
 
 /// Take and verify a backup, and prune old ones.
 #[derive(Args)]
+#[command(help_template = positionals(&[("<DIR>", "Directory to store backups in")]))]
 #[command(after_help = AFTER_HELP)]
 pub(crate) struct Backup {
-    #[arg(value_name = "DIRECTORY")]
+    #[arg(hide = true)]
     words: Vec<String>,
     /// Number of backups to keep, or 0 to keep all.
-    #[arg(long, default_value_t = 7, conflicts_with = "continuous")]
+    #[arg(long, value_name = "COUNT", default_value_t = 7, conflicts_with = "continuous")]
     keep: i64,
     /// Keep running and take a backup at this interval, such as 6h or 30m.
-    #[arg(long, default_value = "", conflicts_with = "continuous")]
+    #[arg(long, value_name = "DURATION", default_value = "", conflicts_with = "continuous")]
     every: String,
     #[command(flatten)]
     archiver: continuous::Flags,

@@ -150,7 +150,7 @@ enum Cli {
     /// Generate a shell completion script.
     #[command(after_help = "For bash: source <(detcdctl completion bash)")]
     Completion {
-        #[arg(value_name = "shell")]
+        /// Shell to generate the script for.
         shell: Shell,
     },
     /// List the global options.

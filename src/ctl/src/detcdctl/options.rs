@@ -20,7 +20,7 @@ struct Flags {
     #[arg(long, default_value = "127.0.0.1:2379")]
     endpoints: Vec<String>,
     /// Output format: simple, json, fields, table or protobuf.
-    #[arg(long, short, default_value = "simple")]
+    #[arg(long, short, value_name = "FORMAT", default_value = "simple")]
     write_out: String,
     /// Print keys, values and IDs in hexadecimal.
     #[arg(long)]
@@ -32,16 +32,16 @@ struct Flags {
     #[arg(long, default_value = "")]
     password: String,
     /// Authenticate with this JWT instead of a username and password.
-    #[arg(long, default_value = "")]
+    #[arg(long, value_name = "TOKEN", default_value = "")]
     auth_jwt_token: String,
     /// CA bundle for verifying server certificates.
-    #[arg(long)]
+    #[arg(long, value_name = "FILE")]
     cacert: Option<String>,
     /// TLS client certificate.
-    #[arg(long)]
+    #[arg(long, value_name = "FILE")]
     cert: Option<String>,
     /// Private key for --cert.
-    #[arg(long)]
+    #[arg(long, value_name = "FILE")]
     key: Option<String>,
     /// Skip server certificate verification (for testing only).
     #[arg(long)]
@@ -50,22 +50,22 @@ struct Flags {
     #[arg(long, default_value_t = true)]
     insecure_transport: bool,
     /// Timeout for short-running commands, such as get or put.
-    #[arg(long, default_value = "5s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = duration)]
     command_timeout: Duration,
     /// Timeout for each connection attempt.
-    #[arg(long, default_value = "2s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = duration)]
     dial_timeout: Duration,
     /// Send a keepalive ping after a connection has been idle for this long.
-    #[arg(long, default_value = "2s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "2s", value_parser = duration)]
     keepalive_time: Duration,
     /// Close a connection if a keepalive ping gets no response within this time.
-    #[arg(long, default_value = "6s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "6s", value_parser = duration)]
     keepalive_timeout: Duration,
     /// Maximum request size, or 0 for 2 MiB.
-    #[arg(long, default_value_t = 0, value_parser = size)]
+    #[arg(long, value_name = "BYTES", default_value_t = 0, value_parser = size)]
     max_request_bytes: usize,
     /// Maximum response size, or 0 for 2 GiB.
-    #[arg(long, default_value_t = 0, value_parser = size)]
+    #[arg(long, value_name = "BYTES", default_value_t = 0, value_parser = size)]
     max_recv_bytes: usize,
     /// Print the effective options and each connection attempt.
     #[arg(long)]

@@ -57,13 +57,13 @@ enum Command {
     /// Check a stopped member's files for corruption.
     Verify {
         /// Path to the member's data directory.
-        #[arg(long)]
+        #[arg(long, value_name = "DIR")]
         data_dir: PathBuf,
     },
     /// Restart a running --statefulset member once with --force-new-cluster.
     ForceNewCluster {
         /// Path to the member's data directory.
-        #[arg(long)]
+        #[arg(long, value_name = "DIR")]
         data_dir: PathBuf,
     },
     Salvage(salvage::Salvage),

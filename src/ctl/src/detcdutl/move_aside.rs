@@ -11,10 +11,10 @@ use std::path::{Path, PathBuf};
 #[derive(clap::Args)]
 pub(crate) struct MoveAside {
     /// Path to the member's data directory.
-    #[arg(long)]
+    #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
     /// The member's dedicated WAL directory, if any.
-    #[arg(long)]
+    #[arg(long, value_name = "DIR")]
     wal_dir: Option<PathBuf>,
 }
 

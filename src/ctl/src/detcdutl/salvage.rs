@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 #[derive(clap::Args)]
 pub(crate) struct Salvage {
     /// Path to the member's data directory.
-    #[arg(long)]
+    #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
     /// Truncate the WAL at the first corruption. Without this flag, nothing is modified.
     #[arg(long)]

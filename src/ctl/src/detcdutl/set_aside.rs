@@ -18,10 +18,10 @@ pub(crate) enum SetAside {
 #[derive(clap::Args)]
 pub(crate) struct Directories {
     /// Path to the member's data directory.
-    #[arg(long)]
+    #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
     /// The member's dedicated WAL directory, if any.
-    #[arg(long)]
+    #[arg(long, value_name = "DIR")]
     wal_dir: Option<PathBuf>,
 }
 

@@ -29,16 +29,16 @@ pub(crate) enum Wal {
 #[command(group = ArgGroup::new("dir").args(["data_dir", "wal_dir"]).required(true))]
 pub(crate) struct Dump {
     /// Path to the member's data directory. The WAL is located automatically.
-    #[arg(long)]
+    #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// Path to the WAL directory.
-    #[arg(long)]
+    #[arg(long, value_name = "DIR")]
     wal_dir: Option<PathBuf>,
     /// First log index to print.
-    #[arg(long)]
+    #[arg(long, value_name = "INDEX")]
     start_index: Option<u64>,
     /// Last log index to print.
-    #[arg(long)]
+    #[arg(long, value_name = "INDEX")]
     end_index: Option<u64>,
 }
 

@@ -11,6 +11,7 @@ mod backup_stale;
 mod backup_status;
 mod doctor;
 mod etcd_flags;
+mod help;
 mod hints;
 mod portable;
 mod restore_newest;

@@ -33,19 +33,23 @@ pub(crate) struct Flags {
     pub(crate) continuous: bool,
     /// Point-in-time recovery window. Time during which the archiver is down does not count.
     #[arg(long, default_value = "7d", value_parser = moment::period, requires = "continuous")]
+    #[arg(value_name = "DURATION")]
     retention: Duration,
     /// How often to flush new revisions (at least 1s). Unflushed revisions cannot be restored.
     #[arg(long, default_value = "1s", value_parser = moment::period, requires = "continuous")]
+    #[arg(value_name = "DURATION")]
     flush_every: Duration,
     /// How often to take a new base snapshot.
     #[arg(long, default_value = "24h", value_parser = moment::period, requires = "continuous")]
+    #[arg(value_name = "DURATION")]
     base_every: Duration,
     /// How often to run `archive verify --latest`, or 0 to disable verification.
     #[arg(long, default_value = "6h", value_parser = moment::period_or_zero)]
     #[arg(requires = "continuous")]
+    #[arg(value_name = "DURATION")]
     verify_every: Duration,
     /// Serve /health and /metrics at this address, such as 127.0.0.1:2382.
-    #[arg(long, requires = "continuous")]
+    #[arg(long, value_name = "ADDRESS", requires = "continuous")]
     listen_metrics: Option<String>,
     /// Start a new generation instead of failing if the cluster was restored or replaced.
     #[arg(long, requires = "continuous")]

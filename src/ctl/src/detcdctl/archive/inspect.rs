@@ -85,7 +85,7 @@ pub(crate) struct Get {
     #[command(flatten)]
     selection: Selection,
     /// Point in time: a revision, a timestamp such as 2026-03-01T14:30:00Z, or "10m ago".
-    #[arg(long, default_value = "latest", value_parser = moment::point)]
+    #[arg(long, value_name = "MOMENT", default_value = "latest", value_parser = moment::point)]
     at: Point,
     /// Print only the values.
     #[arg(long, conflicts_with = "keys_only")]
@@ -99,10 +99,10 @@ pub(crate) struct Diff {
     #[command(flatten)]
     selection: Selection,
     /// Starting point: a revision, a timestamp such as 2026-03-01T14:30:00Z, or "10m ago".
-    #[arg(long, value_parser = moment::point)]
+    #[arg(long, value_name = "MOMENT", value_parser = moment::point)]
     from: Point,
     /// End point, in the same format as --from.
-    #[arg(long, default_value = "latest", value_parser = moment::point)]
+    #[arg(long, value_name = "MOMENT", default_value = "latest", value_parser = moment::point)]
     to: Point,
 }
 

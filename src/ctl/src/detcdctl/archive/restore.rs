@@ -30,7 +30,7 @@ pub(crate) struct Restore {
     /// Snapshot file to create, which must not already exist.
     file: PathBuf,
     /// Point in time: a revision, a timestamp such as 2026-03-01T14:30:00Z, or "10m ago".
-    #[arg(long, default_value = "latest", value_parser = moment::point)]
+    #[arg(long, value_name = "MOMENT", default_value = "latest", value_parser = moment::point)]
     at: Point,
     /// Generation to use if the time or revision is ambiguous (see `archive list`).
     #[arg(long, alias = "timeline")]

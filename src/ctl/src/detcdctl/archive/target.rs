@@ -19,7 +19,7 @@ const LARGE_TEMPORARY_DIR: &str = "/var/tmp";
 #[derive(Args, Default)]
 pub(super) struct Scratch {
     /// Directory for temporary snapshot files.
-    #[arg(long)]
+    #[arg(long, value_name = "DIR")]
     scratch_dir: Option<PathBuf>,
 }
 

@@ -44,6 +44,7 @@ pub(crate) struct Flags {
     /// Point in time: a revision, a timestamp such as 2026-03-01T14:30:00Z, or "10m ago". For a
     /// backup file, defaults to the backup's revision.
     #[arg(long, value_parser = moment::point, required_unless_present = "archive")]
+    #[arg(value_name = "MOMENT")]
     to: Option<Point>,
     /// Archive or backup file to read from. Required for a time or a compacted revision.
     #[arg(long)]

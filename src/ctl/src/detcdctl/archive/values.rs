@@ -17,7 +17,7 @@ const TEXT_BYTES_MIN: usize = 4;
 #[derive(Args)]
 pub(super) struct Decoder {
     /// Pipe each value through this command for display, such as "auger decode".
-    #[arg(long)]
+    #[arg(long, value_name = "COMMAND")]
     decoder: Option<String>,
 }
 

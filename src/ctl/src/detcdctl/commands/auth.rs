@@ -6,6 +6,7 @@ use crate::detcdctl::failure::cause::{BadArgument, Cause};
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::{Format, lines};
+use crate::help::{KEY, RANGE_END, examples, positionals};
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use detcd_client::WireError;
@@ -50,15 +51,21 @@ pub(crate) enum Auth {
 #[derive(Subcommand)]
 pub(crate) enum User {
     /// Add a user.
+    #[command(help_template = positionals(&[
+        ("<USER>[:PASSWORD]", "Username and password. Prompts for the password if omitted"),
+    ]))]
+    #[command(after_help = examples(&["detcdctl user add alice"]))]
     Add(AddUser),
     /// Delete a user.
+    #[command(help_template = positionals(&[("<USER>", "Username")]))]
     Delete {
-        #[arg(value_name = "NAME")]
+        #[arg(hide = true)]
         words: Vec<String>,
     },
     /// Show a user's roles.
+    #[command(help_template = positionals(&[("<USER>", "Username")]))]
     Get {
-        #[arg(value_name = "NAME")]
+        #[arg(hide = true)]
         words: Vec<String>,
         /// Also show each role's permissions.
         #[arg(long)]
@@ -70,31 +77,34 @@ pub(crate) enum User {
         words: Vec<String>,
     },
     /// Change a user's password.
+    #[command(help_template = positionals(&[("<USER>", "Username")]))]
     Passwd {
-        #[arg(value_name = "NAME")]
+        #[arg(hide = true)]
         words: Vec<String>,
         /// Prompt for the password. With --interactive=false, read it from stdin.
         #[arg(long, default_value_t = true)]
         interactive: bool,
     },
     /// Grant a role to a user.
+    #[command(help_template = positionals(&[("<USER>", "Username"), ("<ROLE>", "Role name")]))]
     GrantRole {
-        #[arg(value_name = "USER ROLE")]
+        #[arg(hide = true)]
         words: Vec<String>,
     },
     /// Revoke a role from a user.
+    #[command(help_template = positionals(&[("<USER>", "Username"), ("<ROLE>", "Role name")]))]
     RevokeRole {
-        #[arg(value_name = "USER ROLE")]
+        #[arg(hide = true)]
         words: Vec<String>,
     },
 }
 
 #[derive(Args)]
 pub(crate) struct AddUser {
-    #[arg(value_name = "NAME[:PASSWORD]")]
+    #[arg(hide = true)]
     words: Vec<String>,
     /// Password for the new user.
-    #[arg(long, default_value = "")]
+    #[arg(long, value_name = "PASSWORD", default_value = "")]
     new_user_password: String,
     /// Create a user without a password, for certificate authentication.
     #[arg(long)]
@@ -108,18 +118,21 @@ pub(crate) struct AddUser {
 #[derive(Subcommand)]
 pub(crate) enum Role {
     /// Add a role.
+    #[command(help_template = positionals(&[("<ROLE>", "Role name")]))]
     Add {
-        #[arg(value_name = "ROLE")]
+        #[arg(hide = true)]
         words: Vec<String>,
     },
     /// Delete a role.
+    #[command(help_template = positionals(&[("<ROLE>", "Role name")]))]
     Delete {
-        #[arg(value_name = "ROLE")]
+        #[arg(hide = true)]
         words: Vec<String>,
     },
     /// Show a role's permissions.
+    #[command(help_template = positionals(&[("<ROLE>", "Role name")]))]
     Get {
-        #[arg(value_name = "ROLE")]
+        #[arg(hide = true)]
         words: Vec<String>,
     },
     /// List all roles.
@@ -128,15 +141,24 @@ pub(crate) enum Role {
         words: Vec<String>,
     },
     /// Grant a role access to a key or range.
-    #[command(mut_arg("words", |arg| arg.value_name("ROLE read|write|readwrite KEY [END]")))]
+    #[command(help_template = positionals(&[
+        ("<ROLE>", "Role name"),
+        ("<PERMISSION>", "Access to grant: read, write or readwrite"),
+        KEY,
+        RANGE_END,
+    ]))]
+    #[command(after_help = examples(&[
+        "detcdctl role grant-permission app readwrite /config/ --prefix",
+    ]))]
     GrantPermission(Keys),
     /// Revoke a role's access to a key or range.
+    #[command(help_template = positionals(&[("<ROLE>", "Role name"), KEY, RANGE_END]))]
     RevokePermission(Keys),
 }
 
 #[derive(Args)]
 pub(crate) struct Keys {
-    #[arg(value_name = "ROLE KEY [END]", value_parser = bytes())]
+    #[arg(hide = true, value_parser = bytes())]
     words: Vec<Bytes>,
     /// Match all keys with the prefix KEY.
     #[arg(long)]

@@ -38,7 +38,7 @@ pub(crate) enum Check {
 #[derive(Args)]
 pub(crate) struct Load {
     /// Workload size: s, m, l or xl.
-    #[arg(long, default_value = "s")]
+    #[arg(long, value_name = "SIZE", default_value = "s")]
     load: String,
     /// Prefix for the test keys.
     #[arg(long, default_value = "")]

@@ -8,6 +8,7 @@ use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::fields::Fields;
 use crate::detcdctl::output::{Format, json, print};
+use crate::help::{examples, positionals};
 use clap::{Args, Subcommand};
 use detcd_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use detcd_proto::etcdserverpb::{
@@ -26,44 +27,53 @@ pub(crate) enum Members {
     List {
         /// Consistency level: l (linearizable) or s (serializable: needs no quorum, but may be
         /// stale).
-        #[arg(long, default_value = "l")]
+        #[arg(long, value_name = "LEVEL", default_value = "l")]
         consistency: String,
     },
     /// Add a member and print its startup configuration.
+    #[command(help_template = positionals(&[("<NAME>", "Name of the new member")]))]
+    #[command(after_help = examples(&[
+        "detcdctl member add m4 --peer-urls https://10.0.0.4:2380 --learner",
+    ]))]
     Add {
-        #[arg(value_name = "NAME")]
+        #[arg(hide = true)]
         words: Vec<String>,
         /// Comma-separated peer URLs of the new member.
-        #[arg(long, default_value = "")]
+        #[arg(long, value_name = "URLS", default_value = "")]
         peer_urls: String,
         /// Add the member as a learner, which replicates data but does not vote until promoted.
         #[arg(long)]
         learner: bool,
     },
     /// Permanently remove a member.
+    #[command(help_template = positionals(&[("<MEMBER_ID>", "Hexadecimal member ID")]))]
+    #[command(after_help = examples(&["detcdctl member remove 8e9e05c52164694d"]))]
     Remove {
-        #[arg(value_name = "ID")]
+        #[arg(hide = true)]
         words: Vec<String>,
     },
     /// Update a member's peer URLs.
+    #[command(help_template = positionals(&[("<MEMBER_ID>", "Hexadecimal member ID")]))]
     Update {
-        #[arg(value_name = "ID")]
+        #[arg(hide = true)]
         words: Vec<String>,
         /// New peer URLs, separated by commas.
-        #[arg(long, default_value = "")]
+        #[arg(long, value_name = "URLS", default_value = "")]
         peer_urls: String,
     },
     /// Promote a learner to a voting member.
+    #[command(help_template = positionals(&[("<MEMBER_ID>", "Hexadecimal member ID")]))]
     Promote {
-        #[arg(value_name = "ID")]
+        #[arg(hide = true)]
         words: Vec<String>,
     },
 }
 
 /// Transfer leadership to another member.
 #[derive(Args)]
+#[command(help_template = positionals(&[("<MEMBER_ID>", "Hexadecimal ID of the new leader")]))]
 pub(crate) struct MoveLeader {
-    #[arg(value_name = "ID")]
+    #[arg(hide = true)]
     words: Vec<String>,
 }
 
@@ -71,13 +81,15 @@ pub(crate) struct MoveLeader {
 #[derive(Subcommand)]
 pub(crate) enum Downgrade {
     /// Check whether the cluster can be downgraded to a version.
+    #[command(help_template = positionals(&[("<VERSION>", "Target version, as MAJOR.MINOR")]))]
     Validate {
-        #[arg(value_name = "VERSION")]
+        #[arg(hide = true)]
         words: Vec<String>,
     },
     /// Start a downgrade, allowing members that run the older version to join.
+    #[command(help_template = positionals(&[("<VERSION>", "Target version, as MAJOR.MINOR")]))]
     Enable {
-        #[arg(value_name = "VERSION")]
+        #[arg(hide = true)]
         words: Vec<String>,
     },
     /// Cancel the current downgrade.

@@ -8,6 +8,7 @@ use crate::detcdctl::options::Options;
 use crate::detcdctl::output::duration::duration;
 use crate::detcdctl::output::fields::Fields;
 use crate::detcdctl::output::{Format, json};
+use crate::help::examples;
 use clap::{Args, Subcommand};
 use detcd_client::{Client, Rpc};
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -33,11 +34,12 @@ enum Query {
     /// Check that each endpoint responds and has no active alarms.
     Health,
     /// Print each endpoint's version, database size and Raft status.
+    #[command(after_help = examples(&["detcdctl endpoint status --cluster -w table"]))]
     Status,
     /// Print a hash of each endpoint's keys, for comparing members.
     Hashkv {
         /// Revision to hash, or 0 for the latest.
-        #[arg(long, default_value_t = 0)]
+        #[arg(long, value_name = "REVISION", default_value_t = 0)]
         rev: i64,
     },
 }

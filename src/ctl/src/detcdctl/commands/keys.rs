@@ -6,6 +6,7 @@ use crate::detcdctl::failure::{BAD_FEATURE, Failure, Result};
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::simple::Texts;
 use crate::detcdctl::output::{Format, Output};
+use crate::help::{KEY, RANGE_END, examples, positionals};
 use bytes::Bytes;
 use clap::Args;
 use detcd_client::Client;
@@ -25,8 +26,14 @@ const CONFIRM_DELAY: Duration = Duration::from_secs(2);
 
 /// Get a key or a range of keys.
 #[derive(Args)]
+#[command(help_template = positionals(&[KEY, RANGE_END]))]
+#[command(after_help = examples(&[
+    "detcdctl get /config/color",
+    "detcdctl get /config/ --prefix --keys-only",
+    "detcdctl get /config/color --rev 1234",
+]))]
 pub(crate) struct Get {
-    #[arg(value_name = "KEY [END]", value_parser = bytes())]
+    #[arg(hide = true, value_parser = bytes())]
     words: Vec<Bytes>,
     /// Match all keys with the prefix KEY.
     #[arg(long)]
@@ -35,19 +42,19 @@ pub(crate) struct Get {
     #[arg(long)]
     from_key: bool,
     /// Maximum number of keys, or 0 for no limit.
-    #[arg(long, default_value_t = 0)]
+    #[arg(long, value_name = "COUNT", default_value_t = 0)]
     limit: i64,
     /// Revision to read at, or 0 for the latest.
-    #[arg(long, default_value_t = 0)]
+    #[arg(long, value_name = "REVISION", default_value_t = 0)]
     rev: i64,
     /// Sort order: ASCEND or DESCEND.
     #[arg(long, default_value = "")]
     order: String,
     /// Field to sort by: CREATE, KEY, MODIFY, VALUE or VERSION.
-    #[arg(long, default_value = "")]
+    #[arg(long, value_name = "FIELD", default_value = "")]
     sort_by: String,
     /// Consistency level: l (linearizable) or s (serializable: needs no quorum, but may be stale).
-    #[arg(long, default_value = "l")]
+    #[arg(long, value_name = "LEVEL", default_value = "l")]
     consistency: String,
     /// Print only the keys.
     #[arg(long)]
@@ -59,16 +66,16 @@ pub(crate) struct Get {
     #[arg(long)]
     print_value_only: bool,
     /// Minimum creation revision.
-    #[arg(long, default_value_t = 0)]
+    #[arg(long, value_name = "REVISION", default_value_t = 0)]
     min_create_rev: i64,
     /// Maximum creation revision.
-    #[arg(long, default_value_t = 0)]
+    #[arg(long, value_name = "REVISION", default_value_t = 0)]
     max_create_rev: i64,
     /// Minimum modification revision.
-    #[arg(long, default_value_t = 0)]
+    #[arg(long, value_name = "REVISION", default_value_t = 0)]
     min_mod_rev: i64,
     /// Maximum modification revision.
-    #[arg(long, default_value_t = 0)]
+    #[arg(long, value_name = "REVISION", default_value_t = 0)]
     max_mod_rev: i64,
     /// Stream the response in chunks (RangeStream).
     #[arg(long)]
@@ -77,12 +84,20 @@ pub(crate) struct Get {
 
 /// Set the value of a key.
 #[derive(Args)]
-#[command(after_help = "A value that begins with a dash comes after two dashes: put KEY -- -1")]
+#[command(help_template = positionals(&[
+    ("<KEY>", "Key to write"),
+    ("[VALUE]", "Value to store. Read from stdin if omitted"),
+]))]
+#[command(after_help = examples(&[
+    "detcdctl put /config/color blue",
+    "detcdctl put /services/web-1 10.0.0.7 --lease 694d77aa9e38260f",
+    "detcdctl put /config/offset -- -1   # use -- before a value that starts with a dash",
+]))]
 pub(crate) struct Put {
-    #[arg(value_name = "KEY [VALUE]", value_parser = bytes())]
+    #[arg(hide = true, value_parser = bytes())]
     words: Vec<Bytes>,
     /// Attach the key to this lease (hexadecimal ID).
-    #[arg(long, default_value = "0")]
+    #[arg(long, value_name = "LEASE_ID", default_value = "0")]
     lease: String,
     /// Print the previous value.
     #[arg(long)]
@@ -97,8 +112,10 @@ pub(crate) struct Put {
 
 /// Delete a key or a range of keys.
 #[derive(Args)]
+#[command(help_template = positionals(&[KEY, RANGE_END]))]
+#[command(after_help = examples(&["detcdctl del /config/color", "detcdctl del /config/ --prefix"]))]
 pub(crate) struct Del {
-    #[arg(value_name = "KEY [END]", value_parser = bytes())]
+    #[arg(hide = true, value_parser = bytes())]
     words: Vec<Bytes>,
     /// Match all keys with the prefix KEY.
     #[arg(long)]
@@ -116,8 +133,9 @@ pub(crate) struct Del {
 
 /// Discard key history before a revision.
 #[derive(Args)]
+#[command(help_template = positionals(&[("<REVISION>", "Oldest revision to keep")]))]
 pub(crate) struct Compaction {
-    #[arg(value_name = "REVISION")]
+    #[arg(hide = true)]
     words: Vec<String>,
     /// Wait until the old revisions are physically removed.
     #[arg(long)]

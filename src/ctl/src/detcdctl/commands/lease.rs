@@ -5,6 +5,7 @@ use crate::detcdctl::failure::cause::BadArgument;
 use crate::detcdctl::failure::{BAD_CONNECTION, Failure, Result};
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::{Format, Output, json, print};
+use crate::help::{examples, positionals};
 use clap::Subcommand;
 use detcd_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseRevokeRequest,
@@ -16,18 +17,22 @@ use detcd_proto::{LeaseId, to_status};
 #[derive(Subcommand)]
 pub(crate) enum Lease {
     /// Create a lease.
+    #[command(help_template = positionals(&[("<TTL>", "Time to live, in seconds")]))]
+    #[command(after_help = examples(&["detcdctl lease grant 60"]))]
     Grant {
-        #[arg(value_name = "SECONDS")]
+        #[arg(hide = true)]
         words: Vec<String>,
     },
     /// Revoke a lease and delete its keys.
+    #[command(help_template = positionals(&[("<LEASE_ID>", "Hexadecimal lease ID")]))]
     Revoke {
-        #[arg(value_name = "LEASE")]
+        #[arg(hide = true)]
         words: Vec<String>,
     },
     /// Show a lease's remaining time to live (TTL).
+    #[command(help_template = positionals(&[("<LEASE_ID>", "Hexadecimal lease ID")]))]
     Timetolive {
-        #[arg(value_name = "LEASE")]
+        #[arg(hide = true)]
         words: Vec<String>,
         /// Also list the attached keys.
         #[arg(long)]
@@ -36,8 +41,9 @@ pub(crate) enum Lease {
     /// List all leases.
     List,
     /// Keep renewing a lease until interrupted.
+    #[command(help_template = positionals(&[("<LEASE_ID>", "Hexadecimal lease ID")]))]
     KeepAlive {
-        #[arg(value_name = "LEASE")]
+        #[arg(hide = true)]
         words: Vec<String>,
         /// Renew the lease once and exit.
         #[arg(long)]

@@ -7,6 +7,7 @@ use crate::detcdctl::failure::cause::Cause;
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::Output;
+use crate::help::{examples, positionals};
 use bytes::Bytes;
 use clap::Args;
 use detcd_client::{Client, Error, WireError};
@@ -30,21 +31,34 @@ const PROGRAM_KILLED: u8 = 255;
 
 /// Hold a lock until interrupted, or while a command runs.
 #[derive(Args)]
-#[command(
-    after_help = "Arguments that begin with a dash come after two dashes: lock NAME -- ls -l"
-)]
+#[command(help_template = positionals(&[
+    ("<NAME>", "Lock name"),
+    ("[COMMAND]...", "Command to run while holding the lock, and its arguments"),
+]))]
+#[command(after_help = examples(&[
+    "detcdctl lock deploy",
+    "detcdctl lock deploy -- ls -l   # use -- before arguments that start with a dash",
+]))]
 pub(crate) struct Lock {
-    #[arg(value_name = "NAME [PROGRAM [ARGUMENT]...]", value_parser = bytes())]
+    #[arg(hide = true, value_parser = bytes())]
     words: Vec<Bytes>,
     /// Session TTL, which is how long the lock remains held if this process dies.
-    #[arg(long, default_value_t = 10)]
+    #[arg(long, value_name = "SECONDS", default_value_t = 10)]
     ttl: i64,
 }
 
 /// Campaign in or observe a leader election.
 #[derive(Args)]
+#[command(help_template = positionals(&[
+    ("<NAME>", "Election name"),
+    ("[PROPOSAL]", "Value to publish when elected. Required unless --listen is set"),
+]))]
+#[command(after_help = examples(&[
+    "detcdctl elect scheduler host-1",
+    "detcdctl elect scheduler --listen",
+]))]
 pub(crate) struct Elect {
-    #[arg(value_name = "NAME [VALUE]", value_parser = bytes())]
+    #[arg(hide = true, value_parser = bytes())]
     words: Vec<Bytes>,
     /// Observe the election without campaigning.
     #[arg(long, short)]

@@ -6,6 +6,7 @@ use crate::detcdctl::commands::watch::end_reason;
 use crate::detcdctl::failure::cause::Cause;
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::options::{Options, split_user};
+use crate::help::positionals;
 use bytes::Bytes;
 use clap::Args;
 use detcd_client::{Client, Config, Watch, WireError};
@@ -26,41 +27,42 @@ const REPORT_EVERY: Duration = Duration::from_secs(30);
 
 /// Continuously mirror keys to another cluster.
 #[derive(Args)]
+#[command(help_template = positionals(&[("<DESTINATION>", "Destination cluster endpoint")]))]
 pub(crate) struct MakeMirror {
-    #[arg(value_name = "DESTINATION")]
+    #[arg(hide = true)]
     words: Vec<String>,
     /// Mirror only keys with this prefix.
     #[arg(long, default_value = "")]
     prefix: String,
     /// Revision to start mirroring from. With 0 or 1, copy all existing keys first.
-    #[arg(long, default_value_t = 0)]
+    #[arg(long, value_name = "REVISION", default_value_t = 0)]
     rev: i64,
     /// Maximum number of operations per transaction.
-    #[arg(long, default_value_t = 128)]
+    #[arg(long, value_name = "COUNT", default_value_t = 128)]
     max_txn_ops: i64,
     /// Replace --prefix with this prefix at the destination.
-    #[arg(long, default_value = "")]
+    #[arg(long, value_name = "PREFIX", default_value = "")]
     dest_prefix: String,
     /// Strip --prefix from keys at the destination.
     #[arg(long)]
     no_dest_prefix: bool,
     /// TLS client certificate for the destination.
-    #[arg(long, default_value = "")]
+    #[arg(long, value_name = "FILE", default_value = "")]
     dest_cert: String,
     /// Private key for --dest-cert.
-    #[arg(long, default_value = "")]
+    #[arg(long, value_name = "FILE", default_value = "")]
     dest_key: String,
     /// CA bundle for verifying the destination's certificate.
-    #[arg(long, default_value = "")]
+    #[arg(long, value_name = "FILE", default_value = "")]
     dest_cacert: String,
     /// Use plaintext unless the destination is an https URL or a TLS file is specified.
     #[arg(long, default_value_t = true)]
     dest_insecure_transport: bool,
     /// Destination user, as NAME or NAME:PASSWORD.
-    #[arg(long, default_value = "")]
+    #[arg(long, value_name = "USER", default_value = "")]
     dest_user: String,
     /// Password for --dest-user.
-    #[arg(long, default_value = "")]
+    #[arg(long, value_name = "PASSWORD", default_value = "")]
     dest_password: String,
 }
 

@@ -7,6 +7,7 @@ use crate::detcdctl::failure::{Failure, INTERRUPTED, Result, with_timeout};
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::progress_bar;
 use crate::detcdctl::partial_file::PartialFile;
+use crate::help::{examples, positionals};
 use clap::Subcommand;
 use detcd_client::Client;
 use detcd_proto::etcdserverpb::SnapshotRequest;
@@ -21,8 +22,10 @@ const SECTOR_BYTES: u64 = 512;
 #[derive(Subcommand)]
 pub(crate) enum Snapshot {
     /// Save a snapshot from one member to a file.
+    #[command(help_template = positionals(&[("<FILE>", "Snapshot file to write")]))]
+    #[command(after_help = examples(&["detcdctl snapshot save backup.db"]))]
     Save {
-        #[arg(value_name = "FILE")]
+        #[arg(hide = true)]
         words: Vec<String>,
     },
     #[command(flatten)]

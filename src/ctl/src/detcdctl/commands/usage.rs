@@ -6,6 +6,7 @@ use crate::detcdctl::commands::keys::prefix_range;
 use crate::detcdctl::failure::{Failure, Result};
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::{Format, json, print, progress_bar};
+use crate::help::positionals;
 use bytes::Bytes;
 use clap::Args;
 use detcd_client::Client;
@@ -22,15 +23,16 @@ const MORE_PARTS: usize = 4;
 
 /// Show space usage by key prefix.
 #[derive(Args)]
+#[command(help_template = positionals(&[("[PREFIX]", "Key prefix. Defaults to all keys")]))]
 #[command(after_help = "It reads all values, at a single revision and from a single member.")]
 pub(crate) struct Du {
-    #[arg(value_name = "[PREFIX]", value_parser = bytes())]
+    #[arg(hide = true, value_parser = bytes())]
     words: Vec<Bytes>,
     /// Number of path segments to group by, after the keys' common prefix.
-    #[arg(long, default_value_t = 1)]
+    #[arg(long, value_name = "COUNT", default_value_t = 1)]
     depth: i64,
     /// Maximum number of groups to print, largest first, or 0 for no limit.
-    #[arg(long, default_value_t = 20)]
+    #[arg(long, value_name = "COUNT", default_value_t = 20)]
     limit: i64,
 }
 

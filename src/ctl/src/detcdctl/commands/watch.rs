@@ -8,6 +8,7 @@ use crate::detcdctl::options::Options;
 use crate::detcdctl::output::quoting::{quote, split};
 use crate::detcdctl::output::simple::Texts;
 use crate::detcdctl::output::{Format, Output, json, print};
+use crate::help::{RANGE_END, examples, positionals};
 use bytes::Bytes;
 use clap::Parser;
 use detcd_client::{Client, WireError};
@@ -22,17 +23,25 @@ use tokio::sync::mpsc;
 
 /// Watch a key or a range of keys for changes.
 #[derive(Parser)]
+#[command(help_template = positionals(&[
+    ("[KEY]", "Key or range start. Required unless -i or ETCDCTL_WATCH_KEY is set"),
+    RANGE_END,
+    ("[-- COMMAND...]", "Command to run for each event, with details in ETCD_WATCH_* variables"),
+]))]
+#[command(after_help = examples(&[
+    "detcdctl watch /config/ --prefix",
+    "detcdctl watch /config/color -- printenv ETCD_WATCH_VALUE",
+]))]
 pub(crate) struct Watch {
-    #[arg(value_name = "KEY [END]", value_parser = bytes())]
+    #[arg(hide = true, value_parser = bytes())]
     words: Vec<Bytes>,
-    /// Run this for each change; the variables ETCD_WATCH_... describe it.
-    #[arg(last = true, num_args = 0.., value_name = "PROGRAM [ARGUMENT]...")]
+    #[arg(last = true, num_args = 0.., hide = true)]
     program: Option<Vec<OsString>>,
     /// Match all keys with the prefix KEY.
     #[arg(long)]
     prefix: bool,
     /// Revision to start from, or 0 for new changes only.
-    #[arg(long, default_value_t = 0)]
+    #[arg(long, value_name = "REVISION", default_value_t = 0)]
     rev: i64,
     /// Also print the previous value.
     #[arg(long)]

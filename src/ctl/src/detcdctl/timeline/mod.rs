@@ -34,21 +34,22 @@ pub(crate) struct Timeline {
     words: Vec<String>,
     /// Start time, as an age (10m) or a timestamp (2026-03-01T14:30:00Z). Defaults to one hour
     /// before the end, or 5m with --live.
-    #[arg(long)]
+    #[arg(long, value_name = "TIME")]
     since: Option<String>,
     /// End time, in the same format as --since. Defaults to now.
-    #[arg(long)]
+    #[arg(long, value_name = "TIME")]
     until: Option<String>,
     /// Also write the timeline as a self-contained HTML page.
-    #[arg(long)]
+    #[arg(long, value_name = "FILE")]
     page: Option<PathBuf>,
     /// Also save the recordings to a single file, for a bug report or a replay. With "-", print
     /// them instead of the timeline.
-    #[arg(long)]
+    #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
     /// Serve a live dashboard on 127.0.0.1, optionally on the given port.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "0")]
     #[arg(conflicts_with_all = ["until", "page", "save"])]
+    #[arg(value_name = "PORT")]
     live: Option<u64>,
 }
 

@@ -52,7 +52,7 @@ pub(crate) struct Top {
     #[arg(hide = true)]
     words: Vec<String>,
     /// Sampling interval.
-    #[arg(long, default_value_t = 1)]
+    #[arg(long, value_name = "SECONDS", default_value_t = 1)]
     interval: i64,
     /// Print one sample without colors or charts, and exit.
     #[arg(long)]

@@ -24,7 +24,7 @@ pub(crate) struct Triage {
     #[arg(required = true, value_name = "PATH")]
     paths: Vec<PathBuf>,
     /// Save a report for comparison on another machine. The report contains no keys.
-    #[arg(long)]
+    #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
 }
 

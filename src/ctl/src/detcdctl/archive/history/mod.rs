@@ -40,7 +40,7 @@ pub(crate) struct Flags {
     #[command(flatten)]
     matching: Matching,
     /// Maximum number of recent changes or deletion bursts to print, or 0 for no limit.
-    #[arg(long, default_value_t = 10)]
+    #[arg(long, value_name = "COUNT", default_value_t = 10)]
     limit: i64,
     /// Read from this archive (a directory or s3://BUCKET/PREFIX) instead of the cluster.
     #[arg(long)]
