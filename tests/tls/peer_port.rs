@@ -90,7 +90,7 @@ async fn members_may_have_keys_on_the_curve_p_521() {
 
 /// Returns the output of `detcdutl check` for a member's flags.
 fn detcdutl_check(flags: &[String]) -> String {
-    detcdutl().arg("check").args(flags).run().combined()
+    detcdutl().arg("check-config").args(flags).run().combined()
 }
 
 /// Runs `detcdctl` with `line` using `NAME.crt` and `NAME.key`, and returns its output.

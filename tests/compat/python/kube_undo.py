@@ -62,7 +62,7 @@ def start(plane, archive):
     for member in range(3):
         plane.wait_ready(member)
 
-    plane.spawn("archiver", detcdctl_command(plane, "backup", archive, "--continuous"))
+    plane.spawn("archiver", detcdctl_command(plane, "archive", "run", archive))
     archived_revision(plane, archive)
     plane.start_api_server()
 

@@ -28,7 +28,7 @@ impl Archiver {
         let log_dir = scratch_dir("archiver")?;
 
         let child = detcdctl
-            .args(["backup", target, "--continuous", "--listen-metrics", &address])
+            .args(["archive", "run", target, "--listen-metrics", &address])
             .args(flags)
             .stdin(Stdio::null())
             .stderr(File::create(log_dir.join("log"))?)

@@ -34,9 +34,9 @@ spec:
             {{- include "detcd.backupVariables" . | nindent 12 }}
           command:
             - detcdctl
-            - backup
+            - archive
+            - run
             - {{ quote $target }}
-            - --continuous
             - --listen-metrics=0.0.0.0:2382
             {{- if .Values.archive.allowNewCluster }}
             - --allow-new-cluster

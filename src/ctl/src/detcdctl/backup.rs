@@ -10,7 +10,7 @@ use crate::detcdctl::options::Options;
 use crate::detcdctl::partial_file::PartialFile;
 use crate::help::positionals;
 use crate::local_error::prefixed;
-use clap::Args;
+use clap::{Arg, Args};
 use detcd_client::Client;
 use detcd_config::duration;
 use detcd_env::RealDisk;
@@ -33,22 +33,16 @@ cluster compacts meanwhile, the hashes can't be compared, and a note says so. If
 quorum, a warning says that the backup may be stale. --keep never deletes the last backup that has
 passed both checks.
 
-With --continuous, it keeps running and archives every revision within about two seconds. See
-`detcdctl archive` and `detcdctl undo` for what to do with the archive. The exit code 6 means that
-the archive belongs to another archiver or cluster, so that a restart will not help.
+For continuous backup and point-in-time recovery, see `detcdctl archive run`.
 
 Examples:
-  detcdctl backup /var/backups/detcd --keep 28 --every 6h
-  detcdctl backup /var/backups/archive --continuous --listen-metrics 127.0.0.1:2382
-  detcdctl backup s3://bucket/prod --continuous --retention 30d
-
-S3 is configured by AWS_REGION, AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_ENDPOINT_URL and
-AWS_CA_BUNDLE. Without keys, the role of the pod or the machine is used.";
+  detcdctl backup /var/backups/detcd
+  detcdctl backup /var/backups/detcd --keep 28 --every 6h";
 
 /// Take and verify a backup, and prune old ones.
 #[derive(Args)]
 #[command(help_template = positionals(&[("<DIR>", "Directory to store backups in")]))]
-#[command(after_help = AFTER_HELP)]
+#[command(after_help = AFTER_HELP, mut_args(hide_archiver_flag))]
 pub(crate) struct Backup {
     #[arg(hide = true)]
     words: Vec<String>,
@@ -58,19 +52,32 @@ pub(crate) struct Backup {
     /// Keep running and take a backup at this interval, such as 6h or 30m.
     #[arg(long, value_name = "DURATION", default_value = "", conflicts_with = "continuous")]
     every: String,
+    /// Alias for `archive run`, kept for existing scripts.
+    #[arg(long, hide = true)]
+    continuous: bool,
     #[command(flatten)]
     archiver: continuous::Flags,
+}
+
+/// Hides `arg` if `backup` accepts it only for the `--continuous` alias.
+fn hide_archiver_flag(arg: Arg) -> Arg {
+    match arg.get_id().as_str() {
+        "retention" | "flush_every" | "base_every" | "verify_every" | "listen_metrics"
+        | "allow_new_cluster" => arg.hide(true).requires("continuous"),
+        "scratch_dir" => arg.hide(true),
+        _ => arg,
+    }
 }
 
 /// Runs `backup`, once or periodically. `root` is the program's clap command, which the hint after
 /// a failed backup may refer to.
 pub(crate) async fn backup(args: Backup, options: &Options, root: &clap::Command) -> Result<()> {
     let [dir] = exactly(args.words, "backup takes one directory")?;
-    if args.archiver.continuous {
+    if args.continuous {
         return continuous::run(&dir, args.archiver, options).await;
     }
     if target::is_url(&dir) {
-        return Err(Failure::misuse("without --continuous, the target must be a directory"));
+        return Err(Failure::misuse("the target must be a directory; for S3, use `archive run`"));
     }
 
     let dir = PathBuf::from(dir);

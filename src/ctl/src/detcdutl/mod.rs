@@ -2,7 +2,7 @@
 //! data directories from them, and displays WALs and flight recordings. Commands shared with
 //! etcdutl behave the same way.
 
-mod check;
+mod check_config;
 mod move_aside;
 mod read_only_disk;
 mod salvage;
@@ -40,7 +40,8 @@ struct Cli {
 enum Command {
     /// Print the version.
     Version,
-    /// Makes a checked backup: the same as `detcdctl backup`.
+    /// Alias for `detcdctl backup`, kept for existing scripts.
+    #[command(hide = true)]
     Backup {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
         words: Vec<String>,
@@ -53,6 +54,8 @@ enum Command {
     Hashkv(Hashkv),
     Defrag(Defrag),
     Triage(triage::Triage),
+    /// Alias for `set-aside move`, kept for existing scripts.
+    #[command(hide = true)]
     MoveAside(move_aside::MoveAside),
     /// Check a stopped member's files for corruption.
     Verify {
@@ -67,7 +70,8 @@ enum Command {
         data_dir: PathBuf,
     },
     Salvage(salvage::Salvage),
-    Check(check::Check),
+    #[command(alias = "check")]
+    CheckConfig(check_config::CheckConfig),
     Timeline(timeline::Timeline),
     /// Inspect a member's write-ahead log (WAL).
     #[command(subcommand)]
@@ -111,7 +115,7 @@ async fn run() -> Result<()> {
         Command::Verify { data_dir } => verify_member(&data_dir).await?,
         Command::ForceNewCluster { data_dir } => force_new_cluster(&data_dir).await?,
         Command::Salvage(args) => salvage::salvage(&args).await?,
-        Command::Check(args) => check::check(&args)?,
+        Command::CheckConfig(args) => check_config::run(&args)?,
         Command::Timeline(args) => timeline::tell(&args).await?,
         Command::Wal(wal_dump::Wal::Dump(args)) => wal_dump::dump(&args, format).await?,
         Command::SetAside(args) => set_aside::run(&args).await?,

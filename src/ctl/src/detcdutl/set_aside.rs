@@ -1,6 +1,7 @@
-//! `detcdutl set-aside`: lists and removes the data that repairs and operators have set aside.
+//! `detcdutl set-aside`: creates, lists and removes set-aside copies of a member's data.
 
 use crate::backups::table::size;
+use crate::detcdutl::move_aside::{MoveAside, move_aside};
 use detcd_env::RealDisk;
 use detcd_storage::{SavedCopy, StorageError};
 use std::fs;
@@ -8,6 +9,7 @@ use std::path::PathBuf;
 
 #[derive(clap::Subcommand)]
 pub(crate) enum SetAside {
+    Move(MoveAside),
     /// List the copies, with the size of each and the reason it was made.
     List(Directories),
     /// Permanently delete all copies. The member may be running.
@@ -26,7 +28,11 @@ pub(crate) struct Directories {
 }
 
 pub(crate) async fn run(command: &SetAside) -> Result<(), StorageError> {
-    let (SetAside::List(directories) | SetAside::Remove(directories)) = command;
+    let directories = match command {
+        SetAside::Move(args) => return move_aside(args).await,
+        SetAside::List(directories) | SetAside::Remove(directories) => directories,
+    };
+
     let copies = directories.copies().await?;
     if copies.is_empty() {
         println!("Nothing is set aside in {}.", directories.data_dir.display());
@@ -35,13 +41,12 @@ pub(crate) async fn run(command: &SetAside) -> Result<(), StorageError> {
     for copy in copies {
         let reason = copy.reason(&RealDisk::blocking()).await.unwrap_or("moved aside".to_string());
         let SavedCopy { path, bytes } = copy;
-        match command {
-            SetAside::List(_) => println!("{}  {}  {reason}", path.display(), size(bytes)),
-            SetAside::Remove(_) => {
-                fs::remove_dir_all(&path)
-                    .map_err(|error| StorageError::io(&path, "removing", error))?;
-                println!("Removed {} ({}).", path.display(), size(bytes));
-            }
+        if matches!(command, SetAside::Remove(_)) {
+            fs::remove_dir_all(&path)
+                .map_err(|error| StorageError::io(&path, "removing", error))?;
+            println!("Removed {} ({}).", path.display(), size(bytes));
+        } else {
+            println!("{}  {}  {reason}", path.display(), size(bytes));
         }
     }
 

@@ -5,6 +5,7 @@
 //! format. Apart from the hints, the output matches etcdctl 3.7.1. Set `REWRITE=1` to regenerate
 //! the file.
 
+mod aliases;
 mod backup_compaction;
 mod backup_memory;
 mod backup_stale;

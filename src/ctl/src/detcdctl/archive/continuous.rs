@@ -25,34 +25,48 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum delay before a failed verification is retried.
 const VERIFY_RETRY: Duration = Duration::from_secs(30 * 60);
 
-/// The flags of `backup` for the archiver.
+const AFTER_HELP: &str = "\
+Runs until interrupted, archiving every revision within about two seconds. Exit code 6 means that
+the archive belongs to another archiver or cluster, so restarting will not help.
+
+Configure S3 with AWS_REGION, AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_ENDPOINT_URL and
+AWS_CA_BUNDLE. Without access keys, the archiver uses the IAM role of the pod or machine.
+
+Examples:
+  detcdctl archive run /var/backups/archive --listen-metrics 127.0.0.1:2382
+  detcdctl archive run s3://bucket/prod --retention 30d";
+
+/// Continuously archive every revision to a directory or S3.
+#[derive(Args)]
+#[command(after_help = AFTER_HELP)]
+pub(crate) struct Run {
+    /// Archive location: a directory or s3://BUCKET/PREFIX.
+    pub(super) archive: String,
+    #[command(flatten)]
+    pub(super) flags: Flags,
+}
+
+/// The archiver's flags.
 #[derive(Args)]
 pub(crate) struct Flags {
-    /// Keep running, and archive every revision. DIRECTORY may then be s3://BUCKET/PREFIX.
-    #[arg(long)]
-    pub(crate) continuous: bool,
     /// Point-in-time recovery window. Time during which the archiver is down does not count.
-    #[arg(long, default_value = "7d", value_parser = moment::period, requires = "continuous")]
-    #[arg(value_name = "DURATION")]
+    #[arg(long, default_value = "7d", value_parser = moment::period, value_name = "DURATION")]
     retention: Duration,
     /// How often to flush new revisions (at least 1s). Unflushed revisions cannot be restored.
-    #[arg(long, default_value = "1s", value_parser = moment::period, requires = "continuous")]
-    #[arg(value_name = "DURATION")]
+    #[arg(long, default_value = "1s", value_parser = moment::period, value_name = "DURATION")]
     flush_every: Duration,
     /// How often to take a new base snapshot.
-    #[arg(long, default_value = "24h", value_parser = moment::period, requires = "continuous")]
-    #[arg(value_name = "DURATION")]
+    #[arg(long, default_value = "24h", value_parser = moment::period, value_name = "DURATION")]
     base_every: Duration,
     /// How often to run `archive verify --latest`, or 0 to disable verification.
     #[arg(long, default_value = "6h", value_parser = moment::period_or_zero)]
-    #[arg(requires = "continuous")]
     #[arg(value_name = "DURATION")]
     verify_every: Duration,
     /// Serve /health and /metrics at this address, such as 127.0.0.1:2382.
-    #[arg(long, value_name = "ADDRESS", requires = "continuous")]
+    #[arg(long, value_name = "ADDRESS")]
     listen_metrics: Option<String>,
     /// Start a new generation instead of failing if the cluster was restored or replaced.
-    #[arg(long, requires = "continuous")]
+    #[arg(long)]
     allow_new_cluster: bool,
     #[command(flatten)]
     scratch: Scratch,

@@ -1,4 +1,4 @@
-//! The commands for continuous backups: `backup --continuous`, `archive`, `history` and `undo`.
+//! The commands for continuous backups: `archive`, `history` and `undo`.
 //!
 //! The logic lives in `detcd-archive`. This module provides the flags, the output, and the parts
 //! that can't be simulated: S3 and the health and metrics endpoint.
@@ -27,6 +27,7 @@ use clap::Subcommand;
 /// Manage continuous backups for point-in-time recovery.
 #[derive(Subcommand)]
 pub(crate) enum Command {
+    Run(continuous::Run),
     List(list::List),
     Get(inspect::Get),
     Diff(inspect::Diff),
@@ -34,9 +35,10 @@ pub(crate) enum Command {
     Verify(verify::Verify),
 }
 
-/// Runs an `archive` subcommand. None of them needs a server or modifies the archive.
+/// Runs an `archive` subcommand. Only `archive run` needs a server or modifies the archive.
 pub(crate) async fn run(command: Command, options: &Options) -> Result<()> {
     match command {
+        Command::Run(args) => continuous::run(&args.archive, args.flags, options).await,
         Command::List(args) => list::run(args, options.output).await,
         Command::Get(args) => inspect::get(args, options.output).await,
         Command::Diff(args) => inspect::diff(args, options.output).await,

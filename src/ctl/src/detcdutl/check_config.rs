@@ -13,7 +13,7 @@ use detcd_net::tls::{check_files, shares_ca};
 /// Validate a server configuration and report security risks.
 #[derive(Args)]
 #[command(after_help = "Example: detcdutl check --config-file /etc/detcd/detcd.yaml")]
-pub(crate) struct Check {
+pub(crate) struct CheckConfig {
     /// Server flags to check. ETCD_* environment variables also apply.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     flags: Vec<String>,
@@ -21,7 +21,7 @@ pub(crate) struct Check {
 
 /// Prints the warnings for a server configuration. Fails if the server would not start, or would be
 /// exposed to unauthenticated clients.
-pub(crate) fn check(args: &Check) -> Result<()> {
+pub(crate) fn run(args: &CheckConfig) -> Result<()> {
     let config = load_config(&args.flags)?;
     for warning in &config.warnings {
         println!("warning  {warning}");
