@@ -24,7 +24,7 @@ const SAMPLE_PAUSE: Duration = Duration::from_millis(50);
 const LATENCY_ROUNDS: usize = 4;
 const LATENCY_SECONDS: usize = 6;
 
-/// Measures `detcdctl backup --continuous` and `detcdctl archive restore`.
+/// Measures `detcdctl archive run` and `detcdctl archive restore`.
 #[derive(Parser)]
 #[command(bin_name = "cargo bench --bench backup --")]
 struct Options {

@@ -227,7 +227,7 @@ groups:
         annotations:
           summary: "The keys of {{ $labels.instance }} take {{ $value | humanizePercentage }} of their memory. Writes are refused at 100 %."
           runbook: docs/reference/limits.md
-      # The job of `detcdctl backup --continuous` must begin with `archiver`. It must not contain
+      # The job of `detcdctl archive run` must begin with `archiver`. It must not contain
       # `etcd`, or the alerts above would treat the archiver as a member.
       - alert: detcdArchiverDown
         expr: |

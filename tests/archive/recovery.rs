@@ -240,7 +240,7 @@ fn blocked_stderr_does_not_stall_the_archiver() -> Result<()> {
     while log.write(b"x").is_ok() {}
     log.set_nonblocking(false)?;
 
-    let mut command = bed.ctl("backup TARGET --continuous --verify-every=0");
+    let mut command = bed.ctl("archive run TARGET --verify-every=0");
     let mut archiver = command.stderr(OwnedFd::from(log)).spawn()?;
     let restored = retry(TIMEOUT, || bed.restore(""));
 

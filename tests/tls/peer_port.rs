@@ -88,7 +88,7 @@ async fn members_may_have_keys_on_the_curve_p_521() {
     }
 }
 
-/// Returns the output of `detcdutl check` for a member's flags.
+/// Returns the output of `detcdutl check-config` for a member's flags.
 fn detcdutl_check(flags: &[String]) -> String {
     detcdutl().arg("check-config").args(flags).run().combined()
 }
@@ -102,7 +102,8 @@ fn detcdctl_as(name: &str, files: &Files, cluster: &Cluster, line: &str) -> Stri
     command.args(line.split(' ')).run().combined()
 }
 
-/// Starts a member, and returns whether `doctor`, `detcdutl check` and its log have the `WARNING`.
+/// Starts a member, and returns whether `doctor`, `detcdutl check-config` and its log have the
+/// `WARNING`.
 fn who_warns(files: &Files, peer_flags: Vec<String>) -> [bool; 3] {
     let has_peer_tls = !peer_flags.is_empty();
     let cluster = start(1, &[files.flags("", 1), peer_flags].concat(), |member| {
@@ -119,7 +120,7 @@ fn who_warns(files: &Files, peer_flags: Vec<String>) -> [bool; 3] {
 }
 
 /// A client can act as a member if the peer port has no TLS, or trusts the clients' CA and allows
-/// any name. `doctor`, `detcdutl check` and the log warn in just these cases.
+/// any name. `doctor`, `detcdutl check-config` and the log warn in just these cases.
 #[test]
 fn doctor_and_check_and_the_log_find_a_peer_port_that_accepts_clients() {
     let files = Files::new();
@@ -142,7 +143,7 @@ fn doctor_and_check_and_the_log_find_a_peer_port_that_accepts_clients() {
     );
 }
 
-/// Returns the output of `detcdutl check` for a member listening on these URLs.
+/// Returns the output of `detcdutl check-config` for a member listening on these URLs.
 fn check_with_urls(flags: &[String], clients: &str, peers: &str) -> String {
     let urls = [
         format!("--listen-client-urls={clients}"),
@@ -152,8 +153,8 @@ fn check_with_urls(flags: &[String], clients: &str, peers: &str) -> String {
     detcdutl_check(&[flags, &urls].concat())
 }
 
-/// `detcdutl check` warns about a plaintext URL among TLS ones, and about a client CA that is an
-/// intermediate of the peer CA.
+/// `detcdutl check-config` warns about a plaintext URL among TLS ones, and about a client CA that
+/// is an intermediate of the peer CA.
 #[test]
 fn check_inspects_every_listener_and_intermediate_ca() {
     let files = Files::new();

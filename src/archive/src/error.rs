@@ -64,7 +64,7 @@ pub enum Error {
         until: i64,
     },
     /// The store has no generation.
-    #[error("there is no archive here: check the path, or start `backup --continuous`")]
+    #[error("there is no archive here: check the path, or start `archive run`")]
     Empty,
     /// No generation has this number.
     #[error("the archive has no generation {0}")]

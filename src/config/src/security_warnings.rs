@@ -1,5 +1,5 @@
 //! Detects settings that expose a member to unauthenticated clients. The server logs these warnings
-//! at every startup, and `detcdutl check` lists them.
+//! at every startup, and `detcdutl check-config` lists them.
 
 use super::settings::Config;
 use super::tls::PortTls;

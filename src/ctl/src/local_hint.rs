@@ -112,7 +112,7 @@ fn for_restore(error: &RestoreError) -> Option<&'static str> {
         RestoreError::Storage(error) => for_storage(error),
         RestoreError::ListDir { error, .. } => for_io(error),
         RestoreError::NotEmpty { .. } => {
-            Some("Move the old data away (`detcdutl move-aside`), or name a new directory.")
+            Some("Move the old data away (`detcdutl set-aside move`), or name a new directory.")
         }
         RestoreError::UnknownName(_) => {
             Some("List all members with --initial-cluster NAME=PEER_URL,...")

@@ -31,7 +31,7 @@ pub(crate) fn from_install_to_purge() -> Result<()> {
 
     // This step prepares a machine to join a three-member cluster.
     let move_aside = "systemctl stop detcd\n\
-                      detcdutl move-aside --data-dir /var/lib/detcd/default.etcd\n\
+                      detcdutl set-aside move --data-dir /var/lib/detcd/default.etcd\n\
                       systemctl start --no-block detcd";
     guest.run(quote("operations/install.md", move_aside)?)?;
     guest.wait_for("systemctl is-active detcd")?;
@@ -171,7 +171,7 @@ fn backs_up_by_the_timer(guest: &Guest) -> Result<()> {
 
 /// Restores the stopped member, and waits until it serves.
 fn restore(guest: &Guest, backup: &str) -> Result<()> {
-    const COMMANDS: &str = r"detcdutl move-aside --data-dir /var/lib/detcd/default.etcd
+    const COMMANDS: &str = r"detcdutl set-aside move --data-dir /var/lib/detcd/default.etcd
 detcdutl snapshot restore $BACKUP --data-dir /var/lib/detcd/default.etcd \
   --name $NAME --initial-advertise-peer-urls $PEER_URL --initial-cluster $ALL \
   --bump-revision 1000000000 --mark-compacted

@@ -1,4 +1,4 @@
-//! Runs `detcdctl backup --continuous` in the background.
+//! Runs `detcdctl archive run` in the background.
 
 use crate::{free_ports, http, retry, scratch_dir, signal, wait_or_kill};
 use std::fs::{self, File};

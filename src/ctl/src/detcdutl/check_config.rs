@@ -1,4 +1,4 @@
-//! `detcdutl check`: validates a server configuration and reports security risks.
+//! `detcdutl check-config`: validates a server configuration and reports security risks.
 
 use crate::local_error::LocalError;
 use anyhow::{Result, bail};
@@ -12,7 +12,7 @@ use detcd_net::tls::{check_files, shares_ca};
 
 /// Validate a server configuration and report security risks.
 #[derive(Args)]
-#[command(after_help = "Example: detcdutl check --config-file /etc/detcd/detcd.yaml")]
+#[command(after_help = "Example: detcdutl check-config --config-file /etc/detcd/detcd.yaml")]
 pub(crate) struct CheckConfig {
     /// Server flags to check. ETCD_* environment variables also apply.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]

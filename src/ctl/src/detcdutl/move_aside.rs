@@ -1,4 +1,4 @@
-//! `detcdutl move-aside`: gives a member an empty data directory without deleting its data.
+//! `detcdutl set-aside move`: gives a member an empty data directory without deleting its data.
 
 use crate::detcdutl::read_only_disk::ReadOnlyDisk;
 use detcd_env::{Disk, RealDisk};

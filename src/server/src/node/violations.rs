@@ -105,8 +105,8 @@ impl Violations {
     fn replacement_advice(&self) -> String {
         format!(
             "Start all other members. If they elect a leader, remove this one (etcdctl member \
-             remove {:x}), move its files aside (detcdutl move-aside), add it again, and start it \
-             with --initial-cluster-state existing. If not, see docs/runbooks/disaster.md",
+             remove {:x}), move its files aside (detcdutl set-aside move), add it again, and start \
+             it with --initial-cluster-state existing. If not, see docs/runbooks/disaster.md",
             self.context.settings.member_id
         )
     }

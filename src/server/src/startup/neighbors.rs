@@ -235,7 +235,7 @@ pub(crate) async fn check_restored(
             "{} was restored from the backup from which the cluster of {url} has run since, with \
              the same token. To go back to that backup, stop all members, and restore it on each \
              with a new --initial-cluster-token. To keep the cluster, remove this member from it, \
-             move its data aside (detcdutl move-aside), and add it again",
+             move its data aside (detcdutl set-aside move), and add it again",
             config.data_dir.display()
         )));
     }
@@ -251,8 +251,8 @@ pub(crate) async fn check_restored(
         "{} was restored from a backup as a member of the new cluster {:x}, but {url} is a member \
          of cluster {:x}, which has a leader and expects a member at this peer URL. To replace \
          that cluster, stop all its members, restore the same backup on each, and start them. To \
-         keep it, remove this member from it, move its data aside (detcdutl move-aside), and add \
-         it again",
+         keep it, remove this member from it, move its data aside (detcdutl set-aside move), and \
+         add it again",
         config.data_dir.display(),
         me.cluster_id,
         info.cluster_id

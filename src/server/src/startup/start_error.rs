@@ -35,7 +35,7 @@ pub enum StartError {
     /// The member with this ID was removed from its cluster.
     #[error(
         "the member has been permanently removed from the cluster: {0:x} can't come back; move its \
-         data aside (detcdutl move-aside), and add it again, which gives it another id. If you \
+         data aside (detcdutl set-aside move), and add it again, which gives it another id. If you \
          have done that, start it with --initial-cluster-state existing"
     )]
     Removed(u64),

@@ -8,7 +8,7 @@ await_listed() { # await_listed PATTERN
 }
 
 start_cluster 3
-detcdctl backup $ARCHIVE --continuous &
+detcdctl archive run $ARCHIVE &
 ARCHIVER=$!
 await_listed 'revisions 1 to 1,'
 on 1 put_keys 1 10
@@ -31,6 +31,6 @@ for n in 1 2 3; do on $n follow 'disaster: Restore a backup'; done
 for n in 1 2 3; do on $n follow 'disaster: Start the restored members'; done
 for n in 1 2 3; do on $n expect_keys 15; done
 
-detcdctl backup $ARCHIVE --continuous --allow-new-cluster &
+detcdctl archive run $ARCHIVE --allow-new-cluster &
 ARCHIVER=$!
 await_listed 'base at revision 1000000018,'

@@ -6,15 +6,15 @@ for count in 1 2; do
   start_cluster 1
   on 1 expect_keys 0
   on 1 put_keys 1 $count
-  (detcdutl move-aside --data-dir m1/$DATA --wal-dir m1/var/wal 2>&1 || true) | expect 'is locked'
+  (detcdutl set-aside move --data-dir m1/$DATA --wal-dir m1/var/wal 2>&1 || true) | expect 'is locked'
   on 1 systemctl kill detcd
 
   # Commands run on a copy of the data directory must not touch the original's WAL.
   cp -a m1/$DATA copy-$count
-  (detcdutl move-aside --data-dir copy-$count 2>&1 || true) | expect 'a copy of the log'
+  (detcdutl set-aside move --data-dir copy-$count 2>&1 || true) | expect 'a copy of the log'
   detcdutl set-aside remove --data-dir copy-$count
 
-  detcdutl move-aside --data-dir m1/$DATA --wal-dir m1/var/wal
+  detcdutl set-aside move --data-dir m1/$DATA --wal-dir m1/var/wal
 done
 
 for dir in m1/$DATA m1/var/wal; do mount -o remount,bind,ro $dir; done

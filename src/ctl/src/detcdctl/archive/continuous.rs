@@ -1,4 +1,4 @@
-//! `backup --continuous`: runs the archiver, scheduled verification and the monitoring endpoint.
+//! `archive run`: runs the archiver, scheduled verification and the monitoring endpoint.
 
 use super::errors::DAMAGED;
 use super::moment;

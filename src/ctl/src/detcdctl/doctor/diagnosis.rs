@@ -230,7 +230,7 @@ fn check_foreign_members(probes: &[Probe], report: &mut Report) {
         witness.name()
     );
     let remedy = "To go on from the backup, stop all members, move their data aside (detcdutl \
-                  move-aside), and restore it on each. To keep the running cluster instead, let \
+                  set-aside move), and restore it on each. To keep the running cluster instead, let \
                   that one member join it again.";
     report.add(Broken, "docs/runbooks/disaster.md", what, remedy);
 }

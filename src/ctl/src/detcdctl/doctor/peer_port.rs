@@ -42,7 +42,7 @@ pub(crate) async fn open_to_clients(probes: &[Probe], options: &Options) -> Vec<
         Port::Unreachable,
         Severity::Advice,
         "These peer ports could not be reached, so it is not tested whether they accept clients",
-        "Run doctor on a machine that reaches them, or detcdutl check on each member.",
+        "Run doctor on a machine that reaches them, or detcdutl check-config on each member.",
     );
     let doubtful = finding(
         &ports,
