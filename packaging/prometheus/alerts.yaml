@@ -26,7 +26,7 @@ groups:
         for: 3m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} voters of {{ $labels.job }} are up and can be relied on, which is no majority."
+          summary: "{{ $labels.job }} has only {{ $value }} healthy voters, which is not a quorum."
           runbook: docs/runbooks/no-leader.md
       - alert: etcdMembersDown
         expr: |
@@ -34,7 +34,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not respond."
+          summary: "{{ $labels.instance }} is not responding."
           runbook: docs/runbooks/no-leader.md
       - alert: etcdHighNumberOfLeaderChanges
         expr: |
@@ -42,7 +42,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value | humanize }} changes of leader in 15 minutes."
+          summary: "{{ $value | humanize }} leader changes in the last 15 minutes."
           runbook: docs/runbooks/no-leader.md
       - alert: etcdHighFsyncDurations
         expr: |
@@ -50,7 +50,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The slowest 1% of the syncs of {{ $labels.instance }} take {{ $value | humanizeDuration }}."
+          summary: "p99 WAL fsync latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}."
           runbook: docs/runbooks/no-leader.md
       - alert: etcdVeryHighFsyncDurations
         expr: |
@@ -58,7 +58,7 @@ groups:
         for: 10m
         labels: {severity: critical}
         annotations:
-          summary: "The slowest 1% of the syncs of {{ $labels.instance }} take {{ $value | humanizeDuration }}."
+          summary: "p99 WAL fsync latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}."
           runbook: docs/runbooks/no-leader.md
       - alert: etcdHighCommitDurations
         expr: |
@@ -66,7 +66,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The slowest 1% of the checkpoints of {{ $labels.instance }} take {{ $value | humanizeDuration }} to commit."
+          summary: "p99 checkpoint commit latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}."
           runbook: docs/runbooks/no-leader.md
       - alert: etcdMemberCommunicationSlow
         expr: |
@@ -74,7 +74,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The slowest 1% of the round trips from {{ $labels.instance }} to {{ $labels.To }} take {{ $value | humanizeDuration }}."
+          summary: "p99 round-trip time from {{ $labels.instance }} to {{ $labels.To }} is {{ $value | humanizeDuration }}."
           runbook: docs/runbooks/no-leader.md
       - alert: etcdHighNumberOfFailedProposals
         expr: |
@@ -82,7 +82,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value | humanize }} writes a second fail on {{ $labels.instance }}."
+          summary: "{{ $value | humanize }} writes per second are failing on {{ $labels.instance }}."
           runbook: docs/runbooks/no-leader.md
       - alert: etcdDatabaseQuotaLowSpace
         expr: |
@@ -90,7 +90,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the quota of {{ $labels.instance }} is used."
+          summary: "{{ $labels.instance }} is using {{ $value | humanizePercentage }} of its storage quota."
           runbook: docs/runbooks/space-exceeded.md
       - alert: etcdDatabaseQuotaExceeded
         expr: |
@@ -98,7 +98,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "The quota is exceeded, so writes are refused."
+          summary: "The quota is exceeded, so writes are rejected."
           runbook: docs/runbooks/space-exceeded.md
       - alert: etcdExcessiveDatabaseGrowth
         expr: |
@@ -106,7 +106,7 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: "At this rate the quota of {{ $labels.instance }} is full within four hours."
+          summary: "At the current growth rate, {{ $labels.instance }} will exceed its quota within four hours."
           runbook: docs/runbooks/space-exceeded.md
       # Requires --metrics=extensive. Lock and Campaign are excluded because they block by design.
       - alert: etcdGRPCRequestsSlow
@@ -115,7 +115,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The slowest 1% of {{ $labels.grpc_method }} on {{ $labels.instance }} take {{ $value | humanizeDuration }}."
+          summary: "p99 latency of {{ $labels.grpc_method }} requests on {{ $labels.instance }} is {{ $value | humanizeDuration }}."
           runbook: docs/runbooks/no-leader.md
       - alert: etcdHighNumberOfFailedGRPCRequests
         expr: |
@@ -123,7 +123,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value | humanize }}% of {{ $labels.grpc_method }} on {{ $labels.instance }} fail."
+          summary: "{{ $value | humanize }}% of {{ $labels.grpc_method }} requests on {{ $labels.instance }} are failing."
           runbook: docs/runbooks/no-leader.md
       - alert: detcdMemberNotServing
         expr: |
@@ -131,14 +131,14 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} is still {{ $labels.state }}, so it serves no clients. Keep its data directory."
+          summary: "{{ $labels.instance }} is still {{ $labels.state }} and is not serving clients. Keep its data directory."
           runbook: docs/runbooks/no-leader.md
       - alert: detcdLostLogEntries
         expr: |
           increase(detcd_raft_violations_total{job=~".*(etcd|detcd).*"}[10m]) > 0
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} has proof that a member has lost entries of its log. Its log names that member."
+          summary: "{{ $labels.instance }} detected that a member lost Raft log entries. Its log identifies that member."
           runbook: docs/runbooks/corruption.md
       - alert: detcdQuarantined
         expr: |
@@ -146,7 +146,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "The data of {{ $labels.instance }} is corrupt, so it serves none."
+          summary: "{{ $labels.instance }} is quarantined and not serving clients because its data is corrupt."
           runbook: docs/runbooks/corruption.md
       - alert: detcdDamagedFiles
         expr: |
@@ -154,7 +154,7 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} corrupt files of {{ $labels.instance }} are not repaired."
+          summary: "{{ $labels.instance }} has {{ $value }} corrupt files that have not been repaired."
           runbook: docs/runbooks/corruption.md
       # The histograms count only completed fsyncs, so they show nothing while one hangs.
       - alert: detcdDiskStalled
@@ -162,7 +162,7 @@ groups:
           detcd_disk_stall_seconds{job=~".*(etcd|detcd).*"} >= 10
         labels: {severity: critical}
         annotations:
-          summary: "The disk of {{ $labels.instance }} has not finished an operation for {{ $value }} s."
+          summary: "A disk operation on {{ $labels.instance }} has been stalled for {{ $value }} s."
           runbook: docs/runbooks/no-leader.md
       - alert: detcdDiskFull
         expr: |
@@ -170,7 +170,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "The disk of {{ $labels.instance }} is full."
+          summary: "The disk on {{ $labels.instance }} is full."
           runbook: docs/runbooks/space-exceeded.md
       - alert: detcdDataSetAside
         expr: |
@@ -178,7 +178,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has set old data aside. If other members were damaged or restored too, it may hold writes that the cluster lacks."
+          summary: "{{ $labels.instance }} has set aside old data. If other members were also damaged or restored, that data may contain writes missing from the cluster."
           runbook: docs/operations/set-aside.md
       - alert: detcdMemberOfAnotherCluster
         expr: |
@@ -186,14 +186,14 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "A member that {{ $labels.instance }} expects belongs to another cluster. If a backup was restored on only some members, the others serve an empty cluster: stop all, and restore it on each."
+          summary: "A configured peer of {{ $labels.instance }} belongs to another cluster. If a backup was restored on only some members, the others are serving an empty cluster: stop all members and restore the backup on each."
           runbook: docs/runbooks/disaster.md
       - alert: detcdDroppedLogLines
         expr: |
           increase(detcd_log_lost_lines_total{job=~".*(etcd|detcd).*"}[5m]) + increase(detcd_audit_lost_lines_total{job=~".*(etcd|detcd).*"}[5m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "The log or the audit log of {{ $labels.instance }} loses lines: its disk is full, or its reader is too slow."
+          summary: "{{ $labels.instance }} is dropping log or audit log lines because the disk is full or the log consumer is too slow."
           runbook: docs/reference/logs.md
       - alert: detcdCertificateEnds
         expr: |
@@ -201,7 +201,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of {{ $labels.instance }} in --{{ $labels.file }} ends in {{ $value | humanizeDuration }}."
+          summary: "The --{{ $labels.file }} certificate on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
           runbook: docs/reference/tls.md
       - alert: detcdTLSReloadFailed
         expr: |
@@ -209,7 +209,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} can't reload --{{ $labels.file }} and still uses its previous contents. See its log, and correct the file before a restart."
+          summary: "{{ $labels.instance }} cannot reload --{{ $labels.file }} and is still using the previous contents. Check its log, and fix the file before restarting."
           runbook: docs/reference/tls.md
       - alert: etcdHighNumberOfOpenFiles
         expr: |
@@ -217,7 +217,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the descriptors of {{ $labels.instance }} are open."
+          summary: "{{ $labels.instance }} is using {{ $value | humanizePercentage }} of its file descriptors."
           runbook: docs/reference/limits.md
       - alert: detcdKeysAreOutgrowingMemory
         expr: |
@@ -225,7 +225,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "The keys of {{ $labels.instance }} take {{ $value | humanizePercentage }} of their memory. Writes are refused at 100 %."
+          summary: "Keys on {{ $labels.instance }} are using {{ $value | humanizePercentage }} of their memory quota. Writes are rejected at 100%."
           runbook: docs/reference/limits.md
       # The job of `detcdctl archive run` must begin with `archiver`. It must not contain
       # `etcd`, or the alerts above would treat the archiver as a member.
@@ -244,7 +244,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "The archive of {{ $labels.instance }} may lack the writes of the last {{ $value | humanizeDuration }}."
+          summary: "The archiver {{ $labels.instance }} may be missing writes from the last {{ $value | humanizeDuration }}."
           runbook: docs/runbooks/archive.md
       - alert: detcdArchiveHasNoBase
         expr: |
@@ -252,7 +252,7 @@ groups:
         for: 15m
         labels: {severity: critical}
         annotations:
-          summary: "The archive of {{ $labels.instance }} has no usable base, so new writes may not be restorable."
+          summary: "The archiver {{ $labels.instance }} has no usable base snapshot, so new writes may not be restorable."
           runbook: docs/runbooks/archive.md
       - alert: detcdArchiveBaseFailed
         expr: |
@@ -260,7 +260,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "The archiver {{ $labels.instance }} can't take a new base, so its archive grows and restores get slower."
+          summary: "The archiver {{ $labels.instance }} cannot take a new base snapshot, so the archive will grow and restores will slow down."
           runbook: docs/runbooks/archive.md
       - alert: detcdArchiveCleanupFailed
         expr: |
@@ -268,7 +268,7 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "The archiver {{ $labels.instance }} can't merge or delete files, so its archive grows."
+          summary: "The archiver {{ $labels.instance }} cannot merge or delete files, so the archive will keep growing."
           runbook: docs/runbooks/archive.md
       - alert: detcdArchiveHasLostFiles
         expr: |
@@ -276,7 +276,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Files of the archive of {{ $labels.instance }} are missing or damaged, so some revisions may not be restorable."
+          summary: "The archiver {{ $labels.instance }} found missing or corrupt files, so some revisions may not be restorable."
           runbook: docs/runbooks/archive.md
       - alert: detcdArchiveVerificationFailed
         expr: |
@@ -284,7 +284,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "A trial restore from the archive of {{ $labels.instance }} has failed."
+          summary: "A test restore by the archiver {{ $labels.instance }} failed."
           runbook: docs/runbooks/archive.md
       - alert: detcdArchiveIsNotVerified
         expr: |
@@ -292,5 +292,5 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "No trial restore of {{ $labels.instance }} has succeeded for a day, or since it started."
+          summary: "The archiver {{ $labels.instance }} has had no successful test restore in the last day, or since startup."
           runbook: docs/runbooks/archive.md

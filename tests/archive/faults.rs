@@ -17,8 +17,8 @@ fn missing_empty_or_unsupported_target_is_rejected() -> Result<()> {
     bed.check_refused("", FAILED, "No such file")?;
 
     fs::create_dir(&bed.target)?;
-    bed.check_refused("", FAILED, "there is no archive here")?;
-    check_failure(&bed.ctl("archive verify TARGET").run(), FAILED, "there is no archive here")?;
+    bed.check_refused("", FAILED, "no archive found")?;
+    check_failure(&bed.ctl("archive verify TARGET").run(), FAILED, "no archive found")?;
 
     bed.target = "gs://bucket".to_string();
     Ok(bed.spawn_archiver(&[])?.expect_exit(128, "s3://BUCKET/PREFIX")?)
@@ -95,8 +95,8 @@ fn a_damaged_or_missing_file_never_gives_an_incomplete_restore() -> Result<()> {
         tried_count += 1;
 
         flip_bit(&file)?;
-        bed.check_refused("", DAMAGED, "is damaged")?;
-        check_failure(&bed.ctl("archive verify TARGET").run(), DAMAGED, "is damaged")?;
+        bed.check_refused("", DAMAGED, "is corrupt")?;
+        check_failure(&bed.ctl("archive verify TARGET").run(), DAMAGED, "is corrupt")?;
         flip_bit(&file)?;
 
         fs::rename(&file, &aside)?;
@@ -130,7 +130,7 @@ fn restore_outside_the_archive_or_in_a_gap_is_rejected() -> Result<()> {
     for moment in ["1", &in_gap, "1000", "2001-01-01T00:00:00Z", "2201-01-01T00:00:00Z"] {
         bed.check_refused(&format!("--at {moment}"), FAILED, "which can restore revisions")?;
     }
-    let gap = format!("Gap after revision {}", before.revision);
+    let gap = format!("Gap between revisions {}", before.revision);
     check_contains(&bed.run("archive list TARGET")?, &gap)?;
     bed.check_restore(&before)?;
     bed.check_restore(&after)?;

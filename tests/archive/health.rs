@@ -23,7 +23,7 @@ fn base_snapshot_failure_makes_the_archiver_unhealthy() -> Result<()> {
     let archiver = bed.start_archiver(&[FLAGS[0], FLAGS[1], &flag])?;
 
     fs::rename(&scratch, bed.path("aside"))?;
-    wait_for_health(&archiver, "a new base cannot be taken")?;
+    wait_for_health(&archiver, "cannot take a new base")?;
     assert_eq!(archiver.metric("base_failed")?, 1.0);
 
     fs::create_dir(&scratch)?;
@@ -69,7 +69,7 @@ fn lost_files_are_counted_although_a_later_base_is_usable() -> Result<()> {
 fn files_deleted_by_the_retention_are_not_reported_as_missing() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     let archiver = bed.start_archiver(&[FLAGS[0], FLAGS[1], "--retention=1s"])?;
-    archiver.wait_for_log("past the retention")?;
+    archiver.wait_for_log("older than the retention")?;
 
     let base_secs = archiver.metric("base_timestamp_seconds")?;
     archiver.wait_for_metric("base_timestamp_seconds", base_secs + 1.0)?;

@@ -13,7 +13,7 @@ fn archive_history_shows_compacted_deletion_with_a_timestamp_for_undo() -> Resul
     bed.run("del key")?;
     bed.put_archived(&archiver, "other")?;
     bed.run("compact 4")?;
-    check_contains(&bed.run("history key")?, "no such change since the last compaction")?;
+    check_contains(&bed.run("history key")?, "No matching change since the last compaction")?;
 
     let printed = bed.run("history key --archive TARGET")?;
     check_contains(&printed, "Z  created \"key\"  version 1  5 bytes\n  +value\n\nrevision 3  ")?;
@@ -104,7 +104,7 @@ fn history_explains_omitted_changes() -> Result<()> {
         bed.run(line)?;
     }
 
-    check_contains(&bed.run("history app/")?, "add --prefix")?;
-    check_contains(&bed.run("history app/ --prefix --deletions")?, "a lease are not counted")?;
-    check_contains(&bed.run("history key")?, "the previous value is gone")
+    check_contains(&bed.run("history app/")?, "Add --prefix")?;
+    check_contains(&bed.run("history app/ --prefix --deletions")?, "Leased keys are not counted")?;
+    check_contains(&bed.run("history key")?, "previous value unavailable")
 }

@@ -67,11 +67,14 @@ fn undo_rejects_an_ambiguous_revision_after_a_wipe() -> Result<()> {
     check_contains(&bed.run(preview)?, warning)?;
 
     let ambiguous = bed.ctl("undo key --to 2 --archive TARGET -y").run();
-    check_failure(&ambiguous, FAILED, "give --generation 1")?;
+    check_failure(&ambiguous, FAILED, "pass --generation 1")?;
     bed.run("undo key --to 2 --archive TARGET --generation 1 -y")?;
     assert_eq!(bed.client.pairs()?, ["key=archived"]);
 
-    check_contains(&bed.run("undo key --to 3 --archive TARGET -y")?, "the archive lacks")?;
+    check_contains(
+        &bed.run("undo key --to 3 --archive TARGET -y")?,
+        "that revision is not in the archive",
+    )?;
     assert_eq!(bed.client.pairs()?, ["key=unarchived"]);
 
     // The retry command suggested after an interruption must select the same source.
@@ -148,7 +151,7 @@ fn the_archiver_leaves_free_space_for_other_programs() -> Result<()> {
 fn the_archiver_rebuilds_an_archive_whose_directory_was_removed() -> Result<()> {
     let mut bed = Testbed::start(1)?;
     let archiver = bed.start_archiver(&["--base-every=2s", "--verify-every=0"])?;
-    archiver.wait_for_log(&format!("archiving to the directory {}", bed.target))?;
+    archiver.wait_for_log(&format!("archiving to directory {}", bed.target))?;
 
     fs::rename(&bed.target, bed.path("removed"))?;
     let state = bed.put_archived(&archiver, "after")?;
@@ -176,7 +179,7 @@ fn auth_change_awaiting_a_base_snapshot_causes_warnings() -> Result<()> {
     archiver.expect_exit(0, "users or roles is not archived")?;
 
     let output = bed.ctl("archive restore TARGET").arg(bed.path("snapshot.db")).run();
-    for text in ["authentication changed", "without keys are left out", "--allow-new-cluster"] {
+    for text in ["authentication changed", "without keys are omitted", "--allow-new-cluster"] {
         check_contains(&output.combined(), text)?;
     }
     Ok(())
@@ -196,7 +199,7 @@ fn contiguous_generations_report_no_gap() -> Result<()> {
     let listed = bed.run("archive list TARGET")?;
     ensure!(listed.contains("Generation 2") && !listed.contains("Gap"), "{listed}");
     check_contains(&bed.ctl("archive get TARGET key").run().stderr, "`latest` is in generation 2")?;
-    bed.check_refused("--at 2201-01-01T00:00:00Z", FAILED, "give `latest`")
+    bed.check_refused("--at 2201-01-01T00:00:00Z", FAILED, "use `latest`")
 }
 
 #[test]

@@ -101,7 +101,7 @@ fn a_compacted_revision_is_read_from_the_archive() -> Result<()> {
     archiver.wait_for_revision(revision)?;
     bed.run(&format!("compact {revision}"))?;
 
-    check_failure(&bed.ctl(&format!("{undo} --yes")).run(), FAILED, "give --archive")?;
+    check_failure(&bed.ctl(&format!("{undo} --yes")).run(), FAILED, "pass --archive")?;
     check_contains(&bed.run(&format!("{undo} --yes --archive TARGET"))?, "of the archive")?;
     assert_eq!(bed.client.pairs()?, UNDONE);
     Ok(())
@@ -121,7 +121,7 @@ fn undo_restores_keys_from_a_backup_file() -> Result<()> {
 
     let undo = "undo app/ --prefix --yes --archive TARGET";
     let printed = bed.run(undo)?;
-    check_contains(&printed, "to 4, as read from the backup file")?;
+    check_contains(&printed, "to 4 using the backup file")?;
     ensure!(!printed.contains("Warning"), "{printed}");
     assert_eq!(bed.client.pairs()?, UNDONE);
 
@@ -129,9 +129,9 @@ fn undo_restores_keys_from_a_backup_file() -> Result<()> {
     bed.run(&format!("{undo} --to {older}"))?;
     assert_eq!(bed.client.pairs()?, ["app/updated=older", "other=new"]);
     check_failure(&bed.ctl(&format!("{undo} --to 5")).run(), FAILED, "revisions 1 to 4")?;
-    check_contains(&bed.ctl(undo).arg("--to=1h ago").run().stderr, "has no times")?;
+    check_contains(&bed.ctl(undo).arg("--to=1h ago").run().stderr, "has no timestamps")?;
     check_contains(&bed.ctl(undo).arg("--generation=1").run().stderr, "has no generations")?;
-    check_failure(&bed.ctl("archive list TARGET").run(), FAILED, "is a file, and no archive")
+    check_failure(&bed.ctl("archive list TARGET").run(), FAILED, "is a file, not an archive")
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn a_key_that_changes_after_the_preview_is_left_alone() -> Result<()> {
         undo.wait_for("Type yes")?;
 
         bed.client.put(key, "newer")?;
-        check_failure(&undo.confirm()?, FAILED, "1 of 3 keys were not put back")?;
+        check_failure(&undo.confirm()?, FAILED, "1 of 3 keys were not reverted")?;
 
         let mut expected = UNDONE.map(String::from).to_vec();
         expected.retain(|pair| !pair.starts_with(key));
@@ -195,7 +195,7 @@ fn leased_keys_are_restored_only_on_request() -> Result<()> {
     assert!(bed.client.pairs()?.is_empty());
 
     let output = bed.ctl(&undo).arg("--with-leases").run();
-    check_failure(&output, FAILED, "left out (see --detach-leases): 1")?;
+    check_failure(&output, FAILED, "is gone (see --detach-leases): 1")?;
     assert_eq!(bed.client.pairs()?, ["app/alive=leased"]);
 
     check_contains(&bed.run(&format!("{undo} --detach-leases"))?, "will never expire: 1")?;
@@ -231,7 +231,7 @@ fn an_interrupted_undo_can_be_repeated() -> Result<()> {
     let missing_count = expected.len() - bed.client.pairs()?.len();
     ensure!((1..expected.len()).contains(&missing_count), "{missing_count} keys are missing");
 
-    check_contains(&bed.run(&undo)?, &format!("Keys put back: {missing_count}\n"))?;
+    check_contains(&bed.run(&undo)?, &format!("Keys reverted: {missing_count}\n"))?;
     assert_eq!(bed.client.pairs()?, expected);
     check_contains(&bed.run(&undo)?, "Nothing to change")
 }
@@ -247,7 +247,7 @@ fn a_lock_that_is_held_now_is_left_alone() -> Result<()> {
     let service = bed.client.put_leased("app/service")?;
 
     let output = bed.ctl(&format!("{undo} --yes --with-leases --detach-leases")).run();
-    check_failure(&output, FAILED, "left alone because of a lease: 2")?;
+    check_failure(&output, FAILED, "Leased keys skipped: 2")?;
     let leases: Vec<i64> = bed.client.state()?.keys.iter().map(|kv| kv.lease).collect();
     assert_eq!(leases, [0, lock, service, 0, 0]);
     Ok(())

@@ -23,7 +23,7 @@ fn a_trial_restore_is_compared_with_the_hash_of_a_compaction() -> Result<()> {
 
     bed.run(&format!("compact {revision}"))?;
     archiver.wait_for_metric("hash_verified_timestamp_seconds", 1.0)?;
-    let matched = format!("revision {revision} has the cluster's hash");
+    let matched = format!("revision {revision} matches the cluster's hash");
     check_contains(&bed.run("archive verify TARGET")?, &matched)
 }
 
@@ -42,7 +42,7 @@ fn a_short_file_that_claims_a_large_size_is_damaged() -> Result<()> {
 
     let mut verify = Command::new("prlimit");
     verify.args(["--data=2147483648", binary("detcdctl"), "archive", "verify", &bed.target]);
-    check_failure(&verify.run(), DAMAGED, "is damaged")
+    check_failure(&verify.run(), DAMAGED, "is corrupt")
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn the_scheduled_verification_finds_a_damaged_base_and_replaces_it() -> Result<(
     let state = bed.put_archived(&archiver, "key")?;
 
     flip_bit(&bed.files("part")?[0])?;
-    archiver.wait_for_log("the verification has failed")?;
+    archiver.wait_for_log("verification failed")?;
 
     eventually(TIMEOUT, "the archive is healthy again", || {
         http::get(&archiver.address, "/health").status == 200

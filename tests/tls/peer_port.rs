@@ -219,7 +219,7 @@ fn missing_issuer_and_unreachable_port_are_not_assumed_safe() {
         "member add other --learner --peer-urls=https://127.0.0.1:1",
     );
     let text = detcdctl_as("server", &files, &cluster, "doctor");
-    assert!(text.contains("whether they accept clients: https://127.0.0.1:1."), "{text}");
+    assert!(text.contains("could not be reached: https://127.0.0.1:1."), "{text}");
 }
 
 #[test]

@@ -149,7 +149,7 @@ impl Archive {
     pub(crate) async fn check_base(&self, base: &BaseName) -> Result<()> {
         for index in 0..base.part_count {
             self.read(Name::Part(base.id, index)).await?;
-            self.progress("parts of a base checked", index + 1, base.part_count);
+            self.progress("base snapshot parts checked", index + 1, base.part_count);
         }
         Ok(())
     }

@@ -62,7 +62,7 @@ impl Directory {
             && !self.disk.exists(&self.path).await?
         {
             let renewed = create_and_lock(&*self.disk, &self.path).await?;
-            *lock.lock().expect("no holder panics") = renewed;
+            *lock.lock().expect("lock should not be poisoned") = renewed;
         }
         Ok(())
     }
@@ -70,7 +70,7 @@ impl Directory {
     async fn write(&self, temporary: &Path, target: &Path, contents: Bytes) -> io::Result<()> {
         if self.disk.free_bytes(&self.path).await? < self.reserve_bytes + contents.len() as u64 {
             let reserve = self.reserve_bytes;
-            let text = format!("No space left on device, which must keep {reserve} bytes free");
+            let text = format!("No space left on device ({reserve} bytes must remain free)");
             return Err(io::Error::new(ErrorKind::StorageFull, text));
         }
 

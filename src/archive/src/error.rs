@@ -20,7 +20,7 @@ pub enum Error {
         error: io::Error,
     },
     /// The temporary copy of a snapshot can't be written or read.
-    #[error("cannot keep a temporary snapshot in {dir} (--scratch-dir): {error}")]
+    #[error("cannot store a temporary snapshot in {dir} (--scratch-dir): {error}")]
     Scratch {
         /// The scratch directory.
         dir: PathBuf,
@@ -45,16 +45,16 @@ pub enum Error {
     #[error(transparent)]
     Snapshot(#[from] BackupError),
     /// The file with this name does not exist.
-    #[error("the file {0} is missing from the archive")]
+    #[error("file {0} is missing from the archive")]
     Missing(String),
     /// The file with this name fails its checksum, or can't be decoded.
-    #[error("the file {0} of the archive is damaged")]
+    #[error("archive file {0} is corrupt")]
     Damaged(String),
     /// The file with this name is intact, but in an unknown format.
-    #[error("the file {0} was written by a later version: upgrade this program")]
+    #[error("file {0} was written by a newer version: upgrade this program")]
     NewerFormat(String),
     /// The chain of segments is broken.
-    #[error("generation {generation} lacks files between the revisions {after} and {until}")]
+    #[error("generation {generation} is missing files between revisions {after} and {until}")]
     MissingSegments {
         /// The generation number.
         generation: i64,
@@ -64,13 +64,13 @@ pub enum Error {
         until: i64,
     },
     /// The store has no generation.
-    #[error("there is no archive here: check the path, or start `archive run`")]
+    #[error("no archive found: check the path, or create one with `archive run`")]
     Empty,
     /// No generation has this number.
     #[error("the archive has no generation {0}")]
     NoGeneration(i64),
     /// The generation with this number has no base that is early enough.
-    #[error("generation {0} has no complete base snapshot from which to reach this revision")]
+    #[error("generation {0} has no complete base snapshot from which to restore this revision")]
     NoBase(i64),
     /// The revision is before the archive, after it, or in a gap.
     #[error("revision {revision} is not in the archive, which can restore {available}")]
@@ -81,7 +81,7 @@ pub enum Error {
         available: String,
     },
     /// A backup file was taken before the revision existed or after it was compacted.
-    #[error("revision {revision} is not in the backup, which has the revisions {first} to {last}")]
+    #[error("revision {revision} is not in the backup, which contains revisions {first} to {last}")]
     RevisionOutsideBackup {
         /// The requested revision.
         revision: i64,
@@ -100,7 +100,8 @@ pub enum Error {
     },
     /// The revisions around the requested time are archived, but their timestamps are not.
     #[error(
-        "no times were recorded between {} (revision {}) and {} (revision {}): choose a revision",
+        "no timestamps were recorded between {} (revision {}) and {} (revision {}): choose a \
+         revision",
         .before.0, .before.1, .after.0, .after.1
     )]
     TimeUnknown {
@@ -110,15 +111,15 @@ pub enum Error {
         after: (Timestamp, i64),
     },
     /// The requested time occurred more than once, at these revisions.
-    #[error("the archiver's clock was set back, so this time fits the revisions {0:?}: choose one")]
+    #[error("the archiver's clock was set back, so this time matches revisions {0:?}: choose one")]
     AmbiguousTime(Vec<i64>),
     /// Several generations match, and their histories may differ.
-    #[error("the generations {0:?} may hold different histories: choose one with --generation")]
+    #[error("generations {0:?} may contain different histories: choose one with --generation")]
     AmbiguousGeneration(Vec<i64>),
     /// The cluster and the archive both have the revision, but with different keys.
     #[error(
-        "revision {revision} differs between the cluster and the archive: give --generation \
-         {generation} for the archive's, or leave out --archive for the cluster's"
+        "revision {revision} differs between the cluster and the archive: pass --generation \
+         {generation} to read from the archive, or omit --archive to read from the cluster"
     )]
     AmbiguousRevision {
         /// The requested revision.
@@ -128,7 +129,7 @@ pub enum Error {
     },
     /// A trial restore differs from what the cluster had.
     #[error(
-        "a trial restore of revision {revision} has the hash {restored}, but the cluster had \
+        "test restore of revision {revision} has hash {restored}, but the cluster reported \
          {recorded}: the archive or a member is corrupt"
     )]
     HashMismatch {
@@ -140,7 +141,10 @@ pub enum Error {
         recorded: u32,
     },
     /// The endpoints belong to a different cluster than the archive.
-    #[error("the archive belongs to cluster {archived:x}, but the endpoint to cluster {found:x}")]
+    #[error(
+        "the archive belongs to cluster {archived:x}, but the endpoint belongs to cluster \
+         {found:x}"
+    )]
     OtherCluster {
         /// The cluster ID in the archive.
         archived: u64,
@@ -148,19 +152,21 @@ pub enum Error {
         found: u64,
     },
     /// Another archiver has started on the same store.
-    #[error("another archiver has taken over this archive, so this one stops")]
+    #[error("stopping because another archiver has taken over this archive")]
     Superseded,
     /// The cluster no longer has this revision.
     #[error("the cluster has compacted revision {0}")]
     Compacted(i64),
     /// A watch response exceeds `Settings::response_bytes_max`.
-    #[error("the next revisions are too large to be received")]
+    #[error("the next revisions exceed the maximum response size")]
     TooLarge,
     /// The cluster lacks this archived revision, or has different changes at it.
-    #[error("the cluster's history differs from the archive at revision {0}, as after a restore")]
+    #[error(
+        "the cluster's history differs from the archive at revision {0}, possibly due to a restore"
+    )]
     Diverged(i64),
     /// A watch has skipped or repeated a revision.
-    #[error("the watch has sent revision {found} instead of {expected}")]
+    #[error("the watch delivered revision {found} instead of {expected}")]
     OutOfOrder {
         /// The next revision.
         expected: i64,
@@ -168,13 +174,13 @@ pub enum Error {
         found: i64,
     },
     /// The member canceled the watch with this reason.
-    #[error("the member has ended the watch: {0}")]
+    #[error("the member canceled the watch: {0}")]
     WatchEnded(String),
     /// The named stream has stopped making progress.
-    #[error("the {0} makes no progress")]
+    #[error("the {0} has stalled")]
     Stalled(&'static str),
     /// A new base can't be shown to belong to the current generation.
-    #[error("the snapshot is dropped, because the archived revisions do not lead up to it")]
+    #[error("discarded the snapshot because it is not contiguous with the archived revisions")]
     UnrelatedSnapshot,
 }
 

@@ -67,7 +67,7 @@ impl<'a> Replay<'a> {
         while let Some(part) = parts.next().await.transpose()? {
             file.write_at(offset, &part).await.map_err(|error| archive.scratch_error(error))?;
             offset += part.len() as u64;
-            archive.progress("bytes of the base fetched", offset as i64, base.size_bytes);
+            archive.progress("base snapshot bytes fetched", offset as i64, base.size_bytes);
         }
 
         // The archiver has checked the SHA-256, and each part has a checksum of its own.
@@ -184,6 +184,6 @@ fn to_record(event: mvccpb::Event, sub: i64) -> Record {
 pub(crate) fn value_of(record: &Record) -> &[u8] {
     match &record.value {
         Value::Resident(value) => value,
-        Value::Cold(_) => unreachable!("a record of a backup comes with its value"),
+        Value::Cold(_) => unreachable!("backup records always include their values"),
     }
 }

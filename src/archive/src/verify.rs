@@ -137,7 +137,7 @@ impl Archive {
         })
         .await?;
 
-        let snapshot = BackupFile::from_file(file, Path::new("the trial restore"), false).await?;
+        let snapshot = BackupFile::from_file(file, Path::new("the test restore"), false).await?;
         Ok(Trial { hash: snapshot.hash_kv(revision).await?.hash, key_count: restored.key_count })
     }
 }

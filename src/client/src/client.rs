@@ -129,7 +129,7 @@ impl Client {
         limit: Duration,
         message: R,
     ) -> Result<R::Response> {
-        assert!(message.is_read_only(), "only a read may be sent again");
+        assert!(message.is_read_only(), "only reads may be retried");
 
         let attempts = Attempts::WithFailover(limit.max(self.config.command_timeout));
         Ok(decode(self.call_encoded(Encoded::new(message), attempts).await?)?)

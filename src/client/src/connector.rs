@@ -156,10 +156,7 @@ impl Connector {
     fn timeout_error(&self) -> DialError {
         let is_lookup_done = Route::all(&self.url, &self.resolver).now_or_never().is_some();
         if is_lookup_done {
-            DialError::new(
-                DialErrorKind::Timeout,
-                "no connection within the limit (--dial-timeout)",
-            )
+            DialError::new(DialErrorKind::Timeout, "connection timed out (--dial-timeout)")
         } else {
             let text = format!("failed to lookup address of {} in time", self.url.host);
             DialError::new(DialErrorKind::UnknownHost, text)

@@ -104,7 +104,7 @@ pub(crate) fn root_cause<'a>(error: &'a (dyn StdError + 'static)) -> &'a (dyn St
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The list of endpoints is empty.
-    #[error("no endpoint: name the members with --endpoints")]
+    #[error("no endpoints: specify them with --endpoints")]
     NoEndpoint,
     /// An endpoint is neither `host:port` nor a valid URL.
     #[error("{0}")]
@@ -113,7 +113,7 @@ pub enum ConfigError {
     #[error("{0:?} is not a valid host name")]
     HostName(String),
     /// A certificate or key file does not exist.
-    #[error("--{flag}: there is no file {path}")]
+    #[error("--{flag}: no such file: {path}")]
     MissingFile {
         /// `cacert`, `cert` or `key`.
         flag: &'static str,

@@ -40,7 +40,9 @@ impl Connector {
     /// # Errors
     /// Returns [`Error::Dial`] if `open_channel` is not set.
     pub async fn channel(&self, config: &Config) -> Result<Channel> {
-        let open = config.open_channel.ok_or(DialError::other("there are no real sockets"))?;
+        let open = config
+            .open_channel
+            .ok_or(DialError::other("real sockets are unavailable in a simulation"))?;
         Ok(open(&self.address))
     }
 

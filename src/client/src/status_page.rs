@@ -48,6 +48,6 @@ impl StatusPage {
         if self.state == "serving" {
             return None;
         }
-        Some(format!("this member serves no clients: it {}", self.reason))
+        Some(format!("this member is not serving clients: it {}", self.reason))
     }
 }

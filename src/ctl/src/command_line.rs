@@ -95,7 +95,7 @@ fn go_flag(arg: Arg) -> Arg {
         let arg = if has_default { arg } else { arg.default_value("false") };
         let arg = arg
             .action(ArgAction::Set)
-            .value_parser(|text: &str| parse_bool(text).ok_or("neither true nor false"))
+            .value_parser(|text: &str| parse_bool(text).ok_or("expected true or false"))
             .value_name("BOOL");
         return arg.num_args(0..=1).require_equals(true).default_missing_value("true");
     }
@@ -104,9 +104,9 @@ fn go_flag(arg: Arg) -> Arg {
     let arg = arg.allow_hyphen_values(true);
     let kind = arg.get_value_parser().type_id();
     if kind == TypeId::of::<i64>() {
-        arg.value_parser(|text: &str| parse_int(text).ok_or("not an integer"))
+        arg.value_parser(|text: &str| parse_int(text).ok_or("expected an integer"))
     } else if kind == TypeId::of::<u64>() {
-        arg.value_parser(|text: &str| parse_uint(text).ok_or("not a count"))
+        arg.value_parser(|text: &str| parse_uint(text).ok_or("expected a non-negative integer"))
     } else {
         arg
     }

@@ -9,11 +9,11 @@ use std::path::PathBuf;
 /// Errors from this crate that have a specific hint.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LocalError {
-    #[error("{0} is not the data directory of a member")]
+    #[error("{0} is not a member's data directory")]
     NotDataDir(PathBuf),
     #[error("{count} of the checked files are corrupt in {data_dir}")]
     CorruptFiles { count: usize, data_dir: PathBuf },
-    #[error("the settings have {count} security warnings")]
+    #[error("the configuration has {count} security warnings")]
     InsecureSettings { count: usize },
 }
 

@@ -11,11 +11,11 @@ use detcd_timeline::recording::ReadError;
 use std::error::Error;
 use std::io::{self, ErrorKind};
 
-const DATA_DIR: &str = "Name a member's --data-dir, which contains a directory called `member`.";
+const DATA_DIR: &str = "Specify a member's --data-dir, which contains a directory called `member`.";
 
 /// A hint that points to the invoked command's help.
 pub(crate) fn for_usage(root: &Command) -> String {
-    format!("`{} --help` shows what it takes.", command_line::called(root))
+    format!("Run `{} --help` for usage.", command_line::called(root))
 }
 
 /// The hint for the first error in a chain that has one.
@@ -54,12 +54,14 @@ pub(crate) fn for_error(error: &(dyn Error + 'static)) -> Option<&'static str> {
 
 fn for_io(error: &io::Error) -> Option<&'static str> {
     Some(match error.kind() {
-        ErrorKind::NotFound => "Check the path. Its directory must exist.",
-        ErrorKind::PermissionDenied => "Run it as the owner of the files, or choose another path.",
-        ErrorKind::ReadOnlyFilesystem => "Choose a path that can be written.",
+        ErrorKind::NotFound => "Check the path. The parent directory must exist.",
+        ErrorKind::PermissionDenied => {
+            "Run the command as the owner of the files, or choose another path."
+        }
+        ErrorKind::ReadOnlyFilesystem => "Choose a writable path.",
         ErrorKind::StorageFull => "Free some space on that disk, or choose a path on another.",
-        ErrorKind::IsADirectory => "Name a file, not a directory.",
-        ErrorKind::NotADirectory => "Name a directory, not a file.",
+        ErrorKind::IsADirectory => "Specify a file, not a directory.",
+        ErrorKind::NotADirectory => "Specify a directory, not a file.",
         _ => return None,
     })
 }
@@ -71,7 +73,7 @@ fn for_local(error: &LocalError) -> &'static str {
             "Keep the directory, and see docs/runbooks/corruption.md"
         }
         LocalError::InsecureSettings { .. } => {
-            "Each line above names its fix. See docs/tutorials/secure.md"
+            "Each warning above includes a fix. See docs/tutorials/secure.md"
         }
     }
 }
@@ -93,13 +95,13 @@ fn for_backup(error: &BackupError) -> Option<&'static str> {
         BackupError::Invalid { defect, .. } => match defect.as_ref() {
             BackupDefect::Database(BboltError::Io(error)) => for_io(error),
             BackupDefect::Database(BboltError::Foreign(_)) => {
-                Some("Name a backup, as `detcdctl snapshot save FILE` writes it.")
+                Some("Specify a backup written by `detcdctl snapshot save FILE`.")
             }
             BackupDefect::Database(BboltError::Truncated { .. } | BboltError::Corrupt { .. })
             | BackupDefect::ChecksumMismatch => Some("Copy the backup again, or use an older one."),
-            BackupDefect::NoChecksum => {
-                Some("If `snapshot save` wrote it, its end is cut off. Copy the backup again.")
-            }
+            BackupDefect::NoChecksum => Some(
+                "If this file came from `snapshot save`, it is truncated. Copy the backup again.",
+            ),
             _ => None,
         },
         BackupError::Revision { .. } => None,
@@ -112,7 +114,7 @@ fn for_restore(error: &RestoreError) -> Option<&'static str> {
         RestoreError::Storage(error) => for_storage(error),
         RestoreError::ListDir { error, .. } => for_io(error),
         RestoreError::NotEmpty { .. } => {
-            Some("Move the old data away (`detcdutl set-aside move`), or name a new directory.")
+            Some("Move the old data aside (`detcdutl set-aside move`), or specify a new directory.")
         }
         RestoreError::UnknownName(_) => {
             Some("List all members with --initial-cluster NAME=PEER_URL,...")

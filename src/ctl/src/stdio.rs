@@ -13,7 +13,7 @@ pub(crate) fn write(mut stream: impl Write, bytes: &[u8]) {
         Ok(()) => {}
         Err(error) if error.kind() == ErrorKind::BrokenPipe => std::process::exit(BROKEN_PIPE),
         Err(error) => {
-            drop(writeln!(std::io::stderr(), "Error: cannot print: {error}"));
+            drop(writeln!(std::io::stderr(), "Error: cannot write output: {error}"));
             std::process::exit(1);
         }
     }

@@ -45,8 +45,8 @@ fn restore_rejects_an_incomplete_or_excessive_revision_bump() {
     let dir = scratch_dir("refused").unwrap();
     let data_dir = dir.join("data");
     let cases = [
-        ("--bump-revision-to=9 --mark-compacted", "and also --bump-revision"),
-        ("--bump-revision-to=9 --mark-compacted=false", "needs --mark-compacted"),
+        ("--bump-revision-to=9 --mark-compacted", "and --bump-revision"),
+        ("--bump-revision-to=9 --mark-compacted=false", "requires --mark-compacted"),
         ("--bump-revision-to=0 --bump-revision=5 --mark-compacted", "between 1 and"),
         ("--bump-revision-to=0x7fffffffffffffff --bump-revision=5 --mark-compacted", "between 1"),
         ("--bump-revision=0x7fffffffffffffff --mark-compacted", "must be at most"),
@@ -87,7 +87,7 @@ async fn newest_backup_is_restored_once_and_not_pruned_after_a_wipe() {
     back_up("detcd-20000101-000000.db");
     assert!(full.exists(), "the backup with the lost data should be kept");
 
-    for expected in ["up to revision 2", "nothing is restored"] {
+    for expected in ["up to revision 2", "skipping the restore"] {
         let mut restore = detcdutl();
         restore.args(["snapshot", "restore", "--keep-existing", "--data-dir"]);
         let printed = restore.args([&dir.join("data"), &dir]).run_ok();

@@ -46,7 +46,7 @@ async fn restore_changes_the_cluster_id_but_keeps_member_ids() {
 
     let alone = format!("--initial-cluster=m0={}", cluster.members[0].peer_url);
     let output = restore(&cluster, 0, &file, &[&alone]);
-    assert!(output.contains("names 1 of the 3 members in the backup"), "{output}");
+    assert!(output.contains("lists 1 of the 3 members in the backup"), "{output}");
 
     wipe(&mut cluster, &[0]);
     for index in 0..3 {

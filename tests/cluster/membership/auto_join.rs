@@ -109,7 +109,7 @@ async fn wiped_member_rejoins_instead_of_bootstrapping_a_cluster() {
     assert_eq!(status_field(&urls[0], "state").await, "joining");
     let found = detcdctl(&urls.join(",")).arg("doctor").run().stdout;
     let found = found.split_whitespace().collect::<Vec<_>>().join(" ");
-    assert!(found.contains("it has no data") && found.contains("waiting does not help"), "{found}");
+    assert!(found.contains("it has no data") && found.contains("waiting will not help"), "{found}");
 
     cluster.spawn_with(1, &[JOIN]).unwrap();
     wait_voters_ready(&urls).await;

@@ -76,14 +76,14 @@ async fn a_member_at_a_new_address_serves_and_leads_before_its_url_is_updated() 
         })
         .await;
         eventually_async(LONG_TIMEOUT, "doctor warns", async || {
-            doctor(follower).contains("can't dial")
+            doctor(follower).contains("peer URL it cannot reach")
         })
         .await;
 
         update(&cluster, index, &cluster.members[index].peer_url).await;
         wait_all_serve(&cluster).await;
         eventually_async(LONG_TIMEOUT, "the doctor warning clears", async || {
-            !doctor(follower).contains("can't dial")
+            !doctor(follower).contains("peer URL it cannot reach")
         })
         .await;
     }

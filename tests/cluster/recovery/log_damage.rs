@@ -203,7 +203,7 @@ fn corrupt_largest_data_file(dir: &Path) {
 
 /// Parses the range of lost revisions from a line of a salvage report.
 fn lost_revisions(line: &str) -> Option<std::ops::RangeInclusive<i64>> {
-    let (_, revisions) = line.split_once("changes of revisions ")?;
+    let (_, revisions) = line.split_once("changes in revisions ")?;
     let (first, last) = revisions.split_once(" to ")?;
     Some(first.parse().ok()?..=last.parse().ok()?)
 }
@@ -295,7 +295,7 @@ async fn a_salvaged_backup_names_the_keys_whose_transactions_are_in_doubt() {
 
     cluster.kill(0).unwrap();
     let backup = |name| salvage(&dir, &["--backup", dir.with_file_name(name).to_str().unwrap()]);
-    assert!(backup("whole.db").contains("lost     no entry\nsaved    40 keys"));
+    assert!(backup("whole.db").contains("lost     no entries\nsaved    40 keys"));
 
     for path in &checkpoint_files(&dir, "run") {
         fs::remove_file(path).unwrap();

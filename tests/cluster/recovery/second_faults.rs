@@ -76,7 +76,7 @@ async fn a_member_that_has_committed_beyond_its_leader_halts_and_keeps_its_data(
     cluster.spawn(2).unwrap();
     cluster.wait_exit(2, LONG_TIMEOUT).unwrap().expect("member should halt");
     wait_logged(&cluster, 2, &["two histories"]);
-    assert!(doctor(&cluster.members[0].client_url).contains("has lost entries"));
+    assert!(doctor(&cluster.members[0].client_url).contains("lost Raft log entries"));
 
     // Bitnami's image deletes the data directory after a `fatal` log line.
     assert!(!cluster.log(2).unwrap().contains("fatal"));
@@ -99,7 +99,7 @@ async fn member_with_a_hash_mismatch_sets_its_data_aside_before_rebuilding() {
     wait_state(&urls[2], "serving").await;
     assert_eq!(keys_with_prefix(&urls[2], "second/").await.len(), 60);
     eventually_async(LONG_TIMEOUT, "doctor reports the set-aside copy", async || {
-        doctor(&urls[0]).contains("old data aside")
+        doctor(&urls[0]).contains("has set aside")
     })
     .await;
 
@@ -117,7 +117,7 @@ async fn member_with_a_hash_mismatch_sets_its_data_aside_before_rebuilding() {
 
     output_of("detcdutl", &["set-aside", "remove", &flag]);
     eventually_async(LONG_TIMEOUT, "the doctor finding clears", async || {
-        !doctor(&urls[0]).contains("old data aside")
+        !doctor(&urls[0]).contains("has set aside")
     })
     .await;
     assert_eq!(keys_with_prefix(&urls[2], "second/").await.len(), 60);
@@ -176,7 +176,7 @@ async fn doctor_reports_an_empty_cluster_beside_a_restored_member() {
     assert_start_fails(&mut cluster, 0, &[], "was restored from a backup");
     let report = doctor(&url);
     assert!(
-        report.contains("another cluster") && report.contains("restore it on each"),
+        report.contains("another cluster") && report.contains("restore the backup on each"),
         "{report}"
     );
 }

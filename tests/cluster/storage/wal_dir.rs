@@ -62,7 +62,7 @@ async fn copied_data_directory_never_modifies_the_original_wal() {
     let verified =
         harness::detcdutl().args(["verify", "--data-dir"]).arg(copy.join("data")).output();
     let warning = String::from_utf8(verified.unwrap().stderr).unwrap();
-    assert!(warning.contains("that is the log of the original"), "{warning}");
+    assert!(warning.contains("this WAL belongs to the original"), "{warning}");
 
     cluster.spawn_with(0, &["--force-new-cluster"]).unwrap();
     let status = cluster.wait_exit(0, TIMEOUT).unwrap();

@@ -64,7 +64,7 @@ fn commands_fail_over_from_a_learner_to_a_voter() {
 
     // Learners cannot authenticate users, which does not warrant a warning.
     let report = detcdctl(&voter).args(["doctor", "--user=root:secret"]).run().stdout;
-    let finding = report.lines().find(|line| line.contains("I can't examine"));
+    let finding = report.lines().find(|line| line.contains("Cannot inspect"));
     assert!(finding.is_some_and(|line| line.starts_with("ADVICE")), "{report}");
 }
 

@@ -66,7 +66,7 @@ fn roll(cluster: &mut Cluster, binary: &Path, observations: &Observations) -> Re
         let findings = ctl(&endpoints, "doctor")?;
         let is_mixed = member < MEMBERS - 1;
         ensure!(
-            findings.contains("upgrade is half finished") == is_mixed,
+            findings.contains("upgrade is incomplete") == is_mixed,
             "after member {member}, doctor says\n{findings}"
         );
         println!("member {member} runs {}", binary.display());

@@ -96,7 +96,7 @@ def exercise(plane):
         plane, "undo", "/registry/configmaps/shop/", "--prefix", f"--to={good}",
         f"--archive={archive}", "--yes",
     )
-    assert "of the archive" in printed and f"Keys put back: {COUNT}" in printed, printed
+    assert "of the archive" in printed and f"Keys reverted: {COUNT}" in printed, printed
 
     assert config_maps(plane) == before
     events = [json.loads(stream.readline()) for _ in range(COUNT)]

@@ -13,10 +13,10 @@
 {{- fail "clear archive.restoreTimeline together with archive.restore, so that no later restore uses it" }}
 {{- end }}
 {{- if and .Values.backup.restore (or (gt (int .Values.replicas) 1) (not .Values.backup.claim)) }}
-{{- fail "backup.restore needs replicas=1 and backup.claim: see docs/operations/helm.md" }}
+{{- fail "backup.restore requires replicas=1 and backup.claim: see docs/operations/helm.md" }}
 {{- end }}
 {{- if and .Values.archive.restore (or (gt (int .Values.replicas) 1) (not (include "detcd.archiveTarget" .))) }}
-{{- fail "archive.restore needs replicas=1, and archive.claim or archive.bucket: see docs/operations/helm.md" }}
+{{- fail "archive.restore requires replicas=1 and either archive.claim or archive.bucket: see docs/operations/helm.md" }}
 {{- end }}
 {{- end }}
 
@@ -25,7 +25,7 @@
 {{- if include "detcd.restore" . }}
 {{- range include "detcd.claims" . | fromJsonArray }}
 {{- if lookup "v1" "PersistentVolumeClaim" $.Release.Namespace . }}
-{{- fail (printf "a restore needs empty volumes, but the claim %s exists. Do not just delete it, which may delete its data: see docs/operations/helm.md#restore" .) }}
+{{- fail (printf "a restore requires empty volumes, but the claim %s exists. Do not simply delete the claim, because that may destroy its data: see docs/operations/helm.md#restore" .) }}
 {{- end }}
 {{- end }}
 {{- end }}
@@ -60,7 +60,7 @@ then, and those below it that are down now are still down.
 {{- $left := sub $members (add1 (len $downDuringRestart)) }}
 {{- $quorum := add1 (div $members 2) }}
 {{- if and $downDuringRestart (lt $left $quorum) (eq $root.Values.updateStrategy "RollingUpdate") }}
-{{- fail (printf "this upgrade restarts the members, and would lose the quorum, because these pods are not ready: %s. Repair them first. If they need this upgrade, add --set updateStrategy=OnDelete, and delete them afterwards: see docs/operations/helm.md#upgrade-while-a-member-is-down" (join ", " $downDuringRestart)) }}
+{{- fail (printf "this upgrade restarts the members and would lose quorum because these pods are not ready: %s. Fix them first. If they need this upgrade, add --set updateStrategy=OnDelete, and delete them afterwards: see docs/operations/helm.md#upgrade-while-a-member-is-down" (join ", " $downDuringRestart)) }}
 {{- end }}
 {{- end }}
 
@@ -84,7 +84,7 @@ The leader would not remove the other members, but Kubernetes would still termin
 {{- end }}
 
 {{- if and $hasLeader $down (ge (mul 2 (len $down)) $replicas) }}
-{{- fail (printf "scaling down to %d would lose the quorum, because these pods are not ready: %s. Repair them first" $replicas (join ", " $down)) }}
+{{- fail (printf "scaling down to %d would lose quorum because these pods are not ready: %s. Fix them first" $replicas (join ", " $down)) }}
 {{- end }}
 {{- end }}
 
@@ -97,7 +97,7 @@ The leader would not remove the other members, but Kubernetes would still termin
     {{- $oldCa := dig "data" "ca.crt" "" (lookup "v1" "Secret" $root.Release.Namespace .secret.secretName) }}
     {{- $newCa := dig "data" "ca.crt" "" (lookup "v1" "Secret" $root.Release.Namespace $new) }}
     {{- if and $oldCa (ne $oldCa $newCa) }}
-    {{- fail (printf "the Secret %s does not have the CA of the running members: set replicas=0 before you change tls.peerSecret" $new) }}
+    {{- fail (printf "the Secret %s does not contain the running members' CA: set replicas=0 before you change tls.peerSecret" $new) }}
     {{- end }}
   {{- end }}
 {{- end }}

@@ -3,10 +3,10 @@ The name always contains "detcd" and, with "-backup" appended, must fit the 52-c
 limit. Every template includes it first, so it also rejects values from an older chart.
 */}}
 {{- define "detcd.name" -}}
-{{- if not .Values.updateStrategy }}{{ fail "these values are those of an older chart: use --reset-then-reuse-values instead of --reuse-values" }}{{ end -}}
+{{- if not .Values.updateStrategy }}{{ fail "these values are from an older chart: use --reset-then-reuse-values instead of --reuse-values" }}{{ end -}}
 {{- $name := ternary .Release.Name (printf "%s-detcd" .Release.Name) (contains "detcd" .Release.Name) -}}
-{{- if gt (len $name) 45 }}{{ fail (printf "%s is longer than 45 letters: choose a shorter release name" $name) }}{{ end -}}
-{{- if not (regexMatch "^[a-z][-a-z0-9]*$" $name) }}{{ fail (printf "%s is no name for a Service: begin the release name with a letter, and use no dot" $name) }}{{ end -}}
+{{- if gt (len $name) 45 }}{{ fail (printf "%s is longer than 45 characters: choose a shorter release name" $name) }}{{ end -}}
+{{- if not (regexMatch "^[a-z][-a-z0-9]*$" $name) }}{{ fail (printf "%s is not a valid Service name: the release name must start with a letter and contain no dots" $name) }}{{ end -}}
 {{- $name -}}
 {{- end }}
 

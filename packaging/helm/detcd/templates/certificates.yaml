@@ -10,10 +10,10 @@ Existing Secrets are kept, so a deleted certificate is reissued by the same CA.
 {{- $hosts := list "localhost" $name (printf "%s.%s" $name $namespace) $service $pods }}
 {{- $hosts = concat $hosts (list (printf "%s.%s" $service $tls.clusterDomain) (printf "%s.%s" $pods $tls.clusterDomain)) }}
 {{- if ne (empty $tls.serverSecret) (empty $tls.clientSecret) }}
-{{- fail "set both tls.serverSecret and tls.clientSecret, or neither: one CA must sign them" }}
+{{- fail "set both tls.serverSecret and tls.clientSecret, or neither: they must be signed by the same CA" }}
 {{- end }}
 {{- if and $tls.peerSecret (has $tls.peerSecret (list $tls.serverSecret $tls.clientSecret)) }}
-{{- fail "tls.peerSecret needs a CA of its own: the peer port checks no permissions" }}
+{{- fail "tls.peerSecret requires a dedicated CA: the peer port does not check permissions" }}
 {{- end }}
 
 {{- /* For each CA that the chart owns, the certificates that it signs. */}}

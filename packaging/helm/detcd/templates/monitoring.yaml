@@ -48,7 +48,7 @@ spec:
           for: 5m
           labels: {severity: critical}
           annotations:
-            summary: "A pod of the StatefulSet {{ $name }} does not run. `kubectl describe pod` says why."
+            summary: "A pod of the StatefulSet {{ $name }} is not running. Run `kubectl describe pod` for details."
             runbook: docs/operations/helm.md#monitoring
         {{- if .Values.backup.claim }}
         {{- $window := .Values.backup.alertAfter }}
@@ -59,7 +59,7 @@ spec:
             and on (job, namespace) up{ {{- $members }}} offset {{ $window }}
           labels: {severity: critical}
           annotations:
-            summary: "No backup of {{ $name }} has been made for {{ $window }}. Read the logs of the Jobs of the CronJob {{ $name }}-backup."
+            summary: "No backup of {{ $name }} has succeeded in the last {{ $window }}. Check the job logs for the CronJob {{ $name }}-backup."
             runbook: docs/operations/helm.md#if-backups-fail
         {{- end }}
         {{- if $hasArchiver }}

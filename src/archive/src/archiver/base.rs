@@ -102,7 +102,7 @@ async fn download(context: &Context, client: &Client, file: &dyn File) -> Result
         }
 
         let total = written + chunk.remaining_bytes;
-        archive.progress("bytes of a new base received", written as i64, total as i64);
+        archive.progress("base snapshot bytes received", written as i64, total as i64);
     }
 }
 
@@ -158,7 +158,7 @@ async fn upload_part(
     let part = part.map_err(|error| context.archive.scratch_error(error))?;
 
     write_with_retries(context, Name::Part(base.id, index), &part).await?;
-    context.archive.progress("bytes of a new base stored", offset + length, base.size_bytes);
+    context.archive.progress("base snapshot bytes stored", offset + length, base.size_bytes);
     Ok(())
 }
 

@@ -74,7 +74,7 @@ pub(super) struct Context {
 
 impl Context {
     pub(super) fn shared(&self) -> MutexGuard<'_, Shared> {
-        self.shared.lock().expect("no holder panics")
+        self.shared.lock().expect("lock should not be poisoned")
     }
 
     pub(super) fn status(&self) -> Status {

@@ -75,7 +75,7 @@ impl Feed {
             }
 
             let Some(response) = self.responses.message().await.map_err(to_error)? else {
-                return Err(Error::WatchEnded("the stream is closed".to_string()));
+                return Err(Error::WatchEnded("stream closed".to_string()));
             };
             if response.compact_revision > 0 {
                 return Err(Error::Compacted(response.compact_revision - 1));

@@ -225,7 +225,7 @@ impl<'a> Session<'a> {
 
         let request = cluster::auth_version(&mut self.client);
         let response = clock.within(settings.poll_interval, request).await;
-        let version = match response.unwrap_or(Err(Error::Stalled("check of users"))) {
+        let version = match response.unwrap_or(Err(Error::Stalled("auth revision check"))) {
             Ok(version) => version,
             Err(error) => return self.context.report_failure(&error),
         };

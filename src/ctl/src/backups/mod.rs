@@ -188,8 +188,8 @@ fn check_bump_flags(args: &Restore) -> Result<()> {
         }
         if !has_bump || !args.mark_compacted {
             bail!(
-                "--bump-revision-to needs --mark-compacted, and also --bump-revision, which \
-                 applies if the backup has reached that revision already"
+                "--bump-revision-to requires --mark-compacted and --bump-revision, which applies \
+                 if the backup has already reached that revision"
             );
         }
     }
@@ -212,7 +212,7 @@ async fn restore_member(args: Restore) -> Result<()> {
     let data_dir =
         optional_path(args.data_dir).unwrap_or_else(|| PathBuf::from(format!("{name}.etcd")));
     if args.keep_existing && has_log(&data_dir).await {
-        println!("{} has data: it is kept, and nothing is restored", data_dir.display());
+        println!("{} already contains data; skipping the restore", data_dir.display());
         return Ok(());
     }
 
@@ -321,7 +321,7 @@ pub(crate) async fn revision_of(file: &Path) -> Result<i64, BackupError> {
 /// therefore fails if an older backup has a higher revision, leaving the choice to the operator.
 async fn newest(dir: &Path) -> Result<PathBuf> {
     let mut older = list(dir).map_err(|error| prefixed(dir.display(), error))?;
-    let Some(file) = older.pop() else { bail!("{} is a directory without backups", dir.display()) };
+    let Some(file) = older.pop() else { bail!("directory {} contains no backups", dir.display()) };
 
     let revision = revision_of(&file).await?;
     for other in older.iter().rev() {
@@ -330,9 +330,9 @@ async fn newest(dir: &Path) -> Result<PathBuf> {
             && other_revision > revision
         {
             bail!(
-                "the newest backup, {}, has only revision {revision}, but the older {} has \
-                 revision {other_revision}. The cluster may have lost its data in between. Name \
-                 the file that you want to restore",
+                "the newest backup, {}, is at revision {revision}, but the older {} is at revision \
+                 {other_revision}. The cluster may have lost its data in between. Specify the file \
+                 to restore",
                 file.display(),
                 other.display()
             );
@@ -347,8 +347,8 @@ async fn newest(dir: &Path) -> Result<PathBuf> {
 async fn advise(backup: &BackupFile, options: &RestoreOptions) {
     if options.initial_cluster.len() > 1 {
         eprintln!(
-            "Restore the same file on all members before you start any. Each must print the same \
-             cluster id."
+            "Restore the same file on all members before starting any of them. Each restore must \
+             print the same cluster ID."
         );
     }
 
@@ -358,8 +358,8 @@ async fn advise(backup: &BackupFile, options: &RestoreOptions) {
     let was_member = old_urls.any(|url| options.initial_advertise_peer_urls.contains(url));
     if was_member && old.len() > options.initial_cluster.len() {
         eprintln!(
-            "Warning: --initial-cluster names {} of the {} members in the backup. The others will \
-             not be part of this cluster. For all of them, use --initial-cluster {}",
+            "Warning: --initial-cluster lists {} of the {} members in the backup. The others will \
+             not be part of this cluster. To include them all, use --initial-cluster {}",
             options.initial_cluster.len(),
             old.len(),
             initial_cluster(&old)
@@ -367,6 +367,6 @@ async fn advise(backup: &BackupFile, options: &RestoreOptions) {
     }
     eprintln!(
         "If a cluster has already run from this backup, restore it with a new \
-         --initial-cluster-token. Otherwise clients take the two for one."
+         --initial-cluster-token. Otherwise, clients cannot tell the two clusters apart."
     );
 }

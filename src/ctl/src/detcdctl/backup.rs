@@ -24,14 +24,13 @@ use std::time::{Duration, SystemTime};
 
 /// How long the member may take to hash its data, unless `--command-timeout` is longer.
 const HASH_TIMEOUT: Duration = Duration::from_mins(2);
-const NOT_COMPARED: &str = "Note: the cluster has compacted since this backup began, so their \
-    hashes can't be compared. The backup's own checksum and all its records are intact.";
+const NOT_COMPARED: &str = "Note: the cluster was compacted during the backup, so the hashes can't \
+    be compared. The backup's own checksum and all its records are intact.";
 
 const AFTER_HELP: &str = "\
-Each backup is checked: it must be restorable, and have the hash of the member's own data. If the
-cluster compacts meanwhile, the hashes can't be compared, and a note says so. If the member has no
-quorum, a warning says that the backup may be stale. --keep never deletes the last backup that has
-passed both checks.
+Verifies that each backup is restorable and that its hash matches the member's. Prints a note if a
+concurrent compaction prevents the comparison, and warns that the backup may be stale if the
+member has no quorum. --keep never deletes the latest backup that passed both checks.
 
 For continuous backup and point-in-time recovery, see `detcdctl archive run`.
 
@@ -72,7 +71,7 @@ fn hide_archiver_flag(arg: Arg) -> Arg {
 /// Runs `backup`, once or periodically. `root` is the program's clap command, which the hint after
 /// a failed backup may refer to.
 pub(crate) async fn backup(args: Backup, options: &Options, root: &clap::Command) -> Result<()> {
-    let [dir] = exactly(args.words, "backup takes one directory")?;
+    let [dir] = exactly(args.words, "backup requires exactly one directory")?;
     if args.continuous {
         return continuous::run(&dir, args.archiver, options).await;
     }
@@ -132,8 +131,8 @@ async fn make(path: &Path, options: &Options) -> Result<i64> {
     // Behind a load balancer, another member may have sent the snapshot.
     let doubt = match confirmation.map(|response| response.header.unwrap_or_default().revision) {
         Ok(revision) if revision <= checked.revision => None,
-        Ok(revision) => Some(format!("the cluster had reached revision {revision} before")),
-        Err(error) => Some(format!("no quorum has confirmed its revision ({error})")),
+        Ok(revision) => Some(format!("the cluster had already reached revision {revision}")),
+        Err(error) => Some(format!("its revision was not confirmed by a quorum ({error})")),
     };
     if let Some(reason) = doubt {
         eprintln!("Warning: this backup may be stale, because {reason}.");
@@ -208,7 +207,8 @@ pub(crate) async fn check(client: &mut Client, path: &Path) -> Result<Checked> {
 
     let member = response?;
     if member.hash != hash {
-        let text = format!("the backup has the hash {hash}, but the member has {}", member.hash);
+        let text =
+            format!("hash mismatch: the backup has {hash}, but the member has {}", member.hash);
         return Err(Failure::of(text));
     }
     Ok(Checked { revision, verdict: Verdict::Compared })
@@ -240,7 +240,7 @@ async fn delete_old(dir: &Path, keep: usize, newest: &Path, revision: i64) -> Re
 
     for path in &paths[..old] {
         if Some(path) == last_compared {
-            eprintln!("Note: {} stays, as the last backup that was compared.", path.display());
+            eprintln!("Note: keeping {}, the latest fully verified backup.", path.display());
             continue;
         }
 
@@ -252,7 +252,7 @@ async fn delete_old(dir: &Path, keep: usize, newest: &Path, revision: i64) -> Re
                 fs::remove_file(marker_of(path)).ok();
             }
             Err(error) => eprintln!(
-                "Warning: an old backup is kept, because its revision is unknown: {error}. Delete \
+                "Warning: keeping an old backup because its revision is unknown: {error}. Delete \
                  it if you do not need it."
             ),
         }

@@ -20,17 +20,17 @@ use tokio::time::timeout;
 /// The timeout for probing the endpoints after an error. A shorter command timeout replaces it.
 const EXAMINATION_MAX: Duration = Duration::from_secs(1);
 const PAGE_BYTES_MAX: usize = 1 << 16;
-const NO_LEADER: &str = "Start the members that have stopped, or repair the network between them: \
-                         docs/runbooks/no-leader.md";
+const NO_LEADER: &str =
+    "Start the stopped members, or fix the network between members: docs/runbooks/no-leader.md";
 const SEE_DOCTOR: &str = "See `detcdctl doctor`.";
-const DOCTOR: &str = "`detcdctl doctor` examines the cluster. Then run the command again.";
-const SERVES_WITH_FAULTS: &str =
-    "It responds, but its cluster has a fault. A write that timed out may still be applied.";
-const SERVES: &str = "It responds now. Try again, with a longer --command-timeout. A write that \
-                      timed out may have been applied.";
-const SLUGGISH: &str = "It accepts connections, but does not respond in time. It may be paused or \
-                        overloaded, or its link may be too slow for the load. Name all members \
-                        with --endpoints.";
+const DOCTOR: &str = "Check the cluster with `detcdctl doctor`, then try again.";
+const SERVES_WITH_FAULTS: &str = "The member is responding, but its cluster has a fault. A write \
+    that timed out may still be applied.";
+const SERVES: &str = "The member is responding now. Try again with a longer --command-timeout. A \
+    write that timed out may have been applied.";
+const SLUGGISH: &str = "The member accepts connections but does not respond in time. It may be \
+    paused or overloaded, or its link may be too slow for the load. List all members in \
+    --endpoints.";
 
 /// Prints etcdctl's error line, and the hint below it. `config` is `None` if the command has failed
 /// before it read its options.
@@ -156,7 +156,7 @@ async fn identify(connector: &Connector, config: &Config) -> String {
     let has_leader = metrics.and_then(|metrics| metrics.value("etcd_server_has_leader"));
     match StatusPage::read(connector).await {
         Some(page) if let Some(hint) = status_page_hint(&page) => return hint,
-        None if has_leader == Some(0.0) => return format!("It has no leader. {NO_LEADER}"),
+        None if has_leader == Some(0.0) => return format!("The member has no leader. {NO_LEADER}"),
         _ => {}
     }
 
@@ -182,7 +182,7 @@ async fn identify_wrong_port(connector: &Connector, config: &Config) -> &'static
             return ConnectFailure::of(&error).remedy();
         }
     } else if speaks_tls(connector.address(), config).await {
-        return "This port speaks TLS. Use https://, and name its CA with --cacert.";
+        return "This port requires TLS. Use https://, and specify its CA with --cacert.";
     }
     ConnectFailure::Protocol.remedy()
 }
@@ -190,9 +190,9 @@ async fn identify_wrong_port(connector: &Connector, config: &Config) -> &'static
 /// The hint implied by a status page, or `None` if the member is serving and has a quorum.
 fn status_page_hint(page: &StatusPage) -> Option<String> {
     let StatusPage { connected_voters, voters, reason, .. } = page;
-    let contact = format!("{connected_voters} of {voters} voting members in contact.");
+    let contact = format!("{connected_voters} of {voters} voting members connected.");
     if page.refusal().is_some() {
-        Some(format!("It {reason}. Name other members with --endpoints."))
+        Some(format!("The member {reason}. Pass other members to --endpoints."))
     } else if u64::from_str_radix(&page.leader, 16) == Ok(0) {
         Some(format!("No leader, and {contact}"))
     } else if *connected_voters <= voters / 2 {

@@ -40,7 +40,7 @@ const NAME: &str = "detcdctl";
 /// Runs the command given on the command line, and returns an etcdctl-compatible exit code.
 pub fn main() -> ExitCode {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-    let runtime = runtime.expect("the process can open files and start threads");
+    let runtime = runtime.expect("tokio runtime should start");
     let code = runtime.block_on(async {
         let config = OnceCell::new();
         let Err(failure) = run(&config).await else { return ExitCode::SUCCESS };
@@ -59,7 +59,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
     ("Keys", &["get", "put", "del", "txn", "watch", "history", "du", "compaction"]),
     ("Leases and locks", &["lease", "lock", "elect"]),
     (
-        "The cluster",
+        "Cluster",
         &[
             "doctor",
             "top",
@@ -74,8 +74,8 @@ const GROUPS: [(&str, &[&str]); 6] = [
         ],
     ),
     ("Users", &["auth", "user", "role"]),
-    ("Backups and copies", &["backup", "archive", "undo", "snapshot", "make-mirror"]),
-    ("This program", &["completion", "options", "version"]),
+    ("Backup and recovery", &["backup", "archive", "undo", "snapshot", "make-mirror"]),
+    ("Other", &["completion", "options", "version"]),
 ];
 
 /// Builds the top-level help template.
@@ -93,8 +93,8 @@ fn overview(command: &Command) -> String {
 }
 
 const OPTIONS_HINT: &str = "\
-Each command has a --help. `detcdctl options` lists what can be given with every command, such as
---endpoints, --user and --write-out.";
+Run `detcdctl COMMAND --help` for details on a command, and `detcdctl options` for global options
+such as --endpoints, --user and --write-out.";
 
 /// The name by which this program was called.
 fn own_name() -> String {
@@ -246,7 +246,7 @@ async fn dispatch(cli: Cli, matches: &ArgMatches, config: &OnceCell<Config>) -> 
         Cli::Options => {
             let all = Command::new("options").args(options::args()).disable_help_flag(true);
             let text = all.help_template("{all-args}").render_help();
-            println!("These options can be given with any command:\n\n{text}");
+            println!("These options apply to all commands:\n\n{text}");
             Ok(())
         }
         Cli::Version => {

@@ -90,7 +90,7 @@ fn duration(text: &str) -> std::result::Result<Duration, InvalidDuration> {
 }
 
 fn size(text: &str) -> std::result::Result<usize, &'static str> {
-    parse_uint(text).and_then(|size| size.try_into().ok()).ok_or("not a size")
+    parse_uint(text).and_then(|size| size.try_into().ok()).ok_or("expected a size in bytes")
 }
 
 /// Stands in for a dial or keepalive timeout of 0, which in etcdctl turns the timeout off.
@@ -146,7 +146,7 @@ impl Options {
         let flags = parse(matches)?;
         warn_of_unknown_variables();
         if !flags.discovery_srv.is_empty() {
-            let text = "--discovery-srv is not supported: name the members with --endpoints";
+            let text = "--discovery-srv is not supported: specify members with --endpoints";
             return Err(Failure::new(BAD_FEATURE, text));
         }
 
@@ -263,7 +263,7 @@ pub(crate) fn split_user(user: String, password: String, prompt: &str) -> Result
         Some((name, password)) => Ok((name.to_string(), password.to_string())),
         None => match rpassword::prompt_password(prompt) {
             Ok(password) => Ok((user, password)),
-            Err(error) => Err(Failure::of(format!("cannot ask for the password: {error}"))
+            Err(error) => Err(Failure::of(format!("cannot prompt for the password: {error}"))
                 .blaming(BadArgument::NoTerminalForLogin)),
         },
     }
@@ -281,7 +281,7 @@ fn warn_of_unknown_variables() {
     for (name, _) in env::vars_os().filter(|(_, value)| !value.is_empty()) {
         let name = name.to_string_lossy().into_owned();
         if name.starts_with("ETCDCTL_") && !known.contains(&name) {
-            eprintln!("Warning: the variable {name} matches no option, and is ignored");
+            eprintln!("Warning: ignoring unrecognized environment variable {name}");
         }
     }
 }

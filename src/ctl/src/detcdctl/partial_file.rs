@@ -123,7 +123,7 @@ fn remove_stale(dir: &Path, owner: u32) {
     for entry in entries.flatten() {
         let path = entry.path();
         if remove_if_stale(&path, owner).unwrap_or(false) {
-            eprintln!("removed {}, which an interrupted run had left", path.display());
+            eprintln!("removed {}, left over from an interrupted run", path.display());
         }
     }
 }

@@ -134,15 +134,16 @@ fn backup(words: &[String]) -> Result<()> {
 /// Creates the marker file that a running member with `--statefulset` watches for.
 async fn force_new_cluster(data_dir: &Path) -> Result<()> {
     if !backups::has_log(data_dir).await {
-        bail!("{} has no log: choose a member with data", data_dir.display());
+        bail!("{} has no WAL: choose a member with data", data_dir.display());
     }
     let path = data_dir.join(FORCE_FILE);
     std::fs::write(&path, "").map_err(|error| prefixed(path.display(), error))?;
     println!(
-        "The request is saved. Only a member that runs with --statefulset acts on it: it restarts, \
-         and forms a cluster alone if no other member has data. See its log for the result."
+        "Request saved. It takes effect only if the member runs with --statefulset: the member \
+         restarts and forms a single-member cluster if no other member has data. See its log for \
+         the result."
     );
-    println!("It gives up all other members, and the writes that only they had.");
+    println!("All other members are removed, and any writes that only they had are lost.");
     Ok(())
 }
 

@@ -51,7 +51,7 @@ pub(crate) async fn move_aside(args: &MoveAside) -> Result<(), StorageError> {
 
     println!("The data is now in {}.", moved.data_dir.display());
     if let Some(dir) = &moved.wal_dir {
-        println!("Its log is in {}.", dir.display());
+        println!("The WAL is now in {}.", dir.display());
     }
 
     let mut owned = keep_owner(root, &moved.data_dir);
@@ -60,13 +60,13 @@ pub(crate) async fn move_aside(args: &MoveAside) -> Result<(), StorageError> {
         owned = owned.and(keep_owner(&wal_dir, dir)).and(keep_owner(root, &location));
     }
     if let Err(error) = owned {
-        eprintln!("Warning: the new directories do not belong to the member's user: {error}");
+        eprintln!("Warning: the new directories are not owned by the member's user: {error}");
     }
     Ok(())
 }
 
 fn absolute(path: &Path) -> Result<PathBuf, StorageError> {
-    std::path::absolute(path).map_err(|error| StorageError::io(path, "looking for", error))
+    std::path::absolute(path).map_err(|error| StorageError::io(path, "resolving", error))
 }
 
 /// Locks `dir` so that no member can start in it. Does not create the lock file, because a

@@ -23,7 +23,7 @@ pub(crate) struct Salvage {
     backup: Option<PathBuf>,
 }
 
-const MORE: &str = "To save all that is readable, run this with --backup FILE.";
+const MORE: &str = "To save all readable data, rerun with --backup FILE.";
 
 /// Reports which of a stopped member's entries are intact and which are lost. `--backup` saves all
 /// readable keys, and `--write` truncates the log before the damage.
@@ -56,7 +56,7 @@ pub(crate) async fn salvage(args: &Salvage) -> Result<()> {
     let (_, kept_index) = found.kept();
     let readable_after_damage = log.entry_count().saturating_sub(kept_index);
     if readable_after_damage > 0 {
-        println!("readable {readable_after_damage} of the lost entries, behind the damage");
+        println!("readable {readable_after_damage} of the lost entries, after the corruption");
     }
 
     let has_more =
@@ -73,7 +73,10 @@ pub(crate) async fn salvage(args: &Salvage) -> Result<()> {
         if has_more {
             println!("{MORE}");
         }
-        println!("Nothing was changed. To go on with only what is kept, run this with --write.");
+        println!(
+            "Nothing was changed. To continue with only the data listed as kept, rerun with \
+             --write."
+        );
         return Ok(());
     }
 
@@ -94,15 +97,15 @@ async fn rewrite_log(member: StoppedMember, loss: Loss) -> Result<()> {
     let options = WalOptions { first_segment_bytes: FIRST_SEGMENT_BYTES, ..WalOptions::default() };
     let copy = found.write(&dir, &mut votes, recorded, options).await?;
     if let Err(error) = keep_owner(&dir, &copy) {
-        eprintln!("Warning: some files belong to root, and not to the member's user: {error}");
+        eprintln!("Warning: some files are owned by root instead of the member's user: {error}");
     }
 
     println!("The old files are kept in {}.", copy.display());
     match recorded {
         Loss::None => println!("Start the member as usual."),
         _ => println!(
-            "Start it as usual if the others have a leader. Otherwise start the member that \
-             `detcdutl triage` has chosen with --force-new-cluster."
+            "Start the member as usual if the others have a leader. Otherwise, use \
+             --force-new-cluster on the member recommended by `detcdutl triage`."
         ),
     }
     Ok(())
@@ -155,10 +158,12 @@ fn report(found: &detcd_storage::Salvage, loss: Loss) {
         Loss::None => println!("lost     nothing"),
         Loss::Entries { index, .. } => println!("lost     entries {next} to {index}"),
         Loss::Unknown if last >= next => println!(
-            "lost     entries {next} to {last}, and any later ones: the end of the log is gone"
+            "lost     entries {next} to {last}, and any later ones: the end of the log is missing"
         ),
         Loss::Unknown => {
-            println!("lost     any entries from {next} on: the end of the log or the vote is gone")
+            println!(
+                "lost     any entries from {next} on: the end of the log or the vote is missing"
+            )
         }
     }
 }
@@ -179,34 +184,40 @@ fn report_readable(log: &ReadableLog, loss: Loss) {
     }
 
     if loss == Loss::Unknown {
-        println!("lost     any entries after {last}: the end of the log or the vote is gone");
+        println!("lost     any entries after {last}: the end of the log or the vote is missing");
     } else if holes.is_empty() {
-        println!("lost     no entry");
+        println!("lost     no entries");
     }
 }
 
 /// Prints which keys and revisions a salvaged backup lacks, and which keys may be wrong.
 fn report_backup(backup: &SalvagedBackup, log: &ReadableLog) {
     if !log.holes().is_empty() {
-        println!("What the lost entries changed is not known: keys, leases, users or permissions.");
-        println!("Such a key is missing, old, or back after its deletion.");
+        println!("The lost entries may have changed any keys, leases, users or permissions.");
+        println!("Affected keys may be missing or stale, and deleted keys may reappear.");
     }
 
     for key in &backup.lost_keys {
         println!("lost     the key \"{}\"", key.escape_ascii());
     }
     for gap in &backup.gaps {
-        println!("lost     changes of revisions {} to {}", gap.start(), gap.end());
+        println!("lost     changes in revisions {} to {}", gap.start(), gap.end());
     }
     if !backup.gaps.is_empty() {
-        println!("Their keys are not known. Each may be missing, old, or back after its deletion.");
+        println!(
+            "The affected keys are unknown. They may be missing or stale, and deleted keys may \
+             reappear."
+        );
     }
 
     for key in &backup.doubtful_keys {
         println!("doubtful the key \"{}\"", key.escape_ascii());
     }
     if !backup.doubtful_keys.is_empty() {
-        println!("Because of the loss, a write to such a key may have had another result.");
+        println!(
+            "Writes to these keys may originally have had a different result because of the lost \
+             data."
+        );
     }
 
     let SalvagedBackup { keys, revision, .. } = backup;

@@ -51,7 +51,10 @@ pub(crate) async fn run(command: &SetAside) -> Result<(), StorageError> {
     }
 
     if directories.wal_dir.is_none() {
-        println!("If this member has a --wal-dir, give that flag too: it may hold more copies.");
+        println!(
+            "If this member has a --wal-dir, pass that flag too: the directory may hold more \
+             copies."
+        );
     }
     Ok(())
 }

@@ -49,7 +49,7 @@ pub(crate) async fn warn_of_foreign_log(root: &Path) {
         && let Ok(log) = wal_location::find(&disk, &member).await
     {
         eprintln!(
-            "Warning: reading the log in {}. If {} is a copy, that is the log of the original.",
+            "Warning: reading the WAL in {}. If {} is a copy, this WAL belongs to the original.",
             log.display(),
             root.display()
         );
@@ -59,11 +59,11 @@ pub(crate) async fn warn_of_foreign_log(root: &Path) {
 /// Why a directory can't be examined.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OpenError {
-    #[error("{0} is not the data directory of a member of detcd{note}", note = set_aside_note(.0))]
+    #[error("{0} is not a detcd data directory{note}", note = set_aside_note(.0))]
     NoMember(PathBuf),
     #[error(
-        "{0} has no readable file, or files of several members; use another member, or restore a \
-         backup"
+        "{0} has no readable files, or has files from several members; use another member, or \
+         restore a backup"
     )]
     NoOwner(PathBuf),
     #[error("{0}{note}", note = missing_wal_note(.0))]
@@ -71,19 +71,15 @@ pub(crate) enum OpenError {
 }
 
 fn set_aside_note(root: &Path) -> &'static str {
-    if root.join("set-aside").exists() {
-        "; its former data is in the directories below set-aside/"
-    } else {
-        ""
-    }
+    if root.join("set-aside").exists() { "; its previous data is under set-aside/" } else { "" }
 }
 
 fn missing_wal_note(error: &StorageError) -> &'static str {
     if matches!(error, StorageError::WalGone { .. }) {
-        ". If that disk is dead, rename member/wal.location to go on without the log"
+        ". If that disk has failed, rename member/wal.location to continue without the WAL"
     } else if matches!(error, StorageError::WalNotNamed { .. }) {
-        ". Start detcd once with both directories. Even if that fails, this command then finds \
-         the log"
+        ". Start detcd once with both directories. Even if startup fails, this command will then \
+         find the WAL"
     } else {
         ""
     }

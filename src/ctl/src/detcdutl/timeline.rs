@@ -34,7 +34,7 @@ pub(crate) struct Timeline {
 /// Fails with the path and the cause if a file can't be read or written.
 pub(crate) async fn tell(args: &Timeline) -> Result<()> {
     let observations = read(&RealDisk::blocking(), &args.recordings, |file| {
-        eprintln!("{} is skipped: its first line is torn", file.display())
+        eprintln!("skipping {}: its first line is incomplete", file.display())
     })
     .await?;
     let timeline = fold(&merge(&observations, &diagnose(&observations)));
@@ -49,6 +49,6 @@ pub(crate) async fn tell(args: &Timeline) -> Result<()> {
     match io::stdout().lock().write_all(text.as_bytes()) {
         // The reader closed the pipe.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-        printed => printed.map_err(|error| prefixed("cannot print", error)),
+        printed => printed.map_err(|error| prefixed("cannot write output", error)),
     }
 }

@@ -72,7 +72,7 @@ pub(crate) async fn dump(args: &Dump, format: &str) -> Result<()> {
     match print_result.and_then(|()| printer.out.flush()) {
         // The reader closed the pipe.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
-        printed => printed.map_err(|error| prefixed("cannot print", error))?,
+        printed => printed.map_err(|error| prefixed("cannot write output", error))?,
     }
 
     let shown = printer.entries;
@@ -82,8 +82,8 @@ pub(crate) async fn dump(args: &Dump, format: &str) -> Result<()> {
         match torn {
             None => eprintln!("{shown} entries; the log ends at byte {offset} of {path}"),
             Some(why) => eprintln!(
-                "{shown} entries; at byte {offset} of {path} stands a torn batch ({why}), which \
-                 the next start of the member cuts off"
+                "{shown} entries; torn batch at byte {offset} of {path} ({why}), which the member \
+                 will truncate at its next startup"
             ),
         }
     }
@@ -101,7 +101,7 @@ async fn wal_dir(args: &Dump) -> Result<PathBuf> {
     };
     let etcd_segments = etcd_wal::segments(&RealDisk::blocking(), &dir).await;
     if etcd_segments.is_ok_and(|segments| !segments.is_empty()) {
-        bail!("{} holds the log of an etcd; etcd-dump-logs shows it", dir.display());
+        bail!("{} contains an etcd WAL; use etcd-dump-logs to read it", dir.display());
     }
     Ok(dir)
 }
@@ -205,7 +205,7 @@ impl<W: Write> Printer<W> {
             let line = json!({ "type": "reset", "term": term, "index": index });
             return writeln!(self.out, "{line}");
         }
-        let what = "a checkpoint takes the place of the log up to here";
+        let what = "a checkpoint replaces the log up to this index";
         writeln!(self.out, "{term:>6} {index:>10}  reset {:>9}  {what}", "")
     }
 }
@@ -240,10 +240,10 @@ impl EntryData {
 impl std::fmt::Display for EntryData {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            EntryData::Nothing => f.write_str("(empty: a leader's first)"),
+            EntryData::Nothing => f.write_str("(empty: new leader's no-op)"),
             EntryData::Request { id, shown } => write!(f, "ID={id:x} {shown}"),
             EntryData::Change(shown) => write!(f, "{shown}"),
-            EntryData::Unknown(error) => write!(f, "(does not decode: {error})"),
+            EntryData::Unknown(error) => write!(f, "(cannot decode: {error})"),
         }
     }
 }

@@ -73,13 +73,13 @@ fn reports_exceeded_quota_and_down_members() {
     let Diagnosis { text: healthy, code } = diagnosis(&all);
     assert!(!healthy.contains("BROKEN"), "{healthy}");
     assert_eq!(code, Some(0), "{healthy}");
-    assert!(healthy.contains("Everybody who reaches a client port"), "{healthy}");
+    assert!(healthy.contains("Anyone who can reach a client port"), "{healthy}");
     assert!(healthy.contains("are not encrypted"), "{healthy}");
 
     let version = Command::new(harness::binary("detcd")).arg("--version").run().stdout;
     let version = version.split_whitespace().last().expect("the last word is detcd's version");
     assert!(version.starts_with(concat!(env!("CARGO_PKG_VERSION"), "+")), "{version}");
-    assert!(healthy.contains(&format!("They run detcd {version}.")), "{healthy}");
+    assert!(healthy.contains(&format!("Running detcd {version}.")), "{healthy}");
 
     put_until_refused(&all, 50_000);
     let nearly_full = diagnosis(&all).text;
@@ -97,7 +97,7 @@ fn reports_exceeded_quota_and_down_members() {
 
     cluster.kill(1).unwrap();
     let first = cluster.endpoints().remove(0);
-    finds(&first, "0 more may fail before writes stop", || {});
+    finds(&first, "0 more can fail before writes stop", || {});
     cluster.kill(2).unwrap();
     finds(&first, "BROKEN   m2 is down", || {});
     let Diagnosis { text: two_down, code } = diagnosis(&first);
@@ -124,7 +124,7 @@ fn detects_outage_that_just_began() {
         let output = run(&url, &words(doctor), "");
 
         assert!(output.stdout.contains("BROKEN   m0 reaches no majority"), "{output}");
-        assert!(!output.stdout.contains("3 of 3 voting members are in contact"), "{output}");
+        assert!(!output.stdout.contains("3 of 3 voting members are connected"), "{output}");
         assert_eq!(output.status.code(), Some(1), "{output}");
     }
 }
@@ -139,7 +139,7 @@ fn assert_sees_nothing(endpoint: &str, flags: &str, advice: &str) {
     let output = run(endpoint, &words(format!("doctor --dial-timeout=20s {flags}").trim()), "");
     let found = &output.stdout;
 
-    assert!(found.contains("UNKNOWN  I can't see the cluster"), "{flags}: {found}");
+    assert!(found.contains("UNKNOWN  Cannot inspect the cluster"), "{flags}: {found}");
     assert!(found.contains(advice), "{flags}: {found}");
     assert!(!found.contains("BROKEN") && !is_drastic(found), "{flags}: {found}");
     assert_eq!(output.status.code(), Some(2), "{flags}: {found}");
@@ -154,12 +154,12 @@ fn unreachable_cluster_is_not_reported_as_broken() {
     let url = secure.endpoints().remove(0);
 
     let trust = |of: &Certificates| format!("--cacert={}", of.ca());
-    assert_sees_nothing(&url, &trust(&others), "Name its CA with --cacert");
+    assert_sees_nothing(&url, &trust(&others), "Specify its CA with --cacert");
     assert_sees_nothing(&url, &trust(&ours), "with --cert and --key");
     let foreign =
         format!("{} --cert={} --key={}", trust(&ours), others.certificate(), others.key());
     assert_sees_nothing(&url, &foreign, "with --cert and --key");
-    assert_sees_nothing(&url.replace("https:", "http:"), "", "whether it needs https://");
+    assert_sees_nothing(&url.replace("https:", "http:"), "", "whether it requires https://");
 
     let mut plain = start(1, &[]);
     let url = plain.endpoints().remove(0);
@@ -173,7 +173,7 @@ fn unreachable_cluster_is_not_reported_as_broken() {
     assert_sees_nothing(&url, "--user=root:wrong", "Log in with --user");
 
     plain.kill(0).unwrap();
-    assert_sees_nothing(&url, "", "Nothing listens there");
+    assert_sees_nothing(&url, "", "Nothing is listening");
 }
 
 #[test]
@@ -185,7 +185,7 @@ fn members_unreachable_only_from_client_are_not_reported_as_down() {
     }
     wait_for_all(&mut cluster);
 
-    let words = "But 3 of 3 voting members are in contact with each other";
+    let words = "However, 3 of 3 voting members are connected to each other";
     let found = finds(&cluster.endpoints()[0], words, || {});
     assert!(!found.contains("BROKEN") && !is_drastic(&found), "{found}");
 }
@@ -211,7 +211,7 @@ fn first_member_back_after_power_failure_is_not_reported_as_corrupt() {
 
     let reason = "it waits for the others to compare its data";
     for endpoints in [&all, &first] {
-        let found = finds(endpoints, &format!("m0 serves no clients: {reason}"), || {});
+        let found = finds(endpoints, &format!("m0 is not serving clients: {reason}"), || {});
         finds(endpoints, "BROKEN   No quorum: 1 of 3", || {});
         assert!(!found.contains("are corrupt") && !is_drastic(&found), "{found}");
     }
@@ -234,7 +234,7 @@ fn a_member_that_was_added_and_not_started_is_counted_once() {
 
     let both = format!("{running},http://127.0.0.1:1");
     let found = diagnosis(&both).text;
-    assert!(found.starts_with("1 of 2 members respond."), "{found}");
+    assert!(found.starts_with("1 of 2 members responding."), "{found}");
 }
 
 #[test]
@@ -243,7 +243,7 @@ fn writes_fail_over_from_non_serving_member() {
     let mut lonely = prepare(3, &[]);
     lonely.spawn(0).unwrap();
     let closed = lonely.endpoints().remove(0);
-    finds(&closed, "m0 serves no clients", || {});
+    finds(&closed, "m0 is not serving clients", || {});
 
     for _ in 0..5 {
         printed(&format!("{closed},{}", cluster.endpoints()[0]), "put key value", "");
@@ -262,11 +262,11 @@ fn reports_slow_disk_and_clock_skew() {
     let all = cluster.endpoints().join(",");
     let first = cluster.endpoints().remove(0);
 
-    let slow = "m1: since its start, the slowest 1% of its disk's syncs";
+    let slow = "m1: p99 fsync latency since startup";
     let found = finds(&all, slow, || (0..100).for_each(|_| put(&first)));
 
     // Members report their time in whole seconds.
-    let says = |seconds| format!("The clock of m2 is about {seconds} s ahead of that of m");
+    let says = |seconds| format!("The clock on m2 is about {seconds} s ahead of m");
     assert!((59..=61).any(|seconds| found.contains(&says(seconds))), "{found}");
     fs::remove_dir_all(dir).unwrap();
 }
@@ -277,7 +277,7 @@ fn reports_frequent_elections_and_too_many_open_files() {
     let all = cluster.endpoints().join(",");
     let ids = run(&all, &words("member list"), "").stdout;
     let ids: Vec<&str> = ids.lines().filter_map(|line| line.split(',').next()).collect();
-    finds(&all, " s since its start.", || {
+    finds(&all, " s since startup.", || {
         for id in &ids {
             // A transfer to the current leader is rejected.
             run(&all, &["move-leader".to_string(), (*id).to_string()], "");
@@ -294,7 +294,7 @@ fn reports_frequent_elections_and_too_many_open_files() {
     let limit = format!("--nofile={}", open + 5);
     let limited = Command::new("prlimit").args(["--pid", &pid, &limit]).status();
     assert!(limited.unwrap().success());
-    finds(&all, "files and connections are open, of", || {});
+    finds(&all, "file descriptors are in use", || {});
 }
 
 #[test]
@@ -371,5 +371,5 @@ fn does_not_suggest_authenticating_without_quorum() {
     cluster.kill(2).unwrap();
 
     let found = finds(&all, "BROKEN   No quorum", || {});
-    assert!(!found.contains("I can't"), "{found}");
+    assert!(!found.contains("Cannot inspect"), "{found}");
 }

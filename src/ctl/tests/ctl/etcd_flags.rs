@@ -35,7 +35,7 @@ fn unsafe_no_fsync_skips_syncs_warns_and_loses_nothing_in_a_kill() {
     start_with(&mut cluster, &["--unsafe-no-fsync"]);
 
     assert!(cluster.log(0).unwrap().contains("--unsafe-no-fsync is set"));
-    assert!(detcdctl(&cluster, "doctor").contains("m0 does not sync"));
+    assert!(detcdctl(&cluster, "doctor").contains("m0 has fsync disabled"));
 
     // `defrag` takes a checkpoint, so one key is in a data file and the other only in the log.
     assert_eq!(detcdctl(&cluster, "put a 1"), "OK\n");
@@ -46,7 +46,7 @@ fn unsafe_no_fsync_skips_syncs_warns_and_loses_nothing_in_a_kill() {
     fs::remove_file(&switch).unwrap();
     start_with(&mut cluster, &[]);
     assert_eq!(detcdctl(&cluster, "get a c"), "a\n1\nb\n2\n");
-    assert!(!detcdctl(&cluster, "doctor").contains("does not sync"));
+    assert!(!detcdctl(&cluster, "doctor").contains("has fsync disabled"));
     fs::remove_dir_all(dir).unwrap();
 }
 

@@ -35,7 +35,7 @@ fn hints_name_a_lost_quorum() {
     let errors = hints(&endpoints[0], "put a b", "1 of 3 voting members");
     assert!(errors.starts_with("Error: context deadline exceeded\nHint: "), "{errors}");
     hints(&endpoints.join(","), "endpoint health", "m2 is down");
-    hints(&endpoints[1], "endpoint status", "Nothing listens there");
+    hints(&endpoints[1], "endpoint status", "Nothing is listening");
     hints(&endpoints[0], "defrag --cluster", &endpoints[2]);
 }
 
@@ -46,8 +46,8 @@ fn hints_name_a_wrong_scheme_or_certificate() {
     let secure = ours.start(Path::new(harness::binary("detcd")), 1, true).unwrap();
     let url = secure.endpoints().remove(0);
 
-    hints(&url.replace("https:", "http:"), "get a", "speaks TLS. Use https://");
-    hints(&url, &format!("get a --cacert={}", others.ca()), "Name its CA with --cacert");
+    hints(&url.replace("https:", "http:"), "get a", "requires TLS. Use https://");
+    hints(&url, &format!("get a --cacert={}", others.ca()), "Specify its CA with --cacert");
     hints(&url, &format!("get a --cacert={}", ours.ca()), "with --cert and --key");
 }
 
@@ -74,7 +74,7 @@ fn hints_name_a_wrong_port_or_user() {
     hints(&url.replace("http:", "https:"), "get a", "Try http://");
     hints(&cluster.members[0].peer_url, "put a b", "This is a peer port");
     hints(&metrics, "put a b", "only metrics");
-    hints(&url, "make-mirror 127.0.0.1:1", "127.0.0.1:1: Nothing listens there");
+    hints(&url, "make-mirror 127.0.0.1:1", "127.0.0.1:1: Nothing is listening");
     hints(&url, "snapshot save /nowhere/a.db", "Check the path");
     hints(&url, "member remove m0", "the first column");
     hints(&url, "lock a nosuchprogram", "in PATH");
@@ -89,7 +89,7 @@ fn hints_name_a_wrong_port_or_user() {
     }
     hints(&url, "get a", "Log in with --user");
     hints(&url, "top", "Log in with --user");
-    hints(&url, "get a --user=root:wrong --command-timeout=60s", "Check the name and the password");
+    hints(&url, "get a --user=root:wrong --command-timeout=60s", "Check the username and password");
 }
 
 #[test]

@@ -25,7 +25,7 @@ fn an_empty_backup_after_a_loss_is_not_chosen() {
     save("detcd-20260101-000000.db");
 
     let refused = restore();
-    assert!(refused.stderr.contains("detcd-20260101-000000.db has revision 2"), "{refused:?}");
+    assert!(refused.stderr.contains("detcd-20260101-000000.db is at revision 2"), "{refused:?}");
     assert!(!dir.join("restored").exists());
 
     save("detcd-20260103-000000.db");

@@ -48,12 +48,12 @@ fn every_tool_names_two_stalled_disks_and_no_liveness_probe_fails() {
 
     let disks = ["disk of m0 is stalled", "disk of m1 is stalled"];
     let hints = says(&urls[2], "put a b --command-timeout=2s", &disks).stderr;
-    assert!(!hints.contains("repair the network"), "{hints}");
+    assert!(!hints.contains("fix the network"), "{hints}");
     let doctor = says(&urls[2], "doctor", &[disks[0], disks[1], "BROKEN   No quorum: 1 of 3"]);
     assert_eq!(doctor.status.code(), Some(1));
     says(&urls[2], "timeline", &["failed writes: "]);
     says(&urls[2], "top", &disks);
-    says(&urls[2], "timeline", &["STILL OPEN: the disk of m0", "the clock of m2 differs"]);
+    says(&urls[2], "timeline", &["STILL OPEN: the disk of m0", "the clock on m2 differs"]);
 
     eventually(WAIT, "/health fails", || http::get(&urls[0], "/health").body.contains("STALLED"));
     for path in ["/livez", "/health?serializable=true"] {
@@ -137,7 +137,7 @@ fn only_the_client_port_serves_the_recording_and_under_its_tls_rules() {
     let secure = certificates.start(Path::new(harness::binary("detcd")), 1, true).unwrap();
     let url = secure.endpoints().remove(0);
     let line = format!("timeline --cacert={}", certificates.ca());
-    says(&url, &line, &["no endpoint serves a recording"]);
+    says(&url, &line, &["no endpoint returned a recording"]);
     let line = format!("{line} --cert={} --key={}", certificates.certificate(), certificates.key());
     says(&url, &line, &["leads term"]);
 }
@@ -163,13 +163,13 @@ fn hint_distinguishes_unresponsive_from_unreachable_member() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap().to_string();
     let line = "put a b --dial-timeout=1s --command-timeout=1s";
-    says(&address, line, &["It accepts connections, but does not respond in time."]);
+    says(&address, line, &["The member accepts connections but does not respond in time."]);
 }
 
 #[test]
 fn doctor_reports_disabled_flight_recorder() {
     let cluster = start(1, &["--flight-recorder-bytes=0"]);
-    says(&cluster.endpoints()[0], "doctor", &["I have no flight recording of m0"]);
+    says(&cluster.endpoints()[0], "doctor", &["No flight recording from m0"]);
 }
 
 #[test]
@@ -195,7 +195,9 @@ fn live_page_survives_endpoint_failure_and_rejects_foreign_hosts() {
         assert_eq!(http::Request::get(url, "/data").host(host).send().unwrap().status, 421);
     }
 
-    eventually(WAIT, "all is well", || http::get(url, "/data").body.contains("No fault of a"));
+    eventually(WAIT, "all is well", || {
+        http::get(url, "/data").body.contains("No member, disk or network faults")
+    });
     cluster.kill(0).unwrap();
     eventually(WAIT, "it names m0", || http::get(url, "/data").body.contains("m0 is down"));
 }

@@ -20,7 +20,7 @@ fn survives_loss_of_endpoint_and_quorum() {
     let put = |at: usize, key: &str| drop(run(&endpoints[at], &words(&format!("put {key} v")), ""));
     let mut top = top(&endpoints[0], 80, 24);
 
-    let is_whole = |screen: &str| screen.starts_with("3 of 3 members respond, led by m");
+    let is_whole = |screen: &str| screen.starts_with("3 of 3 members responding, led by m");
     let screen = top.wait_for(|s| is_whole(s) && s.contains("/before/"), || put(0, "/before/a"));
     for title in ["MEMORY", "writes/s", "reads/s", "request p99", "sync p99"] {
         assert!(screen.contains(title), "no {title} in\n{screen}");
@@ -28,14 +28,14 @@ fn survives_loss_of_endpoint_and_quorum() {
 
     cluster.kill(0).unwrap();
     let survives = |screen: &str| {
-        screen.starts_with("2 of 3 members respond, led by m")
+        screen.starts_with("2 of 3 members responding, led by m")
             && has_row(screen, "m0", "no response for")
             && screen.contains("/after/")
     };
     top.wait_for(survives, || put(1, "/after/a"));
 
     cluster.freeze(1).unwrap();
-    let screen = top.wait_for(|s| s.starts_with("1 of 3 members respond, no leader"), || {});
+    let screen = top.wait_for(|s| s.starts_with("1 of 3 members responding, no leader"), || {});
     let names: Vec<&str> = screen.lines().skip(3).take(3).map(|line| &line[..2]).collect();
     assert_eq!(names, ["m0", "m1", "m2"], "{screen}");
 
@@ -73,7 +73,7 @@ fn explains_why_no_members_are_shown() {
     }
     cluster.kill(1).unwrap();
     let top = top(&format!("{url} --user root:secret --command-timeout 2s"), 80, 24);
-    top.wait_for(|screen| has_row(screen, "m0", "no leader, 1 of 2 voters in contact"), || {});
+    top.wait_for(|screen| has_row(screen, "m0", "no leader, 1 of 2 voters connected"), || {});
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn runs_in_tiny_terminal_without_cluster() {
 fn piped_output_is_one_plain_screen() {
     let cluster = start(1, &[]);
     let screen = printed(&cluster.endpoints()[0], "top", "");
-    assert!(screen.starts_with("1 of 1 members respond, led by m0"), "{screen}");
+    assert!(screen.starts_with("1 of 1 members responding, led by m0"), "{screen}");
     assert!(screen.contains("\nclients  ") && screen.contains(":127.0.0.1 "), "{screen}");
     assert!(screen.is_ascii() && screen.lines().all(|line| line.len() <= 80), "{screen}");
     assert_eq!(run("127.0.0.1:1", &words("top"), "").status.code(), Some(1));

@@ -26,8 +26,8 @@ const ROWS: u16 = 24;
 /// Long enough to fill the charts of a narrow screen.
 const HEALTHY_TIME: Duration = Duration::from_secs(30);
 /// Prefixes of `top`'s summary line.
-const HEALTHY_SUMMARY: &str = "3 of 3 members respond, led by";
-const OUTAGE_SUMMARY: &str = "1 of 3 members respond, no leader";
+const HEALTHY_SUMMARY: &str = "3 of 3 members responding, led by";
+const OUTAGE_SUMMARY: &str = "1 of 3 members responding, no leader";
 
 /// A client that writes and reads keys with one prefix.
 struct Load {

@@ -133,7 +133,7 @@ def restore_from_archive(bed, target):
         bed.kubectl(f"rollout restart {ARCHIVER}")
         bed.kubectl(f"rollout status {ARCHIVER} --timeout={TIMEOUT_SECONDS}s")
         assert "Generation 1" in in_archiver(bed, f"archive list {target}")
-        bed.check_refused(f"replicas=1,archive.restore={revision}", "needs empty volumes")
+        bed.check_refused(f"replicas=1,archive.restore={revision}", "requires empty volumes")
         bed.delete_volumes()
         bed.helm(f"replicas=1,archive.restore={revision},archive.restoreTimeline=1")
         bed.settle("restore from the archive", 1)

@@ -165,7 +165,7 @@ def back_up_and_restore(bed):
         bed.ctl("del --prefix k")
         earlier_volume = bed.volume(f"data-{member(2)}")
         bed.stop_all()
-        bed.check_refused("backup.restore=latest", "needs empty volumes")
+        bed.check_refused("backup.restore=latest", "requires empty volumes")
         bed.delete_volumes()
         bed.helm("backup.restore=latest")
 

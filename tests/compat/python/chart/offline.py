@@ -24,7 +24,7 @@ def stopped_members(bed):
     # With a second volume lost, the majority is gone.
     bed.kubectl(f"delete pvc data-{member(1)}")
     verdict = bed.run_as_on_page("offline data-detcd-2 triage /volume/data")
-    assert "Go on from entry" in verdict, verdict
+    assert "Recover from entry" in verdict, verdict
 
     bed.helm("replicas=3")
     for number in [0, 1]:

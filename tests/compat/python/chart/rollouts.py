@@ -16,12 +16,12 @@ def wrong_values(bed):
         (RELEASE, "archive.claim=a,archive.bucket=s3://b", "not both"),
         (RELEASE, "archive.bucket=backups/prod", "bucket"),
         (RELEASE, "archive.restore=latest,replicas=1", "archive.claim or archive.bucket"),
-        (RELEASE, "archive.restore=latest,archive.claim=a", "needs replicas=1"),
+        (RELEASE, "archive.restore=latest,archive.claim=a", "requires replicas=1"),
         (RELEASE, "archive.restoreTimeline=1", "together with archive.restore"),
         (RELEASE, "args[0]=--data-dir=/x", "could lose its data"),
         (RELEASE, "updateStrategy=null", "--reset-then-reuse-values"),
-        ("my.db", "replicas=3", "no name for a Service"),
-        ("1db", "replicas=3", "no name for a Service"),
+        ("my.db", "replicas=3", "not a valid Service name"),
+        ("1db", "replicas=3", "not a valid Service name"),
     ]:
         try:
             bed.node.run(f"helm template {release} {bed.chart} --set '{values}'")
@@ -71,7 +71,7 @@ def upgrade_to_a_wrong_image(bed):
     bed.settle("correct the image of an upgrade", 3)
 
     bed.add_secret("foreign", bed.secret(f"{NAME}-server"))
-    bed.check_refused("tls.peerSecret=foreign", "does not have the CA of the running members")
+    bed.check_refused("tls.peerSecret=foreign", "does not contain the running members' CA")
 
 
 def upgrade_while_a_member_is_down(bed):
@@ -79,7 +79,7 @@ def upgrade_while_a_member_is_down(bed):
 
     with bed.volume_unmountable(0):
         bed.check_refused("image.tag=last", f"these pods are not ready: {member(0)}.")
-        bed.check_refused("replicas=2", "scaling down to 2 would lose the quorum")
+        bed.check_refused("replicas=2", "scaling down to 2 would lose quorum")
         # This does not restart any member.
         bed.helm("networkPolicy=false")
 
@@ -89,7 +89,7 @@ def upgrade_while_a_member_is_down(bed):
         bed.wait("the new image", lambda: f"{bed.image}:last" in str(bed.pods().get(member(0))))
 
         # The image stays the same, but Kubernetes would now restart the others.
-        bed.check_refused("updateStrategy=RollingUpdate", "would lose the quorum")
+        bed.check_refused("updateStrategy=RollingUpdate", "would lose quorum")
         bed.wait_for_writes(10)
 
     bed.wait("pod 0", lambda: bed.is_ready(0))

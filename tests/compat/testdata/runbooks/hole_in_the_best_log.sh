@@ -6,7 +6,7 @@ for n in 2 3; do on $n systemctl start --no-block detcd; done
 on 2 await_log 'has lost'
 
 for n in 2 3; do on $n follow 'disaster: Examine each member'; done
-on 3 follow 'disaster: Compare the reports' | expect '^best     m2' '^next     Save its keys' '^or  .* with m2'
+on 3 follow 'disaster: Compare the reports' | expect '^best     m2' '^next     Save its keys' '^or  .* using only m2'
 on 2 follow 'disaster: Salvage a backup'
 
 BACKUP=salvaged.db

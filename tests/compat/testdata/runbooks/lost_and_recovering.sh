@@ -6,7 +6,7 @@ for n in 2 3; do on $n systemctl start --no-block detcd; done
 on 2 await_log 'has lost'
 
 for n in 2 3; do on $n follow 'disaster: Examine each member'; done
-on 3 follow 'disaster: Compare the reports' | expect '^best     m2' '^next     Go on from entry .* with m2'
+on 3 follow 'disaster: Compare the reports' | expect '^best     m2' '^next     Recover from entry .* using only m2'
 on 2 follow 'disaster: Force a new cluster'
 on 2 await_log 'gives up all other members.*127.0.0.3:2380'
 

@@ -21,4 +21,4 @@ on 1 put_keys 36 40
 on 1 systemctl kill detcd
 on 1 corrupt_put 32
 on 1 corrupt_put 35
-detcdutl salvage --data-dir m1/$DATA --backup covered.db | expect '^lost     no entry' '^saved    39 keys'
+detcdutl salvage --data-dir m1/$DATA --backup covered.db | expect '^lost     no entries' '^saved    39 keys'

@@ -23,5 +23,5 @@ for count in 1 2; do
 done
 
 detcdutl set-aside list --data-dir m1/$DATA --wal-dir m1/var/wal | expect 'var/wal/set-aside/member-2'
-(detcdutl triage m1/$DATA 2>&1 || true) | expect 'below set-aside'
+(detcdutl triage m1/$DATA 2>&1 || true) | expect 'under set-aside'
 detcdutl triage m1/$DATA/set-aside/member-2 | expect 'Save its keys'

@@ -99,8 +99,7 @@ async fn run_archiver(
     if target::is_url(target) {
         reporter.log(&format!("archiving to {target}"));
     } else {
-        reporter
-            .log(&format!("archiving to the directory {}", std::path::absolute(target)?.display()));
+        reporter.log(&format!("archiving to directory {}", std::path::absolute(target)?.display()));
     }
 
     let defaults = Settings::default();
@@ -133,11 +132,13 @@ async fn run_archiver(
 
     let status = archiver.status();
     if status.base.is_none() {
-        reporter
-            .log("Warning: no base is confirmed yet; `archive list` shows what can be restored");
+        reporter.log(
+            "Warning: no base snapshot has been confirmed yet; `archive list` shows what can be \
+             restored",
+        );
     }
     if status.has_unarchived_users() {
-        reporter.log("Warning: the last change of users or roles is not archived yet");
+        reporter.log("Warning: the latest change to users or roles is not archived yet");
     }
     reporter.log(&format!("stopped at revision {}", status.archived_revision));
     Ok(())
@@ -184,7 +185,7 @@ impl Verifier<'_> {
                     sleep(interval).await;
                 }
                 Err(error) => {
-                    self.reporter.log(&format!("Warning: the verification has failed: {error}"));
+                    self.reporter.log(&format!("Warning: verification failed: {error}"));
                     sleep(interval.min(VERIFY_RETRY)).await;
                 }
             }

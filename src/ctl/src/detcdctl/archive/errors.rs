@@ -9,20 +9,19 @@ pub(super) const DAMAGED: u8 = BAD_INPUT;
 /// The exit code if the archive belongs to another archiver or cluster.
 pub(super) const CONFLICT: u8 = 6;
 
-const DAMAGE: &str = "Revisions before this place, or after a later base, may still be restored: \
-                      see `detcdctl archive list`.";
-const STORE: &str = "Check that the directory or bucket exists, has room, and is open to this \
-                     user. `detcdctl backup --help` lists the variables for S3.";
-const OTHER_CLUSTER: &str = "Check --endpoints. If the cluster was restored or replaced on \
-                             purpose, give --allow-new-cluster to `backup`, or --generation to \
-                             `undo`.";
+const DAMAGE: &str = "Revisions before this point, or after a later base snapshot, may still be \
+    restorable: see `detcdctl archive list`.";
+const STORE: &str = "Check that the directory or bucket exists, has free space, and is accessible \
+    to this user. `detcdctl archive run --help` lists the S3 environment variables.";
+const OTHER_CLUSTER: &str = "Check --endpoints. If the cluster was intentionally restored or \
+    replaced, pass --allow-new-cluster to `archive run`, or --generation to `undo`.";
 const DIVERGED: &str = "Check that the target belongs to this cluster. If the cluster has lost its \
-                        data, restore it from this archive. If it was restored or emptied on \
-                        purpose, give --allow-new-cluster.";
-const ONE_ARCHIVER: &str = "Run only one archiver for each target.";
-const TIME: &str = "Choose a time or a revision within these ranges. An idle cluster's times are \
-                    stored only once a minute; if you want all archived writes, give `latest`.";
-const LIST: &str = "`detcdctl archive list` shows the generations, and what each can restore.";
+    data, restore it from this archive. If it was intentionally restored or wiped, pass \
+    --allow-new-cluster.";
+const ONE_ARCHIVER: &str = "Run only one archiver per target.";
+const TIME: &str = "Choose a time or revision within these ranges. Timestamps are stored only once \
+    a minute while the cluster is idle; use `latest` to include all archived writes.";
+const LIST: &str = "`detcdctl archive list` shows the generations and their restorable ranges.";
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {

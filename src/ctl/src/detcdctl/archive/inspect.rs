@@ -70,7 +70,7 @@ impl Selection {
             Point::Latest => None,
             Point::Revision(revision) => Some(revision),
             Point::Time(_) => {
-                return Err(Failure::misuse("a snapshot has no times: give a revision"));
+                return Err(Failure::misuse("a snapshot has no timestamps: specify a revision"));
             }
         };
         let snapshot = target::open_backup(&self.source).await?;

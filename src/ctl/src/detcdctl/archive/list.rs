@@ -9,8 +9,8 @@ use detcd_archive::{Error, Generation};
 use serde_json::{Value, json};
 
 const AFTER_HELP: &str = "\
-A generation is an unbroken history. A new one begins after a gap, or when the cluster was restored.
-This command reads only the names of the files; `archive verify` reads their contents.";
+A generation is an unbroken sequence of revisions. A new one starts after a gap or a cluster
+restore. This command reads only file names; use `archive verify` to check the contents.";
 
 /// List the restorable revisions and times, and any gaps.
 #[derive(Args)]
@@ -42,7 +42,7 @@ pub(super) async fn run(args: List, output: Output) -> Result<()> {
 }
 
 fn print_generation(generation: &Generation) {
-    println!("Generation {}, of cluster {:x}", generation.id.number, generation.id.cluster_id);
+    println!("Generation {} (cluster {:x})", generation.id.number, generation.id.cluster_id);
     for range in generation.restorable() {
         let (from, to) = generation.times(&range).into_inner();
         println!("  revisions {} to {}, from {from} to {to}", range.start(), range.end());
@@ -52,7 +52,7 @@ fn print_generation(generation: &Generation) {
     }
 
     if generation.bases.is_empty() {
-        println!("  no base, so nothing can be restored");
+        println!("  no base snapshot, so nothing can be restored");
     }
     for base in &generation.bases {
         let size = size(base.size_bytes as u64);
@@ -69,12 +69,13 @@ fn print_gap(earlier: &Generation, later: &Generation) {
     if let Some(base) = later.bases.first()
         && base.revision > last + 1
     {
-        println!("Gap after revision {last}, and before {}.", base.revision);
+        println!("Gap between revisions {last} and {}.", base.revision);
 
         let restorable = later.restorable_gap(earlier);
         if !restorable.is_empty() {
             println!(
-                "The next base can restore it from revision {} on, but not by time.",
+                "Revisions from {} onward can be restored from the next base snapshot, but not by \
+                 time.",
                 restorable.start
             );
         }

@@ -24,7 +24,7 @@ impl Matching {
         if self.prefix {
             Ok(Selector::Prefix(word))
         } else if word.is_empty() {
-            Err(Failure::misuse("the key is empty: for all keys, add --prefix"))
+            Err(Failure::misuse("the key is empty: add --prefix to match all keys"))
         } else if self.glob {
             Ok(Selector::Glob(word))
         } else {

@@ -10,11 +10,11 @@ use time::format_description::well_known::Rfc3339;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ParseError {
     #[error(
-        "expected a revision (1234), a time with its zone (2026-03-01T14:30:00Z), \"10m ago\" or \
-         \"latest\""
+        "expected a revision (1234), a timestamp with a time zone (2026-03-01T14:30:00Z), \"10m \
+         ago\" or \"latest\""
     )]
     Point,
-    #[error("expected a period such as 90s, 6h or 7d")]
+    #[error("expected a duration such as 90s, 6h or 7d")]
     Period,
 }
 

@@ -50,7 +50,7 @@ impl Monitoring {
 
     /// Records a verification result, where `None` means failure.
     pub(super) fn record_verification(&self, report: Option<&Report>) {
-        let mut verification = self.verification.lock().expect("no holder panics");
+        let mut verification = self.verification.lock().expect("lock should not be poisoned");
         verification.has_failed = report.is_none();
 
         if let Some(report) = report {
@@ -83,7 +83,7 @@ impl Monitoring {
             age: self.clock.now() - status.complete_at.unwrap_or(Mono::ZERO),
             flush_interval: self.flush_interval,
             status,
-            verification: *self.verification.lock().expect("no holder panics"),
+            verification: *self.verification.lock().expect("lock should not be poisoned"),
         };
 
         let (code, body) = match (path, page.problem()) {
@@ -125,11 +125,11 @@ impl Page {
         if self.status.complete_at.is_none() || self.age > self.flush_interval + HEALTHY_DELAY_MAX {
             Some("the archive is not up to date")
         } else if self.status.base.is_none() {
-            Some("the archive has no usable base")
+            Some("the archive has no usable base snapshot")
         } else if self.verification.has_failed {
-            Some("the last verification has failed")
+            Some("the last verification failed")
         } else if self.status.has_base_failed {
-            Some("a new base cannot be taken")
+            Some("cannot take a new base snapshot")
         } else if self.status.has_cleanup_failed {
             Some("old files cannot be merged or deleted")
         } else {
@@ -142,8 +142,16 @@ impl Page {
         let generation = status.generation.map_or(0, |generation| generation.number);
         let base_secs = status.base.map_or(0, |base| base.id.time.0 / 1000);
         let metrics = [
-            metric("healthy", "1 if /health says so.", u8::from(self.problem().is_none())),
-            metric("age_seconds", "Time since the archive last had all writes.", age.as_secs_f64()),
+            metric(
+                "healthy",
+                "1 if /health reports that the archiver is healthy.",
+                u8::from(self.problem().is_none()),
+            ),
+            metric(
+                "age_seconds",
+                "Seconds since the archive was last up to date.",
+                age.as_secs_f64(),
+            ),
             metric("flush_interval_seconds", "--flush-every.", flush_interval.as_secs_f64()),
             metric("revision", "The last archived revision.", status.archived_revision),
             metric(
@@ -151,16 +159,32 @@ impl Page {
                 "The cluster's last known revision.",
                 status.cluster_revision,
             ),
-            metric("timeline", "The current generation. It rises after a gap.", generation),
-            metric("failures_total", "Steps that failed and were retried.", status.failure_count),
-            metric("base_timestamp_seconds", "When the usable base was taken, or 0.", base_secs),
-            metric("base_failed", "1 if the last base failed.", u8::from(status.has_base_failed)),
+            metric("timeline", "The current generation, which increases after a gap.", generation),
+            metric(
+                "failures_total",
+                "Total number of operations that failed and were retried.",
+                status.failure_count,
+            ),
+            metric(
+                "base_timestamp_seconds",
+                "Unix time of the usable base snapshot, or 0 if there is none.",
+                base_secs,
+            ),
+            metric(
+                "base_failed",
+                "1 if the last base snapshot failed.",
+                u8::from(status.has_base_failed),
+            ),
             metric(
                 "cleanup_failed",
                 "1 if files could not be merged or deleted.",
                 u8::from(status.has_cleanup_failed),
             ),
-            metric("defects", "Places at which files are missing or damaged.", status.defect_count),
+            metric(
+                "defects",
+                "Number of places where archive files are missing or corrupt.",
+                status.defect_count,
+            ),
             metric(
                 "verification_failed",
                 "1 if the last verification failed.",
@@ -168,12 +192,12 @@ impl Page {
             ),
             metric(
                 "verified_timestamp_seconds",
-                "When a trial restore last succeeded, or 0.",
+                "Unix time of the last successful test restore, or 0.",
                 verification.restored_at,
             ),
             metric(
                 "hash_verified_timestamp_seconds",
-                "When a trial restore last had the cluster's hash, or 0.",
+                "Unix time of the last test restore that matched the cluster's hash, or 0.",
                 verification.hash_matched_at,
             ),
         ];

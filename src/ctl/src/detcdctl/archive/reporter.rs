@@ -34,7 +34,8 @@ struct Step {
 impl Reporter {
     /// Creates a non-blocking reporter, so that a full pipe can't stall the archiver.
     pub(super) fn queued() -> io::Result<Reporter> {
-        let queue = Lines::new("stderr", |count| format!("Warning: {count} lines were lost"));
+        let queue =
+            Lines::new("stderr", |count| format!("Warning: {count} log lines were dropped"));
         queue.start(StreamOutput::stderr())?;
         Ok(Reporter { queue: Some(queue), ..Reporter::default() })
     }
@@ -55,31 +56,35 @@ impl Reporter {
         let line = match event {
             Event::Progress { unit, done, total } => return self.progress(unit, done, total),
             Event::Failed(error) if error.is_full() => {
-                return self.failure(format!("{error}; add room, or shorten --retention"));
+                return self.failure(format!("{error}; add space or shorten --retention"));
             }
             Event::Failed(error) => return self.failure(error.to_string()),
             Event::Following { endpoint, generation, revision } => {
-                format!("following {endpoint} from revision {revision}, on generation {generation}")
+                format!("following {endpoint} from revision {revision} in generation {generation}")
             }
-            Event::GenerationEnded(reason) => format!("Warning: {reason}; a new generation begins"),
+            Event::GenerationEnded(reason) => {
+                format!("Warning: {reason}; starting a new generation")
+            }
             Event::BaseWritten(base) => {
                 let size = size(base.size_bytes as u64);
-                format!("stored a base of {size} at revision {}", base.revision)
+                format!("stored a base snapshot ({size}) at revision {}", base.revision)
             }
             Event::BaseSkipped(error) => {
-                format!("Warning: {error}; trying another base, whose users may differ")
+                format!("Warning: {error}; trying another base snapshot, whose users may differ")
             }
             Event::NewestGenerationChosen(number) => {
                 format!("Note: `latest` is in generation {number}; `archive list` shows older ones")
             }
             Event::DefectFound(defect) => format!("Warning: {defect}"),
-            Event::Expired(count) => format!("deleted {count} files that are past the retention"),
+            Event::Expired(count) => {
+                format!("deleted {count} files older than the retention period")
+            }
         };
         self.log(&line);
     }
 
     pub(super) fn progress(&self, unit: &'static str, done: i64, total: i64) {
-        let mut slot = self.step.lock().expect("no holder panics");
+        let mut slot = self.step.lock().expect("lock should not be poisoned");
         slot.take_if(|step| step.unit != unit || done >= total);
         if done >= total {
             return;
@@ -99,10 +104,10 @@ impl Reporter {
     }
 
     fn failure(&self, text: String) {
-        let mut recent = self.recent_failures.lock().expect("no holder panics");
+        let mut recent = self.recent_failures.lock().expect("lock should not be poisoned");
         recent.retain(|(_, printed_at)| printed_at.elapsed() < REPEAT_INTERVAL);
         if recent.iter().all(|(printed, _)| *printed != text) {
-            self.log(&format!("Warning: {text}; trying again"));
+            self.log(&format!("Warning: {text}; retrying"));
             recent.push((text, Instant::now()));
         }
     }

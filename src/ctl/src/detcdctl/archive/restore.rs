@@ -12,10 +12,10 @@ use std::path::{Path, PathBuf};
 const BUMP_MARGIN: i64 = 1_000_000_000;
 
 const AFTER_HELP: &str = "\
-The result is an ordinary snapshot, for `snapshot restore` of detcd or etcd. It has the keys without
-their history, their leases with the full TTL, and the users of the last base before that moment.
-Leases without keys are left out. A time includes no later write, and may lack those of the second
-before it.
+Writes a standard snapshot for use with detcd's or etcd's `snapshot restore`. It contains the keys
+without their history, their leases at full TTL, and the users from the preceding base snapshot.
+Leases without keys are omitted. Restoring to a timestamp never includes later writes, but may
+miss writes from the preceding second.
 
 Examples:
   detcdctl archive restore /var/backups/archive snapshot.db
@@ -42,7 +42,7 @@ pub(crate) struct Restore {
 pub(super) async fn run(args: Restore) -> Result<()> {
     let file = args.file.display();
     if args.file.symlink_metadata().is_ok() {
-        return Err(Failure::of(format!("{file} exists: choose another name")).explained());
+        return Err(Failure::of(format!("{file} already exists: choose another name")).explained());
     }
 
     let scratch = args.scratch.or(args.file.parent().unwrap_or(Path::new(".")));
@@ -61,7 +61,7 @@ pub(super) async fn run(args: Restore) -> Result<()> {
          snapshot restore {file} --bump-revision {} --mark-compacted ...",
         highest - target.revision + BUMP_MARGIN
     );
-    println!("Afterwards, start the archiver with --allow-new-cluster.");
+    println!("Then start the archiver with --allow-new-cluster.");
     Ok(())
 }
 
@@ -80,19 +80,19 @@ fn print_summary(file: &Path, target: &Located, restored: &Restored) {
         println!("The generation ends here. Its last recorded time is {}.", last.latest);
     }
     println!("Users and roles are as of {}.", restored.base.id.time);
-    println!("Leases without keys are left out.");
+    println!("Leases without keys are omitted.");
 
     if restored.has_stale_users {
         eprintln!(
-            "Warning: users, roles or authentication changed after {}. The snapshot lacks that \
-             change: repeat it before clients connect.",
+            "Warning: users, roles or authentication changed after {}. The snapshot does not \
+             include that change: reapply it before clients connect.",
             restored.base.id.time
         );
     }
 
     if !restored.leases_without_ttl.is_empty() {
         eprintln!(
-            "Warning: the TTL of {} leases was not recorded. They get {FALLBACK_TTL_SECS} seconds.",
+            "Warning: no TTL was recorded for {} leases. Using {FALLBACK_TTL_SECS} seconds.",
             restored.leases_without_ttl.len()
         );
     }

@@ -56,9 +56,9 @@ impl S3 {
             && let Err(error) = self.bucket.credentials().get_credential().await
         {
             return Err(io::Error::other(format!(
-                "no credentials for S3. The first of these that is set is used: \
-                 {CREDENTIAL_SOURCES}. ~/.aws and AWS_PROFILE are not read. Fetching them has \
-                 failed with: {}",
+                "no credentials for S3. The first configured source is used, in this order: \
+                 {CREDENTIAL_SOURCES}. ~/.aws and AWS_PROFILE are not read. Fetching credentials \
+                 failed: {}",
                 anyhow::Error::new(error).root_cause()
             )));
         }
@@ -117,7 +117,9 @@ fn to_io(error: object_store::Error) -> io::Error {
     // code and message are needed.
     let text = anyhow::Error::new(error).root_cause().to_string();
     match (element(&text, "Code"), element(&text, "Message")) {
-        (Some(code), Some(message)) => io::Error::new(kind, format!("S3 says {code}: {message}")),
+        (Some(code), Some(message)) => {
+            io::Error::new(kind, format!("S3 returned {code}: {message}"))
+        }
         _ => io::Error::new(kind, format!("S3: {text}")),
     }
 }

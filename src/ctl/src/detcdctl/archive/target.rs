@@ -53,8 +53,8 @@ pub(super) fn open(target: &str, scratch: &Scratch) -> Result<Archive> {
     }
     if is_backup_file(target) {
         let text = format!(
-            "{target} is a file, and no archive: only `archive get`, `archive diff` and `undo` \
-             read a backup file"
+            "{target} is a file, not an archive: only `archive get`, `archive diff` and `undo` \
+             accept a backup file"
         );
         return Err(Failure::of(text).explained());
     }

@@ -22,10 +22,11 @@ const OTHER_HISTORY: &str = "Warning: this cluster's history differs from the ba
     the cluster was restored or emptied since, the backup belongs to another cluster.";
 
 const AFTER_HELP: &str = "\
-It shows what it would do, and asks. It writes ordinary transactions, so watchers see the changes.
-Keys that were created since are deleted, unless --only-deleted is given. A key that changes after
-the preview is left alone, unless it is created and deleted again. After an interruption, run it
-again. Keys with a lease, then or now, may be locks: they are listed and left alone.
+Previews the changes and asks for confirmation, then applies them as ordinary transactions that
+watchers can see. Keys created after the target point are deleted unless --only-deleted is set. A
+key that changes after the preview is skipped, unless it was created and then deleted again. Keys
+that have or had a lease may be locks, so they are listed and skipped. If the command is
+interrupted, run it again.
 
 Examples:
   detcdctl undo /config/ --prefix --to 1234
@@ -84,17 +85,20 @@ impl Flags {
         let has_backup_file = self.backup_file().is_some();
         let text = match self.to {
             _ if has_backup_file && self.generation.is_some() => {
-                "a backup file has no generations: leave out --generation"
+                "a backup file has no generations: omit --generation"
             }
             Some(Point::Time(_)) if has_backup_file => {
-                "a backup file has no times: leave out --to, or give a revision"
+                "a backup file has no timestamps: omit --to, or specify a revision"
             }
             Some(Point::Time(_) | Point::Latest) if self.archive.is_none() => {
-                "a cluster records no times: give --archive, or a revision from `history`"
+                "the cluster does not record timestamps: pass --archive, or use a revision from \
+                 `history`"
             }
             Some(point) => return Ok(point),
             None if has_backup_file => return Ok(Point::Latest),
-            None => "--archive names no backup file: check the path, or give --to for an archive",
+            None => {
+                "--archive is not a backup file: check the path, or pass --to if it is an archive"
+            }
         };
         Err(Failure::misuse(text))
     }
@@ -138,7 +142,7 @@ pub(crate) async fn run(args: Flags, options: &Options) -> Result<()> {
     // Skipping these keys is a failure only if the operator asked to include leased keys.
     let count = undo.leased.iter().filter(|(_, state)| !undo_options.allows(*state)).count();
     if count > 0 {
-        let text = format!("Keys left alone because of a lease: {count}");
+        let text = format!("Leased keys skipped: {count}");
         if args.with_leases || args.detach_leases {
             return Err(Failure::of(text).explained());
         }
@@ -148,12 +152,12 @@ pub(crate) async fn run(args: Flags, options: &Options) -> Result<()> {
 }
 
 fn confirm() -> Result<()> {
-    print!("Type yes to go on: ");
+    print!("Type yes to continue: ");
     let mut answer = String::new();
     std::io::stdin().read_line(&mut answer)?;
 
     if answer.trim() != "yes" {
-        return Err(Failure::of("nothing was changed: answer yes, or give --yes").explained());
+        return Err(Failure::of("nothing was changed: answer yes, or pass --yes").explained());
     }
     Ok(())
 }
@@ -169,7 +173,7 @@ async fn plan(args: &Flags, undo_options: &UndoOptions, options: &Options) -> Re
 
     match Undo::plan(&mut options.connect().await?, &source, undo_options).await {
         Err(error @ Error::Compacted(_)) if args.archive.is_none() => Err(Failure::from(error)
-            .within("{}: give --archive to read it from an archive or a backup file")),
+            .within("{}: pass --archive to read it from an archive or a backup file")),
         result => Ok(result?),
     }
 }
@@ -190,11 +194,11 @@ fn print_preview(undo: &Undo, args: &Flags) {
         Some(number) => format!("generation {number} of the archive"),
         None if args.backup_file().is_some() => "the backup file".to_string(),
         None if args.archive.is_some() => {
-            "the cluster's history, because the archive lacks that revision".to_string()
+            "the cluster's history, because that revision is not in the archive".to_string()
         }
         None => "the cluster's history".to_string(),
     };
-    println!("Back from revision {} to {}, as read from {source}.", undo.planned_at, undo.revision);
+    println!("Reverting from revision {} to {} using {source}.", undo.planned_at, undo.revision);
 
     let limit = args.preview_limit();
     for action in ["create", "update", "delete"] {
@@ -211,7 +215,8 @@ fn print_preview(undo: &Undo, args: &Flags) {
     match undo.changes.len() {
         0 if !undo.leased.is_empty() => {}
         0 if args.matching.is_exact() => println!(
-            "Nothing to change. For the keys below it, add --prefix; for a pattern, --glob."
+            "Nothing to change. Add --prefix to match keys by prefix, or --glob to match a \
+             pattern."
         ),
         0 => println!("Nothing to change."),
         1 => {}
@@ -237,17 +242,13 @@ fn note_idle_arguments(undo: &Undo, args: &Flags) -> Result<()> {
 
 fn lease_title(state: LeaseState, args: &Flags) -> &'static str {
     match state {
-        LeaseState::Alive if args.with_leases => "Keys that are written with their lease",
-        LeaseState::Alive => {
-            "Keys whose lease still exists, and which are left out (see --with-leases)"
-        }
+        LeaseState::Alive if args.with_leases => "Keys to write with their lease",
+        LeaseState::Alive => "Skipped keys whose lease still exists (see --with-leases)",
         LeaseState::Ended if args.detach_leases => {
-            "Keys whose lease is gone, and which will never expire"
+            "Keys that will never expire because their lease is gone"
         }
-        LeaseState::Ended => {
-            "Keys whose lease is gone, and which are left out (see --detach-leases)"
-        }
-        LeaseState::New => "Keys with a new lease, such as locks, which are left alone",
+        LeaseState::Ended => "Skipped keys whose lease is gone (see --detach-leases)",
+        LeaseState::New => "Skipped keys with a new lease, such as locks",
     }
 }
 
@@ -261,7 +262,7 @@ fn print_keys(title: &str, keys: &[Bytes], limit: usize) {
         println!("  {}", quote(key));
     }
     if keys.len() > limit {
-        println!("  and {} more, which --dry-run lists", keys.len() - limit);
+        println!("  and {} more (use --dry-run to list all)", keys.len() - limit);
     }
 }
 
@@ -280,17 +281,17 @@ async fn apply(undo: &Undo, options: &Options) -> Result<()> {
     let advice = format!("{{}}; the undo is incomplete: run it again with {moment}");
     let outcome = applied.await.map_err(|error| Failure::from(error).within(&advice))?;
 
-    println!("Keys put back: {}", outcome.applied);
+    println!("Keys reverted: {}", outcome.applied);
     for (key, reason) in &outcome.skipped {
         let reason = match reason {
             SkipReason::Changed => "it has changed since the preview",
-            SkipReason::LeaseEnded => "its lease has ended since the preview",
+            SkipReason::LeaseEnded => "its lease expired or was revoked after the preview",
             SkipReason::TooLarge => "it exceeds --max-request-bytes",
         };
         println!("Skipped {}: {reason}", quote(key));
     }
     if !outcome.skipped.is_empty() {
-        let text = format!("{} of {total} keys were not put back", outcome.skipped.len());
+        let text = format!("{} of {total} keys were not reverted", outcome.skipped.len());
         return Err(Failure::of(text).explained());
     }
     Ok(())

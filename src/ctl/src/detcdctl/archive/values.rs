@@ -51,7 +51,7 @@ impl Decoder {
         if output.status.success() {
             kv.value = output.stdout.into();
         } else {
-            eprintln!("Warning: --decoder has failed on {} ({})", quote(&kv.key), output.status);
+            eprintln!("Warning: --decoder failed on {} ({})", quote(&kv.key), output.status);
         }
         Ok(())
     }
@@ -72,7 +72,7 @@ fn value_diff(before: Option<&KeyValue>, value: &[u8]) -> String {
     let old = before.map(|kv| lines(&kv.value)).unwrap_or_default();
     let new = lines(value);
     if old == new && before.is_some() {
-        return "  (the same text)\n".to_string();
+        return "  (text unchanged)\n".to_string();
     }
 
     let diff = TextDiff::from_lines(&old, &new);
@@ -111,7 +111,7 @@ mod tests {
 
         let json = diff(r#"{"a":1,"b":2}"#, r#"{"a":1,"b":3}"#);
         assert!(json.contains("  -  \"b\": 2\n  +  \"b\": 3\n"), "{json}");
-        assert!(diff("x", "x").contains("the same text"));
+        assert!(diff("x", "x").contains("text unchanged"));
 
         let binary = diff("k8s\0\n\u{3}Pod old-name\0", "k8s\0\n\u{3}Pod new-name\0");
         assert!(binary.contains("-Pod old-name\n  +Pod new-name"), "{binary}");

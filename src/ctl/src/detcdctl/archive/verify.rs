@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 
 const AFTER_HELP: &str = "\
-The archiver records the cluster's hash shortly after a compaction. A trial restore of that revision
-must have the same hash. The exit code is 3 if files are missing or corrupt.";
+The archiver records the cluster's hash shortly after a compaction. A test restore of that
+revision must produce the same hash. Exits with code 3 if files are missing or corrupt.";
 
 /// Verify all files, run a test restore, and compare its hash with the cluster's.
 #[derive(Args)]
@@ -40,8 +40,11 @@ impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "generation {}: revision {} can be restored; ", self.generation, self.revision)?;
         match self.hash_revision {
-            Some(revision) => write!(f, "revision {revision} has the cluster's hash"),
-            None => write!(f, "no hash was compared, because none is recorded since its base"),
+            Some(revision) => write!(f, "revision {revision} matches the cluster's hash"),
+            None => write!(
+                f,
+                "no hash was compared because none has been recorded since the base snapshot"
+            ),
         }
     }
 }

@@ -150,7 +150,7 @@ struct Writes {
 /// A sequence number that tells the writers to stop. It leaves room for further increments.
 const STOP: u64 = u64::MAX / 2;
 /// The error after a second interrupt.
-const LEFT: &str = "interrupted; delete the keys of this check with `del --prefix`";
+const LEFT: &str = "interrupted; delete the test keys with `del --prefix`";
 
 /// How fast and for how long a check writes.
 #[derive(Clone, Copy)]
@@ -272,8 +272,9 @@ async fn collect(mut writes: Writes, expected_count: u64) -> Result<Measurements
     drop(progress);
 
     if is_interrupted {
-        return Err(Failure::new(INTERRUPTED, "interrupted; the keys of this check are deleted")
-            .explained());
+        return Err(
+            Failure::new(INTERRUPTED, "interrupted; the test keys were deleted").explained()
+        );
     }
     if !errors.is_empty() {
         println!("FAIL: too many errors");

@@ -74,7 +74,7 @@ struct StopSignals {
 
 impl StopSignals {
     fn listen() -> StopSignals {
-        let expect = "the kernel knows this signal";
+        let expect = "signal handler should install";
         StopSignals {
             interrupt: signal(SignalKind::interrupt()).expect(expect),
             terminate: signal(SignalKind::terminate()).expect(expect),
@@ -159,7 +159,10 @@ impl Session {
         let limit = options.client.command_timeout;
         let released = timeout(limit, self.client.release_lease(self.lease)).await;
         if let Err(error) = released.unwrap_or(Err(Error::Timeout)) {
-            eprintln!("Warning: the lease is not revoked ({error}), so others wait for its TTL");
+            eprintln!(
+                "Warning: failed to revoke the lease ({error}); other clients must wait for it to \
+                 expire"
+            );
         }
     }
 }
@@ -177,7 +180,7 @@ async fn with_failover<T>(
         };
 
         if error.is_outage() && !has_warned {
-            eprintln!("Warning: {error}; trying again");
+            eprintln!("Warning: {error}; retrying");
             has_warned = true;
         }
         if !client.recover(&error).await {

@@ -19,8 +19,8 @@ use detcd_proto::etcdserverpb::{Compare, RequestOp, TxnRequest};
 use std::io::BufRead;
 
 const EXAMPLE: &str = "\
-Reads comparisons, operations if all of them hold, and operations otherwise; an empty line ends \
-each part:
+Reads three sections from stdin, each terminated by an empty line: comparisons, operations to run
+if all comparisons succeed, and operations to run otherwise. For example:
 
   detcdctl txn <<END
   create(\"lock\") = \"0\"
@@ -31,8 +31,8 @@ each part:
 
   END
 
-The parts of a key that can be compared: version, create, mod, value, lease.
-The operations: get, put, del, with the options that these commands have.";
+Comparison targets: version, create, mod, value, lease.
+Operations: get, put and del, with their usual options.";
 
 /// Run an atomic transaction.
 #[derive(Args)]

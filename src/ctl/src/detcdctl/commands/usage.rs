@@ -24,7 +24,7 @@ const MORE_PARTS: usize = 4;
 /// Show space usage by key prefix.
 #[derive(Args)]
 #[command(help_template = positionals(&[("[PREFIX]", "Key prefix. Defaults to all keys")]))]
-#[command(after_help = "It reads all values, at a single revision and from a single member.")]
+#[command(after_help = "Reads all matching values from one member at a single revision.")]
 pub(crate) struct Du {
     #[arg(hide = true, value_parser = bytes())]
     words: Vec<Bytes>,
@@ -80,7 +80,7 @@ pub(crate) async fn usage(args: Du, options: &Options) -> Result<()> {
     let prefix = match &args.words[..] {
         [] => Bytes::new(),
         [prefix] => prefix.clone(),
-        _ => return Err(Failure::misuse("du takes one prefix")),
+        _ => return Err(Failure::misuse("du accepts at most one prefix")),
     };
     let depth = usize::try_from(args.depth).unwrap_or(0).max(1);
 

@@ -184,7 +184,7 @@ async fn follow(
             }
             Err(error) => {
                 if error.is_outage() && !has_warned {
-                    eprintln!("Warning: {error}; the watch waits for a member");
+                    eprintln!("Warning: {error}; waiting for an available member");
                     has_warned = true;
                 }
                 if !client.recover(&error).await {

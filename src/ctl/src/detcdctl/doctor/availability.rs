@@ -18,11 +18,11 @@ const NO_LEADER: &str = "docs/runbooks/no-leader.md";
 const CORRUPTION: &str = "docs/runbooks/corruption.md";
 const SPACE: &str = "docs/runbooks/space-exceeded.md";
 const STATES: &str = "docs/reference/member-states.md";
-const ELECTION: &str = "An election takes a few seconds. If this lasts, the log there says why. If \
-                        members have lost data, see docs/runbooks/disaster.md.";
-const START_THEM: &str = "Start the members that have stopped, on their own data directories. If \
-                          they run, check the network between their peer URLs, and their logs. If \
-                          they can't start, delete nothing, and run `detcdutl triage`.";
+const ELECTION: &str = "An election takes a few seconds. If the problem persists, check the \
+    member's log. If members have lost data, see docs/runbooks/disaster.md.";
+const START_THEM: &str = "Start the stopped members with their existing data directories. If they \
+    are running, check their logs and the network between their peer URLs. If they cannot start, \
+    do not delete anything; run `detcdutl triage`.";
 
 /// Reports leader problems, members that aren't serving clients, and unreachable members.
 pub(crate) fn diagnose(probes: &[Probe], faults: Option<&Diagnosis>, report: &mut Report) {
@@ -58,7 +58,7 @@ fn report_faults(probes: &[Probe], faults: &Diagnosis, report: &mut Report) {
         let has_leader = probes.iter().any(|probe| probe.has_leader() == Some(true));
         let severity = if has_leader && faults.headline().is_none() { Warning } else { Broken };
         let remedy =
-            if faults.open().next().is_some() { "Repair the faults below." } else { ELECTION };
+            if faults.open().next().is_some() { "Fix the faults below." } else { ELECTION };
         report.add(severity, NO_LEADER, format!("No leader at {}.", names(&leaderless)), remedy);
     }
 
@@ -88,16 +88,18 @@ fn report_unexamined(probes: &[Probe], report: &mut Report) {
         if failure == ConnectFailure::NotServing {
             // `report_state` has already added a finding for each of these members.
             if have_all_failed && report.findings.iter().all(|finding| finding.severity != Broken) {
-                let what = "I can't see the cluster: no endpoint serves clients.".to_string();
+                let what =
+                    "Cannot inspect the cluster: no endpoint is serving clients.".to_string();
                 report.add(Unknown, page, what, remedy);
             }
         } else if have_all_failed && !probes.iter().any(Probe::refuses_clients) {
-            report.add(Unknown, page, format!("I can't see the cluster: {reasons}."), remedy);
+            report.add(Unknown, page, format!("Cannot inspect the cluster: {reasons}."), remedy);
         } else if failure == ConnectFailure::Learner {
-            let what = format!("I can't examine {}: a learner logs no users in.", names(&group));
-            report.add(Advice, page, what, "Run this command again once it is promoted.");
+            let what =
+                format!("Cannot inspect {}: learners do not authenticate users.", names(&group));
+            report.add(Advice, page, what, "Run this command again after the learner is promoted.");
         } else {
-            report.add(Warning, page, format!("I can't examine {reasons}."), remedy);
+            report.add(Warning, page, format!("Cannot inspect {reasons}."), remedy);
         }
     }
 }
@@ -150,10 +152,11 @@ fn report_missing_leader(probes: &[Probe], report: &mut Report) -> bool {
         probes.iter().filter(|probe| probe.has_leader() == Some(true)).collect();
     if !with_leader.is_empty() {
         let what = format!(
-            "No leader at {leaderless_names}, although there is one at {}.",
+            "No leader at {leaderless_names}, although a leader is reported by {}.",
             names(&with_leader)
         );
-        let remedy = "If this lasts, check the network between the peer URLs, and the logs.";
+        let remedy =
+            "If the problem persists, check the logs and the network between the peer URLs.";
         report.add(Broken, NO_LEADER, what, remedy);
         return false;
     }
@@ -178,21 +181,21 @@ fn report_missing_leader(probes: &[Probe], report: &mut Report) -> bool {
 
     let (what, remedy) = if majority_responds && voting.len() < quorum {
         let what = format!(
-            "No leader: a majority responds only with {}, and a recovering member may be unable \
-             to vote.",
+            "No leader: quorum depends on {}, but a recovering member may be unable to vote.",
             names(&recovering)
         );
-        let remedy = "Start the members that have stopped, and keep all data directories. The log \
-                      of a recovering member says what it has lost.";
+        let remedy = "Start the stopped members, and keep all data directories. A recovering \
+                      member logs what it has lost.";
         (what, remedy)
     } else if majority_responds {
-        let remedy = "If this lasts, the members do not reach each other, or refuse each other. \
-                    Check their logs, the network between their peer URLs, and their certificates.";
-        ("No leader, although a majority of the members responds.".to_string(), remedy)
+        let remedy = "If the problem persists, peer connections are failing or being rejected. \
+                      Check the members' logs, their certificates, and the network between their \
+                      peer URLs.";
+        ("No leader, although a majority of members are responding.".to_string(), remedy)
     } else if down > 0 && voters - down < quorum && connected.is_none_or(|count| count < quorum) {
         let what = format!(
-            "No quorum: {down} of {voters} voting members do not respond: {}. There is no leader \
-             at {leaderless_names}.",
+            "No quorum: {down} of {voters} voting members are not responding: {}. There is no \
+             leader at {leaderless_names}.",
             reasons(&silent)
         );
         report.add(Broken, NO_LEADER, what, START_THEM);
@@ -202,7 +205,7 @@ fn report_missing_leader(probes: &[Probe], report: &mut Report) -> bool {
     {
         let what = format!(
             "No quorum at {leaderless_names}: no leader, and {connected} of {voters} voting \
-             members in contact."
+             members connected."
         );
         (what, START_THEM)
     } else {
@@ -217,9 +220,10 @@ fn report_state(probe: &Probe, report: &mut Report) {
     let Some(page) = probe.page.as_ref().filter(|page| page.refusal().is_some()) else { return };
 
     if page.state == "disk-full" {
-        let what = format!("{} serves no clients: its disk is full.", probe.name());
-        let remedy = "Free space on the file system of its data directory, and of its --wal-dir if \
-                      it has one. Delete none of its own files. It then returns by itself.";
+        let what = format!("{} is not serving clients: its disk is full.", probe.name());
+        let remedy = "Free space on the file systems that hold its data directory and --wal-dir, \
+                      if any. Do not delete the member's own files. The member then recovers \
+                      automatically.";
         // A member is in this state only while the cluster can operate without it.
         report.add(Warning, SPACE, what, remedy);
         return;
@@ -229,41 +233,49 @@ fn report_state(probe: &Probe, report: &mut Report) {
         "quarantined" => (
             Broken,
             CORRUPTION,
-            "It repairs itself from the other members. Start those that are down.",
+            "The member repairs itself from its peers. Start any that are down.",
         ),
-        "verifying" if page.connected_voters > page.voters / 2 => {
-            (Warning, STATES, "That takes seconds. If it lasts, its log says why.")
-        }
+        "verifying" if page.connected_voters > page.voters / 2 => (
+            Warning,
+            STATES,
+            "This normally takes a few seconds. If it persists, check the member's log.",
+        ),
         "verifying" => (
             Warning,
             STATES,
-            "It needs a majority of the members, so start those that are down. Keep its data \
-             directory, which may hold the only copy.",
+            "The member needs a quorum, so start any members that are down. Keep its data \
+             directory, which may hold the only copy of the data.",
         ),
         "recovering" => (
             Warning,
             CORRUPTION,
-            "It repairs itself, but needs all other voters. Start those that are down. If one is \
-             lost and there is no leader, run `detcdutl triage`.",
+            "The member repairs itself, but needs all other voters. Start any that are down. If \
+             one is lost and there is no leader, run `detcdutl triage`.",
         ),
         "joining" if page.member_id.is_empty() => (
             Warning,
             "docs/operations/members.md",
-            "It needs a leader that admits it. If a majority has lost its data, waiting does not \
-             help: go on from a member that has data (`detcdutl triage`), or from a backup.",
+            "The member needs a leader to admit it. If a majority of members have lost their data, \
+             waiting will not help: recover from a member that has data (`detcdutl triage`) or \
+             from a backup.",
         ),
         "joining" | "catching-up" => (
             Warning,
             STATES,
-            "It serves again once it has caught up. Check that the cluster has a leader.",
+            "The member resumes serving once it has caught up. Check that the cluster has a \
+             leader.",
         ),
-        "starting" => (Warning, STATES, "Wait for it. The time grows with the number of keys."),
-        _ => (Warning, STATES, "Its log says why."),
+        "starting" => (
+            Warning,
+            STATES,
+            "Wait for startup to finish. Startup time grows with the number of keys.",
+        ),
+        _ => (Warning, STATES, "Check the member's log."),
     };
     report.add(
         severity,
         help,
-        format!("{} serves no clients: it {}.", probe.name(), page.reason),
+        format!("{} is not serving clients: it {}.", probe.name(), page.reason),
         remedy,
     );
 }
@@ -281,9 +293,9 @@ fn report_silent_members(probes: &[Probe], faults: Option<&Diagnosis>, report: &
         probes.iter().filter(|probe| probe.has_leader() == Some(true)).collect();
     let connected =
         with_leader.iter().filter_map(|probe| Some(probe.page.as_ref()?.connected_voters)).max();
-    let mut remedy = "See whether it runs, and what its log says. If it has stopped, start it \
-                      again on its own data directory. Start a new member with the settings that \
-                      `member add` has printed.";
+    let mut remedy = "Check that the member is running, and read its log. If it has stopped, \
+                      restart it with its existing data directory. Start a newly added member with \
+                      the settings printed by `member add`.";
 
     // Calculate how many more voters can fail, counting only those that respond, acknowledge
     // entries and are connected to their peers.
@@ -297,23 +309,23 @@ fn report_silent_members(probes: &[Probe], faults: Option<&Diagnosis>, report: &
         String::new()
     } else {
         format!(
-            " That figure leaves out {}, which may be unable to acknowledge writes.",
+            " This count excludes {}, which may be unable to acknowledge writes.",
             names(&unreliable)
         )
     };
 
     let outlook = match connected {
         Some(connected) if connected > responding => {
-            remedy = "Check the network from this machine to its client URL, or name it with \
-                      --endpoints.";
-            format!(" But {connected} of {voters} voting members are in contact with each other.")
+            remedy = "Check the network from this machine to the member's client URL, or specify \
+                      its address with --endpoints.";
+            format!(" However, {connected} of {voters} voting members are connected to each other.")
         }
         _ if with_leader.is_empty() => String::new(),
         _ if responding < quorum => {
-            " But there is a leader, so they may only be out of reach from here.".into()
+            " However, there is a leader, so they may be unreachable only from this machine.".into()
         }
-        Some(_) => format!(" {spare} more may fail before writes stop.{left_out}"),
-        None => format!(" If these are down, {spare} more may fail.{left_out}"),
+        Some(_) => format!(" {spare} more can fail before writes stop.{left_out}"),
+        None => format!(" If these are down, {spare} more can fail.{left_out}"),
     };
     report.add(
         Warning,

@@ -24,8 +24,8 @@ const UPGRADES: &str = "docs/operations/upgrades.md";
 const TLS: &str = "docs/reference/tls.md";
 const USERS: &str = "docs/reference/users.md";
 
-const FEWER_KEYS: &str = "Compact (detcdctl compaction REVISION), if need be after deleting keys, \
-                          or give all members more memory.";
+const FEWER_KEYS: &str = "Delete keys if necessary and compact (detcdctl compaction REVISION), or \
+    give all members more memory.";
 
 /// The thresholds at which `doctor` reports a problem. A share is a fraction from 0 to 1.
 pub(crate) const SYNC_SECONDS_MAX: f64 = 0.01;
@@ -111,18 +111,19 @@ fn check_alarms(probes: &[Probe], report: &mut Report) {
     let out_of_memory =
         probes.iter().find(|probe| probe.metrics.as_ref().map(key_share) >= Some(0.9));
     if has_nospace && let Some(probe) = out_of_memory {
-        let what = format!("The keys fill the memory of {}, so writes are refused.", probe.name());
+        let what =
+            format!("{} has run out of memory for keys, so writes are rejected.", probe.name());
         report.add(Broken, LIMITS, what, FEWER_KEYS);
     } else if has_nospace {
-        let what = "The quota is exceeded, so writes are refused.".to_string();
+        let what = "The quota is exceeded, so writes are rejected.".to_string();
         let remedy =
-            "Compact, then end the alarm: detcdctl compaction REVISION; detcdctl alarm disarm";
+            "Compact, then clear the alarm: detcdctl compaction REVISION; detcdctl alarm disarm";
         report.add(Broken, SPACE, what, remedy);
     }
 
     // If no member accepts requests, the alarm is visible only in the metrics.
     if is_raised(probes, AlarmType::Corrupt) {
-        let what = "The alarm CORRUPT is raised, so reads and writes are refused.".to_string();
+        let what = "The CORRUPT alarm is active, so reads and writes are rejected.".to_string();
         let remedy = "Compare the members: detcdctl endpoint hashkv --cluster";
         report.add(Broken, CORRUPTION, what, remedy);
     } else if responding(probes).next().is_none()
@@ -131,9 +132,9 @@ fn check_alarms(probes: &[Probe], report: &mut Report) {
             .filter_map(|probe| probe.metrics.as_ref())
             .any(|metrics| metrics.has_alarm("CORRUPT"))
     {
-        let what = "The alarm CORRUPT is raised: no majority of the members has the same data.";
-        let remedy = "Keep all data directories. Members that are verifying can be compared after \
-                      a start without InitialCorruptCheck.";
+        let what = "The CORRUPT alarm is active: no majority of members agrees on the data.";
+        let remedy = "Keep all data directories. To compare members in the verifying state, \
+                      restart them without InitialCorruptCheck.";
         report.add(Broken, CORRUPTION, what.to_string(), remedy);
     }
 }
@@ -144,7 +145,7 @@ fn check_full_disks(probes: &[Probe], report: &mut Report) {
         let name = probe.name();
         // The `disk-full` state is reported separately.
         if probe.has_full_disk() && probe.state() != Some("disk-full") {
-            let remedy = "Make space on the file system of its data directory.";
+            let remedy = "Free space on the file system that holds its data directory.";
             report.add(Broken, SPACE, format!("{name}: its disk is full."), remedy);
         }
     }
@@ -160,13 +161,13 @@ fn check_corrupt_files(probe: &Probe, metrics: &Metrics, report: &mut Report) {
     let name = probe.name();
     if is_alone {
         let what =
-            format!("{name}: files are corrupt, and there is no other member to repair them.");
+            format!("{name}: files are corrupt, and there is no other member to repair them from.");
         let remedy = "Reads of the missing values fail. Restore them from a backup.";
         report.add(Broken, CORRUPTION, what, remedy);
     } else {
-        let what = format!("{name}: files are corrupt, and not repaired yet.");
+        let what = format!("{name}: files are corrupt and not repaired yet.");
         let remedy =
-            "It fetches the missing values from the other members. Start those that are down.";
+            "The member fetches the missing values from its peers. Start any that are down.";
         report.add(Broken, CORRUPTION, what, remedy);
     }
 }
@@ -175,10 +176,11 @@ fn check_corrupt_files(probe: &Probe, metrics: &Metrics, report: &mut Report) {
 fn check_violations(probe: &Probe, metrics: &Metrics, report: &mut Report) {
     if metrics.value_or_zero("detcd_raft_violations_total") > 0.0 {
         let what = format!(
-            "{} has found proof, since its start, that a member has lost entries of its log.",
+            "Since startup, {} has detected that a member lost Raft log entries.",
             probe.name()
         );
-        let remedy = "Its log names that member and the remedy. Read it before you start a member.";
+        let remedy = "Its log identifies the affected member and the fix. Read it before starting \
+                      any member.";
         report.add(Warning, CORRUPTION, what, remedy);
     }
 }
@@ -188,11 +190,11 @@ fn check_set_aside(name: &str, metrics: &Metrics, report: &mut Report) {
     let bytes = metrics.value_or_zero("detcd_set_aside_bytes");
     if bytes > 0.0 {
         let what = format!(
-            "{name} has set {} of old data aside. If other members were damaged or restored too, \
-             it may hold writes that the cluster lacks.",
+            "{name} has set aside {} of old data. If other members were also damaged or restored, \
+             that data may contain writes missing from the cluster.",
             size(bytes as u64)
         );
-        let remedy = "See why, before you remove it: detcdutl set-aside list --data-dir DIR";
+        let remedy = "Check the reason before removing it: detcdutl set-aside list --data-dir DIR";
         report.add(Warning, "docs/operations/set-aside.md", what, remedy);
     }
 }
@@ -200,17 +202,20 @@ fn check_set_aside(name: &str, metrics: &Metrics, report: &mut Report) {
 /// Reports a member that has fsync disabled.
 fn check_syncs(name: &str, metrics: &Metrics, report: &mut Report) {
     if metrics.value_or_zero("detcd_unsafe_no_fsync") > 0.0 {
-        let what = format!("{name} does not sync: a power cut can lose or corrupt all its data.");
-        let remedy = "Outside of tests, stop it, run sync, and start it without --unsafe-no-fsync.";
+        let what =
+            format!("{name} has fsync disabled: a power failure can lose or corrupt all its data.");
+        let remedy = "Unless this is a test cluster, stop the member, run sync, and restart it \
+                      without --unsafe-no-fsync.";
         report.add(Warning, INSTALL, what, remedy);
     }
 }
 
 fn check_misaddressed_members(name: &str, metrics: &Metrics, report: &mut Report) {
     if metrics.value_or_zero("detcd_misaddressed_members") > 0.0 {
-        let what = format!("{name} hears from a member that it can't dial at its peer URL.");
-        let remedy = "Its log names that member. Correct the URL with member update, or open the \
-                      firewall.";
+        let what =
+            format!("{name} receives messages from a member whose peer URL it cannot reach.");
+        let remedy = "Its log identifies that member. Correct the URL with `member update`, or \
+                      open the firewall.";
         report.add(Warning, "docs/operations/members.md", what, remedy);
     }
 }
@@ -225,13 +230,13 @@ fn check_foreign_members(probes: &[Probe], report: &mut Report) {
     let Some(witness) = witness else { return };
 
     let what = format!(
-        "A member that {} expects belongs to another cluster. If a backup was restored on only \
-         some members, the others do not have its data.",
+        "A configured peer of {} belongs to another cluster. If a backup was restored on only some \
+         members, the others do not have its data.",
         witness.name()
     );
-    let remedy = "To go on from the backup, stop all members, move their data aside (detcdutl \
-                  set-aside move), and restore it on each. To keep the running cluster instead, let \
-                  that one member join it again.";
+    let remedy = "To recover from the backup, stop all members, move their data aside (detcdutl \
+                  set-aside move), and restore the backup on each. To keep the running cluster \
+                  instead, have that peer rejoin it.";
     report.add(Broken, "docs/runbooks/disaster.md", what, remedy);
 }
 
@@ -250,12 +255,12 @@ fn check_two_leaders(probes: &[Probe], report: &mut Report) {
         if let Some((other, _)) = rival {
             let term = status.raft_term;
             let what = format!(
-                "{} and {} name different leaders of term {term}.",
+                "{} and {} report different leaders for term {term}.",
                 probe.name(),
                 other.name()
             );
-            let remedy = "The cluster has two histories. Stop its clients, and keep all data \
-                        directories.";
+            let remedy = "The cluster has two histories (split brain). Stop its clients, and keep \
+                          all data directories.";
             return report.add(Broken, CORRUPTION, what, remedy);
         }
     }
@@ -304,11 +309,11 @@ fn check_speed(name: &str, metrics: &Metrics, is_diagnosed: bool, now: f64, repo
     if sync > SYNC_SECONDS_MAX {
         let ms = sync * 1000.0;
         let what = if is_diagnosed {
-            format!("{name}: since its start, the slowest 1% of its disk's syncs took {ms:.0} ms.")
+            format!("{name}: p99 fsync latency since startup is {ms:.0} ms.")
         } else {
-            format!("{name}: its disk is slow. The slowest 1% of its syncs take {ms:.0} ms.")
+            format!("{name}: its disk is slow, with a p99 fsync latency of {ms:.0} ms.")
         };
-        let remedy = "Every write waits for it. Use a local SSD, and nothing else on it.";
+        let remedy = "Every write waits for an fsync. Use a dedicated local SSD.";
         report.add(Warning, NO_LEADER, what, remedy);
     }
 
@@ -317,9 +322,7 @@ fn check_speed(name: &str, metrics: &Metrics, is_diagnosed: bool, now: f64, repo
     let hours = ((now - started_at) / 3600.0).max(1.0);
     if changes / hours > CHANGES_AN_HOUR_MAX {
         let uptime = length(((now - started_at) * 1e6) as u64);
-        let what = format!(
-            "{name}: it has found a leader {changes} times in the {uptime} since its start."
-        );
+        let what = format!("{name}: {changes} leader changes in the {uptime} since startup.");
         let remedy = "Find the elections in its log, and check the disks, the network and the CPU \
                       load at those times.";
         report.add(Warning, NO_LEADER, what, remedy);
@@ -332,10 +335,9 @@ fn check_round_trips(name: &str, metrics: &Metrics, report: &mut Report) {
     let trip = p99_seconds(metrics, "etcd_network_peer_round_trip_time_seconds");
     if trip > ROUND_TRIP_SECONDS_MAX {
         let ms = trip * 1000.0;
-        let what =
-            format!("{name}: since its start, 1% of its round trips took {ms:.0} ms or more.");
+        let what = format!("{name}: p99 peer round-trip time since startup is {ms:.0} ms.");
         let remedy =
-            "If they are still that slow, raise --heartbeat-interval and --election-timeout.";
+            "If latency is still this high, raise --heartbeat-interval and --election-timeout.";
         report.add(Warning, NO_LEADER, what, remedy);
     }
 }
@@ -345,8 +347,8 @@ fn check_resources(name: &str, metrics: &Metrics, report: &mut Report) {
     let open = metrics.value_or_zero("process_open_fds");
     let max = metrics.value_or_zero("process_max_fds");
     if open > max * FILES_SHARE_MAX {
-        let what = format!("{name}: {open} files and connections are open, of {max}.");
-        let remedy = "Find the client that opens so many, or raise the limit (LimitNOFILE).";
+        let what = format!("{name}: {open} of {max} file descriptors are in use.");
+        let remedy = "Look for a client with many connections, or raise the limit (LimitNOFILE).";
         report.add(Warning, INSTALL, what, remedy);
     }
 
@@ -354,7 +356,7 @@ fn check_resources(name: &str, metrics: &Metrics, report: &mut Report) {
     let limit = metrics.value_or_zero("detcd_memory_limit_bytes");
     if limit > 0.0 && used > limit * MEMORY_SHARE_MAX {
         let what = format!(
-            "{name}: it uses {} of its {} of memory.",
+            "{name}: using {} of its {} memory limit.",
             size(used as u64),
             size(limit as u64)
         );
@@ -368,7 +370,7 @@ fn check_resources(name: &str, metrics: &Metrics, report: &mut Report) {
 
     if key_share(metrics) > QUOTA_SHARE_MAX {
         let what = format!(
-            "{name}: its keys take {} of memory. At {}, writes are refused.",
+            "{name}: keys use {} of memory. Writes are rejected at {}.",
             size(metrics.value_or_zero("detcd_key_memory_bytes") as u64),
             size(metrics.value_or_zero("detcd_key_memory_quota_bytes") as u64)
         );
@@ -381,8 +383,8 @@ fn check_limited_clients(name: &str, metrics: &Metrics, report: &mut Report) {
     let limited = limited.collect::<Vec<_>>().join(", ");
     if !limited.is_empty() {
         let what = format!("{name}: clients were limited in the last minute: {limited}.");
-        let remedy = "See their load with `detcdctl top`. If it is intended, give the members more \
-                      memory, or raise --user-limits.";
+        let remedy = "Check their load with `detcdctl top`. If it is expected, give the members \
+                      more memory or raise --user-limits.";
         report.add(Warning, LIMITS, what, remedy);
     }
 }
@@ -416,8 +418,8 @@ fn check_tls_reloads(name: &str, metrics: &Metrics, report: &mut Report) {
         } else {
             format!("{name} can't reload --{flag} or its key, so it still uses the previous pair.")
         };
-        let remedy = "Correct the file: the member's log has the path and the error. Do not \
-                      restart the member before that, because it would not start.";
+        let remedy = "Fix the file; the member's log shows the path and the error. Do not restart \
+                      the member until then, because startup would fail.";
         report.add(Warning, TLS, what, remedy);
     }
 }
@@ -444,7 +446,7 @@ fn check_unequal_memory(probes: &[Probe], report: &mut Report) {
     // reserve.
     if *least < most / 10 * 9 {
         let what = format!(
-            "The memory limits are unequal: {small} has {}, and {large} has {}.",
+            "Memory limits differ: {small} has {}, and {large} has {}.",
             size(*least),
             size(*most)
         );
@@ -465,8 +467,7 @@ fn check_builds(probes: &[Probe], report: &mut Report) {
     if names.len() > 1 {
         let builds =
             names.iter().map(|(version, names)| format!("{version} on {}", names.join(", ")));
-        let what =
-            format!("An upgrade is half finished: {}.", builds.collect::<Vec<_>>().join("; "));
+        let what = format!("An upgrade is incomplete: {}.", builds.collect::<Vec<_>>().join("; "));
         let remedy = "Restart the remaining members with the same version, one at a time.";
         report.add(Warning, UPGRADES, what, remedy);
     }
@@ -481,8 +482,8 @@ fn check_differences(probes: &[Probe], report: &mut Report) {
             .filter_map(|probe| Some(format!("{} to {:x}", probe.name(), probe.cluster_id()?)));
         let named = named.collect::<Vec<_>>().join(", ");
         let what = format!("These endpoints belong to different clusters: {named}.");
-        let remedy = "Name the members of one cluster with --endpoints. If these should be one, \
-                    their logs say why they refuse each other.";
+        let remedy = "Pass only members of one cluster to --endpoints. If these should form one \
+                      cluster, check their logs for rejected peer connections.";
         return report.add(Broken, DIAGNOSE, what, remedy);
     }
 
@@ -497,7 +498,8 @@ fn check_api_versions(probes: &[Probe], report: &mut Report) {
         responding(probes).map(|(_, responses)| responses.status.version.as_str()).collect();
     if versions.len() > 1 {
         let versions = versions.into_iter().collect::<Vec<_>>().join(", ");
-        let remedy = "Finish the upgrade: a mixed cluster can only do what the oldest version can.";
+        let remedy = "Finish the upgrade: a mixed-version cluster supports only the features of \
+                      its oldest version.";
         let what = format!("The members have different versions: {versions}.");
         report.add(Warning, UPGRADES, what, remedy);
     }
@@ -510,8 +512,8 @@ fn check_lag(probes: &[Probe], report: &mut Report) {
         let lag = newest.saturating_sub(responses.status.raft_applied_index);
         if lag > LAG_ENTRIES_MAX {
             let what = format!("{} is {lag} entries behind the others.", probe.name());
-            let remedy = "A member that was down catches up by itself. If the lag does not shrink, \
-                          check its disk and its network.";
+            let remedy = "A member that was down catches up automatically. If the lag does not \
+                          shrink, check its disk and network.";
             report.add(Warning, NO_LEADER, what, remedy);
         }
     }
@@ -526,9 +528,9 @@ fn check_clocks(probes: &[Probe], report: &mut Report) {
 
     let seconds = highest_offset - lowest_offset;
     if seconds > CLOCK_SECONDS_MAX {
-        let what =
-            format!("The clock of {ahead} is about {seconds:.0} s ahead of that of {behind}.");
-        let remedy = "Synchronize the clocks with NTP. Certificates and tokens depend on it.";
+        let what = format!("The clock on {ahead} is about {seconds:.0} s ahead of {behind}.");
+        let remedy = "Synchronize the clocks with NTP. Certificate and token validation depend on \
+                      accurate time.";
         report.add(Warning, DIAGNOSE, what, remedy);
     }
 }
@@ -538,13 +540,12 @@ fn check_size_of_cluster(probes: &[Probe], report: &mut Report) {
     match known.filter(is_voter).count() {
         1 => {
             let what =
-                "The cluster has a single member. If it fails, everything stops.".to_string();
-            report.add(Advice, MEMBERS, what, "Add two members, so that one may fail.");
+                "The cluster has a single member, so it cannot tolerate any failure.".to_string();
+            report.add(Advice, MEMBERS, what, "Add two members to tolerate one failure.");
         }
         even if even > 0 && even % 2 == 0 => {
             let what = format!("The cluster has {even} voting members.");
-            let remedy =
-                "Use an odd number: an even one tolerates no more failures than one member fewer.";
+            let remedy = "Use an odd number of voters: the extra member adds no fault tolerance.";
             report.add(Advice, MEMBERS, what, remedy);
         }
         _ => {}
@@ -554,10 +555,9 @@ fn check_size_of_cluster(probes: &[Probe], report: &mut Report) {
 /// Reports client ports that lack authentication or encryption.
 fn check_exposure(probes: &[Probe], needs_login: Option<bool>, report: &mut Report) {
     if needs_login == Some(false) {
-        let what =
-            "Everybody who reaches a client port may read and change everything.".to_string();
-        let remedy = "Ask clients for certificates (--client-cert-auth), or turn users on \
-                    (detcdctl auth enable).";
+        let what = "Anyone who can reach a client port has full read and write access.".to_string();
+        let remedy = "Require client certificates (--client-cert-auth), or enable authentication \
+                      (detcdctl auth enable).";
         report.add(Advice, USERS, what, remedy);
     }
 
@@ -565,7 +565,7 @@ fn check_exposure(probes: &[Probe], needs_login: Option<bool>, report: &mut Repo
     let open: Vec<&str> = open.map(|(probe, _)| probe.name()).collect();
     if !open.is_empty() {
         let what = format!("Connections to {} are not encrypted.", open.join(", "));
-        report.add(Advice, TLS, what, "Serve https: --cert-file and --key-file.");
+        report.add(Advice, TLS, what, "Serve HTTPS with --cert-file and --key-file.");
     }
 }
 
@@ -644,8 +644,11 @@ mod tests {
         status(&mut probes[0]).errors = vec!["memberID:1 alarm:NOSPACE".into()];
 
         let text = format!("{:?}", diagnose(&probes, None, Some(true), 0.0));
-        assert!(text.contains("fill the memory of m1") && !text.contains("quota"), "{text}");
-        assert!(text.contains("unequal: m1"), "{text}");
+        assert!(
+            text.contains("m1 has run out of memory for keys") && !text.contains("quota"),
+            "{text}"
+        );
+        assert!(text.contains("differ: m1"), "{text}");
     }
 
     #[test]
@@ -678,7 +681,11 @@ mod tests {
         let probes = [member(1, "detcd_misaddressed_members 1"), member(2, ""), member(3, "")];
         let mut faults = Diagnosis::default();
         faults.roster.names = vec!["m1".into(), "m2".into()];
-        assert!(diagnose(&probes, Some(&faults), Some(true), 0.0)[0].what.contains("can't dial"));
+        assert!(
+            diagnose(&probes, Some(&faults), Some(true), 0.0)[0]
+                .what
+                .contains("peer URL it cannot reach")
+        );
 
         faults.causes.push(Cause {
             kind: Kind::UnreliableLinks,
@@ -712,7 +719,7 @@ mod tests {
         let trips = "etcd_network_peer_round_trip_time_seconds_bucket{le=\"0.8\"} 1000";
         let probes = [member(1, trips), member(2, ""), member(3, "")];
 
-        assert!(diagnose(&probes, None, Some(true), 0.0)[0].what.contains("round trips"));
+        assert!(diagnose(&probes, None, Some(true), 0.0)[0].what.contains("round-trip time"));
         assert!(diagnose(&probes, Some(&Diagnosis::default()), Some(true), 0.0).is_empty());
     }
 
@@ -723,7 +730,7 @@ mod tests {
         let violations = Metrics::parse("detcd_raft_violations_total 2");
         let mut probes = [member(1, ""), member(2, ""), member(3, "")];
         probes[0].metrics = Some(violations);
-        assert!(diagnose(&probes, None, Some(true), 0.0)[0].what.contains("has lost entries"));
+        assert!(diagnose(&probes, None, Some(true), 0.0)[0].what.contains("lost Raft log entries"));
         for probe in &mut probes {
             block(probe, ConnectFailure::NotServing);
             probe.page = page("verifying", "1", 3);
@@ -731,7 +738,7 @@ mod tests {
             probe.metrics = Some(Metrics::parse(alarm));
         }
         let findings = diagnose(&probes, None, Some(true), 0.0);
-        assert!(findings[0].what.contains("alarm CORRUPT"), "{findings:?}");
+        assert!(findings[0].what.contains("CORRUPT alarm"), "{findings:?}");
         assert!(
             findings.iter().all(|finding| !finding.remedy.contains("are down")),
             "{findings:?}"
@@ -750,12 +757,10 @@ mod tests {
             assert_eq!(severity, Warning, "{what}");
             what
         };
-        let spare = "No response from m3 (why). 0 more may fail before writes stop.";
+        let spare = "No response from m3 (why). 0 more can fail before writes stop.";
         assert_eq!(hidden(Some(2), 1), spare);
-        assert!(
-            hidden(Some(3), 2).ends_with("3 of 3 voting members are in contact with each other.")
-        );
-        assert!(hidden(None, 2).ends_with("they may only be out of reach from here."));
+        assert!(hidden(Some(3), 2).ends_with("3 of 3 voting members are connected to each other."));
+        assert!(hidden(None, 2).ends_with("they may be unreachable only from this machine."));
     }
 
     /// The findings for a five-member cluster with m5 down, after applying `change`.
@@ -774,7 +779,7 @@ mod tests {
 
     #[test]
     fn unreliable_voter_does_not_count_toward_fault_tolerance() {
-        const NO_SPARE: &str = "0 more may fail before writes stop. That figure leaves out m4";
+        const NO_SPARE: &str = "0 more can fail before writes stop. This count excludes m4";
         for state in ["starting", "joining", "recovering", "quarantined", "disk-full", "stopping"] {
             let text =
                 with_one_of_five_dead(|probes| turn_clients_away(&mut probes[3], state, "1"));
@@ -786,12 +791,12 @@ mod tests {
         let full = with_one_of_five_dead(|probes| probes[3] = member(4, "detcd_disk_full 1"));
         assert!(full.contains(NO_SPARE), "{full}");
         let unheard = with_one_of_five_dead(|probes| probes[0].page = page("serving", "1", 3));
-        assert!(unheard.contains("0 more may fail"), "{unheard}");
+        assert!(unheard.contains("0 more can fail"), "{unheard}");
 
         for state in ["verifying", "catching-up"] {
             let text =
                 with_one_of_five_dead(|probes| turn_clients_away(&mut probes[3], state, "1"));
-            assert!(text.contains("1 more may fail"), "{state}: {text}");
+            assert!(text.contains("1 more can fail"), "{state}: {text}");
         }
     }
 
@@ -803,7 +808,7 @@ mod tests {
             block(&mut probes[2], ConnectFailure::Refused);
         });
         assert_eq!(severity, Broken);
-        assert!(what.contains("only with m2, and a recovering member"), "{what}");
+        assert!(what.contains("depends on m2, but a recovering member"), "{what}");
     }
 
     #[test]
@@ -814,8 +819,8 @@ mod tests {
 
         let findings = diagnose(&probes, None, Some(true), 0.0);
         assert_eq!(findings.len(), 1, "{findings:?}");
-        assert_eq!(findings[0].what, "m3 serves no clients: its disk is full.");
-        assert!(findings[0].remedy.contains("returns by itself"), "{findings:?}");
+        assert_eq!(findings[0].what, "m3 is not serving clients: its disk is full.");
+        assert!(findings[0].remedy.contains("recovers automatically"), "{findings:?}");
     }
 
     type Change<'a> = &'a dyn Fn(&mut [Probe]);
@@ -849,12 +854,12 @@ mod tests {
             (&|probes| status(&mut probes[0]).raft_index = 9999, "9999 entries behind"),
             (&|probes| status(&mut probes[0]).version = "3.6.0".into(), "different versions"),
             (&|probes| probes[1].version = Some("0.2.0".into()), "0.2.0 on m2; 0.3.0+a on m1, m3."),
-            (&|probes| probes[2].clock_ahead = Some(9.0), "clock of m3"),
+            (&|probes| probes[2].clock_ahead = Some(9.0), "clock on m3"),
             (
                 &|probes| probes[1] = member(2, "process_open_fds 90\nprocess_max_fds 100"),
-                "m2: 90 files",
+                "m2: 90 of 100 file descriptors",
             ),
-            (&|probes| probes[1] = member(2, FULL_MEMORY), "of memory"),
+            (&|probes| probes[1] = member(2, FULL_MEMORY), "memory limit"),
             (&|probes| probes[1] = member(2, EVICTED), "minute: user:ci (evicted)."),
             (
                 &|probes| {

@@ -35,8 +35,9 @@ const RESPONSE_AGE_MAX: Duration = Duration::from_secs(1);
 /// Diagnose cluster problems and suggest fixes.
 #[derive(Args)]
 #[command(
-    after_help = "Exits with 1 if writes fail or data is in danger, and with 2 if it can't see the \
-                  cluster. One unusable member beside a working quorum is only a warning."
+    after_help = "Exits with code 1 if writes are failing or data is at risk, and 2 if the cluster \
+                  cannot be inspected. A single unavailable member is only a warning while the \
+                  cluster has a working quorum."
 )]
 pub(crate) struct Doctor {
     #[arg(hide = true)]
@@ -45,7 +46,7 @@ pub(crate) struct Doctor {
 
 /// Runs `doctor`: probes all members and prints the findings. The worst one sets the exit code.
 pub(crate) async fn doctor(args: Doctor, options: &Options) -> Result<()> {
-    let [] = exactly(args.words, "doctor takes no arguments: name the members with --endpoints")?;
+    let [] = exactly(args.words, "doctor takes no arguments: specify members with --endpoints")?;
     options.output.refuse(&[Format::Table, Format::Fields, Format::Protobuf])?;
 
     let (probes, faults) = examine(options).await?;
@@ -131,8 +132,12 @@ fn missing_recordings(probes: &[Probe], faults: Option<&Diagnosis>) -> Option<Fi
 
     Some(Finding {
         severity: Severity::Advice,
-        what: format!("I have no flight recording of {}, so I may miss a stall.", names.join(", ")),
-        remedy: "A member serves none with --flight-recorder-bytes=0, or up to detcd 0.4.",
+        what: format!(
+            "No flight recording from {}, so a stall may go undetected.",
+            names.join(", ")
+        ),
+        remedy: "Recordings are unavailable with --flight-recorder-bytes=0, and in detcd 0.4 or \
+                 earlier.",
         page: "docs/reference/flight-recorder.md",
     })
 }
@@ -146,7 +151,7 @@ fn print_past_faults(faults: &Diagnosis) {
     }
 
     past.sort_by_key(|cause| cause.to);
-    println!("\nRecent faults that are over (`detcdctl timeline` knows more):");
+    println!("\nRecently resolved faults (see `detcdctl timeline` for details):");
     for cause in past.iter().rev().take(PAST_FAULTS_MAX) {
         let seconds = (faults.end - cause.to) / 1_000_000;
         println!("  until {seconds} s ago: {}", faults.describe(cause));
@@ -184,7 +189,7 @@ fn headline(probes: &[Probe]) -> String {
     };
 
     let responding = counted.iter().filter(|probe| probe.responds()).count();
-    format!("{responding} of {} {noun} respond.", counted.len())
+    format!("{responding} of {} {noun} responding.", counted.len())
 }
 
 fn print(probes: &[Probe], findings: &[Finding]) {
@@ -193,11 +198,11 @@ fn print(probes: &[Probe], findings: &[Finding]) {
     let versions: BTreeSet<&str> =
         probes.iter().filter_map(|probe| probe.version.as_deref()).collect();
     if !versions.is_empty() {
-        println!("They run detcd {}.", Vec::from_iter(versions).join(" and "));
+        println!("Running detcd {}.", Vec::from_iter(versions).join(" and "));
     }
 
     if findings.is_empty() {
-        println!("{}", paint("32", "Nothing is wrong."));
+        println!("{}", paint("32", "No problems found."));
     }
     for finding in findings {
         println!("\n{}", to_text(finding));

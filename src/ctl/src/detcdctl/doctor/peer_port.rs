@@ -33,24 +33,25 @@ pub(crate) async fn open_to_clients(probes: &[Probe], options: &Options) -> Vec<
         &ports,
         Port::Open,
         Severity::Warning,
-        &format!("A client {how} may act as a member, and so read and change everything"),
-        "Give the members a CA of their own, and use https with --peer-trusted-ca-file on the \
-         peer ports. If this is a member's certificate, run doctor with a client's.",
+        &format!("A client {how} may act as a member, gaining full read and write access"),
+        "Use a dedicated CA for members, and HTTPS with --peer-trusted-ca-file on the peer ports. \
+         If this is a member's certificate, rerun doctor with a client certificate.",
     );
     let unreachable = finding(
         &ports,
         Port::Unreachable,
         Severity::Advice,
-        "These peer ports could not be reached, so it is not tested whether they accept clients",
-        "Run doctor on a machine that reaches them, or detcdutl check-config on each member.",
+        "Cannot test whether these peer ports accept clients, because they could not be reached",
+        "Run doctor from a machine that can reach them, or run `detcdutl check-config` on each \
+         member.",
     );
     let doubtful = finding(
         &ports,
         Port::Closed,
         Severity::Advice,
-        "Doctor cannot tell whether a client that sends all its issuers may act as a member",
-        "Append all issuers up to the root to the file of --cert, and run doctor again. Or name \
-         the members with --peer-cert-allowed-cn.",
+        "Doctor cannot tell whether a client that sends its full chain may act as a member",
+        "Append the full chain up to the root to the --cert file and rerun doctor, or restrict \
+         peers with --peer-cert-allowed-cn.",
     );
 
     let mut findings: Vec<Finding> = open.into_iter().chain(unreachable).collect();

@@ -27,51 +27,56 @@ pub(crate) fn for_outage(diagnosis: &Diagnosis) -> &'static str {
             "Run `detcdctl doctor` on another member's machine before you change anything."
         }
         Some(Obstacle::NoQuorum(_) | Obstacle::SlowQuorum(_) | Obstacle::Alarm(_)) => {
-            "Writes hang or fail until enough of the faults below are repaired."
+            "Writes will hang or fail until enough of the faults below are fixed."
         }
         None if diagnosis.open().next().is_some() => {
-            "Repair the faults below, or reduce the load. `detcdctl top` shows who causes it."
+            "Fix the faults below, or reduce the load. `detcdctl top` shows the busiest clients."
         }
-        None => "No fault is open. If one has just ended, run this command again in ten seconds.",
+        None => {
+            "There are no active faults. If one has just ended, run this command again in ten \
+             seconds."
+        }
     }
 }
 
 fn remedy(kind: Kind) -> &'static str {
     match kind {
         Kind::Down => {
-            "Start it on its own data directory. If it can't start, delete nothing, and read its \
-             log. If it does run, a firewall on its machine rejects all connections."
+            "Start the member with its existing data directory. If it cannot start, do not delete \
+             anything; check its log. If it is already running, a firewall on its machine is \
+             rejecting all connections."
         }
-        Kind::Paused => "Check the CPU limit, the load and the swap of its machine.",
+        Kind::Paused => "Check the CPU limit, load and swap usage on its machine.",
         Kind::Unreachable { .. } => {
-            "See whether its machine and its process run, and then check its network. If it has \
-             another client address, name that with --endpoints."
+            "Check that the machine and the process are running, then check the network. If the \
+             member has another client address, pass it to --endpoints."
         }
         Kind::DiskStalled => {
-            "Check that volume and the kernel's log. The member goes on when its disk does; a \
-             restart does not help. Calls to it fail meanwhile: if the others are a quorum, stop \
-             it, and its clients move to them."
+            "Check the volume and the kernel log. The member resumes when its disk recovers; a \
+             restart does not help. Requests to it fail until then, so if the other members form a \
+             quorum, stop it to make its clients fail over."
         }
-        Kind::DiskSlow { .. } => "Find out what else uses that disk, or whether it is throttled.",
-        Kind::DiskFull => "Free space on its file system. Delete none of the member's own files.",
+        Kind::DiskSlow { .. } => {
+            "Check whether the disk is throttled or shared with another workload."
+        }
+        Kind::DiskFull => "Free space on its file system. Do not delete the member's own files.",
         Kind::Partition => {
-            "Check the routes and firewalls between their peer URLs. Their logs have the errors."
+            "Check the routes and firewalls between their peer URLs, and their logs for errors."
         }
         Kind::Rejected => {
-            "Their logs have advice for this error. With TLS, each --peer-cert-file must be \
-             signed by a CA in the --peer-trusted-ca-file of all members."
+            "See their logs for advice on this error. With TLS, each --peer-cert-file must be \
+             signed by a CA in every member's --peer-trusted-ca-file."
         }
         Kind::UnreliableLinks => {
             "Measure the packet loss between them with ping, and check the load on their links."
         }
-        Kind::LongSync | Kind::Silence => "Look again in a few seconds.",
+        Kind::LongSync | Kind::Silence => "Check again in a few seconds.",
         Kind::SlowLinks { .. } => "Check the network between them, and their CPU load.",
         Kind::NoProgress => {
-            "Read the members' logs. If they say that the connection for entries is silent, the \
-             network drops large packets: check its MTU. Otherwise see the load with \
-             `detcdctl top`."
+            "Check the members' logs. If they report that the bulk lane is silent, the network is \
+             dropping large packets: check its MTU. Otherwise, check the load with `detcdctl top`."
         }
-        Kind::ClockJump { .. } => "Check the time service of its machine.",
+        Kind::ClockJump { .. } => "Check time synchronization on its machine.",
     }
 }
 

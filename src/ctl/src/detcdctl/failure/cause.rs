@@ -101,9 +101,9 @@ impl Cause {
             Cause::File { hint } => Some(hint),
             Cause::Server(error) => server_hint::for_error(error),
             Cause::Program => {
-                Some("Check that the program is in PATH, and that it works by itself.")
+                Some("Check that the program is in PATH and works when run directly.")
             }
-            Cause::Alarm => Some("`detcdctl doctor` says what ends each alarm."),
+            Cause::Alarm => Some("`detcdctl doctor` explains how to clear each alarm."),
             Cause::TooSlow => Some(
                 "`detcdctl doctor` finds slow disks and links. See also docs/operations/sizing.md",
             ),
@@ -120,31 +120,29 @@ impl Cause {
 impl BadArgument {
     fn hint(self) -> &'static str {
         match self {
-            BadArgument::MemberId => "Use an id from the first column of `detcdctl member list`.",
-            BadArgument::LeaseId => {
-                "Use an id as `detcdctl lease grant` or `lease list` prints it."
-            }
-            BadArgument::Duration => "Write a time with its unit, such as 500ms or 10s.",
-            BadArgument::KeyRange => "Name a key. The end of a range must come after it.",
+            BadArgument::MemberId => "Use an ID from the first column of `detcdctl member list`.",
+            BadArgument::LeaseId => "Use an ID printed by `detcdctl lease grant` or `lease list`.",
+            BadArgument::Duration => "Specify a duration with its unit, such as 500ms or 10s.",
+            BadArgument::KeyRange => "Specify a key. The range end must sort after the key.",
             BadArgument::OutputFormat => "Choose simple, json, fields, table or protobuf.",
             BadArgument::Endpoint => {
-                "Write each endpoint as HOST:PORT or https://HOST:PORT, with commas between."
+                "Specify endpoints as a comma-separated list of HOST:PORT or https://HOST:PORT."
             }
-            BadArgument::NoLeaderEndpoint => "Name the leader, or all members, with --endpoints.",
-            BadArgument::SeveralEndpoints => "Name a single member with --endpoints.",
+            BadArgument::NoLeaderEndpoint => "Pass the leader, or all members, to --endpoints.",
+            BadArgument::SeveralEndpoints => "Pass a single member to --endpoints.",
             BadArgument::MissingTlsFile => {
-                "Check the path, in the option or in its ETCDCTL_ variable."
+                "Check the path in the option or its ETCDCTL_ environment variable."
             }
             BadArgument::TrustedCas => {
-                "Name a PEM file with the certificate of the CA that has signed the server's."
+                "Specify a PEM file containing the CA that signed the server's certificate."
             }
             BadArgument::KeyPair => {
-                "Name a PEM certificate with --cert, and its private key with --key."
+                "Specify a PEM certificate with --cert and its private key with --key."
             }
-            BadArgument::IncompleteKeyPair => "Give --cert and --key together.",
+            BadArgument::IncompleteKeyPair => "Use --cert and --key together.",
             BadArgument::NoTerminalForLogin => "Without a terminal, set ETCDCTL_PASSWORD.",
             BadArgument::NoTerminalForNewPassword => {
-                "Without a terminal, pipe it in and add --interactive=false."
+                "Without a terminal, pipe the password to stdin and add --interactive=false."
             }
         }
     }

@@ -3,96 +3,113 @@
 use detcd_client::WireError;
 use detcd_proto::Error;
 
-const ANOTHER_MEMBER: &str = "Try again, and name all members with --endpoints.";
-const LOG_IN_AGAIN: &str = "Log in again, with --user or a new --auth-jwt-token.";
+const ANOTHER_MEMBER: &str = "Try again with all members listed in --endpoints.";
+const LOG_IN_AGAIN: &str = "Log in again with --user or a new --auth-jwt-token.";
 const CORRUPT: &str =
-    "Use another member. `detcdctl doctor` names the corrupt one: docs/runbooks/corruption.md";
+    "Use another member. `detcdctl doctor` identifies the corrupt one: docs/runbooks/corruption.md";
 
 /// The hint for each API error. Unlisted errors, such as timeouts, have many possible causes, so
 /// `hint.rs` probes the endpoints instead.
 const CURES: &[(Error, &str)] = &[
-    (Error::EmptyKey, "Name a key. For all keys, use \"\" with --prefix."),
-    (Error::KeyNotFound, "The key must exist for --ignore-value and --ignore-lease. Put it first."),
-    (Error::ValueProvided, "Leave out either the value or --ignore-value."),
-    (Error::LeaseProvided, "Leave out either --lease or --ignore-lease."),
+    (Error::EmptyKey, "Specify a key. For all keys, use \"\" with --prefix."),
+    (
+        Error::KeyNotFound,
+        "--ignore-value and --ignore-lease require an existing key. Create it first.",
+    ),
+    (Error::ValueProvided, "Omit either the value or --ignore-value."),
+    (Error::LeaseProvided, "Omit either --lease or --ignore-lease."),
     (Error::TooManyOps, "Split the transaction, or raise the members' --max-txn-ops."),
     (Error::DuplicateKey, "Change each key only once in a transaction."),
-    (Error::InvalidSortOption, "`detcdctl get --help` lists the orders."),
-    (Error::RequestTooLarge, "Write less at once, or raise the members' --max-request-bytes."),
+    (Error::InvalidSortOption, "`detcdctl get --help` lists the sort options."),
+    (Error::RequestTooLarge, "Send a smaller request, or raise the members' --max-request-bytes."),
     (
         Error::Compacted,
-        "That history is gone. Read the keys again without --rev, and go on from that revision.",
+        "That history is no longer available. Read the keys again without --rev, and resume from \
+         the current revision.",
     ),
     (Error::FutureRevision, "`detcdctl endpoint status -w fields` shows the current revision."),
     (
         Error::LeaseNotFound,
-        "It has expired, or was revoked. See `detcdctl lease list`, or grant a new one.",
+        "The lease expired or was revoked. See `detcdctl lease list`, or grant a new one.",
     ),
-    (Error::LeaseExists, "Use that lease, or let the server choose the id."),
-    (Error::LeaseTtlTooLarge, "Ask for at most 9000000000 seconds."),
+    (Error::LeaseExists, "Use the existing lease, or let the server choose the ID."),
+    (Error::LeaseTtlTooLarge, "The maximum TTL is 9000000000 seconds."),
     (
         Error::NoSpace,
-        "The quota is exceeded, or a disk is full. `detcdctl doctor` says which: \
+        "The quota is exceeded or a disk is full. Run `detcdctl doctor` to find out which: \
          docs/runbooks/space-exceeded.md",
     ),
     (Error::Corrupt, CORRUPT),
     (Error::Unreadable, CORRUPT),
-    (Error::MemberExists, "`detcdctl member list` shows it. To replace it, remove it first."),
+    (Error::MemberExists, "See `detcdctl member list`. To replace a member, remove it first."),
     (
         Error::PeerUrlExists,
-        "`detcdctl member list` shows its owner. Remove it, or use another URL.",
+        "`detcdctl member list` shows which member has this URL. Remove it, or use another URL.",
     ),
     (
         Error::NotEnoughStartedMembers,
-        "The change would cost the quorum. First start or remove the members that are down.",
+        "This change would break quorum. First start or remove the members that are down.",
     ),
-    (Error::MemberBadUrls, "Write each URL with a scheme and a port: https://10.0.0.4:2380"),
-    (Error::MemberNotFound, "Use an id from the first column of `detcdctl member list`."),
-    (Error::MemberNotLearner, "It votes already. `detcdctl member list` shows the learners."),
+    (Error::MemberBadUrls, "Include a scheme and a port in each URL: https://10.0.0.4:2380"),
+    (Error::MemberNotFound, "Use an ID from the first column of `detcdctl member list`."),
+    (
+        Error::MemberNotLearner,
+        "The member is already a voter. `detcdctl member list` shows the learners.",
+    ),
     (Error::LearnerNotReady, "Start the learner, and try again when `detcdctl top` shows no lag."),
     (Error::TooManyLearners, "Promote or remove a learner first, or raise --max-learners."),
-    (Error::ClusterIdMismatch, "Name only members of one cluster with --endpoints."),
+    (Error::ClusterIdMismatch, "Pass only members of one cluster to --endpoints."),
     (
         Error::UnhealthyCluster,
-        "All members must have been connected for some seconds. Try again, or see `detcdctl \
-         doctor`. To replace a member that is down for good, remove it first.",
+        "All members must have been connected for several seconds. Try again, or run `detcdctl \
+         doctor`. To replace a permanently failed member, remove it first.",
     ),
-    (Error::NotSupportedForLearner, "Name a voting member with --endpoints."),
-    (Error::WrongDowngradeFormat, "Write the version as MAJOR.MINOR."),
-    (
-        Error::InvalidDowngradeTarget,
-        "To go back to an older version, see docs/operations/upgrades.md",
-    ),
+    (Error::NotSupportedForLearner, "Pass a voting member to --endpoints."),
+    (Error::WrongDowngradeFormat, "Specify the version as MAJOR.MINOR."),
+    (Error::InvalidDowngradeTarget, "To downgrade, see docs/operations/upgrades.md"),
     (Error::NoClusterVersion, "Start all members, and try again."),
-    (Error::DowngradeInProcess, "Finish it, or end it with `detcdctl downgrade cancel`."),
-    (Error::NoInflightDowngrade, "No downgrade is in progress. `downgrade enable` begins one."),
+    (
+        Error::DowngradeInProcess,
+        "Finish the downgrade, or cancel it with `detcdctl downgrade cancel`.",
+    ),
+    (Error::NoInflightDowngrade, "No downgrade is in progress. Start one with `downgrade enable`."),
     (Error::RootUserNotExist, "Add it first: `detcdctl user add root`."),
     (Error::RootRoleNotExist, "Grant it first: `detcdctl user grant-role root root`."),
-    (Error::UserExists, "Choose another name, or change it with `detcdctl user passwd`."),
-    (Error::UserNotFound, "`detcdctl user list` shows the users, and `user add` makes one."),
+    (
+        Error::UserExists,
+        "Choose another name, or change the user's password with `detcdctl user passwd`.",
+    ),
+    (Error::UserNotFound, "List users with `detcdctl user list`, or create one with `user add`."),
     (Error::UserEmpty, "Log in with --user NAME:PASSWORD, or with a certificate (--cert, --key)."),
     (Error::RoleExists, "Choose another name. `detcdctl role get NAME` shows this role."),
-    (Error::RoleNotFound, "`detcdctl role list` shows the roles, and `role add` makes one."),
-    (Error::RoleEmpty, "Name the role."),
-    (Error::AuthFailed, "Check the name and the password. Root can set one with `user passwd`."),
+    (Error::RoleNotFound, "List roles with `detcdctl role list`, or create one with `role add`."),
+    (Error::RoleEmpty, "Specify a role name."),
+    (
+        Error::AuthFailed,
+        "Check the username and password. The root user can reset a password with `user passwd`.",
+    ),
     (Error::NoPasswordUser, "This user has no password. Use its certificate (--cert, --key)."),
     (Error::PasswordTooLong, "Choose a password of at most 72 bytes."),
-    (Error::PermissionNotGiven, "Name read, write or readwrite, and a key."),
+    (Error::PermissionNotGiven, "Specify a permission (read, write or readwrite) and a key."),
     (
         Error::PermissionDenied,
-        "Keys need a permission (`detcdctl role grant-permission`). Backups, compactions and \
-         changes of members or users need the role root.",
+        "Key access requires a permission (`detcdctl role grant-permission`). Backups, compaction, \
+         and member or user changes require the root role.",
     ),
     (Error::RoleNotGranted, "`detcdctl user get NAME` shows the user's roles."),
-    (Error::PermissionNotGranted, "Name the range exactly as `detcdctl role get NAME` shows it."),
-    (Error::AuthNotEnabled, "Leave out --user, or run `detcdctl auth enable` first."),
+    (
+        Error::PermissionNotGranted,
+        "Specify the range exactly as shown by `detcdctl role get NAME`.",
+    ),
+    (Error::AuthNotEnabled, "Omit --user, or run `detcdctl auth enable` first."),
     (Error::InvalidAuthToken, LOG_IN_AGAIN),
     (Error::AuthOldRevision, LOG_IN_AGAIN),
     (
         Error::InvalidAuthManagement,
-        "Authentication needs the user root with its role. Run `detcdctl auth disable` first.",
+        "Authentication requires the root user and its root role. Run `detcdctl auth disable` \
+         first.",
     ),
-    (Error::NotLeader, "Name the leader with --endpoints. `detcdctl top` shows it."),
+    (Error::NotLeader, "Pass the leader to --endpoints. `detcdctl top` shows the current leader."),
     (Error::LeaderChanged, "Try again. If it happens often, see `detcdctl doctor`."),
     (Error::NotCapable, "Upgrade all members first: docs/operations/upgrades.md"),
     (Error::Stopped, ANOTHER_MEMBER),
@@ -100,12 +117,15 @@ const CURES: &[(Error, &str)] = &[
     (Error::BackupInterrupted, ANOTHER_MEMBER),
     (Error::TooManyRequests, TOO_MANY),
     (Error::OverLimit, TOO_MANY),
-    (Error::AppliedWithoutResponse, "Do not repeat it. Read the previous values with get --rev."),
-    (Error::BadLeaderTransferee, "Use the id of a voting member from `detcdctl member list`."),
+    (
+        Error::AppliedWithoutResponse,
+        "Do not retry the request. Read the previous values with get --rev.",
+    ),
+    (Error::BadLeaderTransferee, "Use the ID of a voting member from `detcdctl member list`."),
 ];
 
 const TOO_MANY: &str =
-    "Wait, and try again. `detcdctl top` shows the load. See docs/reference/limits.md";
+    "Try again later. `detcdctl top` shows the load. See docs/reference/limits.md";
 
 /// The hint for an error, unless the endpoints must be examined to find it.
 pub(crate) fn for_error(error: &WireError) -> Option<&'static str> {
@@ -113,13 +133,13 @@ pub(crate) fn for_error(error: &WireError) -> Option<&'static str> {
         WireError::Api(error) => {
             CURES.iter().find(|(known, _)| known == error).map(|(_, hint)| *hint)
         }
-        WireError::SessionExpired => {
-            Some("Its lease has ended. See `detcdctl doctor`, and run the command again.")
-        }
-        WireError::OverSendLimit => Some("Write less at once, or raise --max-request-bytes."),
-        WireError::OverReceiveLimit => Some("Read in pages (--limit), or raise --max-recv-bytes."),
+        WireError::SessionExpired => Some(
+            "The session's lease expired or was revoked. Run `detcdctl doctor`, then try again.",
+        ),
+        WireError::OverSendLimit => Some("Send a smaller request, or raise --max-request-bytes."),
+        WireError::OverReceiveLimit => Some("Paginate with --limit, or raise --max-recv-bytes."),
         WireError::OverServerLimit => {
-            Some("Write less at once, or raise the members' --max-request-bytes.")
+            Some("Send a smaller request, or raise the members' --max-request-bytes.")
         }
         WireError::Transport => None,
     }

@@ -87,7 +87,7 @@ impl Output {
             }
             Format::Json => print(format!("{}\n", json::message(name, response)).as_bytes()),
             Format::Protobuf => print(&response.encode_to_vec()),
-            Format::Table => unreachable!("it was refused before the request"),
+            Format::Table => unreachable!("table output is rejected before the request is sent"),
         }
     }
 }

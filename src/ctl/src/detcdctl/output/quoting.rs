@@ -90,7 +90,7 @@ fn escape<'a>(rest: &'a str, bytes: &mut Vec<u8>) -> Option<&'a str> {
 
 /// A line that can't be split into words. Holds the rest of the line, starting at the invalid word.
 #[derive(Debug, thiserror::Error)]
-#[error("a quote is not closed, or an escape is not known: {0}")]
+#[error("unterminated quote or unknown escape sequence: {0}")]
 pub(crate) struct QuoteError(String);
 
 /// Splits a line into words. Single-quoted text is literal, and double-quoted text uses Go's

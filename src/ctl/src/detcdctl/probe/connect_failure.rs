@@ -90,36 +90,38 @@ impl ConnectFailure {
     pub(crate) fn remedy(self) -> &'static str {
         match self {
             ConnectFailure::Refused => {
-                "Nothing listens there. Check the address, and whether that member runs. Name all \
-                 members with --endpoints."
+                "Nothing is listening at this address. Check the address and that the member is \
+                 running. List all members in --endpoints."
             }
             ConnectFailure::Silence => {
-                "Check the address, the network, and whether that member runs. Name all members \
-                 with --endpoints, or wait longer (--dial-timeout, --command-timeout)."
+                "Check the address, the network, and that the member is running. List all members \
+                 in --endpoints, or raise --dial-timeout and --command-timeout."
             }
-            ConnectFailure::UnknownHost => "Check the host name, and the resolver here.",
-            ConnectFailure::NotStarted => "Start the member that was added.",
-            ConnectFailure::NotServing => "Name the other members with --endpoints.",
+            ConnectFailure::UnknownHost => {
+                "Check the host name and this machine's DNS configuration."
+            }
+            ConnectFailure::NotStarted => "Start the newly added member.",
+            ConnectFailure::NotServing => "Pass the other members to --endpoints.",
             ConnectFailure::OtherMember => {
-                "Check its --advertise-client-urls, or name it with --endpoints."
+                "Check the member's --advertise-client-urls, or pass its address to --endpoints."
             }
             ConnectFailure::ServerCertificate => {
-                "The server's certificate is not accepted here. Name its CA with --cacert, and use \
-                 a host name or an address that is in the certificate."
+                "The server's certificate could not be verified. Specify its CA with --cacert, and \
+                 use a host name or address listed in the certificate."
             }
             ConnectFailure::ClientCertificate => {
-                "The server refuses the handshake. Pass a client certificate that it trusts, with \
+                "The server rejected the TLS handshake. Pass a trusted client certificate with \
                  --cert and --key."
             }
-            ConnectFailure::NoTls => "This port does not respond in TLS. Try http://.",
+            ConnectFailure::NoTls => "This port does not use TLS. Try http://.",
             ConnectFailure::Protocol => {
-                "Something listens there, but takes no calls. Check whether it needs https://, and \
-                 that it is a client port and not one for peers or metrics."
+                "The port is open but does not accept requests. Check whether it requires \
+                 https://, and that it is a client port rather than a peer or metrics port."
             }
             ConnectFailure::Login => "Log in with --user NAME:PASSWORD.",
-            ConnectFailure::Permission => "Log in as a user who has the role root.",
+            ConnectFailure::Permission => "Log in as a user with the root role.",
             ConnectFailure::Learner => {
-                "A learner logs no users in. Name a voting member with --endpoints."
+                "Learners do not authenticate users. Pass a voting member to --endpoints."
             }
         }
     }

@@ -250,7 +250,11 @@ async fn probe_member_at(url: &str, member_id: u64, options: &Options) -> Probe 
         Err(error) => Probe::unreached(url, ConnectFailure::UnknownHost, &error.to_string()),
     };
     if probe.own_id().is_some_and(|id| id != member_id) {
-        return Probe::unreached(url, ConnectFailure::OtherMember, "another member is at its URL");
+        return Probe::unreached(
+            url,
+            ConnectFailure::OtherMember,
+            "another member responds at its URL",
+        );
     }
     probe
 }

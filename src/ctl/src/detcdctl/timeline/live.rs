@@ -48,7 +48,10 @@ pub(super) async fn serve(config: &Config, port: u16, window: Duration) -> Resul
     let mut recordings = LiveRecordings::new(config, window, Depth::Files);
     let mut metrics = MetricHistory::default();
     let (updates, content) = watch::channel(update(&mut recordings, &mut metrics).await);
-    println!("The live page is at http://{}/ (ctrl-c ends it)", listener.local_addr()?);
+    println!(
+        "Serving the live dashboard at http://{}/ (press Ctrl-C to stop)",
+        listener.local_addr()?
+    );
     tokio::spawn(accept(listener, content));
 
     loop {

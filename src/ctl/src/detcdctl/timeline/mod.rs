@@ -25,10 +25,9 @@ const DEFAULT_WINDOW: Duration = Duration::from_hours(1);
 
 /// Show leader changes and faults as text, HTML or a live dashboard.
 #[derive(Args)]
-#[command(
-    after_help = "It reads the members' flight recordings, and needs no quorum and no login. \
-                        Times are UTC.\nFor members that do not run, use `detcdutl timeline`."
-)]
+#[command(after_help = "Reads the members' flight recordings, which requires neither quorum nor \
+                        authentication.\nTimes are in UTC. For stopped members, use `detcdutl \
+                        timeline`.")]
 pub(crate) struct Timeline {
     #[arg(hide = true)]
     words: Vec<String>,
@@ -54,7 +53,8 @@ pub(crate) struct Timeline {
 }
 
 pub(crate) async fn timeline(args: Timeline, options: &Options) -> Result<()> {
-    let [] = exactly(args.words, "timeline takes no arguments: `detcdutl timeline` reads files")?;
+    let [] =
+        exactly(args.words, "timeline takes no arguments: use `detcdutl timeline` to read files")?;
     options.output.refuse(&[Format::Json, Format::Table, Format::Fields, Format::Protobuf])?;
     Connector::all(&options.client)?;
 
@@ -67,11 +67,12 @@ pub(crate) async fn timeline(args: Timeline, options: &Options) -> Result<()> {
         None => until + DEFAULT_WINDOW,
     };
     if since <= until {
-        return Err(Failure::misuse("--since must be in the past, and before --until"));
+        return Err(Failure::misuse("--since must be in the past and before --until"));
     }
 
     if let Some(port) = args.live {
-        let port = u16::try_from(port).map_err(|_| Failure::misuse("--live takes a port"))?;
+        let port = u16::try_from(port)
+            .map_err(|_| Failure::misuse("--live requires a valid port number"))?;
         // Fail now if the endpoints or the certificates are wrong.
         check(&ports.fetch(Duration::ZERO, Depth::Memory).await)?;
         return live::serve(&options.client, port, since).await;
@@ -82,7 +83,7 @@ pub(crate) async fn timeline(args: Timeline, options: &Options) -> Result<()> {
     let mut observations = fetched.observations;
     observations.keep(0..=observations.end().saturating_sub(until.as_micros() as u64));
     if observations.recordings.is_empty() {
-        return Err(Failure::of("the recordings have nothing of that time").explained());
+        return Err(Failure::of("the recordings do not cover that time range").explained());
     }
 
     let timeline = fold(&merge(&observations, &diagnose(&observations)));
@@ -109,7 +110,7 @@ fn age(flag: &str, text: &str, now: WallMicros) -> Result<Duration> {
         return Ok(age);
     }
     let Ok(Point::Time(time)) = moment::point(text) else {
-        let forms = "a period (10m) or a time with its zone (2026-03-01T14:30:00Z)";
+        let forms = "a duration (10m) or a timestamp with a time zone (2026-03-01T14:30:00Z)";
         return Err(Failure::misuse(format!("{flag} takes {forms}")));
     };
     Ok(Duration::from_millis((now / 1_000).saturating_sub(u64::try_from(time.0).unwrap_or(0))))
@@ -129,7 +130,7 @@ fn check(fetched: &Fetched) -> Result<()> {
 
     let is_explained = fetched.failures.values().all(|error| *error == FetchError::NotServed);
     let cause = if is_explained { Cause::Explained } else { Cause::Connection };
-    let text = "no endpoint serves a recording; `detcdutl timeline` reads data directories";
+    let text = "no endpoint returned a recording; use `detcdutl timeline` to read data directories";
     Err(Failure::of(text).because(cause))
 }
 

@@ -177,19 +177,19 @@ fn headline(fetched: &Fetched, diagnosis: &Diagnosis, history: &MetricHistory) -
         metrics.iter().any(|member| member.value_or_zero("etcd_server_has_leader") > 0.0);
 
     if fetched.addresses.is_empty() {
-        Level::Bad.cell("No member responds. The timeline ends where the last one did.")
+        Level::Bad.cell("No member is responding. The timeline ends at the last response.")
     } else if let Some(outage) = diagnosis.headline() {
         Level::Bad.cell(outage)
     } else if let Some(alarm) = alarm {
-        Level::Bad.cell(format!("The alarm {alarm} is raised. detcdctl doctor says what to do."))
+        Level::Bad.cell(format!("The {alarm} alarm is active. Run detcdctl doctor for advice."))
     } else if !has_leader {
         Level::Bad.cell("No member reports a leader.")
     } else if diagnosis.open().next().is_some() {
-        Level::Warn.cell("There is a fault, but no outage is seen.")
+        Level::Warn.cell("A fault is active, but no outage was detected.")
     } else if !fetched.observations.unreached.is_empty() {
-        Level::Warn.cell("No fault is known, but not every member responds to detcdctl.")
+        Level::Warn.cell("No known faults, but some members are not responding to detcdctl.")
     } else {
-        Level::Good.cell("No fault of a member, a disk or a link.")
+        Level::Good.cell("No member, disk or network faults.")
     }
 }
 
@@ -198,7 +198,7 @@ fn member_table(fetched: &Fetched, diagnosis: &Diagnosis) -> Vec<Vec<Cell>> {
     let mut head = Vec::from(
         ["member", "role", "disk", "failed writes"].map(|title| Level::Plain.cell(title)),
     );
-    head.extend(roster.names.iter().map(|name| Level::Plain.cell(format!("hears {name}"))));
+    head.extend(roster.names.iter().map(|name| Level::Plain.cell(format!("link from {name}"))));
     let columns = head.len();
 
     let mut rows = vec![head];
@@ -234,7 +234,7 @@ fn member_cells(recording: &Recording, member: usize, diagnosis: &Diagnosis) -> 
     };
     let disk = match &summary.disk_wait {
         _ if vitals.disk_full => Level::Bad.cell("full"),
-        Some(wait) => Level::Bad.cell(format!("waits {}", time(wait.for_us as f64 / 1e6))),
+        Some(wait) => Level::Bad.cell(format!("waiting {}", time(wait.for_us as f64 / 1e6))),
         None => Level::Good.cell("ok"),
     };
     let mut cells = vec![role, disk, Level::Plain.cell(recording.failed_writes().to_string())];
@@ -245,7 +245,7 @@ fn member_cells(recording: &Recording, member: usize, diagnosis: &Diagnosis) -> 
             Some((id, ms))
                 if *ms >= recording.writer.election_ms || vitals.refused.contains(id) =>
             {
-                Level::Bad.cell(format!("not for {} s", ms / 1_000))
+                Level::Bad.cell(format!("silent for {} s", ms / 1_000))
             }
             Some(_) => Level::Good.cell("yes"),
             None => Level::Plain.cell(""),
@@ -259,9 +259,9 @@ fn metric_table(diagnosis: &Diagnosis, history: &MetricHistory) -> Vec<Vec<Cell>
         ("metric", "alert if".to_string()),
         ("has a leader", "no".to_string()),
         ("leader changes", format!("> {LEADER_CHANGES_MAX}")),
-        ("WAL sync p99", format!("> {}", time(SYNC_SECONDS_MAX))),
+        ("WAL fsync p99", format!("> {}", time(SYNC_SECONDS_MAX))),
         ("backend commit p99", format!("> {}", time(COMMIT_SECONDS_MAX))),
-        ("size (of the quota)", format!("> {}", percent(QUOTA_SHARE_MAX))),
+        ("size (% of quota)", format!("> {}", percent(QUOTA_SHARE_MAX))),
         ("peer round trip p99", format!("> {}", time(ROUND_TRIP_SECONDS_MAX))),
     ];
     let mut rows =

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 /// The length of the sliding window over which changes are counted. A shorter one would reorder the
 /// list too fast to read it.
 pub(super) const WINDOW: Duration = Duration::from_secs(10);
-const DENIED: &str = "this needs permission to read all keys";
+const DENIED: &str = "requires permission to read all keys";
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Keys are grouped by this many leading directories: `/registry/pods/` has two.
 const DEPTH: usize = 2;
@@ -69,7 +69,7 @@ impl Busiest {
     /// Sums the changes of the last `WINDOW` by prefix, or says why they are unknown.
     pub(super) fn view(&self) -> Keys {
         if self.addresses.borrow().is_empty() {
-            return Keys::Unknown { reason: "no member with a leader responds".to_string() };
+            return Keys::Unknown { reason: "no responding member has a leader".to_string() };
         }
         let counts = lock(&self.counts);
         if let Some(failure) = &counts.failure {
@@ -112,7 +112,7 @@ impl Counts {
 }
 
 fn lock(counts: &Mutex<Counts>) -> MutexGuard<'_, Counts> {
-    counts.lock().expect("no holder panics")
+    counts.lock().expect("lock should not be poisoned")
 }
 
 /// Watches one of the serving members, failing over to the next on an error.

@@ -72,7 +72,7 @@ pub(super) enum NoSample {
     Pending,
     #[error("it is not a member of this cluster")]
     NotMember,
-    #[error("no leader, {connected} of {voters} voters in contact; a login needs a quorum")]
+    #[error("no leader, {connected} of {voters} voters connected; login requires a quorum")]
     NoQuorum { connected: usize, voters: usize },
     /// The last probe failed or is overdue.
     #[error("{0}")]

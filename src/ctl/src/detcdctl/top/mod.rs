@@ -45,9 +45,11 @@ const INTERVAL_SECONDS_MAX: u64 = 3600;
 
 /// Show a live view of members, load, latency and the busiest keys.
 #[derive(Args)]
-#[command(after_help = "Press s to sort the members by another column, and q to quit. A wide \
-                        terminal shows more columns.\nTo see the busiest keys it watches all of \
-                        them, so it needs permission to read them.")]
+#[command(
+    after_help = "Press s to change the sort column and q to quit. Widen the terminal to see more \
+                  columns.\nFinding the busiest keys uses a watch on all keys, which requires \
+                  permission to read them."
+)]
 pub(crate) struct Top {
     #[arg(hide = true)]
     words: Vec<String>,
@@ -60,7 +62,7 @@ pub(crate) struct Top {
 }
 
 pub(crate) async fn top(args: Top, options: &Options) -> Result<()> {
-    let [] = exactly(args.words, "top takes no arguments: name the members with --endpoints")?;
+    let [] = exactly(args.words, "top takes no arguments: specify members with --endpoints")?;
     let forms = [Format::Json, Format::Table, Format::Fields, Format::Protobuf];
     options.output.refuse(&forms)?;
 
@@ -216,7 +218,7 @@ async fn print_once(sampler: &mut Sampler) -> Result<()> {
 
     match sampler.members.all_failed() {
         Some(failed) => {
-            Err(Failure::of("no endpoint takes calls").because(Cause::Endpoints(failed)))
+            Err(Failure::of("no endpoint is accepting requests").because(Cause::Endpoints(failed)))
         }
         None => Ok(()),
     }

@@ -185,7 +185,7 @@ fn plain_line(line: &Line<'_>, width: u16) -> String {
 fn summary(cluster: &Cluster<'_>) -> Line<'static> {
     let responding = cluster.samples().count();
     let all = cluster.rows.iter().filter(|row| row.id != 0 || !cluster.is_listed).count();
-    let what = if cluster.is_listed { "members respond" } else { "endpoints take calls" };
+    let what = if cluster.is_listed { "members responding" } else { "endpoints serving" };
     let colour = if responding == all { Color::Green } else { Color::Red };
     let members = format!("{responding} of {all} {what}").fg(colour).bold();
 
@@ -215,9 +215,9 @@ fn alarms(cluster: &Cluster<'_>) -> Line<'static> {
 
     if !names.is_empty() {
         let names = Vec::from_iter(names).join(", ");
-        Line::from(format!("alarm {names}: detcdctl doctor says what to do")).red().bold()
+        Line::from(format!("alarm {names}: run detcdctl doctor for advice")).red().bold()
     } else if cluster.leader_id.is_none() {
-        Line::from("detcdctl doctor says what to do").dim()
+        Line::from("run detcdctl doctor for advice").dim()
     } else {
         Line::default()
     }

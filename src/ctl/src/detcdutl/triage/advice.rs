@@ -11,10 +11,10 @@ pub(super) fn print_report(report: &Report) {
         println!("damage   {damage}");
     }
     if report.condition == Condition::Recovering {
-        println!("damage   it has lost a part of its log, and has not recovered yet");
+        println!("damage   the member lost part of its log and has not recovered yet");
     }
     if report.has_halted {
-        println!("halted   it has seen another history of its cluster");
+        println!("halted   the member detected a conflicting cluster history");
     }
 
     println!("intact   up to {}", report.intact);
@@ -35,23 +35,31 @@ pub(super) fn print_verdict(reports: &[Report]) {
         Verdict::SeveralHistories => {
             println!("best     unknown: these directories have different histories");
             println!("lost     the writes of each history that you do not choose");
-            println!("next     Save the keys of each, on its machine:");
+            println!("next     Save each member's keys by running this on its machine:");
             print_backup_commands(reports);
-            println!("         Then run this again with the directories of one history.");
+            println!(
+                "         Then rerun triage with only the directories that share one history."
+            );
         }
         Verdict::Restart(best) => {
             print_best(best, reports);
-            println!("lost     nothing that these logs show: a quorum of the voters is complete");
-            println!("warning  That holds only if no member was wiped, forced, or started from an");
-            println!("         old copy. Logs do not always show that. If it may have happened,");
-            println!("         first save the keys of every member, also of any not listed here:");
+            println!(
+                "lost     nothing, according to these logs: a quorum of voters has complete data"
+            );
+            println!("warning  This assumes that no member was wiped, forced, or started from an");
+            println!("         old copy, which the logs do not always show. If in doubt,");
+            println!(
+                "         first save the keys of every member, including any not listed here:"
+            );
             print_backup_commands(reports);
             println!("next     Start the members as usual. Do not force a new cluster.");
         }
         Verdict::CorruptData => {
             print_try_start();
-            println!("best     unknown: corrupt data files lack an unknown number of keys");
-            println!("next     Salvage each, and restore the backup that has lost the least:");
+            println!(
+                "best     unknown: an unknown number of keys are missing from corrupt data files"
+            );
+            println!("next     Salvage each directory, and restore the most complete backup:");
             print_backup_commands(reports);
         }
         Verdict::GoOnAlone(best) => {
@@ -61,7 +69,10 @@ pub(super) fn print_verdict(reports: &[Report]) {
             print_go_on_alone("next", best);
 
             for other in reports.iter().filter(|other| other.readable > best.intact) {
-                println!("or       {other} has later entries, but lacks earlier data. See what:");
+                println!(
+                    "or       {other} has later entries, but is missing earlier data. For details, \
+                     run:"
+                );
                 print_backup_command(other);
             }
         }
@@ -69,7 +80,7 @@ pub(super) fn print_verdict(reports: &[Report]) {
             print_try_start();
             print_best(best, reports);
             if best.readable_count < best.readable.index {
-                println!("lost     what its damage has destroyed: the salvage lists that");
+                println!("lost     the corrupt data, which the salvage command will list");
             }
             print_losses(best, best.readable.index, reports);
             println!("next     Save its keys, and restore that file on all members:");
@@ -85,8 +96,12 @@ pub(super) fn print_verdict(reports: &[Report]) {
 /// Recommends trying a normal restart first, because the reports can't show whether the members
 /// could repair each other.
 fn print_try_start() {
-    println!("first    Start all members that still have their data, unless you have tried that.");
-    println!("         They may repair each other without loss. Go on only if none serves.");
+    println!(
+        "first    Start all members that still have their data, if you have not already tried."
+    );
+    println!(
+        "         They may repair each other without loss. Continue only if none serves clients."
+    );
 }
 
 /// Prints the best directory, and warns about examined members that are missing from its member
@@ -124,14 +139,14 @@ fn print_losses(best: &Report, kept: u64, reports: &[Report]) {
     }
     if !unseen.is_empty() {
         unseen.sort();
-        println!("warning  Not examined: {}. Later writes may be there.", unseen.join(", "));
-        println!("         Take the next step only if that data is lost for good.");
+        println!("warning  Not examined: {}. These may have later writes.", unseen.join(", "));
+        println!("         Take the next step only if that data is permanently lost.");
     }
 }
 
 /// Prints the commands that force a new cluster from this member. `label` is the first column.
 fn print_go_on_alone(label: &str, report: &Report) {
-    println!("{label:8} Go on from entry {} with {report} alone:", report.intact.index);
+    println!("{label:8} Recover from entry {} using only {report}:", report.intact.index);
     if report.condition == Condition::Damaged {
         println!("           detcdutl salvage --data-dir {} --write", quoted(&report.data_dir));
     }

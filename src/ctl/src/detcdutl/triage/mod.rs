@@ -45,13 +45,13 @@ pub(crate) async fn triage(args: &Triage) -> Result<(), TriageError> {
     if let Some(path) = &args.save {
         let json = serde_json::to_vec_pretty(&reports).expect("reports are serializable");
         fs::write(path, json).map_err(|error| TriageError::Save(path.clone(), error))?;
-        println!("next     Do the same on the other machines. Copy the files to one, and run:");
+        println!("next     Repeat on the other machines, copy the files to one machine, and run:");
         println!("           detcdutl triage {} OTHER_FILES", path.display());
         return Ok(());
     }
 
     advice::print_verdict(&reports);
-    println!("\nNothing was changed. docs/runbooks/disaster.md has all steps.");
+    println!("\nNothing was changed. See docs/runbooks/disaster.md for the full procedure.");
     Ok(())
 }
 
@@ -59,7 +59,7 @@ fn load(path: &Path) -> io::Result<Vec<Report>> {
     let file = io::BufReader::new(fs::File::open(path)?);
     let reports: Vec<Report> = serde_json::from_reader(file)?;
     if reports.iter().any(|report| report.readable_count > report.readable.index) {
-        return Err(io::Error::other("it counts more entries than its log has indexes"));
+        return Err(io::Error::other("the entry count exceeds the log's index range"));
     }
     Ok(reports)
 }
@@ -69,7 +69,7 @@ fn load(path: &Path) -> io::Result<Vec<Report>> {
 pub(crate) enum TriageError {
     #[error(transparent)]
     Directory(OpenError),
-    #[error("{0} is neither a directory nor a file that `triage --save` wrote: {1}")]
+    #[error("{0} is neither a directory nor a file written by `triage --save`: {1}")]
     Load(PathBuf, #[source] io::Error),
     #[error("cannot write {0}: {1}")]
     Save(PathBuf, #[source] io::Error),
@@ -92,7 +92,7 @@ mod tests {
 
         save_and_load(10).unwrap();
         let error = save_and_load(11).unwrap_err();
-        assert!(error.to_string().contains("more entries"), "{error}");
+        assert!(error.to_string().contains("entry count exceeds"), "{error}");
         fs::remove_dir_all(&dir).unwrap();
     }
 }

@@ -63,7 +63,7 @@ pub(super) async fn read(
 async fn next_response(watch: &mut Watch) -> Result<WatchResponse> {
     loop {
         match tokio::time::timeout(PROGRESS_PAUSE, watch.message()).await {
-            Ok(response) => return response?.ok_or(Failure::of("the server has ended the watch")),
+            Ok(response) => return response?.ok_or(Failure::of("the server closed the watch")),
             Err(_) => watch.request_progress(),
         }
     }

@@ -22,8 +22,8 @@ use detcd_proto::mvccpb::event::EventType;
 use std::collections::VecDeque;
 
 const AFTER_HELP: &str = "\
-The cluster has only the changes since its last compaction, and no times. An archive has both. To
-undo a change, go back to the revision before it.
+The cluster keeps changes only since its last compaction, without timestamps. Use an archive for
+older changes and timestamps. To undo a change, revert to the preceding revision.
 
 Examples:
   detcdctl history /config/color
@@ -76,14 +76,10 @@ pub(crate) async fn run(args: Flags, options: &Options) -> Result<()> {
 
     // Without this note, a lagging archive could make an earlier mistake look like the latest one.
     if let Some(end) = history.end() {
-        eprintln!("Note: the archive ends at {end}. For later changes, leave out --archive.");
+        eprintln!("Note: the archive ends at {end}. For later changes, omit --archive.");
     }
     for gap in &history.gaps {
-        eprintln!(
-            "Note: changes in the revisions {} to {} may be missing.",
-            gap.start(),
-            gap.end()
-        );
+        eprintln!("Note: changes in revisions {} to {} may be missing.", gap.start(), gap.end());
     }
 
     let Some(last) = history.defects.pop() else { return Ok(()) };
@@ -156,7 +152,7 @@ async fn list_changes(args: &Flags, options: &Options) -> Result<History> {
         print_none("change", args);
     }
     if skipped > 0 {
-        println!("({skipped} earlier changes, which --limit 0 shows)\n");
+        println!("({skipped} earlier changes omitted; use --limit 0 to show all)\n");
     }
     for (moment, event) in changes {
         let when = when::describe(moment, &history);
@@ -167,18 +163,18 @@ async fn list_changes(args: &Flags, options: &Options) -> Result<History> {
 
 fn print_none(what: &str, args: &Flags) {
     if args.archive.is_some() {
-        println!("There is no such {what} in the archive.");
+        println!("No matching {what} in the archive.");
     } else {
         println!(
-            "There is no such {what} since the last compaction. For older ones, give --archive."
+            "No matching {what} since the last compaction. For older history, pass --archive."
         );
     }
 
     if args.matching.is_exact() {
-        println!("For the keys below this one, add --prefix; for a pattern, --glob.");
+        println!("Add --prefix to match keys by prefix, or --glob to match a pattern.");
     }
     if args.deletions {
-        println!("Keys with a lease are not counted. To see those too, leave out --deletions.");
+        println!("Leased keys are not counted. To include them, omit --deletions.");
     }
 }
 
@@ -209,7 +205,7 @@ async fn describe(event: Event, args: &Flags) -> Result<String> {
     // Without the previous value, the diff shows each line as added.
     let is_whole = kv.version > 1 && event.prev_kv.is_none();
     let note =
-        if is_whole { "  (the previous value is gone; this is the whole new one)" } else { "" };
+        if is_whole { "  (previous value unavailable; showing the full new value)" } else { "" };
     let diff = args.decoder.diff(event.prev_kv.as_ref(), &kv).await?;
     Ok(format!("{title}{note}\n{diff}"))
 }
