@@ -96,7 +96,7 @@ impl Generation {
     pub fn restorable(&self) -> Vec<RangeInclusive<i64>> {
         let mut ranges: Vec<RangeInclusive<i64>> = Vec::new();
         for base in self.bases.iter().filter(|base| self.missing_part(base).is_none()) {
-            let last = self.reach_of(base);
+            let last = self.last_reachable_revision(base);
             match ranges.last_mut() {
                 Some(range) if range.contains(&base.revision) => {
                     *range = *range.start()..=last.max(*range.end());
@@ -108,7 +108,7 @@ impl Generation {
     }
 
     /// The last revision that follows `base` without a missing segment.
-    pub(crate) fn reach_of(&self, base: &BaseName) -> i64 {
+    pub(crate) fn last_reachable_revision(&self, base: &BaseName) -> i64 {
         self.chain_after(base.revision).last().map_or(base.revision, |segment| segment.to.revision)
     }
 

@@ -163,7 +163,7 @@ impl Scanner<'_> {
         generation: &Generation,
         base: BaseName,
     ) -> Result<()> {
-        let revision = generation.reach_of(&base);
+        let revision = generation.last_reachable_revision(&base);
         let target =
             Located { generation: generation.clone(), revision, point: Point::Revision(revision) };
         let replay = Replay::from_base(archive, &target, base).await?;

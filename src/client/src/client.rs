@@ -205,11 +205,11 @@ impl Client {
         true
     }
 
-    /// Reauthenticates after a short delay if `refusal` indicates a stale token and a password is
+    /// Reauthenticates after a short delay if `rejection` indicates a stale token and a password is
     /// configured. Returns whether to reopen the rejected stream.
-    pub async fn renew_token(&mut self, refusal: Option<WireError>) -> bool {
+    pub async fn renew_token(&mut self, rejection: Option<WireError>) -> bool {
         let has_password = !self.config.user.is_empty() && self.config.token.is_empty();
-        if !has_password || !refusal.is_some_and(|error| error.is_stale_token()) {
+        if !has_password || !rejection.is_some_and(|error| error.is_stale_token()) {
             return false;
         }
 
@@ -436,9 +436,9 @@ async fn dial(connector: &Connector, config: &Config) -> Result<Channel> {
     };
 
     if let Ok(Some(page)) = timeout(STATUS_PAGE_TIMEOUT, StatusPage::read(connector)).await
-        && let Some(refusal) = page.refusal()
+        && let Some(message) = page.not_serving_message()
     {
-        return Err(Error::Dial(DialError::other(refusal)));
+        return Err(Error::Dial(DialError::other(message)));
     }
     Err(error)
 }

@@ -44,7 +44,7 @@ impl StatusPage {
     }
 
     /// Returns an error message explaining why the member is not serving, or `None` if it is.
-    pub fn refusal(&self) -> Option<String> {
+    pub fn not_serving_message(&self) -> Option<String> {
         if self.state == "serving" {
             return None;
         }

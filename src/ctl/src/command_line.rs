@@ -55,7 +55,7 @@ pub(crate) fn parse(command: Command) -> Result<Option<ArgMatches>, UsageError> 
 }
 
 /// The invoked program and subcommand, such as `detcdctl member add`.
-pub(crate) fn called(root: &Command) -> String {
+pub(crate) fn invoked_command(root: &Command) -> String {
     let mut command = root;
     let mut names = vec![root.get_name()];
     for word in names_first(root, std::env::args_os().skip(1).collect()) {

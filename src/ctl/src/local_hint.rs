@@ -15,7 +15,7 @@ const DATA_DIR: &str = "Specify a member's --data-dir, which contains a director
 
 /// A hint that points to the invoked command's help.
 pub(crate) fn for_usage(root: &Command) -> String {
-    format!("Run `{} --help` for usage.", command_line::called(root))
+    format!("Run `{} --help` for usage.", command_line::invoked_command(root))
 }
 
 /// The hint for the first error in a chain that has one.

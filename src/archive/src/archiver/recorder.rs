@@ -60,7 +60,7 @@ impl<'a> Recorder<'a> {
             // The cluster may be permanently lost, so flush everything received so far.
             context.shared().client = None;
             if let Some(tail) = &mut self.tail
-                && tail.has_news()
+                && tail.has_useful_data()
             {
                 tail.flush(context, self.claim).await?;
             }

@@ -275,7 +275,7 @@ impl<'a> Session<'a> {
         if is_stopping || is_requested || self.tail.is_due(self.context, claim) {
             self.tail.flush(self.context, claim).await?;
         }
-        if self.complete_at.is_some() && !self.tail.has_news() {
+        if self.complete_at.is_some() && !self.tail.has_useful_data() {
             self.context.shared().status.complete_at = self.complete_at;
         }
         Ok(())

@@ -86,7 +86,7 @@ impl Tail {
     }
 
     /// Whether the segment has anything that a restore or a verification can use.
-    pub(super) fn has_news(&self) -> bool {
+    pub(super) fn has_useful_data(&self) -> bool {
         let Segment { revisions, marks, leases, hashes, .. } = &self.segment;
         let has_new_mark = marks.iter().any(|mark| mark.revision != marks[0].revision);
         has_new_mark || !revisions.is_empty() || !leases.is_empty() || !hashes.is_empty()
@@ -100,7 +100,7 @@ impl Tail {
             return true;
         }
 
-        let interval = if self.has_news() {
+        let interval = if self.has_useful_data() {
             settings.flush_interval
         } else {
             settings.flush_interval.max(settings.idle_interval)

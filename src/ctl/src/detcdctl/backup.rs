@@ -92,7 +92,7 @@ pub(crate) async fn backup(args: Backup, options: &Options, root: &clap::Command
 
     loop {
         let path = dir.join(file_name(SystemTime::now()));
-        let done = make(&path, options).await;
+        let done = take_backup(&path, options).await;
         if let Ok(revision) = done {
             delete_old(&dir, keep, &path, revision).await?;
             // The container image has no `ls`, so this is the only way to see the backups there.
@@ -111,7 +111,7 @@ pub(crate) async fn backup(args: Backup, options: &Options, root: &clap::Command
 }
 
 /// Downloads a backup to `path`, and checks it. Returns its revision.
-async fn make(path: &Path, options: &Options) -> Result<i64> {
+async fn take_backup(path: &Path, options: &Options) -> Result<i64> {
     let mut client = options.connect().await?;
 
     // A member serves snapshots even after days of being partitioned. A linearizable read ensures
@@ -136,11 +136,11 @@ async fn make(path: &Path, options: &Options) -> Result<i64> {
     };
     if let Some(reason) = doubt {
         eprintln!("Warning: this backup may be stale, because {reason}.");
-        checked.verdict = Verdict::MayBeStale;
+        checked.verification = Verification::MayBeStale;
     }
 
     // Write the marker first, so that a crash can't make an unverified backup look verified.
-    if checked.verdict != Verdict::Compared {
+    if checked.verification != Verification::Compared {
         fs::write(marker_of(path), "")?;
     }
     part.publish()?;
@@ -158,7 +158,7 @@ fn marker_of(backup: &Path) -> PathBuf {
 
 /// The verification status of an intact backup.
 #[derive(Clone, Copy, PartialEq)]
-enum Verdict {
+enum Verification {
     /// The backup's hash matches the member's.
     Compared,
     /// A compaction prevented the hash comparison.
@@ -170,15 +170,15 @@ enum Verdict {
 /// A backup that can be restored.
 pub(crate) struct Checked {
     pub(crate) revision: i64,
-    verdict: Verdict,
+    verification: Verification,
 }
 
 impl fmt::Display for Checked {
     fn fmt(&self, formatter: &mut fmt::Formatter) -> fmt::Result {
-        let result = match self.verdict {
-            Verdict::Compared => "checked",
-            Verdict::NotCompared => "intact, but not compared",
-            Verdict::MayBeStale => "intact, but may be stale",
+        let result = match self.verification {
+            Verification::Compared => "checked",
+            Verification::NotCompared => "intact, but not compared",
+            Verification::MayBeStale => "intact, but may be stale",
         };
         write!(formatter, "{result}, at revision {}", self.revision)
     }
@@ -202,7 +202,7 @@ pub(crate) async fn check(client: &mut Client, path: &Path) -> Result<Checked> {
     };
     if has_compacted {
         eprintln!("{NOT_COMPARED}");
-        return Ok(Checked { revision, verdict: Verdict::NotCompared });
+        return Ok(Checked { revision, verification: Verification::NotCompared });
     }
 
     let member = response?;
@@ -211,7 +211,7 @@ pub(crate) async fn check(client: &mut Client, path: &Path) -> Result<Checked> {
             format!("hash mismatch: the backup has {hash}, but the member has {}", member.hash);
         return Err(Failure::of(text));
     }
-    Ok(Checked { revision, verdict: Verdict::Compared })
+    Ok(Checked { revision, verification: Verification::Compared })
 }
 
 /// Returns a name such as `detcd-20261231-235959.db`. Uses UTC, so that names sort by age.

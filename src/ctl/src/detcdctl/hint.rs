@@ -191,7 +191,7 @@ async fn identify_wrong_port(connector: &Connector, config: &Config) -> &'static
 fn status_page_hint(page: &StatusPage) -> Option<String> {
     let StatusPage { connected_voters, voters, reason, .. } = page;
     let contact = format!("{connected_voters} of {voters} voting members connected.");
-    if page.refusal().is_some() {
+    if page.not_serving_message().is_some() {
         Some(format!("The member {reason}. Pass other members to --endpoints."))
     } else if u64::from_str_radix(&page.leader, 16) == Ok(0) {
         Some(format!("No leader, and {contact}"))

@@ -44,7 +44,7 @@ pub fn main() -> ExitCode {
     let code = runtime.block_on(async {
         let config = OnceCell::new();
         let Err(failure) = run(&config).await else { return ExitCode::SUCCESS };
-        let root = if is_for_files() { files::command() } else { command() };
+        let root = if is_offline_tool() { files::command() } else { command() };
         hint::report(&failure, config.get(), &root.name(own_name())).await;
         ExitCode::from(failure.code)
     });
@@ -169,14 +169,14 @@ fn command() -> Command {
 }
 
 /// Whether this program was called through a link named `etcdutl` or `detcdutl`.
-fn is_for_files() -> bool {
+fn is_offline_tool() -> bool {
     matches!(&own_name()[..], "etcdutl" | "detcdutl")
 }
 
 /// Parses the command line and runs its command. Stores the client's settings in `config`, because
 /// the hints after an error need them.
 async fn run(config: &OnceCell<Config>) -> Result<()> {
-    if is_for_files() {
+    if is_offline_tool() {
         return files::run(own_name()).await;
     }
     let parsed = command_line::parse(command().name(own_name()));

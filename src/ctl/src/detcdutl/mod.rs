@@ -116,7 +116,7 @@ async fn run() -> Result<()> {
         Command::ForceNewCluster { data_dir } => force_new_cluster(&data_dir).await?,
         Command::Salvage(args) => salvage::salvage(&args).await?,
         Command::CheckConfig(args) => check_config::run(&args)?,
-        Command::Timeline(args) => timeline::tell(&args).await?,
+        Command::Timeline(args) => timeline::run(&args).await?,
         Command::Wal(wal_dump::Wal::Dump(args)) => wal_dump::dump(&args, format).await?,
         Command::SetAside(args) => set_aside::run(&args).await?,
     }

@@ -50,28 +50,28 @@ impl Disk for ReadOnlyDisk {
     }
 
     fn create<'a>(&'a self, _path: &'a Path) -> DiskFuture<'a, Arc<dyn File>> {
-        Box::pin(async move { refuse() })
+        Box::pin(async move { reject() })
     }
 
     fn rename<'a>(&'a self, _from: &'a Path, _to: &'a Path) -> DiskFuture<'a, ()> {
-        Box::pin(async move { refuse() })
+        Box::pin(async move { reject() })
     }
 
     fn remove<'a>(&'a self, _path: &'a Path) -> DiskFuture<'a, ()> {
-        Box::pin(async move { refuse() })
+        Box::pin(async move { reject() })
     }
 
     fn remove_later(&self, _path: &Path) {}
 
     fn create_dir_all<'a>(&'a self, _dir: &'a Path) -> DiskFuture<'a, ()> {
-        Box::pin(async move { refuse() })
+        Box::pin(async move { reject() })
     }
 
     fn sync_dir(&self, _dir: &Path) -> DiskFuture<'_, ()> {
-        Box::pin(async { refuse() })
+        Box::pin(async { reject() })
     }
 }
 
-fn refuse<T>() -> io::Result<T> {
+fn reject<T>() -> io::Result<T> {
     Err(io::ErrorKind::ReadOnlyFilesystem.into())
 }

@@ -32,7 +32,7 @@ pub(crate) struct Timeline {
 /// # Errors
 ///
 /// Fails with the path and the cause if a file can't be read or written.
-pub(crate) async fn tell(args: &Timeline) -> Result<()> {
+pub(crate) async fn run(args: &Timeline) -> Result<()> {
     let observations = read(&RealDisk::blocking(), &args.recordings, |file| {
         eprintln!("skipping {}: its first line is incomplete", file.display())
     })

@@ -107,7 +107,7 @@ pub(crate) struct Diff {
 }
 
 pub(super) async fn get(args: Get, output: Output) -> Result<()> {
-    output.refuse_table()?;
+    output.reject_table()?;
     let (revision, keys) = args.selection.read(args.at).await?;
 
     let mut kvs: Vec<KeyValue> = keys.into_values().collect();
@@ -121,7 +121,7 @@ pub(super) async fn get(args: Get, output: Output) -> Result<()> {
 }
 
 pub(super) async fn diff(args: Diff, output: Output) -> Result<()> {
-    output.refuse(&[Format::Table, Format::Fields, Format::Protobuf])?;
+    output.reject(&[Format::Table, Format::Fields, Format::Protobuf])?;
     let keys_only = args.selection.keys_only;
     let (from, before) = args.selection.read(args.from).await?;
     let (to, after) = args.selection.read(args.to).await?;

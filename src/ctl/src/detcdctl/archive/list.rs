@@ -21,7 +21,7 @@ pub(crate) struct List {
 }
 
 pub(super) async fn run(args: List, output: Output) -> Result<()> {
-    output.refuse(&[Format::Table, Format::Fields, Format::Protobuf])?;
+    output.reject(&[Format::Table, Format::Fields, Format::Protobuf])?;
     let generations =
         target::open(&args.archive, &Scratch::default())?.catalog().await?.generations;
     if generations.is_empty() {

@@ -21,11 +21,11 @@ pub(super) struct Reporter {
     /// A log queue, used only by the archiver. Other commands print directly, to stay in order with
     /// their output.
     queue: Option<Arc<Lines>>,
-    step: Mutex<Option<Step>>,
+    step: Mutex<Option<ProgressStep>>,
     recent_failures: Mutex<Vec<(String, Instant)>>,
 }
 
-struct Step {
+struct ProgressStep {
     unit: &'static str,
     bar: ProgressBar,
     printed_at: Instant,
@@ -90,7 +90,7 @@ impl Reporter {
             return;
         }
 
-        let step = slot.get_or_insert_with(|| Step {
+        let step = slot.get_or_insert_with(|| ProgressStep {
             unit,
             bar: progress_bar(unit),
             printed_at: Instant::now(),

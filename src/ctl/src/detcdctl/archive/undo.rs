@@ -109,7 +109,7 @@ impl Flags {
 }
 
 pub(crate) async fn run(args: Flags, options: &Options) -> Result<()> {
-    options.output.refuse(&[Format::Json, Format::Table, Format::Fields, Format::Protobuf])?;
+    options.output.reject(&[Format::Json, Format::Table, Format::Fields, Format::Protobuf])?;
     let undo_options = UndoOptions {
         keys: args.matching.key_set(&args.words)?,
         point: args.point()?,
@@ -124,7 +124,7 @@ pub(crate) async fn run(args: Flags, options: &Options) -> Result<()> {
         print_values(&undo, &args).await?;
     }
     print_preview(&undo, &args);
-    note_idle_arguments(&undo, &args)?;
+    report_unmatched_arguments(&undo, &args)?;
     if undo.is_of_other_history {
         println!("{OTHER_HISTORY}");
     }
@@ -225,7 +225,7 @@ fn print_preview(undo: &Undo, args: &Flags) {
 }
 
 /// Reports each of several key arguments that matches no change, since it may be a typo.
-fn note_idle_arguments(undo: &Undo, args: &Flags) -> Result<()> {
+fn report_unmatched_arguments(undo: &Undo, args: &Flags) -> Result<()> {
     if undo.changes.is_empty() {
         return Ok(());
     }

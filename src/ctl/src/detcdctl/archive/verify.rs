@@ -50,7 +50,7 @@ impl fmt::Display for Report {
 }
 
 pub(super) async fn run(args: Verify, output: Output) -> Result<()> {
-    output.refuse(&[Format::Table, Format::Fields, Format::Protobuf])?;
+    output.reject(&[Format::Table, Format::Fields, Format::Protobuf])?;
     let archive = target::open(&args.archive, &args.scratch)?;
     let mut generations = archive.catalog().await?.generations;
     generations

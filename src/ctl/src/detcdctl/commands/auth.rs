@@ -193,7 +193,7 @@ pub(crate) async fn authentication(args: Auth, options: &Options) -> Result<()> 
         }
         Auth::Status { words } => {
             let [] = exactly(words, "auth status command does not accept any arguments")?;
-            options.output.refuse(&UNSUPPORTED_FORMATS)?;
+            options.output.reject(&UNSUPPORTED_FORMATS)?;
             let mut client = options.connect().await?;
             let response = client.call_without_failover(AuthStatusRequest {}).await?;
 
@@ -285,7 +285,7 @@ async fn add_user(args: AddUser, options: &Options) -> Result<()> {
 
 pub(crate) async fn user(args: User, options: &Options) -> Result<()> {
     let only_reads = matches!(args, User::Get { .. } | User::List { .. });
-    options.output.refuse(if only_reads { &UNSUPPORTED_FORMATS } else { &[Format::Table] })?;
+    options.output.reject(if only_reads { &UNSUPPORTED_FORMATS } else { &[Format::Table] })?;
 
     match args {
         User::Add(args) => add_user(args, options).await?,
@@ -320,16 +320,16 @@ pub(crate) async fn user(args: User, options: &Options) -> Result<()> {
             print_done(options, "AuthUserChangePasswordResponse", &response, response.header, text);
         }
         User::GrantRole { words } => {
-            let refusal = "user grant command requires user name and role name as its argument";
-            let [user, role] = exactly(words, refusal)?;
+            let usage_error = "user grant command requires user name and role name as its argument";
+            let [user, role] = exactly(words, usage_error)?;
             let text = format!("Role {role} is granted to user {user}");
             let request = AuthUserGrantRoleRequest { user, role };
             let response = options.call(request).await?;
             print_done(options, "AuthUserGrantRoleResponse", &response, response.header, text);
         }
         User::RevokeRole { words } => {
-            let refusal = "user revoke-role requires user name and role name as its argument";
-            let [name, role] = exactly(words, refusal)?;
+            let usage_error = "user revoke-role requires user name and role name as its argument";
+            let [name, role] = exactly(words, usage_error)?;
             let text = format!("Role {role} is revoked from user {name}");
             let request = AuthUserRevokeRoleRequest { name, role };
             let response = options.call(request).await?;
@@ -395,7 +395,7 @@ fn permission_range(args: &Keys, words: &[Bytes]) -> Result<(Bytes, Bytes)> {
 }
 
 pub(crate) async fn role(args: Role, options: &Options) -> Result<()> {
-    options.output.refuse_table()?;
+    options.output.reject_table()?;
     match args {
         Role::Add { words } => {
             let name = only_name(words, "role", "add")?;

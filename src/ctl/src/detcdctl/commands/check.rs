@@ -79,7 +79,7 @@ pub(crate) async fn check(command: Check, options: &Options) -> Result<()> {
     let (Check::Perf(args) | Check::Datascale(args)) = &command;
     let load = Workload::parse(&args.load)?;
     let mut client = options.connect().await?;
-    refuse_used_prefix(&mut client, &args.prefix).await?;
+    ensure_prefix_unused(&mut client, &args.prefix).await?;
 
     let outcome = match command {
         Check::Perf(_) => perf(load, args, options).await,
@@ -101,7 +101,7 @@ pub(crate) async fn check(command: Check, options: &Options) -> Result<()> {
 }
 
 /// Fails if any key has this prefix, because the check deletes all such keys when it finishes.
-async fn refuse_used_prefix(client: &mut Client, prefix: &str) -> Result<()> {
+async fn ensure_prefix_unused(client: &mut Client, prefix: &str) -> Result<()> {
     let key = prefix.to_string().into();
     let range_end = prefix_end(prefix.as_bytes());
     let request = RangeRequest { key, range_end, limit: 1, ..RangeRequest::default() };
@@ -286,7 +286,7 @@ async fn collect(mut writes: Writes, expected_count: u64) -> Result<Measurements
 }
 
 /// Prints and returns whether a criterion is met.
-fn judge(is_met: bool, if_met: String, otherwise: String) -> bool {
+fn report_criterion(is_met: bool, if_met: String, otherwise: String) -> bool {
     println!("{}", if is_met { if_met } else { otherwise });
     is_met
 }
@@ -309,17 +309,17 @@ async fn perf(load: Workload, args: &Load, options: &Options) -> Result<bool> {
     // deviation of at most 0.1 s.
     let mut passed = !has_errors;
     let writes = throughput as u64 + 1;
-    passed &= judge(
+    passed &= report_criterion(
         throughput / rate as f64 > 0.9,
         format!("PASS: Throughput is {writes} writes/s"),
         format!("FAIL: Throughput too low: {writes} writes/s"),
     );
-    passed &= judge(
+    passed &= report_criterion(
         slowest <= 0.5,
         format!("PASS: Slowest request took {slowest:.6}s"),
         format!("Slowest request took too long: {slowest:.6}s"),
     );
-    passed &= judge(
+    passed &= report_criterion(
         deviation <= 0.1,
         format!("PASS: Stddev is {deviation:.6}s"),
         format!("Stddev too high: {deviation:.6}s"),

@@ -113,7 +113,7 @@ fn split_urls(urls: &str) -> Result<Vec<String>> {
 
 pub(crate) async fn member(args: Members, options: &Options) -> Result<()> {
     if !matches!(args, Members::List { .. }) {
-        options.output.refuse(&UNSUPPORTED_FORMATS)?;
+        options.output.reject(&UNSUPPORTED_FORMATS)?;
     }
     match args {
         Members::List { consistency } => list(&consistency, options).await?,
@@ -303,7 +303,7 @@ fn row(member: &Member) -> Vec<String> {
 }
 
 pub(crate) async fn move_leader(args: MoveLeader, options: &Options) -> Result<()> {
-    options.output.refuse(&UNSUPPORTED_FORMATS)?;
+    options.output.reject(&UNSUPPORTED_FORMATS)?;
     let [target] = exactly(args.words, "move-leader command needs 1 argument")?;
     let target_id = parse_member_id(&target).map_err(|error| Failure::misuse(error.to_string()))?;
 
@@ -337,7 +337,7 @@ fn target_version(words: &[String]) -> Result<String> {
 }
 
 pub(crate) async fn downgrade(args: Downgrade, options: &Options) -> Result<()> {
-    options.output.refuse(&UNSUPPORTED_FORMATS)?;
+    options.output.reject(&UNSUPPORTED_FORMATS)?;
     let (action, version) = match args {
         Downgrade::Validate { words } => (DowngradeAction::Validate, target_version(&words)?),
         Downgrade::Enable { words } => (DowngradeAction::Enable, target_version(&words)?),

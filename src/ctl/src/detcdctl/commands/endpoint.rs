@@ -84,7 +84,7 @@ async fn addresses(cluster: bool, options: &Options) -> Result<Vec<String>> {
 }
 
 pub(crate) async fn endpoint(args: Endpoint, options: &Options) -> Result<()> {
-    options.output.refuse(&[Format::Protobuf])?;
+    options.output.reject(&[Format::Protobuf])?;
     let addresses = addresses(args.cluster, options).await?;
     match args.query {
         Query::Health => health(&addresses, options).await,
@@ -415,7 +415,7 @@ fn list_alarms() -> AlarmRequest {
 }
 
 pub(crate) async fn alarm(args: Alarm, options: &Options) -> Result<()> {
-    options.output.refuse_table()?;
+    options.output.reject_table()?;
     let disarms = matches!(args, Alarm::Disarm { .. });
     let (name, words) = match args {
         Alarm::List { words } => ("list", words),

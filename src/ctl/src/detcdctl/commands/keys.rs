@@ -4,7 +4,7 @@ use crate::detcdctl::args::{bytes, exactly, lossy, parse_decimal, parse_lease_id
 use crate::detcdctl::failure::cause::{BadArgument, Cause};
 use crate::detcdctl::failure::{BAD_FEATURE, Failure, Result};
 use crate::detcdctl::options::Options;
-use crate::detcdctl::output::simple::Texts;
+use crate::detcdctl::output::simple::BytesFormatter;
 use crate::detcdctl::output::{Format, Output};
 use crate::help::{KEY, RANGE_END, examples, positionals};
 use bytes::Bytes;
@@ -256,7 +256,7 @@ pub(crate) async fn get(args: Get, options: &Options) -> Result<()> {
     if args.print_value_only && output.format != Format::Simple {
         return Err(Failure::misuse("print-value-only is only for `--write-out=simple`"));
     }
-    output.refuse_table()?;
+    output.reject_table()?;
 
     let mut client = options.connect().await?;
     let response = if args.stream {
@@ -278,7 +278,7 @@ pub(crate) fn print_range(output: Output, response: &RangeResponse, values_only:
 }
 
 fn range_text(output: Output, response: &RangeResponse, values_only: bool) -> Vec<u8> {
-    let mut texts = Texts { values_only, ..Texts::new(output) };
+    let mut texts = BytesFormatter { values_only, ..BytesFormatter::new(output) };
     texts.range(response);
     texts.bytes
 }
@@ -351,13 +351,13 @@ pub(crate) fn put_request(args: Put, may_read_input: bool) -> Result<PutRequest>
 
 /// Runs `put`. If the arguments have no value, it is read from stdin.
 pub(crate) async fn put(args: Put, options: &Options) -> Result<()> {
-    options.output.refuse_table()?;
+    options.output.reject_table()?;
     let request = put_request(args, true)?;
     let response = options.call(request).await?;
     options.output.print(
         "PutResponse",
         &response,
-        || Texts::of(options.output, Texts::put, &response),
+        || BytesFormatter::of(options.output, BytesFormatter::put, &response),
         |fields| fields.put(&response),
     );
     Ok(())
@@ -376,7 +376,7 @@ pub(crate) fn delete_request(args: &Del) -> Result<DeleteRangeRequest> {
 }
 
 pub(crate) async fn del(args: Del, options: &Options) -> Result<()> {
-    options.output.refuse_table()?;
+    options.output.reject_table()?;
     let request = delete_request(&args)?;
 
     if let [from, to] = &args.words[..]
@@ -396,7 +396,7 @@ pub(crate) async fn del(args: Del, options: &Options) -> Result<()> {
     options.output.print(
         "DeleteRangeResponse",
         &response,
-        || Texts::of(options.output, Texts::deletion, &response),
+        || BytesFormatter::of(options.output, BytesFormatter::deletion, &response),
         |fields| fields.deletion(&response),
     );
     Ok(())

@@ -76,7 +76,7 @@ fn flat_json(header: Option<&ResponseHeader>, fields: &[(&str, String)]) -> Stri
 }
 
 pub(crate) async fn run(args: Lease, options: &Options) -> Result<()> {
-    options.output.refuse_table()?;
+    options.output.reject_table()?;
     match args {
         Lease::Grant { words } => grant(words, options).await,
         Lease::Revoke { words } => revoke(words, options).await,

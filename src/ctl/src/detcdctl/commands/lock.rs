@@ -204,7 +204,7 @@ pub(crate) async fn lock(args: Lock, options: &Options) -> Result<()> {
         let text = "lock takes a lock name argument and an optional command to execute";
         return Err(Failure::misuse(text));
     };
-    options.output.refuse_table()?;
+    options.output.reject_table()?;
     let program: Vec<String> = words.map(|word| lossy(&word)).collect();
     let ttl = if args.ttl > 0 { args.ttl } else { DEFAULT_TTL };
 
@@ -289,7 +289,7 @@ pub(crate) async fn elect(args: Elect, options: &Options) -> Result<()> {
         }
     };
     let name = args.words[0].clone();
-    options.output.refuse_table()?;
+    options.output.reject_table()?;
 
     let Some(value) = proposal else {
         let client = options.connect().await?;

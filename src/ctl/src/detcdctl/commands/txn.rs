@@ -10,7 +10,7 @@ use crate::detcdctl::commands::keys;
 use crate::detcdctl::failure::{BAD_INPUT, Failure, Result};
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::quoting::{split, unquote};
-use crate::detcdctl::output::simple::Texts;
+use crate::detcdctl::output::simple::BytesFormatter;
 use bytes::Bytes;
 use clap::{Args, Parser};
 use detcd_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -55,13 +55,13 @@ enum Operation {
 
 pub(crate) async fn txn(args: Txn, options: &Options) -> Result<()> {
     let [] = exactly(args.words, "txn command does not accept argument")?;
-    options.output.refuse_table()?;
+    options.output.reject_table()?;
     let request = read(&mut std::io::stdin().lock(), args.interactive)?;
     let response = options.call(request).await?;
     options.output.print(
         "TxnResponse",
         &response,
-        || Texts::of(options.output, Texts::transaction, &response),
+        || BytesFormatter::of(options.output, BytesFormatter::transaction, &response),
         |fields| fields.transaction(&response),
     );
     Ok(())

@@ -76,7 +76,7 @@ fn group(all: &Shares, prefix_len: usize, parts: usize) -> Shares {
 }
 
 pub(crate) async fn usage(args: Du, options: &Options) -> Result<()> {
-    options.output.refuse(&[Format::Table, Format::Fields, Format::Protobuf])?;
+    options.output.reject(&[Format::Table, Format::Fields, Format::Protobuf])?;
     let prefix = match &args.words[..] {
         [] => Bytes::new(),
         [prefix] => prefix.clone(),

@@ -6,7 +6,7 @@ use crate::detcdctl::failure::cause::Cause;
 use crate::detcdctl::failure::{BAD_INPUT, ERROR, Failure, INTERRUPTED, Result};
 use crate::detcdctl::options::Options;
 use crate::detcdctl::output::quoting::{quote, split};
-use crate::detcdctl::output::simple::Texts;
+use crate::detcdctl::output::simple::BytesFormatter;
 use crate::detcdctl::output::{Format, Output, json, print};
 use crate::help::{RANGE_END, examples, positionals};
 use bytes::Bytes;
@@ -105,7 +105,7 @@ fn parse_spec(args: Watch, key: Option<&str>, end: Option<&str>) -> Result<Watch
 }
 
 pub(crate) async fn watch(args: Watch, options: &Options) -> Result<()> {
-    options.output.refuse_table()?;
+    options.output.reject_table()?;
     let key = variable("ETCDCTL_WATCH_KEY");
     let end = variable("ETCDCTL_WATCH_RANGE_END");
     if let (None, Some(end)) = (&key, &end) {
@@ -276,7 +276,7 @@ fn show(output: Output, response: &WatchResponse) {
 
     match output.format {
         Format::Simple => {
-            let mut texts = Texts::new(output);
+            let mut texts = BytesFormatter::new(output);
             for event in &response.events {
                 texts.line(event.r#type().as_str_name().as_bytes());
                 for kv in event.prev_kv.iter().chain(&event.kv) {

@@ -92,7 +92,7 @@ fn report_unexamined(probes: &[Probe], report: &mut Report) {
                     "Cannot inspect the cluster: no endpoint is serving clients.".to_string();
                 report.add(Unknown, page, what, remedy);
             }
-        } else if have_all_failed && !probes.iter().any(Probe::refuses_clients) {
+        } else if have_all_failed && !probes.iter().any(Probe::rejects_clients) {
             report.add(Unknown, page, format!("Cannot inspect the cluster: {reasons}."), remedy);
         } else if failure == ConnectFailure::Learner {
             let what =
@@ -217,7 +217,9 @@ fn report_missing_leader(probes: &[Probe], report: &mut Report) -> bool {
 
 /// Reports why a member is not serving clients.
 fn report_state(probe: &Probe, report: &mut Report) {
-    let Some(page) = probe.page.as_ref().filter(|page| page.refusal().is_some()) else { return };
+    let Some(page) = probe.page.as_ref().filter(|page| page.not_serving_message().is_some()) else {
+        return;
+    };
 
     if page.state == "disk-full" {
         let what = format!("{} is not serving clients: its disk is full.", probe.name());

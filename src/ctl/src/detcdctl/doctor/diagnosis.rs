@@ -703,7 +703,7 @@ mod tests {
     fn single_unusable_member_with_quorum_is_only_a_warning() {
         let changes: [Change; 3] = [
             &|probes| block(&mut probes[2], ConnectFailure::Refused),
-            &|probes| turn_clients_away(&mut probes[2], "disk-full", "1"),
+            &|probes| stop_serving(&mut probes[2], "disk-full", "1"),
             &|probes| status(&mut probes[2]).leader = 0,
         ];
         for change in changes {
@@ -772,7 +772,7 @@ mod tests {
         format!("{:?}", diagnose(&probes, None, Some(true), 0.0))
     }
 
-    fn turn_clients_away(probe: &mut Probe, state: &str, leader: &str) {
+    fn stop_serving(probe: &mut Probe, state: &str, leader: &str) {
         block(probe, ConnectFailure::NotServing);
         probe.page = page(state, leader, 2);
     }
@@ -781,8 +781,7 @@ mod tests {
     fn unreliable_voter_does_not_count_toward_fault_tolerance() {
         const NO_SPARE: &str = "0 more can fail before writes stop. This count excludes m4";
         for state in ["starting", "joining", "recovering", "quarantined", "disk-full", "stopping"] {
-            let text =
-                with_one_of_five_dead(|probes| turn_clients_away(&mut probes[3], state, "1"));
+            let text = with_one_of_five_dead(|probes| stop_serving(&mut probes[3], state, "1"));
             assert!(text.contains(NO_SPARE), "{state}: {text}");
         }
 
@@ -794,8 +793,7 @@ mod tests {
         assert!(unheard.contains("0 more can fail"), "{unheard}");
 
         for state in ["verifying", "catching-up"] {
-            let text =
-                with_one_of_five_dead(|probes| turn_clients_away(&mut probes[3], state, "1"));
+            let text = with_one_of_five_dead(|probes| stop_serving(&mut probes[3], state, "1"));
             assert!(text.contains("1 more can fail"), "{state}: {text}");
         }
     }
@@ -804,7 +802,7 @@ mod tests {
     fn the_network_is_not_blamed_for_the_missing_vote_of_a_recovering_member() {
         let (severity, what) = worst(|probes| {
             status(&mut probes[0]).leader = 0;
-            turn_clients_away(&mut probes[1], "recovering", "0");
+            stop_serving(&mut probes[1], "recovering", "0");
             block(&mut probes[2], ConnectFailure::Refused);
         });
         assert_eq!(severity, Broken);
@@ -814,7 +812,7 @@ mod tests {
     #[test]
     fn disk_full_state_yields_one_finding_with_remedy() {
         let mut probes = [member(1, ""), member(2, ""), member(3, "")];
-        turn_clients_away(&mut probes[2], "disk-full", "1");
+        stop_serving(&mut probes[2], "disk-full", "1");
         probes[2].metrics = Some(Metrics::parse("detcd_disk_full 1"));
 
         let findings = diagnose(&probes, None, Some(true), 0.0);

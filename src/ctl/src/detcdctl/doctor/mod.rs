@@ -47,7 +47,7 @@ pub(crate) struct Doctor {
 /// Runs `doctor`: probes all members and prints the findings. The worst one sets the exit code.
 pub(crate) async fn doctor(args: Doctor, options: &Options) -> Result<()> {
     let [] = exactly(args.words, "doctor takes no arguments: specify members with --endpoints")?;
-    options.output.refuse(&[Format::Table, Format::Fields, Format::Protobuf])?;
+    options.output.reject(&[Format::Table, Format::Fields, Format::Protobuf])?;
 
     let (probes, faults) = examine(options).await?;
 

@@ -56,7 +56,7 @@ pub(crate) struct Output {
 impl Output {
     /// Fails if the chosen format is one of `formats`, which a command does not support. Call this
     /// before sending the request. (etcdctl sends it first, and fails afterwards.)
-    pub(crate) fn refuse(self, formats: &[Format]) -> Result<()> {
+    pub(crate) fn reject(self, formats: &[Format]) -> Result<()> {
         if formats.contains(&self.format) {
             let text = format!("{} not supported as output format", self.format.name());
             return Err(Failure::new(BAD_FEATURE, text));
@@ -65,8 +65,8 @@ impl Output {
     }
 
     /// Rejects the `table` format, which only member and endpoint lists support.
-    pub(crate) fn refuse_table(self) -> Result<()> {
-        self.refuse(&[Format::Table])
+    pub(crate) fn reject_table(self) -> Result<()> {
+        self.reject(&[Format::Table])
     }
 
     /// Prints a response in the selected format. `name` is its message name in `etcdserverpb`, and

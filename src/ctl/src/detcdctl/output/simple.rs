@@ -8,20 +8,24 @@ use std::fmt::Write;
 
 /// Writes keys and values, which are arbitrary bytes, either verbatim or escaped like `\x61` with
 /// `--hex`.
-pub(crate) struct Texts {
+pub(crate) struct BytesFormatter {
     pub(crate) bytes: Vec<u8>,
     pub(crate) hex: bool,
     pub(crate) values_only: bool,
 }
 
-impl Texts {
-    pub(crate) fn new(output: Output) -> Texts {
-        Texts { bytes: Vec::new(), hex: output.hex, values_only: false }
+impl BytesFormatter {
+    pub(crate) fn new(output: Output) -> BytesFormatter {
+        BytesFormatter { bytes: Vec::new(), hex: output.hex, values_only: false }
     }
 
-    /// Formats a response with one of the methods below, such as `Texts::put`.
-    pub(crate) fn of<M>(output: Output, write: fn(&mut Texts, &M), response: &M) -> Vec<u8> {
-        let mut texts = Texts::new(output);
+    /// Formats a response with one of the methods below, such as `BytesFormatter::put`.
+    pub(crate) fn of<M>(
+        output: Output,
+        write: fn(&mut BytesFormatter, &M),
+        response: &M,
+    ) -> Vec<u8> {
+        let mut texts = BytesFormatter::new(output);
         write(&mut texts, response);
         texts.bytes
     }

@@ -81,7 +81,7 @@ impl ConnectFailure {
     }
 
     /// Whether this failure could be caused by a wrong port, scheme or certificate.
-    pub(crate) fn is_mistake(self) -> bool {
+    pub(crate) fn may_be_misconfigured(self) -> bool {
         use ConnectFailure::{ClientCertificate, NoTls, Protocol, ServerCertificate};
         [ClientCertificate, NoTls, Protocol, ServerCertificate].contains(&self)
     }

@@ -120,8 +120,8 @@ impl Probe {
     }
 
     /// Whether the status page reports that the member is not serving clients.
-    pub(crate) fn refuses_clients(&self) -> bool {
-        self.page.as_ref().is_some_and(|page| page.refusal().is_some())
+    pub(crate) fn rejects_clients(&self) -> bool {
+        self.page.as_ref().is_some_and(|page| page.not_serving_message().is_some())
     }
 
     /// Its member state, such as `serving`; `None` if it shows no status page.
@@ -307,7 +307,7 @@ async fn read_status(
     };
 
     // Requests to a member that is not serving clients may hang, so don't wait for them.
-    if let Some(text) = page.as_ref().and_then(StatusPage::refusal) {
+    if let Some(text) = page.as_ref().and_then(StatusPage::not_serving_message) {
         return (Err(Unreached::new(ConnectFailure::NotServing, text)), page);
     }
 

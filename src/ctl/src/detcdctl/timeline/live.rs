@@ -97,15 +97,15 @@ async fn serve_connection(stream: TcpStream, content: watch::Receiver<Content>) 
 
 fn respond<B>(request: &Request<B>, content: &Content) -> Response<Full<Bytes>> {
     if !is_for_loopback(request) {
-        return refuse(StatusCode::MISDIRECTED_REQUEST);
+        return reject(StatusCode::MISDIRECTED_REQUEST);
     }
     if request.method() != Method::GET {
-        return refuse(StatusCode::METHOD_NOT_ALLOWED);
+        return reject(StatusCode::METHOD_NOT_ALLOWED);
     }
     match request.uri().path() {
         "/" => reply(StatusCode::OK, "text/html; charset=utf-8", content.page.clone()),
         "/data" => reply(StatusCode::OK, "application/json", content.data.clone()),
-        _ => refuse(StatusCode::NOT_FOUND),
+        _ => reject(StatusCode::NOT_FOUND),
     }
 }
 
@@ -120,7 +120,7 @@ fn is_for_loopback<B>(request: &Request<B>) -> bool {
     ["127.0.0.1", "localhost", "[::1]"].contains(&name)
 }
 
-fn refuse(status: StatusCode) -> Response<Full<Bytes>> {
+fn reject(status: StatusCode) -> Response<Full<Bytes>> {
     reply(status, "text/plain", format!("{status}\n").into())
 }
 

@@ -55,7 +55,7 @@ pub(crate) struct Timeline {
 pub(crate) async fn timeline(args: Timeline, options: &Options) -> Result<()> {
     let [] =
         exactly(args.words, "timeline takes no arguments: use `detcdutl timeline` to read files")?;
-    options.output.refuse(&[Format::Json, Format::Table, Format::Fields, Format::Protobuf])?;
+    options.output.reject(&[Format::Json, Format::Table, Format::Fields, Format::Protobuf])?;
     Connector::all(&options.client)?;
 
     let ports = ClientPorts::new(&options.client, options.client.command_timeout);

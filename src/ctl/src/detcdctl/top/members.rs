@@ -292,7 +292,7 @@ impl Members {
 /// Explains failed requests to a serving but leaderless member, where authentication blocks until
 /// there is a leader.
 fn without_quorum(probe: &Probe) -> Option<NoSample> {
-    if probe.has_leader() != Some(false) || probe.refuses_clients() {
+    if probe.has_leader() != Some(false) || probe.rejects_clients() {
         return None;
     }
     let page = probe.page.as_ref()?;

@@ -64,7 +64,7 @@ pub(crate) struct Top {
 pub(crate) async fn top(args: Top, options: &Options) -> Result<()> {
     let [] = exactly(args.words, "top takes no arguments: specify members with --endpoints")?;
     let forms = [Format::Json, Format::Table, Format::Fields, Format::Protobuf];
-    options.output.refuse(&forms)?;
+    options.output.reject(&forms)?;
 
     let seconds = u64::try_from(args.interval).unwrap_or(0).clamp(1, INTERVAL_SECONDS_MAX);
     let mut sampler = Sampler::start(options, Duration::from_secs(seconds))?;
@@ -175,7 +175,7 @@ async fn sample(address: String, options: Options, pause: Duration, samples: mps
         // wrong.
         match &mut probe.responses {
             Ok(_) => has_served = true,
-            Err(unreached) if !has_served && unreached.failure.is_mistake() => {
+            Err(unreached) if !has_served && unreached.failure.may_be_misconfigured() => {
                 unreached.text = examine(&address, &options.client).await;
             }
             Err(_) => {}

@@ -28,7 +28,7 @@ const HELP: &str = "s sort  q quit";
 
 struct Chart {
     title: &'static str,
-    colour: Color,
+    color: Color,
     unit: fn(f64) -> String,
     /// Extracts one member's value.
     value: fn(Rates) -> Option<f64>,
@@ -40,28 +40,28 @@ const CHARTS: [Chart; 4] = [
     // Every member applies every write, but only one serves a read.
     Chart {
         title: "writes/s",
-        colour: Color::Cyan,
+        color: Color::Cyan,
         unit: count,
         value: |rates| Some(rates.writes),
         combine: f64::max,
     },
     Chart {
         title: "reads/s",
-        colour: Color::Cyan,
+        color: Color::Cyan,
         unit: count,
         value: |rates| Some(rates.reads),
         combine: |sum, reads| sum + reads,
     },
     Chart {
         title: "request p99",
-        colour: Color::Yellow,
+        color: Color::Yellow,
         unit: time,
         value: |rates| Some(rates.request?.min(SECONDS_MAX)),
         combine: f64::max,
     },
     Chart {
         title: "sync p99",
-        colour: Color::Yellow,
+        color: Color::Yellow,
         unit: time,
         value: |rates| Some(rates.sync?.min(SECONDS_MAX)),
         combine: f64::max,
@@ -146,7 +146,7 @@ impl Screen {
     /// Draws `CHARTS[at]`: a title with the current and the peak value, and bars scaled to the
     /// peak.
     fn draw_chart(&self, at: usize, area: Rect, buffer: &mut Buffer) {
-        let Chart { title, colour, unit, .. } = CHARTS[at];
+        let Chart { title, color, unit, .. } = CHARTS[at];
         let [head, bars, _] = Layout::vertical([Length(1), Fill(1), Length(1)]).areas(area);
         let values: Vec<Option<f64>> =
             self.history.iter().take(bars.width.into()).map(|values| values[at]).collect();
@@ -168,7 +168,7 @@ impl Screen {
             .data(heights)
             .max(steps)
             .direction(RenderDirection::RightToLeft)
-            .fg(colour)
+            .fg(color)
             .render(bars, buffer);
     }
 }
@@ -186,8 +186,8 @@ fn summary(cluster: &Cluster<'_>) -> Line<'static> {
     let responding = cluster.samples().count();
     let all = cluster.rows.iter().filter(|row| row.id != 0 || !cluster.is_listed).count();
     let what = if cluster.is_listed { "members responding" } else { "endpoints serving" };
-    let colour = if responding == all { Color::Green } else { Color::Red };
-    let members = format!("{responding} of {all} {what}").fg(colour).bold();
+    let color = if responding == all { Color::Green } else { Color::Red };
+    let members = format!("{responding} of {all} {what}").fg(color).bold();
 
     let leader = match cluster.leader_id {
         Some(id) => match cluster.rows.iter().find(|row| row.id == id) {

@@ -173,13 +173,13 @@ fn sort_value(column: &Column, row: &Row<'_>) -> f64 {
 }
 
 fn role(id: u64, sample: &Sample<'_>, cluster: &Cluster<'_>) -> Span<'static> {
-    let (text, colour) = match sample.status {
+    let (text, color) = match sample.status {
         status if status.leader == 0 => ("no leader", Color::Red),
         _ if cluster.leader_id == Some(id) => ("leader", Color::Green),
         status if status.is_learner => ("learner", Color::Yellow),
         _ => ("follower", Color::Reset),
     };
-    format!("{text:ROLE_WIDTH$}").fg(colour)
+    format!("{text:ROLE_WIDTH$}").fg(color)
 }
 
 /// Replaces the middle of a long name by `~`, because host names usually differ at their ends.

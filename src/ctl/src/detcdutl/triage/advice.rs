@@ -62,11 +62,11 @@ pub(super) fn print_verdict(reports: &[Report]) {
             println!("next     Salvage each directory, and restore the most complete backup:");
             print_backup_commands(reports);
         }
-        Verdict::GoOnAlone(best) => {
+        Verdict::ForceNewCluster(best) => {
             print_try_start();
             print_best(best, reports);
             print_losses(best, best.intact.index, reports);
-            print_go_on_alone("next", best);
+            print_force_new_cluster("next", best);
 
             for other in reports.iter().filter(|other| other.readable > best.intact) {
                 println!(
@@ -87,7 +87,7 @@ pub(super) fn print_verdict(reports: &[Report]) {
             print_backup_command(best);
 
             if let Some(other) = newest_intact(reports) {
-                print_go_on_alone("or", other);
+                print_force_new_cluster("or", other);
             }
         }
     }
@@ -145,7 +145,7 @@ fn print_losses(best: &Report, kept: u64, reports: &[Report]) {
 }
 
 /// Prints the commands that force a new cluster from this member. `label` is the first column.
-fn print_go_on_alone(label: &str, report: &Report) {
+fn print_force_new_cluster(label: &str, report: &Report) {
     println!("{label:8} Recover from entry {} using only {report}:", report.intact.index);
     if report.condition == Condition::Damaged {
         println!("           detcdutl salvage --data-dir {} --write", quoted(&report.data_dir));

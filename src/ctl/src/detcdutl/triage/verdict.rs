@@ -16,7 +16,7 @@ pub(super) enum Verdict<'a> {
     /// of keys, so they can't be ranked.
     CorruptData,
     /// Force a new cluster from this member, with the intact part of its log.
-    GoOnAlone(&'a Report),
+    ForceNewCluster(&'a Report),
     /// This directory has the most entries, but only a salvaged backup can hold them.
     Salvage(&'a Report),
 }
@@ -47,7 +47,7 @@ impl Verdict<'_> {
 
         match ahead.into_iter().max_by_key(|report| report.readable_count) {
             Some(fullest) if fullest.readable_count > kept.index => Verdict::Salvage(fullest),
-            Some(_) | None => newest.map_or(Verdict::NothingLeft, Verdict::GoOnAlone),
+            Some(_) | None => newest.map_or(Verdict::NothingLeft, Verdict::ForceNewCluster),
         }
     }
 }
@@ -113,14 +113,14 @@ mod tests {
         assert_eq!(Verdict::of(&quorum), Verdict::Restart(&quorum[1]));
 
         let copies = [member(1, 2, 9), member(1, 2, 200)];
-        assert_eq!(Verdict::of(&copies), Verdict::GoOnAlone(&copies[1]));
+        assert_eq!(Verdict::of(&copies), Verdict::ForceNewCluster(&copies[1]));
     }
 
     #[test]
     fn a_later_term_beats_a_longer_log_that_is_not_committed() {
         let deposed = Report { commit: 50, condition: Condition::Recovering, ..member(1, 2, 200) };
         let reports = [member(2, 3, 60), deposed];
-        assert_eq!(Verdict::of(&reports), Verdict::GoOnAlone(&reports[0]));
+        assert_eq!(Verdict::of(&reports), Verdict::ForceNewCluster(&reports[0]));
     }
 
     #[test]
@@ -129,7 +129,7 @@ mod tests {
         assert_eq!(Verdict::of(&lagging), Verdict::Salvage(&lagging[1]));
 
         let current = [member(1, 2, 199), with_hole()];
-        assert_eq!(Verdict::of(&current), Verdict::GoOnAlone(&current[0]));
+        assert_eq!(Verdict::of(&current), Verdict::ForceNewCluster(&current[0]));
     }
 
     #[test]
@@ -148,7 +148,7 @@ mod tests {
     fn two_members_that_have_halted_in_one_history_are_ranked() {
         let halted = |id, index| Report { has_halted: true, ..member(id, 2, index) };
         let reports = [halted(1, 50), halted(2, 51)];
-        assert_eq!(Verdict::of(&reports), Verdict::GoOnAlone(&reports[1]));
+        assert_eq!(Verdict::of(&reports), Verdict::ForceNewCluster(&reports[1]));
     }
 
     #[test]
@@ -158,7 +158,7 @@ mod tests {
         assert_eq!(Verdict::of(&[corrupt(1), member(3, 2, 180)]), Verdict::CorruptData);
 
         let current = [corrupt(1), member(3, 2, 200)];
-        assert_eq!(Verdict::of(&current), Verdict::GoOnAlone(&current[1]));
+        assert_eq!(Verdict::of(&current), Verdict::ForceNewCluster(&current[1]));
     }
 
     #[test]

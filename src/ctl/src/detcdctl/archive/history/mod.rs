@@ -67,7 +67,7 @@ impl Flags {
 }
 
 pub(crate) async fn run(args: Flags, options: &Options) -> Result<()> {
-    options.output.refuse(&[Format::Table, Format::Fields, Format::Protobuf])?;
+    options.output.reject(&[Format::Table, Format::Fields, Format::Protobuf])?;
     let mut history = if args.deletions {
         list_bursts(&args, options).await?
     } else {
