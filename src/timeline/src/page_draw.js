@@ -209,6 +209,10 @@ function drawMember(pen, lane, member, patterns) {
       box(pen, span.from, span.to, top, ROLE);
     }
 
+    // Separate consecutive spans of the same color.
+    pen.fillStyle = colours.paper;
+    if (place?.w > 3) box(pen, span.from, span.from, top, ROLE);
+
     const light = ["leader", "down", "out"].includes(span.state);
     let text = roleOf(span);
     if (span.term) text += `, term ${span.term}`;
@@ -295,6 +299,7 @@ function drawClients(pen) {
     for (const call of calls) {
       if (call.to < view.from || call.from > view.to) continue;
       pen.fillStyle = call.answer === "unknown" ? unknown : colours[call.answer];
+      if (call.from === data.violation?.at) pen.fillStyle = colours.violation;
       const place = box(pen, call.from, call.to, y + 2, CALL - 5, 1.5);
       // The write probe's requests overlap, so label only the first of them, and do so last.
       const overlaps = late.length && call.from < late.at(-1).call.to;

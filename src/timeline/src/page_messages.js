@@ -12,12 +12,16 @@ function arrowOf(message) {
   return { x1, y1, x2: x1 + 6, y2: target - Math.sign(target - y1) * LIFELINE / 2 };
 }
 
+// The messages that are sent or received within the visible period.
 function visibleMessages() {
-  return data.messages.filter((message) =>
-    message.sent <= view.to && (message.received ?? message.sent) >= view.from);
+  const isVisible = (at) => at !== null && view.from <= at && at <= view.to;
+  return data.messages.filter((message) => isVisible(message.sent) || isVisible(message.received));
 }
 
-const isHeartbeat = (message) => message.text.startsWith("Heartbeat");
+const typeOf = (message) => message.text.split(" ")[0];
+
+// Heartbeats, and messages that arrive after the visible period, are drawn faintly.
+const isFaint = (message) => message.text.startsWith("Heartbeat") || message.received > view.to;
 
 function drawMessages(pen) {
   pen.fillStyle = colours.line;
@@ -27,21 +31,19 @@ function drawMessages(pen) {
 
   const messages = visibleMessages();
   for (const message of messages) drawArrow(pen, message);
-  labelArrows(pen, messages.filter((message) => !isHeartbeat(message)));
+  labelArrows(pen, messages.filter((message) => !isFaint(message)));
 }
 
-// Draws an arrow, which ends in a cross if the message was lost. Heartbeats and messages that only
-// pass through the view are faint.
+// Draws an arrow, which ends in a cross if the message was lost.
 function drawArrow(pen, message) {
   const { x1, y1, x2, y2 } = arrowOf(message);
   const isChosen = listed[view.chosen]?.message === message;
-  const isFaint = isHeartbeat(message) || message.received > view.to;
   const tip = message.received === null ? 4 : 0;
 
   pen.save();
   pen.strokeStyle = isChosen ? colours.accent : colours.ink;
   pen.lineWidth = isChosen ? 3 : 1;
-  pen.globalAlpha = isFaint && !isChosen ? 0.25 : 1;
+  pen.globalAlpha = isFaint(message) && !isChosen ? 0.25 : 1;
   pen.beginPath();
   pen.moveTo(x1, y1);
   pen.lineTo(x2, y2);
@@ -64,7 +66,12 @@ function labelArrows(pen, messages) {
     const y = rows.find((row) => x1 >= (rowEnds.get(row) ?? NAMES));
     if (y === undefined) continue;
 
-    const type = message.text.split(" ")[0];
+    // In a dense burst, a label could belong to any arrow. Zooming in reveals it.
+    const type = typeOf(message);
+    const reach = timeAt(x1 + 16) - message.sent;
+    const nearby = messages.filter((other) => Math.abs(other.sent - message.sent) < reach);
+    if (nearby.length > 6) continue;
+
     pen.strokeStyle = colours.paper;
     pen.lineWidth = 3;
     pen.strokeText(type, x1 + 5, y);
