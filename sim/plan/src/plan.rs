@@ -623,7 +623,7 @@ mod tests {
         assert_eq!(with_kill("at_ms = 0").unwrap().actions[0].at_ms, 0);
         assert!(with_kill("at_ms = 9000").unwrap_err().to_string().contains("after `duration_ms`"));
         assert!(
-            with_kill("at_ms = 0\nfor_ms = 1").unwrap_err().to_string().contains("unknown field")
+            with_kill("at_ms = 0\ntimes = 1").unwrap_err().to_string().contains("unknown field")
         );
         assert!(refusal("\nmembers = 3", "\nmembers = 0").contains("from 1 to 32"));
         assert!(refusal("duration_ms = 5000", "duration_ms = 700000").contains("at most"));
