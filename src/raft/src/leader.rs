@@ -1,6 +1,7 @@
 //! Leader logic: log replication, commit, read confirmation and leadership transfer.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use bytes::Bytes;
 
@@ -32,6 +33,19 @@ pub enum ProposeRefused {
     ConfChangePending,
 }
 
+impl fmt::Display for ProposeRefused {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::NoLeader => "no leader is known",
+            Self::Overloaded => "too much uncommitted data",
+            Self::Transferring => "a leadership transfer is in progress",
+            Self::ConfChangePending => "an earlier membership change may still be pending",
+        })
+    }
+}
+
+impl std::error::Error for ProposeRefused {}
+
 /// The reason a leadership transfer was rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TransferRefused {
@@ -42,6 +56,18 @@ pub enum TransferRefused {
     /// The leader has not heard from any other voter recently.
     NoSuccessor,
 }
+
+impl fmt::Display for TransferRefused {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::NoLeader => "this member is not the leader",
+            Self::NotAVoter => "the transfer target is not a voter",
+            Self::NoSuccessor => "no other voter has been active recently",
+        })
+    }
+}
+
+impl std::error::Error for TransferRefused {}
 
 impl State {
     /// Becomes leader after winning an election: initializes follower progress and appends the

@@ -62,9 +62,10 @@
 //! drive(&mut core);
 //! assert!(core.is_leader());
 //!
-//! core.propose(vec!["x = 1".into()]).expect("this member leads");
+//! core.propose(vec!["x = 1".into()])?;
 //! let committed = drive(&mut core);
 //! assert_eq!(committed[0].data, "x = 1");
+//! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 
 mod candidate;
