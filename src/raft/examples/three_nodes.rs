@@ -14,20 +14,9 @@ struct Node {
 
 impl Node {
     fn new(id: NodeId) -> Node {
-        let config = Config {
-            id,
-            election_ticks: 10,
-            heartbeat_ticks: 1,
-            max_append_bytes: 1 << 20,
-            max_inflight_messages: 256,
-            max_inflight_bytes: 8 << 20,
-            pre_vote: true,
-            initial_tick_advance: false,
-            check_quorum: true,
-            seed: id,
-            max_uncommitted_bytes: 64 << 20,
-            max_ready_bytes: 1 << 20,
-        };
+        // A fixed seed is safe only because these nodes never restart.
+        let seed = id;
+        let config = Config::new(id, seed);
         let conf_state = ConfState { voters: [1, 2, 3].into(), learners: [].into() };
         let core = RaftCore::new(config, Recovered { conf_state, ..Recovered::default() });
         Node { core, disk: Vec::new(), commands: Vec::new() }

@@ -40,20 +40,8 @@
 //!     applied
 //! }
 //!
-//! let config = Config {
-//!     id: 1,
-//!     election_ticks: 10,
-//!     heartbeat_ticks: 1,
-//!     max_append_bytes: 1 << 20,
-//!     max_inflight_messages: 256,
-//!     max_inflight_bytes: 8 << 20,
-//!     pre_vote: true,
-//!     initial_tick_advance: false,
-//!     check_quorum: true,
-//!     seed: 42,
-//!     max_uncommitted_bytes: 64 << 20,
-//!     max_ready_bytes: 1 << 20,
-//! };
+//! let seed = 42; // In production, generate a random seed on every start.
+//! let config = Config::new(1, seed);
 //! let conf_state = ConfState { voters: [1].into(), learners: [].into() };
 //! let mut core = RaftCore::new(config, Recovered { conf_state, ..Recovered::default() });
 //!

@@ -36,12 +36,37 @@ pub struct Config {
     /// Makes a leader step down if it has not heard from a quorum within an election timeout, and
     /// makes members with an active leader ignore other candidates.
     pub check_quorum: bool,
-    /// Seeds election timeouts and recovery nonces. It should differ between members.
+    /// Seeds election timeouts and recovery nonces. Use a new value for every member and on every
+    /// restart: a repeated nonce lets a delayed response from an earlier recovery be accepted as
+    /// current.
     pub seed: u64,
     /// The maximum size of uncommitted entry data, beyond which the leader rejects proposals.
     pub max_uncommitted_bytes: usize,
     /// The maximum bytes of committed entries in one `Ready`. A single entry may exceed it.
     pub max_ready_bytes: usize,
+}
+
+impl Config {
+    /// Returns the default configuration for member `id`: a heartbeat on every tick, an election
+    /// timeout of 10 ticks, and PreVote and CheckQuorum enabled.
+    ///
+    /// [`seed`](Self::seed) has no default because it must be different on every start.
+    pub fn new(id: NodeId, seed: u64) -> Config {
+        Config {
+            id,
+            election_ticks: 10,
+            heartbeat_ticks: 1,
+            max_append_bytes: 1 << 20,
+            max_inflight_messages: 256,
+            max_inflight_bytes: 8 << 20,
+            pre_vote: true,
+            initial_tick_advance: false,
+            check_quorum: true,
+            seed,
+            max_uncommitted_bytes: 64 << 20,
+            max_ready_bytes: 1 << 20,
+        }
+    }
 }
 
 /// The state recovered from stable storage at startup.
