@@ -68,8 +68,8 @@ fn main() {
     for _ in 0..30 {
         tick(&mut nodes);
     }
-    let leader = nodes[0].core.leader();
-    assert!(leader != 0 && nodes.iter().all(|node| node.core.leader() == leader));
+    let leader = nodes[0].core.leader().expect("a leader should be elected");
+    assert!(nodes.iter().all(|node| node.core.leader() == Some(leader)));
     println!("node {leader} leads term {}", nodes[0].core.term());
 
     // Any node accepts proposals; a follower forwards them to the leader.

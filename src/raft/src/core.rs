@@ -201,7 +201,7 @@ impl RaftCore {
         state.log.assert_invariants();
 
         let soft = state.soft_state();
-        assert!(!state.halted || soft.leader == 0, "halted, but still {soft:?}");
+        assert!(!state.halted || soft.leader.is_none(), "halted, but still {soft:?}");
         let soft_state = (soft != state.soft_state_reported).then_some(soft);
         state.soft_state_reported = soft;
 
@@ -346,9 +346,9 @@ impl RaftCore {
         self.state.term
     }
 
-    /// The leader's ID, or 0 if no leader is known.
-    pub fn leader(&self) -> NodeId {
-        self.state.leader()
+    /// The leader's ID, or `None` if no leader is known.
+    pub fn leader(&self) -> Option<NodeId> {
+        self.state.soft_state().leader
     }
 
     /// Term, vote and commit index; they may not be durable yet.

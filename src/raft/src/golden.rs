@@ -176,7 +176,7 @@ impl Group {
             if let Some(soft) = ready.soft_state {
                 let role = soft.role;
                 let term = soft.term;
-                let leader = soft.leader;
+                let leader = soft.leader.unwrap_or(0);
                 self.say(&format!("{id} is {role:?} in term {term}, leader {leader}"));
             }
             for message in ready.messages {

@@ -20,8 +20,8 @@ pub enum RoleKind {
 /// Volatile state that does not need to be persisted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SoftState {
-    /// The current leader, or 0 if unknown.
-    pub leader: NodeId,
+    /// The current leader, if known.
+    pub leader: Option<NodeId>,
     /// This member's role.
     pub role: RoleKind,
     /// The current term.

@@ -328,7 +328,11 @@ impl State {
             votes_in_flight: VecDeque::new(),
             durable_vote: (hard.term, hard.vote),
             write_seq: 0,
-            soft_state_reported: SoftState { leader: 0, role: RoleKind::Follower, term: hard.term },
+            soft_state_reported: SoftState {
+                leader: None,
+                role: RoleKind::Follower,
+                term: hard.term,
+            },
         };
 
         state.start_election_timer();
@@ -358,7 +362,11 @@ impl State {
     }
 
     pub(super) fn soft_state(&self) -> SoftState {
-        SoftState { leader: self.leader(), role: self.role_kind(), term: self.term }
+        let leader = match self.leader() {
+            0 => None,
+            id => Some(id),
+        };
+        SoftState { leader, role: self.role_kind(), term: self.term }
     }
 
     pub(super) fn role_kind(&self) -> RoleKind {

@@ -182,7 +182,7 @@ impl Group {
 
 /// Whether `follower` follows `leader` in its term, and has applied the leader's whole log.
 fn is_in_sync(follower: &RaftCore, leader: &RaftCore) -> bool {
-    follower.leader() == leader.id()
+    follower.leader() == Some(leader.id())
         && follower.term() == leader.term()
         && follower.last_index() == leader.last_index()
         && follower.applied_index() == leader.last_index()

@@ -360,7 +360,9 @@ impl Group {
                 "{id} was alone, and went from term {before} to {after}"
             )));
         }
-        if leader != 0 && leader != id {
+        if let Some(leader) = leader
+            && leader != id
+        {
             return Err(Violation::Liveness(format!(
                 "{id} hears from nobody, and follows {leader}"
             )));

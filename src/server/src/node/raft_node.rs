@@ -429,9 +429,9 @@ impl Node {
         for LeaderTransfer { target, deadline, done } in std::mem::take(&mut self.leader_transfers)
         {
             let is_done = if target == 0 {
-                leader != 0 && leader != self.core.id()
+                leader.is_some_and(|leader| leader != self.core.id())
             } else {
-                leader == target
+                leader == Some(target)
             };
             if is_done {
                 let _gone = done.send(Ok(()));
@@ -723,7 +723,7 @@ impl Node {
 
     /// Starts a ReadIndex round if reads are waiting for one.
     fn begin_reads(&mut self) {
-        if self.core.leader() == 0 || self.reads.is_idle() {
+        if self.core.leader().is_none() || self.reads.is_idle() {
             return;
         }
         if let Some(ctx) = self.reads.begin(self.handles.context.clock.now())
@@ -806,6 +806,8 @@ impl Node {
     /// Publishes a new role, term or leader to the other tasks, the metrics and the log.
     fn role_changed(&mut self, soft_state: SoftState) {
         let SoftState { leader, role, term } = soft_state;
+        // As in the etcd API, the published status uses 0 for "no leader".
+        let leader = leader.unwrap_or(0);
         let now = self.handles.context.clock.now();
         let before = self.handles.status.view();
         let is_leader = role == RoleKind::Leader;
