@@ -765,7 +765,7 @@ async fn peer_port_serves_its_endpoints_and_limits_input_from_unknown_peers() {
 
     let client = PeerClient::connect(format!("http://{address}")).await;
     let mut client = client.unwrap();
-    for (bytes, refusal) in [(10, "cluster ID mismatch"), (100_000, "the first message")] {
+    for (bytes, refusal) in [(10, "cluster ID mismatch"), (100_000, "peer's first message")] {
         let header = PeerHeader { peer_urls: vec!["x".repeat(bytes)], ..PeerHeader::default() };
         let batch = PeerBatch { header: Some(header), ..PeerBatch::default() };
         let call = client.messages(futures::stream::iter([batch]));

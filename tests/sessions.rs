@@ -582,7 +582,7 @@ async fn late_rollback_is_rejected_and_preserves_data() {
     let env = environment(Arc::new(ManualClock::new()), disk.clone());
     let started = Server::start(earlier_version(), env).await;
     let refusal = started.map(drop).expect_err("the checkpoint is too new");
-    assert!(refusal.to_string().contains("a later version of detcd"), "{refusal}");
+    assert!(refusal.to_string().contains("a newer version of detcd"), "{refusal}");
 
     let member = Member::start(ServerConfig::default(), disk).await;
     assert_eq!(member.count("key").await, 1);

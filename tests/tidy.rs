@@ -552,12 +552,12 @@ fn settings_page_matches_the_flag_table() {
     let mut page = String::from(
         "# Settings
 
-Each setting is a flag (`--data-dir`), a variable (`ETCD_DATA_DIR`), or a line in the file of
-`--config-file` (`data-dir: ...`). With a file, all other flags and the variables are ignored.
-An empty variable, or an empty key in the file, is not set.
-`detcdutl example-config` prints a file with all of them.
+Each setting can be given as a flag (`--data-dir`), an environment variable (`ETCD_DATA_DIR`), or a
+key in the YAML configuration file (`data-dir: ...`). With `--config-file`, all other flags and
+environment variables are ignored. An empty variable or an empty value in the file counts as unset.
+`detcdutl example-config` prints a configuration file with every setting.
 
-| setting | default | meaning |
+| Setting | Default | Description |
 |---|---|---|
 ",
     );
@@ -574,7 +574,7 @@ An empty variable, or an empty key in the file, is not set.
     }
 
     let others: Vec<String> = others.iter().map(|flag| format!("- `{}`\n", flag.name)).collect();
-    page.push_str("\nThese settings of etcd are accepted with a warning, and have no effect:\n\n");
+    page.push_str("\nThese etcd settings are accepted with a warning but have no effect:\n\n");
     page.push_str(&others.concat());
 
     let path = root().join("docs/reference/settings.md");

@@ -440,7 +440,7 @@ async fn a_snapshot_that_does_not_fit_beside_the_old_state_waits_for_space() {
 
         cluster.spawn(0).unwrap();
         wait_state(&url, "disk-full").await;
-        wait_logged(&cluster, 0, &["does not fit beside the old one", "needed_bytes"]);
+        wait_logged(&cluster, 0, &["not enough disk space for a second copy", "needed_bytes"]);
         assert!(bytes_in(&cluster.members[0].dir.join("member/runs")) > 60 * MIB);
 
         fs::remove_file(volume.dir().join("filler")).unwrap();

@@ -450,7 +450,7 @@ fn a_flipped_bit_in_a_data_file_fails_its_verification() {
 
     assert!(disk.rot(&checkpoint_dir().join(format!("{:016x}.run", file.meta().id)), 100, 0));
     let error = block_on(verify_file(file)).expect_err("a block is corrupt").to_string();
-    assert!(error.contains("checksum of a block"), "{error}");
+    assert!(error.contains("block checksum"), "{error}");
 }
 
 /// A locally created checkpoint covers only entries that were in the WAL, so a shorter WAL must
@@ -557,5 +557,5 @@ fn directory_with_checkpoints_but_no_wal_is_rejected() {
     }
 
     let error = block_on(Member::recover(&disk)).map(drop).expect_err("the log is gone");
-    assert!(error.to_string().contains("no log"), "{error}");
+    assert!(error.to_string().contains("no WAL"), "{error}");
 }

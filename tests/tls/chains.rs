@@ -161,11 +161,7 @@ fn intermediates() -> Vec<Case> {
             Refused,
             &[ca(), plain().ca_of_depth(0), ca(), plain()],
         ),
-        case(
-            "requireExplicitPolicy",
-            Stricter("issue it again"),
-            &[ca(), explicit_policy, plain()],
-        ),
+        case("requireExplicitPolicy", Stricter("reissue it"), &[ca(), explicit_policy, plain()]),
     ]
 }
 
@@ -372,7 +368,7 @@ fn made_by_openssl() -> Vec<Case> {
     let cases = sections.map(|section| {
         let (name, pems) = section.split_once('\n').unwrap();
         let verdict = match name {
-            "root with RSA of 1024 bits" => Stricter("give it one of RSA with 2048"),
+            "root with RSA of 1024 bits" => Stricter("use RSA with 2048"),
             "SHA-512 with a key on P-256" => Stricter("sign it again with SHA-256"),
             "signed with SHA-1" => Refused,
             _ => Accepted,

@@ -57,7 +57,7 @@ async fn tls_file_changes_take_effect_on_the_next_connection() {
     assert!(foreigner.is_served(&address).await && !bob.is_served(&address).await);
 
     let log = cluster.log(0).unwrap();
-    assert!(log.contains("a changed file is not usable"), "{log}");
+    assert!(log.contains("changed TLS file is not usable"), "{log}");
     assert!(log.contains("rejected connection on client endpoint"), "{log}");
 }
 

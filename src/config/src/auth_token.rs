@@ -78,7 +78,7 @@ pub fn parse(text: &str, warnings: &mut Vec<String>) -> Result<AuthToken, AuthTo
                 let given = duration::parse(value).filter(|ttl| !ttl.is_zero());
                 ttl = given.ok_or_else(|| AuthTokenError::InvalidTtl(value.to_string()))?;
             }
-            other => warnings.push(format!("--auth-token: there is no option {other:?}")),
+            other => warnings.push(format!("--auth-token: unknown option {other:?}")),
         }
     }
 
@@ -106,6 +106,6 @@ mod tests {
         for wrong in ["", "jwt", "jwt,sign-method=RS256,ttl=x", "jwt,sign-method=RS256,a", "x"] {
             parse(wrong).expect_err(wrong);
         }
-        assert_eq!(warnings, ["--auth-token: there is no option \"a\""]);
+        assert_eq!(warnings, ["--auth-token: unknown option \"a\""]);
     }
 }

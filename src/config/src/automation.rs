@@ -26,9 +26,9 @@ pub(crate) enum AutomationError {
          --initial-advertise-peer-urls ({urls})"
     )]
     NotListed { name: String, urls: String },
-    #[error("--statefulset needs the log in --data-dir: remove --wal-dir")]
+    #[error("--statefulset requires the WAL to be in --data-dir: remove --wal-dir")]
     SeparateWalDir,
-    #[error("--auto-join needs an --initial-cluster-token that no other cluster has")]
+    #[error("--auto-join requires an --initial-cluster-token that is unique to this cluster")]
     DefaultToken,
     #[error(
         "--force-new-cluster would apply to every pod at every start: run `detcdutl \

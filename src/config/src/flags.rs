@@ -51,12 +51,12 @@ const fn on(name: &'static str, kind: Kind, default: &'static str, help: &'stati
 
 /// Declares an etcd flag that is accepted but not yet implemented.
 const fn later(name: &'static str, kind: Kind, default: &'static str) -> Flag {
-    Flag { name, kind, default, status: Status::Later, help: "Accepted; not there yet." }
+    Flag { name, kind, default, status: Status::Later, help: "Accepted, but not implemented yet." }
 }
 
 /// Declares an etcd flag that is accepted but has no meaning in detcd.
 const fn ignored(name: &'static str, kind: Kind, default: &'static str) -> Flag {
-    Flag { name, kind, default, status: Status::Ignored, help: "Accepted; means nothing here." }
+    Flag { name, kind, default, status: Status::Ignored, help: "Accepted, but has no effect." }
 }
 
 /// Ignored flags for which etcd prints a specific warning. Scripts match on these messages.
@@ -67,7 +67,10 @@ const ETCD_WARNINGS: [(&str, &str); 3] = [
         "--v2-deprecation is deprecated and scheduled for removal in v3.8. The default value is \
          enforced, ignoring user input",
     ),
-    ("bootstrap-defrag-threshold-megabytes", "Skipping defragmentation: detcd leaves no gaps"),
+    (
+        "bootstrap-defrag-threshold-megabytes",
+        "Skipping defragmentation: detcd reclaims space automatically",
+    ),
 ];
 
 /// A group of flags in `--help`.
@@ -131,54 +134,54 @@ macro_rules! flags {
 
 flags! {
     @topic Member;
-    pub(crate) name: String = on("name", "default", "The name of this member.");
+    pub(crate) name: String = on("name", "default", "Human-readable name of this member.");
     pub(crate) data_dir: String =
-        on("data-dir", "", "The directory for this member's data. The default is ${name}.etcd.");
-    pub(crate) wal_dir: String = on("wal-dir", "", "A separate directory for the write-ahead log.");
+        on("data-dir", "", "Path to the data directory. Defaults to ${name}.etcd.");
+    pub(crate) wal_dir: String = on("wal-dir", "", "Path to a dedicated WAL directory.");
 
     @topic Storage;
     pub snapshot_count: u64 = on(
         "snapshot-count",
         "10000",
-        "Save new data to the data files (a checkpoint) after this many log entries.",
+        "Number of log entries that triggers a checkpoint, which saves new data to the data files.",
     );
     pub snapshot_catchup_entries: u64 = on(
         "snapshot-catchup-entries",
         "5000",
-        "How many log entries stay in memory after a checkpoint, so that slow followers can catch \
+        "Number of log entries kept in memory after a checkpoint so that slow followers can catch \
          up.",
     );
     pub resident_bytes: u64 = on(
         "resident-bytes",
         "16777216",
-        "How many bytes of values are cached in memory. Other values are read from the disk (detcd \
+        "Size of the in-memory value cache, in bytes. Other values are read from disk (detcd \
          only).",
     );
     pub scrub_bytes_per_second: u64 = on(
         "scrub-bytes-per-second",
         "1048576",
-        "How fast data files and the write-ahead log are read in the background to find \
-         corruption. 0 turns this off (detcd only).",
+        "Read rate of the background scrub, which checks data files and the WAL for corruption. 0 \
+         disables it (detcd only).",
     );
     max_snapshots: u64 = ignored("max-snapshots", "5");
     max_wals: u64 = later("max-wals", "5");
 
     @topic Cluster;
     pub(crate) heartbeat_interval: u64 =
-        on("heartbeat-interval", "100", "Milliseconds between heartbeats of the leader.");
+        on("heartbeat-interval", "100", "Leader heartbeat interval, in milliseconds.");
     pub(crate) election_timeout: u64 =
-        on("election-timeout", "1000", "Milliseconds without a heartbeat before an election.");
+        on("election-timeout", "1000", "Election timeout, in milliseconds.");
     pub initial_election_tick_advance: bool = on(
         "initial-election-tick-advance",
         "true",
-        "After a start, hold an election soon if no leader is heard.",
+        "Shorten the first election timeout after startup.",
     );
 
     @topic Network;
     pub(crate) listen_peer_urls: Vec<Url> =
-        on("listen-peer-urls", "http://localhost:2380", "URLs to listen on for other members.");
+        on("listen-peer-urls", "http://localhost:2380", "URLs to listen on for peer traffic.");
     pub(crate) listen_client_urls: Vec<Url> =
-        on("listen-client-urls", "http://localhost:2379", "URLs to listen on for clients.");
+        on("listen-client-urls", "http://localhost:2379", "URLs to listen on for client traffic.");
     pub(crate) listen_client_http_urls: Vec<Url> = on(
         "listen-client-http-urls",
         "",
@@ -190,19 +193,19 @@ flags! {
     pub(crate) initial_advertise_peer_urls: Vec<Url> = on(
         "initial-advertise-peer-urls",
         "http://localhost:2380",
-        "URLs at which the other members reach this one.",
+        "Peer URLs to advertise to the rest of the cluster.",
     );
     pub(crate) advertise_client_urls: Vec<Url> = on(
         "advertise-client-urls",
         "http://localhost:2379",
-        "URLs at which clients reach this member.",
+        "URLs to advertise to clients.",
     );
 
     @topic Cluster;
     pub(crate) initial_cluster: String = on(
         "initial-cluster",
         "",
-        "All members and their peer URLs, for the first start: name=url,name=url.",
+        "Initial members and their peer URLs, for bootstrapping: name=url,name=url.",
     );
     pub(crate) initial_cluster_state: String = on(
         "initial-cluster-state",
@@ -212,39 +215,38 @@ flags! {
     pub initial_cluster_token: String = on(
         "initial-cluster-token",
         "etcd-cluster",
-        "A text from which a new cluster derives its ids. Give each cluster its own.",
+        "Token from which a new cluster derives its IDs. Use a unique token for each cluster.",
     );
 
     @topic Limits;
     pub(crate) quota_backend_bytes: i64 = on(
         "quota-backend-bytes",
         "0",
-        "Refuse puts when keys, values and their history exceed this size. 0 means 2 GiB, and a \
+        "Reject puts when keys, values and their history exceed this size. 0 means 2 GiB, and a \
          negative number means no limit.",
     );
     pub max_txn_ops: usize = on(
         "max-txn-ops",
         "128",
-        "The maximum number of compares in a transaction, and of operations in each of its \
-         branches.",
+        "Maximum number of comparisons in a transaction, and of operations in each branch.",
     );
     pub(crate) max_request_bytes: usize =
-        on("max-request-bytes", "1572864", "The maximum size of a request, in bytes.");
+        on("max-request-bytes", "1572864", "Maximum request size, in bytes.");
     pub(crate) max_concurrent_streams: u32 = on(
         "max-concurrent-streams",
         "4294967295",
-        "The maximum number of open calls on one connection. 0 means no limit.",
+        "Maximum concurrent streams per connection. 0 means no limit.",
     );
     pub(crate) memory_limit_bytes: usize = on(
         "memory-limit-bytes",
         "0",
-        "The memory that this member may use, from which it derives its limits for clients. 0 \
-         means all that its cgroup or machine has (detcd only).",
+        "Memory limit from which this member derives its client limits. 0 uses the cgroup limit \
+         or the machine's total memory (detcd only).",
     );
     pub(crate) user_limits: String = on(
         "user-limits",
         "",
-        "Limits for single users, such as ci:requests=100,ci:bytes=67108864,*:watches=1000. See \
+        "Per-user limits, such as ci:requests=100,ci:bytes=67108864,*:watches=1000. See \
          docs/reference/limits.md (detcd only).",
     );
 
@@ -252,16 +254,16 @@ flags! {
     pub(crate) connection_threads: String = on(
         "connection-threads",
         "auto",
-        "The number of extra threads for client connections. With 0, the main thread serves them. \
-         'auto' depends on the number of cores (detcd only).",
+        "Number of additional threads for client connections. With 0, the main thread serves \
+         them. 'auto' depends on the number of cores (detcd only).",
     );
     grpc_keepalive_min_time: Duration = ignored("grpc-keepalive-min-time", "5s");
     pub(crate) grpc_keepalive_interval: Duration =
-        on("grpc-keepalive-interval", "2h", "Time between pings to a client.");
+        on("grpc-keepalive-interval", "2h", "Interval between client keepalive pings.");
     pub(crate) grpc_keepalive_timeout: Duration = on(
         "grpc-keepalive-timeout",
         "20s",
-        "Close the connection if a ping gets no response for this time.",
+        "Time to wait for a ping response before closing the connection.",
     );
     pub socket_reuse_port: bool =
         on("socket-reuse-port", "false", "Let other processes listen on the same ports.");
@@ -273,12 +275,12 @@ flags! {
     pub(crate) raft_read_timeout: Duration = on(
         "raft-read-timeout",
         "5s",
-        "Reconnect to another member if no message gets through for this long. The minimum is 5s.",
+        "Reconnect to a peer if no message gets through for this long. The minimum is 5s.",
     );
     pub(crate) raft_write_timeout: Duration = on(
         "raft-write-timeout",
         "5s",
-        "Reconnect to another member if it accepts no data for this long. The minimum is 5s.",
+        "Reconnect to a peer if it accepts no data for this long. The minimum is 5s.",
     );
     pub enable_grpc_gateway: bool =
         on("enable-grpc-gateway", "true", "Also serve the API as JSON over HTTP, under /v3/.");
@@ -287,24 +289,25 @@ flags! {
     pub(crate) feature_gates: String = on(
         "feature-gates",
         "",
-        "etcd's feature gates, separated by commas, such as InitialCorruptCheck=true.",
+        "Comma-separated etcd feature gates, such as InitialCorruptCheck=true.",
     );
 
     @topic Cluster;
     pub strict_reconfig_check: bool = on(
         "strict-reconfig-check",
         "true",
-        "Refuse membership changes after which there would be no quorum.",
+        "Reject membership changes that would cause quorum loss.",
     );
     pub pre_vote: bool = on(
         "pre-vote",
         "true",
-        "Before an election, ask whether it can be won, so that it disturbs no working leader.",
+        "Enable Raft PreVote, so that a member that cannot win an election does not disrupt the \
+         leader.",
     );
     pub(crate) max_learners: i64 = on(
         "max-learners",
         "1",
-        "The maximum number of learners in the cluster. With --auto-join, the default is no limit.",
+        "Maximum number of learners in the cluster. With --auto-join, the default is no limit.",
     );
     pub(crate) auto_promote: bool = on(
         "auto-promote",
@@ -328,37 +331,37 @@ flags! {
     pub(crate) auto_compaction_mode: String = on(
         "auto-compaction-mode",
         "periodic",
-        "Whether --auto-compaction-retention is a time ('periodic') or a number of revisions \
+        "Whether --auto-compaction-retention is a duration ('periodic') or a number of revisions \
          ('revision').",
     );
     pub(crate) auto_compaction_retention: String = on(
         "auto-compaction-retention",
         "0",
-        "How much history to keep: a time such as 30m (a plain number means hours), or in the mode \
-         'revision' a number of revisions. 0 keeps all.",
+        "History to retain: a duration such as 30m (a plain number means hours), or a revision \
+         count in 'revision' mode. 0 disables auto-compaction.",
     );
     pub disk_reserve_bytes: u64 = on(
         "disk-reserve-bytes",
         "134217728",
-        "Space that is reserved so that deletes work on a full disk. Without this flag, it starts \
+        "Disk space reserved so that deletes work on a full disk. If unset, the reserve starts \
          small and grows with the data (detcd only).",
     );
 
     @topic Tls;
     pub(crate) cert_file: String =
-        on("cert-file", "", "The certificate that this member shows to clients.");
-    pub(crate) key_file: String = on("key-file", "", "The private key for --cert-file.");
+        on("cert-file", "", "Path to the TLS certificate presented to clients.");
+    pub(crate) key_file: String = on("key-file", "", "Path to the key for --cert-file.");
     pub(crate) client_cert_file: String = ignored("client-cert-file", "");
     pub(crate) client_key_file: String = ignored("client-key-file", "");
     pub(crate) client_cert_auth: bool = on(
         "client-cert-auth",
         "false",
-        "Accept only clients whose certificate is signed by a CA in --trusted-ca-file.",
+        "Require client certificates signed by a CA in --trusted-ca-file (mTLS).",
     );
     pub(crate) client_crl_file: String = on(
         "client-crl-file",
         "",
-        "A revocation list. Clients with a certificate on it are refused.",
+        "Path to the client certificate revocation list (CRL).",
     );
     pub(crate) client_cert_allowed_hostname: Vec<String> = on(
         "client-cert-allowed-hostname",
@@ -373,153 +376,150 @@ flags! {
     pub(crate) trusted_ca_file: String = on(
         "trusted-ca-file",
         "",
-        "The CAs that sign the certificates of clients. If it is set, TLS clients need a \
+        "Path to the CA bundle for verifying clients. If set, TLS clients must present a \
          certificate.",
     );
     pub(crate) auto_tls: bool = on(
         "auto-tls",
         "false",
-        "Generate a self-signed certificate for the client ports. It encrypts, but proves no \
-         identity.",
+        "Generate a self-signed certificate for the client ports. Provides encryption but not \
+         authentication.",
     );
     pub(crate) peer_cert_file: String =
-        on("peer-cert-file", "", "The certificate that this member shows to other members.");
+        on("peer-cert-file", "", "Path to the TLS certificate presented to peers.");
     pub(crate) peer_key_file: String =
-        on("peer-key-file", "", "The private key for --peer-cert-file.");
+        on("peer-key-file", "", "Path to the key for --peer-cert-file.");
     pub(crate) peer_client_cert_file: String = on(
         "peer-client-cert-file",
         "",
-        "The certificate that this member shows when it connects to another. The default is \
-         --peer-cert-file.",
+        "Path to the TLS certificate for outgoing peer connections. Defaults to --peer-cert-file.",
     );
     pub(crate) peer_client_key_file: String =
-        on("peer-client-key-file", "", "The private key for --peer-client-cert-file.");
+        on("peer-client-key-file", "", "Path to the key for --peer-client-cert-file.");
     pub(crate) peer_client_cert_auth: bool = on(
         "peer-client-cert-auth",
         "false",
-        "Accept only members whose certificate is signed by a CA in --peer-trusted-ca-file.",
+        "Require peer certificates signed by a CA in --peer-trusted-ca-file (mTLS).",
     );
     pub(crate) peer_trusted_ca_file: String =
-        on("peer-trusted-ca-file", "", "The CAs that sign the certificates of members.");
+        on("peer-trusted-ca-file", "", "Path to the CA bundle for verifying peers.");
     pub(crate) peer_crl_file: String =
-        on("peer-crl-file", "", "A revocation list. Members with a certificate on it are refused.");
+        on("peer-crl-file", "", "Path to the peer certificate revocation list (CRL).");
     pub(crate) peer_cert_allowed_cn: Vec<String> = on(
         "peer-cert-allowed-cn",
         "",
-        "Accept only members whose certificate has one of these common names.",
+        "Accept only peers whose certificate has one of these common names.",
     );
     pub(crate) peer_cert_allowed_hostname: Vec<String> = on(
         "peer-cert-allowed-hostname",
         "",
-        "Accept only members whose certificate is valid for one of these hosts.",
+        "Accept only peers whose certificate is valid for one of these hosts.",
     );
     pub(crate) peer_auto_tls: bool = on(
         "peer-auto-tls",
         "false",
-        "Generate a self-signed certificate for the peer ports. It encrypts, but proves no \
-         identity.",
+        "Generate a self-signed certificate for the peer ports. Provides encryption but not \
+         authentication.",
     );
     pub(crate) peer_skip_client_san_verification: bool = on(
         "peer-skip-client-san-verification",
         "false",
-        "Do not check that a member's certificate is valid for the address that it connects from.",
+        "Skip verifying that a peer's certificate is valid for its source address.",
     );
     pub(crate) self_signed_cert_validity: u64 = on(
         "self-signed-cert-validity",
         "1",
-        "For how many years the certificates of --auto-tls and --peer-auto-tls are valid.",
+        "Validity period of --auto-tls and --peer-auto-tls certificates, in years.",
     );
     pub(crate) cipher_suites: Vec<String> = on(
         "cipher-suites",
         "",
-        "The allowed cipher suites of TLS 1.2, by their names in Go. Empty allows all that detcd \
-         has.",
+        "Allowed TLS 1.2 cipher suites, by their Go names. Empty allows all supported suites.",
     );
     pub(crate) tls_min_version: String =
-        on("tls-min-version", "TLS1.2", "The oldest allowed version of TLS: TLS1.2 or TLS1.3.");
+        on("tls-min-version", "TLS1.2", "Minimum TLS version: TLS1.2 or TLS1.3.");
     pub(crate) tls_max_version: String = on(
         "tls-max-version",
         "",
-        "The newest allowed version of TLS: TLS1.2 or TLS1.3. Empty means no limit.",
+        "Maximum TLS version: TLS1.2 or TLS1.3. Empty means no limit.",
     );
 
     @topic Access;
     pub(crate) cors: String = on(
         "cors",
         "*",
-        "The origins of web pages that may call this member. Empty or * allows all.",
+        "Origins allowed to make cross-origin (CORS) requests. Empty or * allows all.",
     );
     pub(crate) host_whitelist: Vec<String> = on(
         "host-whitelist",
         "*",
-        "The host names by which HTTP clients without TLS may call this member. Empty or * allows \
-         all.",
+        "Host names accepted in HTTP requests without TLS. Empty or * allows all.",
     );
     pub(crate) auth_token: String = on(
         "auth-token",
         "simple",
-        "The kind of token that a user gets at login: 'simple', or 'jwt' with options, as in \
+        "Authentication token type: 'simple', or 'jwt' with options, as in \
          jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE.",
     );
     pub auth_token_ttl: u64 =
-        on("auth-token-ttl", "300", "Seconds that a simple token lives after its last use.");
+        on("auth-token-ttl", "300", "Lifetime of a simple token after its last use, in seconds.");
     pub audit_log: String = on(
         "audit-log",
         "",
-        "The file for the audit log, which records who did what. Empty turns it off (detcd only).",
+        "Path to the audit log. Empty disables audit logging (detcd only).",
     );
     pub audit_rules: String = on(
         "audit-rules",
         "users,cluster,denied",
-        "Which calls the audit log records, as a list of: all, denied, users, cluster, leases, \
+        "Requests to record in the audit log, as a list of: all, denied, users, cluster, leases, \
          reads:PREFIX, writes:PREFIX (detcd only).",
     );
     pub(crate) bcrypt_cost: u64 = on(
         "bcrypt-cost",
         "10",
-        "The cost of hashing a password with bcrypt. Each step up doubles the work.",
+        "bcrypt cost factor for password hashing. Each increment doubles the work.",
     );
 
     @topic Logs;
     pub(crate) metrics: String = on(
         "metrics",
         "basic",
-        "'basic', or 'extensive' to add a histogram of the durations of calls.",
+        "'basic', or 'extensive' to add a gRPC latency histogram.",
     );
 
     @topic Member;
     pub(crate) watch_progress_notify_interval: Duration = on(
         "watch-progress-notify-interval",
         "10m",
-        "Time between progress notifications, for watches that ask for them.",
+        "Interval between progress notifications, for watches that request them.",
     );
     pub wait_cluster_ready_timeout: Duration = on(
         "wait-cluster-ready-timeout",
         "5s",
-        "How long a starting member that has loaded its data lets clients wait. If it is still not \
-         ready, it closes their connections.",
+        "Maximum time that clients wait for a starting member to become ready after it loads its \
+         data. Their connections are then closed.",
     );
 
     @topic Logs;
     pub flight_recorder_bytes: u64 = on(
         "flight-recorder-bytes",
         "16777216",
-        "Disk space for the record of recent events that 'detcdctl timeline' reads. 0 turns it off \
+        "Disk space for the flight recorder, which 'detcdctl timeline' reads. 0 disables it \
          (detcd only).",
     );
     pub(crate) log_level: String = on(
         "log-level",
         "info",
-        "The lowest level that is logged: debug, info, warn, error, panic or fatal.",
+        "Minimum log level: debug, info, warn, error, panic or fatal.",
     );
     pub(crate) log_format: String =
-        on("log-format", "json", "The format of log lines: 'json', or 'console' for plain text.");
+        on("log-format", "json", "Log format: 'json', or 'console' for plain text.");
     pub(crate) logger: String =
-        on("logger", "zap", "Exists for compatibility with etcd, and must be 'zap'.");
+        on("logger", "zap", "Accepted for etcd compatibility. Must be 'zap'.");
     pub(crate) log_outputs: Vec<String> = on(
         "log-outputs",
         "default",
-        "Where the log goes: a list of stderr, stdout and files, or systemd/journal alone. \
+        "Log destinations: a list of stderr, stdout and files, or systemd/journal alone. \
          'default' means stderr.",
     );
     pub(crate) enable_log_rotation: bool = on(
@@ -548,25 +548,25 @@ flags! {
     pub corrupt_check_time: Duration = on(
         "corrupt-check-time",
         "0s",
-        "How often the values in memory are checked for corruption. 0 turns this off.",
+        "Interval between corruption checks of in-memory values. 0 disables them.",
     );
     pub(crate) compact_hash_check_time: Duration = on(
         "compact-hash-check-time",
         "1m",
-        "Has no effect: members always compare their states every second.",
+        "Has no effect: members always compare state hashes every second.",
     );
 
     @topic Cluster;
     pub(crate) force_new_cluster: bool = on(
         "force-new-cluster",
         "false",
-        "Make this member the only one, after a majority is lost. Writes that only the others have \
+        "Force a single-member cluster after quorum loss. Writes that exist only on other members \
          are lost, so run 'detcdutl triage' first.",
     );
     pub unsafe_no_fsync: bool = on(
         "unsafe-no-fsync",
         "false",
-        "Do not sync the data, for tests. A power cut can then lose or corrupt all of it.",
+        "Disable fsync, for testing only. A power failure can lose or corrupt all data.",
     );
     pub(crate) discovery_token: String =
         on("discovery-token", "", "Not supported: use --initial-cluster.");
@@ -632,7 +632,7 @@ flags! {
 
 impl Default for Flags {
     fn default() -> Flags {
-        Flags::parse(&BTreeMap::new()).expect("each default has the type of its flag")
+        Flags::parse(&BTreeMap::new()).expect("default should match the flag's type")
     }
 }
 
@@ -799,7 +799,7 @@ pub fn help() -> String {
         "Usage:
   detcd [flags]                    start a member
   detcd --config-file FILE         start a member; flags and environment are ignored
-  detcd local-cluster [flags]      start several members on this machine, to try detcd out
+  detcd local-cluster [flags]      start a local multi-member cluster for evaluation
   detcd help | version
 
 Each flag can also be set in the environment: --data-dir is ETCD_DATA_DIR.
@@ -814,7 +814,7 @@ Each flag can also be set in the environment: --data-dir is ETCD_DATA_DIR.
         }
     }
 
-    text += "\nAccepted with a warning, and without effect:\n";
+    text += "\nAccepted but ignored, with a warning:\n";
     for flag in FLAGS.iter().filter(|flag| flag.status != Status::Honoured) {
         text += &format!("  --{}\n", flag.name);
     }
@@ -824,8 +824,8 @@ Each flag can also be set in the environment: --data-dir is ETCD_DATA_DIR.
 /// Generates an example configuration file that documents every setting and its default.
 pub fn example() -> String {
     let mut text = String::from(
-        "# Settings of detcd. Each line shows the default: remove the # to change it.
-# A flag on the command line has the same name. With a file, all other flags and the environment
+        "# detcd configuration. Each setting shows its default; uncomment it to change the value.
+# Keys have the same names as flags. When this file is used, other flags and environment variables
 # are ignored.
 ",
     );

@@ -90,7 +90,7 @@ pub(crate) enum LogError {
     UnknownScheme(String),
     #[error("improperly formatted log rotation config: {0}")]
     RotationSyntax(serde_json::Error),
-    #[error("invalid log rotation config: it is no JSON object")]
+    #[error("invalid log rotation config: expected a JSON object")]
     RotationNotAnObject,
     #[error("invalid log rotation config: {0} must be a whole number")]
     RotationNotANumber(&'static str),

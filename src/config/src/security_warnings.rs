@@ -30,7 +30,7 @@ pub fn security_warnings(
         }
         let remedy = if url.is_secure() { "set" } else { "listen only on https, with" };
         found.push(format!(
-            "anybody who reaches {} may act as a member: {remedy} --peer-client-cert-auth and \
+            "anyone who can reach {} may act as a member: {remedy} --peer-client-cert-auth and \
              --peer-trusted-ca-file (docs/reference/tls.md)",
             url.text
         ));
@@ -48,12 +48,12 @@ pub fn security_warnings(
         && members.allowed_hostnames.is_empty()
     {
         let (warning, remedy) = match shares_ca {
-            Some(_) => ("", "use another CA for members"),
-            None => ("cannot tell whether ", "the issuer of a CA in that file is not known"),
+            Some(_) => ("", "use a separate CA for peers"),
+            None => ("cannot tell whether ", "the issuer of a CA in that file is unknown"),
         };
         let or = if shares_ca.is_some() { "or" } else { "so" };
         found.push(format!(
-            "{warning}a client with a certificate of {} may act as a member: {remedy}, {or} set \
+            "{warning}a client with a certificate from {} may act as a member: {remedy}, {or} set \
              --peer-cert-allowed-cn or --peer-cert-allowed-hostname (docs/tutorials/secure.md)",
             clients.trusted_ca_file
         ));
@@ -72,18 +72,18 @@ fn client_port_warnings(config: &Config, checks_users: Option<bool>) -> Vec<Stri
     let mut found = Vec::new();
     for url in urls.clone().filter(|url| is_exposed(url, distrusts_local_users)) {
         if checks_users != Some(true) && !(url.is_secure() && port.asks_for_certificates()) {
-            let unless = if checks_users.is_none() { ", unless users have to sign in" } else { "" };
+            let unless =
+                if checks_users.is_none() { ", unless authentication is enabled" } else { "" };
             found.push(format!(
-                "anybody who reaches {} may read and change everything{unless}: listen only on \
-                 https, with --client-cert-auth (docs/reference/tls.md), or turn on users \
+                "anyone who can reach {} may read and change everything{unless}: listen only on \
+                 https, with --client-cert-auth (docs/reference/tls.md), or enable authentication \
                  (docs/reference/users.md)",
                 url.text
             ));
         }
         if is_reachable(url) && !url.is_secure() {
             found.push(format!(
-                "data and passwords on {} can be read on the network: use https \
-                 (docs/reference/tls.md)",
+                "data and passwords on {} are sent unencrypted: use https (docs/reference/tls.md)",
                 url.text
             ));
         }
@@ -114,8 +114,8 @@ fn system_cas_warning(port: &PortTls) -> Option<String> {
 
     let prefix = port.prefix;
     Some(format!(
-        "certificates of every CA that this system trusts are accepted: set \
-             --{prefix}trusted-ca-file"
+        "certificates from any CA in the system trust store are accepted: set \
+         --{prefix}trusted-ca-file"
     ))
 }
 
@@ -148,8 +148,8 @@ mod tests {
         ];
         let plain = found(&open, Some(false));
         assert_eq!(plain.len(), 3, "{plain:?}");
-        assert!(plain[0].starts_with("anybody who reaches http://10.0.0.1:2379 may read"));
-        assert!(plain[2].starts_with("anybody who reaches http://10.0.0.1:2380 may act"));
+        assert!(plain[0].starts_with("anyone who can reach http://10.0.0.1:2379 may read"));
+        assert!(plain[2].starts_with("anyone who can reach http://10.0.0.1:2380 may act"));
         assert_eq!(found(&open, Some(true)), plain[1..]);
         let secure = [
             "--listen-client-urls=https://10.0.0.1:2379",
@@ -170,7 +170,7 @@ mod tests {
         let shared = [&secure[..], &["--trusted-ca-file=a", "--peer-trusted-ca-file=a"]].concat();
         let one = found(&shared, None);
         assert!(
-            one.len() == 1 && one[0].starts_with("a client with a certificate of a"),
+            one.len() == 1 && one[0].starts_with("a client with a certificate from a"),
             "{one:?}"
         );
         let named = [&shared[..], &["--peer-cert-allowed-cn=member"]].concat();

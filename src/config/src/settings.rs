@@ -141,7 +141,7 @@ enum SettingError {
     Unreadable { path: String, error: io::Error },
     #[error("--advertise-client-urls is required when --listen-client-urls is set explicitly")]
     NotAdvertised,
-    #[error("unexpected empty host ({0}) in a URL to advertise")]
+    #[error("unexpected empty host ({0}) in an advertised URL")]
     EmptyHost(String),
     #[error("--heartbeat-interval must be >0 (set to 0ms)")]
     ZeroHeartbeat,
@@ -156,7 +156,7 @@ enum SettingError {
         "--election-timeout[{0}ms] is too long, and should be set less than {ELECTION_MS_MAX}ms"
     )]
     ElectionTooLong(u64),
-    #[error("--proxy is not supported: let the clients call the members")]
+    #[error("--proxy is not supported: connect clients directly to the members")]
     Proxy,
     #[error("--memory-limit-bytes must be at least {MEMORY_BYTES_MIN} (set to {0})")]
     TooLittleMemory(usize),
@@ -233,7 +233,7 @@ pub fn load(
             given = parse_file(&text)
                 .map_err(|error| ConfigError::Invalid(format!("{path}: {error}")))?;
             if has_flags {
-                let text = "a configuration file is given: flags and environment are ignored";
+                let text = "using a configuration file: flags and environment are ignored";
                 given.warnings.push(Warning::NoEffect(text.to_string()));
             }
         }
@@ -515,7 +515,7 @@ impl Flags {
             warnings.push(format!("{text} {PROGRESS_INTERVAL_MIN:?}"));
         }
         if self.unsafe_no_fsync {
-            let text = "--unsafe-no-fsync is set: a power cut can lose or corrupt all data";
+            let text = "--unsafe-no-fsync is set: a power failure can lose or corrupt all data";
             warnings.push(text.to_string());
         }
         if let Some(flag) = self.discovery_flag() {

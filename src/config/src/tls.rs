@@ -108,7 +108,7 @@ pub(crate) enum TlsError {
     SuitesWithTls13,
     #[error("unexpected TLS cipher suite {0:?}")]
     UnknownSuite(String),
-    #[error("none of --cipher-suites is supported; choose from {}", SUITES.join(", "))]
+    #[error("no suite in --cipher-suites is supported; choose from {}", SUITES.join(", "))]
     NoSupportedSuite,
     #[error(
         "TLS key/cert (--cert-file, --key-file) must be provided for client url {0} with HTTPS \
@@ -127,7 +127,7 @@ pub(crate) enum TlsError {
     #[error("selfSignedCertValidity is invalid,it should be greater than 0")]
     ZeroValidity,
     #[error(
-        "--peer-auto-tls makes certificates that no CA has signed: use it without \
+        "--peer-auto-tls generates self-signed certificates: use it without \
          --peer-client-cert-auth and --peer-trusted-ca-file"
     )]
     SelfSignedWithAuth,
@@ -144,11 +144,11 @@ pub(crate) enum TlsError {
     )]
     NamesAndHostnames { names: String, hostnames: String },
     #[error(
-        "a revocation list or a list of allowed names protects nothing while no certificates are \
-         asked for: set --{prefix}client-cert-auth and --{prefix}trusted-ca-file"
+        "a revocation list or a list of allowed names has no effect unless client certificates \
+         are required: set --{prefix}client-cert-auth and --{prefix}trusted-ca-file"
     )]
     ConditionsWithoutAuth { prefix: &'static str },
-    #[error("--{prefix}client-cert-auth protects nothing: none of the URLs to listen on is https")]
+    #[error("--{prefix}client-cert-auth has no effect: no listen URL uses https")]
     AuthWithoutTls { prefix: &'static str },
 }
 
@@ -178,8 +178,8 @@ impl Tls {
             }
             if port.client_cert_auth && port.trusted_ca_file.is_empty() {
                 warnings.push(format!(
-                    "--{0}client-cert-auth without --{0}trusted-ca-file accepts certificates of \
-                     all CAs that this system trusts",
+                    "--{0}client-cert-auth without --{0}trusted-ca-file accepts certificates from \
+                     any CA in the system trust store",
                     port.prefix
                 ));
             }
@@ -367,7 +367,7 @@ fn known_suites(
         } else if ALWAYS_ON.contains(&full.as_str()) {
             allows_tls13 = max == Version::Tls13;
         } else if WEAK.contains(&full.as_str()) {
-            warnings.push(format!("--cipher-suites: {name} is not supported and is left out"));
+            warnings.push(format!("--cipher-suites: {name} is not supported and will be ignored"));
         } else {
             return Err(TlsError::UnknownSuite(name.clone()));
         }
@@ -452,10 +452,10 @@ mod tests {
             ["--client-cert-auth", "--peer-client-cert-auth", "--client-cert-allowed-hostname=a"]
         {
             let refused = config(&[flag]).unwrap_err();
-            assert!(refused.contains("protects nothing"), "{flag}: {refused}");
+            assert!(refused.contains("has no effect"), "{flag}: {refused}");
         }
         let unasked = [&SECURE[..], &FILES, &["--client-crl-file=r"]].concat();
-        assert!(config(&unasked).unwrap_err().contains("protects nothing"));
+        assert!(config(&unasked).unwrap_err().contains("has no effect"));
         let asked = [&unasked[..], &["--trusted-ca-file=a"]].concat();
         let tls = config(&asked).unwrap().tls;
         assert!(tls.clients.asks_for_certificates() && !tls.clients.client_cert_auth);
@@ -479,7 +479,7 @@ mod tests {
         assert_eq!(some.warnings.len(), 1);
         let refusal = |list| suites(list).unwrap_err();
         assert_eq!(refusal("X"), "unexpected TLS cipher suite \"X\"");
-        assert!(refusal("TLS_RSA_WITH_AES_128_CBC_SHA").starts_with("none of --cipher-suites"));
+        assert!(refusal("TLS_RSA_WITH_AES_128_CBC_SHA").starts_with("no suite in --cipher-suites"));
         let newer = suites("TLS_AES_128_GCM_SHA256").unwrap().tls;
         assert_eq!((newer.min, newer.cipher_suites.len()), (Version::Tls13, 0));
     }

@@ -45,7 +45,7 @@ pub enum UrlError {
     #[error("URL must not contain a path: {0}")]
     HasPath(String),
     /// A `unix` or `unixs` URL has no socket path.
-    #[error("URL of a unix socket has no path: {0}")]
+    #[error("unix socket URL has no path: {0}")]
     NoSocketPath(String),
     /// A listen URL has a host name instead of an IP address.
     #[error("expected IP in URL for binding ({0})")]

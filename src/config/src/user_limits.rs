@@ -21,7 +21,8 @@ pub struct UserLimits(BTreeMap<String, UserLimit>);
 /// An invalid `--user-limits` item.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "--user-limits: {0:?} must be USER:requests=N, USER:bytes=N or USER:watches=N, and N at least 1"
+    "--user-limits: {0:?} must be USER:requests=N, USER:bytes=N or USER:watches=N, with N at \
+     least 1"
 )]
 pub struct UserLimitError(String);
 

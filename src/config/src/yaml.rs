@@ -51,7 +51,7 @@ enum YamlError {
     Syntax(yaml_serde::Error),
     #[error("{0} is not a map of keys to values")]
     NotAMap(String),
-    #[error("{0} has a value of a wrong type")]
+    #[error("{0} has the wrong type")]
     WrongType(String),
 }
 
@@ -193,7 +193,7 @@ impl<'de> Visitor<'de> for NodeVisitor {
     type Value = Node;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a text, a number, a list or a map")
+        f.write_str("a string, a number, a list or a map")
     }
 
     fn visit_unit<E>(self) -> Result<Node, E> {

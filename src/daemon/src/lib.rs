@@ -199,7 +199,7 @@ async fn serve(
         // Startup is crash-safe, so it can be canceled at any point.
         () = signals.stop() => None,
         started = start => Some(started),
-        () = say_starting => unreachable!("it never completes"),
+        () = say_starting => unreachable!("future never completes"),
     };
 
     let ended = match started {
@@ -401,7 +401,7 @@ async fn run_until_signal(
     {
         let moved = scaling.move_data_aside().await;
         moved.map_err(|error| {
-            DaemonError::fatal(format!("cannot move the data of the removed member: {error}"))
+            DaemonError::fatal(format!("cannot move the removed member's data: {error}"))
         })?;
     }
     reason.map_or(Ok(()), exit_status)
@@ -512,8 +512,8 @@ async fn announce(server: &Server, config: &Config, host: &dyn Host) {
             let state = handle.lifecycle.member_state();
             tracing::warn!(
                 state = state.name(),
-                "this member {}; until it is ready, it turns clients away and serves only \
-                 /status, /metrics and the probes",
+                "this member {}; until it is ready, it rejects clients and serves only /status, \
+                 /metrics and the probes",
                 state.reason()
             );
         }
@@ -551,7 +551,7 @@ async fn announce(server: &Server, config: &Config, host: &dyn Host) {
 /// Logs whether authentication is enabled, and warns about unauthenticated access.
 fn log_security(handle: &Handle, config: &Config, host: &dyn Host) {
     let has_auth = handle.state.read().auth.is_enabled();
-    tracing::info!(authentication = if has_auth { "on" } else { "off" }, "users and roles");
+    tracing::info!(authentication = if has_auth { "on" } else { "off" }, "authentication status");
 
     for warning in security_warnings(config, Some(has_auth), host.shares_ca(config)) {
         tracing::warn!("{warning}");

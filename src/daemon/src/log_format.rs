@@ -35,7 +35,7 @@ impl Format {
     /// The line that says why the process is exiting.
     pub(super) fn last_line(&self, level: &str, reason: &str, at: &Location<'_>) -> String {
         let fields = format!(",\"error\":{}", Value::from(reason));
-        let line = Line { message: "the member ends".to_string(), fields };
+        let line = Line { message: "member exiting".to_string(), fields };
         self.text(level, &caller(at.file(), at.line()), line)
     }
 

@@ -25,7 +25,7 @@ enum ScalingError {
     )]
     NotRemoved { name: String, why: detcd_proto::Error },
     #[error(
-        "this pod has data of cluster {own:x}, but others run cluster {other:x}. To join them, \
+        "this pod has data from cluster {own:x}, but others run cluster {other:x}. To join them, \
          retain its volume (docs/operations/helm.md#set-a-volume-aside), and delete the claim \
          data-{pod} and this pod"
     )]
@@ -55,7 +55,7 @@ impl Scaling {
             handle.clock.sleep(INTERVAL).await;
             // This file requests `--force-new-cluster`, which takes effect only at startup.
             if self.env.disk.exists(&self.config.data_dir.join(FORCE_FILE)).await.unwrap_or(false) {
-                tracing::warn!("a new cluster is to be forced: this member stops for its restart");
+                tracing::warn!("stopping this member to force a new cluster on restart");
                 handle.lifecycle.stop(StopReason::Requested);
             }
 
@@ -92,7 +92,7 @@ impl Scaling {
         for member in members {
             let name = handle.state.named(member.id);
             match handle.cluster.remove(&Caller::server(), member.id).await {
-                Ok(_) => tracing::info!(replicas, "removed {name}, which was scaled away"),
+                Ok(_) => tracing::info!(replicas, "removed {name} after scale-down"),
                 Err(why) => outcome = Err(ScalingError::NotRemoved { name, why }),
             }
         }
@@ -134,7 +134,7 @@ impl Scaling {
             }
         }
 
-        tracing::info!("this member was scaled away, and runs until the leader has removed it");
+        tracing::info!("StatefulSet was scaled down; waiting for the leader to remove this member");
         // Keep waiting if Kubernetes can't be reached. Stop if the set is scaled up again.
         while self.is_scaled_away().await.unwrap_or(true) {
             self.env.clock.sleep(INTERVAL).await;
@@ -151,7 +151,7 @@ impl Scaling {
         let moved = move_aside(&*self.env.disk, &self.config.data_dir, None).await?;
         tracing::warn!(
             to = %moved.data_dir.display(),
-            "moved the data of the removed member aside: its pod joins anew at its restart"
+            "set aside the removed member's data; the pod will join as a new member on restart"
         );
         Ok(())
     }

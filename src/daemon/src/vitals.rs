@@ -31,10 +31,10 @@ pub(crate) async fn log_disk_stalls(disk: &DiskMonitor, clock: &dyn Clock) -> In
             if warned_at.is_none_or(|at| now - at >= WARNING_INTERVAL) {
                 warned_at = Some(now);
                 let seconds = age.as_secs();
-                tracing::warn!(operation, seconds, "the disk of this member is stalled");
+                tracing::warn!(operation, seconds, "disk is stalled");
             }
         } else if warned_at.take().is_some() {
-            tracing::info!("the disk of this member responds again");
+            tracing::info!("disk recovered from stall");
         }
     }
 }

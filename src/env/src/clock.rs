@@ -175,7 +175,7 @@ impl ManualClock {
     }
 
     fn lock(&self) -> MutexGuard<'_, ManualTime> {
-        self.time.lock().expect("no holder of this lock panics")
+        self.time.lock().expect("lock poisoned")
     }
 
     /// Advances both clocks and wakes the tasks that are due.

@@ -106,7 +106,7 @@ impl DiskMonitor {
     }
 
     fn operations(&self) -> MutexGuard<'_, Vec<Weak<Operation>>> {
-        self.operations.lock().expect("no holder of the operations panics")
+        self.operations.lock().expect("lock poisoned")
     }
 }
 

@@ -81,7 +81,7 @@ impl Remover {
 
     /// Returns the thread's queue, starting the thread if needed, or `None` if that fails.
     fn queue(&self) -> Option<SyncSender<Removed>> {
-        let mut queue = self.queue.lock().expect("nobody panics with the lock");
+        let mut queue = self.queue.lock().expect("lock poisoned");
         if queue.is_none() {
             let (sender, files) = sync_channel(WAITING_MAX);
             let thread = thread::Builder::new().name("remove".to_string());

@@ -29,7 +29,7 @@ struct MemState {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no holder of this lock panics")
+    mutex.lock().expect("lock poisoned")
 }
 
 fn not_found(path: &Path) -> io::Error {

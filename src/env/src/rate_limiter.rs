@@ -35,7 +35,7 @@ impl RateLimiter {
     /// Returns `None` if the line should be suppressed, or else the number of lines suppressed
     /// since the last one was allowed.
     pub fn allows(&self, now: Mono) -> Option<u64> {
-        let mut last = self.last.lock().expect("no holder panics and goes on");
+        let mut last = self.last.lock().expect("lock poisoned");
         if last.at.is_some_and(|at| now - at < self.pause) {
             last.suppressed += 1;
             return None;

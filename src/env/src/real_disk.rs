@@ -141,8 +141,8 @@ impl Disk for RealDisk {
                     has_warned = true;
                     tracing::warn!(
                         dir = %dir.display(),
-                        "cannot sync a directory now: too many open files; raise the limit \
-                         (ulimit -n, LimitNOFILE)"
+                        "cannot fsync directory: too many open files; raise the limit (ulimit -n, \
+                         LimitNOFILE)"
                     );
                 }
                 tokio::time::sleep(DESCRIPTORS_PAUSE).await;
@@ -307,7 +307,7 @@ impl RealFile {
 
     /// Passes a write to the sync thread. The returned future completes once it is durable.
     fn send_to_sync_thread(&self, offset: u64, data: Bytes) -> io::Result<PendingSync> {
-        let mut slot = self.sync_thread.lock().expect("nobody panics with the lock");
+        let mut slot = self.sync_thread.lock().expect("lock poisoned");
         let thread = match slot.take() {
             Some(thread) => thread,
             None => SyncThread::start(self.file.clone())?,

@@ -257,7 +257,7 @@ impl<T: Clone + Default> Entry<T> {
     /// Returns the entry of `key`. To add one to a full cache, evicts the entry with the oldest
     /// lookup.
     fn get_or_insert(cache: &Cache<T>, key: &str) -> Arc<Entry<T>> {
-        let mut entries = cache.lock().expect("no holder panics and goes on");
+        let mut entries = cache.lock().expect("lock poisoned");
         if entries.len() >= ENTRIES_MAX && !entries.contains_key(key) {
             let oldest = entries.values().min_by_key(|entry| entry.lookups.get().last_started_at);
             let oldest_key = oldest.expect("full cache should have an entry").key.clone();
@@ -289,10 +289,10 @@ impl<T: Clone + Default> Entry<T> {
             && is_cached
             && self.logged.allows(now).is_some()
         {
-            tracing::warn!(host, %error, "a name lookup failed; using the last result");
+            tracing::warn!(host, %error, "DNS lookup failed; using the last result");
         } else if took > PAUSE && self.logged.allows(now).is_some() {
             let advice = "check that each name server in /etc/resolv.conf responds";
-            tracing::warn!(host, ?took, advice, "a name lookup was slow");
+            tracing::warn!(host, ?took, advice, "slow DNS lookup");
         }
 
         self.lookups.update(|lookups| lookups.finish(result, started_at));

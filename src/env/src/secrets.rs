@@ -34,6 +34,6 @@ impl SeededSecrets {
 
 impl Secrets for SeededSecrets {
     fn fill(&self, bytes: &mut [u8]) {
-        self.0.lock().expect("no holder panics and goes on").fill_bytes(bytes);
+        self.0.lock().expect("lock poisoned").fill_bytes(bytes);
     }
 }

@@ -20,7 +20,7 @@ impl<T: Clone> Signal<T> {
     }
 
     fn lock(&self) -> MutexGuard<'_, T> {
-        self.value.lock().expect("no holder of this lock panics and goes on")
+        self.value.lock().expect("lock poisoned")
     }
 
     /// A copy of the current value.

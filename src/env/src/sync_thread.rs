@@ -69,7 +69,7 @@ pub(crate) struct PendingSync(oneshot::Receiver<io::Result<()>>);
 impl PendingSync {
     /// Waits until the write is durable.
     pub(crate) async fn done(self) -> io::Result<()> {
-        self.0.await.unwrap_or_else(|_| Err(io::Error::other("the thread that syncs has ended")))
+        self.0.await.unwrap_or_else(|_| Err(io::Error::other("the fsync thread has exited")))
     }
 }
 
@@ -81,16 +81,16 @@ impl Drop for SyncThread {
 
 impl Queue {
     fn change(&self, change: impl FnOnce(&mut Jobs)) {
-        change(&mut self.jobs.lock().expect("nobody panics with the lock"));
+        change(&mut self.jobs.lock().expect("lock poisoned"));
         self.changed.notify_one();
     }
 
     /// The next job; `None` after the file was closed.
     fn next(&self) -> Option<Job> {
-        let jobs = self.jobs.lock().expect("nobody panics with the lock");
+        let jobs = self.jobs.lock().expect("lock poisoned");
         let woken =
             self.changed.wait_while(jobs, |jobs: &mut Jobs| jobs.waiting.is_empty() && !jobs.ended);
-        woken.expect("nobody panics with the lock").waiting.pop_front()
+        woken.expect("lock poisoned").waiting.pop_front()
     }
 }
 

@@ -82,7 +82,7 @@ pub fn batched<F: Future + Unpin>(mut work: F) -> impl Future<Output = F::Output
 
 impl Mailbox {
     fn lock(&self) -> MutexGuard<'_, Lists> {
-        self.0.lock().expect("no holder of a mailbox panics and goes on")
+        self.0.lock().expect("lock poisoned")
     }
 
     /// Adds to the lists, and wakes the relay after unlocking.

@@ -18,13 +18,13 @@ pub enum KeyError {
     #[error("--auth-token: jwt needs pub-key or priv-key")]
     NoKey,
     /// The signing method is unknown.
-    #[error("--auth-token: the sign-method {0:?} is not known")]
+    #[error("--auth-token: unknown sign-method {0:?}")]
     UnknownMethod(String),
     /// An HMAC method was selected without a shared secret.
     #[error("--auth-token: this sign-method needs priv-key")]
     NoSecret,
     /// The HMAC secret contains only zeros and whitespace.
-    #[error("--auth-token: priv-key is empty, so anybody could sign tokens")]
+    #[error("--auth-token: priv-key is empty, so anyone could sign tokens")]
     EmptySecret,
     /// The private key is malformed or does not match the method. Holds the parser's message.
     #[error("--auth-token: priv-key cannot be used: {0}")]

@@ -83,8 +83,8 @@ impl Jwt {
         let bytes = private.map_or(0, |key| key.trim_ascii().len());
         if method.starts_with("HS") && bytes < SECRET_BYTES_MIN {
             let warning = format!(
-                "--auth-token: priv-key has only {bytes} bytes, and whoever guesses it can be \
-                 root: use at least {SECRET_BYTES_MIN} random ones"
+                "--auth-token: priv-key has only {bytes} bytes, and anyone who guesses it can act \
+                 as root: use at least {SECRET_BYTES_MIN} random bytes"
             );
             return Ok((jwt, Some(warning)));
         }
@@ -143,7 +143,7 @@ fn es512_keys(public: Option<&[u8]>, private: Option<&[u8]>) -> Result<Keys, Key
             VerifyingKey::from_public_key_pem(&text).map_err(invalid_public_key)?
         }
         (None, Some(private)) => *private.verifying_key(),
-        (None, None) => unreachable!("one of them was given"),
+        (None, None) => unreachable!("at least one key is set"),
     };
     Ok(Keys::Es512 { private, public: Box::new(public) })
 }

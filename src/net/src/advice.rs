@@ -9,28 +9,28 @@ const ADVICE: [(&[&str], &str); 10] = [
     (
         // The glibc and musl messages.
         &["Too many open files", "No file descriptors"],
-        "raise this member's limit on open files (ulimit -n, LimitNOFILE)",
+        "raise this member's open file limit (ulimit -n, LimitNOFILE)",
     ),
     (
         &["lookup "],
-        "check the name, and the name servers in /etc/resolv.conf; in Kubernetes, the Service \
+        "check the host name and the name servers in /etc/resolv.conf; in Kubernetes, the Service \
          needs publishNotReadyAddresses",
     ),
     (
         &["TLS handshake", "TLS on a port", "responds with TLS"],
-        "one side uses http and the other https: the scheme in the list of members must be the one \
+        "one side uses http and the other https: the scheme in the member list must match the one \
          in --listen-peer-urls",
     ),
     (
         &["HTTP/2"],
-        "that port must be the peer port of detcd; a proxy in between must pass TCP through",
+        "the port must be a detcd peer port, and any proxy in between must use TCP passthrough",
     ),
     (
         &["was used from"],
-        "add the address from which the member calls to its certificate, or set \
+        "add the member's source address to its certificate, or set \
          --peer-skip-client-san-verification",
     ),
-    (&["is valid for"], "the certificate of a member must name the hosts of its peer URLs"),
+    (&["is valid for"], "a member's certificate must include the hosts in its peer URLs"),
     (&["expired", "not valid yet", "not yet valid"], "renew the certificate, or correct the clock"),
     (
         &["certificate", "x509", "tls: "],
@@ -41,7 +41,10 @@ const ADVICE: [(&[&str], &str); 10] = [
         &["refused", "No such file"],
         "start that member, or check that its --listen-peer-urls include this address",
     ),
-    (&["responds here"], "correct the name, or the peer URL (detcdctl member update)"),
+    (
+        &["responded at this address"],
+        "correct the host name or the peer URL (detcdctl member update)",
+    ),
 ];
 
 /// Returns the hint for an error message.
@@ -51,7 +54,7 @@ pub fn advice(error: &str) -> &'static str {
             return advice;
         }
     }
-    "check the network, firewalls, and the log of the other side"
+    "check the network, firewalls, and the peer's log"
 }
 
 #[cfg(test)]

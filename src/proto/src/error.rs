@@ -196,8 +196,8 @@ impl fmt::Display for Shortfall {
         let Shortfall { needed_mib, allowed_mib, limit_mib } = self;
         write!(
             f,
-            "it needs {needed_mib} MiB of memory, and one call can have {allowed_mib} MiB of this \
-             member's limit of {limit_mib} MiB"
+            "it needs {needed_mib} MiB of memory, but one request may use only {allowed_mib} MiB \
+             of this member's limit of {limit_mib} MiB"
         )
     }
 }

@@ -103,7 +103,7 @@ impl RaftCore {
         data: Bytes,
         change: ConfChange,
     ) -> Result<(), ProposeRefused> {
-        assert!(is_wellformed(&change), "a change names a member: {change:?}");
+        assert!(is_wellformed(&change), "change has no member ID: {change:?}");
         self.state.propose_conf_change_here(data)
     }
 

@@ -18,7 +18,7 @@ impl State {
     /// Otherwise, a candidate that cannot win could keep the others from campaigning by repeatedly
     /// incrementing the term.
     pub(super) fn become_follower(&mut self, term: Term, leader: NodeId) {
-        assert!(term >= self.term, "back from term {} to {term}", self.term);
+        assert!(term >= self.term, "term regressed from {} to {term}", self.term);
         assert!(leader != self.id(), "{leader} follows itself in term {term}");
 
         let was_leader = matches!(self.role, Role::Leader(_));

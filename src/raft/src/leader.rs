@@ -74,7 +74,7 @@ impl State {
     /// term's first entry.
     pub(super) fn become_leader(&mut self) {
         assert!(matches!(self.role, Role::Candidate { .. }), "{:?} wins", self.soft_state());
-        assert!(self.durable_vote == (self.term, self.id()), "a leader's vote is durable");
+        assert!(self.durable_vote == (self.term, self.id()), "leader's vote must be durable");
 
         let last = self.log.last_index();
         let mut progress = BTreeMap::new();

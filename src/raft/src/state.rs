@@ -275,8 +275,8 @@ pub(super) struct Voter {
 
 impl State {
     pub(super) fn new(config: Config, recovered: Recovered) -> State {
-        assert!(config.id != 0, "a member has an id");
-        assert!(config.heartbeat_ticks > 0, "heartbeats need a tick");
+        assert!(config.id != 0, "member ID must not be 0");
+        assert!(config.heartbeat_ticks > 0, "heartbeat_ticks must be positive");
         let election = config.election_ticks;
         let heartbeat = config.heartbeat_ticks;
         assert!(election > heartbeat, "election {election} <= heartbeat {heartbeat}");

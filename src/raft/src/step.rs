@@ -108,7 +108,10 @@ impl State {
             // otherwise be applied twice.
             Payload::Propose { entries } if leads && term == self.term => {
                 let result = self.propose_here(entries);
-                debug_assert!(result != Err(ProposeRefused::NoLeader), "a leader knows itself");
+                debug_assert!(
+                    result != Err(ProposeRefused::NoLeader),
+                    "a leader's ID is always known"
+                );
             }
             Payload::ReadIndex { ctx } if leads => self.queue_read(from, ctx),
             Payload::ReadIndex { ctx } => {

@@ -38,7 +38,7 @@ impl<G> Ordered<G> {
         if IS_CHECKED {
             let held = HELD.with(Cell::get);
             let bit = bit(lock);
-            assert!(held < bit, "{lock:?} is locked after itself or a later one: {held:#b}");
+            assert!(held < bit, "lock order violation: acquiring {lock:?} while holding {held:#b}");
             HELD.with(|locks| locks.set(held | bit));
         }
         Ordered { guard: take(), lock }

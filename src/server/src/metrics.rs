@@ -127,22 +127,22 @@ family! {
         has_leader: gauge("1 if a leader is known, 0 if not."),
         is_leader: gauge("1 if this member is the leader, 0 if not."),
         is_learner: gauge("1 if this member is a learner, 0 if not."),
-        leader_changes_seen_total: counter("Changes of leader seen."),
-        heartbeat_send_failures_total: counter("Heartbeats that were not sent."),
+        leader_changes_seen_total: counter("Leader changes seen."),
+        heartbeat_send_failures_total: counter("Heartbeat send failures."),
         proposals_committed_total: gauge("Index of the last committed entry."),
         proposals_applied_total: gauge("Index of the last applied entry."),
         proposals_pending: gauge("Proposals waiting to commit."),
         proposals_failed_total: counter("Failed proposals."),
         slow_apply_total: counter("Slow applies."),
-        slow_read_indexes_total: counter("Reads that waited long for their index."),
-        read_indexes_failed_total: counter("Reads that got no index."),
-        learner_promote_successes: counter("Promoted learners, on the leader."),
+        slow_read_indexes_total: counter("Slow ReadIndex requests."),
+        read_indexes_failed_total: counter("Failed ReadIndex requests."),
+        learner_promote_successes: counter("Learner promotions while leader."),
         /// By reason.
         learner_promote_failures: counters(
-            "Refused promotions of learners, on the leader.", &["Reason"]
+            "Learner promotions rejected while leader.", &["Reason"]
         ),
-        snapshot_apply_in_progress_total: gauge("1 while a snapshot is installed."),
-        quota_backend_bytes: gauge("The quota of the store."),
+        snapshot_apply_in_progress_total: gauge("1 while a snapshot is being installed."),
+        quota_backend_bytes: gauge("Storage quota in bytes."),
         health_success: counter("Health checks passed."),
         health_failures: counter("Health checks failed."),
         /// By type (livez, readyz) and name of the check.
@@ -151,107 +151,107 @@ family! {
         healthchecks_total: counters("Results of each check.", &["type", "name", "status"]),
         /// By RPC type and client API version.
         client_requests_total: counters(
-            "Requests by API version of the client.", &["type", "client_api_version"]
+            "Requests by client API version.", &["type", "client_api_version"]
         ),
         /// By version, operation and success.
         apply_duration_seconds: histograms(
-            "How long an apply takes.", Buckets(0.0001, 20), &["version", "op", "success"]
+            "Apply latency.", Buckets(0.0001, 20), &["version", "op", "success"]
         ),
         /// By success.
         range_duration_seconds: histograms(
-            "How long a read takes.", Buckets(0.0001, 20), &["success"]
+            "Range request latency.", Buckets(0.0001, 20), &["success"]
         ),
         /// By type, named as in etcd's log, and by success.
         request_duration_seconds: histograms(
-            "How long a request takes.", DISK, &["type", "success"]
+            "Request latency.", DISK, &["type", "success"]
         ),
         /// By name and stage.
-        feature_enabled: gauges("1 for a feature gate that is on.", &["name", "stage"]),
+        feature_enabled: gauges("1 if the feature gate is enabled.", &["name", "stage"]),
         /// By member ID in hexadecimal.
-        id: gauges("1 for the id of this member, in hex.", &["server_id"]),
-        version: gauges("1 for the version that runs.", &["server_version"]),
+        id: gauges("1, labeled with the member ID in hex.", &["server_id"]),
+        version: gauges("1, labeled with the server version.", &["server_version"]),
     }
     "etcd_" {
         cluster_version: gauges(
-            "1 for the version that the cluster agreed on.", &["cluster_version"]
+            "1, labeled with the cluster version.", &["cluster_version"]
         ),
     }
     "etcd_debugging_server_" {
         /// By member and type of alarm.
-        alarms: gauges("Raised alarms, by member and type.", &["server_id", "alarm_type"]),
+        alarms: gauges("Active alarms, by member and type.", &["server_id", "alarm_type"]),
     }
     "detcd_" {
-        disk_full: gauge("1 while the disk of this member has no space."),
+        disk_full: gauge("1 while this member's disk is full."),
         disk_stall_seconds: gauge("Age of the oldest unfinished disk operation, in whole seconds."),
-        wal_stall_seconds: gauge("Whole seconds in which the log has finished no waiting write."),
+        wal_stall_seconds: gauge("Duration of the current WAL write stall, in whole seconds."),
         unsafe_no_fsync: gauge("1 if this member runs with --unsafe-no-fsync."),
-        set_aside_bytes: gauge("Bytes of old data that repairs have kept for the operator."),
-        foreign_members: gauge("Members of this cluster last seen with another cluster id."),
+        set_aside_bytes: gauge("Bytes of old data set aside by repairs."),
+        foreign_members: gauge("Members last seen with a different cluster ID."),
         misaddressed_members: gauge("Live members that can't be dialed at their peer URLs."),
         /// By port: clients, members, probes.
         connections: gauges("Open connections, by port.", &["port"]),
         refused_connections_total: counters(
-            "Connections beyond the limit, by port.", &["port"]
+            "Connections over the limit, by port.", &["port"]
         ),
         /// By port.
-        failed_handshakes_total: counters("TLS handshakes that failed, by port.", &["port"]),
+        failed_handshakes_total: counters("Failed TLS handshakes, by port.", &["port"]),
         /// By the flag that names its file.
         certificate_end_timestamp_seconds: gauges(
-            "Unix time at which the certificate in a file ends.", &["file"]
+            "Certificate expiry as Unix time, by file.", &["file"]
         ),
         /// By the flag that names the file.
         tls_reload_failed: gauges(
             "1 while a TLS file is unusable, and its previous contents stay in use.", &["file"]
         ),
-        log_lost_lines_total: counter("Lines of the log that an output did not take."),
-        audit_lost_lines_total: counter("Lines of the audit log that the disk did not take."),
-        memory_limit_bytes: gauge("The memory that this member may use."),
-        key_memory_bytes: gauge("Memory of keys, versions and leases, without values."),
-        key_memory_quota_bytes: gauge("The memory of keys at which a leader raises NOSPACE."),
-        client_budget_bytes: gauge("The memory that all clients together may hold."),
-        admitted_bytes: gauges("Memory of clients: calls, data and strangers.", &["pool"]),
-        limited_total: counters("Calls and connections that were limited.", &["action"]),
-        client_bytes: gauges("Memory of the five clients that hold most.", &["client"]),
-        client_calls: gauges("Calls in the last second, of the five busiest.", &["client"]),
+        log_lost_lines_total: counter("Log lines dropped."),
+        audit_lost_lines_total: counter("Audit log lines dropped."),
+        memory_limit_bytes: gauge("This member's memory limit."),
+        key_memory_bytes: gauge("Memory used by keys, versions and leases, not values."),
+        key_memory_quota_bytes: gauge("Key memory usage at which a leader raises NOSPACE."),
+        client_budget_bytes: gauge("Memory budget shared by all clients."),
+        admitted_bytes: gauges("Client memory usage: calls, data and strangers.", &["pool"]),
+        limited_total: counters("Requests and connections that hit a limit.", &["action"]),
+        client_bytes: gauges("Memory usage of the top five clients.", &["client"]),
+        client_calls: gauges("Requests in the last second for the top five clients.", &["client"]),
         client_limited: gauges(
             "1 for up to ten clients that were limited in the last minute.", &["client", "action"]
         ),
-        member_state: gauges("1 for the state that this member is in.", &["state"]),
-        quarantined: gauge("1 while the data of this member is known to be corrupt."),
-        raft_violations_total: counter("Proofs that a guarantee of Raft is broken."),
-        quarantines_total: counter("How often the state of this member was found corrupt."),
-        damaged_runs: gauge("Data files that are corrupt and not repaired yet."),
-        repaired_values_total: counter("Values that other members gave back."),
-        value_reads_total: gauge("Values that were read from the disk."),
-        scrubs_total: counter("How often the scrub has read all there is."),
-        scrub_bytes_total: counter("Bytes that the scrub has read."),
-        scrub_damage_total: counter("How often the scrub found corruption."),
+        member_state: gauges("1 for the current member state.", &["state"]),
+        quarantined: gauge("1 while this member's data is known to be corrupt."),
+        raft_violations_total: counter("Raft safety violations detected."),
+        quarantines_total: counter("Times this member's state was found corrupt."),
+        damaged_runs: gauge("Corrupt data files awaiting repair."),
+        repaired_values_total: counter("Values repaired from peers."),
+        value_reads_total: gauge("Values read from disk."),
+        scrubs_total: counter("Completed scrub passes."),
+        scrub_bytes_total: counter("Bytes scrubbed."),
+        scrub_damage_total: counter("Times the scrub detected corruption."),
     }
     "etcd_disk_" {
-        wal_fsync_duration_seconds: histogram("How long a sync of the WAL takes.", DISK),
+        wal_fsync_duration_seconds: histogram("WAL fsync latency.", DISK),
         wal_write_duration_seconds: histogram(
-            "How long a WAL write takes, its sync included.", DISK
+            "WAL write latency, including fsync.", DISK
         ),
         wal_write_bytes_total: gauge("Bytes written to the WAL."),
         /// The time to write and sync the manifest of a checkpoint, which corresponds to etcd's
         /// commit to its B-tree file.
-        backend_commit_duration_seconds: histogram("How long a commit takes.", DISK),
+        backend_commit_duration_seconds: histogram("Commit latency.", DISK),
         backend_snapshot_duration_seconds: histogram(
-            "How long a backup takes.", Buckets(0.01, 17)
+            "Backup duration.", Buckets(0.01, 17)
         ),
         backend_defrag_duration_seconds: histogram(
-            "How long a defragmentation takes.", Buckets(0.1, 13)
+            "Defragmentation duration.", Buckets(0.1, 13)
         ),
         defrag_inflight: gauge("1 while defragmenting."),
     }
     "etcd_debugging_" {
-        snap_save_total_duration_seconds: histogram("How long a checkpoint takes.", DISK),
+        snap_save_total_duration_seconds: histogram("Checkpoint duration.", DISK),
     }
     "etcd_" {
-        snap_fsync_duration_seconds: histogram("How long a manifest's sync takes.", DISK),
-        snap_db_fsync_duration_seconds: histogram("How long a data file's sync takes.", DISK),
+        snap_fsync_duration_seconds: histogram("Manifest fsync latency.", DISK),
+        snap_db_fsync_duration_seconds: histogram("Data file fsync latency.", DISK),
         snap_db_save_total_duration_seconds: histogram(
-            "How long receiving a snapshot takes.", Buckets(0.1, 10)
+            "Time taken to receive a snapshot.", Buckets(0.1, 10)
         ),
     }
     "etcd_" {
@@ -260,33 +260,33 @@ family! {
         mvcc_delete_total: counter("Deletes seen by this member."),
         mvcc_txn_total: counter("Transactions seen by this member."),
         mvcc_db_total_size_in_bytes: gauge("Size of the store."),
-        mvcc_db_total_size_in_use_in_bytes: gauge("Size of what is alive in the store."),
+        mvcc_db_total_size_in_use_in_bytes: gauge("Size of live data in the store."),
         mvcc_db_open_read_transactions: gauge("Pinned revisions."),
-        mvcc_hash_duration_seconds: histogram("How long a hash takes.", Buckets(0.01, 15)),
+        mvcc_hash_duration_seconds: histogram("Hash duration.", Buckets(0.01, 15)),
         mvcc_hash_rev_duration_seconds: histogram(
-            "How long a hash at a revision takes.", Buckets(0.01, 15)
+            "Duration of hashing at a revision.", Buckets(0.01, 15)
         ),
     }
     "etcd_debugging_" {
         mvcc_keys_total: gauge("Keys."),
         mvcc_watch_stream_total: gauge("Watch streams."),
         mvcc_watcher_total: gauge("Watchers."),
-        mvcc_slow_watcher_total: gauge("Watchers that lag behind."),
+        mvcc_slow_watcher_total: gauge("Lagging watchers."),
         mvcc_events_total: counter("Events sent."),
         mvcc_pending_events_total: gauge("Events to be sent."),
-        mvcc_current_revision: gauge("The revision of the store."),
+        mvcc_current_revision: gauge("Current store revision."),
         mvcc_compact_revision: gauge("The last compacted revision."),
         mvcc_total_put_size_in_bytes: gauge("Bytes of all puts seen by this member."),
         mvcc_db_compaction_keys_total: counter("Records removed by compactions."),
-        mvcc_db_compaction_last: gauge("Unix time of the last compaction; 0 at first."),
+        mvcc_db_compaction_last: gauge("Unix time of the last compaction, or 0."),
         mvcc_db_compaction_total_duration_milliseconds: histogram(
-            "How long a compaction takes.", Buckets(100.0, 14)
+            "Compaction duration.", Buckets(100.0, 14)
         ),
         mvcc_db_compaction_pause_duration_milliseconds: histogram(
-            "How long a compaction holds up others.", Buckets(1.0, 13)
+            "Compaction pause duration.", Buckets(1.0, 13)
         ),
         mvcc_index_compaction_pause_duration_milliseconds: histogram(
-            "How long a compaction of the index holds up others.", Buckets(0.5, 14)
+            "Index compaction pause duration.", Buckets(0.5, 14)
         ),
     }
     "etcd_network_" {
@@ -301,32 +301,32 @@ family! {
         active_peers: gauges("Open connections to members.", &["Local", "Remote"]),
         known_peers: gauges("Known members.", &["Local", "Remote"]),
         disconnected_peers_total: counters(
-            "Connections to members lost.", &["Local", "Remote"]
+            "Peer disconnections.", &["Local", "Remote"]
         ),
         client_grpc_sent_bytes_total: counter("Bytes sent to clients."),
         client_grpc_received_bytes_total: counter("Bytes received from clients."),
         /// By type (receive, send) and API.
         server_stream_failures_total: counters(
-            "Failures of streams to clients.", &["Type", "API"]
+            "Client stream failures.", &["Type", "API"]
         ),
         snapshot_send_success: counters("Sent snapshots.", &["To"]),
-        snapshot_send_failures: counters("Snapshots not sent.", &["To"]),
+        snapshot_send_failures: counters("Failed snapshot sends.", &["To"]),
         snapshot_send_inflights_total: gauges("Snapshots being sent.", &["To"]),
         snapshot_send_total_duration_seconds: histograms(
-            "How long sending a snapshot takes.", Buckets(0.1, 10), &["To"]
+            "Time taken to send a snapshot.", Buckets(0.1, 10), &["To"]
         ),
         snapshot_receive_success: counters("Received snapshots.", &["From"]),
-        snapshot_receive_failures: counters("Snapshots not received.", &["From"]),
+        snapshot_receive_failures: counters("Failed snapshot receives.", &["From"]),
         snapshot_receive_inflights_total: gauges("Snapshots being received.", &["From"]),
         snapshot_receive_total_duration_seconds: histograms(
-            "How long receiving a snapshot takes.", Buckets(0.1, 10), &["From"]
+            "Time taken to receive a snapshot.", Buckets(0.1, 10), &["From"]
         ),
     }
     "etcd_debugging_" {
         lease_granted_total: counter("Granted leases."),
         lease_revoked_total: counter("Revoked leases."),
-        lease_renewed_total: counter("Renewed leases, on the leader."),
-        lease_ttl_total: histogram("Granted times to live.", Buckets(1.0, 24)),
+        lease_renewed_total: counter("Lease renewals while leader."),
+        lease_ttl_total: histogram("TTLs of granted leases.", Buckets(1.0, 24)),
     }
     "etcd_debugging_server_" {
         lease_expired_total: counter("Expired leases."),
@@ -336,15 +336,15 @@ family! {
     }
     "" {
         process_cpu_seconds_total: float_counter("CPU time used."),
-        process_start_time_seconds: float_gauge("Unix time of the start."),
+        process_start_time_seconds: float_gauge("Process start as Unix time."),
         process_resident_memory_bytes: gauge("Resident memory."),
         process_virtual_memory_bytes: gauge("Virtual memory."),
         process_open_fds: gauge("Open file descriptors."),
-        process_max_fds: gauge("Limit of open file descriptors."),
+        process_max_fds: gauge("Maximum open file descriptors."),
     }
     "" {
         os_fd_used: gauge("Open file descriptors."),
-        os_fd_limit: gauge("Limit of open file descriptors."),
+        os_fd_limit: gauge("Maximum open file descriptors."),
     }
 }
 
@@ -518,7 +518,7 @@ impl Metrics {
     /// Enables `grpc_server_handling_seconds` with the default Prometheus buckets. Must be called
     /// before the first RPC.
     pub fn time_calls(&self) {
-        let options = HistogramOpts::new("grpc_server_handling_seconds", "How long a call takes.");
+        let options = HistogramOpts::new("grpc_server_handling_seconds", "RPC latency.");
         self.grpc
             .handling_seconds
             .get_or_init(|| Registrar(&self.registry).add(HistogramVec::new(options, &BY_METHOD)));
@@ -526,12 +526,12 @@ impl Metrics {
 
     /// Makes `counter` report the number of lines that these log queues have dropped.
     pub fn count_losses(&self, counter: &IntCounter, queues: Vec<Arc<Lines>>) {
-        self.losses.lock().expect("no holder panics and goes on").push((counter.clone(), queues));
+        self.losses.lock().expect("lock poisoned").push((counter.clone(), queues));
     }
 
     /// Renders all metrics in the Prometheus text format, sorted by name.
     pub fn render(&self) -> String {
-        for (counter, queues) in &*self.losses.lock().expect("no holder panics and goes on") {
+        for (counter, queues) in &*self.losses.lock().expect("lock poisoned") {
             let lost: u64 = queues.iter().map(|lines| lines.lost()).sum();
             counter.inc_by(lost - counter.get());
         }
@@ -601,10 +601,10 @@ impl GrpcMetrics {
     fn new(make: &Registrar) -> GrpcMetrics {
         let by_code = ["grpc_code", "grpc_method", "grpc_service", "grpc_type"];
         GrpcMetrics {
-            started_total: make.counters("grpc_server_started_total", "Calls begun.", &BY_METHOD),
+            started_total: make.counters("grpc_server_started_total", "RPCs started.", &BY_METHOD),
             handled_total: make.counters(
                 "grpc_server_handled_total",
-                "Calls ended, by code.",
+                "RPCs completed, by code.",
                 &by_code,
             ),
             msg_received_total: make.counters(

@@ -50,9 +50,8 @@ impl PeerService {
     /// Rejects a peer that belongs to another cluster, expects a different member, or uses a newer
     /// protocol.
     fn check(&self, header: Option<pb::PeerHeader>) -> Result<pb::PeerHeader, Status> {
-        let header = header.ok_or_else(|| {
-            Status::invalid_argument("the request has no header that names its sender")
-        })?;
+        let header = header
+            .ok_or_else(|| Status::invalid_argument("request is missing the sender header"))?;
         if header.protocol_version > PROTOCOL_VERSION {
             let version = header.protocol_version;
             let reason = format!(
@@ -64,7 +63,7 @@ impl PeerService {
         self.check_cluster(&header)?;
         if header.to != self.context.settings.member_id {
             let reason = format!(
-                "this is member {}, and the sender expected {}; check the peer URLs of both",
+                "this is member {}, but the sender expected {}; check the peer URLs of both",
                 self.state.named(self.context.settings.member_id),
                 self.state.named(header.to)
             );
@@ -89,10 +88,10 @@ impl PeerService {
 
         self.peers.record_foreign(header);
         let reason = format!(
-            "{CLUSTER_ID_MISMATCH}: the sender is of cluster {:x}, the receiver of {:x}. After a \
+            "{CLUSTER_ID_MISMATCH}: the sender is in cluster {:x}, the receiver in {:x}. After a \
              restore: stop all members, and restore the same backup on each, with the same \
              --initial-cluster and --initial-cluster-token. Otherwise: all initial members need \
-             the same values of these two flags, and a later member needs \
+             the same values for these two flags, and a member added later needs \
              --initial-cluster-state existing",
             header.cluster_id, self.context.settings.cluster_id
         );
@@ -105,7 +104,7 @@ impl PeerService {
             // The URL is untrusted input, so it is escaped and shortened.
             let url = header.peer_urls.first().map_or("", String::as_str);
             let sender: String = url.escape_default().take(200).collect();
-            tracing::warn!(sender, reason, "refused another member");
+            tracing::warn!(sender, reason, "rejected request from peer");
         }
         Status::failed_precondition(reason)
     }
@@ -260,8 +259,9 @@ impl Peer for PeerService {
         let pb::ChangeMembersRequest { header, change, caller, joiner } = request.into_inner();
         let sender = Sender { id: self.check_member(header)?.from, has_certificate, joiner };
         let change = change.filter(|change| core_change(change).is_some());
-        let change =
-            change.ok_or_else(|| Status::invalid_argument("the change names no member"))?;
+        let change = change.ok_or_else(|| {
+            Status::invalid_argument("membership change does not specify a member")
+        })?;
 
         // Audit only member-initiated changes here. A client's change is audited by the member that
         // received it.
@@ -312,7 +312,7 @@ impl Peer for PeerService {
         let request = request.into_inner();
         self.check_member(request.header)?;
         if self.lifecycle.is_quarantined() {
-            return Err(Status::unavailable("the state of this member is corrupt"));
+            return Err(Status::unavailable("this member's state is corrupt"));
         }
         let values = repair::values(&self.state, &self.files, &request.revisions).await;
         Ok(Response::new(pb::FetchValuesResponse { values }))

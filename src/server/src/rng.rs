@@ -13,6 +13,6 @@ impl SharedRng {
     }
 
     pub(crate) fn draw(&self) -> u64 {
-        self.0.lock().expect("no holder of the generator panics and goes on").random()
+        self.0.lock().expect("lock poisoned").random()
     }
 }

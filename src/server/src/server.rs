@@ -145,7 +145,7 @@ impl Server {
                     if !DataDir::spend_reserves(&env.disk, &config.data_dir, wal_dir).await? {
                         return Err(full);
                     }
-                    tracing::warn!("the disk is full: freed the reserve to start");
+                    tracing::warn!("disk is full; released the disk reserve for startup");
                     Box::pin(recover(&config, &env)).await?
                 }
                 recovery => recovery?,

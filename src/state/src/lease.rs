@@ -552,7 +552,7 @@ impl Lessor {
 
         assert_eq!(deadlines, self.deadlines);
         assert_eq!(checkpoints, self.checkpoints);
-        assert_eq!(hash, self.hash, "the hash of the leases");
+        assert_eq!(hash, self.hash, "lease hash mismatch");
     }
 }
 

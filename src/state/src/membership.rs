@@ -83,7 +83,7 @@ impl Members {
             let id = member_id(&peer_urls, token, None);
             let member = Member { id, name: name.clone(), peer_urls, ..Default::default() };
             let other = members.members.insert(id, member);
-            assert!(other.is_none(), "{name} and {other:?} have one id: same peer URLs");
+            assert!(other.is_none(), "{name} and {other:?} have the same ID and peer URLs");
         }
         members
     }
@@ -233,7 +233,7 @@ impl Members {
             ConfChangeKind::Promote => self.member_mut(member.id).is_learner = false,
             ConfChangeKind::Remove => {
                 let removed = self.members.remove(&member.id);
-                assert!(removed.is_some(), "removed {:x}, which is no member", member.id);
+                assert!(removed.is_some(), "removed non-member {:x}", member.id);
                 self.removed.insert(member.id);
             }
             // The member keeps its voting status, name and client URLs.
@@ -252,7 +252,9 @@ impl Members {
     }
 
     fn member_mut(&mut self, id: u64) -> &mut Member {
-        self.members.get_mut(&id).unwrap_or_else(|| panic!("{id:x} is no member; not validated"))
+        self.members
+            .get_mut(&id)
+            .unwrap_or_else(|| panic!("unvalidated change for non-member {id:x}"))
     }
 
     /// Whether the started voters would still be a quorum after adding a voter, which has not

@@ -59,7 +59,7 @@ impl DataDir {
         root: &Path,
         wal_dir: Option<&Path>,
     ) -> Result<DataDir, StorageError> {
-        disk.create_dir_all(root).await.context(root, "making the data directory")?;
+        disk.create_dir_all(root).await.context(root, "creating the data directory")?;
         let lock = directory::lock(&*disk, root).await?;
         let wal = location::locate(&*disk, &root.join(MEMBER), wal_dir).await?;
         let is_wal_apart = wal.lock.is_some() && disk.are_apart(&wal.dir, &root.join(MEMBER)).await;
@@ -109,7 +109,7 @@ impl DataDir {
         let names = self.disk.list(&dir).await.context(&dir, "listing")?;
         match names.iter().find(|name| !name.ends_with(".tmp")) {
             Some(name) => {
-                let what = format!("there is a checkpoint file {name}, and no log");
+                let what = format!("found checkpoint file {name} but no WAL");
                 Err(StorageError::missing(&self.wal_dir(), what))
             }
             None => Ok(false),
@@ -131,7 +131,7 @@ impl DataDir {
                 return Err(corruption);
             }
             if was_repaired {
-                let what = "the vote files of a damaged log are gone";
+                let what = "WAL is damaged and its vote files are missing";
                 return Err(StorageError::missing(&self.beside_wal(), what));
             }
             return self.is_initialised().await;
@@ -148,7 +148,7 @@ impl DataDir {
         if owners.iter().any(|owner| *owner != vote.metadata) {
             return Ok(true);
         }
-        Err(StorageError::missing(&dir, format!("segment {last_segment:x} of the log is gone")))
+        Err(StorageError::missing(&dir, format!("missing WAL segment {last_segment:x}")))
     }
 
     /// The disk that holds the directory.

@@ -22,7 +22,7 @@ pub enum StorageError {
     },
     /// The disk is full, and nothing durable was changed. The caller may continue to read, and try
     /// again.
-    #[error("{path}: no space left on the device; free some")]
+    #[error("{path}: no space left on the device; free some space")]
     NoSpace {
         /// The path being written.
         path: PathBuf,
@@ -35,7 +35,8 @@ pub enum StorageError {
     },
     /// A new file was found corrupt before anything depended on it. The caller may rewrite it.
     #[error(
-        "{path} was corrupt as soon as it was written; if this happens again, replace the device"
+        "{path} was corrupt immediately after being written; if this happens again, replace the \
+         device"
     )]
     CorruptOnWrite {
         /// The new file.
@@ -61,8 +62,8 @@ pub enum StorageError {
     },
     /// The file was written by a later version of detcd.
     #[error(
-        "{path} has format version {found}, and this binary reads up to version {supported}; start \
-         the later version that wrote it"
+        "{path} has format version {found}, but this binary supports up to version {supported}; \
+         start the newer version that wrote it"
     )]
     Newer {
         /// The file.
@@ -74,23 +75,22 @@ pub enum StorageError {
     },
     /// The directory has no log: none was ever created, or its creation was interrupted.
     #[error(
-        "{path} holds no write-ahead log: start the member as one that joins or bootstraps a \
-         cluster"
+        "{path} contains no write-ahead log: configure the member to join or bootstrap a cluster"
     )]
     NotInitialised {
         /// The directory.
         path: PathBuf,
     },
     /// The directory already holds a member's data.
-    #[error("{path} holds the data of a member already; choose an empty directory")]
+    #[error("{path} already contains member data; choose an empty directory")]
     AlreadyInitialised {
         /// The directory.
         path: PathBuf,
     },
     /// The member's WAL is not in the requested directory.
     #[error(
-        "the log of this member is in {found}, and not in {asked}; start with --wal-dir={found}, \
-         or move its files first"
+        "this member's WAL is in {found}, not in {asked}; start with --wal-dir={found}, or move \
+         its files first"
     )]
     WalElsewhere {
         /// The directory implied by the flags.
@@ -100,23 +100,23 @@ pub enum StorageError {
     },
     /// The data directory may be a copy whose recorded WAL belongs to the original.
     #[error(
-        "{path} has its log in a separate directory, and was copied, moved, or written by detcd \
-         0.4.0 or older; name the directory that holds its log with --wal-dir. For a copy, that \
-         must be a copy of the log: never name the log of the original"
+        "{path} uses a separate WAL directory and was copied, moved, or written by detcd 0.4.0 or \
+         older; specify that directory with --wal-dir. A copied data directory needs its own copy \
+         of the WAL: never use the original"
     )]
     WalNotNamed {
         /// The data directory's `member` subdirectory.
         path: PathBuf,
     },
     /// The recorded WAL directory is missing or is not the one that was used before.
-    #[error("{path} does not hold the log of this member any more; see that its disk is mounted")]
+    #[error("{path} no longer contains this member's WAL; check that its disk is mounted")]
     WalGone {
         /// The recorded directory.
         path: PathBuf,
     },
     /// Another process is using the data directory.
     #[error(
-        "{path} is locked: another process uses this directory; stop it, or give this one its own \
+        "{path} is locked: another process is using this directory; stop it or use a different \
          directory"
     )]
     Locked {
@@ -125,8 +125,7 @@ pub enum StorageError {
     },
     /// An earlier write failed or was abandoned, so the on-disk state is unknown.
     #[error(
-        "{path}: an earlier write failed, and what it left on the disk is unknown; restart the \
-         process"
+        "{path}: an earlier write failed, leaving the on-disk state unknown; restart the process"
     )]
     Poisoned {
         /// The target of that write.
@@ -150,7 +149,7 @@ impl StorageError {
     /// is missing or truncated, or if the device or file system has lost its data.
     pub fn reading(path: &Path, offset: u64, source: io::Error) -> StorageError {
         if is_lost(&source) {
-            StorageError::corrupt(path, offset, format!("it can't be read ({source})"))
+            StorageError::corrupt(path, offset, format!("read failed ({source})"))
         } else {
             StorageError::io(path, "reading", source)
         }
@@ -259,11 +258,11 @@ const REPLACE: &str = "this copy can't be trusted, but do not delete it: replace
 fn advice(error: &io::Error) -> &'static str {
     match error.kind() {
         io::ErrorKind::PermissionDenied => {
-            "if another user has started or restored a member here, give the whole directory to \
-             the user of this process (chown -R)"
+            "if another user has started or restored a member here, make this process's user the \
+             owner of the whole directory (chown -R)"
         }
         io::ErrorKind::NotFound => {
-            "check whether its directory was removed, emptied or replaced, or unmounted"
+            "check whether its directory was removed, emptied or replaced, or is not mounted"
         }
         _ if is_bad_inode(error) => "the file system is damaged: unmount it and run fsck",
         _ => "check the device, its mount and the owner of the directory",

@@ -87,7 +87,7 @@ async fn verify_log(dir: &DataDir, checkpoint: &Manifest) -> Result<Replayed, St
 
     if log.last_index < index && !checkpoint.installed {
         let what =
-            format!("the checkpoint reaches index {index}, and the log ends at {}", log.last_index);
+            format!("the checkpoint reaches index {index}, but the log ends at {}", log.last_index);
         return Err(StorageError::missing(&dir.wal_dir(), what));
     }
     Ok(log)
@@ -100,7 +100,7 @@ async fn verify_data_file(
 ) -> Result<(), StorageError> {
     let file = DataFile::open(disk, dir, meta.id).await?;
     if !file.matches(meta) {
-        let what = "its manifest names another data file of this id";
+        let what = "manifest lists a different data file with this ID";
         return Err(StorageError::corrupt(&dir.join(data_file::file_name(meta.id)), 0, what));
     }
     verify_file(&file).await

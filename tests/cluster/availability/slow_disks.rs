@@ -52,7 +52,7 @@ async fn leader_transfers_leadership_when_only_its_disk_hangs() {
 
     disks[0].hang();
     put(&urls[1], "key", "value").await.expect("followers should form a quorum");
-    wait_logged(&cluster, 0, &["transferring leadership: the log of this member is stalled"]);
+    wait_logged(&cluster, 0, &["transferring leadership: this member's WAL is stalled"]);
     assert!(leader(&urls[1..], TIMEOUT).await.is_some());
 
     disks[0].heal();
@@ -60,7 +60,7 @@ async fn leader_transfers_leadership_when_only_its_disk_hangs() {
 
     let story = output_of("detcdctl", &["--endpoints", &urls[0], "timeline"]);
     let handover = story.lines().find(|line| line.contains("hands over to m"));
-    assert!(handover.is_some_and(|line| line.contains("log of this member is stalled")), "{story}");
+    assert!(handover.is_some_and(|line| line.contains("this member's WAL is stalled")), "{story}");
 }
 
 #[tokio::test]

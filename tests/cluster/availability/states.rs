@@ -95,8 +95,8 @@ async fn member_started_without_quorum_rejects_clients_and_reports_why() {
     }
 
     let cases = [
-        (&[][..], "catching-up", "waits to catch up with a leader"),
-        (&[KUBEADM][..], "verifying", "waits for the others to compare its data"),
+        (&[][..], "catching-up", "is waiting to catch up with a leader"),
+        (&[KUBEADM][..], "verifying", "is waiting for its peers to verify its data"),
     ];
     for (flags, name, reason) in cases {
         cluster.kill(0).unwrap();
@@ -138,7 +138,7 @@ async fn probes_respond_during_slow_startup() {
     wait_state(url, "starting").await;
     assert_probe_passes(url, "/livez").await;
     let http::Response { status: code, body: text, .. } = http::get_async(url, "/readyz").await;
-    assert!(code == 503 && text.contains("loads its data"), "{code} {text}");
+    assert!(code == 503 && text.contains("is loading its data"), "{code} {text}");
     http::Request::post(url, "/v3/kv/range").send_async().await.expect_err("no response");
 
     cluster.terminate(0).unwrap();
@@ -227,7 +227,7 @@ async fn rebootstrapped_member_halts_on_contact_with_the_original_cluster() {
     let status = cluster.wait_exit(0, TIMEOUT).unwrap();
     let log = cluster.log(0).unwrap();
     assert_eq!(status.and_then(|status| status.code()), Some(1), "{log}");
-    assert!(log.contains("by its log it is the only voter"), "{log}");
+    assert!(log.contains("its log lists it as the only voter"), "{log}");
 
     cluster.wait_ready(1, TIMEOUT).expect("remaining members should serve");
     assert_eq!(keys_with_prefix(&second, "key/").await, BTreeSet::from(["key/old".to_string()]));

@@ -75,7 +75,7 @@ async fn empty_members_must_join_a_restored_member_instead_of_bootstrapping() {
 
     restore(&cluster, 0, &file, &[]);
     cluster.spawn(0).unwrap();
-    wait_logged(&cluster, 0, &["another member is not running yet"]);
+    wait_logged(&cluster, 0, &["peer is not running yet"]);
 
     assert_start_fails(&mut cluster, 1, &[], "restore the same backup here");
     assert_start_fails(
@@ -84,7 +84,7 @@ async fn empty_members_must_join_a_restored_member_instead_of_bootstrapping() {
         &["--initial-cluster-token=other"],
         "restore the same backup here",
     );
-    wait_logged(&cluster, 0, &["refused another member", "cluster ID mismatch"]);
+    wait_logged(&cluster, 0, &["rejected request from peer", "cluster ID mismatch"]);
 
     start(&mut cluster, &[1, 2], &["--initial-cluster-state=existing"]);
     assert_eq!(value(&cluster, 2).await, "saved");
@@ -114,7 +114,7 @@ async fn restored_member_fails_to_start_if_its_peers_run_another_cluster() {
     start(&mut cluster, &[1, 2], &[]);
     assert_eq!(value(&cluster, 1).await, "");
     assert_start_fails(&mut cluster, 0, &[], "which has a leader");
-    wait_logged(&cluster, 1, &["refused another member", "restore the same backup on each"]);
+    wait_logged(&cluster, 1, &["rejected request from peer", "restore the same backup on each"]);
 
     // The restored data is still there.
     wipe(&mut cluster, &[1, 2]);
@@ -137,7 +137,7 @@ async fn members_restored_from_different_backups_reject_each_other() {
     }
 
     for index in 0..2 {
-        let lines = ["refused another member", "another member refuses this one"];
+        let lines = ["rejected request from peer", "peer rejected the connection"];
         let log = wait_logged(&cluster, index, &[lines[0], lines[1], "no quorum yet"]);
         assert!(log.contains("restore the same backup on each"), "{log}");
 

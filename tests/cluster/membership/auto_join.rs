@@ -94,7 +94,7 @@ async fn wiped_member_rejoins_instead_of_bootstrapping_a_cluster() {
     }
     cluster.wipe(0).unwrap();
     cluster.spawn_with(0, &[JOIN, &alone]).unwrap();
-    cluster.wait_for_log(0, "no member of --initial-cluster runs a cluster", WAIT).await;
+    cluster.wait_for_log(0, "no member of --initial-cluster is running a cluster", WAIT).await;
 
     // Given the full member list, it reports that there is no quorum.
     cluster.kill(0).unwrap();
@@ -137,11 +137,11 @@ async fn process_with_duplicate_config_does_not_replace_a_member() {
     let advertised = format!("--initial-advertise-peer-urls={own}");
     let listed = format!("--initial-cluster=m0={first},m2={own}");
     let copy = join(&mut cluster, &["--name=m2", &advertised, &listed]);
-    cluster.wait_for_log(copy, "another member runs at its peer URL", WAIT).await;
+    cluster.wait_for_log(copy, "another member is running at its peer URL", WAIT).await;
 
     // The duplicate can no longer reach the real member, whose data is still intact.
     cluster.kill(2).unwrap();
-    cluster.wait_for_log(copy, "the leader does not reach this process", WAIT).await;
+    cluster.wait_for_log(copy, "the leader cannot reach this process", WAIT).await;
     assert_eq!(members(&urls[0]).await, before);
 }
 
@@ -162,16 +162,16 @@ async fn a_server_without_the_token_or_a_certificate_does_not_join() {
     let mut cluster = Cluster::start(&binary(), 1, &[]).unwrap();
     let url = cluster.endpoints().remove(0);
     let joiner = join(&mut cluster, &["--initial-cluster-token=staging"]);
-    wait_refusal(&cluster, joiner, "the leader runs without --auto-join").await;
+    wait_refusal(&cluster, joiner, "the leader is running without --auto-join").await;
 
     cluster.kill(0).unwrap();
     cluster.spawn_with(0, &audit).unwrap();
-    wait_refusal(&cluster, joiner, "another --initial-cluster-token").await;
+    wait_refusal(&cluster, joiner, "a different --initial-cluster-token").await;
 
     enable_auth(&url);
     cluster.kill(joiner).unwrap();
     cluster.spawn_with(joiner, &[JOIN]).unwrap();
-    wait_refusal(&cluster, joiner, "it needs a certificate").await;
+    wait_refusal(&cluster, joiner, "the member needs a certificate").await;
 
     assert_eq!(ctl(&url, "--user=root:secret member list").lines().count(), 1);
     let is_recorded =
@@ -233,7 +233,7 @@ async fn a_member_that_has_lost_only_its_log_recovers_under_its_id() {
     std::fs::remove_dir_all(cluster.members[2].dir.join("member/wal")).unwrap();
     cluster.spawn_with(2, &[JOIN]).unwrap();
 
-    cluster.wait_for_log(2, "the log is damaged", WAIT).await;
+    cluster.wait_for_log(2, "WAL is damaged", WAIT).await;
     wait_voters_ready(&urls).await;
     assert_eq!(members(&urls[2]).await, before);
 }

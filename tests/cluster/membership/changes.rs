@@ -320,7 +320,7 @@ async fn removed_member_resumes_waiting_for_quorum_after_a_crash() {
     let left = cluster.wait_exit(leader_index, Duration::from_secs(4)).unwrap();
     let log = cluster.log(leader_index).unwrap();
     assert!(left.is_none(), "member exited without waiting for quorum:\n{log}");
-    assert!(log.contains("stops once a quorum of the others has applied that"), "{log}");
+    assert!(log.contains("stops once a quorum of its peers has applied the removal"), "{log}");
     assert!(!log.contains("ready to serve client requests"), "{log}");
 
     cluster.spawn(away).unwrap();

@@ -32,7 +32,7 @@ async fn unreachable_peer_urls_cause_no_outage_and_can_be_reverted() {
     for index in 0..2 {
         update(&cluster, index, &unused_url()).await;
     }
-    wait_logged(&cluster, 2, &["cannot reach another member"]);
+    wait_logged(&cluster, 2, &["cannot reach peer"]);
     wait_all_serve(&cluster).await;
 
     // After the restart, this member cannot dial any peer and relies on inbound connections.
@@ -170,7 +170,7 @@ async fn member_awaiting_a_snapshot_learns_the_new_leader_url() {
     }
 
     cluster.spawn(2).unwrap();
-    wait_logged(&cluster, 2, &["a snapshot was interrupted"]);
+    wait_logged(&cluster, 2, &["snapshot transfer interrupted"]);
     update(&cluster, 0, &new_url).await;
     wait_logged(&cluster, 2, &["snapshot installed"]);
 }

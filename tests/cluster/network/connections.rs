@@ -62,7 +62,7 @@ async fn idle_connections_do_not_starve_disk_io_or_metrics() {
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc and prlimit")]
 async fn member_logs_and_survives_descriptor_exhaustion() {
     // A new WAL segment needs two descriptors: one for the file and one for its directory.
-    for (free_count, warning) in [(0, "too many open files"), (1, "cannot sync a directory now")] {
+    for (free_count, warning) in [(0, "too many open files"), (1, "cannot fsync directory")] {
         let cluster = Cluster::start(&binary(), 1, &[]).unwrap();
         let url = cluster.endpoints().remove(0);
         let pid = cluster.pids()[0];

@@ -152,7 +152,7 @@ async fn replication_slower_than_the_election_timeout_causes_no_election() {
     replicate(&cluster, "long", &"x".repeat(1_400_000)).await;
 
     assert_eq!(highest_term(&cluster).await, term);
-    assert_eq!(count_in_logs(&cluster, "replacing the connections"), 0);
+    assert_eq!(count_in_logs(&cluster, "reconnecting to peer"), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -166,8 +166,8 @@ async fn stalled_bulk_lane_is_replaced_despite_heartbeats() {
         replicate(&cluster, key, MARKER).await;
     }
 
-    assert!(count_in_logs(&cluster, "the connection for entries is silent for 5s") > 0);
-    assert_eq!(count_in_logs(&cluster, "is silent for 10s"), 0);
+    assert!(count_in_logs(&cluster, "bulk lane has been silent for 5s") > 0);
+    assert_eq!(count_in_logs(&cluster, "has been silent for 10s"), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -177,7 +177,7 @@ async fn a_flipped_bit_does_not_reach_the_log() {
     *fault.lock().unwrap() = Some(Fault::Flip);
     replicate(&cluster, "key", MARKER).await;
 
-    assert!(count_in_logs(&cluster, "a message was damaged on its way") > 0);
+    assert!(count_in_logs(&cluster, "message was corrupted in transit") > 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -86,7 +86,7 @@ fn members_find_each_other_while_lookups_are_slow_or_fail_and_addresses_change()
     for index in 0..3 {
         named.ready(index);
     }
-    wait_logged(&named.cluster, 0, &["a name lookup was slow", "/etc/resolv.conf"]);
+    wait_logged(&named.cluster, 0, &["slow DNS lookup", "/etc/resolv.conf"]);
 
     // DNS lookups fail on one member and hang on the other.
     named.resolve(0, 0, "");
@@ -103,7 +103,7 @@ fn members_find_each_other_while_lookups_are_slow_or_fail_and_addresses_change()
     }
     named.spawn(2, "127.0.0.2", &[]);
     named.ready(2);
-    wait_logged(&named.cluster, 0, &["using another address of a member", "at 127.0.0.2"]);
+    wait_logged(&named.cluster, 0, &["using an alternate peer address", "at 127.0.0.2"]);
 }
 
 #[tokio::test]
@@ -185,11 +185,7 @@ fn member_logs_dns_failure_and_still_serves() {
         named.spawn(index, "127.0.0.1", &[]);
     }
 
-    wait_logged(
-        &named.cluster,
-        0,
-        &["cannot reach another member", "lookup m1.test", "resolv.conf"],
-    );
+    wait_logged(&named.cluster, 0, &["cannot reach peer", "lookup m1.test", "resolv.conf"]);
     named.ready(0);
     let established = "established TCP streaming connection with remote peer";
     wait_logged(&named.cluster, 0, &[established, "peer became active", "remote-peer-id"]);
@@ -226,10 +222,10 @@ fn both_peers_log_token_certificate_and_scheme_mismatches() {
     let plain_port = start_two("https", [&ours, &ours], "http");
     let secure_port = start_two("http", [&[], &ours], "https");
 
-    let unreached = "cannot reach another member";
+    let unreached = "cannot reach peer";
     let rejected = "rejected connection on peer";
     for index in 0..2 {
-        wait_logged(&tokens, index, &["refuses this one", "--initial-cluster-token"]);
+        wait_logged(&tokens, index, &["peer rejected the connection", "--initial-cluster-token"]);
         wait_logged(&signers, index, &[unreached, rejected, "must be signed by a CA"]);
     }
     for cluster in [&plain_port, &secure_port] {
@@ -405,5 +401,5 @@ fn a_port_is_shared_only_with_socket_reuse_port() {
     let _first = Cluster::start(&binary(), 1, &flags).unwrap();
     let _second = Cluster::start(&binary(), 1, &flags).unwrap();
     let mut third = Cluster::prepare(&binary(), 1, &[]).unwrap();
-    assert_start_fails(&mut third, 0, &flags[..1], "another program may use it");
+    assert_start_fails(&mut third, 0, &flags[..1], "in use by another program");
 }

@@ -55,7 +55,7 @@ async fn member_survives_closed_streams_and_broken_pipes() {
 async fn audit_lines_are_buffered_until_the_pipe_has_a_reader() {
     let (mut cluster, dir) = prepare_script(r#"mkfifo p; exec "$@" --audit-log=p"#);
     start_script(&mut cluster).await;
-    assert!(cluster.log(0).unwrap().contains("nobody reads it"));
+    assert!(cluster.log(0).unwrap().contains("it has no reader"));
 
     // `start_script` has made a put.
     let pipe = std::io::BufReader::new(std::fs::File::open(dir.join("p")).unwrap());

@@ -74,7 +74,7 @@ fn etcd_wal_is_not_reported_as_corrupt() {
     let log = cluster.log(0).unwrap();
 
     assert!(!status.success(), "{log}");
-    for part in ["holds the log of an etcd", "name both", "detcdutl snapshot restore"] {
+    for part in ["contains an etcd WAL", "pass both", "detcdutl snapshot restore"] {
         assert!(log.contains(part), "{part}: {log}");
     }
     assert!(!log.contains("is corrupt"), "{log}");

@@ -128,7 +128,7 @@ async fn swap(url: &str, key: &str, old: &str, new: &str) {
 }
 
 async fn wait_for_repair(cluster: &Cluster, victim: usize) {
-    cluster.wait_for_log(victim, "a corrupt data file was replaced", TIMEOUT).await;
+    cluster.wait_for_log(victim, "replaced corrupt data file", TIMEOUT).await;
 }
 
 #[tokio::test]
@@ -223,8 +223,8 @@ async fn member_is_rebuilt_if_peers_compacted_its_corrupt_value() {
         let _done = bounded(kv(url).compact(compact)).await;
     }
     signal(pid, "-CONT");
-    cluster.wait_for_log(victim, "a corrupt value can't be repaired", TIMEOUT).await;
-    cluster.wait_for_log(victim, "the state of this member is trusted", TIMEOUT).await;
+    cluster.wait_for_log(victim, "cannot repair a corrupt value", TIMEOUT).await;
+    cluster.wait_for_log(victim, "member state is trusted", TIMEOUT).await;
 
     let expected = read_all(&urls[leader_index]).await;
     assert!(expected.values().all(|value| value == b"new"));
@@ -306,7 +306,7 @@ fn has_logged(cluster: &Cluster, member: usize, text: &str) -> bool {
 /// Starts a member with corrupt checkpoints, kills it while it fetches its state, and starts it
 /// again. Then it must return the same data as the other members.
 async fn interrupt_rebuild(cluster: &mut Cluster, victim: usize) {
-    const REBUILDING: &str = "rebuilding the state from another member";
+    const REBUILDING: &str = "rebuilding state from a peer";
     cluster.spawn(victim).unwrap();
     cluster.wait_for_log(victim, REBUILDING, Wait::up_to(TIMEOUT).pause_ms(5)).await;
     assert!(

@@ -43,11 +43,11 @@ async fn follower_repairs_every_kind_of_wal_corruption() {
 
     type Damage = fn(&Path);
     let damages: [(Damage, &str); 5] = [
-        (|dir| flip_wal_value(dir, "value-20"), "does not campaign until"),
-        (flip_wal_end, "counts for no quorum"),
+        (|dir| flip_wal_value(dir, "value-20"), "will not campaign until"),
+        (flip_wal_end, "does not count toward quorum"),
         (zero_tail, "has lost log entries"),
-        (|dir| fs::remove_file(last_segment(dir)).unwrap(), "of the log is gone"),
-        (|dir| fs::remove_dir_all(dir.join("member/wal")).unwrap(), "of the log is gone"),
+        (|dir| fs::remove_file(last_segment(dir)).unwrap(), "missing WAL segment"),
+        (|dir| fs::remove_dir_all(dir.join("member/wal")).unwrap(), "missing WAL segment"),
     ];
 
     for (damage, text) in damages {
@@ -57,7 +57,7 @@ async fn follower_repairs_every_kind_of_wal_corruption() {
 
         cluster.spawn(victim).unwrap();
         cluster.wait_for_log(victim, text, TIMEOUT).await;
-        cluster.wait_for_log(victim, "has recovered what its disk had lost", TIMEOUT).await;
+        cluster.wait_for_log(victim, "has recovered its lost log data", TIMEOUT).await;
         wait_state(&urls[victim], "serving").await;
         assert_eq!(keys_with_prefix(&urls[victim], "key/").await.len(), KEYS, "after {text}");
     }
@@ -91,7 +91,7 @@ async fn bootstrap_member_rejoins_its_peers_after_losing_its_wal() {
     fs::remove_file(last_segment(&cluster.members[0].dir)).unwrap();
     cluster.spawn(0).unwrap();
 
-    cluster.wait_for_log(0, "has recovered what its disk had lost", TIMEOUT).await;
+    cluster.wait_for_log(0, "has recovered its lost log data", TIMEOUT).await;
     wait_state(&url, "serving").await;
     assert_eq!(keys_with_prefix(&url, "key/").await.len(), KEYS);
 }
@@ -102,7 +102,7 @@ async fn running_member_rewrites_a_deleted_wal() {
     fill(&urls[0]).await;
 
     fs::remove_file(last_segment(&cluster.members[0].dir)).unwrap();
-    cluster.wait_for_log(0, "the damaged log was replaced", TIMEOUT).await;
+    cluster.wait_for_log(0, "replaced damaged WAL", TIMEOUT).await;
     cluster.kill(0).unwrap();
     assert!(salvage(&cluster.members[0].dir, &[]).contains("lost     nothing"));
 }
@@ -116,7 +116,7 @@ async fn the_scrub_repairs_the_log_and_the_vote_files_of_an_idle_single_member()
 
     flip_wal_value(&dir, "value-20");
     fs::remove_file(dir.join("member/vote.1")).unwrap();
-    cluster.wait_for_log(0, "the damaged log was replaced", TIMEOUT).await;
+    cluster.wait_for_log(0, "replaced damaged WAL", TIMEOUT).await;
 
     cluster.kill(0).unwrap();
     assert!(dir.join("member/vote.1").exists());
@@ -140,7 +140,7 @@ async fn a_single_member_skips_damage_that_a_checkpoint_covers() {
 
     cluster.spawn(0).unwrap();
     cluster.wait_ready(0, TIMEOUT).unwrap();
-    cluster.wait_for_log(0, "no needed entry is lost", TIMEOUT).await;
+    cluster.wait_for_log(0, "no required entries were lost", TIMEOUT).await;
     assert_eq!(keys_with_prefix(&url, "key/").await.len(), KEYS);
 }
 
@@ -327,7 +327,7 @@ async fn a_damaged_majority_stops_unless_it_can_prove_that_nothing_is_lost() {
         for member in 0..3 {
             cluster.spawn(member).unwrap();
         }
-        cluster.wait_for_log(damaged[0], "the log is damaged", TIMEOUT).await;
+        cluster.wait_for_log(damaged[0], "WAL is damaged", TIMEOUT).await;
     };
 
     restart(|dir| flip_wal_value(dir, "value-20")).await;

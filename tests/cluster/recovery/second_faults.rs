@@ -105,7 +105,7 @@ async fn member_with_a_hash_mismatch_sets_its_data_aside_before_rebuilding() {
 
     let dir = cluster.members[2].dir.clone();
     let flag = format!("--data-dir={}", dir.display());
-    assert!(output_of("detcdutl", &["set-aside", "list", &flag]).contains("differed"));
+    assert!(output_of("detcdutl", &["set-aside", "list", &flag]).contains("diverged"));
 
     let backup = dir.with_extension("db");
     salvage(&dir.join("set-aside/repair-1"), &["--backup", backup.to_str().unwrap()]);
@@ -196,7 +196,7 @@ async fn vote_request_halts_a_wiped_bootstrap_member_unless_forced() {
     wipe(&mut cluster, &[0]);
     cluster.spawn(0).unwrap();
     cluster.wait_exit(0, LONG_TIMEOUT).unwrap().expect("member should halt");
-    wait_logged(&cluster, 0, &["by its log it is the only voter"]);
+    wait_logged(&cluster, 0, &["its log lists it as the only voter"]);
 
     // The operator picks this history, and the choice persists across restarts without the flag.
     cluster.spawn_with(0, &["--force-new-cluster"]).unwrap();

@@ -115,8 +115,8 @@ async fn heal(cluster: &Cluster, corrupt: usize) -> Vec<Result<Bytes, Status>> {
         responses.push(read(&urls[corrupt], true).await);
 
         let log = cluster.log(corrupt).unwrap();
-        if log.contains("the state of this member is trusted") {
-            assert!(log.contains("rebuilding the state from another member"), "{log}");
+        if log.contains("member state is trusted") {
+            assert!(log.contains("rebuilding state from a peer"), "{log}");
             break;
         }
         assert!(begin.elapsed() < TIMEOUT, "member was not repaired:\n{log}");

@@ -80,7 +80,10 @@ async fn only_the_watcher_whose_events_can_never_fit_is_cancelled() {
     let deleted = client.call(deletion("a/", false)).await.unwrap();
     let cancelled = next(&mut of_all_values).await;
     assert_eq!(cancelled.compact_revision, deleted.header.unwrap().revision + 1);
-    assert!(cancelled.canceled && cancelled.cancel_reason.contains("too large for the memory"));
+    assert!(
+        cancelled.canceled
+            && cancelled.cancel_reason.contains("too large for this member's memory")
+    );
     assert_eq!(next(&mut of_all_keys).await.events.len(), 300);
 
     let previous = next(&mut of_one_value).await.events.remove(0).prev_kv;

@@ -51,7 +51,7 @@ fn etcd_directory_is_rejected_without_a_fatal_log_line() {
 
     cluster.spawn(0).unwrap();
     let log = failure(&mut cluster);
-    assert!(log.contains("the member ends") && !log.contains("fatal"), "{log}");
+    assert!(log.contains("member exiting") && !log.contains("fatal"), "{log}");
 }
 
 /// etcd creates its database before it finds that it can't read the log.
@@ -75,7 +75,7 @@ async fn stray_etcd_database_is_ignored_unless_it_has_keys() {
     cluster.kill(0).unwrap();
     cluster.spawn(0).unwrap();
     let log = failure(&mut cluster);
-    assert!(log.contains("also has files of etcd") && database.exists(), "{log}");
+    assert!(log.contains("also contains etcd files") && database.exists(), "{log}");
 }
 
 /// Like ramfs, a tmpfs without a limit reports no blocks at all. Docker's `/dev/shm` has 64 MiB.
@@ -168,7 +168,7 @@ async fn single_member_rewrites_its_deleted_wal() {
     for file in fs::read_dir(&wal).unwrap().flatten() {
         fs::remove_file(file.path()).unwrap();
     }
-    cluster.wait_for_log(0, "the damaged log was replaced", TIMEOUT).await;
+    cluster.wait_for_log(0, "replaced damaged WAL", TIMEOUT).await;
 
     cluster.kill(0).unwrap();
     start(&mut cluster).await;

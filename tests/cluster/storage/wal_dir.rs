@@ -69,7 +69,10 @@ async fn copied_data_directory_never_modifies_the_original_wal() {
     assert!(status.is_some_and(|status| !status.success()), "{status:?}");
     let log = cluster.log(0).unwrap();
     let refusal = log.lines().last().unwrap();
-    assert!(refusal.contains("a copy of the log") && !refusal.contains(&original_log), "{refusal}");
+    assert!(
+        refusal.contains("its own copy of the WAL") && !refusal.contains(&original_log),
+        "{refusal}"
+    );
 
     let flag = format!("--wal-dir={}", copy.join("log").display());
     cluster.spawn_with(0, &["--force-new-cluster", &flag]).unwrap();

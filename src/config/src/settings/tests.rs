@@ -30,7 +30,7 @@ fn auto_join_requires_own_url_in_initial_cluster() {
     assert!(refusal(&["--auto-join", other]).contains("needs default in --initial-cluster"));
     assert!(refusal(&["--auto-join", "--name=a", other]).contains("http://localhost:2380"));
     assert!(refusal(&["--statefulset", "--wal-dir=a"]).contains("remove --wal-dir"));
-    assert!(refusal(&["--auto-join"]).contains("needs an --initial-cluster-token"));
+    assert!(refusal(&["--auto-join"]).contains("requires an --initial-cluster-token"));
     assert!(refusal(&["--statefulset", "--force-new-cluster"]).contains("in one pod"));
     assert_eq!(config(&["--auto-promote", other]).automation, Automation::Promote);
 }

@@ -209,7 +209,7 @@ fn first_member_back_after_power_failure_is_not_reported_as_corrupt() {
     cluster.kill(1).unwrap();
     cluster.spawn(0).unwrap();
 
-    let reason = "it waits for the others to compare its data";
+    let reason = "it is waiting for its peers to verify its data";
     for endpoints in [&all, &first] {
         let found = finds(endpoints, &format!("m0 is not serving clients: {reason}"), || {});
         finds(endpoints, "BROKEN   No quorum: 1 of 3", || {});

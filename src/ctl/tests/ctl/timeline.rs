@@ -62,7 +62,7 @@ fn every_tool_names_two_stalled_disks_and_no_liveness_probe_fails() {
     let metrics = http::get(&urls[0], "/metrics").body;
     let stall = metrics.lines().find_map(|line| line.strip_prefix("detcd_disk_stall_seconds "));
     assert_ne!(stall.unwrap(), "0");
-    eventually(WAIT, "it is logged", || cluster.log(0).unwrap().contains("member is stalled"));
+    eventually(WAIT, "it is logged", || cluster.log(0).unwrap().contains("disk is stalled"));
 
     fs::remove_file(switch).unwrap();
     eventually(WAIT, "/health recovers", || http::get(&urls[0], "/health").status == 200);

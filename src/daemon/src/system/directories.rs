@@ -67,9 +67,10 @@ impl Directories {
                 // being replaced.
                 Some(dir) if was_lost => {
                     return handle.lifecycle.stop(StopReason::Disk(format!(
-                        "{} was removed, emptied or replaced while this member ran, so its writes \
-                         are no longer durable. Put the directory back, or restart the member to \
-                         recover from the others. Stop a member before you restore its directory",
+                        "{} was removed, emptied or replaced while this member was running, so \
+                         its writes are no longer durable. Put the directory back, or restart the \
+                         member to recover from its peers. Stop a member before restoring its \
+                         directory",
                         dir.display()
                     )));
                 }

@@ -101,7 +101,7 @@ impl fmt::Debug for ApiServer {
 /// other object is an error.
 fn replicas(object: &Value) -> Result<usize, KubernetesError> {
     if object["kind"] != "Scale" {
-        return Err(refusal(object, "the response of the Kubernetes API is not a Scale object"));
+        return Err(refusal(object, "Kubernetes API response is not a Scale object"));
     }
     let count = object["spec"]["replicas"].as_u64().unwrap_or(0);
     u8::try_from(count).map(usize::from).map_err(|_| KubernetesError::TooManyReplicas(count))
@@ -115,7 +115,7 @@ fn is_claim(object: &Value, name: &str) -> Result<bool, KubernetesError> {
     if object["reason"] == "NotFound" && object["details"]["name"] == name {
         return Ok(false);
     }
-    Err(refusal(object, "the response of the Kubernetes API is not a PersistentVolumeClaim"))
+    Err(refusal(object, "Kubernetes API response is not a PersistentVolumeClaim"))
 }
 
 /// The error with the message of a `Status` object, or with `fallback` if it has none.

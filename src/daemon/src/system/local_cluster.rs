@@ -21,15 +21,15 @@ const MEMBERS_MAX: i64 = 5;
 /// How often the member processes are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Starts several members of one cluster on this machine, to try detcd out. Ctrl-C stops them, and
-/// their data stays.
+/// Start a local multi-member cluster for evaluation. Ctrl-C stops the members and keeps their
+/// data.
 #[derive(Parser)]
 #[command(name = "detcd local-cluster", no_binary_name = true, args_override_self = true)]
 struct Flags {
-    /// How many members to start, from 1 to 5.
+    /// Number of members to start, from 1 to 5.
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u16).range(1..=MEMBERS_MAX))]
     members: u16,
-    /// The directory for the data of all members.
+    /// Directory for all members' data.
     #[arg(long, default_value = "local-cluster.etcd", allow_hyphen_values = true)]
     data_dir: String,
 }
@@ -48,7 +48,7 @@ enum LocalClusterError {
     Signals(io::Error),
     #[error("cannot start {name}: {error}")]
     Spawn { name: String, error: io::Error },
-    #[error("no member is left")]
+    #[error("all members have exited")]
     NoMemberLeft,
 }
 
@@ -190,7 +190,7 @@ async fn run(plans: &[Plan]) -> Result<(), LocalClusterError> {
         let endpoints = endpoints.join(",");
         say!(stdout, "try it: {client} --endpoints={endpoints} endpoint status -w table");
         say!(stdout, "watch it: {client} --endpoints={endpoints} timeline --live");
-        say!(stdout, "ctrl-c stops all members; if you kill one of them, the others go on");
+        say!(stdout, "ctrl-c stops all members; if you kill one of them, the others keep running");
         outcome = tokio::select! {
             biased;
             _ = interrupt.recv() => Ok(()),
@@ -227,7 +227,7 @@ async fn supervise(
                         say!(stdout, "start it again: {}", typed(&command));
                     }
                 }
-                Err(error) => say!(stdout, "{}: cannot tell whether it runs: {error}", plan.name),
+                Err(error) => say!(stdout, "{}: cannot get process status: {error}", plan.name),
             }
         }
         *children = left;

@@ -35,8 +35,8 @@ pub(super) fn complete(mut config: Config) -> Config {
     }
 
     if cfg!(debug_assertions) {
-        let warning = "this build is not optimised, and several times slower; for speed and \
-                       deployment, give cargo `--release`";
+        let warning = "this is an unoptimized build and runs several times slower; build with \
+                       `--release` for production use";
         config.warnings.push(warning.to_string());
     }
     for dir in [&config.data_dir, &config.wal_dir] {
@@ -44,8 +44,8 @@ pub(super) fn complete(mut config: Config) -> Config {
         let mode = found.permissions().mode() & 0o777;
         if found.is_dir() && mode & 0o077 != 0 {
             config.warnings.push(format!(
-                "check file permission: the directory {dir} has the mode {mode:o}; 700 keeps other \
-                 users out"
+                "check file permission: directory {dir} has mode {mode:o}; use 700 to prevent \
+                 access by other users"
             ));
         }
     }

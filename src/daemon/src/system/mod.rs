@@ -153,12 +153,12 @@ impl Host for System {
     fn open_ports<'a>(&'a self, config: &'a Config) -> BoxFuture<'a, Result<Ports, HostError>> {
         Box::pin(async {
             let tls = tls::Ports::open(config, self.clock.clone())?;
-            *self.certificates.lock().expect("no holder panics") = tls.files;
+            *self.certificates.lock().expect("lock poisoned") = tls.files;
 
             // The files were just read, so an error means that one is being replaced. Defer the
             // warning to the next startup.
             let shares_ca = tls::shares_ca(&config.tls, self.clock.wall()).unwrap_or(Some(false));
-            *self.shares_ca.lock().expect("no holder panics") = shares_ca;
+            *self.shares_ca.lock().expect("lock poisoned") = shares_ca;
 
             let client_tls = tls.clients.as_ref();
             let peer_tls = tls.members.as_ref();
@@ -208,11 +208,11 @@ impl Host for System {
 
     fn started(&self, server: &Server) -> HttpService {
         if platform::is_portable() {
-            tracing::info!("using portable system calls instead of those of Linux");
+            tracing::info!("using portable system calls instead of Linux-specific ones");
         }
 
         watch_directories(server);
-        let files = std::mem::take(&mut *self.certificates.lock().expect("no holder panics"));
+        let files = std::mem::take(&mut *self.certificates.lock().expect("lock poisoned"));
         watch_certificates(server, files);
         peer_http_service(server.peer_service())
     }
@@ -231,7 +231,7 @@ impl Host for System {
     }
 
     fn shares_ca(&self, _config: &Config) -> Option<bool> {
-        *self.shares_ca.lock().expect("no holder panics")
+        *self.shares_ca.lock().expect("lock poisoned")
     }
 
     fn flush(&self, logs: &Logs) {
@@ -258,7 +258,7 @@ fn boxed(listeners: Vec<Listener>) -> Vec<Box<dyn Listen>> {
 /// Raises the limit on open files and sockets as far as possible, and returns it.
 fn raise_limit() -> u64 {
     descriptors::raise_limit().unwrap_or_else(|error| {
-        tracing::warn!(%error, "unknown limit on open files; assuming {DESCRIPTORS_USUAL}");
+        tracing::warn!(%error, "unknown open file limit; assuming {DESCRIPTORS_USUAL}");
         DESCRIPTORS_USUAL
     })
 }
@@ -273,7 +273,7 @@ fn watch_directories(server: &Server) {
             Err(error) => {
                 tracing::warn!(
                     %error,
-                    "cannot watch the data directory, so a removal goes unnoticed"
+                    "cannot monitor the data directory; its removal will not be detected"
                 );
             }
         }
@@ -324,7 +324,7 @@ fn connection_threads(config: &Config, clock: &Arc<dyn Clock>) -> Option<Arc<Thr
 /// Tells systemd that the server is ready, if systemd has started it with `Type=notify`.
 fn notify_supervisor() {
     if let Err(error) = sd_notify::notify(&[sd_notify::NotifyState::Ready]) {
-        tracing::warn!(%error, "cannot tell the supervisor that this member is ready");
+        tracing::warn!(%error, "failed to send readiness notification to the supervisor");
     }
 }
 

@@ -239,7 +239,7 @@ impl FlightRecorder {
     }
 
     fn state(&self) -> MutexGuard<'_, RecorderState> {
-        self.state.lock().expect("no holder of the queue panics and goes on")
+        self.state.lock().expect("lock poisoned")
     }
 
     /// Stamps an event with the current time.
@@ -385,7 +385,7 @@ impl Output {
             let what = What::NotWritten { for_us, lines: lost, why: why.clone() };
             text.push_str(&recorder.line(what).to_text());
         } else if lost > 0 {
-            let why = "too many events came at once".to_string();
+            let why = "the event queue overflowed".to_string();
             let what = What::NotWritten { for_us: 0, lines: lost, why };
             text.push_str(&recorder.line(what).to_text());
         }
@@ -404,7 +404,7 @@ impl Output {
         // The queue may have overflowed during a slow write.
         if took >= SLOW_WRITE {
             let lines = std::mem::take(&mut recorder.state().lost);
-            let why = "the disk did not take it".to_string();
+            let why = "the disk was too slow".to_string();
             let what = What::NotWritten { for_us: micros(took), lines, why };
             let mut state = recorder.state();
             recorder.queue(&mut state, what);

@@ -137,7 +137,7 @@ pub(super) fn push_public(text: &mut String, line: &str) {
     if let What::Stop { reason } = &mut line.what
         && !["Requested", "Removed"].contains(&reason.as_str())
     {
-        *reason = "it has failed, and its log says why".to_string();
+        *reason = "it failed; see its log for details".to_string();
     }
     text.push_str(&line.to_text());
 }

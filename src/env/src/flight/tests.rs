@@ -218,6 +218,6 @@ async fn reader_returns_each_line_once_and_redacts_failure_reason() {
     assert_eq!(pieces.concat().matches(r#""kind":"role""#).count(), 4000);
     let recent = String::from_utf8(reader.recent(Duration::MAX).concat()).unwrap();
     for text in [pieces.concat(), recent] {
-        assert!(text.contains("its log says why") && !text.contains("secret"));
+        assert!(text.contains("see its log for details") && !text.contains("secret"));
     }
 }

@@ -82,8 +82,7 @@ impl Lines {
             Ok(_) => {}
             Err(_) => tracing::warn!(
                 output = self.name,
-                "lines wait for an output that does not open: nobody reads it, or its file system \
-                 hangs"
+                "log output is blocked on open: it has no reader, or its file system is hung"
             ),
         }
         Ok(())
@@ -97,7 +96,7 @@ impl Lines {
             if std::mem::take(&mut self.queue().must_reopen)
                 && let Err(error) = output.open().await
             {
-                tracing::error!(%error, output = self.name, "cannot open an output again");
+                tracing::error!(%error, output = self.name, "failed to reopen log output");
             }
 
             let Some(Batch { mut text, lost }) = self.take_batch() else {
@@ -115,7 +114,7 @@ impl Lines {
             match &written {
                 Ok(()) => lost_reported = lost,
                 Err(_) if is_failing => {}
-                Err(error) => tracing::error!(%error, output = self.name, "lines are lost"),
+                Err(error) => tracing::error!(%error, output = self.name, "dropping log lines"),
             }
             is_failing = written.is_err();
 
@@ -186,7 +185,7 @@ impl Lines {
     }
 
     fn queue(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().expect("no holder of the queue panics and goes on")
+        self.queue.lock().expect("lock poisoned")
     }
 }
 

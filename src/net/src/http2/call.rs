@@ -164,8 +164,8 @@ impl Body for RequestBody {
                 this.must_yield = data.len() == super::session::READ_BYTES_MAX.get();
                 Some(Ok(Frame::data(data.into())))
             }
-            None if session.is_lost() => Some(Err(Status::unavailable("the connection has ended"))),
-            None => Some(Err(Status::cancelled("the call has ended"))),
+            None if session.is_lost() => Some(Err(Status::unavailable("connection closed"))),
+            None => Some(Err(Status::cancelled("stream closed"))),
         })
     }
 }

@@ -189,7 +189,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, C: Calls> Driver<S, C> {
                 }
                 Ok(None) => return count,
                 Err(violation) => {
-                    tracing::debug!(?violation, "a client broke the rules of HTTP/2");
+                    tracing::debug!(?violation, "HTTP/2 protocol error from client");
                     lock(&self.session).fail(violation);
                     return count;
                 }

@@ -65,7 +65,7 @@ impl Reader {
         }
         if let Some(block) = &self.block {
             if kind != frame::CONTINUATION || id != block.stream {
-                return Err(Violation(Code::Protocol, "headers are interrupted"));
+                return Err(Violation(Code::Protocol, "header block was interrupted"));
             }
             return Ok(());
         }
@@ -78,12 +78,12 @@ impl Reader {
         let problem = match kind {
             frame::CONTINUATION => "CONTINUATION without HEADERS",
             frame::PUSH_PROMISE => "a client must not push",
-            frame::HEADERS if !is_client_stream => "a stream of a client must have an odd id",
+            frame::HEADERS if !is_client_stream => "client stream ID must be odd",
             frame::PRIORITY if id == 0 => "PRIORITY without a stream",
-            frame::DATA | frame::RST_STREAM if !has_begun => "the stream has not begun",
-            frame::WINDOW_UPDATE if !has_begun && id != 0 => "the stream has not begun",
+            frame::DATA | frame::RST_STREAM if !has_begun => "stream is idle",
+            frame::WINDOW_UPDATE if !has_begun && id != 0 => "stream is idle",
             frame::SETTINGS | frame::PING | frame::GOAWAY if id != 0 => {
-                "a frame for the connection names a stream"
+                "connection-level frame has a stream ID"
             }
             _ => return Ok(()),
         };
@@ -128,7 +128,7 @@ impl Reader {
     /// initial window size has an effect here.
     fn settings(&mut self, payload: &[u8], session: &mut Session) -> Result<()> {
         let (settings, []) = payload.as_chunks::<6>() else {
-            return Err(Violation(Code::FrameSize, "a setting is cut off"));
+            return Err(Violation(Code::FrameSize, "truncated setting"));
         };
         let invalid = Violation(Code::Protocol, "a setting has an invalid value");
         for &[high, low, value @ ..] in settings {
@@ -234,7 +234,7 @@ impl Reader {
     fn on_trailers(id: u32, ends_stream: bool, session: &mut Session, head: &Head) -> Result<()> {
         let is_valid = head.is_trailers() && ends_stream;
         if !is_valid && !session.is_open(id) {
-            return Err(Violation(Code::Protocol, "the ids of new streams must ascend"));
+            return Err(Violation(Code::Protocol, "stream IDs must increase"));
         }
 
         if session.is_request_complete(id) {

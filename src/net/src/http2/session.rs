@@ -114,7 +114,7 @@ struct Stream {
 
 /// Locks a session. Panics if an earlier holder panicked.
 pub fn lock(session: &Mutex<Session>) -> MutexGuard<'_, Session> {
-    session.lock().expect("no holder of a session panics and goes on")
+    session.lock().expect("lock poisoned")
 }
 
 fn wake(waker: &mut Option<Waker>) {
@@ -407,7 +407,7 @@ impl Session {
         is_last: bool,
     ) -> Result<(), Violation> {
         if !self.window.take(payload_bytes) {
-            return Err(Violation(Code::FlowControl, "more data than the window allows"));
+            return Err(Violation(Code::FlowControl, "flow-control window exceeded"));
         }
 
         let stream_window = self.settings.stream_window;

@@ -82,7 +82,7 @@ struct SystemCas(Mutex<Option<Result<Arc<Trusted>, Error>>>);
 
 impl SystemCas {
     fn last_read(&self) -> Option<Result<Arc<Trusted>, Error>> {
-        self.0.lock().expect("no holder panics and goes on").clone()
+        self.0.lock().expect("lock poisoned").clone()
     }
 
     /// Loads the CAs unless they are already cached. Blocks on disk I/O.
@@ -92,7 +92,7 @@ impl SystemCas {
         }
 
         let read = Trusted::of_system().map(Arc::new).map_err(refusal);
-        *self.0.lock().expect("no holder panics and goes on") = Some(read.clone());
+        *self.0.lock().expect("lock poisoned") = Some(read.clone());
         read
     }
 }

@@ -140,7 +140,7 @@ impl Connect for MemberDialer {
     }
 
     fn failure(&self, route: &Route) -> Option<String> {
-        let failures = self.failures.lock().expect("no holder panics and goes on");
+        let failures = self.failures.lock().expect("lock poisoned");
         let failure = failures.get(route)?;
         if self.clock.now() - failure.retry_at >= FAILURE_AGE_MAX {
             return None;
@@ -282,7 +282,7 @@ impl Connector {
     }
 
     fn failures(&self) -> MutexGuard<'_, BTreeMap<Route, RouteFailure>> {
-        self.failures.lock().expect("no holder panics and goes on")
+        self.failures.lock().expect("lock poisoned")
     }
 
     /// Stores why this route failed and when to retry it, and drops outdated failures of all

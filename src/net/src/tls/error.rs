@@ -47,7 +47,7 @@ pub enum TlsError {
         error: ContentError,
     },
     /// The self-signed certificate of `--auto-tls` or `--peer-auto-tls` can't be created.
-    #[error("cannot make a certificate in {dir}: {error}")]
+    #[error("cannot generate a certificate in {dir}: {error}")]
     Generate {
         /// The destination directory.
         dir: PathBuf,
@@ -77,24 +77,24 @@ pub enum ContentError {
     #[error("{0}")]
     Certificate(nom::Err<X509Error>),
     /// A PEM section has trailing bytes after the certificate.
-    #[error("there are more bytes after the certificate")]
+    #[error("trailing data after the certificate")]
     TrailingBytes,
     /// The file has no PEM section with a certificate.
-    #[error("there is no certificate in it")]
+    #[error("no certificate found")]
     NoCertificate,
     /// The file contains no certificate revocation list (CRL).
-    #[error("there is no revocation list in it")]
+    #[error("no revocation list found")]
     NoRevocationList,
     /// A revocation list can't be parsed.
-    #[error("it is not a valid revocation list in DER or PEM: {0}")]
+    #[error("not a valid DER or PEM revocation list: {0}")]
     RevocationList(nom::Err<X509Error>),
     /// The file has no PEM section with an unencrypted private key.
-    #[error("there is no private key in PEM, or it has a password")]
+    #[error("no private key found in PEM format, or the key is password-protected")]
     NoPrivateKey,
     /// The private key can't be loaded, usually because of its algorithm or size.
     #[error(
-        "the key must be that of the certificate, and RSA (2048 to 4096 bits), ECDSA (P-256, \
-         P-384 or P-521) or Ed25519"
+        "the key must match the certificate and be RSA (2048 to 4096 bits), ECDSA (P-256, P-384 \
+         or P-521) or Ed25519"
     )]
     UnsupportedKey,
     /// The private key does not match the public key of the certificate.
@@ -108,18 +108,18 @@ pub enum ContentError {
 /// The rule that a certificate in a chain violates. Certificates are stored in `Display` form.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ChainError {
-    #[error("{0} is malformed: issue it again")]
+    #[error("{0} is malformed: reissue it")]
     Malformed(String),
     #[error(
-        "{certificate} has the extension {oid}, which is malformed, or critical and not known: \
-         issue it again without it"
+        "{certificate} has the extension {oid}, which is malformed, or critical and unrecognized: \
+         reissue it without that extension"
     )]
     Extension { certificate: String, oid: String },
     #[error("{certificate} has expired or is not yet valid: it is valid from {from} until {until}")]
     NotCurrent { certificate: String, from: ASN1Time, until: ASN1Time },
-    #[error("{0} lacks the usage clientAuth")]
+    #[error("{0} lacks the clientAuth extended key usage")]
     NoClientAuth(String),
-    #[error("{0} lacks the usage serverAuth")]
+    #[error("{0} lacks the serverAuth extended key usage")]
     NoServerAuth(String),
     #[error("{0} is not a CA: it lacks basicConstraints=CA:TRUE")]
     NotCa(String),
@@ -127,11 +127,11 @@ pub(crate) enum ChainError {
     NoKeyCertSign(String),
     #[error("{ca} allows only {intermediates_max} intermediate CAs below it (pathlen)")]
     PathTooLong { ca: String, intermediates_max: u32 },
-    #[error("{0} maps anyPolicy: issue it again without that")]
+    #[error("{0} maps anyPolicy: reissue it without that mapping")]
     MapsAnyPolicy(String),
     #[error(
-        "{0} requires certificate policies, which are not checked here: issue it again without \
-         requireExplicitPolicy, or put it into the trusted file"
+        "{0} requires certificate policies, which detcd does not check: reissue it without \
+         requireExplicitPolicy, or add it to the trusted CA file"
     )]
     RequiresPolicy(String),
     #[error("{ca}: {error}")]
@@ -139,13 +139,13 @@ pub(crate) enum ChainError {
     #[error("{ca} may not sign for the name {name} of {certificate}")]
     NameNotPermitted { ca: String, name: String, certificate: String },
     #[error(
-        "{0} has a key that is too weak or not known: give it one of RSA with 2048 to 8192 bits, \
-         ECDSA P-256, P-384 or P-521, or Ed25519"
+        "{0} has a key that is too weak or unsupported: use RSA with 2048 to 8192 bits, ECDSA \
+         P-256, P-384 or P-521, or Ed25519"
     )]
     UnsupportedKey(String),
     #[error(
-        "{child} is signed by an algorithm that is too weak or not known for the key of {issuer} \
-         ({algorithm}): sign it again with SHA-256"
+        "{child} is signed by an algorithm that is too weak or unsupported for the key of \
+         {issuer} ({algorithm}): sign it again with SHA-256"
     )]
     UnsupportedSignature { child: String, issuer: String, algorithm: String },
 }

@@ -69,7 +69,7 @@ impl SelfSigned {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
         write(key, &key_pair.serialize_pem())?;
         write(cert, &certificate.pem())?;
-        tracing::warn!(file = %cert.display(), "made a certificate that no CA has signed");
+        tracing::warn!(file = %cert.display(), "generated a self-signed certificate");
         Ok(())
     }
 }

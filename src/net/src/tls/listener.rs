@@ -38,7 +38,9 @@ pub struct ListenError {
 
 fn bind_advice(error: &io::Error) -> &'static str {
     match error.kind() {
-        io::ErrorKind::AddrInUse => "; another program may use it, or another URL with 0.0.0.0",
+        io::ErrorKind::AddrInUse => {
+            "; the port may be in use by another program, or by another URL with 0.0.0.0"
+        }
         io::ErrorKind::AddrNotAvailable => "; this machine does not have that address",
         _ => "",
     }

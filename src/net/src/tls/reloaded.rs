@@ -85,7 +85,7 @@ impl<T> Reloaded<T> {
     /// Reloads the files if they have changed or could not be read last time. Blocks on disk I/O.
     pub(crate) fn reload(&self) {
         // Serialize reloads, or one with older contents could finish last.
-        let mut seen = self.seen.lock().expect("no holder panics and goes on");
+        let mut seen = self.seen.lock().expect("lock poisoned");
         let stamps: Vec<Option<Stamp>> = self.files.iter().map(stamp).collect();
         let has_changed = stamps != *seen;
         *seen = stamps;
@@ -105,8 +105,8 @@ impl<T> Reloaded<T> {
                 if has_changed {
                     tracing::warn!(
                         %error,
-                        "a changed file is not usable, so TLS keeps using its previous \
-                         contents. Correct the file before the next restart (docs/reference/tls.md)"
+                        "changed TLS file is not usable; keeping its previous contents. Correct \
+                         the file before the next restart (docs/reference/tls.md)"
                     );
                 }
                 self.lock().error = Some(error);
@@ -115,7 +115,7 @@ impl<T> Reloaded<T> {
     }
 
     fn lock(&self) -> MutexGuard<'_, Current<T>> {
-        self.current.lock().expect("no holder panics and goes on")
+        self.current.lock().expect("lock poisoned")
     }
 }
 

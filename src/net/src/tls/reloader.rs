@@ -44,7 +44,7 @@ impl Reloader {
     }
 
     fn begin_or_join(&self) -> Arc<Reload> {
-        let mut latest = self.latest.lock().expect("no holder panics and goes on");
+        let mut latest = self.latest.lock().expect("lock poisoned");
         if let Some(reload) = &*latest
             && !reload.is_done.get()
         {

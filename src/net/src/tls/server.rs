@@ -139,7 +139,7 @@ impl Server {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("the certificate is valid for {addresses:?} and {names:?}, and was used from {from}")]
+#[error("the certificate is valid for {addresses:?} and {names:?}, but was used from {from}")]
 struct WrongAddress {
     addresses: Vec<IpAddr>,
     names: Vec<String>,

@@ -24,7 +24,7 @@ use tonic::body::Body;
 /// Updating the charge takes a lock, so it should change rarely.
 const BUFFER_STEP_BYTES: Threshold = Threshold::new("calls/buffer-step-bytes", 16 << 10, 16);
 /// The error for a request evicted by admission control. An evicted write may still be applied.
-const EVICTED: &str = "detcd: the call was ended because the member is short of memory";
+const EVICTED: &str = "detcd: the request was canceled because the member is short of memory";
 /// Decoded headers take up to this many times their length in memory.
 const HEAD_FACTOR: usize = 4;
 /// Shorter timeouts expire before the request can start. Clients send `1n` for an expired deadline.

@@ -87,7 +87,9 @@ pub(crate) async fn serve(
         extensions.insert(Address(from));
     }
     if !is_secure && first.starts_with(&TLS_RECORD) {
-        listener.acceptor.count_failure(from, "the client speaks TLS on a port without it");
+        listener
+            .acceptor
+            .count_failure(from, "the client attempted TLS on a port that serves plaintext");
     }
 
     let is_http2 = first == PREFACE;
@@ -164,12 +166,12 @@ async fn serve_http1(
         Box::pin(async move {
             let _busy = if is_call {
                 // After an error, hyper closes the connection without a response.
-                Some(client.listener.admit().await.ok_or("this member serves no clients")?)
+                Some(client.listener.admit().await.ok_or("this member is not serving clients")?)
             } else {
                 None
             };
             let (response, accepted) = respond_http1(client, request).await;
-            *upgrade.lock().expect("no holder panics") = accepted;
+            *upgrade.lock().expect("lock poisoned") = accepted;
             page.set(false);
             Ok::<_, &str>(response)
         })
@@ -190,13 +192,13 @@ async fn serve_http1(
         }
     };
     if let Err(error) = ended {
-        tracing::debug!(%error, "a connection ended badly");
+        tracing::debug!(%error, "connection closed with an error");
         return;
     }
 
     // hyper leaves the socket open after a WebSocket handshake. Serve the request in this task, so
     // that evicting the connection also ends the request.
-    let upgrade = upgrade.lock().expect("no holder panics").take();
+    let upgrade = upgrade.lock().expect("lock poisoned").take();
     if let Some(upgrade) = upgrade {
         let parts = serving.into_parts();
         let (reading, writing) = parts.io.into_inner().into_inner();
@@ -270,12 +272,12 @@ async fn serve_http2(stream: ChargedSocket, client: Arc<Client>, ending: &Ending
         biased;
         ended = &mut driver.0 => {
             if let Ok(Err(error)) = ended {
-                tracing::debug!(%error, "a connection ended badly");
+                tracing::debug!(%error, "connection closed with an error");
             }
         }
         () = close => {}
         () = drain(&client.listener, &session, clock) => {}
-        () = ignores_ping(&client, &session, clock) => tracing::debug!("a ping got no response"),
+        () = ignores_ping(&client, &session, clock) => tracing::debug!("keepalive ping timed out"),
     }
 }
 

@@ -55,7 +55,7 @@ impl TlsAcceptor {
         if !accepted.may_have_tls {
             let opened = (accepted.open)(prefers_http2).await;
             if let Err(refusal) = &opened {
-                tracing::debug!(refusal.reason, "the client is gone");
+                tracing::debug!(refusal.reason, "client disconnected");
             }
             return opened.ok();
         }
@@ -65,7 +65,7 @@ impl TlsAcceptor {
             biased;
             opened = (accepted.open)(prefers_http2) => opened,
             () = self.clock.sleep(HANDSHAKE_TIMEOUT) => {
-                Err(format!("it took longer than {HANDSHAKE_TIMEOUT:?}").into())
+                Err(format!("timed out after {HANDSHAKE_TIMEOUT:?}").into())
             }
         };
 

@@ -134,7 +134,7 @@ fn wal_stall(pages: &Pages) -> Option<String> {
     if Duration::from_secs(seconds) < limit || pages.internals.space.is_disk_full() {
         return None;
     }
-    Some(format!("DISK STALLED: a write to the log has not finished for {seconds} s"))
+    Some(format!("DISK STALLED: a WAL write has been pending for {seconds} s"))
 }
 
 /// Records a check's result in the metrics.

@@ -35,9 +35,9 @@ impl HostPolicy {
             return None;
         }
         Some(format!(
-            "This server does not respond to the name {host:?} over plain HTTP.\n\
-             To let it, start it with that name in its list: --host-whitelist {host:?}\n\
-             The list keeps pages from reaching it by DNS rebinding (CVE-2018-5702).\n"
+            "This server does not accept the host name {host:?} over plain HTTP.\n\
+             To allow it, start the server with --host-whitelist {host:?}\n\
+             This check protects against DNS rebinding (CVE-2018-5702).\n"
         ))
     }
 

@@ -44,7 +44,7 @@ impl First {
         let Some(length) = self.message.take(&mut data) else { return Ok(false) };
         if length > FIRST_BYTES_MAX {
             return Err(Status::resource_exhausted(format!(
-                "the first message of a member has {length} bytes, and may have {FIRST_BYTES_MAX}"
+                "peer's first message is {length} bytes, exceeding the limit of {FIRST_BYTES_MAX}"
             )));
         }
         self.permit.set(Charge::Data, self.message.bytes());

@@ -33,10 +33,10 @@ const UNREAD_TEXTS: usize = 64;
 const THROTTLED_PERIOD: Duration = Duration::from_secs(10);
 
 /// The page that browsers see at `/`. Other clients get a 404, as in etcd.
-const WELCOME: &str = "\
-This is a member of a detcd cluster. It serves the etcd v3 API, and no web pages.
+const WELCOME: &str =
+    "This is a member of a detcd cluster. It serves the etcd v3 API, not web pages.
 
-To watch the cluster in your browser, run this with the client URL of a member:
+To watch the cluster in your browser, run this with a member's client URL:
 
     detcdctl --endpoints URL timeline --live
 ";

@@ -165,7 +165,9 @@ async fn respond(
         ready(match refusal {
             Some(refusal) => Ok(plain::misdirected(refusal)),
             // A JSON request. On error, hyper closes the connection without a response.
-            None if behind_prefix(request.uri().path()).is_some() => Err("no calls are served yet"),
+            None if behind_prefix(request.uri().path()).is_some() => {
+                Err("not serving requests yet")
+            }
             None => Ok(page(&request, port)),
         })
     });
@@ -173,6 +175,6 @@ async fn respond(
     let mut builder = settings::http1(clock);
     let served = builder.keep_alive(false).serve_connection(TokioIo::new(stream), service).await;
     if let Err(error) = served {
-        tracing::debug!(%error, "closed a connection to a member that is starting");
+        tracing::debug!(%error, "closed a connection during startup");
     }
 }

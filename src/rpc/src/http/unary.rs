@@ -65,7 +65,7 @@ pub(crate) async fn respond(
 
     let Some(Route { method, handler: Handler::Unary(decode), .. }) = services.route(head.path())
     else {
-        unreachable!("every server has the RPCs of the fast path");
+        unreachable!("fast-path RPCs are always registered");
     };
     let is_txn = head.path() == TxnRequest::PATH.as_bytes();
     let request = match first_message(call.body(), is_txn, *decode).await {

@@ -142,7 +142,7 @@ impl Admission {
                 {
                     let client = client.to_string();
                     let action = ACTIONS[action as usize];
-                    let text = "a client was limited; see docs/reference/limits.md";
+                    let text = "client hit a resource limit; see docs/reference/limits.md";
                     tracing::warn!(client, action, times, others, "{text}");
                 }
             }
@@ -163,7 +163,7 @@ impl Admission {
     }
 
     fn with<T>(&self, work: impl FnOnce(&mut AdmissionState) -> T) -> T {
-        let mut state = self.state.lock().expect("no holder of the ledger panics and goes on");
+        let mut state = self.state.lock().expect("lock poisoned");
         work(&mut state)
     }
 

@@ -31,7 +31,7 @@ impl Tokens {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Token>> {
-        self.held.lock().expect("no holder of the tokens panics and goes on")
+        self.held.lock().expect("lock poisoned")
     }
 
     /// Adds a token that was issued `age` ago, for the rest of its TTL. The log entry of a login

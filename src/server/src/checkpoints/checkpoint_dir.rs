@@ -183,7 +183,7 @@ fn continue_or_stop(lifecycle: &Lifecycle, result: Result<(), StorageError>) -> 
     match result {
         Ok(()) => true,
         Err(error) if error.may_pass() => {
-            tracing::warn!(%error, "cannot take a checkpoint now; trying again");
+            tracing::warn!(%error, "failed to take a checkpoint; retrying");
             true
         }
         Err(error) => {

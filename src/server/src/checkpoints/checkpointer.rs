@@ -504,7 +504,7 @@ impl Checkpointer {
             let position = metas.partition_point(|meta| to_revision(meta.last) < from);
             let Some(meta) = metas.get(position) else { break };
 
-            debug_assert!(meta.last.main <= self.revision, "{meta:?} is in no checkpoint");
+            debug_assert!(meta.last.main <= self.revision, "{meta:?} is not in any checkpoint");
 
             // Replace its values in memory by their locations, until the budget is met.
             self.evicted = to_revision(meta.last);
@@ -545,7 +545,7 @@ impl Checkpointer {
         let metas: Vec<DataFileMeta> = self.handles.files.metas()[range.clone()].to_vec();
         let old: Vec<Arc<DataFile>> = metas
             .iter()
-            .map(|meta| self.handles.files.get(meta.id).expect("it is of the state"))
+            .map(|meta| self.handles.files.get(meta.id).expect("data file should be open"))
             .collect();
         let old: Vec<&DataFile> = old.iter().map(|file| &**file).collect();
         self.check_space(metas.iter().map(|meta| meta.live_bytes).sum()).await?;
@@ -610,7 +610,7 @@ impl Checkpointer {
         from: Revision,
         mut visit: impl FnMut(&mut WriteGuard<Records>, Revision, Location) -> ControlFlow<()>,
     ) -> Result<ControlFlow<()>, StorageError> {
-        let file = self.handles.files.get(id).expect("it was just opened");
+        let file = self.handles.files.get(id).expect("file was just opened");
         let mut parts = pin!(positions(&file, RecordRevision { main: from.main, sub: from.sub }));
         let mut pace = self.pace();
         while let Some(part) = parts.next().await {

@@ -28,7 +28,7 @@ impl HintWriter {
         loop {
             let manifests = self.checkpoints.manifests.get();
             if let Err(error) = self.update().await {
-                tracing::warn!(%error, "cannot write a hint file; the next start will take longer");
+                tracing::warn!(%error, "failed to write hint file; next startup will be slower");
             }
             tokio::select! {
                 biased;

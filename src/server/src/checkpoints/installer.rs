@@ -148,10 +148,7 @@ pub(crate) async fn rebuild(
     if !owner.handles.lifecycle.is_quarantined() {
         return Ok(());
     }
-    tracing::info!(
-        from = owner.handles.state.named(request.from),
-        "rebuilding the state from another member"
-    );
+    tracing::info!(from = owner.handles.state.named(request.from), "rebuilding state from a peer");
 
     let handles = owner.handles.clone();
 
@@ -180,10 +177,7 @@ async fn rebuild_from(owner: &mut Checkpointer, source: Source) -> Result<bool, 
     };
     let index = received.applied().index;
     if index < source.index_min {
-        tracing::warn!(
-            index,
-            "the checkpoint of the other member is too old to rebuild this member's state from"
-        );
+        tracing::warn!(index, "peer's checkpoint is too old to rebuild from");
         return Ok(false);
     }
     swap(owner, received, metas).await.map(|()| true)
@@ -302,7 +296,7 @@ async fn receive(
         tracing::info!(
             reason,
             from = handles.state.named(source.from),
-            "a snapshot was interrupted; trying again"
+            "snapshot transfer interrupted; retrying"
         );
         if attempts_left > 0 {
             handles.context.clock.sleep(handles.context.settings.election_timeout / 4).await;
@@ -350,9 +344,9 @@ impl Transfer {
             receiver.push(piece).await?;
 
             if receiver.missing() == 0 {
-                let receiver = self.receiver.take().expect("it was just filled");
+                let receiver = self.receiver.take().expect("value was just set");
                 let file = Arc::new(receiver.finish().await?);
-                let loader = self.loader.as_mut().expect("data files come behind the manifest");
+                let loader = self.loader.as_mut().expect("manifest should precede data files");
                 loader.add(&file, None).await?;
                 self.files.push(file);
             }
@@ -373,9 +367,11 @@ impl Transfer {
         let Some(length) = self.head.first_chunk::<8>() else { return Ok(None) };
         let length = u64::from_le_bytes(*length);
         if length > MANIFEST_BYTES_MAX {
-            return Err(FetchError::Transfer(format!("a manifest of {length} bytes is announced")));
+            return Err(FetchError::Transfer(format!(
+                "sender announced a manifest of {length} bytes"
+            )));
         }
-        let length = usize::try_from(length).expect("it is bounded");
+        let length = usize::try_from(length).expect("length is bounded");
         if self.head.len() < 8 + length {
             return Ok(None);
         }
@@ -402,10 +398,10 @@ impl Transfer {
         &mut self,
         owner: &Checkpointer,
     ) -> Result<&mut DataFileReceiver, FetchError> {
-        let manifest = self.manifest.as_ref().expect("data files come behind the manifest");
+        let manifest = self.manifest.as_ref().expect("manifest should precede data files");
         let Some(meta) = manifest.files.get(self.files.len()) else {
             return Err(FetchError::Transfer(
-                "the sender sends more data files than its manifest names".to_string(),
+                "received more data files than the manifest lists".to_string(),
             ));
         };
         let receiver = DataFileReceiver::new(owner.disk(), &owner.dir, *meta).await?;
@@ -424,7 +420,8 @@ async fn fetch(
     transfer: &mut Transfer,
 ) -> Result<(), FetchError> {
     let sender = owner.handles.peers.get(source.from);
-    let sender = sender.ok_or_else(|| FetchError::Transfer("it is no member".to_string()))?;
+    let sender =
+        sender.ok_or_else(|| FetchError::Transfer("sender is not a member".to_string()))?;
     let client = sender.transfer_client();
     let mut client = client.ok_or_else(|| FetchError::Transfer("no address".to_string()))?;
 
@@ -444,7 +441,7 @@ async fn fetch(
         biased;
         opened = client.fetch_snapshot(request) => opened?,
         () = source.sender_timeout(owner, &sender, checkpoint_time) => {
-            return Err(FetchError::Transfer("the sender does not respond".to_string()));
+            return Err(FetchError::Transfer("sender did not respond".to_string()));
         }
     };
 
@@ -458,13 +455,13 @@ async fn fetch(
         let piece = tokio::select! {
             biased;
             piece = stream.message() => piece?,
-            () = timeout => return Err(FetchError::Transfer("the sender went silent".to_string())),
+            () = timeout => return Err(FetchError::Transfer("sender timed out".to_string())),
         };
         let Some(SnapshotChunk { offset, data, crc32c, .. }) = piece else {
             return Err(FetchError::Transfer("the stream ended early".to_string()));
         };
         if crc32c::crc32c(&data) != crc32c {
-            return Err(FetchError::Transfer(format!("the chunk at {offset} does not verify")));
+            return Err(FetchError::Transfer(format!("bad chunk checksum at offset {offset}")));
         }
 
         // The sender starts over at offset 0 if it can't resume the same checkpoint.
@@ -485,7 +482,7 @@ async fn fetch(
         if data.is_empty() {
             sender.transfer_succeeded();
             if !transfer.is_complete() {
-                return Err(FetchError::Transfer("the sender ended early".to_string()));
+                return Err(FetchError::Transfer("sender ended the transfer early".to_string()));
             }
             return Ok(());
         }
@@ -500,15 +497,19 @@ async fn fetch(
 /// Opens the data files of a whole transfer, and returns its state. `None` if the sender's copy is
 /// corrupt.
 async fn into_state(transfer: Transfer, handles: &CheckpointHandles) -> Option<StateMachine> {
-    let received = transfer.manifest.expect("it is whole");
+    let received = transfer.manifest.expect("transfer should be complete");
     if let Err(followed) = followed::check_sections(&received.sections) {
         // Every further snapshot would have that section too.
         handles.lifecycle.stop(StopReason::Failed(followed.to_string()));
         return None;
     }
 
-    let loader = transfer.loader.expect("it is whole").build_index().await;
-    assert_eq!(transfer.files.len(), received.files.len(), "data files received, and named");
+    let loader = transfer.loader.expect("transfer should be complete").build_index().await;
+    assert_eq!(
+        transfer.files.len(),
+        received.files.len(),
+        "received files do not match the manifest"
+    );
     for file in transfer.files {
         handles.files.open(file);
     }
@@ -526,7 +527,7 @@ async fn into_state(transfer: Transfer, handles: &CheckpointHandles) -> Option<S
     };
 
     if recorded_hash(&received.sections).is_some_and(|hash| hash != state.state_hash()) {
-        tracing::error!("a received snapshot has the wrong hash, so its sender is corrupt");
+        tracing::error!("received snapshot has a hash mismatch; the sender's state is corrupt");
         return None;
     }
     state.debug_assert_invariants();

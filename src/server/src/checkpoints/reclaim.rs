@@ -72,8 +72,8 @@ impl Checkpointer {
         if is_stuck {
             tracing::warn!(
                 bytes,
-                "cannot reclaim disk space: rewriting a data file needs this many free bytes. \
-                 Enlarge the volume, or remove unrelated files (docs/runbooks/space-exceeded.md)"
+                "cannot reclaim disk space: not enough free space to rewrite a data file. Enlarge \
+                 the volume, or remove unrelated files (docs/runbooks/space-exceeded.md)"
             );
         }
         is_stuck
@@ -251,7 +251,7 @@ impl Checkpointer {
     /// Deletes the reserve file, and waits until its space is free.
     async fn borrow_reserve(&self) -> Result<(), StorageError> {
         if self.handles.space.lend_reserve().await {
-            tracing::warn!("the disk is full: freed the reserve to make space");
+            tracing::warn!("disk is full; released the disk reserve");
         }
         self.await_freed().await
     }
@@ -318,7 +318,7 @@ impl Checkpointer {
                 needed_bytes,
                 free_bytes,
                 dir = %self.dir.display(),
-                "a new copy of the data does not fit beside the old one: waiting for free space"
+                "not enough disk space for a second copy of the data; waiting for free space"
             );
         }
         checked

@@ -31,7 +31,7 @@ impl Checkpointer {
                     corruption.report(id);
                     return Ok(());
                 }
-                tracing::warn!(file = data_file::file_name(id), "a corrupt data file was replaced");
+                tracing::warn!(file = data_file::file_name(id), "replaced corrupt data file");
                 self.handles.context.recorder.record(&recorder::Event::FileRepaired { file: id });
             }
             corruption.forget(id);

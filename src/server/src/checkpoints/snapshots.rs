@@ -43,10 +43,10 @@ impl Snapshots {
     /// # Errors
     /// When this member's state is known to be corrupt, or has not reached `index` within the
     /// request timeout. With a full disk it fails sooner.
-    #[allow(clippy::result_large_err, reason = "a status is what the transport takes")]
+    #[allow(clippy::result_large_err, reason = "the transport requires a Status")]
     pub(crate) async fn await_checkpoint(&self, index: Index) -> Result<(), Status> {
         if self.lifecycle.is_quarantined() {
-            return Err(Status::unavailable("the state of this member is corrupt"));
+            return Err(Status::unavailable("this member's state is corrupt"));
         }
 
         // The receiver applies no entries while it waits. So fail fast on a full disk, where the
@@ -188,7 +188,7 @@ impl Outgoing {
         let Some(checkpoint) = taken else {
             self.ended = true;
             return Some(Err(Status::aborted(
-                "the sender has aborted this snapshot transfer, so it must start again",
+                "sender aborted the snapshot transfer; it must be restarted",
             )));
         };
 

@@ -134,12 +134,12 @@ impl AutoCompactor {
         let request = CompactionRequest { revision, physical: false };
         match self.kv.compact(&Caller::server(), request).await {
             Ok(_) => {
-                tracing::info!(revision, "compacted automatically");
+                tracing::info!(revision, "completed auto-compaction");
                 true
             }
             Err(Error::Compacted) => true,
             Err(error) => {
-                tracing::warn!(%error, revision, "automatic compaction failed; trying again");
+                tracing::warn!(%error, revision, "auto-compaction failed; retrying");
                 false
             }
         }

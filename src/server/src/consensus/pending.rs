@@ -34,9 +34,7 @@ impl PendingTable {
     }
 
     pub fn lock(&self) -> Ordered<MutexGuard<'_, Pending>> {
-        Ordered::take(Lock::Pending, || {
-            self.0.lock().expect("no holder of the pending table panics")
-        })
+        Ordered::take(Lock::Pending, || self.0.lock().expect("lock poisoned"))
     }
 }
 
@@ -108,7 +106,7 @@ impl Pending {
         if let Some(waiting) = self.waiting.get_mut(&id) {
             let before = waiting.sent.replace(Sent { term, request }).map(|sent| sent.term);
             // Resending a request that is not known to be lost could apply it twice.
-            assert_eq!(before, None, "request {id} is sent in term {term} and is not known lost");
+            assert_eq!(before, None, "resent request {id} in term {term}, but it may still commit");
         }
     }
 
@@ -155,7 +153,11 @@ impl Pending {
     pub fn respond(&mut self, id: u64, result: Result<Response>) {
         if let Some(waiting) = self.waiting.remove(&id) {
             self.bytes -= waiting.bytes;
-            assert!(self.bytes == 0 || !self.is_empty(), "{} bytes of no request", self.bytes);
+            assert!(
+                self.bytes == 0 || !self.is_empty(),
+                "{} bytes counted without a request",
+                self.bytes
+            );
             // The response is dropped if the caller is gone.
             let _gone = waiting.reply.send(result);
         }

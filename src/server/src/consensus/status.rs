@@ -53,11 +53,11 @@ impl RaftStatus {
     /// A copy of the latest view.
     #[inline]
     pub fn view(&self) -> View {
-        *self.view.lock().expect("no holder of the view panics and goes on")
+        *self.view.lock().expect("lock poisoned")
     }
 
     pub(crate) fn update(&self, update: impl FnOnce(&mut View)) {
-        update(&mut self.view.lock().expect("no holder of the view panics and goes on"));
+        update(&mut self.view.lock().expect("lock poisoned"));
     }
 
     /// Whether a leader is known.

@@ -37,7 +37,7 @@ impl Default for BlockCache {
 
 impl BlockCache {
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().expect("no holder of the blocks panics and goes on")
+        self.0.lock().expect("lock poisoned")
     }
 
     /// Makes the cache smaller, for a member with little memory.

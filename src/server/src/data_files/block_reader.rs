@@ -155,7 +155,7 @@ impl BlockReader {
 
     /// Reads a block from the disk into the cache. At most `FETCHES_MAX` such reads run at once.
     async fn fetch_block(&self, file: &DataFile, id: BlockId) -> Result<Bytes, Corrupt> {
-        let _permit = self.fetches.acquire().await.expect("nobody closes it");
+        let _permit = self.fetches.acquire().await.expect("semaphore is never closed");
         // Another reader may have fetched the same block meanwhile.
         if let Some(block) = self.cache.get(id) {
             return Ok(block);
@@ -167,6 +167,6 @@ impl BlockReader {
 }
 
 fn corrupt(error: StorageError) -> Corrupt {
-    tracing::debug!(%error, "cannot read a block of a data file");
+    tracing::debug!(%error, "failed to read data file block");
     Corrupt
 }

@@ -37,7 +37,7 @@ struct Inner {
 
 impl Corruption {
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().expect("no holder of this lock panics and goes on")
+        self.inner.lock().expect("lock poisoned")
     }
 
     /// Notes that a part of a data file is corrupt.

@@ -98,7 +98,7 @@ pub(crate) fn load(file: &DataFile, stored: Stored) -> Result<Loaded, StorageErr
         return Err(StorageError::corrupt(
             Path::new(HINT_DIR),
             0,
-            "it describes another data file",
+            "hint file belongs to a different data file",
         ));
     };
     let record = Record { value: Bytes::new(), ..stored.record };

@@ -64,10 +64,8 @@ pub(crate) async fn restore(
     hint_files: Option<&HintFiles>,
 ) -> Result<Store, LoadError> {
     let records = files.iter().map(|meta| meta.records).sum();
-    let files: Vec<Arc<DataFile>> = files
-        .iter()
-        .map(|meta| table.get(meta.id).expect("the files of a state are open"))
-        .collect();
+    let files: Vec<Arc<DataFile>> =
+        files.iter().map(|meta| table.get(meta.id).expect("data files should be open")).collect();
     let bytes = files.iter().map(|file| file.plain_bytes()).sum();
 
     let mut loader = Loader::new(table, bytes, records, budget);
@@ -135,8 +133,8 @@ impl Loader {
                 });
             match self.enter(records, &mut last, is_cold).await {
                 Err(LoadError::Storage(error)) => {
-                    let text = "a hint file can't be used; reading its whole data file instead, \
-                                which only slows this start";
+                    let text = "hint file is unusable; reading the full data file instead, which \
+                                only slows startup";
                     tracing::warn!(%error, "{text}");
                 }
                 entered => entered?,
@@ -318,16 +316,16 @@ mod tests {
     #[tokio::test]
     async fn a_hint_file_gives_the_same_state_as_its_data_file() {
         let member = Member::new(1).await;
-        let from_file = member.start(&[]).await.expect("it is whole");
-        assert_eq!(member.start(&[1]).await.expect("it is whole"), from_file);
+        let from_file = member.start(&[]).await.expect("transfer should be complete");
+        assert_eq!(member.start(&[1]).await.expect("transfer should be complete"), from_file);
         // Of a corrupt hint file, the records before the corruption are used. That of another data
         // file is not.
         member.corrupt_file(Path::new("outlines"));
-        assert_eq!(member.start(&[1]).await.expect("it is whole"), from_file);
+        assert_eq!(member.start(&[1]).await.expect("transfer should be complete"), from_file);
         let other = Member::new(2).await;
         let path = |id| Path::new("/runs/outlines").join(file_name(id));
         member.disk.set_contents(&path(1), other.disk.contents(&path(2)).expect("it was written"));
-        assert_eq!(member.start(&[1]).await.expect("it is whole"), from_file);
+        assert_eq!(member.start(&[1]).await.expect("transfer should be complete"), from_file);
     }
 
     #[tokio::test]
@@ -338,7 +336,7 @@ mod tests {
         let bytes = member.file.plain_bytes();
         for (budget, is_in_memory) in [(bytes, true), (bytes - 1, false)] {
             let mut loader = Loader::new(&table, 0, 0, LoadBudget::for_values(budget));
-            loader.add(&member.file, None).await.expect("it is whole");
+            loader.add(&member.file, None).await.expect("transfer should be complete");
             let store = loader.finish(Restored { revision: LAST, compact_revision: -1 });
             assert_eq!(store.resident_bytes() > 0, is_in_memory);
         }

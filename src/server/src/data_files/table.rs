@@ -139,7 +139,7 @@ impl DataFileTable {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().expect("no holder of the data files panics and goes on")
+        self.inner.lock().expect("lock poisoned")
     }
 
     /// Keeps at most so many bytes of blocks in memory.
@@ -254,7 +254,7 @@ impl DataFileTable {
         let mut inner = self.lock();
         let mut current = Vec::with_capacity(files.len());
         for meta in files {
-            let file = inner.open.get(&meta.id).expect("the files of a state are open");
+            let file = inner.open.get(&meta.id).expect("data files should be open");
             current.push(Counted::new(file));
         }
 

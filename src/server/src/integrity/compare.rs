@@ -158,9 +158,8 @@ impl StateChecker {
             let index = self.state.read().applied().index;
             tracing::error!(
                 index,
-                "cannot rebuild this member's state, because no other member has one that is \
-                 recent enough: start the missing members, or restore a backup \
-                 (docs/runbooks/corruption.md)"
+                "cannot rebuild this member's state because no peer has a recent enough copy: \
+                 start the missing members, or restore a backup (docs/runbooks/corruption.md)"
             );
         }
     }
@@ -212,7 +211,7 @@ impl StateChecker {
             Verdict::Corrupt(_) => {
                 tracing::error!(
                     index,
-                    "the state of this member differs from that of a majority \
+                    "this member's state has diverged from the majority \
                      (docs/runbooks/corruption.md)"
                 );
                 self.progress.consistent_at = 0;
@@ -220,7 +219,7 @@ impl StateChecker {
             Verdict::NoMajority => {
                 tracing::error!(
                     index,
-                    "the states of the members differ, and no majority agrees: keep all data \
+                    "member states have diverged and no majority agrees: keep all data \
                      directories, and see docs/runbooks/corruption.md"
                 );
             }
@@ -293,7 +292,7 @@ impl StateChecker {
         };
         if let Err(error) = self.proposer.propose_own(Op::Alarm(request)).await {
             // The next comparison tries again.
-            tracing::warn!(%error, "cannot raise the CORRUPT alarm now; trying again");
+            tracing::warn!(%error, "failed to raise CORRUPT alarm; retrying");
         }
     }
 }

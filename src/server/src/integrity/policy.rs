@@ -152,7 +152,7 @@ impl Policy {
         match self.state {
             DataState::Unverified | DataState::Trusted => None,
             DataState::Quarantined | DataState::Lost if self.is_set_aside => None,
-            DataState::Quarantined => Some("its state differed from that of the other members"),
+            DataState::Quarantined => Some("its state diverged from the other members"),
             DataState::Lost => Some("its checkpoints were damaged"),
         }
     }
@@ -178,7 +178,11 @@ impl Policy {
         }
 
         if self.integrity() != Integrity::Quarantined {
-            assert!(!matches!(action, Some(Action::Rebuild(_))), "{:?} is rebuilt", self.state);
+            assert!(
+                !matches!(action, Some(Action::Rebuild(_))),
+                "unexpected rebuild in state {:?}",
+                self.state
+            );
             self.is_set_aside = false;
         }
         action

@@ -45,7 +45,7 @@ impl Quarantine {
     }
 
     fn policy(&self) -> MutexGuard<'_, Policy> {
-        self.policy.lock().expect("no holder of the policy panics and goes on")
+        self.policy.lock().expect("lock poisoned")
     }
 
     /// Tells the other tasks and the operator whether the data is trusted. Entering quarantine
@@ -57,13 +57,10 @@ impl Quarantine {
 
         let index = self.status.view().applied;
         match integrity {
-            Integrity::Trusted => tracing::info!(index, "the state of this member is trusted"),
+            Integrity::Trusted => tracing::info!(index, "member state is trusted"),
             Integrity::Unverified => {}
             Integrity::Quarantined => {
-                tracing::error!(
-                    index,
-                    "the state of this member is corrupt: quarantined until it is rebuilt"
-                );
+                tracing::error!(index, "member state is corrupt; quarantined until it is rebuilt");
                 self.context.metrics.quarantines_total.inc();
             }
         }
@@ -132,8 +129,8 @@ impl Quarantine {
         }
 
         tracing::error!(
-            "a value in the memory of this member has changed by itself: check the RAM of this \
-             machine (docs/runbooks/corruption.md)"
+            "detected corruption of an in-memory value: check this machine's RAM \
+             (docs/runbooks/corruption.md)"
         );
         self.report(Event::MemoryCorrupt);
     }

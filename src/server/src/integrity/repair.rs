@@ -88,8 +88,8 @@ impl Repairer {
             }
             tracing::error!(
                 values = missing_values,
-                "corrupt values could not be fetched from any member yet; trying again. Start the \
-                 members that are down"
+                "failed to fetch intact copies of corrupt values from any peer; retrying. Start \
+                 any members that are down"
             );
 
             let previous = blocked_at.take();
@@ -119,8 +119,8 @@ impl Repairer {
         }
 
         let index = self.status.view().applied;
-        let what = "a corrupt value can't be repaired, because the other members have compacted \
-                    it: the whole state will come from another member";
+        let what = "cannot repair a corrupt value because peers have compacted it; the entire \
+                    state will be rebuilt from a peer";
         tracing::error!(index, damage = %corruption, "{what}");
         self.quarantine.discard_state();
     }
@@ -289,7 +289,7 @@ pub(crate) async fn values(
 pub(crate) fn alone(corruption: StorageError) -> StorageError {
     match corruption {
         StorageError::Corrupt { path, offset, what } => {
-            let what = format!("{what}, and there is no other member to get the data from");
+            let what = format!("{what}, and there is no other member to recover from");
             StorageError::corrupt(&path, offset, what)
         }
         other => other,

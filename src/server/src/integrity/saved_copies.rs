@@ -24,8 +24,8 @@ pub(crate) async fn log_at_start(data_dir: &DataDir, saved: &Result<PathBuf, Sto
             let needed_bytes = 2 * SetAside::new(data_dir).log_bytes().await;
             tracing::error!(
                 needed_bytes,
-                "the repaired files do not fit beside the old ones: free disk space, and start the \
-                 member again"
+                "not enough disk space for both the old and repaired files: free some space and \
+                 restart the member"
             );
         }
         // Startup fails with this error and logs it.
@@ -41,7 +41,7 @@ pub(crate) async fn measure(set_aside: SetAside, clock: Arc<dyn Clock>, metrics:
                 let bytes: u64 = copies.iter().map(|copy| copy.bytes).sum();
                 metrics.set_aside_bytes.set(i64::try_from(bytes).unwrap_or(i64::MAX));
             }
-            Err(error) => tracing::debug!(%error, "cannot measure the data that is set aside"),
+            Err(error) => tracing::debug!(%error, "failed to measure set-aside data"),
         }
         clock.sleep(INTERVAL).await;
     }

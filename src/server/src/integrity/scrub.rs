@@ -57,7 +57,7 @@ impl Scrubber {
             missing.retain(|name| present.binary_search(name).is_err());
 
             for name in missing.intersection(&missing_before) {
-                let error = StorageError::corrupt(&dir.join(name), 0, "it has been deleted");
+                let error = StorageError::corrupt(&dir.join(name), 0, "file was deleted");
                 self.report(&error, data_file::parse_name(name));
             }
             missing_before = missing;
@@ -87,7 +87,7 @@ impl Scrubber {
                     Ok(()) => self.scrub_hint_file(&file).await,
                     Err(_) if !self.is_current(&file) => {}
                     Err(error @ StorageError::Corrupt { .. }) => self.report(&error, Some(meta.id)),
-                    Err(error) => tracing::warn!(%error, "cannot check a data file now"),
+                    Err(error) => tracing::warn!(%error, "failed to scrub data file"),
                 }
             }
 
@@ -114,7 +114,7 @@ impl Scrubber {
             self.checkpoints.wake();
         }
 
-        tracing::error!(%error, "the regular check of the data files has found corruption");
+        tracing::error!(%error, "data file scrub detected corruption");
         self.context.metrics.scrub_damage_total.inc();
         self.context.recorder.record(&recorder::Event::ScrubFound);
     }

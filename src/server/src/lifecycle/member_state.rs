@@ -95,16 +95,16 @@ impl MemberState {
             MemberState::Stopped => ("stopped", Refused, false, false),
         };
         let reason = match self {
-            MemberState::Starting => "loads its data",
-            MemberState::Joining => "waits for the data of the cluster that it joins",
-            MemberState::Recovering => "has lost a part of its log, and waits for the others",
-            MemberState::Verifying => "waits for the others to compare its data",
-            MemberState::CatchingUp => "waits to catch up with a leader",
-            MemberState::Serving => "serves clients",
-            MemberState::DiskFull => "has a full disk, and leaves its clients to the others",
-            MemberState::Quarantined => "has no usable data, and waits for a copy of another's",
+            MemberState::Starting => "is loading its data",
+            MemberState::Joining => "is joining the cluster and waiting for its data",
+            MemberState::Recovering => "has lost part of its log and is waiting for its peers",
+            MemberState::Verifying => "is waiting for its peers to verify its data",
+            MemberState::CatchingUp => "is waiting to catch up with a leader",
+            MemberState::Serving => "is serving clients",
+            MemberState::DiskFull => "has a full disk and is leaving client traffic to its peers",
+            MemberState::Quarantined => "has no usable data and is waiting for a copy from a peer",
             MemberState::Removed => "was removed from the cluster",
-            MemberState::Stopping => "finishes its open calls, and then stops",
+            MemberState::Stopping => "is draining in-flight requests before stopping",
             MemberState::Stopped => "has stopped",
         };
         Rules { name, reason, calls, raises_alarms, is_live }

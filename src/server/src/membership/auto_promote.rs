@@ -31,12 +31,12 @@ impl AutoPromoter {
             }
 
             match self.cluster.promote(&Caller::server(), self.context.settings.member_id).await {
-                Ok(_) => return tracing::info!("this member has promoted itself to a voter"),
+                Ok(_) => return tracing::info!("this member was auto-promoted to voter"),
                 Err(error) if logged.allows(self.context.clock.now()).is_some() => {
                     tracing::warn!(
                         %error,
-                        "this member is not promoted yet, and asks again. The leader needs \
-                         --auto-promote too, and peer certificates if authentication is on"
+                        "auto-promotion is pending; retrying. The leader also needs \
+                         --auto-promote, and peer certificates if authentication is enabled"
                     );
                 }
                 Err(_) => {}

@@ -41,7 +41,7 @@ impl QuorumLog {
                 if is_reported {
                     tracing::info!(
                         leader = self.state.named(self.status.view().leader),
-                        "there is a quorum"
+                        "quorum established"
                     );
                 }
                 had_leader = true;
@@ -60,7 +60,7 @@ impl QuorumLog {
     fn why_no_leader(&self, had_leader: bool) -> String {
         let voters = self.state.read().members.voters();
         if voters.is_empty() {
-            return "no leader yet: this new member waits to hear from the leader of its cluster"
+            return "no leader yet: this new member is waiting for the leader to contact it"
                 .to_string();
         }
 
@@ -69,13 +69,13 @@ impl QuorumLog {
             *id != self.context.settings.member_id && self.peers.connected_for(*id).is_none()
         });
         if voters.len() - missing.len() >= majority(voters.len()) {
-            return "no leader: enough members are connected, and an election is under way"
+            return "no leader: enough members are connected, and an election is in progress"
                 .to_string();
         }
 
         let mut names: Vec<String> = missing.into_iter().map(|id| self.state.named(id)).collect();
         names.sort_unstable();
-        let what = if had_leader { "the quorum is lost" } else { "no quorum yet" };
+        let what = if had_leader { "quorum lost" } else { "no quorum yet" };
         format!("{what}: waiting for {}", names.join(", "))
     }
 }

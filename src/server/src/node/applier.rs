@@ -143,7 +143,11 @@ impl Applier {
     /// the entries since the last call.
     fn publish_applied(&self, index: Index, bytes: u64) {
         self.status.update(|view| {
-            assert!(index >= view.applied, "applied goes back from {} to {index}", view.applied);
+            assert!(
+                index >= view.applied,
+                "applied index regressed from {} to {index}",
+                view.applied
+            );
             view.applied = index;
         });
         self.status.next_apply.notify_waiters();
@@ -282,7 +286,7 @@ impl Applier {
             };
             *partly_applied = None;
             applied_count += 1;
-            assert_eq!(state.applied().index, entry.index, "the state is at another entry");
+            assert_eq!(state.applied().index, entry.index, "state is at the wrong index");
 
             let took = self.context.clock.now() - started_at;
             let slow = self.context.settings.flags.warning_apply_duration;
@@ -342,14 +346,14 @@ impl Applier {
         let why = match state.begin(entry, now) {
             Ok(applying) if applying.feature_version <= known_version => return Some(applying),
             Ok(applying) => format!(
-                "it needs feature version {}, and this member knows {known_version}",
+                "it requires feature version {}, but this member supports {known_version}",
                 applying.feature_version
             ),
             Err(error) => error.to_string(),
         };
         self.lifecycle.stop(StopReason::Failed(format!(
-            "entry {index} of the log can't be applied ({why}): if a later version of detcd \
-             wrote it, start that version; `detcdutl wal dump` shows the entry"
+            "log entry {index} can't be applied ({why}): if a newer version of detcd wrote it, \
+             start that version; `detcdutl wal dump` shows the entry"
         )));
         None
     }

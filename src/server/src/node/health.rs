@@ -216,7 +216,7 @@ impl HealthMonitor {
         let event = recorder::Event::HandsOver { to: target, why: reason.to_string() };
         self.handles.context.recorder.record(&event);
 
-        core.transfer_leader(target).expect("this member leads, and the target is a voter");
+        core.transfer_leader(target).expect("leader should be able to transfer to a voter");
         self.last_transfer = Some(Transfer { target, began_at: now, has_caught_up: false });
         if reason != Reason::VoterLost {
             self.stalled_as_leader_at = Some(now);

@@ -32,7 +32,7 @@ impl Leave {
     pub(crate) async fn run(self) {
         tracing::warn!(
             "the member has been permanently removed from the cluster: it stops once a quorum of \
-             the others has applied that; stop it by hand only if they will not come back"
+             its peers has applied the removal; stop it manually only if they will not come back"
         );
 
         let me = self.context.settings.member_id;

@@ -56,7 +56,7 @@ impl LogRemover {
     pub(crate) fn remove_damaged(&self, disk: Arc<dyn Disk>, dirs: Vec<PathBuf>) {
         let removal = async move {
             if let Err(error) = Salvage::remove_damaged(&*disk, &dirs).await {
-                tracing::warn!(%error, "cannot remove damaged files; the next start tries again");
+                tracing::warn!(%error, "failed to remove damaged files; will retry on restart");
             }
             Ok(())
         };

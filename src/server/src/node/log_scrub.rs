@@ -96,7 +96,7 @@ impl LogScrubber {
 
     /// Asks the consensus task to write a new log from the entries in memory.
     async fn repair(&self, error: &StorageError) {
-        tracing::error!(error = error.summary(), "the regular check of the log has found damage");
+        tracing::error!(error = error.summary(), "WAL scrub detected corruption");
         self.context.metrics.scrub_damage_total.inc();
         self.context.recorder.record(&recorder::Event::ScrubFound);
 

@@ -122,7 +122,7 @@ impl LogWriter {
             LogJob::Rewrite { base, entries } => match self.wal.rewrite(base, entries).await {
                 Ok(damaged) => {
                     remover.remove(None, damaged);
-                    tracing::info!("the damaged log was replaced");
+                    tracing::info!("replaced damaged WAL");
                     self.context.recorder.record(&recorder::Event::LogRepaired);
                 }
                 // The next scrub finds the damage again, and retries.
@@ -136,7 +136,7 @@ impl LogWriter {
     /// Reports and rewrites a vote file that the scrubber found corrupt.
     async fn repair_vote(&mut self, damaged: DamagedVote) -> Result<(), StorageError> {
         if let Some(damage) = self.votes.distrust(damaged) {
-            tracing::error!("{}; it is written again", damage.summary());
+            tracing::error!("{}; rewriting it", damage.summary());
             self.context.metrics.scrub_damage_total.inc();
         }
 
@@ -223,7 +223,7 @@ impl LogWriter {
         record_persisted(&*self.context.recorder, &records, took);
 
         if let Some(last_index) = records.iter().rev().find_map(last_index_after) {
-            assert_eq!(self.wal.last_index(), last_index, "the log ends at another entry");
+            assert_eq!(self.wal.last_index(), last_index, "WAL ends at the wrong index");
         }
 
         // Votes and acknowledgments promise that data is on the disk, so they are sent only now.
@@ -298,12 +298,14 @@ impl LogWriter {
         }
 
         if !matches!(obstacle, StorageError::NoSpace { .. }) {
-            tracing::warn!(%obstacle, "cannot write to the log now; trying again");
+            tracing::warn!(%obstacle, "failed to write to the WAL; retrying");
         } else if self.wal.release(released).await? > 0 || self.space.free_reserve_for_log().await {
             // Some space was freed, so retry.
             return Ok(());
         } else if self.full_warnings.allows(self.context.clock.now()).is_some() {
-            tracing::error!("the log has no space left. Free some, or delete keys and compact");
+            tracing::error!(
+                "no space left for the WAL: free disk space, or delete keys and compact"
+            );
         }
 
         // While waiting, handle releases immediately because they may free space. Defer all other

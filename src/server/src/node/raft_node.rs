@@ -289,8 +289,8 @@ impl Node {
         {
             tracing::warn!(
                 member = self.handles.state.named(message.from),
-                "a member has lost the end of its log, and counts for no quorum until all other \
-                 voters and a leader are there (docs/runbooks/corruption.md)"
+                "a member has lost the end of its log and does not count toward quorum until all \
+                 other voters and a leader are available (docs/runbooks/corruption.md)"
             );
         }
 
@@ -501,7 +501,7 @@ impl Node {
     fn checkpointed(&mut self, index: Index, releasable: Index) {
         let applied = self.handles.status.view().applied;
         debug_assert!(index <= applied, "a checkpoint at {index}, with {applied} applied");
-        debug_assert!(releasable <= index, "the log up to {releasable} is in no checkpoint");
+        debug_assert!(releasable <= index, "no checkpoint covers the log up to {releasable}");
 
         self.checkpoint_index = index;
         self.releasable = releasable;
@@ -547,14 +547,14 @@ impl Node {
         }
 
         match loss {
-            Loss::None => tracing::info!("this member has recovered what its disk had lost"),
+            Loss::None => tracing::info!("this member has recovered its lost log data"),
             Loss::Entries { index, .. } => tracing::warn!(
                 index,
-                "this member does not campaign until a leader has sent it the lost entries"
+                "this member will not campaign until a leader has sent it the lost entries"
             ),
             Loss::Unknown => tracing::warn!(
-                "this member counts for no quorum until all other voters have responded, and a \
-                 leader has sent it the lost entries"
+                "this member does not count toward quorum until all other voters have responded \
+                 and a leader has sent it the lost entries"
             ),
         }
 
@@ -591,7 +591,7 @@ impl Node {
                 tracing::warn!(
                     to = self.handles.state.named(to),
                     reason,
-                    "gave up sending a checkpoint to a member"
+                    "aborted snapshot transfer to peer"
                 );
             }
         }
@@ -743,13 +743,13 @@ impl Node {
 
         debug_assert!(
             self.core.is_leader() || !self.handles.state.read().lessor.is_primary(),
-            "a member that does not lead term {} keeps the deadlines of leases",
+            "non-leader is tracking lease deadlines in term {}",
             self.core.term()
         );
 
         let readers = self.reads.count();
         let limit = self.handles.context.settings.limits.max_waiting_reads;
-        assert!(readers <= limit, "{readers} reads wait, and the limit is {limit}");
+        assert!(readers <= limit, "{readers} pending reads exceed the limit of {limit}");
         self.handles.status.update(|view| {
             view.last_index = self.core.last_index();
             view.commit = self.core.commit_index();
@@ -812,10 +812,10 @@ impl Node {
         let before = self.handles.status.view();
         let is_leader = role == RoleKind::Leader;
         assert!(!is_leader || leader == self.core.id(), "the leader of {term} follows {leader:x}");
-        assert!(term >= before.term, "the term goes back from {} to {term}", before.term);
+        assert!(term >= before.term, "term regressed from {} to {term}", before.term);
         debug_assert!(
             term > before.term || before.leader == 0 || [0, before.leader].contains(&leader),
-            "term {term} has the leaders {:x} and {leader:x}",
+            "term {term} has two leaders: {:x} and {leader:x}",
             before.leader
         );
 

@@ -67,9 +67,11 @@ pub(super) enum Reason {
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Reason::LogStalled => "the log of this member is stalled, and the others are faster",
-            Reason::DiskHangs => "a disk of this member hangs, and holds up writes",
-            Reason::VoterLost => "this member has lost contact with a voter that the other reaches",
+            Reason::LogStalled => "this member's WAL is stalled and its peers are faster",
+            Reason::DiskHangs => "a hung disk on this member is blocking writes",
+            Reason::VoterLost => {
+                "this member has lost contact with a voter that the successor can reach"
+            }
         })
     }
 }

@@ -51,52 +51,49 @@ impl Violations {
         match violation {
             Violation::LostEntries { leader, acknowledged, last_index } => format!(
                 "this member has lost log entries: it acknowledged entry {acknowledged} to the \
-                 leader {}, and no longer has it (its log ends at {last_index}). Its data \
-                 directory is an older copy, or the end of its log is gone. It may have lost a \
-                 vote too, so it recovers before it takes part again ({RUNBOOK})",
+                 leader {}, but no longer has it (its log ends at {last_index}). Its data \
+                 directory is an older copy, or the end of its log is missing. It may have lost a \
+                 vote too, so it must recover before participating again ({RUNBOOK})",
                 self.state.named(leader),
             ),
             Violation::MajorityDamaged => format!(
-                "so many members have lost a part of their logs that none can be elected without \
+                "so many members have lost part of their logs that none can be elected without \
                  the risk of losing acknowledged writes. Stop all members, and keep their data \
-                 directories. `detcdutl triage` finds the most complete one, and says how to go on \
-                 with it or with `detcdutl salvage` ({RUNBOOK})"
+                 directories. `detcdutl triage` finds the most complete one, and explains how to \
+                 recover from it or with `detcdutl salvage` ({RUNBOOK})"
             ),
             Violation::Diverged { other, commit } => format!(
                 "the cluster has two histories: the entries that this member has committed, up to \
-                 {commit}, are not those of {}. A majority has lost acknowledged writes, or has \
-                 started from older copies of its data. Keep this data directory, because it may \
-                 be the only one with those writes. Then choose one history ({RUNBOOK})",
+                 {commit}, conflict with those of {}. A majority has lost acknowledged writes, or \
+                 has started from older copies of its data. Keep this data directory, because it \
+                 may be the only one with those writes. Then choose one history ({RUNBOOK})",
                 self.state.named(other)
             ),
             Violation::UnknownLeader { leader } => format!(
-                "this member has lost log entries: by its log it is the only voter, but {} votes \
-                 in a cluster with the same id. Its data directory was empty at its start, or is \
-                 an older copy. Writes that it has acknowledged since are only in that directory, \
-                 so keep it. {}",
+                "this member has lost log entries: its log lists it as the only voter, but {} \
+                 votes in a cluster with the same ID. Its data directory was empty at startup or \
+                 is an older copy. Writes that it has acknowledged since are only in that \
+                 directory, so keep it. {}",
                 self.state.named(leader),
                 self.replacement_advice()
             ),
             Violation::FollowerHalted { follower, last_index } => format!(
-                "member {} has another history (its log ends at {last_index}), and stops. Its own \
-                 log says what to do ({RUNBOOK})",
+                "member {} has a divergent history (its log ends at {last_index}) and is halting. \
+                 See its log output for instructions ({RUNBOOK})",
                 self.state.named(follower)
             ),
             Violation::FollowerAhead { follower, index } => format!(
                 "member {} has committed entry {index}, which this leader lacks: the cluster has \
-                 lost acknowledged writes. Keep the data directory of that member ({RUNBOOK})",
+                 lost acknowledged writes. Keep that member's data directory ({RUNBOOK})",
                 self.state.named(follower)
             ),
             Violation::TwoLeaders { other, term } => format!(
-                "member {} is a second leader of term {term}: a member has lost its vote, or two \
-                 processes run with copies of one data directory ({RUNBOOK})",
+                "member {} is a second leader in term {term}: a member has lost its vote, or two \
+                 processes are using copies of the same data directory ({RUNBOOK})",
                 self.state.named(other)
             ),
             Violation::Malformed { from } => {
-                format!(
-                    "ignored a Raft message of {} that contradicts itself",
-                    self.state.named(from)
-                )
+                format!("ignored an inconsistent Raft message from {}", self.state.named(from))
             }
         }
     }

@@ -146,7 +146,7 @@ impl Checkpointing {
     }
 
     fn progress(&self) -> MutexGuard<'_, Progress> {
-        self.progress.lock().expect("no holder of this lock panics and goes on")
+        self.progress.lock().expect("lock poisoned")
     }
 
     /// Wakes the task that takes checkpoints.

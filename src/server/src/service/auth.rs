@@ -73,7 +73,7 @@ impl AuthService {
         // A forged token can claim any number, so wait for the commit index rather than that
         // number.
         if is_awaited && self.consensus.linearizable_barrier().await.is_ok() {
-            tracing::debug!("waited for the entry of a token");
+            tracing::debug!("waited for a token's log entry to be applied");
         }
     }
 
@@ -150,7 +150,7 @@ impl AuthService {
             if !self.is_right(&caller.permit, password.clone(), compared).await {
                 let user = &name[..name.floor_char_boundary(LOGGED_NAME_BYTES_MAX)];
                 if let Some(others) = self.refusals.allows(self.context.clock.now()) {
-                    tracing::warn!(user, others, "a wrong password was given");
+                    tracing::warn!(user, others, "authentication failed: wrong password");
                 }
                 self.context.clock.sleep_until(refuse_at).await;
                 return Err(hash.err().unwrap_or(Error::AuthFailed));
@@ -196,7 +196,7 @@ impl AuthService {
         };
         match self.proposer.propose(&Caller::server(), Op::AuthToken(request)).await? {
             Response::Token(token) => Ok(token),
-            other => unreachable!("a request for a token got the response {other:?}"),
+            other => unreachable!("unexpected token response: {other:?}"),
         }
     }
 
@@ -233,7 +233,7 @@ impl AuthService {
     pub async fn change_auth(&self, caller: &Caller, op: Op) -> Result<ResponseHeader> {
         match self.proposer.propose(caller, op).await? {
             Response::Done => Ok(self.status.header()),
-            other => unreachable!("a change of users got the response {other:?}"),
+            other => unreachable!("unexpected auth response: {other:?}"),
         }
     }
 

@@ -35,28 +35,28 @@ pub(crate) struct Leader<'a> {
 /// Why the leader rejected a change. The message is shown to the sender's operator.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Refusal {
-    #[error("the leader runs without {0}")]
+    #[error("the leader is running without {0}")]
     MissingFlag(&'static str),
     /// The leader could not confirm that its state is current.
     #[error("{0}")]
     Barrier(detcd_proto::Error),
     #[error(
-        "authentication is on, so it needs a certificate, and the leader needs \
+        "authentication is enabled, so the member needs a certificate and the leader needs \
          --peer-client-cert-auth (docs/reference/tls.md)"
     )]
     NoCertificate,
-    #[error("a member may not make this change by itself: use `detcdctl member`")]
+    #[error("a member may not make this change automatically: use `detcdctl member`")]
     NeedsUser,
-    #[error("the leader has another --initial-cluster-token")]
+    #[error("the leader has a different --initial-cluster-token")]
     WrongToken,
     #[error("that member has no peer URL")]
     NoPeerUrl,
     #[error(
-        "the leader does not reach this process at {url}: check the URL, and what its host name \
+        "the leader cannot reach this process at {url}: check the URL and what its host name \
          resolves to"
     )]
     Unreachable { url: String },
-    #[error("member {id:x} still runs")]
+    #[error("member {id:x} is still running")]
     StillRunning { id: u64 },
 }
 

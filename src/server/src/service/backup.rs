@@ -500,7 +500,7 @@ impl Stream<'_> {
     }
 
     async fn finish(self) -> Result<()> {
-        assert_eq!(self.left, 0, "a backup has the length that was planned");
+        assert_eq!(self.left, 0, "backup length differs from the plan");
         let hash = self.checksum.finish().await;
         self.sender.send(Ok(BackupChunk { remaining: 0, bytes: hash })).await
     }

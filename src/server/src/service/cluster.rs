@@ -131,7 +131,7 @@ impl ClusterService {
         let op = detcd_state::apply::request::Op::MemberUpdate(change);
         match self.proposer.propose(caller, op).await? {
             Response::Members(members) => Ok(members),
-            other => unreachable!("an update of a member got the response {other:?}"),
+            other => unreachable!("unexpected member update response: {other:?}"),
         }
     }
 
@@ -228,7 +228,7 @@ impl ClusterService {
             .await?;
         match response.await.map_err(|_| Error::Stopped)?? {
             Response::Members(members) => Ok(members),
-            other => unreachable!("a change of membership got the response {other:?}"),
+            other => unreachable!("unexpected membership change response: {other:?}"),
         }
     }
 

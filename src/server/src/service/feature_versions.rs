@@ -41,7 +41,7 @@ impl FeatureVersions {
                     member,
                     ?known,
                     feature_version,
-                    "refused a request: another member is too old for it, or does not respond. \
+                    "rejected request: a peer is too old to support it or is not responding. \
                      Upgrade or start that member"
                 );
                 return Err(Error::NotCapable);

@@ -94,7 +94,7 @@ impl KeyQueues {
 
                 // Without a quorum, the key stays for the lifetime of its lease.
                 if let Err(error) = self.give_up(&claim).await {
-                    tracing::debug!(%error, "an abandoned lock key stays until its lease ends");
+                    tracing::debug!(%error, "abandoned lock key remains until its lease expires");
                 }
                 given_up.push_back(claim);
                 if given_up.len() > GIVEN_UP_MAX.get() {

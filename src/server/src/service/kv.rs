@@ -114,7 +114,7 @@ impl KvService {
                 response.header = Some(self.status.header_at(revision));
                 Ok(response)
             }
-            (_, other) => unreachable!("a range got the response {other:?}"),
+            (_, other) => unreachable!("unexpected range response: {other:?}"),
         }
     }
 
@@ -404,7 +404,7 @@ impl KvService {
                 self.status.complete(&mut response.header);
                 Ok(response)
             }
-            other => unreachable!("a put got the response {other:?}"),
+            other => unreachable!("unexpected put response: {other:?}"),
         }
     }
 
@@ -423,7 +423,7 @@ impl KvService {
                 self.status.complete(&mut response.header);
                 Ok(response)
             }
-            other => unreachable!("a deletion got the response {other:?}"),
+            other => unreachable!("unexpected delete response: {other:?}"),
         }
     }
 
@@ -444,7 +444,7 @@ impl KvService {
                 self.status.complete(&mut response.header);
                 Ok(response)
             }
-            other => unreachable!("a transaction got the response {other:?}"),
+            other => unreachable!("unexpected transaction response: {other:?}"),
         }
     }
 
@@ -488,7 +488,7 @@ impl KvService {
     async fn write(&self, caller: &Caller, op: Op) -> Result<response_op::Response> {
         let reader = Reader::new(caller, false);
         let Response::Written(mut response) = self.proposer.propose(caller, op).await? else {
-            unreachable!("a write of keys gets the response of one")
+            unreachable!("a KV write always has a KV response")
         };
 
         if !response.is_complete() {
@@ -527,7 +527,7 @@ impl KvService {
         let revision = request.revision;
         let mut response = match self.proposer.propose(caller, Op::Compaction(request)).await? {
             Response::Compaction(response) => response,
-            other => unreachable!("a compaction got the response {other:?}"),
+            other => unreachable!("unexpected compaction response: {other:?}"),
         };
 
         if physical {

@@ -89,12 +89,12 @@ impl LeaseService {
                     self.status.complete(&mut response.header);
                     return Ok(response);
                 }
-                Ok(other) => unreachable!("a grant got the response {other:?}"),
+                Ok(other) => unreachable!("unexpected lease grant response: {other:?}"),
                 Err(Error::LeaseExists) if request.id == 0 && draw < DRAWS_MAX => {}
                 Err(error) => return Err(error),
             }
         }
-        unreachable!("the last draw returns")
+        unreachable!("the last attempt always returns")
     }
 
     /// Revokes a lease and deletes its keys.
@@ -112,7 +112,7 @@ impl LeaseService {
                 self.status.complete(&mut response.header);
                 Ok(response)
             }
-            other => unreachable!("a revocation got the response {other:?}"),
+            other => unreachable!("unexpected lease revoke response: {other:?}"),
         }
     }
 

@@ -141,7 +141,7 @@ impl LeaseDriver {
                 Ok(_) => self.context.metrics.lease_expired_total.inc_by(due.len() as u64),
                 Err(error) => {
                     let leases = due.len();
-                    let text = "cannot revoke expired leases now; trying again";
+                    let text = "failed to revoke expired leases; retrying";
                     tracing::warn!(%error, leases, "{text}");
                     return;
                 }
@@ -178,7 +178,7 @@ impl LeaseDriver {
             let proposal = Op::LeaseCheckpoint(LeaseCheckpoint { term, leases });
             if let Err(error) = self.proposer.propose_own(proposal).await {
                 // The next checkpoint of these leases is due after another interval.
-                tracing::debug!(%error, "cannot replicate the remaining TTL of leases now");
+                tracing::debug!(%error, "failed to replicate remaining lease TTLs");
                 // After a timeout the proposal may still be applied.
                 if error != Error::Timeout {
                     let grants = due.into_iter().map(|(grant, _)| grant);

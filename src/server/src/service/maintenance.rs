@@ -138,7 +138,7 @@ impl MaintenanceService {
                 self.status.complete(&mut response.header);
                 Ok(response)
             }
-            other => unreachable!("a request for alarms got the response {other:?}"),
+            other => unreachable!("unexpected alarm response: {other:?}"),
         }
     }
 

@@ -130,23 +130,23 @@ impl SpaceAlarm {
                     tracing::warn!(
                         key_bytes = self.context.metrics.key_memory_bytes.get(),
                         memory_limit_bytes = self.context.settings.limits.memory_bytes,
-                        "the keys are outgrowing the memory limit: raised the alarm NOSPACE. \
-                         Delete keys and compact, or give all members more memory \
+                        "the keys are outgrowing the memory limit: raised NOSPACE alarm. Delete \
+                         keys and compact, or give all members more memory \
                          (docs/reference/limits.md)"
                     );
                 } else if raised {
                     tracing::warn!(
-                        "the quota is exceeded: raised the alarm NOSPACE. Compact, or raise \
+                        "storage quota exceeded: raised NOSPACE alarm. Compact, or raise \
                          --quota-backend-bytes (docs/runbooks/space-exceeded.md)"
                     );
                 } else {
-                    tracing::warn!("there is space again: cleared the alarm NOSPACE");
+                    tracing::warn!("space is available again: cleared NOSPACE alarm");
                 }
                 self.context.recorder.record(&recorder::Event::OwnAlarm { raised });
             }
             // The next check tries again.
             Err(error) => {
-                tracing::warn!(%error, ?action, "cannot change the alarm NOSPACE now; trying again")
+                tracing::warn!(%error, ?action, "failed to update NOSPACE alarm; retrying")
             }
         }
     }
@@ -176,13 +176,12 @@ impl SpaceAlarm {
                 Ok(_) => {
                     tracing::warn!(
                         member = self.state.named(member_id),
-                        "cleared the alarm NOSPACE of a removed member"
+                        "cleared a removed member's NOSPACE alarm"
                     )
                 }
                 // The next check tries again.
                 Err(error) => {
-                    let text =
-                        "cannot clear the alarm NOSPACE of a removed member now; trying again";
+                    let text = "failed to clear a removed member's NOSPACE alarm; retrying";
                     tracing::warn!(%error, member = self.state.named(member_id), "{text}");
                 }
             }

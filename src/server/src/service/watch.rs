@@ -287,7 +287,7 @@ impl WatchSession {
                 && let Some(others) =
                     self.service.cancellations.allows(self.service.context.clock.now())
             {
-                tracing::warn!(reason = response.cancel_reason, others, "cancelled a watch");
+                tracing::warn!(reason = response.cancel_reason, others, "canceled watch");
             }
 
             let revision = response.header.map_or(0, |header| header.revision);

@@ -101,9 +101,9 @@ impl fmt::Display for KeysDoNotFit {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             out,
-            "the keys take about {} MiB, and do not fit into this member's memory limit of {} MiB. \
+            "the keys take about {} MiB and do not fit in this member's memory limit of {} MiB. \
              Its data is intact. Start it with a limit of at least {} MiB, and no lower than that \
-             of the other members (--memory-limit-bytes, or the limit of its container)",
+             of the other members (--memory-limit-bytes, or its container's limit)",
             self.key_bytes.div_ceil(MIB),
             self.limit.0 / MIB,
             self.needed_limit().0 / MIB

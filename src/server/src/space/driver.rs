@@ -141,17 +141,18 @@ impl SpaceDriver {
     /// Logs a new state for the operator.
     async fn log(&self, state: DiskState) {
         let text = match state {
-            DiskState::HasSpace => "the disk has space again: writes are accepted",
+            DiskState::HasSpace => "disk space is available again: accepting writes",
             DiskState::Deciding => {
                 "the disk is full: checking whether the other members have a quorum without this \
                  one"
             }
             DiskState::SteppedAside => {
-                "the disk is full: the other members serve the clients until there is space again"
+                "the disk is full: leaving client traffic to the other members until space is \
+                 available"
             }
             DiskState::Needed => {
-                "the disk is full, and the cluster needs this member: it refuses requests that \
-                 need disk space. Free some (docs/runbooks/space-exceeded.md)"
+                "the disk is full, but the cluster needs this member: rejecting requests that \
+                 need disk space. Free some space (docs/runbooks/space-exceeded.md)"
             }
         };
         let volume = self.space.full_volume();

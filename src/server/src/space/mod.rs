@@ -286,7 +286,7 @@ impl Space {
             Ok(has_space) => self.set(shortage, !has_space),
             Err(error) => {
                 let dir = volume.dir.display();
-                tracing::warn!(%error, %dir, "cannot check the free space, or make the reserve");
+                tracing::warn!(%error, %dir, "failed to check free space or create the reserve");
             }
         }
     }
@@ -318,7 +318,7 @@ impl Space {
     }
 
     fn lock(&self) -> MutexGuard<'_, Usage> {
-        self.usage.lock().expect("no holder of this lock panics and goes on")
+        self.usage.lock().expect("lock poisoned")
     }
 }
 

@@ -111,7 +111,7 @@ impl Policy {
             self.state = DiskState::HasSpace;
             return if was_aside { vec![Action::ServeWhenCaughtUp] } else { Vec::new() };
         };
-        assert!(survey.others.len() <= survey.voter_count, "others are a part of the voters");
+        assert!(survey.others.len() <= survey.voter_count, "peers must be a subset of the voters");
 
         let mut actions = Vec::new();
         if survey.is_leader

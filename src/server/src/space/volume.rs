@@ -65,7 +65,7 @@ impl Volume {
     /// Frees the reserve. Returns false if there is none.
     pub(super) async fn spend_reserve(&self) -> bool {
         self.reserve.spend().await.unwrap_or_else(|error| {
-            tracing::warn!(%error, "cannot free the disk reserve");
+            tracing::warn!(%error, "failed to release the disk reserve");
             false
         })
     }

@@ -70,9 +70,7 @@ async fn has_etcd_database(disk: &dyn Disk, root: &Path) -> Result<bool, Storage
         Err(error) if detcd_storage::is_bad_inode(&error) && is_of_detcd(disk, root).await => {
             Ok(false)
         }
-        found => {
-            found.map_err(|error| StorageError::io(&root.join("member"), "looking into", error))
-        }
+        found => found.map_err(|error| StorageError::io(&root.join("member"), "inspecting", error)),
     }
 }
 
@@ -96,8 +94,8 @@ async fn begin_conversion(
     let log = fresh_log(&**disk, config, &member, &database).await?;
     if has_earlier_restore {
         return Err(refuse(format!(
-            "{} has the files of an earlier restore by etcd's tools: move them away, and \
-             start again",
+            "{} contains files from an earlier restore by etcd's tools: move them elsewhere and \
+             restart",
             old_member.display()
         )));
     }
@@ -123,8 +121,8 @@ async fn finish_conversion(disk: &dyn Disk, config: &ServerConfig) -> Result<(),
     if !disk.exists(&member).await.map_err(failed_in(root))? {
         if !disk.exists(&staging.join("member")).await.map_err(failed_in(root))? {
             return Err(refuse(format!(
-                "{} has etcd's old files ({OLD_MEMBER}) and no member: finish the import, or move \
-                 {OLD_MEMBER} away to start without data",
+                "{} has etcd's old files ({OLD_MEMBER}) but no member directory: finish the \
+                 import, or move {OLD_MEMBER} away to start without data",
                 root.display()
             )));
         }
@@ -155,7 +153,7 @@ async fn finish_conversion(disk: &dyn Disk, config: &ServerConfig) -> Result<(),
 
 /// Returns a function for `map_err`, which reports an I/O error in the directory `dir`.
 fn failed_in(dir: &Path) -> impl Fn(io::Error) -> StartError {
-    move |error| refuse(format!("looking into {}: {error}", dir.display()))
+    move |error| refuse(format!("inspecting {}: {error}", dir.display()))
 }
 
 /// Locks the directory, because files are about to be moved.
@@ -255,7 +253,7 @@ async fn make_staging(
     let of_members = cluster_id(members.iter().map(|member| member.id));
     if of_members != log.cluster_id {
         return Err(refuse(format!(
-            "{} was restored for cluster {:x}, but its member list gives the cluster id \
+            "{} was restored for cluster {:x}, but its member list yields cluster ID \
              {of_members:x}; restore it again",
             config.data_dir.display(),
             log.cluster_id,
@@ -274,7 +272,10 @@ fn refuse(what: impl ToString) -> StartError {
 /// The error for a directory on which etcd has run.
 async fn has_run_text(disk: &dyn Disk, config: &ServerConfig, database: &Path) -> String {
     let advice = import_advice(disk, config, database).await;
-    format!("{} is the data directory of an etcd that has run. {advice}", config.data_dir.display())
+    format!(
+        "{} is a data directory that etcd has already used. {advice}",
+        config.data_dir.display()
+    )
 }
 
 /// The error for a directory without its log.
@@ -286,8 +287,8 @@ async fn log_is_elsewhere(
 ) -> String {
     let advice = import_advice(disk, config, database).await;
     format!(
-        "{} is the data directory of an etcd, and its log is not in {}. If etcd's tools made it \
-         with --wal-dir, and no etcd has run on it, name that directory in the same way. {advice}",
+        "{} is an etcd data directory, but its WAL is not in {}. If etcd's tools created it with \
+         --wal-dir and etcd has never run on it, pass the same --wal-dir. {advice}",
         config.data_dir.display(),
         dir.display()
     )
@@ -297,8 +298,8 @@ async fn log_is_elsewhere(
 async fn log_of_etcd(disk: &dyn Disk, config: &ServerConfig, dir: &Path) -> String {
     if is_of_detcd(disk, &config.data_dir).await {
         return format!(
-            "{} holds the log of an etcd, and {} is a data directory of detcd: name the --wal-dir \
-             that it was made with, or leave the flag out",
+            "{} contains an etcd WAL, but {} is a detcd data directory: pass the --wal-dir that \
+             it was created with, or omit the flag",
             dir.display(),
             config.data_dir.display()
         );
@@ -306,8 +307,8 @@ async fn log_of_etcd(disk: &dyn Disk, config: &ServerConfig, dir: &Path) -> Stri
 
     let advice = import_advice(disk, config, Path::new("FILE")).await;
     format!(
-        "{} holds the log of an etcd, and {} is not its data directory: if etcd's tools made both, \
-         and no etcd has run on them, name both (--data-dir, --wal-dir). {advice}",
+        "{} contains an etcd WAL, but {} is not its data directory: if etcd's tools created both \
+         and etcd has never run on them, pass both (--data-dir, --wal-dir). {advice}",
         dir.display(),
         config.data_dir.display()
     )

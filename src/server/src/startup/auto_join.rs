@@ -43,7 +43,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// How long to wait for the other pods to report that they are empty before forcing a new cluster.
 /// They are often new, and CoreDNS may cache negative responses for 30 seconds.
 const FORCE_TIMEOUT: Duration = Duration::from_secs(60);
-const NO_DATA: &str = "has no data, and waits to join a cluster";
+const NO_DATA: &str = "has no data and is waiting to join a cluster";
 
 /// The identity that this process reports while it has no data.
 pub fn empty_member(config: &ServerConfig, env: &Env) -> EmptyMember {
@@ -90,7 +90,7 @@ pub fn find_cluster<'a>(
         let found = tokio::select! {
             biased;
             found = Search { config: &config, env, added: None, timeout }.run(waits) => found,
-            () = say_empty => unreachable!("it never completes"),
+            () = say_empty => unreachable!("future never completes"),
         };
         waits.set(None);
 
@@ -104,7 +104,7 @@ pub fn find_cluster<'a>(
             }
             Found::AllEmpty => {
                 tracing::info!(
-                    "no member has data: bootstrapping a cluster, which the others join"
+                    "no member has data: bootstrapping a cluster for the others to join"
                 );
                 // A random token yields a new cluster ID, so data from an earlier cluster at these
                 // URLs can't be mistaken for this cluster's.
@@ -141,7 +141,7 @@ async fn take_force_file(config: &ServerConfig, env: &Env) -> Result<bool, Stora
     let deadline = env.clock.now() + FORCE_TIMEOUT;
     while let Err(why) = check_empty(set, &Members::default(), config, env).await {
         if env.clock.now() >= deadline {
-            tracing::error!("no new cluster is forced: {why}");
+            tracing::error!("not forcing a new cluster: {why}");
             return Ok(false);
         }
         env.clock.sleep(PAUSE).await;
@@ -152,31 +152,31 @@ async fn take_force_file(config: &ServerConfig, env: &Env) -> Result<bool, Stora
 /// Why this member can't join a cluster yet.
 #[derive(Debug, thiserror::Error)]
 enum WaitReason {
-    #[error("the number of this pod is beyond the replicas of its StatefulSet")]
+    #[error("this pod's ordinal is outside its StatefulSet's replica count")]
     NotListed,
     #[error(
-        "no pod runs a cluster yet, and only pod 0 may bootstrap it: {failures}. If no pod is \
-         ready and you have since corrected their image or settings, Kubernetes will not replace \
-         the others by itself: run `kubectl delete pod {earlier_pods}`"
+        "no pod is running a cluster yet, and only pod 0 may bootstrap it: {failures}. If no pod \
+         is ready and you have since corrected their image or settings, Kubernetes will not \
+         replace the others automatically: run `kubectl delete pod {earlier_pods}`"
     )]
     NoPodRuns { failures: String, earlier_pods: String },
     #[error(
-        "no member of --initial-cluster runs a cluster. Start them, or list them. Only if there is \
-         no cluster yet, start its first members once without --auto-join. {0}"
+        "no member of --initial-cluster is running a cluster. Start them, or list them. Only if \
+         there is no cluster yet, start its first members once without --auto-join. {0}"
     )]
     NoMemberRuns(String),
-    #[error("another member runs at its peer URL {0}")]
+    #[error("another member is running at its peer URL {0}")]
     UrlInUse(String),
     #[error("{0} and {1} are members of different clusters")]
     SeveralClusters(String, String),
     #[error(
-        "{url} has data, and no leader that responds. Start the members that have data, or see \
+        "{url} has data but no responsive leader. Start the members that have data, or see \
          docs/operations/{page}.md#a-majority-is-lost-for-good"
     )]
     NoLeader { url: String, page: &'static str },
-    #[error("{url} has not removed this member's former id: {why}")]
+    #[error("{url} has not removed this member's former ID: {why}")]
     NotRemoved { url: String, why: ChangeError },
-    #[error("it would get the same member id as before it lost its data")]
+    #[error("it would get the same member ID as before it lost its data")]
     SameId,
     #[error("{url} has not added it: {why}")]
     NotAdded { url: String, why: ChangeError },
@@ -333,7 +333,7 @@ impl Search<'_> {
             let removed = self.change(url, leader, ConfChangeKind::Remove, member).await;
             removed.map_err(|why| WaitReason::NotRemoved { url: url.to_string(), why })?;
             let id = format!("{:x}", former.id);
-            tracing::warn!(id, "this member has lost its data, and has removed its former id");
+            tracing::warn!(id, "this member lost its data and has removed its former ID");
         }
 
         let id = member_id(&own, "", Some(self.env.clock.wall().as_secs()));

@@ -32,21 +32,21 @@ pub(crate) async fn repair(
     if salvage.loss != Loss::None && (!has_others || config.force_new_cluster) {
         let dir = config.data_dir.display();
         return Err(StartError::Config(format!(
-            "{damage}. There is no other member to get the data from: restore a backup, or see \
-             what is left with `detcdutl salvage --data-dir {dir}` (docs/runbooks/corruption.md)"
+            "{damage}. There is no other member to recover from: restore a backup, or see what is \
+             left with `detcdutl salvage --data-dir {dir}` (docs/runbooks/corruption.md)"
         )));
     }
 
     let kept = salvage.kept().1;
     let last = salvage.last_index;
     match salvage.loss {
-        Loss::None => tracing::warn!(damage, "the log is damaged, but no needed entry is lost"),
+        Loss::None => tracing::warn!(damage, "WAL is damaged, but no required entries were lost"),
         Loss::Entries { .. } | Loss::Unknown => {
             tracing::error!(
                 damage,
                 kept,
                 last,
-                "the log is damaged: the lost entries will come from the leader"
+                "WAL is damaged; the lost entries will be recovered from the leader"
             );
         }
     }
@@ -66,7 +66,7 @@ pub(crate) async fn reconcile(
     log: &mut WalState,
 ) -> Result<Vote, StorageError> {
     if let Some(corruption) = votes.corruption() {
-        tracing::warn!("{}; it is written again", corruption.summary());
+        tracing::warn!("{}; rewriting it", corruption.summary());
     }
 
     let found = votes.get().filter(|vote| vote.metadata == log.metadata);

@@ -56,8 +56,8 @@ pub(super) async fn resolve(
 
     if has_keys || !segments.is_empty() {
         return Err(StartError::OfEtcd(format!(
-            "{} is a data directory of detcd, but it also has files of etcd, which may hold other \
-             writes. To go on with detcd's data, move these to another directory: {}{}. To use \
+            "{} is a detcd data directory, but it also contains etcd files, which may hold other \
+             writes. To continue with detcd's data, move these to another directory: {}{}. To use \
              etcd's data instead, do the same, and then restore that db with --skip-hash-check \
              (docs/operations/backups.md)",
             config.data_dir.display(),
@@ -72,7 +72,7 @@ pub(super) async fn resolve(
             moved_to = %path.display(),
             "etcd was started on this data directory; its database has no keys, and is ignored"
         ),
-        Err(error) => tracing::warn!(%error, "cannot rename the empty database that etcd has left"),
+        Err(error) => tracing::warn!(%error, "failed to rename the empty database left by etcd"),
     }
     Ok(Owner::Detcd)
 }
@@ -91,5 +91,5 @@ async fn rename_to_unused(disk: &dyn Disk, database: &Path) -> io::Result<PathBu
 }
 
 fn unreadable(dir: &Path, error: io::Error) -> StorageError {
-    StorageError::io(dir, "looking into", error)
+    StorageError::io(dir, "inspecting", error)
 }

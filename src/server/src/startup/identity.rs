@@ -32,8 +32,8 @@ pub(crate) fn check(config: &ServerConfig, me: u64, members: &Members) -> Result
     {
         return Err(StartError::Config(format!(
             "the data directory {dir} belongs to member {owner} ({urls}), not to {name}: start \
-             {name} with a --data-dir of its own, or start {owner} here with --name {owner} \
-             and its URLs",
+             {name} with its own --data-dir, or start {owner} here with --name {owner} and its \
+             URLs",
             dir = config.data_dir.display(),
             urls = theirs.join(","),
             name = config.name,
@@ -42,7 +42,7 @@ pub(crate) fn check(config: &ServerConfig, me: u64, members: &Members) -> Result
 
     let dir = config.data_dir.display();
     let name = &config.name;
-    tracing::warn!("the member in {dir} was called {owner}, and is now renamed to {name}");
+    tracing::warn!("renaming the member in {dir} from {owner} to {name}");
     Ok(())
 }
 

@@ -45,8 +45,8 @@ fn advice(config: &ServerConfig, database: &Path, voters: &[InitialMember]) -> S
     // A single member can import its own database. Several must all import the same file.
     let (file, steps) = match (own, voters.len()) {
         (Some(_), 1) => {
-            let steps = "Its database lacks the last writes if etcd crashed: then let etcd start \
-                         and stop once more. To import it, run:";
+            let steps = "If etcd crashed, its database lacks the latest writes, so start and stop \
+                         etcd once more first. To import it, run:";
             (database.display().to_string(), steps.to_string())
         }
         _ => (format!("{root}/import.db"), steps_for_several(config, own.is_some())),
@@ -76,17 +76,17 @@ fn advice(config: &ServerConfig, database: &Path, voters: &[InitialMember]) -> S
 /// The instructions that precede the import command, if the cluster may have several members.
 fn steps_for_several(config: &ServerConfig, knows_members: bool) -> String {
     let members = if knows_members {
-        "The members are those in etcd's database here"
+        "The member list comes from the local etcd database"
     } else {
-        "This member is no voter in a database that can be read here. For ALL_MEMBERS write \
-         NAME=PEER_URL,... of all members (etcdctl member list), the same on each"
+        "This member is not a voter in any readable local database. Replace ALL_MEMBERS with \
+         NAME=PEER_URL,... for all members (etcdctl member list), using the same list on each"
     };
     format!(
-        "etcd and detcd can't be members of one cluster, so all members move together, from ONE \
-         file. Their own databases differ.\n\
-         1. Stop the clients, save a snapshot (etcdctl snapshot save import.db), and stop all etcd \
-         members. If etcd no longer runs, take member/snap/db of the member with the highest \
-         revision (detcdutl snapshot status), which may lack the last writes.\n\
+        "etcd and detcd can't be members of the same cluster, so all members must migrate \
+         together from ONE file, because their own databases differ.\n\
+         1. Stop the clients, save a snapshot (etcdctl snapshot save import.db), and stop all \
+         etcd members. If etcd no longer runs, take member/snap/db from the member with the \
+         highest revision (detcdutl snapshot status), which may lack the last writes.\n\
          2. Copy that file to {}/import.db on every member.\n\
          3. Run this on every member, each with its own name, peer URL and directories. {members}:",
         config.data_dir.display()

@@ -101,8 +101,8 @@ pub(super) fn check_feature_version(
         return Ok(());
     }
     refuse(format!(
-        "this version of detcd is too old for the cluster (it knows feature version {}, and needs \
-         {}): install the version of the other members",
+        "this version of detcd is too old for the cluster (it supports feature version {}, but \
+         needs {}): install the same version as the other members",
         config.feature_version, info.needed_feature_version
     ))
 }
@@ -212,8 +212,8 @@ pub(crate) fn initial_member_id(config: &ServerConfig) -> Result<u64, StartError
 /// The error for a member that has run under this ID before, and has lost its data.
 fn already_bootstrapped(config: &ServerConfig, id: u64) -> StartError {
     StartError::Config(format!(
-        "member {id:x} has already been bootstrapped: {} has lost the data it had under this id; \
-         remove the member and add it again, which gives it another one",
+        "member {id:x} has already been bootstrapped: {} has lost the data it had under this ID; \
+         remove the member and add it again to get a new ID",
         config.name
     ))
 }

@@ -56,7 +56,7 @@ pub(crate) async fn open(
     tracing::error!(
         damage = %corruption,
         index = position.index,
-        "no checkpoint can be loaded: the state will come from another member"
+        "no checkpoint can be loaded: the state will be rebuilt from a peer"
     );
     let state = StateMachine::lost(position, members, config.lease_ttl_secs_min());
     Ok(LostState { state, wal, log })
@@ -89,7 +89,7 @@ fn check_end(wal: &Wal, own: &[Position], data_dir: &DataDir) -> Result<(), Stor
         return Ok(());
     }
     let last = wal.last_index();
-    let what = format!("a checkpoint reaches index {reached}, and the log ends at {last}");
+    let what = format!("a checkpoint reaches index {reached}, but the log ends at {last}");
     Err(StorageError::missing(&data_dir.wal_dir(), what))
 }
 

@@ -88,7 +88,7 @@ impl Neighbors {
                 return neighbors;
             }
             timeout.double();
-            tracing::warn!(timeout = ?timeout.get(), "no member has responded; trying again");
+            tracing::warn!(timeout = ?timeout.get(), "no member has responded; retrying");
         }
     }
 
@@ -154,7 +154,7 @@ impl Neighbors {
         }
         let named = self.etcds.iter().map(|(url, version)| format!("{url} (etcd {version})"));
         Err(StartError::Config(format!(
-            "these members are etcd, not detcd: {}. The two can't be members of one cluster, \
+            "these members are etcd, not detcd: {}. The two can't be members of the same cluster \
              because their peer protocols differ. To keep that cluster, start etcd here. To \
              migrate it, save a snapshot (etcdctl snapshot save FILE), stop all etcd members, and \
              restore that file on each of them (detcdutl snapshot restore); see \
@@ -191,9 +191,9 @@ impl Neighbors {
             return Ok(());
         };
         Err(StartError::Config(format!(
-            "this member has no data and would found the empty cluster {:x}, but {url} is a member \
-             of cluster {:x}, which has data and expects a member at this peer URL. If that \
-             cluster was restored from a backup, restore the same backup here, or start with \
+            "this member has no data and would bootstrap the empty cluster {:x}, but {url} is a \
+             member of cluster {:x}, which has data and expects a member at this peer URL. If \
+             that cluster was restored from a backup, restore the same backup here, or start with \
              --initial-cluster-state existing to get the data from it. If it is no longer wanted, \
              stop its members first",
             me.cluster_id, info.cluster_id
@@ -232,10 +232,10 @@ pub(crate) async fn check_restored(
     let mut ours = neighbors.members.iter().filter(|(_, info)| info.cluster_id == me.cluster_id);
     if let Some((url, _)) = ours.find(|(_, info)| has_run(&info.members, me.member_id)) {
         return Err(StartError::Config(format!(
-            "{} was restored from the backup from which the cluster of {url} has run since, with \
-             the same token. To go back to that backup, stop all members, and restore it on each \
-             with a new --initial-cluster-token. To keep the cluster, remove this member from it, \
-             move its data aside (detcdutl set-aside move), and add it again",
+            "{} was restored from the same backup and with the same token as the cluster at \
+             {url}, which has run since then. To roll back to that backup, stop all members, and \
+             restore it on each with a new --initial-cluster-token. To keep the cluster, remove \
+             this member from it, move its data aside (detcdutl set-aside move) and add it again",
             config.data_dir.display()
         )));
     }
@@ -291,9 +291,13 @@ pub(crate) async fn check_forced(
     Err(StartError::Config(format!(
         "--force-new-cluster would destroy a running cluster: {} responded, and {}. If that \
          cluster has your data, start without the flag. If its members have lost their data, do \
-         not start this one beside them: stop them, and follow docs/runbooks/disaster.md",
+         not start this one alongside them: stop them, and follow docs/runbooks/disaster.md",
         urls.join(", "),
-        if has_leader { "there is a leader" } else { "with this member that is a quorum" }
+        if has_leader {
+            "there is a leader"
+        } else {
+            "together with this member they form a quorum"
+        }
     )))
 }
 

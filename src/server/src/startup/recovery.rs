@@ -338,10 +338,10 @@ async fn check_neighbors(
             let checked = other_volumes::check_empty(set, &state.members, config, env).await;
             if let Err(why) = checked {
                 return Err(StartError::Config(format!(
-                    "this restored member would begin a new cluster. To join one that runs, unset \
-                     backup.restore, retain this volume \
-                     (docs/operations/helm.md#set-a-volume-aside), and delete this pod and its own \
-                     claim. Otherwise: {why}"
+                    "this restored member would bootstrap a new cluster. To join a running \
+                     cluster, unset backup.restore, retain this volume \
+                     (docs/operations/helm.md#set-a-volume-aside), and delete this pod and its \
+                     own claim. Otherwise: {why}"
                 )));
             }
         }
@@ -391,7 +391,7 @@ async fn newest_state(
         }
         let checkpoint::Recovery { checkpoint, wal, log, notes } = found?;
         for note in notes {
-            tracing::warn!("at the start: {note}");
+            tracing::warn!("startup recovery: {note}");
         }
         if corrupt.is_some() {
             env.recorder.record(&recorder::Event::FellBack);
@@ -483,7 +483,7 @@ fn is_corrupt(
         return Ok(false);
     }
 
-    let what = "the state has another hash than it had when this checkpoint was taken";
+    let what = "state hash does not match the hash recorded in this checkpoint";
     if state.members.voters().len() > 1 {
         tracing::error!("{what}");
         return Ok(true);
@@ -557,14 +557,17 @@ fn warn_of_force(state: &StateMachine, log: &WalState, loss: Loss) {
     } else {
         tracing::warn!(
             removed = others.join(", "),
-            "--force-new-cluster gives up all other members, and every write that is not in this \
-             log, which ends at entry {last}. Their data directories may have such writes: do not \
-             delete them. Remove the flag before the next start (docs/runbooks/disaster.md)"
+            "--force-new-cluster removes all other members and discards every write that is not \
+             in this log, which ends at entry {last}. Their data directories may have such \
+             writes: do not delete them. Remove the flag before the next start \
+             (docs/runbooks/disaster.md)"
         );
     }
 
     if loss != Loss::None {
-        tracing::warn!("--force-new-cluster gives up what this member has lost after entry {last}");
+        tracing::warn!(
+            "--force-new-cluster abandons the entries that this member lost after entry {last}"
+        );
     }
 }
 

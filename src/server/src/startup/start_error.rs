@@ -30,13 +30,13 @@ pub enum StartError {
         reason: String,
     },
     /// A new member received responses from several clusters, with these IDs.
-    #[error("the members of initial-cluster are of several clusters: {}", .0.join(", "))]
+    #[error("the members in --initial-cluster belong to different clusters: {}", .0.join(", "))]
     SeveralClusters(Vec<String>),
     /// The member with this ID was removed from its cluster.
     #[error(
-        "the member has been permanently removed from the cluster: {0:x} can't come back; move its \
-         data aside (detcdutl set-aside move), and add it again, which gives it another id. If you \
-         have done that, start it with --initial-cluster-state existing"
+        "the member has been permanently removed from the cluster: {0:x} can't rejoin; move its \
+         data aside (detcdutl set-aside move), and add it again to get a new ID. If you have \
+         already done so, start it with --initial-cluster-state existing"
     )]
     Removed(u64),
     /// The member has no data, and this flag asks for etcd's discovery.
@@ -47,8 +47,8 @@ pub enum StartError {
     OfEtcd(String),
     /// A later version of detcd has used the data directory.
     #[error(
-        "the data directory was used by a later version of detcd (feature version {needed}; this \
-         one knows {known}): start that version again"
+        "the data directory was used by a newer version of detcd (feature version {needed}; this \
+         version supports {known}): start that version again"
     )]
     Newer {
         /// The feature version of the cluster.

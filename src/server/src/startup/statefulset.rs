@@ -26,7 +26,7 @@ pub enum KubernetesError {
     #[error("{0}")]
     Refused(String),
     /// The StatefulSet has this many replicas, which is implausible for a cluster.
-    #[error("{0} replicas are too many")]
+    #[error("too many replicas: {0}")]
     TooManyReplicas(u64),
 }
 
@@ -48,7 +48,7 @@ pub enum StatefulSetError {
         url: String,
     },
     /// The StatefulSet's replica count could not be read.
-    #[error("cannot read the replicas of StatefulSet {set}: {why}")]
+    #[error("cannot read the replica count of StatefulSet {set}: {why}")]
     Replicas {
         /// The name of the StatefulSet.
         set: String,
@@ -64,12 +64,12 @@ pub enum StatefulSetError {
         why: KubernetesError,
     },
     /// This pod's claim does not have the expected name, which is given.
-    #[error("--statefulset needs the volume of this pod in {0}")]
+    #[error("--statefulset needs this pod's volume in {0}")]
     NoOwnClaim(String),
     /// These claims may belong to an existing cluster, so bootstrapping a new one is unsafe.
     #[error(
-        "these claims may hold the data of a cluster: {}. Scale up to include their pods and let \
-         those run, or retain their volumes and delete the claims \
+        "these claims may hold cluster data: {}. Scale up to include their pods and let those \
+         run, or retain their volumes and delete the claims \
          (docs/operations/helm.md#set-a-volume-aside)",
         .0.join(", ")
     )]

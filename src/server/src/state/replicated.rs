@@ -35,9 +35,7 @@ impl State {
     #[inline]
     pub fn read(&self) -> ReadGuard<'_> {
         Guard {
-            machine: Ordered::take(Lock::State, || {
-                self.machine.read().expect("no holder of the state panics and goes on")
-            }),
+            machine: Ordered::take(Lock::State, || self.machine.read().expect("lock poisoned")),
             state: self,
             part: PhantomData,
         }
@@ -45,9 +43,7 @@ impl State {
 
     fn write<P>(&self) -> WriteGuard<'_, P> {
         Guard {
-            machine: Ordered::take(Lock::State, || {
-                self.machine.write().expect("no holder of the state panics and goes on")
-            }),
+            machine: Ordered::take(Lock::State, || self.machine.write().expect("lock poisoned")),
             state: self,
             part: PhantomData,
         }
@@ -94,9 +90,7 @@ impl State {
 
     /// The state hashes after the latest entries.
     pub fn hashes(&self) -> Ordered<MutexGuard<'_, HashHistory>> {
-        Ordered::take(Lock::Hashes, || {
-            self.hashes.lock().expect("no holder of the hashes panics and goes on")
-        })
+        Ordered::take(Lock::Hashes, || self.hashes.lock().expect("lock poisoned"))
     }
 
     /// The number of times a snapshot has replaced the state.

@@ -17,9 +17,7 @@ impl Watchers {
     }
 
     pub fn hub(&self) -> Ordered<MutexGuard<'_, Hub>> {
-        Ordered::take(Lock::Hub, || {
-            self.hub.lock().expect("no holder of the hub panics and goes on")
-        })
+        Ordered::take(Lock::Hub, || self.hub.lock().expect("lock poisoned"))
     }
 
     /// Wakes the task that sends events from history to watchers that lag behind

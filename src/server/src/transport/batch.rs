@@ -20,7 +20,7 @@ pub(super) fn checksum(batch: &PeerBatch) -> u32 {
 
 /// A batch was corrupted in transit, and its stream can't be read any further.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a message was damaged on its way")]
+#[error("message was corrupted in transit")]
 pub struct DamagedBatch;
 
 /// Extracts messages from a stream's batches.

@@ -264,7 +264,11 @@ impl Search<'_> {
         if tells_of_removal || (is_same_cluster && info.member_id == header.to) {
             return Ok(Connection { route, client, tells_of_removal });
         }
-        self.fail(&route, Cause::Other, format!("member {:x} responds here", info.member_id))
+        self.fail(
+            &route,
+            Cause::Other,
+            format!("member {:x} responded at this address", info.member_id),
+        )
     }
 
     /// Requests the peer's status. A process that is shutting down may accept a connection and then

@@ -80,8 +80,7 @@ fn check_bulk_lane(peer: &Peer, opened: Mono, now: Mono) -> Result<(), Status> {
 
     // The handshake may be slow, so give the next bulk lane more time for its first batch.
     peer.bulk_timeout.double();
-    let reason =
-        format!("the connection for entries is silent for {timeout:?}, but heartbeats arrive");
+    let reason = format!("bulk lane has been silent for {timeout:?}, but heartbeats are arriving");
     Err(reconnect(peer, reason))
 }
 
@@ -89,7 +88,7 @@ fn reconnect(peer: &Peer, reason: String) -> Status {
     peer.count_receive_failure();
     if let Some(others) = peer.reconnects.allows(peer.handles.context.clock.now()) {
         let member = peer.handles.state.named(peer.id);
-        tracing::warn!(member, reason, others, "replacing the connections of a member");
+        tracing::warn!(member, reason, others, "reconnecting to peer");
     }
     Status::new(RECONNECT, reason)
 }

@@ -381,7 +381,7 @@ impl Link {
             }
             Err(status) => {
                 let member = self.peer.handles.state.named(self.peer.id);
-                tracing::debug!(member, %status, "the connection to a member broke");
+                tracing::debug!(member, %status, "peer connection failed");
             }
         }
     }

@@ -132,7 +132,7 @@ impl Outbox {
     pub(super) fn open(&self, lane: Lane) -> (OpenStream, Batches) {
         let queue = if lane == Lane::Bulk { &self.bulk } else { &self.control };
         let mut locked = queue.lock();
-        assert!(!locked.is_open, "the lane {lane:?} has a stream already");
+        assert!(!locked.is_open, "lane {lane:?} already has a stream");
         locked.is_open = true;
         locked.is_ping_due = true;
 
@@ -152,7 +152,7 @@ impl Outbox {
 
 impl SharedQueue {
     fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.0.lock().expect("no holder of an outbox panics and goes on")
+        self.0.lock().expect("lock poisoned")
     }
 }
 

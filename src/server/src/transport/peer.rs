@@ -475,18 +475,18 @@ impl Peer {
     }
 
     fn lock_activity(&self) -> MutexGuard<'_, Activity> {
-        self.activity.lock().expect("no holder of the activity panics and goes on")
+        self.activity.lock().expect("lock poisoned")
     }
 
     fn lock_health(&self) -> MutexGuard<'_, Option<(HealthReport, Mono)>> {
-        self.health.lock().expect("no holder of the report panics and goes on")
+        self.health.lock().expect("lock poisoned")
     }
 
     fn lock_offered_bulk(&self) -> MutexGuard<'_, Option<Batches>> {
-        self.offered_bulk.lock().expect("no holder of the bulk lane panics and goes on")
+        self.offered_bulk.lock().expect("lock poisoned")
     }
 
     fn lock_pull(&self) -> MutexGuard<'_, Option<Pull>> {
-        self.pull.lock().expect("no holder of the pull panics and goes on")
+        self.pull.lock().expect("lock poisoned")
     }
 }

@@ -95,9 +95,9 @@ impl PeerLog {
     /// Logs that nothing is listening at any of the peer's addresses.
     pub(crate) fn gone(&self, was_connected: bool) {
         if !was_connected {
-            tracing::info!(member = self.name(), "another member is not running yet");
+            tracing::info!(member = self.name(), "peer is not running yet");
         } else if self.absences.allows(self.clock.now()).is_some() {
-            tracing::warn!(member = self.name(), "another member refuses connections");
+            tracing::warn!(member = self.name(), "peer is refusing connections");
         }
     }
 
@@ -106,7 +106,7 @@ impl PeerLog {
         if self.refusals.allows(self.clock.now()).is_some() {
             let error =
                 if reason.contains(CLUSTER_ID_MISMATCH) { Some(CLUSTER_ID_MISMATCH) } else { None };
-            tracing::warn!(member = self.name(), error, reason, "another member refuses this one");
+            tracing::warn!(member = self.name(), error, reason, "peer rejected the connection");
         }
     }
 
@@ -118,7 +118,7 @@ impl PeerLog {
                 member = self.name(),
                 %before,
                 %route,
-                "using another address of a member"
+                "using an alternate peer address"
             );
         }
 
@@ -126,9 +126,9 @@ impl PeerLog {
             tracing::warn!(
                 member = self.name(),
                 urls = self.settings.peer_urls.join(","),
-                advice = "check that its machine can resolve and reach the peer URLs of this \
-                          member; its log has the cause",
-                "another member responds, but does not connect to this one"
+                advice = "check that the peer can resolve and reach this member's peer URLs; see \
+                          the peer's log for the cause",
+                "peer is reachable but has not connected to this member"
             );
         }
     }
@@ -147,19 +147,13 @@ impl PeerLog {
         }
         for RouteFailure { at, error, .. } in others.into_iter().take(FAILURES_MAX) {
             let advice = advice(error);
-            tracing::warn!(
-                member = self.name(),
-                url = at,
-                error,
-                advice,
-                "cannot reach another member"
-            );
+            tracing::warn!(member = self.name(), url = at, error, advice, "cannot reach peer");
         }
     }
 
     /// Records the result of a connection attempt, and returns when the current streak began.
     fn record_search(&self, is_found: bool) -> Mono {
-        let mut streak = self.searches.lock().expect("no holder panics and goes on");
+        let mut streak = self.searches.lock().expect("lock poisoned");
         let now = self.clock.now();
         match *streak {
             Some(streak) if streak.is_found == is_found => streak.since,

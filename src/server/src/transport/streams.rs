@@ -180,7 +180,7 @@ impl Peers {
     /// Queues a message without blocking. Messages to unknown or removed members are dropped.
     pub(crate) fn send(&self, message: Message) {
         let me = self.handles.context.settings.member_id;
-        assert_eq!(message.from, me, "a message is sent in the name of another member");
+        assert_eq!(message.from, me, "outgoing message has the wrong sender");
 
         if let Some(peer) = self.get(message.to) {
             self.handles.context.recorder.message_sent(message.to, &message);
@@ -245,11 +245,11 @@ impl Peers {
 
     /// A peer's last response to the `prober`, which includes its version.
     pub(crate) fn last_info(&self, id: NodeId) -> Option<InfoResponse> {
-        self.probed.lock().expect("no holder of the responses panics").get(&id).cloned()
+        self.probed.lock().expect("lock poisoned").get(&id).cloned()
     }
 
     pub(super) fn record_info(&self, info: InfoResponse) {
-        self.probed.lock().expect("no holder of the responses panics").insert(info.member_id, info);
+        self.probed.lock().expect("lock poisoned").insert(info.member_id, info);
     }
 
     /// The dialer for peer connections.
@@ -258,6 +258,6 @@ impl Peers {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, LinkedPeer>> {
-        self.peers.lock().expect("no holder of the peers panics and goes on")
+        self.peers.lock().expect("lock poisoned")
     }
 }

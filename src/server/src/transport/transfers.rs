@@ -81,9 +81,12 @@ impl Transfer {
     fn reason_to_give_up(&self, input: &ReviewInput) -> Option<&'static str> {
         let written = input.applied_bytes.saturating_sub(self.applied_bytes);
         if input.now - self.taken_at >= input.timeout + self.extra_time() {
-            Some("the member has stopped downloading it: check its log and the network")
+            Some("the peer has stopped downloading: check its log and the network")
         } else if written > self.taken_bytes + input.margin_bytes {
-            Some("the member downloads more slowly than clients write: check its network and disk")
+            Some(
+                "the peer is downloading more slowly than clients are writing: check its network \
+                 and disk",
+            )
         } else if written > input.log_bytes_max {
             Some("the writes since the download began exceed the memory limit")
         } else {
@@ -107,11 +110,11 @@ pub(crate) struct ReviewInput {
 
 impl Transfers {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Transfer>> {
-        self.inner.lock().expect("no holder of this lock panics and goes on")
+        self.inner.lock().expect("lock poisoned")
     }
 
     fn holds(&self) -> MutexGuard<'_, Vec<Index>> {
-        self.holds.lock().expect("no holder of this lock panics and goes on")
+        self.holds.lock().expect("lock poisoned")
     }
 
     /// Keeps the log after `index` while the sender opens a checkpoint.

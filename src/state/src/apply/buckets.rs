@@ -36,10 +36,10 @@ const NOT_HASHED: [&[u8]; 4] = [b"consistent_index", b"term", b"confState", b"st
 #[derive(Debug, PartialEq, thiserror::Error)]
 pub enum BucketError {
     /// A key in the `key` bucket is not an encoded revision.
-    #[error("the key {0:x?} is no revision")]
+    #[error("key {0:x?} is not a revision")]
     RecordKey(Vec<u8>),
     /// The revision of a record is out of range.
-    #[error("there is no revision {main}.{sub}")]
+    #[error("invalid revision {main}.{sub}")]
     RecordRevision {
         /// The revision that the record is stored under.
         main: i64,
@@ -58,8 +58,8 @@ pub enum BucketError {
     },
     /// The fields of a record contradict the revision that it is stored under.
     #[error(
-        "revision {main}.{sub}: its own numbers are create {create_revision}, mod {mod_revision}, \
-         version {version}"
+        "revision {main}.{sub}: inconsistent metadata: create {create_revision}, mod \
+         {mod_revision}, version {version}"
     )]
     RecordFields {
         /// The revision that the record is stored under.
@@ -77,10 +77,10 @@ pub enum BucketError {
     #[error("alarm: {0}")]
     AlarmEncoding(DecodeError),
     /// An alarm has an unknown type.
-    #[error("there is no alarm {0}")]
+    #[error("unknown alarm {0}")]
     UnknownAlarm(i32),
     /// The value of this key in the `meta` bucket is truncated.
-    #[error("meta: {0:?} is cut off")]
+    #[error("meta: {0:?} is truncated")]
     TruncatedMeta(Bytes),
     /// The compact revision or the log index is out of range.
     #[error("meta: {0} is too high for a revision or an index")]
@@ -89,7 +89,7 @@ pub enum BucketError {
     #[error("users and roles: {0}")]
     Auth(String),
     /// A value that should be a number is not eight bytes long.
-    #[error("{0:x?} is no number")]
+    #[error("{0:x?} is not a number")]
     NotANumber(Vec<u8>),
     /// A lease can't be decoded.
     #[error("lease {key:x?}: {error}")]
@@ -108,7 +108,7 @@ pub enum BucketError {
         key: Vec<u8>,
     },
     /// The lessor rejected a lease grant.
-    #[error("lease {:x} can't be held: {error}", LeaseId(*.id))]
+    #[error("cannot restore lease {:x}: {error}", LeaseId(*.id))]
     LeaseRefused {
         /// The ID in the lease's value.
         id: i64,

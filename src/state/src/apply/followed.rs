@@ -15,14 +15,14 @@ pub(super) const SECTION: &str = "migration";
 /// The cluster has used `--follow`. The message tells the operator how to proceed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this cluster has used --follow, which only detcd 0.5.0 and earlier have. Start that version \
-     again, with all its flags, and run `detcdctl migrate status`. If etcd still serves the \
-     clients, this cluster is only a copy and may lack writes: move from etcd by a backup instead. \
-     If detcd serves them: (1) run `detcdctl migrate finish`; (2) stop the clients, and run \
-     `detcdctl snapshot save FILE`; (3) stop all members; (4) on each, run `detcdutl snapshot \
-     restore FILE --data-dir NEW` with its --name, --initial-cluster and \
-     --initial-advertise-peer-urls, and with a new --wal-dir if it has one; (5) start this version \
-     on the new directories, without the flags of the switch, and with the addresses of \
+    "this cluster has used --follow, which only detcd 0.5.0 and earlier support. Start that \
+     version again, with all its flags, and run `detcdctl migrate status`. If etcd still serves \
+     the clients, this cluster is only a copy and may lack writes: migrate from etcd using a \
+     backup instead. If detcd serves them: (1) run `detcdctl migrate finish`; (2) stop the \
+     clients, and run `detcdctl snapshot save FILE`; (3) stop all members; (4) on each, run \
+     `detcdutl snapshot restore FILE --data-dir NEW` with its --name, --initial-cluster and \
+     --initial-advertise-peer-urls, and with a new --wal-dir if it has one; (5) start this \
+     version on the new directories, without the migration flags, and with the addresses of \
      --listen-front-urls in --listen-client-urls. See docs/operations/upgrades.md"
 )]
 pub struct Followed;

@@ -45,13 +45,13 @@ pub enum InvalidEntry {
     #[error(transparent)]
     BadRequest(#[from] prost::DecodeError),
     /// The request's operation is missing or unknown to this build.
-    #[error("its operation is unknown")]
+    #[error("unknown operation")]
     UnknownOperation,
     /// The entry is a `--follow` migration step.
     #[error(transparent)]
     Followed(#[from] Followed),
     /// A ConfChange entry can't be decoded.
-    #[error("it is no change of the members")]
+    #[error("not a valid membership change")]
     BadConfChange,
 }
 

@@ -157,7 +157,7 @@ pub fn recorded_members(sections: &[(String, Bytes)]) -> Option<Members> {
 
 fn section<'a>(sections: &'a [(String, Bytes)], name: &str) -> Result<&'a Bytes, BadSection> {
     let found = sections.iter().find(|(known, _)| known == name);
-    found.map(|(_, bytes)| bytes).ok_or_else(|| bad(name, "it is missing"))
+    found.map(|(_, bytes)| bytes).ok_or_else(|| bad(name, "missing section"))
 }
 
 fn bad(name: &str, what: impl fmt::Display) -> BadSection {
@@ -233,7 +233,7 @@ mod tests {
             };
             let mut without = image.sections.clone();
             without.remove(at);
-            assert_eq!(from(&without), Some(bad(name, "it is missing")));
+            assert_eq!(from(&without), Some(bad(name, "missing section")));
             let mut foreign = image.sections.clone();
             foreign[at].1 = Bytes::from_static(&[0xff; 3]);
             assert_eq!(from(&foreign).map(|error| error.name), Some(name.to_string()));

@@ -34,7 +34,7 @@ pub struct StoredItem {
 pub(crate) enum StoredAuthError {
     #[error("the auth revision is not eight bytes long, or is too high")]
     Revision,
-    #[error("{0:?} is no name")]
+    #[error("{0:?} is not a valid name")]
     Name(Bytes),
     #[error("role {name}: {error}")]
     Role { name: String, error: DecodeError },

@@ -67,7 +67,7 @@ impl Lessor {
 
 /// The bytes were not written by `encode`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("bad encoding of leases at byte {at}")]
+#[error("invalid lease encoding at byte {at}")]
 pub struct BadEncoding {
     /// The byte offset at which decoding failed.
     pub at: usize,

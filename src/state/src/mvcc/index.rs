@@ -221,7 +221,7 @@ impl Index {
             return node;
         }
         self.leaves.push(leaf);
-        NodeId::try_from(self.leaves.len() - 1).expect("memory ends before 2^32 nodes")
+        NodeId::try_from(self.leaves.len() - 1).expect("node count fits in u32")
     }
 
     fn add_branch(&mut self, branch: Branch) -> NodeId {
@@ -230,7 +230,7 @@ impl Index {
             return node;
         }
         self.branches.push(branch);
-        NodeId::try_from(self.branches.len() - 1).expect("memory ends before 2^32 nodes")
+        NodeId::try_from(self.branches.len() - 1).expect("node count fits in u32")
     }
 
     /// Removes the key `id`. It must not be live, and `keys` must still have it.

@@ -10,7 +10,7 @@ impl Store {
     /// lease would delete, with the id of that lease. This visits every record.
     pub(crate) fn assert_invariants<'a>(&self, attached: impl Iterator<Item = (&'a Bytes, i64)>) {
         let work_before = self.take_work();
-        assert!(!self.is_writing(), "a transaction is under way");
+        assert!(!self.is_writing(), "a transaction is in progress");
         assert!(self.swept <= self.compacted, "the sweep is ahead of the compaction");
         assert!(self.compacted <= self.revision, "a future revision is compacted");
 
@@ -29,14 +29,14 @@ impl Store {
                 live_keys += u64::from(!record.tombstone());
             }
         }
-        assert_eq!(live_keys, self.key_count(), "the number of keys");
-        assert_eq!(resident_bytes, self.resident_bytes, "the bytes of the values in memory");
+        assert_eq!(live_keys, self.key_count(), "key count mismatch");
+        assert_eq!(resident_bytes, self.resident_bytes, "resident value size mismatch");
         if self.swept == self.compacted {
-            assert_eq!(total.bytes, self.live_bytes(), "the size that counts for the quota");
+            assert_eq!(total.bytes, self.live_bytes(), "quota usage mismatch");
         }
 
         for (key, lease) in attached {
-            assert_eq!(self.lease_of(key), Some(lease), "the lease of {key:?}");
+            assert_eq!(self.lease_of(key), Some(lease), "lease mismatch for {key:?}");
         }
 
         // The simulator must not charge a member for work that the daemon does not do.

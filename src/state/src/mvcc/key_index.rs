@@ -110,7 +110,7 @@ impl KeyEntry {
         match self.older.as_deref() {
             None => self.newest,
             Some(Older::One(mark)) => *mark,
-            Some(Older::Many(older)) => *older.front().expect("many are at least two"),
+            Some(Older::Many(older)) => *older.front().expect("`Many` has at least two items"),
         }
     }
 
@@ -181,8 +181,8 @@ impl Keys {
             self.pieces.push(Vec::with_capacity(PIECE_KEYS.get()));
         }
         let before = (self.pieces.len() - 1) * PIECE_KEYS.get();
-        let last = self.pieces.last_mut().expect("a piece with space was made sure of");
-        let id = KeyId::try_from(before + last.len()).expect("memory ends before 2^32 keys");
+        let last = self.pieces.last_mut().expect("a piece with space exists");
+        let id = KeyId::try_from(before + last.len()).expect("key count fits in u32");
         last.push(entry);
         id
     }

@@ -147,7 +147,7 @@ impl RevisionLog {
     pub(super) fn numbers(&self, record: &Version) -> Numbers {
         record.numbers.unpack(record.main, || {
             let index = self.segment_uncounted(record.main, record.sub);
-            &self.segments[index.expect("the record's segment is there")].listed
+            &self.segments[index.expect("segment should exist")].listed
         })
     }
 
@@ -189,9 +189,9 @@ impl RevisionLog {
 
     /// Removes an existing record. Its memory is freed once half of its segment is removed.
     pub(super) fn remove(&mut self, main: i64, sub: u32) {
-        let index = self.segment(main, sub).expect("the record's segment is there");
+        let index = self.segment(main, sub).expect("segment should exist");
         let segment = &mut self.segments[index];
-        let position = segment.position(main, sub).expect("the record is there");
+        let position = segment.position(main, sub).expect("record should exist");
         let record = &mut segment.records[position];
         assert!(!record.is_removed(), "record {main}.{sub} is removed twice");
 

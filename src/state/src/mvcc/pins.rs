@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-const EXPECTATION: &str = "no holder of the pins panics and goes on";
+const EXPECTATION: &str = "lock poisoned";
 
 /// The revisions that are being read, each with the number of its readers.
 #[derive(Clone, Debug, Default)]

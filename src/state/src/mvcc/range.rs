@@ -614,7 +614,7 @@ impl Store {
 
     fn sort_key(&self, record: &Version, target: SortTarget) -> Result<SortKey> {
         Ok(match target {
-            SortTarget::Key => unreachable!("an order by key walks"),
+            SortTarget::Key => unreachable!("key order needs no sorting"),
             SortTarget::Version => SortKey::Number(self.log.numbers(record).version),
             SortTarget::Create => SortKey::Number(self.log.numbers(record).create_revision),
             SortTarget::Mod => SortKey::Number(record.main),

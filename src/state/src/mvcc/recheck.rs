@@ -83,8 +83,10 @@ impl Store {
         let Version { main, sub, .. } =
             *self.resident_records(from).nth(nth.checked_rem(count)?)?;
 
-        let record = self.log.find_mut(main, sub).expect("it was just found");
-        let Value::Resident(value) = &record.value else { unreachable!("it was chosen for that") };
+        let record = self.log.find_mut(main, sub).expect("record was just found");
+        let Value::Resident(value) = &record.value else {
+            unreachable!("only resident values are chosen")
+        };
         let mut flipped = value.to_vec();
         flipped[0] ^= 1;
         record.value = Value::Resident(Bytes::from(flipped));

@@ -102,7 +102,7 @@ impl Undecided {
         let mut parts = vec![Part::Begin { succeeded, operations: ops.len() }];
         for op in ops {
             let Some(Request::RequestRange(request)) = op.request else {
-                panic!("a transaction that only reads has the operation {op:?}");
+                panic!("read-only transaction contains {op:?}");
             };
             store.check_range_of_txn(&request)?;
 
@@ -214,7 +214,7 @@ impl PendingResponse {
             if !store.compare(request, *point, compares, budget)? {
                 return Ok(false);
             }
-            let undecided = self.undecided.take().expect("it was just seen");
+            let undecided = self.undecided.take().expect("item was just peeked");
             self.compared = undecided.compares.count;
             self.parts = undecided.parts(store)?.into_iter();
 

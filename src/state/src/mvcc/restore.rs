@@ -438,7 +438,7 @@ impl Store {
             return false;
         }
 
-        let record = self.log.find_mut(revision.main, sub).expect("it was just found");
+        let record = self.log.find_mut(revision.main, sub).expect("record was just found");
         if let Value::Cold(_) = record.value {
             record.value = Value::Resident(owned(value));
             self.resident_bytes += record.value.resident_bytes();

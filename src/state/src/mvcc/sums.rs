@@ -72,7 +72,7 @@ impl GarbageTotals {
                 None => self.pieces.push_back(vec![total]),
             }
         }
-        self.pieces.back_mut().and_then(|piece| piece.last_mut()).expect("it was just added")
+        self.pieces.back_mut().and_then(|piece| piece.last_mut()).expect("entry was just added")
     }
 
     /// Removes the totals up to `revision`. Returns the sum of all records that are dead after a

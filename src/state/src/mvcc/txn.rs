@@ -188,7 +188,7 @@ impl Store {
     ) -> Result<(Arc<Vec<Change>>, Response)> {
         let mut budget = usize::MAX;
         let written = self.write_on(&mut transaction, lease_exists, &mut budget)?;
-        let Written { changes, mut response, .. } = written.expect("there is no bound");
+        let Written { changes, mut response, .. } = written.expect("budget is unlimited");
         response.read_on(self, &mut budget)?;
         Ok((changes, response.finish()))
     }

@@ -261,8 +261,8 @@ impl Hub {
     /// without reporting an error, and the application would retry from the same revision forever.
     pub fn cancel_for_memory(&mut self, id: StreamId, watch_id: i64, revision: i64) {
         let reason = format!(
-            "rpc error: code = ResourceExhausted desc = etcdserver: the events of revision \
-             {revision} are too large for the memory of this member. Read the keys again and watch \
+            "rpc error: code = ResourceExhausted desc = etcdserver: the events at revision \
+             {revision} are too large for this member's memory. Read the keys again and watch \
              from there, watch without prev_kv, or raise the memory limit"
         );
         self.end_watcher(id, watch_id, reason, revision + 1);
@@ -381,7 +381,11 @@ impl Hub {
     /// Handles a snapshot replacing the store with a later state. Watchers resume from their
     /// positions and read the intervening events from the new store's history, without duplicates.
     pub fn snapshot_installed(&mut self, revision: i64) {
-        assert!(revision >= self.revision, "back from {} to {revision}", self.revision);
+        assert!(
+            revision >= self.revision,
+            "revision regressed from {} to {revision}",
+            self.revision
+        );
         for (slot, watcher) in self.watchers.iter_mut().enumerate() {
             let Some(watcher) = watcher else { continue };
             if watcher.state == WatcherState::Synced {

@@ -33,7 +33,7 @@ impl Stream {
             assert_eq!(
                 turns.count(),
                 usize::from(!watcher.pending.is_empty()),
-                "its turns to send"
+                "send queue count mismatch"
             );
         }
         assert_eq!(queued, self.queued);

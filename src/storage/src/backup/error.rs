@@ -66,18 +66,17 @@ pub enum BackupDefect {
     Member(#[from] serde_json::Error),
     /// The file lacks the SHA-256 that `snapshot save` appends to the database.
     #[error(
-        "it has no checksum at its end; a file that was copied from a data directory is taken with \
-         --skip-hash-check"
+        "file has no checksum trailer; use --skip-hash-check if it was copied from a data directory"
     )]
     NoChecksum,
     /// The trailing SHA-256 does not match the file's contents.
     #[error(
-        "its checksum (SHA-256) does not match: the file was corrupted or changed since it was \
-         saved; take another backup"
+        "SHA-256 checksum does not match: the file was corrupted or changed since it was saved; \
+         use a different backup"
     )]
     ChecksumMismatch,
     /// The database has no `key` bucket, so it is not an etcd database.
-    #[error("it has no bucket \"key\"")]
+    #[error("missing bucket \"key\"")]
     NoKeyBucket,
     /// Two records are stored under the same revision.
     #[error("revision {main}.{sub} occurs twice")]
@@ -99,7 +98,7 @@ pub enum RestoreError {
     #[error("{0}")]
     Storage(StorageError),
     /// A target directory could not be listed to check that it is empty.
-    #[error("cannot look into {dir}: {error}")]
+    #[error("cannot inspect {dir}: {error}")]
     ListDir {
         /// The data or WAL directory.
         dir: PathBuf,
@@ -132,7 +131,9 @@ pub enum RestoreError {
         advertised: Vec<String>,
     },
     /// The backup's revision plus `--bump-revision` is too large for a revision.
-    #[error("the revision of the backup, with any --bump-revision, leaves too few for new writes")]
+    #[error(
+        "the backup's revision, plus any --bump-revision, leaves too few revisions for new writes"
+    )]
     RevisionOverflow,
 }
 

@@ -109,7 +109,7 @@ fn append_record(hash: u32, record: &Record) -> u32 {
 /// Encodes a record as a value in the `key` bucket.
 fn encode(record: &Record) -> Vec<u8> {
     let Value::Resident(value) = &record.value else {
-        unreachable!("a record of a backup comes with its value");
+        unreachable!("backup record has no value");
     };
     let borrowed = RecordRef {
         revision: record.revision,

@@ -65,8 +65,8 @@ pub(crate) async fn begin(data_dir: &DataDir) -> Result<(), StorageError> {
 pub(crate) async fn end(data_dir: &DataDir) -> Result<(), StorageError> {
     let dir = data_dir.checkpoint_dir();
 
-    data_dir.disk().remove(&dir.join(MARKER)).await.context(&dir, "ending a restore")?;
-    data_dir.disk().sync_dir(&dir).await.context(&dir, "ending a restore")
+    data_dir.disk().remove(&dir.join(MARKER)).await.context(&dir, "finishing a restore")?;
+    data_dir.disk().sync_dir(&dir).await.context(&dir, "finishing a restore")
 }
 
 #[cfg(test)]

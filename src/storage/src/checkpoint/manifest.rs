@@ -150,7 +150,9 @@ impl Manifest {
         out.put_i64_le(self.compact_revision);
         out.put_u64_le(self.next_file);
 
-        out.put_u32_le(u32::try_from(self.files.len()).expect("data files are merged when many"));
+        out.put_u32_le(
+            u32::try_from(self.files.len()).expect("merging bounds the data file count"),
+        );
         for file in &self.files {
             put_file(&mut out, file);
         }
@@ -174,17 +176,17 @@ impl Manifest {
     pub fn decode(bytes: &[u8], path: &Path) -> Result<Manifest, StorageError> {
         let mut header = Reader::new(bytes);
         if header.slice(8) != Some(&MAGIC[..]) {
-            let what = "it does not begin with the magic of a manifest";
+            let what = "invalid manifest magic number";
             return Err(StorageError::corrupt(path, 0, what));
         }
         let version =
-            header.u32().ok_or_else(|| StorageError::corrupt(path, 0, "it is too short"))?;
+            header.u32().ok_or_else(|| StorageError::corrupt(path, 0, "manifest is too short"))?;
 
         // Check the checksum first: a corrupted version number does not mean a later version. Later
         // versions keep the checksum in this place.
         let (covered, crc) = bytes.split_at(bytes.len() - 4);
         if crc != crc32c::crc32c(covered).to_le_bytes() {
-            return Err(StorageError::corrupt(path, 0, "its checksum does not match"));
+            return Err(StorageError::corrupt(path, 0, "manifest checksum does not match"));
         }
         if version > VERSION {
             let path = path.to_path_buf();
@@ -202,7 +204,7 @@ impl Manifest {
         {
             return Ok(Manifest { installed: installed == Some(1), ..manifest });
         }
-        Err(StorageError::corrupt(path, 0, "its checksum matches, but its fields are invalid"))
+        Err(StorageError::corrupt(path, 0, "manifest has a valid checksum but invalid fields"))
     }
 
     fn decode_body(body: &[u8]) -> Option<Manifest> {
@@ -242,7 +244,7 @@ impl Manifest {
         let temporary = temporary_path(disk, dir, &file_name(self.sequence)).await;
         assert!(
             !disk.exists(&path).await.context(&path, "writing")?,
-            "manifest {} exists already",
+            "manifest {} already exists",
             self.sequence
         );
         debug_assert!(self.has_ordered_files(), "{self:?}");
@@ -271,12 +273,12 @@ impl Manifest {
     ) -> Result<Manifest, StorageError> {
         let path = dir.join(file_name(sequence));
         let file = disk.open_to_read(&path).await.read_context(&path, 0)?;
-        let length =
-            usize::try_from(file.len().await.read_context(&path, 0)?).expect("it fits memory");
+        let length = usize::try_from(file.len().await.read_context(&path, 0)?)
+            .expect("manifest fits in memory");
         let bytes = file.read(0, length).await.read_context(&path, 0)?;
         let manifest = Manifest::decode(&bytes, &path)?;
         if manifest.sequence != sequence {
-            let what = format!("it is manifest {} under another name", manifest.sequence);
+            let what = format!("file name does not match manifest {}", manifest.sequence);
             return Err(StorageError::corrupt(&path, 0, what));
         }
         Ok(manifest)

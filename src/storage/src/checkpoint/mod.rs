@@ -47,7 +47,7 @@ impl Checkpoint {
             let file = DataFile::open(disk, dir, expected.id).await?;
             if !file.matches(expected) {
                 let path = dir.join(data_file::file_name(expected.id));
-                let what = format!("manifest {sequence} names another data file of this id");
+                let what = format!("manifest {sequence} lists a different data file with this ID");
                 return Err(StorageError::corrupt(&path, 0, what));
             }
             files.push(file);
@@ -174,8 +174,8 @@ async fn finish_install(
     }
     if !manifest.installed {
         let what = format!(
-            "the checkpoint reaches index {index} of term {term}, and the log ends at {} with \
-             term {:?} there",
+            "the checkpoint reaches index {index} of term {term}, but the log ends at {} with \
+             term {:?}",
             wal.last_index(),
             log.term_at_checkpoint
         );
@@ -199,7 +199,7 @@ async fn finish_install(
     log.hard_state = hard_state;
     log.entries.clear();
     log.term_at_checkpoint = Some(term);
-    Ok(Some(format!("completed the install of the snapshot at index {index}, term {term}")))
+    Ok(Some(format!("finished installing the snapshot at index {index}, term {term}")))
 }
 
 /// The next free numbers for a manifest and a data file of this member.

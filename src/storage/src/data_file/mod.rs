@@ -215,7 +215,7 @@ fn decode_header(header: &[u8], id: u64, path: &Path) -> Result<Format, StorageE
             return Ok(format);
         }
     }
-    Err(StorageError::corrupt(path, 0, format!("the header is not that of data file {id}")))
+    Err(StorageError::corrupt(path, 0, format!("header does not match data file {id}")))
 }
 
 /// The checksum of a block, which is only valid at this offset of this data file.
@@ -372,7 +372,7 @@ impl DataFile {
     ) -> Result<DataFile, StorageError> {
         let bytes = file.len().await.read_context(&path, 0)?;
         if bytes < HEADER_BYTES + TRAILER_BYTES as u64 {
-            return Err(StorageError::corrupt(&path, bytes, "it is too short for a data file"));
+            return Err(StorageError::corrupt(&path, bytes, "data file is too short"));
         }
         let header = file.read(0, HEADER_BYTES as usize).await.read_context(&path, 0)?;
         let format = decode_header(&header, id, &path)?;
@@ -380,7 +380,7 @@ impl DataFile {
         let trailer_at = bytes - TRAILER_BYTES as u64;
         let trailer = file.read(trailer_at, TRAILER_BYTES).await.read_context(&path, 0)?;
         let Some((trailer, fingerprint)) = Trailer::decode(&trailer) else {
-            return Err(StorageError::corrupt(&path, trailer_at, "the trailer does not verify"));
+            return Err(StorageError::corrupt(&path, trailer_at, "invalid trailer"));
         };
         if trailer.index_offset.checked_add(trailer.index_length) != Some(trailer_at) {
             let what = "the index does not end where the trailer begins";
@@ -390,7 +390,7 @@ impl DataFile {
         let length = usize::try_from(trailer.index_length).expect("an index fits in memory");
         let index = file.read(trailer.index_offset, length).await.read_context(&path, 0)?;
         let Some(index) = decode_index(&index, format, &trailer) else {
-            let what = "the index does not verify";
+            let what = "invalid index";
             return Err(StorageError::corrupt(&path, trailer.index_offset, what));
         };
 
@@ -497,16 +497,12 @@ impl DataFile {
     /// The number of the block that contains a value. `None` for an empty value, which needs no
     /// block: at the end of a block, its offset is that of the next block.
     pub fn block_of(&self, position: ValuePosition) -> Option<usize> {
-        assert_eq!(
-            position.file, self.meta.id,
-            "a value of data file {} is asked of another",
-            position.file
-        );
+        assert_eq!(position.file, self.meta.id, "value belongs to data file {}", position.file);
         if position.length == 0 {
             return None;
         }
         let after = self.index.partition_point(|block| block.plain_offset <= position.offset);
-        Some(after.checked_sub(1).unwrap_or_else(|| panic!("{position:?} is in no block")))
+        Some(after.checked_sub(1).unwrap_or_else(|| panic!("{position:?} is not in any block")))
     }
 
     /// Whether a non-empty value lies within a single block's records. Check this before using a
@@ -590,7 +586,7 @@ impl DataFile {
         let dir = self.path.parent().expect("a file is in a directory");
         let found = DataFile::open(disk, dir, self.meta.id).await?;
         if found.meta != self.meta {
-            let what = "another data file has taken its place";
+            let what = "data file was replaced";
             return Err(StorageError::corrupt(&self.path, 0, what));
         }
         Ok(found)
@@ -661,7 +657,7 @@ impl DataFile {
             || length != block.length
             || crc != block_crc(self.meta.id, block.offset, &bytes)
         {
-            let what = "the checksum of a block does not match";
+            let what = "block checksum does not match";
             return Err(StorageError::corrupt(&self.path, block.offset, what));
         }
 
@@ -889,7 +885,7 @@ impl Scan<'_> {
     /// Loads and verifies the next block. Returns false if there is none.
     async fn next_block(&mut self) -> Result<bool, StorageError> {
         if self.records_left > 0 {
-            return Err(self.corrupt("a block holds fewer records than the index says"));
+            return Err(self.corrupt("block has fewer records than its index entry"));
         }
         let Some(entry) = self.file.index[..self.end].get(self.next_block) else {
             return Ok(false);

@@ -120,7 +120,7 @@ impl Salvage {
         // The vote files record how far the log once reached.
         let recorded_end = vote.map_or(end, |vote| vote.end);
         if names.is_empty() || end < recorded_end {
-            damage.push(format!("the end of the log in {} is gone", wal_dir.display()));
+            damage.push(format!("the end of the log in {} is missing", wal_dir.display()));
             loss = Loss::Unknown;
         }
 
@@ -138,7 +138,7 @@ impl Salvage {
         let reached = applied.max(log.hard_state.commit);
         let last_index = log.last.map_or(0, |last| last.index).max(log.end().index);
         if reached > last_index {
-            damage.push(format!("entry {reached} was committed, and the log ends before it"));
+            damage.push(format!("entry {reached} was committed, but the log ends before it"));
             loss = Loss::Unknown;
         }
 

@@ -77,7 +77,7 @@ impl<F: FnMut(Part)> Scan<F> {
             self.continue_at(Expected { sequence: header.batch, chain: header.chain }, path, 0);
             (self.each)(Part::Record(Record::HardState(header.hard_state)));
         } else {
-            self.damage.push(format!("the header of {} does not verify", path.display()));
+            self.damage.push(format!("invalid header in {}", path.display()));
         }
 
         // A segment is usable if it has an intact batch, or a header that does not require one.

@@ -176,7 +176,7 @@ impl<'a> BatchWriter<'a> {
 
     /// Completes the batch. Returns the checksum chain after it.
     pub(crate) fn finish(self, position: BatchPosition, sequence: u64) -> u32 {
-        assert!(self.count > 0, "an empty batch has nothing to say");
+        assert!(self.count > 0, "batch must not be empty");
         self.buffer.put_u32_le(END_MAGIC);
         self.buffer.put_u32_le(self.chain);
 
@@ -302,7 +302,7 @@ pub(crate) fn read_batch(segment: &[u8], position: BatchPosition, expected: Expe
     }
     let Some(header) = read_header(header_bytes, position) else {
         let range = start..start + BATCH_HEADER_BYTES;
-        let what = "the header of a batch does not verify";
+        let what = "invalid batch header";
         return Found::mismatch(segment, range.clone(), range, what);
     };
 
@@ -311,11 +311,11 @@ pub(crate) fn read_batch(segment: &[u8], position: BatchPosition, expected: Expe
         return Found::corrupt(start, "a batch has an unexpected sequence number");
     }
     if header.chain_before != expected.chain {
-        return Found::corrupt(start, "the checksum chain does not continue");
+        return Found::corrupt(start, "checksum chain is broken");
     }
     let space = (segment.len() - start - BATCH_HEADER_BYTES) as u64;
     if header.body > space || header.body < TRAILER_BYTES as u64 || header.body % 8 != 0 {
-        return Found::corrupt(start, "a batch reaches beyond the end of its segment");
+        return Found::corrupt(start, "batch extends past the end of its segment");
     }
 
     let end = start + BATCH_HEADER_BYTES + header.body as usize;
@@ -332,14 +332,14 @@ fn read_body(segment: &[u8], start: usize, end: usize, header: &BatchHeader) -> 
         let length = u32_at(segment, at) as usize;
         let size = RECORD_HEADER_BYTES + padded(length);
         if length < TAG_BYTES || size > trailer - at {
-            let what = "a record has an impossible length";
+            let what = "invalid record length";
             return Found::mismatch(segment, at..at + RECORD_HEADER_BYTES, start..end, what);
         }
 
         let record = &segment[at..at + size];
         chain = record_chain(chain, record);
         if chain != u32_at(record, 4) {
-            let what = "the checksum of a record does not match";
+            let what = "record checksum does not match";
             return Found::mismatch(segment, at..at + size, start..end, what);
         }
 
@@ -347,17 +347,17 @@ fn read_body(segment: &[u8], start: usize, end: usize, header: &BatchHeader) -> 
             Some(record) if record.is_in_range() => records.push(record),
             // The checksum matches, so the record was written this way and is not torn.
             Some(_) => return Found::corrupt(at, "a term or an index is out of range"),
-            None => return Found::corrupt(at, "a record of unknown kind"),
+            None => return Found::corrupt(at, "unknown record kind"),
         }
         at += size;
     }
 
     if u32_at(segment, trailer) != END_MAGIC || u32_at(segment, trailer + 4) != chain {
-        let what = "the end mark of a batch does not match";
+        let what = "batch end marker does not match";
         return Found::mismatch(segment, trailer..end, start..end, what);
     }
     if records.len() != header.count as usize {
-        return Found::corrupt(start, "a batch holds another number of records than it says");
+        return Found::corrupt(start, "batch record count does not match");
     }
     Found::Batch { records, end, chain }
 }

@@ -143,7 +143,7 @@ impl Content {
                 content.size += frame::hard_state_bytes();
                 content.hard_state = state;
             }
-            debug_assert!(batch.entries.is_sorted_by_key(|entry| entry.term), "a term goes back");
+            debug_assert!(batch.entries.is_sorted_by_key(|entry| entry.term), "term regressed");
             for entry in &batch.entries {
                 assert!(
                     entry.index <= content.last_index + 1 && entry.index > 0,
@@ -184,7 +184,7 @@ impl Content {
             }
         }
         let chain = writer.finish(position, expected.sequence);
-        assert_eq!(buffer.len(), frame::batch_bytes(self.size), "the size was worked out wrongly");
+        assert_eq!(buffer.len(), frame::batch_bytes(self.size), "computed size is incorrect");
         chain
     }
 }
@@ -368,10 +368,10 @@ impl Wal {
     ///
     /// Fails if the directory can't be read. A missing directory is not an error.
     pub async fn exists(disk: &dyn Disk, dir: &Path) -> Result<bool, StorageError> {
-        if !disk.exists(dir).await.context(dir, "looking into")? {
+        if !disk.exists(dir).await.context(dir, "inspecting")? {
             return Ok(false);
         }
-        let names = disk.list(dir).await.context(dir, "looking into")?;
+        let names = disk.list(dir).await.context(dir, "inspecting")?;
         Ok(names.iter().any(|name| SegmentName::parse(name).is_some()))
     }
 

@@ -145,7 +145,7 @@ pub(crate) async fn find_segments(
         let first = names[gap + 1];
         if first.first_index > after.saturating_add(1) {
             let what = format!(
-                "the segment before {} is gone, and the checkpoint reaches only index {after}",
+                "the segment before {} is missing, and the checkpoint reaches only index {after}",
                 first.file_name()
             );
             return Err(StorageError::missing(dir, what));
@@ -239,7 +239,7 @@ impl Reader {
             return Ok(());
         }
         let what = format!(
-            "it does not continue the segment before it, which ends at batch {} and index {}",
+            "segment is not contiguous with the previous one, which ends at batch {} and index {}",
             self.expected.sequence, self.last_index
         );
         Err(StorageError::corrupt(&segment.path, 0, what))
@@ -290,14 +290,14 @@ impl Reader {
         let offset = position.offset;
         let sequence = self.expected.sequence;
         if segment.header.has_batch && offset == HEADER_BYTES {
-            let what = "its first batch does not verify";
+            let what = "invalid first batch";
             return Err(StorageError::corrupt(&segment.path, offset, what));
         }
 
         let torn = classify_end(&segment.path, &segment.bytes, position, sequence, corruption)?;
         self.repaired = torn.map(|why| {
             let path = segment.path.display();
-            format!("{path}: cut the torn last batch {sequence} at byte {offset} ({why})")
+            format!("{path}: truncated the torn last batch {sequence} at byte {offset} ({why})")
         });
         self.extents.push_back(Extent::of(&segment.path, &segment.bytes[..offset as usize]));
         Ok(Tail {
@@ -371,7 +371,7 @@ impl Reader {
             return Ok(());
         }
         let after = self.checkpoint_index;
-        let what = format!("the checkpoint reaches index {after}, and the log begins at {first}");
+        let what = format!("the checkpoint reaches index {after}, but the log begins at {first}");
         Err(StorageError::missing(dir, what))
     }
 
@@ -392,14 +392,14 @@ impl Reader {
                 self.checkpoint_index
             );
             assert!(first + (count - 1) == last, "{count} entries from {first} to {last}");
-            debug_assert!(self.entries.is_sorted_by_key(|entry| entry.term), "a term goes back");
+            debug_assert!(self.entries.is_sorted_by_key(|entry| entry.term), "term regressed");
         }
 
         // Committed entries were durable. If one is missing, the log has lost data.
         let held = self.last_index.max(self.checkpoint_index);
         if self.commit > held {
             let what = format!(
-                "index {} is known to be committed, and the log ends at {held}{}",
+                "index {} is known to be committed, but the log ends at {held}{}",
                 self.commit,
                 self.repaired.map(|what| format!(" ({what})")).unwrap_or_default()
             );
@@ -437,7 +437,7 @@ pub(crate) fn classify_end(
         && !corruption.can_be_torn
     {
         let what = format!(
-            "{}, and a power cut does not explain it, because no sector is missing",
+            "{}, which a power failure cannot explain because no sector is missing",
             corruption.what
         );
         return Err(StorageError::corrupt(path, corruption.offset as u64, what));
@@ -450,10 +450,10 @@ pub(crate) fn classify_end(
 
     // A later batch proves that this one was synced, so it can't be torn.
     if let Some(later) = frame::later_batch(bytes, position, offset, sequence) {
-        let what = format!("a batch that was synced later stands at byte {later}");
+        let what = format!("a batch that was synced later exists at byte {later}");
         return Err(StorageError::corrupt(path, position.offset, what));
     }
-    Ok(Some(corruption.map_or("its header is missing", |corruption| corruption.what)))
+    Ok(Some(corruption.map_or("missing header", |corruption| corruption.what)))
 }
 
 /// Prepares the WAL for appending by making the last batch durable, zeroing the space after it, and

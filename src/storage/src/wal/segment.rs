@@ -128,7 +128,7 @@ impl SegmentHeader {
             return Err(StorageError::corrupt(path, 0, "the file is shorter than its header"));
         };
         if bytes[..8] != MAGIC {
-            return Err(StorageError::corrupt(path, 0, "it does not begin with the magic"));
+            return Err(StorageError::corrupt(path, 0, "invalid magic number"));
         }
 
         let found = u32_at(bytes, 8);
@@ -140,7 +140,7 @@ impl SegmentHeader {
             return Err(StorageError::Newer { path, found, supported: VERSION });
         }
         if found != VERSION || !is_intact {
-            let what = "the checksum of the header does not match";
+            let what = "header checksum does not match";
             return Err(StorageError::corrupt(path, 0, what));
         }
 
@@ -151,7 +151,7 @@ impl SegmentHeader {
         let [sequence, first_index, cluster_id, member_id, term, vote, commit, batch] = numbers;
         let name = SegmentName { sequence, first_index };
         if !name.is_in_range() || ![term, commit, batch].into_iter().all(is_counter) {
-            return Err(StorageError::corrupt(path, 0, "a number of the header is out of range"));
+            return Err(StorageError::corrupt(path, 0, "header field is out of range"));
         }
 
         Ok(SegmentHeader {
@@ -186,7 +186,7 @@ pub(crate) async fn create(
         Err(error) => {
             // Best effort, since temporary files are also removed when the WAL is next opened.
             disk.remove(&temporary).await.ok();
-            return Err(StorageError::io(&temporary, "making the log segment", error));
+            return Err(StorageError::io(&temporary, "creating the WAL segment", error));
         }
     };
 
@@ -261,7 +261,7 @@ async fn load(
     let bytes = read_sparsely(&*file, length).await.read_context(&path, 0)?;
     let header = SegmentHeader::decode(&bytes, &path)?;
     if header.name != name {
-        let what = format!("its header is that of {}", header.name.file_name());
+        let what = format!("header belongs to {}", header.name.file_name());
         return Err(StorageError::corrupt(&path, 0, what));
     }
     Ok(Segment { path, file, header, bytes })

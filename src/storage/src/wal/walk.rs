@@ -52,8 +52,7 @@ pub async fn walk(
             && expected != begin
         {
             let sequence = expected.sequence;
-            let what =
-                format!("it does not continue after batch {sequence} of the previous segment");
+            let what = format!("segment does not follow batch {sequence} of the previous segment");
             return Err(StorageError::corrupt(&segment.path, 0, what));
         }
         if each(Step::Segment(header)).is_break() {

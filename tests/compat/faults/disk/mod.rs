@@ -96,7 +96,7 @@ fn damage_a_follower(
     ready.with_context(|| format!("{damage} at {place}, with this log:\n{log}"))?;
 
     let time = begin.elapsed();
-    let has_recovered = log.contains("has recovered what its disk had lost");
+    let has_recovered = log.contains("has recovered its lost log data");
     println!("m{victim}: {damage} at {place}: ready in {time:.1?}; recovery: {has_recovered}");
     times.entry(damage).or_default().push(time);
     Ok(())

@@ -113,7 +113,7 @@ async fn check_separate_wal_dir(etcdctl: &Path, backup: &Path, before: &Facts) -
         let log = cluster.log(0)?;
 
         let has_failed = status.is_some_and(|status| !status.success());
-        ensure!(has_failed && log.contains("its log is not in"), "with {flags:?}: {log}");
+        ensure!(has_failed && log.contains("its WAL is not in"), "with {flags:?}: {log}");
     }
 
     // The second start finds the log without the flag.

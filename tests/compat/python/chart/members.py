@@ -51,7 +51,7 @@ def lose_a_volume_while_the_others_are_away(bed):
     bed.kubectl(f"delete pvc data-{member(0)}")
 
     bed.helm("replicas=1")
-    bed.wait_for_log(member(0), f"may hold the data of a cluster: data-{member(1)}, data-{member(2)}")
+    bed.wait_for_log(member(0), f"may hold cluster data: data-{member(1)}, data-{member(2)}")
     assert not bed.is_ready(0)
 
     bed.helm("replicas=3")
@@ -107,7 +107,7 @@ def lose_a_majority(bed):
         bed.wait_for_log(member(0), "helm.md#a-majority-is-lost-for-good")
 
         bed.kubectl(force)
-        bed.wait_for_log(member(1), "no new cluster is forced: these claims may hold")
+        bed.wait_for_log(member(1), "not forcing a new cluster: these claims may hold")
         bed.kubectl(f"delete pvc data-{member(3)} data-{member(4)}")
         bed.kubectl(force)
 
@@ -172,7 +172,7 @@ def back_up_and_restore(bed):
         # A claim that helm has not seen, as under `helm template`.
         bed.add_claim(f"data-{member(2)}")
         bed.helm("replicas=1")
-        bed.wait_for_log(member(0), "this restored member would begin a new cluster")
+        bed.wait_for_log(member(0), "this restored member would bootstrap a new cluster")
         bed.kubectl(f"delete pvc data-{member(2)}")
 
     # Clients have seen revisions of this cluster that no backup has.

@@ -28,7 +28,7 @@ def stopped_members(bed):
 
     bed.helm("replicas=3")
     for number in [0, 1]:
-        bed.wait_for_log(member(number), "has data, and no leader that responds")
+        bed.wait_for_log(member(number), "has data but no responsive leader")
 
     # DNS does not resolve the new pods' names yet, so the member has to retry.
     bed.kubectl(f"exec {member(2)} -- detcdutl force-new-cluster --data-dir=/var/lib/detcd/data")

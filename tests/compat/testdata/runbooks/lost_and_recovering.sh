@@ -8,7 +8,7 @@ on 2 await_log 'has lost'
 for n in 2 3; do on $n follow 'disaster: Examine each member'; done
 on 3 follow 'disaster: Compare the reports' | expect '^best     m2' '^next     Recover from entry .* using only m2'
 on 2 follow 'disaster: Force a new cluster'
-on 2 await_log 'gives up all other members.*127.0.0.3:2380'
+on 2 await_log 'removes all other members.*127.0.0.3:2380'
 
 RUNNING=127.0.0.2:2379
 for n in 1 3; do on $n follow 'disaster: Rejoin the cluster'; done

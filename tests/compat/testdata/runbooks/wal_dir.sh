@@ -11,7 +11,7 @@ for count in 1 2; do
 
   # Commands run on a copy of the data directory must not touch the original's WAL.
   cp -a m1/$DATA copy-$count
-  (detcdutl set-aside move --data-dir copy-$count 2>&1 || true) | expect 'a copy of the log'
+  (detcdutl set-aside move --data-dir copy-$count 2>&1 || true) | expect 'its own copy of the WAL'
   detcdutl set-aside remove --data-dir copy-$count
 
   detcdutl set-aside move --data-dir m1/$DATA --wal-dir m1/var/wal

@@ -158,7 +158,8 @@ impl Objects {
                     return Ok(Some(self.text.split_to(end).freeze()));
                 }
                 byte if self.depth == 0 && !byte.is_ascii_whitespace() => {
-                    let text = format!("an object begins with {{, not with byte {byte:#04x}");
+                    let text =
+                        format!("expected {{ at the start of an object, found byte {byte:#04x}");
                     return Err(Status::invalid_argument(text));
                 }
                 _ => {}
@@ -294,7 +295,7 @@ impl Responses {
                 frame = self.body.frame() => frame,
             };
             match frame {
-                None => self.status = Some(Status::internal("the call ended without a status")),
+                None => self.status = Some(Status::internal("the RPC ended without a status")),
                 Some(Err(status)) => self.status = Some(status),
                 Some(Ok(frame)) => match frame.into_data() {
                     Ok(data) if self.bytes.is_empty() => self.bytes = data.into(),

@@ -83,7 +83,8 @@ fn refusal<B>(client: &Client, request: &Request<B>) -> Option<Response<Body>> {
 
     // Browsers hide cross-origin POST responses, but let any page read from a WebSocket.
     if !policy.allows_all_origins() && !policy.knows_origin(request.headers()) {
-        let status = Status::permission_denied("detcd: the origin of this page is not in --cors");
+        let status =
+            Status::permission_denied("detcd: the request origin is not allowed by --cors");
         return Some(refusal_of(&status));
     }
     None

@@ -32,7 +32,7 @@ impl Index {
             return Index::default();
         }
 
-        let count = KeyId::try_from(keys.len()).expect("memory ends before 2^32 keys");
+        let count = KeyId::try_from(keys.len()).expect("key count fits in u32");
         let mut entries: Vec<_> = (0..count).map(|id| SortEntry { head: 0, id }).collect();
         sort(keys, &mut entries, HEAD_ROUNDS.get());
 

@@ -79,7 +79,7 @@ impl Index {
         id: KeyId,
         live: bool,
     ) {
-        assert!(cursor.is_set, "nobody has looked for the key");
+        assert!(cursor.is_set, "cursor is not positioned");
         let leaf = &mut self.leaves[cursor.leaf as usize];
         if leaf.len() == LEAF_KEYS {
             // The leaf must be split, which invalidates the cursor's path.

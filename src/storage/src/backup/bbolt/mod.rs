@@ -46,13 +46,13 @@ const NO_FREELIST: u64 = u64::MAX;
 #[derive(Debug, thiserror::Error)]
 pub enum BboltError {
     /// Reading failed.
-    #[error("it can't be read: {0}")]
+    #[error("read failed: {0}")]
     Io(io::Error),
     /// The file is not in bbolt format or has an unknown version.
-    #[error("it is no database of etcd: {0}")]
+    #[error("not an etcd database: {0}")]
     Foreign(MetaError),
     /// The file is shorter than its meta page specifies.
-    #[error("it is truncated: {bytes} bytes of a database of {promised}")]
+    #[error("file is truncated: found {bytes} of {promised} bytes")]
     Truncated {
         /// The actual size in bytes.
         bytes: u64,
@@ -88,28 +88,28 @@ pub enum MetaError {
     #[error("the file is empty")]
     EmptyFile,
     /// The file ends within the meta page.
-    #[error("it is too short for a meta page")]
+    #[error("file is too short for a meta page")]
     TooShort,
     /// The page lacks bbolt's magic number.
-    #[error("it begins with the magic {found:#x} in the place of {:#x}", MAGIC)]
+    #[error("invalid magic number {found:#x}, expected {:#x}", MAGIC)]
     Magic {
         /// The value found instead.
         found: u32,
     },
     /// The file uses an unsupported bbolt format version.
-    #[error("it has version {found}, and this binary reads {}", VERSION)]
+    #[error("unsupported version {found}, expected {}", VERSION)]
     Version {
         /// The version in the page.
         found: u32,
     },
     /// The page was torn or corrupted.
-    #[error("the checksum of its meta page does not match")]
+    #[error("meta page checksum mismatch")]
     Checksum,
     /// This page size, in bytes, is out of range.
-    #[error("its pages have {0} bytes")]
+    #[error("invalid page size {0}")]
     PageSize(u64),
     /// This number of pages is out of range.
-    #[error("its meta page counts {0} pages")]
+    #[error("invalid page count {0}")]
     PageCount(u64),
 }
 

@@ -145,7 +145,7 @@ fn detects_page_cycle() {
         }
     }
     let error = read(bytes).unwrap_err();
-    assert!(error.to_string().contains("circles"), "{error}");
+    assert!(error.to_string().contains("cycle"), "{error}");
 }
 
 /// A branch references the same empty leaf three times, and that leaf's overflow pages fill the
@@ -175,7 +175,7 @@ fn overflow_pages_count_towards_the_size_of_a_tree() {
     put_page(root, BRANCH, &[leaf; 3], 0);
 
     let error = read(bytes).unwrap_err();
-    assert!(error.to_string().contains("circles"), "{error}");
+    assert!(error.to_string().contains("cycle"), "{error}");
 }
 
 fn items() -> impl Strategy<Value = Items> {

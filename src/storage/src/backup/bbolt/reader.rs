@@ -74,7 +74,7 @@ impl Database {
             }
             let value = element.value;
             if value.len() < BUCKET_BYTES {
-                return Err(BboltError::corrupt(element.page, "a bucket's header is cut off"));
+                return Err(BboltError::corrupt(element.page, "truncated bucket header"));
             }
             let root = u64_at(&value, 0);
             let inline = if root == 0 { Some(value.slice(BUCKET_BYTES..)) } else { None };
@@ -113,7 +113,7 @@ impl Database {
         // Pages 0 and 1 are the meta pages.
         if id < 2 || id >= self.meta.pages {
             let what =
-                format!("it is referenced, but the valid pages are 2 to {}", self.meta.pages - 1);
+                format!("reference is outside the valid page range 2 to {}", self.meta.pages - 1);
             return Err(BboltError::corrupt(id, what));
         }
 
@@ -122,10 +122,10 @@ impl Database {
         let found = u64_at(&first, 0);
         let overflow = u64::from(u32_at(&first, 12));
         if found != id {
-            return Err(BboltError::corrupt(id, format!("its header is that of page {found}")));
+            return Err(BboltError::corrupt(id, format!("header belongs to page {found}")));
         }
         if overflow >= self.meta.pages - id {
-            return Err(BboltError::corrupt(id, "it reaches beyond the last page"));
+            return Err(BboltError::corrupt(id, "extends past the last page"));
         }
 
         if overflow == 0 {
@@ -223,7 +223,7 @@ impl Page {
     /// 10.
     fn parse(id: u64, bytes: Bytes) -> Result<Page, BboltError> {
         if bytes.len() < PAGE_HEADER_BYTES {
-            return Err(BboltError::corrupt(id, "an inline page is cut off"));
+            return Err(BboltError::corrupt(id, "truncated inline page"));
         }
 
         let flags = u16_at(&bytes, 8);
@@ -231,17 +231,17 @@ impl Page {
             LEAF => true,
             BRANCH => false,
             _ => {
-                let what = format!("it has flags {flags:#x} and is neither a branch nor a leaf");
+                let what = format!("flags {flags:#x} indicate neither a branch nor a leaf");
                 return Err(BboltError::corrupt(id, what));
             }
         };
 
         let count = usize::from(u16_at(&bytes, 10));
         if PAGE_HEADER_BYTES + count * ITEM_BYTES > bytes.len() {
-            return Err(BboltError::corrupt(id, format!("it is too short for {count} items")));
+            return Err(BboltError::corrupt(id, format!("too short for {count} items")));
         }
         if !is_leaf && count == 0 {
-            return Err(BboltError::corrupt(id, "a branch without a child"));
+            return Err(BboltError::corrupt(id, "branch has no children"));
         }
         Ok(Page { id, bytes, is_leaf, count })
     }
@@ -273,7 +273,7 @@ impl Page {
     fn slice(&self, start: usize, length: usize) -> Result<Bytes, BboltError> {
         match start.checked_add(length) {
             Some(end) if end <= self.bytes.len() => Ok(self.bytes.slice(start..end)),
-            _ => Err(BboltError::corrupt(self.id, "an item reaches beyond its page")),
+            _ => Err(BboltError::corrupt(self.id, "item extends past the end of its page")),
         }
     }
 }
@@ -306,7 +306,7 @@ impl Elements<'_> {
                 // An inline page has no ID, so errors name page 0.
                 let page = Page::parse(0, bytes)?;
                 if !page.is_leaf {
-                    return Err(BboltError::corrupt(0, "an inline page is no leaf"));
+                    return Err(BboltError::corrupt(0, "inline page is not a leaf"));
                 }
                 self.stack.push((page, 0));
             }
@@ -335,7 +335,7 @@ impl Elements<'_> {
     async fn descend(&mut self, id: u64) -> Result<(), BboltError> {
         let meta = self.database.meta;
         if self.stack.len() >= DEPTH_MAX || self.visited >= meta.pages {
-            return Err(BboltError::corrupt(id, "the tree leads round in circles"));
+            return Err(BboltError::corrupt(id, "tree contains a cycle"));
         }
 
         let page = self.database.page(id).await?;
@@ -346,7 +346,7 @@ impl Elements<'_> {
 
     fn in_order(&mut self, element: Element) -> Result<Element, BboltError> {
         if self.last.as_ref().is_some_and(|last| *last >= element.key) {
-            return Err(BboltError::corrupt(element.page, "its keys do not ascend"));
+            return Err(BboltError::corrupt(element.page, "keys are out of order"));
         }
         self.last = Some(element.key.clone());
         Ok(element)

@@ -197,7 +197,7 @@ impl Writer {
         let root = self.finish_tree(tree);
         let plan = Plan { root, pages: self.next_page };
         if let Some(planned) = self.plan {
-            assert_eq!(plan, planned, "the items were others than those of the plan");
+            assert_eq!(plan, planned, "written items differ from the plan");
         }
         plan
     }
