@@ -587,7 +587,7 @@ async fn late_rollback_is_rejected_and_preserves_data() {
     let member = Member::start(ServerConfig::default(), disk).await;
     assert_eq!(member.count("key").await, 1);
 
-    assert!(refusal.spares_data(), "after a fatal line, Bitnami's image deletes the directory");
+    assert!(refusal.is_data_intact(), "after a fatal line, Bitnami's image deletes the directory");
 }
 
 #[tokio::test]

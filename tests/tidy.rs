@@ -563,7 +563,7 @@ environment variables are ignored. An empty variable or an empty value in the fi
     );
 
     let (working, others): (Vec<&Flag>, Vec<&Flag>) =
-        FLAGS.iter().partition(|flag| flag.status == Status::Honoured);
+        FLAGS.iter().partition(|flag| flag.status == Status::Honored);
     for flag in working {
         let default = match flag.default {
             "" => String::new(),

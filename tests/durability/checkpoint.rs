@@ -126,7 +126,7 @@ impl Member {
 
     async fn recover(disk: &SimDisk) -> Result<Member, StorageError> {
         let dir = open_dir(disk).await?;
-        if !dir.is_initialised().await? {
+        if !dir.is_initialized().await? {
             drop(dir);
             return Member::create(disk).await;
         }

@@ -91,7 +91,7 @@ async fn a_log_on_the_real_disk_is_read_back() {
 
     drop((wal, dir));
     let dir = DataDir::open(disk.clone(), &scratch.0).await.unwrap();
-    assert!(dir.is_initialised().await.unwrap());
+    assert!(dir.is_initialized().await.unwrap());
     let (_, state) = Wal::open(disk, &dir.wal_dir(), 150, options).await.unwrap();
     assert_eq!(state.entries.len(), 49);
     assert_eq!(state.hard_state, HardState { term: 1, vote: 2, commit: 198 });

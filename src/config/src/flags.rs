@@ -15,7 +15,7 @@ pub use crate::value::Kind;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
     /// The flag is supported.
-    Honoured,
+    Honored,
     /// Accepted with a warning: the flag is not implemented yet.
     Later,
     /// Accepted with a warning: the flag has no meaning in detcd.
@@ -46,7 +46,7 @@ impl Flag {
 
 /// Declares a flag that has an effect.
 const fn on(name: &'static str, kind: Kind, default: &'static str, help: &'static str) -> Flag {
-    Flag { name, kind, default, status: Status::Honoured, help }
+    Flag { name, kind, default, status: Status::Honored, help }
 }
 
 /// Declares an etcd flag that is accepted but not yet implemented.
@@ -754,7 +754,7 @@ impl Given {
         let Some(flag) = find(renamed.unwrap_or(name)) else { return false };
 
         match flag.status {
-            Status::Honoured => {}
+            Status::Honored => {}
             Status::Later => {
                 self.warnings.push(Warning::NoEffect(format!(
                     "--{} is not implemented yet and has no effect",
@@ -808,14 +808,14 @@ Each flag can also be set in the environment: --data-dir is ETCD_DATA_DIR.
     for (topic, heading) in HEADINGS {
         text += &format!("\n{heading}:\n");
         for flag in FLAGS {
-            if flag.status == Status::Honoured && TOPICS.contains(&(flag.name, *topic)) {
+            if flag.status == Status::Honored && TOPICS.contains(&(flag.name, *topic)) {
                 text += &format!("  --{} '{}'\n    \t{}\n", flag.name, flag.default, flag.help);
             }
         }
     }
 
     text += "\nAccepted but ignored, with a warning:\n";
-    for flag in FLAGS.iter().filter(|flag| flag.status != Status::Honoured) {
+    for flag in FLAGS.iter().filter(|flag| flag.status != Status::Honored) {
         text += &format!("  --{}\n", flag.name);
     }
     text
@@ -829,7 +829,7 @@ pub fn example() -> String {
 # are ignored.
 ",
     );
-    for flag in FLAGS.iter().filter(|flag| flag.status == Status::Honoured) {
+    for flag in FLAGS.iter().filter(|flag| flag.status == Status::Honored) {
         let value = match flag.kind {
             Kind::Text => format!("{:?}", flag.default),
             _ => flag.default.to_string(),
@@ -849,7 +849,7 @@ mod tests {
         let mut given = crate::yaml::parse(&all).unwrap();
         given.values.retain(|_, value| !value.is_empty());
         assert!(given.warnings.is_empty(), "{:?}", given.warnings);
-        let honoured = FLAGS.iter().filter(|flag| flag.status == Status::Honoured);
+        let honoured = FLAGS.iter().filter(|flag| flag.status == Status::Honored);
         assert_eq!(given.values.len(), honoured.filter(|flag| !flag.default.is_empty()).count());
         for (name, value) in &given.values {
             let flag = find(name).unwrap();
@@ -880,7 +880,7 @@ mod tests {
     fn the_help_lists_each_flag_once_under_its_topic() {
         let help = help();
         assert!(help.contains("\nTLS:\n  --cert-file "), "{help}");
-        for flag in FLAGS.iter().filter(|flag| flag.status == Status::Honoured) {
+        for flag in FLAGS.iter().filter(|flag| flag.status == Status::Honored) {
             assert_eq!(help.matches(&format!("\n  --{} '", flag.name)).count(), 1, "{}", flag.name);
         }
     }

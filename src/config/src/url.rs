@@ -82,7 +82,7 @@ impl Url {
         let Some((host, port)) = split_host_port(address) else {
             return Err(UrlError::NotHostAndPort(text.to_string()));
         };
-        if let Some(wrong) = host.chars().find(|char| !may_stand_in_host(*char)) {
+        if let Some(wrong) = host.chars().find(|char| !is_host_char(*char)) {
             return Err(UrlError::InvalidHost(wrong, text.to_string()));
         }
         let port = parse_port(port).ok_or_else(|| UrlError::NotHostAndPort(text.to_string()))?;
@@ -154,7 +154,7 @@ impl Url {
 /// Whether a character is allowed in a host name or an address (RFC 3986, section 3.2.2; `:` and
 /// `%` occur in IPv6 addresses). etcd accepts a few more, such as `@` and non-ASCII letters, but no
 /// member could be reached at such a host.
-fn may_stand_in_host(char: char) -> bool {
+fn is_host_char(char: char) -> bool {
     char.is_ascii_alphanumeric() || "-._~!$&'()*+,;=:%".contains(char)
 }
 

@@ -81,7 +81,7 @@ fn for_local(error: &LocalError) -> &'static str {
 fn for_storage(error: &StorageError) -> Option<&'static str> {
     match error {
         StorageError::Io { source, .. } => for_io(source),
-        StorageError::NotInitialised { .. } => Some(DATA_DIR),
+        StorageError::NotInitialized { .. } => Some(DATA_DIR),
         // The other errors already include advice in their messages.
         _ => None,
     }

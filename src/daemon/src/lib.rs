@@ -287,7 +287,7 @@ impl From<StartError> for DaemonError {
     /// Errors that leave the data intact are logged at `error` level, because Bitnami's image
     /// deletes the data directory after a `fatal` line.
     fn from(error: StartError) -> DaemonError {
-        let level = if error.spares_data() { "error" } else { "fatal" };
+        let level = if error.is_data_intact() { "error" } else { "fatal" };
         DaemonError { level, reason: error.to_string() }
     }
 }
@@ -365,7 +365,7 @@ async fn run_until_signal(
         tokio::select! {
             biased;
             () = signals.stop() => {}
-            () = scaling.put_off_stop() => {}
+            () = scaling.delay_shutdown() => {}
         }
     };
     let scales = OptionFuture::from(scaling.as_ref().map(|scaling| scaling.run(&handle)));

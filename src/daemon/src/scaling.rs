@@ -124,7 +124,7 @@ impl Scaling {
 
     /// Delays shutdown of a scaled-down pod, so that it stays up until the leader has removed it.
     /// Returns immediately for any other pod.
-    pub(super) async fn put_off_stop(&self) {
+    pub(super) async fn delay_shutdown(&self) {
         match self.is_scaled_away().await {
             Ok(true) => {}
             Ok(false) => return,

@@ -21,7 +21,7 @@ pub fn raise_limit() -> io::Result<u64> {
 }
 
 /// Whether opening a file failed because this process or the system has too many open files.
-pub fn are_used_up(error: &io::Error) -> bool {
+pub fn are_exhausted(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
 }
 
@@ -39,7 +39,7 @@ mod tests {
     #[test]
     fn emfile_is_not_a_disk_failure() {
         let error = io::Error::from_raw_os_error;
-        assert!(are_used_up(&error(libc::EMFILE)) && are_used_up(&error(libc::ENFILE)));
-        assert!(!are_used_up(&error(libc::EIO)) && !are_used_up(&error(libc::ENOSPC)));
+        assert!(are_exhausted(&error(libc::EMFILE)) && are_exhausted(&error(libc::ENFILE)));
+        assert!(!are_exhausted(&error(libc::EIO)) && !are_exhausted(&error(libc::ENOSPC)));
     }
 }

@@ -99,7 +99,7 @@ fn search(host: &str) -> io::Result<Vec<SocketAddr>> {
     }
 
     let conf = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
-    for name in search_domains::further_names(host, &conf) {
+    for name in search_domains::fallback_names(host, &conf) {
         match addresses_of(&name) {
             Ok(addresses) => return Ok(addresses),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}

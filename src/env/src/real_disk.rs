@@ -132,7 +132,7 @@ impl Disk for RealDisk {
             loop {
                 let opened = dir.clone();
                 let synced = self.threads.write(move || fs::File::open(&opened)?.sync_all()).await;
-                if !synced.as_ref().is_err_and(descriptors::are_used_up) {
+                if !synced.as_ref().is_err_and(descriptors::are_exhausted) {
                     return synced;
                 }
 

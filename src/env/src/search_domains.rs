@@ -7,7 +7,7 @@
 /// The names to try if musl has not found `host`, in order. `conf` is the text of `resolv.conf`.
 ///
 /// There are none if `host` ends with a dot, or has so few dots that musl has tried them already.
-pub(crate) fn further_names(host: &str, conf: &str) -> Vec<String> {
+pub(crate) fn fallback_names(host: &str, conf: &str) -> Vec<String> {
     let mut domains = Vec::new();
     let mut dots_min = 1;
     for line in conf.lines() {
@@ -36,20 +36,20 @@ fn ndots(option: &str) -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
-    use super::further_names;
+    use super::fallback_names;
 
     #[test]
     fn last_search_list_applies_to_names_meeting_ndots() {
         let conf = "domain old\n# search x\nsearch svc.local local. .\noptions timeout:1 ndots:2\n";
-        assert_eq!(further_names("a.b.svc", conf), ["a.b.svc.svc.local.", "a.b.svc.local."]);
-        assert_eq!(further_names("a.b", "search corp"), ["a.b.corp."]);
+        assert_eq!(fallback_names("a.b.svc", conf), ["a.b.svc.svc.local.", "a.b.svc.local."]);
+        assert_eq!(fallback_names("a.b", "search corp"), ["a.b.corp."]);
     }
 
     #[test]
     fn absolute_and_already_searched_names_are_not_expanded() {
-        assert!(further_names("a.b.", "search corp").is_empty());
-        assert!(further_names("a", "search corp").is_empty());
-        assert!(further_names("a.b.svc", "search corp\noptions ndots:5").is_empty());
-        assert!(further_names("a.b", "nameserver 127.0.0.1").is_empty());
+        assert!(fallback_names("a.b.", "search corp").is_empty());
+        assert!(fallback_names("a", "search corp").is_empty());
+        assert!(fallback_names("a.b.svc", "search corp\noptions ndots:5").is_empty());
+        assert!(fallback_names("a.b", "nameserver 127.0.0.1").is_empty());
     }
 }

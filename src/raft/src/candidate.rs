@@ -223,7 +223,7 @@ impl State {
 
         // The rejection carries our term, so that a candidate with a stale term adopts it instead
         // of retrying forever.
-        self.tell_committed(from, last.index);
+        self.send_commit_index(from, last.index);
         self.send(from, Payload::PreVoteResponse { granted: false });
 
         // If the sender was rejected only for its stale log and neither of us has a leader, we are
@@ -247,13 +247,13 @@ impl State {
             self.election_elapsed = 0;
             self.send_after_write(from, Payload::VoteResponse { granted: true });
         } else {
-            self.tell_committed(from, last.index);
+            self.send_commit_index(from, last.index);
             self.send(from, Payload::VoteResponse { granted: false });
         }
     }
 
     /// Sends the candidate this member's commit index, capped at the candidate's last index.
-    fn tell_committed(&mut self, candidate: NodeId, last_index: Index) {
+    fn send_commit_index(&mut self, candidate: NodeId, last_index: Index) {
         let index = self.log.commit().min(last_index);
         if let Some(term) = self.log.term(index)
             && index > 0

@@ -385,7 +385,7 @@ impl State {
 
             // A removed leader has had an election timeout to transfer leadership, and now steps
             // down regardless.
-            let has_lost_quorum = self.config.check_quorum && !self.hears_a_quorum();
+            let has_lost_quorum = self.config.check_quorum && !self.has_active_quorum();
             let is_removed = !self.is_promotable();
             if has_lost_quorum || is_removed {
                 self.become_follower(self.term, 0);
@@ -411,7 +411,7 @@ impl State {
     }
 
     /// Whether a quorum has been active since the previous call.
-    fn hears_a_quorum(&mut self) -> bool {
+    fn has_active_quorum(&mut self) -> bool {
         let id = self.id();
         let State { role: Role::Leader(leader), conf, .. } = self else { return false };
         let active = conf

@@ -76,7 +76,7 @@
 //! | entries committed and not yet applied | `Limits`: 50,000 | `too many requests` |
 //! | jobs for `log_writer` | 512 MiB of uncommitted data in the core | the core rejects proposals |
 //! | jobs for `applier` | the entries committed and not yet applied, as above | as above |
-//! | concurrent password checks | `Limits::logins_at_once` | others wait |
+//! | concurrent password checks | `Limits::concurrent_logins` | others wait |
 //! | auth tokens | 100,000 | the one closest to expiry is evicted |
 //! | concurrent backups | 4 | `too many requests` |
 //! | queued backup chunks | 16 | the backup waits, and aborts if none is read for a minute |

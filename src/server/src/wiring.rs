@@ -201,7 +201,7 @@ impl ServerConfig {
         Authenticator {
             tokens: Tokens::new(Duration::from_secs(self.flags.auth_token_ttl)),
             signer: self.signer.clone(),
-            passwords: Passwords::new(self.bcrypt_cost, self.limits.logins_at_once()),
+            passwords: Passwords::new(self.bcrypt_cost, self.limits.concurrent_logins()),
             changes: Default::default(),
         }
     }

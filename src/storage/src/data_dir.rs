@@ -101,7 +101,7 @@ impl DataDir {
     ///
     /// Fails if a directory can't be listed. Returns `Missing` if there are checkpoints but no WAL,
     /// because a member that started a new WAL there would forget its votes.
-    pub async fn is_initialised(&self) -> Result<bool, StorageError> {
+    pub async fn is_initialized(&self) -> Result<bool, StorageError> {
         if Wal::exists(&*self.disk, &self.wal_dir()).await? {
             return Ok(true);
         }
@@ -116,7 +116,7 @@ impl DataDir {
         }
     }
 
-    /// Like `is_initialised`, but also checks the log against the vote files.
+    /// Like `is_initialized`, but also checks the log against the vote files.
     ///
     /// # Errors
     ///
@@ -134,7 +134,7 @@ impl DataDir {
                 let what = "WAL is damaged and its vote files are missing";
                 return Err(StorageError::missing(&self.beside_wal(), what));
             }
-            return self.is_initialised().await;
+            return self.is_initialized().await;
         };
 
         let (last_segment, _) = vote.end;

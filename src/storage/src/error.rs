@@ -77,13 +77,13 @@ pub enum StorageError {
     #[error(
         "{path} contains no write-ahead log: configure the member to join or bootstrap a cluster"
     )]
-    NotInitialised {
+    NotInitialized {
         /// The directory.
         path: PathBuf,
     },
     /// The directory already holds a member's data.
     #[error("{path} already contains member data; choose an empty directory")]
-    AlreadyInitialised {
+    AlreadyInitialized {
         /// The directory.
         path: PathBuf,
     },
@@ -136,7 +136,7 @@ pub enum StorageError {
 impl StorageError {
     /// Wraps an I/O error. A full disk and file descriptor exhaustion map to their own variants.
     pub fn io(path: &Path, doing: &'static str, source: io::Error) -> StorageError {
-        if descriptors::are_used_up(&source) {
+        if descriptors::are_exhausted(&source) {
             return StorageError::NoDescriptors { path: path.to_path_buf() };
         }
         if is_full(&source) {
@@ -176,7 +176,7 @@ impl StorageError {
     }
 
     /// Whether the error is transient: nothing was changed, and the caller may retry.
-    pub fn may_pass(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         matches!(
             self,
             StorageError::NoSpace { .. }
@@ -279,15 +279,15 @@ mod tests {
             let error = io::Error::from_raw_os_error(code);
             StorageError::io(Path::new("x"), "making", error)
         };
-        assert!(failed(libc::ENOSPC).may_pass() && failed(libc::EMFILE).may_pass());
+        assert!(failed(libc::ENOSPC).is_transient() && failed(libc::EMFILE).is_transient());
         assert!(failed(libc::EMFILE).to_string().contains("raise the limit"));
-        assert!(!failed(libc::EIO).may_pass());
+        assert!(!failed(libc::EIO).is_transient());
         let corrupt = || StorageError::corrupt(Path::new("x"), 7, "a bit");
-        assert!(!corrupt().may_pass() && corrupt().of_new_file().may_pass());
+        assert!(!corrupt().is_transient() && corrupt().of_new_file().is_transient());
         assert!(matches!(failed(libc::EDQUOT), StorageError::NoSpace { .. }));
         let naming =
             |code| StorageError::naming(Path::new("x"), io::Error::from_raw_os_error(code));
-        assert!(naming(libc::ENOENT).may_pass() && !naming(libc::EROFS).may_pass());
+        assert!(naming(libc::ENOENT).is_transient() && !naming(libc::EROFS).is_transient());
     }
 
     #[test]

@@ -31,7 +31,7 @@ pub struct FileReport {
 pub async fn verify(disk: Arc<dyn Disk>, root: &Path) -> Result<Vec<FileReport>, StorageError> {
     let wal = location::find(&*disk, &root.join("member")).await?;
     if !disk.exists(&wal).await.context(&wal, "looking for")? {
-        return Err(StorageError::NotInitialised { path: wal });
+        return Err(StorageError::NotInitialized { path: wal });
     }
     let dir = DataDir::open_to_read(disk, root).await?;
     let disk = &**dir.disk();

@@ -210,7 +210,7 @@ impl VoteFiles {
     ///
     /// # Errors
     ///
-    /// Fails on an I/O error. The caller may retry if the error is transient (`may_pass`).
+    /// Fails on an I/O error. The caller may retry if the error is transient (`is_transient`).
     pub async fn store(&mut self, vote: Vote) -> Result<(), StorageError> {
         if self.is_durable
             && let Some(durable) = self.get()
@@ -242,7 +242,7 @@ impl VoteFiles {
         }
 
         // A permanent error takes precedence over a transient one.
-        let worst = errors.iter().position(|error| !error.may_pass()).unwrap_or(0);
+        let worst = errors.iter().position(|error| !error.is_transient()).unwrap_or(0);
         Err(errors.swap_remove(worst))
     }
 
@@ -260,7 +260,7 @@ impl VoteFiles {
                 is_damaged[copy] = match read(&*disk, &dir.join(NAMES[copy])).await {
                     Ok(Some((_, found))) => found != expected,
                     Ok(None) => true,
-                    Err(error) => !error.may_pass(),
+                    Err(error) => !error.is_transient(),
                 };
             }
 

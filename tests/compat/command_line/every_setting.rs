@@ -118,7 +118,7 @@ fn is_intended(case: &Case, detcd_verdict: &str) -> bool {
         // detcd treats empty as unset, accepts lists in files, and barely validates ignored flags.
         "ok" => {
             let is_list = form == Form::ListInFile && name_has_any(flag, &LISTS_IN_FILES);
-            let has_no_effect = flag.status != Status::Honoured && flag.kind == Kind::Text;
+            let has_no_effect = flag.status != Status::Honored && flag.kind == Kind::Text;
             form.is_empty() || is_list || has_no_effect
         }
         "exit 1" if form.is_empty() || form == Form::NullInFile => false,

@@ -117,7 +117,7 @@ fn all_sources_give_the_same_settings() {
 #[test]
 fn every_flag_varies_or_is_listed() {
     let drawn = drawn();
-    let honoured = detcd_config::flags::FLAGS.iter().filter(|flag| flag.status == Status::Honoured);
+    let honoured = detcd_config::flags::FLAGS.iter().filter(|flag| flag.status == Status::Honored);
     let is_fixed = |name: &String| drawn.iter().all(|one| one.1.get(name) == drawn[0].1.get(name));
     let names = honoured.map(|flag| flag.name.to_string());
     assert_listed(names.filter(is_fixed).collect(), |group| group.flags);

@@ -88,7 +88,7 @@ pub(crate) fn fit_to_limit(limit_bytes: usize) {
 
 /// Regularly releases freed memory to the operating system. mimalloc does so only during
 /// allocations, so a member that becomes idle would otherwise stay at its peak.
-pub(crate) async fn give_back_freed(clock: Arc<dyn Clock>) {
+pub(crate) async fn release_freed_memory(clock: Arc<dyn Clock>) {
     loop {
         clock.sleep(INTERVAL).await;
         // SAFETY: the allocator allows this at any time, from any thread.

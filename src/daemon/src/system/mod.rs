@@ -193,7 +193,7 @@ impl Host for System {
     /// Adds the JWT signer, the StatefulSet, the core count and the limits for a small volume to
     /// `server`. Also starts the task that returns freed memory to the system.
     fn fit(&self, config: &Config, server: ServerConfig) -> Result<ServerConfig, HostError> {
-        tokio::spawn(memory::give_back_freed(self.clock.clone()));
+        tokio::spawn(memory::release_freed_memory(self.clock.clone()));
 
         let signer = signer(config)?;
         let statefulset = if config.automation == Automation::StatefulSet {
@@ -310,7 +310,7 @@ fn connection_threads(config: &Config, clock: &Arc<dyn Clock>) -> Option<Arc<Thr
             // threads round-robin.
             for _ in 0..count {
                 let clock = clock.clone();
-                threads.run(move || drop(tokio::spawn(memory::give_back_freed(clock))));
+                threads.run(move || drop(tokio::spawn(memory::release_freed_memory(clock))));
             }
             Some(Arc::new(threads))
         }

@@ -285,18 +285,18 @@ impl FlightRecorder {
         let output = Output { ring: Ring::new(disk, dir, bytes), failed: None };
         tokio::select! {
             biased;
-            never = self.summarise_periodically() => match never {},
+            never = self.summarize_periodically() => match never {},
             () = output.run(&self) => {}
         }
     }
 
-    async fn summarise_periodically(&self) -> Infallible {
+    async fn summarize_periodically(&self) -> Infallible {
         let mut offset = self.wall_offset();
         loop {
             let due = self.clock.now() + PERIOD;
             self.clock.sleep_until(due).await;
             self.watch_clocks(self.clock.now(), due, &mut offset);
-            self.summarise();
+            self.summarize();
         }
     }
 
@@ -326,7 +326,7 @@ impl FlightRecorder {
     }
 
     /// Queues a summary of the elapsed period and resets the counters.
-    fn summarise(&self) {
+    fn summarize(&self) {
         let Summary { disk_wait, vitals, .. } = self.sample();
         let mut state = self.state();
         let Counts { mut summary, sync_us, round_trips } = std::mem::take(&mut state.counts);

@@ -59,7 +59,7 @@ impl Call {
         {
             let mut session = lock(&self.session);
             session.send_headers(self.id, headers, false);
-            if session.send_at_once(self.id, &data) {
+            if session.try_send_now(self.id, &data) {
                 return session.send_headers(self.id, trailers, true);
             }
         }

@@ -630,7 +630,7 @@ impl Session {
     }
 
     /// Writes the data if it fits in one frame and can be sent immediately. Returns whether it did.
-    pub(super) fn send_at_once(&mut self, id: u32, data: &[u8]) -> bool {
+    pub(super) fn try_send_now(&mut self, id: u32, data: &[u8]) -> bool {
         let Some(stream) = self.streams.get_mut(&id) else { return false };
         let window = self.send_window.min(self.stream_send_window + stream.send_credit);
         let bytes = data.len() as i64;

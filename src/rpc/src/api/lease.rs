@@ -134,7 +134,7 @@ async fn renew(
     let header = Some(stream.interceptor.status.header());
     // Identify the caller again: its token or permissions may have changed since the stream opened.
     let caller = Caller {
-        who: stream.interceptor.auth.identify_again(&stream.caller.who, &stream.credentials),
+        who: stream.interceptor.auth.reidentify(&stream.caller.who, &stream.credentials),
         ..stream.caller.clone()
     };
     let renewed = stream.service.renew(&caller, id).await.map_err(to_status);

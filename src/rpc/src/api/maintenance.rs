@@ -77,7 +77,7 @@ pub(super) async fn snapshot(
     let ((chunks, caller), accepted) = call
         .open(request, |caller, _request| async move {
             let chunks = service.backup(&caller).await.map_err(to_status)?;
-            Ok((chunks, caller.for_long()))
+            Ok((chunks, caller.long_lived()))
         })
         .await?;
 

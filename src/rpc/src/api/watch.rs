@@ -206,7 +206,7 @@ impl WatchStream {
             || (self.subject)(create),
             || self.origin.clone(),
         );
-        let who = self.interceptor.auth.identify_again(&self.opener, &self.credentials);
+        let who = self.interceptor.auth.reidentify(&self.opener, &self.credentials);
 
         let refusal = match self.admit_watcher(create) {
             Ok(()) => self.session.create(&who, create),

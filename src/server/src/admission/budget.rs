@@ -191,7 +191,7 @@ impl Budget {
 
     /// Whether memory pressure is transient: `more` bytes would fit below `Level::Plentiful` once
     /// in-flight RPCs have freed their requests and responses.
-    pub(super) fn is_pressure_passing(&self, more: usize) -> bool {
+    pub(super) fn is_pressure_transient(&self, more: usize) -> bool {
         self.excess(more, Level::Plentiful) <= self.ledger.totals.proven.of(Charge::Data)
     }
 
@@ -416,7 +416,7 @@ impl Budget {
         if let Some(id) = self.neediest_waiter(PATIENCE_SECS + 1) {
             self.evict_largest_for(id);
         }
-        self.refuse_hopeless_waiters();
+        self.reject_oversized_waiters();
         self.serve_waiters();
     }
 
@@ -492,7 +492,7 @@ impl Budget {
     }
 
     /// Rejects the RPCs that would not fit even if all running RPCs finished.
-    fn refuse_hopeless_waiters(&mut self) {
+    fn reject_oversized_waiters(&mut self) {
         let overdue = self.waiting.values().filter(|waiter| waiter.waited_secs > 2 * PATIENCE_SECS);
         let overdue: Vec<SlotId> = overdue.map(|waiter| waiter.slot).collect();
         if overdue.is_empty() {

@@ -410,7 +410,7 @@ impl Permit {
 
             // Clients do not retry a rejected watch, so use a higher level if the pressure comes
             // only from RPCs that will finish soon.
-            let level = if state.budget.is_pressure_passing(more) {
+            let level = if state.budget.is_pressure_transient(more) {
                 Level::Short
             } else {
                 level_of(call.kind)

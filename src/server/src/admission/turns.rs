@@ -112,7 +112,7 @@ impl Turns {
         // Reserve part of the pending table for the member's internal requests.
         let pending = limits.max_pending_bytes.min(limits.max_pending_requests * WRITE_COST_MIN);
         let writes = WRITE_BYTES_MAX.get().min(limits.memory().queue_bytes()).min(pending / 2);
-        let logins = limits.logins_at_once();
+        let logins = limits.concurrent_logins();
         let renewals = RENEWALS_MAX.get();
         let tasks = 4 * limits.cores;
 

@@ -168,7 +168,7 @@ fn is_no_space<T>(result: &Result<T, StorageError>) -> bool {
 fn is_ok_or_temporary(result: &Result<(), StorageError>) -> bool {
     match result {
         Ok(()) => true,
-        Err(error) => error.may_pass(),
+        Err(error) => error.is_transient(),
     }
 }
 
@@ -182,7 +182,7 @@ fn drop_outdated_offer(offers: &mut mpsc::Receiver<SnapshotOffer>) {
 fn continue_or_stop(lifecycle: &Lifecycle, result: Result<(), StorageError>) -> bool {
     match result {
         Ok(()) => true,
-        Err(error) if error.may_pass() => {
+        Err(error) if error.is_transient() => {
             tracing::warn!(%error, "failed to take a checkpoint; retrying");
             true
         }

@@ -18,7 +18,7 @@ const BURST: Duration = Duration::from_millis(1);
 const READER_PAUSE: Duration = Duration::from_millis(10);
 
 /// The result of removing one batch of compacted records.
-struct Step {
+struct SweptBatch {
     has_more: bool,
     /// A reader still needs the records that are next.
     is_blocked: bool,
@@ -78,7 +78,7 @@ impl Compactor {
 
     /// Removes some records under the state lock. Returns `None` if a reader on another thread has
     /// pinned the records first.
-    fn step(&self) -> Option<Step> {
+    fn step(&self) -> Option<SweptBatch> {
         let started_at = self.context.clock.now();
         let mut state = self.records.write();
         if self.removal.pins() > 0 {
@@ -92,7 +92,7 @@ impl Compactor {
         self.context.metrics.mvcc_db_compaction_keys_total.inc_by(count);
         let took_ms = self.ms_since(started_at);
         self.context.metrics.mvcc_db_compaction_pause_duration_milliseconds.observe(took_ms);
-        Some(Step {
+        Some(SweptBatch {
             has_more,
             is_blocked: state.store.is_sweep_held(),
             compact_revision: state.store.compact_revision(),

@@ -127,7 +127,7 @@ impl Scrubber {
     /// Reopens a data file by name and verifies it. This checks what a restart would read, even if
     /// the file was replaced on disk.
     async fn scrub(&self, file: &DataFile) -> Result<(), StorageError> {
-        self.read_all(&file.open_again(&*self.disk).await?).await
+        self.read_all(&file.reopen(&*self.disk).await?).await
     }
 
     /// Reads a whole file at the configured rate. Stops early if the data file is rewritten,

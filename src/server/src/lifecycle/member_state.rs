@@ -140,7 +140,7 @@ pub(crate) enum Change {
     /// The member may have missed entries and must catch up again.
     FellBehind,
     /// The member started or stopped draining clients because of a full disk.
-    SteppedAside(bool),
+    Draining(bool),
     /// The member started or finished recovering from data loss on its disk.
     Recovering(bool),
     /// The member's data was compared with its peers', replaced, or found corrupt.
@@ -197,7 +197,7 @@ impl Findings {
 
     /// Whether requests on open connections are served. A member whose disk fills up before it has
     /// caught up has no clients to drain.
-    pub(crate) fn takes_calls(&self) -> bool {
+    pub(crate) fn accepts_requests(&self) -> bool {
         match self.state().rules().calls {
             Calls::Served => true,
             Calls::Drained => self.is_caught_up,
@@ -216,12 +216,12 @@ impl Findings {
             Change::Joined => self.has_joined = true,
             Change::CaughtUp => self.is_caught_up = true,
             Change::FellBehind => self.is_caught_up = false,
-            Change::SteppedAside(value) => self.has_stepped_aside = value,
+            Change::Draining(value) => self.has_stepped_aside = value,
             Change::Recovering(value) => self.is_recovering = value,
             Change::Data(data) => self.data = data,
             Change::Removed => self.end = self.end.or(Some(MemberState::Removed)),
             // A member that is not serving has no requests to drain, and must not accept any.
-            Change::Stopping if self.takes_calls() => self.end = Some(MemberState::Stopping),
+            Change::Stopping if self.accepts_requests() => self.end = Some(MemberState::Stopping),
             Change::Stopping | Change::Stopped => self.end = Some(MemberState::Stopped),
         }
 

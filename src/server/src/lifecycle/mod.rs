@@ -67,7 +67,7 @@ impl Lifecycle {
     /// not accept requests.
     #[inline]
     pub fn check_serving(&self) -> Result<()> {
-        if self.findings.get().takes_calls() {
+        if self.findings.get().accepts_requests() {
             return Ok(());
         }
         self.check_running()?;

@@ -275,7 +275,7 @@ impl Applier {
             let Some(applying) = partly_applied else { break };
 
             let started_at = self.context.clock.now();
-            let mut outcome = match state.go_on(applying, &mut budget) {
+            let mut outcome = match state.resume_apply(applying, &mut budget) {
                 Ok(Some(outcome)) => outcome,
                 // The budget is used up. The next call continues this entry.
                 Ok(None) => break,
@@ -551,7 +551,7 @@ async fn drop_in_steps(changes: Arc<Vec<Change>>, step: usize) {
 /// the rest of a large one.
 fn begin_response(response: &mut PendingResponse, state: &mut StateMachine, budget: &mut usize) {
     // A value that can't be read now must not delay the next entries.
-    if !response.read_on(&state.store, budget).unwrap_or(false) {
+    if !response.resume_read(&state.store, budget).unwrap_or(false) {
         response.pin(&state.store);
     }
     // Cache the creation order of the keys just read, which speeds up locks and elections.

@@ -83,7 +83,7 @@ mod tests {
     fn outcome(success: Vec<RequestOp>) -> Outcome {
         let txn = TxnRequest { success, ..TxnRequest::default() };
         let mut store = Store::new();
-        let written = store.write_on(&mut Transaction::new(txn), &|_| false, &mut 100);
+        let written = store.resume_write(&mut Transaction::new(txn), &|_| false, &mut 100);
         let response = written.unwrap().unwrap().response;
         Outcome { op: "Txn", result: Ok(Response::Written(Box::new(response))), ..Outcome::of(1) }
     }

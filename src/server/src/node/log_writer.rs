@@ -126,7 +126,7 @@ impl LogWriter {
                     self.context.recorder.record(&recorder::Event::LogRepaired);
                 }
                 // The next scrub finds the damage again, and retries.
-                Err(error) if error.may_pass() => {}
+                Err(error) if error.is_transient() => {}
                 Err(error) => return Err(error),
             },
         }
@@ -380,7 +380,7 @@ fn split(records: &[WalBatch], bytes_max: usize) -> Vec<Vec<WalBatch>> {
 fn temporary_error(result: Result<(), StorageError>) -> Result<Option<StorageError>, StorageError> {
     match result {
         Ok(()) => Ok(None),
-        Err(error) if error.may_pass() => Ok(Some(error)),
+        Err(error) if error.is_transient() => Ok(Some(error)),
         Err(error) => Err(error),
     }
 }

@@ -110,7 +110,7 @@ impl AuthService {
 
     /// Identifies the caller again for each request on an open stream, because its token may have
     /// expired or been revoked. `opener` is the identity that opened the stream.
-    pub fn identify_again(&self, opener: &Identity, credentials: &Credentials) -> Identity {
+    pub fn reidentify(&self, opener: &Identity, credentials: &Credentials) -> Identity {
         // Avoid verifying a forged signature again for each of thousands of requests.
         let is_refused = *opener == Identity::BadToken && self.authenticator.signer.is_some();
         if is_refused && self.is_enabled() {

@@ -145,7 +145,7 @@ impl ClusterService {
         // A learner rejects changes from clients, but may request its own promotion.
         let is_client = caller.who != Identity::Server;
         if is_client {
-            self.proposer.check_takes_writes(caller)?;
+            self.proposer.check_accepts_writes(caller)?;
         }
 
         let deadline = self.context.clock.now() + self.context.settings.request_timeout();
@@ -208,7 +208,7 @@ impl ClusterService {
     /// if the outcome is unknown, or the reason that the change was rejected.
     async fn change_here(&self, change: ConfChange, who: Identity) -> Result<Vec<Member>> {
         let changed = self.propose_change(change.clone(), who.clone()).await;
-        if !changed.as_ref().is_err_and(tells_of_members) {
+        if !changed.as_ref().is_err_and(reveals_membership) {
             return changed;
         }
 
@@ -325,7 +325,7 @@ fn forwarded_caller(who: &Identity) -> raftpb::Caller {
 }
 
 /// Whether an error reveals the membership, in which case it must not be stale, like a read.
-fn tells_of_members(error: &Error) -> bool {
+fn reveals_membership(error: &Error) -> bool {
     matches!(
         error,
         Error::MemberExists

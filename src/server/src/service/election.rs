@@ -77,7 +77,7 @@ impl ElectionService {
     pub async fn observe(self: &Arc<Self>, caller: &Caller, name: &Bytes) -> Result<Observer> {
         let prefix = queue_prefix(name);
         self.permissions.check(caller, |authorizer| may_observe(authorizer, &prefix)).await?;
-        Ok(Observer { service: self.clone(), caller: caller.for_long(), prefix, leader: None })
+        Ok(Observer { service: self.clone(), caller: caller.long_lived(), prefix, leader: None })
     }
 
     /// Resigns leadership or leaves the queue.

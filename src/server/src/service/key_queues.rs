@@ -93,7 +93,7 @@ impl KeyQueues {
                 }
 
                 // Without a quorum, the key stays for the lifetime of its lease.
-                if let Err(error) = self.give_up(&claim).await {
+                if let Err(error) = self.release_claim(&claim).await {
                     tracing::debug!(%error, "abandoned lock key remains until its lease expires");
                 }
                 given_up.push_back(claim);
@@ -195,7 +195,7 @@ impl KeyQueues {
 
         if entered.waits {
             on_wait();
-            let caller = &caller.for_long();
+            let caller = &caller.long_lived();
             let queue_key = &entered.queue_key;
             let refused = self
                 .permissions
@@ -282,7 +282,7 @@ impl KeyQueues {
     }
 
     /// Leaves a queue, unless the key was written again after the claim.
-    async fn give_up(&self, claim: &Claim) -> Result<ResponseHeader> {
+    async fn release_claim(&self, claim: &Claim) -> Result<ResponseHeader> {
         let written = Compare {
             target: CompareTarget::Mod as i32,
             target_union: Some(TargetUnion::ModRevision(claim.revision)),

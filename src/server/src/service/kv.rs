@@ -21,7 +21,7 @@ use std::sync::Arc;
 /// The maximum number of keys that a read visits per acquisition of the state lock.
 const CHUNK_KEYS: Threshold = Threshold::new("kv/chunk-keys", 512, 1);
 
-/// The result of `read_on`.
+/// The result of `resume_read`.
 #[derive(PartialEq, Eq)]
 enum Progress {
     Complete,
@@ -143,7 +143,7 @@ impl KvService {
         let state = self.trusted.read()?;
 
         let mut response = open(&state)?;
-        match response.read_on(&state.store, &mut CHUNK_KEYS.get()) {
+        match response.resume_read(&state.store, &mut CHUNK_KEYS.get()) {
             Ok(true) => {}
             Ok(false) | Err(Error::Unreadable) => response.pin(&state.store),
             Err(error) => return Err(error),
@@ -171,7 +171,7 @@ impl KvService {
 
             // A read must not pin its revision while it waits, so it drops its response first.
             let waited = if queued.has_begun() {
-                match self.read_on(&mut response, reader).await {
+                match self.resume_read(&mut response, reader).await {
                     Ok(Progress::Complete) => return Ok((revision, self.finish(response, true))),
                     Ok(Progress::NeedsMemory(bytes)) => {
                         drop(response);
@@ -231,7 +231,7 @@ impl KvService {
     }
 
     /// Reads a response in steps, for as long as memory is available without waiting.
-    async fn read_on(
+    async fn resume_read(
         &self,
         response: &mut PendingResponse,
         reader: Reader<'_>,
@@ -255,7 +255,7 @@ impl KvService {
             if reader.is_read_only {
                 state.auth.is_unchanged(&reader.caller.who)?;
             }
-            response.read_on(&state.store, &mut CHUNK_KEYS.get())
+            response.resume_read(&state.store, &mut CHUNK_KEYS.get())
         })
         .await?;
 
@@ -321,7 +321,7 @@ impl KvService {
             caller.permit.pace(Work::Read).await;
             let before = cursor.clone();
             let chunk = self.when_readable(|state| {
-                state.auth.may_read(&caller.who.for_long(), &request.key, &request.range_end)?;
+                state.auth.may_read(&caller.who.long_lived(), &request.key, &request.range_end)?;
                 state.store.next_chunk(cursor, max_keys, max_bytes)
             });
             let Some(chunk) = chunk.await? else { return Ok(None) };
@@ -508,7 +508,7 @@ impl KvService {
         while !response.is_complete() {
             permit.wait_for(reader.bytes_with(response)).await?;
             let _turn = permit.turn(Work::Read).await;
-            self.read_on(response, reader).await?;
+            self.resume_read(response, reader).await?;
         }
         Ok(())
     }

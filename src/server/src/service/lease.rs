@@ -141,7 +141,7 @@ impl LeaseService {
                     Ok(()) | Err(_) => {}
                 },
                 Ok(ttl) => return Ok(ttl),
-                Err(Error::LeaderChanged) if self.is_out_of_reach(first_leader, started) => {
+                Err(Error::LeaderChanged) if self.is_unreachable(first_leader, started) => {
                     return Err(Error::TimeoutConnectionLost);
                 }
                 Err(error) if !is_transient(&error) => return Err(error),
@@ -155,7 +155,7 @@ impl LeaseService {
     /// is still the leader and its messages arrive. That means dialing works only from the leader
     /// to this member. No election will fix this, so the client must switch members before its
     /// lease expires.
-    fn is_out_of_reach(&self, leader: NodeId, started: Mono) -> bool {
+    fn is_unreachable(&self, leader: NodeId, started: Mono) -> bool {
         self.context.clock.now() - started >= self.context.settings.election_timeout
             && self.status.view().leader == leader
             && self.peers.is_in_contact(leader)

@@ -30,9 +30,9 @@ impl Caller {
         Caller { who: Identity::Server, require_leader: false, permit: Permit::default() }
     }
 
-    /// The same caller in a long-lived call, such as Lock; see `Identity::for_long`.
-    pub fn for_long(&self) -> Caller {
-        Caller { who: self.who.for_long(), ..self.clone() }
+    /// The same caller in a long-lived call, such as Lock; see `Identity::long_lived`.
+    pub fn long_lived(&self) -> Caller {
+        Caller { who: self.who.long_lived(), ..self.clone() }
     }
 
     /// A client without credentials.
@@ -161,7 +161,7 @@ impl Permissions {
     }
 
     /// Completes with an error as soon as a long-lived RPC loses its permission. `who` comes from
-    /// `Identity::for_long`.
+    /// `Identity::long_lived`.
     pub(crate) async fn refused(
         &self,
         who: &Identity,

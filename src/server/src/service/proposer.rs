@@ -70,7 +70,7 @@ impl Proposer {
     pub async fn propose(&self, caller: &Caller, op: Op) -> Result<Response> {
         // This comes first, as in etcd, so that a malformed request always gets the same error.
         validation::validate(&op, self.context.settings.flags.max_txn_ops)?;
-        self.check_takes_writes(caller)?;
+        self.check_accepts_writes(caller)?;
 
         // The applier makes the final authorization decision. This early check keeps unauthorized
         // callers out of the log and away from the steps below, whose errors leak information about
@@ -169,7 +169,7 @@ impl Proposer {
     /// Rejects a write if this member has stopped, is a learner, has no leader when the caller
     /// requires one, or has too many unapplied entries.
     #[inline]
-    pub(crate) fn check_takes_writes(&self, caller: &Caller) -> Result<()> {
+    pub(crate) fn check_accepts_writes(&self, caller: &Caller) -> Result<()> {
         self.lifecycle.check_running()?;
         let view = self.status.view();
         if view.is_learner {

@@ -146,7 +146,7 @@ async fn measure(trusted: &TrustedState, range: &RangeRequest) -> Result<Respons
 
     while !response.is_complete() {
         detcd_env::yield_now().await;
-        response.read_on(&trusted.read()?.store, &mut STEP_KEYS.get())?;
+        response.resume_read(&trusted.read()?.store, &mut STEP_KEYS.get())?;
     }
     Ok(response.size())
 }

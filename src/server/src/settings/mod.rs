@@ -121,7 +121,7 @@ impl Limits {
 
     /// The number of concurrent password checks. With more than two cores, one is reserved for
     /// consensus.
-    pub(crate) fn logins_at_once(&self) -> usize {
+    pub(crate) fn concurrent_logins(&self) -> usize {
         if self.cores > 2 { self.cores - 1 } else { self.cores }
     }
 

@@ -48,7 +48,7 @@ impl SpaceDriver {
                 self.report(state_before, policy.state());
             }
             for action in actions {
-                self.carry_out(action).await;
+                self.execute(action).await;
             }
 
             // This comes after the actions, because it waits for the disk.
@@ -92,8 +92,8 @@ impl SpaceDriver {
         let Some(Ok(info)) = self.peers.info(id).await else {
             // A voter behind a firewall can't be polled, so assume that it has space. If its disk
             // is full too, its own survey shows that it is needed, and it keeps serving.
-            let is_only_heard = self.peers.get(id).is_some_and(|peer| peer.is_only_heard());
-            let is_live = is_only_heard && self.status.has_leader();
+            let is_inbound_only = self.peers.get(id).is_some_and(|peer| peer.is_inbound_only());
+            let is_live = is_inbound_only && self.status.has_leader();
             return if is_live { Voter::Lagging } else { Voter::Unknown };
         };
 
@@ -110,13 +110,13 @@ impl SpaceDriver {
         }
     }
 
-    async fn carry_out(&self, action: Action) {
+    async fn execute(&self, action: Action) {
         match action {
-            Action::StepAside => self.lifecycle.change_state(Change::SteppedAside(true)),
-            Action::ServeNow => self.lifecycle.change_state(Change::SteppedAside(false)),
+            Action::Drain => self.lifecycle.change_state(Change::Draining(true)),
+            Action::ServeNow => self.lifecycle.change_state(Change::Draining(false)),
             Action::ServeWhenCaughtUp => {
                 self.lifecycle.change_state(Change::FellBehind);
-                self.lifecycle.change_state(Change::SteppedAside(false));
+                self.lifecycle.change_state(Change::Draining(false));
             }
             Action::TransferLeadership(target) => {
                 let (done, _unheard) = oneshot::channel();
@@ -146,7 +146,7 @@ impl SpaceDriver {
                 "the disk is full: checking whether the other members have a quorum without this \
                  one"
             }
-            DiskState::SteppedAside => {
+            DiskState::Draining => {
                 "the disk is full: leaving client traffic to the other members until space is \
                  available"
             }

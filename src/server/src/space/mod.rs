@@ -380,7 +380,7 @@ mod tests {
     fn full_disk_rejects_writes_only_if_needed_and_raises_no_alarm() {
         let space = space(-1);
         space.set(Shortage::Checkpoint, true);
-        for state in [DiskState::Deciding, DiskState::SteppedAside] {
+        for state in [DiskState::Deciding, DiskState::Draining] {
             space.lock().disk_state = state;
             assert_eq!(space.admit(0, 1), Ok(()));
             assert_eq!(space.alarm_action(0, false), None);

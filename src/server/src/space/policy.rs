@@ -3,11 +3,11 @@
 //!
 //! A client with three endpoints sends a third of its writes to each. If one member rejected them,
 //! the client would be worse off than if that member were down. The member therefore drains its
-//! clients (`SteppedAside`), provided that the cluster can operate without it.
+//! clients (`Draining`), provided that the cluster can operate without it.
 //!
 //! ```text
 //!                          the others are a quorum with space
-//!   HasSpace --> Deciding -----------------------------------> SteppedAside
+//!   HasSpace --> Deciding -----------------------------------> Draining
 //!                    |                                            ^    |
 //!                    |  they are not, or do not respond           |    |
 //!                    +-----------------------------------> Needed +<---+
@@ -34,7 +34,7 @@ pub(super) enum DiskState {
     /// The disk is full, and too few voters have responded yet. Writes use the reserve.
     Deciding,
     /// The member drains its clients so that they use other members.
-    SteppedAside,
+    Draining,
     /// The cluster needs this member, which serves all requests that require no disk space.
     Needed,
 }
@@ -72,7 +72,7 @@ pub(super) enum Voter {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Action {
     /// Drain clients.
-    StepAside,
+    Drain,
     /// Resume serving immediately, because no other member may be able to serve.
     ServeNow,
     /// Serve clients again after catching up. The member may have missed entries.
@@ -106,10 +106,10 @@ impl Policy {
 
     /// Processes one event and returns the actions to execute, in order.
     pub(super) fn step(&mut self, now: Mono, event: Event) -> Vec<Action> {
-        let was_aside = self.state == DiskState::SteppedAside;
+        let was_draining = self.state == DiskState::Draining;
         let Event::Full(survey) = event else {
             self.state = DiskState::HasSpace;
-            return if was_aside { vec![Action::ServeWhenCaughtUp] } else { Vec::new() };
+            return if was_draining { vec![Action::ServeWhenCaughtUp] } else { Vec::new() };
         };
         assert!(survey.others.len() <= survey.voter_count, "peers must be a subset of the voters");
 
@@ -123,11 +123,11 @@ impl Policy {
         }
 
         self.decide(now, &survey);
-        let is_aside = self.state == DiskState::SteppedAside;
-        if is_aside && !was_aside {
+        let is_draining = self.state == DiskState::Draining;
+        if is_draining && !was_draining {
             assert!(survey.others.len() >= majority(survey.voter_count), "no quorum is left");
-            actions.push(Action::StepAside);
-        } else if was_aside && !is_aside {
+            actions.push(Action::Drain);
+        } else if was_draining && !is_draining {
             actions.push(Action::ServeNow);
         }
         actions
@@ -145,7 +145,7 @@ impl Policy {
         let may_become_quorum = able + survey.count(Voter::Unknown) >= quorum;
         let is_overdue = now - self.silent_since >= SILENCE_ELECTIONS * self.election_timeout;
         if able >= quorum {
-            self.state = DiskState::SteppedAside;
+            self.state = DiskState::Draining;
             self.silent_since = now;
         } else if !may_become_quorum || is_overdue {
             self.state = DiskState::Needed;

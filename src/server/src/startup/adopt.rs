@@ -43,7 +43,7 @@ pub(crate) async fn adopt(disk: &Arc<dyn Disk>, config: &ServerConfig) -> Result
         let _lock = lock(&**disk, root).await?;
         // Accidentally starting etcd on a detcd directory leaves an empty database behind.
         let is_left_over = has_database
-            && is_of_detcd(&**disk, root).await
+            && is_detcd_dir(&**disk, root).await
             && etcd_leftovers::resolve(&**disk, config, &root.join(DATABASE)).await?
                 == Owner::Detcd;
         if is_left_over && !was_interrupted {
@@ -59,7 +59,7 @@ pub(crate) async fn adopt(disk: &Arc<dyn Disk>, config: &ServerConfig) -> Result
     if let Some(dir) = &config.wal_dir
         && !etcd_wal::segments(&**disk, dir).await.map_err(failed_in(root))?.is_empty()
     {
-        return Err(refuse(log_of_etcd(&**disk, config, dir).await));
+        return Err(refuse(etcd_wal_error(&**disk, config, dir).await));
     }
     Ok(())
 }
@@ -67,7 +67,7 @@ pub(crate) async fn adopt(disk: &Arc<dyn Disk>, config: &ServerConfig) -> Result
 async fn has_etcd_database(disk: &dyn Disk, root: &Path) -> Result<bool, StorageError> {
     match disk.exists(&root.join(DATABASE)).await {
         // `member/snap` is empty in a detcd directory, so a bad inode there loses no data.
-        Err(error) if detcd_storage::is_bad_inode(&error) && is_of_detcd(disk, root).await => {
+        Err(error) if detcd_storage::is_bad_inode(&error) && is_detcd_dir(disk, root).await => {
             Ok(false)
         }
         found => found.map_err(|error| StorageError::io(&root.join("member"), "inspecting", error)),
@@ -75,7 +75,7 @@ async fn has_etcd_database(disk: &dyn Disk, root: &Path) -> Result<bool, Storage
 }
 
 /// Whether the data directory has detcd's subdirectory for checkpoints.
-async fn is_of_detcd(disk: &dyn Disk, root: &Path) -> bool {
+async fn is_detcd_dir(disk: &dyn Disk, root: &Path) -> bool {
     disk.exists(&root.join("member/runs")).await.unwrap_or(false)
 }
 
@@ -266,7 +266,7 @@ async fn make_staging(
 
 fn refuse(what: impl ToString) -> StartError {
     let what = what.to_string();
-    StartError::OfEtcd(what)
+    StartError::EtcdDataDir(what)
 }
 
 /// The error for a directory on which etcd has run.
@@ -295,8 +295,8 @@ async fn log_is_elsewhere(
 }
 
 /// The error for a log whose database is not in the data directory.
-async fn log_of_etcd(disk: &dyn Disk, config: &ServerConfig, dir: &Path) -> String {
-    if is_of_detcd(disk, &config.data_dir).await {
+async fn etcd_wal_error(disk: &dyn Disk, config: &ServerConfig, dir: &Path) -> String {
+    if is_detcd_dir(disk, &config.data_dir).await {
         return format!(
             "{} contains an etcd WAL, but {} is a detcd data directory: pass the --wal-dir that \
              it was created with, or omit the flag",

@@ -55,7 +55,7 @@ pub(super) async fn resolve(
     }
 
     if has_keys || !segments.is_empty() {
-        return Err(StartError::OfEtcd(format!(
+        return Err(StartError::EtcdDataDir(format!(
             "{} is a detcd data directory, but it also contains etcd files, which may hold other \
              writes. To continue with detcd's data, move these to another directory: {}{}. To use \
              etcd's data instead, do the same, and then restore that db with --skip-hash-check \

@@ -44,7 +44,7 @@ pub enum StartError {
     Discovery(&'static str),
     /// The data directory is etcd's, and can't be converted.
     #[error("{0}")]
-    OfEtcd(String),
+    EtcdDataDir(String),
     /// A later version of detcd has used the data directory.
     #[error(
         "the data directory was used by a newer version of detcd (feature version {needed}; this \
@@ -69,10 +69,10 @@ pub enum StartError {
 
 impl StartError {
     /// Whether the data directory is intact, even though this process can't use it.
-    pub fn spares_data(&self) -> bool {
+    pub fn is_data_intact(&self) -> bool {
         use StorageError::{Locked, Newer, NoSpace};
         match self {
-            StartError::OfEtcd(_)
+            StartError::EtcdDataDir(_)
             | StartError::Newer { .. }
             | StartError::Followed(_)
             | StartError::Halted(_)

@@ -373,7 +373,7 @@ impl Peer {
     }
 
     /// Whether messages from the peer arrive, although this member has no connection to it.
-    pub(crate) fn is_only_heard(&self) -> bool {
+    pub(crate) fn is_inbound_only(&self) -> bool {
         self.is_in_contact() && self.connection.get().is_none()
     }
 
@@ -382,7 +382,7 @@ impl Peer {
         let had_time_to_dial =
             self.connected_for() > Some(2 * self.handles.context.settings.election_timeout);
         let is_unlisted = self.contact.route().is_some_and(|route| !self.contact.is_listed(&route));
-        had_time_to_dial && (self.is_only_heard() || is_unlisted)
+        had_time_to_dial && (self.is_inbound_only() || is_unlisted)
     }
 
     /// Drops the queued messages when there is no stream for them, and reports the loss. They would

@@ -78,7 +78,7 @@ impl Transfer {
     }
 
     /// The reason to abort the transfer, for logging, or `None` if it may continue.
-    fn reason_to_give_up(&self, input: &ReviewInput) -> Option<&'static str> {
+    fn abort_reason(&self, input: &ReviewInput) -> Option<&'static str> {
         let written = input.applied_bytes.saturating_sub(self.applied_bytes);
         if input.now - self.taken_at >= input.timeout + self.extra_time() {
             Some("the peer has stopped downloading: check its log and the network")
@@ -222,7 +222,7 @@ impl Transfers {
             if transfer.is_fully_sent && has_caught_up(*to, index) {
                 return false;
             }
-            if let Some(reason) = transfer.reason_to_give_up(input) {
+            if let Some(reason) = transfer.abort_reason(input) {
                 given_up.push((*to, reason));
                 return false;
             }

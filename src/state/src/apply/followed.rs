@@ -29,7 +29,7 @@ pub struct Followed;
 
 /// The field of a logged request that holds a migration step.
 #[derive(Clone, PartialEq, Message)]
-struct Step {
+struct MigrationStep {
     #[prost(bytes = "bytes", optional, tag = "50")]
     encoded: Option<Bytes>,
 }
@@ -41,7 +41,7 @@ struct Step {
 /// Returns `Followed` if the entry is a migration step.
 pub fn check_entry(entry: &Entry) -> Result<(), Followed> {
     let is_step = entry.kind == EntryKind::Normal
-        && Step::decode(entry.data.clone()).is_ok_and(|step| step.encoded.is_some());
+        && MigrationStep::decode(entry.data.clone()).is_ok_and(|step| step.encoded.is_some());
     if is_step { Err(Followed) } else { Ok(()) }
 }
 

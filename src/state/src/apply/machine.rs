@@ -227,7 +227,8 @@ impl StateMachine {
     pub fn apply(&mut self, entry: &Entry, now: Duration) -> Outcome {
         let mut applying = self.begin(entry, now).expect("tests apply valid entries");
         let mut budget = usize::MAX;
-        let outcome = self.go_on(&mut applying, &mut budget).expect("all values are in memory");
+        let outcome =
+            self.resume_apply(&mut applying, &mut budget).expect("all values are in memory");
         outcome.expect("the budget is unlimited")
     }
 
@@ -241,7 +242,7 @@ impl StateMachine {
         self.store.skip_revisions(count);
     }
 
-    /// Starts applying the next entry. Call `go_on` to do the work.
+    /// Starts applying the next entry. Call `resume_apply` to do the work.
     ///
     /// `now` is this member's monotonic time, which is used only to set lease deadlines.
     ///
@@ -310,7 +311,7 @@ impl StateMachine {
     ///
     /// The only error is `Unreadable`, returned if the entry depends on a value that this member
     /// can't currently read. Call again to retry.
-    pub fn go_on(
+    pub fn resume_apply(
         &mut self,
         applying: &mut Applying,
         budget: &mut usize,
@@ -406,8 +407,11 @@ impl StateMachine {
 
         match work {
             Work::Write(transaction) => {
-                let written =
-                    self.store.write_on(transaction, &|lease| self.lessor.exists(lease), budget)?;
+                let written = self.store.resume_write(
+                    transaction,
+                    &|lease| self.lessor.exists(lease),
+                    budget,
+                )?;
                 let Some(written) = written else { return Ok(None) };
                 Ok(Some(self.finish_write(written, outcome)))
             }
@@ -617,7 +621,7 @@ impl StateMachine {
         loop {
             if let Some(lease) = &mut leases.ending {
                 // Only puts check whether a lease exists, so the callback is unused.
-                let step = self.store.write_on(&mut lease.deletion, &|_| false, budget);
+                let step = self.store.resume_write(&mut lease.deletion, &|_| false, budget);
                 let written = step.expect("a deletion is never rejected")?;
                 let keys = written.changes.len();
                 self.finish_write(written, outcome);

@@ -52,7 +52,7 @@ impl Fingerprint {
     }
 }
 
-/// An auth revision that is never out of date. See `Identity::for_long`.
+/// An auth revision that is never out of date. See `Identity::long_lived`.
 pub(crate) const ANY_REVISION: u64 = u64::MAX;
 
 impl Identity {
@@ -69,7 +69,7 @@ impl Identity {
     /// Returns the identity to use for a long-lived request such as a watch. It remains valid
     /// across auth revisions, because such requests are reauthorized after each change. It must not
     /// be written to the log.
-    pub fn for_long(&self) -> Identity {
+    pub fn long_lived(&self) -> Identity {
         match self {
             Identity::User(user) => Identity::User(User { revision: ANY_REVISION, ..user.clone() }),
             Identity::Unchecked(name) => Identity::user(name, ANY_REVISION),

@@ -634,10 +634,10 @@ mod tests {
         auth.revoke_permission("reader", b"a", b"c").unwrap();
         assert_eq!(auth.may_read(&ann, b"a", b""), Err(Error::AuthOldRevision));
         assert_eq!(auth.is_unchanged(&ann), Err(Error::AuthOldRevision));
-        assert_eq!(auth.may_read(&ann.for_long(), b"a", b""), Err(Error::PermissionDenied));
-        assert_eq!(auth.may_write(&ann.for_long(), b"b", b""), Ok(()));
+        assert_eq!(auth.may_read(&ann.long_lived(), b"a", b""), Err(Error::PermissionDenied));
+        assert_eq!(auth.may_write(&ann.long_lived(), b"b", b""), Ok(()));
         auth.delete_role("reader").unwrap();
-        assert_eq!(auth.may_write(&ann.for_long(), b"b", b""), Err(Error::PermissionDenied));
+        assert_eq!(auth.may_write(&ann.long_lived(), b"b", b""), Err(Error::PermissionDenied));
     }
 
     #[test]

@@ -40,7 +40,7 @@ enum Step {
     /// distance of its revision from the current one.
     BeginRead(Vec<Compare>, Vec<(RangeRequest, i64)>),
     /// Each unfinished read visits this many keys.
-    ReadOn(usize),
+    ReadOutcome(usize),
 }
 
 /// A read-only transaction that has begun.
@@ -240,7 +240,7 @@ fn step_beside_reads() -> impl Strategy<Value = Step> {
     prop_oneof![
         5 => valid_put.prop_map(Step::Put),
         3 => (compares, ranges).prop_map(|(compares, ranges)| Step::BeginRead(compares, ranges)),
-        2 => (1_usize..12).prop_map(Step::ReadOn),
+        2 => (1_usize..12).prop_map(Step::ReadOutcome),
         2 => (0_i64..3).prop_map(Step::Compact),
         8 => (1_usize..200).prop_map(Step::Sweep),
         1 => step(),
@@ -298,7 +298,8 @@ impl Harness {
         let all = RangeRequest { range_end: Bytes::from_static(b"\0"), ..RangeRequest::default() };
         let all = RangeRequest { key: Bytes::from_static(b"\0"), ..all };
         let written = loop {
-            let step = self.store.write_on(&mut transaction, &lease_exists, &mut budget.clone())?;
+            let step =
+                self.store.resume_write(&mut transaction, &lease_exists, &mut budget.clone())?;
             if let Some(written) = step {
                 break written;
             }
@@ -311,7 +312,7 @@ impl Harness {
             assert_eq!((history.revisions.len(), history.done), (0, true), "between two steps");
         };
         let mut response = written.response;
-        while !response.read_on(&self.store, &mut budget.clone()).expect("it can be read") {
+        while !response.resume_read(&self.store, &mut budget.clone()).expect("it can be read") {
             response.pin(&self.store);
             self.store.compact_step(1);
         }
@@ -355,7 +356,7 @@ impl Harness {
                 let _ = self.lazy.put(request, &lease_exists);
                 match outcome {
                     Ok(mut outcome) => {
-                        assert_eq!(outcome.response.read_on(&self.store, &mut 1), Ok(true));
+                        assert_eq!(outcome.response.resume_read(&self.store, &mut 1), Ok(true));
                         assert_eq!(Ok(op_result(&outcome.response.finish())), expected);
                         assert_eq!(self.filled(outcome.changes.to_vec()), changes);
                     }
@@ -412,9 +413,9 @@ impl Harness {
             Step::Evict(distance, budget, max) => self.evict(*distance, *budget, *max),
             Step::Restore => self.restore(),
             Step::BeginRead(compares, ranges) => self.begin_read(compares, ranges),
-            Step::ReadOn(budget) => {
+            Step::ReadOutcome(budget) => {
                 for read in std::mem::take(&mut self.reads) {
-                    let unfinished = self.read_on(read, *budget);
+                    let unfinished = self.resume_read(read, *budget);
                     self.reads.extend(unfinished);
                 }
             }
@@ -436,7 +437,7 @@ impl Harness {
         let expected = self.model.txn(&request, &lease_exists).map(|(response, _)| response);
         let response = PendingResponse::to_txn(&self.store, request);
         if let Some(mut read) =
-            self.read_on(UnfinishedRead { response, expected, oldest_revision }, 1)
+            self.resume_read(UnfinishedRead { response, expected, oldest_revision }, 1)
         {
             read.response.pin(&self.store);
             self.reads.push(read);
@@ -445,8 +446,8 @@ impl Harness {
 
     /// Continues a read, and returns it if it is not finished. It must end with the model's
     /// response, or say that one of its revisions has been compacted meanwhile.
-    fn read_on(&self, mut read: UnfinishedRead, mut budget: usize) -> Option<UnfinishedRead> {
-        match read.response.read_on(&self.store, &mut budget) {
+    fn resume_read(&self, mut read: UnfinishedRead, mut budget: usize) -> Option<UnfinishedRead> {
+        match read.response.resume_read(&self.store, &mut budget) {
             Ok(false) => return Some(read),
             Ok(true) => assert_eq!(Ok(op_result(&read.response.finish())), read.expected),
             Err(detcd_proto::Error::Compacted) if read.oldest_revision < self.model.compacted => {}
@@ -570,7 +571,7 @@ proptest! {
         for step in &steps {
             harness.step(step);
         }
-        harness.step(&Step::ReadOn(1 << 20));
+        harness.step(&Step::ReadOutcome(1 << 20));
         prop_assert!(harness.reads.is_empty());
     }
 

@@ -203,7 +203,7 @@ impl PendingResponse {
     /// A refusal of a range in a transaction. `Unreadable` when a value can't be read now; the next
     /// call tries again. `Compacted` when another store has replaced the one that was read and is
     /// compacted beyond the revision.
-    pub fn read_on(&mut self, store: &Store, budget: &mut usize) -> Result<bool> {
+    pub fn resume_read(&mut self, store: &Store, budget: &mut usize) -> Result<bool> {
         if let Some(pin) = &mut self.pin {
             store.renew_pin(pin)?;
         }
@@ -260,8 +260,8 @@ impl PendingResponse {
         self.pin = oldest.map(|revision| store.pins.pin(revision));
     }
 
-    /// Makes `read_on` find only the `size` of the ranges. It then reads none of their values and
-    /// keeps none of their keys, so the response must not be sent.
+    /// Makes `resume_read` find only the `size` of the ranges. It then reads none of their values
+    /// and keeps none of their keys, so the response must not be sent.
     pub fn measure_only(&mut self) {
         self.is_measuring = true;
     }
@@ -278,7 +278,8 @@ impl PendingResponse {
         std::mem::take(&mut self.creations)
     }
 
-    /// The operations that have no response yet: all of them before the first call of `read_on`.
+    /// The operations that have no response yet: all of them before the first call of
+    /// `resume_read`.
     pub fn operations(&self) -> Operations {
         let mut operations = Operations { compares: self.compared, ..Operations::default() };
         for part in self.parts.as_slice() {

@@ -267,7 +267,7 @@ fn execute(store: &mut Store, quiet: &mut bool, out: &mut String, command: &str)
             let Written { changes: changed, mut response, .. } =
                 store.put(&put(&words), &lease_exists)?;
             changes(out, store, *quiet, &changed);
-            response.read_on(store, &mut 10)?;
+            response.resume_read(store, &mut 10)?;
             let Response::ResponsePut(response) = response.finish() else { panic!("not of a put") };
             if let Some(prev) = response.prev_kv {
                 writeln!(out, "prev_kv {}", show(&prev)).unwrap();

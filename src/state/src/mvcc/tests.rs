@@ -181,7 +181,7 @@ fn a_corrupt_value_decides_nothing_and_only_the_response_waits() {
     for store in [&mut whole, &mut corrupt] {
         responses.push(store.put(&with_prev, &|_| false).unwrap().response);
         let mut txn = Transaction::new(txn.clone());
-        let written = store.write_on(&mut txn, &|_| false, &mut 10).unwrap();
+        let written = store.resume_write(&mut txn, &|_| false, &mut 10).unwrap();
         responses.push(written.expect("it is short").response);
     }
     assert_eq!(whole.revision(), corrupt.revision());
@@ -190,12 +190,12 @@ fn a_corrupt_value_decides_nothing_and_only_the_response_waits() {
     assert!(corrupt.history(2, 10, 1000).is_err(), "the first revision can't be read");
     let mut late = responses.split_off(2);
     for response in &mut late {
-        assert_eq!(response.read_on(&corrupt, &mut 10), Err(Error::Unreadable));
+        assert_eq!(response.resume_read(&corrupt, &mut 10), Err(Error::Unreadable));
     }
     disk.corrupt.store(false, Ordering::Relaxed);
     for (mut response, mut late) in responses.into_iter().zip(late) {
-        assert_eq!(response.read_on(&whole, &mut 10), Ok(true));
-        assert_eq!(late.read_on(&corrupt, &mut 10), Ok(true));
+        assert_eq!(response.resume_read(&whole, &mut 10), Ok(true));
+        assert_eq!(late.resume_read(&corrupt, &mut 10), Ok(true));
         assert_eq!(response.finish(), late.finish());
     }
 }
@@ -331,7 +331,7 @@ fn begin_long_txn(store: &Store, revision: i64) -> PendingResponse {
     let request = TxnRequest { compare: vec![exist], success: success.into(), failure: Vec::new() };
 
     let mut response = PendingResponse::to_txn(store, request);
-    assert_eq!(response.read_on(store, &mut 1), Ok(false));
+    assert_eq!(response.resume_read(store, &mut 1), Ok(false));
     assert_eq!(response.reads(), (0, 0));
     response.pin(store);
     response
@@ -342,13 +342,13 @@ fn a_transaction_keeps_the_older_revision_that_it_will_read() {
     let mut store = store_with_two_versions();
     let mut response = begin_long_txn(&store, 4);
     while response.reads() == (0, 0) {
-        response.read_on(&store, &mut 1).unwrap();
+        response.resume_read(&store, &mut 1).unwrap();
     }
 
     store.compact(7).unwrap();
     while store.compact_step(usize::MAX) && !store.is_sweep_held() {}
 
-    assert_eq!(response.read_on(&store, &mut 10_000), Ok(true));
+    assert_eq!(response.resume_read(&store, &mut 10_000), Ok(true));
     assert_eq!(response.size().keys, 6);
 }
 
@@ -358,7 +358,7 @@ fn a_transaction_reads_no_revision_after_its_own() {
     let mut response = begin_long_txn(&store, 8);
 
     store.put(&put("d", "later"), &|_| false).unwrap();
-    assert_eq!(response.read_on(&store, &mut 10_000), Err(Error::FutureRevision));
+    assert_eq!(response.resume_read(&store, &mut 10_000), Err(Error::FutureRevision));
 }
 
 #[test]
@@ -371,7 +371,7 @@ fn a_reader_that_forgets_its_pin_gets_an_error() {
 
         store.compact(7).unwrap();
         while store.compact_step(usize::MAX) {}
-        assert_eq!(response.read_on(&store, &mut 10_000), Err(Error::Compacted));
+        assert_eq!(response.resume_read(&store, &mut 10_000), Err(Error::Compacted));
     }
 }
 

@@ -109,7 +109,7 @@ impl Store {
     /// # Errors
     /// A refusal. Or `Unreadable`, when the write depends on a value that can't be read now; the
     /// next call then tries again. In both cases nothing is written.
-    pub fn write_on(
+    pub fn resume_write(
         &mut self,
         transaction: &mut Transaction,
         lease_exists: LeaseExists,
@@ -157,7 +157,7 @@ impl Store {
     /// Applies one put as a transaction of its own.
     ///
     /// # Errors
-    /// As for `write_on`.
+    /// As for `resume_write`.
     pub fn put(&mut self, request: &PutRequest, lease_exists: LeaseExists) -> Result<Written> {
         // etcd looks at the lease before the key (apply.go, Put).
         if request.lease != 0 && !lease_exists(request.lease) {
@@ -180,16 +180,16 @@ impl Store {
     /// Executes the whole write and reads the response. For simulations and tests.
     ///
     /// # Errors
-    /// As for `write_on`.
+    /// As for `resume_write`.
     pub fn write_whole(
         &mut self,
         mut transaction: Transaction,
         lease_exists: LeaseExists,
     ) -> Result<(Arc<Vec<Change>>, Response)> {
         let mut budget = usize::MAX;
-        let written = self.write_on(&mut transaction, lease_exists, &mut budget)?;
+        let written = self.resume_write(&mut transaction, lease_exists, &mut budget)?;
         let Written { changes, mut response, .. } = written.expect("budget is unlimited");
-        response.read_on(self, &mut budget)?;
+        response.resume_read(self, &mut budget)?;
         Ok((changes, response.finish()))
     }
 

@@ -25,7 +25,7 @@ impl Owner {
         let first = Bytes::from_static(&[0]);
         let key = if request.key.is_empty() { first } else { request.key.clone() };
         auth.may_read(who, &key, &request.range_end)?;
-        Ok(Owner { who: who.for_long(), key, range_end: request.range_end.clone() })
+        Ok(Owner { who: who.long_lived(), key, range_end: request.range_end.clone() })
     }
 
     /// Rechecks the owner's permission.

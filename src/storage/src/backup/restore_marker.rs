@@ -52,9 +52,9 @@ pub(crate) async fn begin(data_dir: &DataDir) -> Result<(), StorageError> {
         }
         // The disk may have room for only one copy.
         disk.await_freed(&dir).await.context(&dir, "beginning a restore")?;
-    } else if data_dir.is_initialised().await? {
+    } else if data_dir.is_initialized().await? {
         // Another restore finished after the caller's check but before it took the lock.
-        return Err(StorageError::AlreadyInitialised { path: data_dir.root().to_path_buf() });
+        return Err(StorageError::AlreadyInitialized { path: data_dir.root().to_path_buf() });
     } else {
         disk.create(&dir.join(MARKER)).await.context(&dir, "beginning a restore")?;
     }

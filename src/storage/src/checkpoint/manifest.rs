@@ -10,7 +10,7 @@
 
 use crate::data_file::DataFileMeta;
 use crate::data_file::record::RecordRevision;
-use crate::data_file::writer::create_afresh;
+use crate::data_file::writer::create_or_replace;
 use crate::directory::temporary_path;
 use crate::error::{IoContext, StorageError};
 
@@ -249,7 +249,7 @@ impl Manifest {
         );
         debug_assert!(self.has_ordered_files(), "{self:?}");
 
-        let file = create_afresh(disk, &temporary).await?;
+        let file = create_or_replace(disk, &temporary).await?;
         let stored = match file.write_and_sync(0, self.encode()).await {
             Ok(()) => disk
                 .rename(&temporary, &path)

@@ -582,7 +582,7 @@ impl DataFile {
     ///
     /// Fails like `open`. In particular, returns `Corrupt` if the file was deleted or replaced,
     /// which reads through the open descriptor would not detect.
-    pub async fn open_again(&self, disk: &dyn Disk) -> Result<DataFile, StorageError> {
+    pub async fn reopen(&self, disk: &dyn Disk) -> Result<DataFile, StorageError> {
         let dir = self.path.parent().expect("a file is in a directory");
         let found = DataFile::open(disk, dir, self.meta.id).await?;
         if found.meta != self.meta {

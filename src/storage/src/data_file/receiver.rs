@@ -1,6 +1,6 @@
 //! Receives a data file from another member, and verifies whole data files.
 
-use crate::data_file::writer::{CHUNK_BYTES, SYNC_BYTES, create_afresh, publish};
+use crate::data_file::writer::{CHUNK_BYTES, SYNC_BYTES, create_or_replace, publish};
 use crate::data_file::{self, DataFile, DataFileMeta};
 use crate::directory::temporary_path;
 use crate::error::{IoContext, StorageError};
@@ -44,7 +44,7 @@ impl DataFileReceiver {
         expected: DataFileMeta,
     ) -> Result<DataFileReceiver, StorageError> {
         let path = temporary_path(&*disk, dir, &data_file::file_name(expected.id)).await;
-        let file = create_afresh(&*disk, &path).await?;
+        let file = create_or_replace(&*disk, &path).await?;
         let dir = dir.to_path_buf();
         Ok(DataFileReceiver { disk, dir, path, file, expected, received: 0, synced: 0 })
     }

@@ -78,7 +78,7 @@ impl DataFileWriter {
         format: Format,
     ) -> Result<DataFileWriter, StorageError> {
         let path = temporary_path(&*disk, dir, &data_file::file_name(id)).await;
-        let file = create_afresh(&*disk, &path).await?;
+        let file = create_or_replace(&*disk, &path).await?;
         let mut chunk = Chunk::default();
         chunk.plain.reserve(CHUNK_BYTES.get() + 2 * format.block_bytes());
         chunk.sealed.put_slice(&data_file::encode_header(id, format));
@@ -278,7 +278,7 @@ fn length_u32(length: usize) -> u32 {
 }
 
 /// Creates an empty file, replacing any left by an earlier attempt.
-pub(crate) async fn create_afresh(
+pub(crate) async fn create_or_replace(
     disk: &dyn Disk,
     path: &Path,
 ) -> Result<Arc<dyn File>, StorageError> {

@@ -155,7 +155,7 @@ impl Salvage {
                 .begin(entry, Duration::ZERO)
                 .map_err(|error| SalvageError::Entry { index: entry.index, error })?;
             let mut unlimited_budget = usize::MAX;
-            let applied = state.go_on(&mut applying, &mut unlimited_budget);
+            let applied = state.resume_apply(&mut applying, &mut unlimited_budget);
             let outcome =
                 applied.expect("all values are in memory").expect("the budget is unlimited");
 

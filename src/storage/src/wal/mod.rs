@@ -267,7 +267,7 @@ impl Wal {
     ///
     /// # Errors
     ///
-    /// Returns `AlreadyInitialised` if `dir` already holds a WAL. Also fails if the directory or
+    /// Returns `AlreadyInitialized` if `dir` already holds a WAL. Also fails if the directory or
     /// the first segment can't be created.
     pub async fn create(
         disk: Arc<dyn Disk>,
@@ -292,7 +292,7 @@ impl Wal {
         batches: &[WalBatch],
     ) -> Result<Wal, StorageError> {
         if Wal::exists(&*disk, dir).await? {
-            return Err(StorageError::AlreadyInitialised { path: dir.to_path_buf() });
+            return Err(StorageError::AlreadyInitialized { path: dir.to_path_buf() });
         }
         directory::make_durable(&*disk, dir).await?;
         let name = SegmentName { sequence: 0, first_index: FIRST_INDEX };
@@ -453,9 +453,9 @@ impl Wal {
     ///
     /// # Errors
     ///
-    /// After a transient error (`may_pass`) such as `NoSpace` or `NoDescriptors`, the caller may
-    /// retry with the same batches. Any other error leaves the on-disk state unknown, so all later
-    /// appends fail and the process must exit.
+    /// After a transient error (`is_transient`) such as `NoSpace` or `NoDescriptors`, the caller
+    /// may retry with the same batches. Any other error leaves the on-disk state unknown, so all
+    /// later appends fail and the process must exit.
     pub async fn append(&mut self, batches: &[WalBatch]) -> Result<(), StorageError> {
         let content = Content::of(batches, self.last_index, self.hard_state);
         if content.size == 0 {
@@ -519,7 +519,7 @@ impl Wal {
         self.in_doubt = true;
         let created =
             Wal::create_after(disk, &self.dir, self.metadata, newest, self.options, batch).await;
-        self.in_doubt = created.as_ref().is_err_and(|error| !error.may_pass());
+        self.in_doubt = created.as_ref().is_err_and(|error| !error.is_transient());
 
         let old = std::mem::replace(self, Wal { written: self.written, ..created? });
         let segments = old.extents.into_iter().map(|extent| extent.path).collect();
@@ -651,7 +651,7 @@ impl Wal {
             length = (length / 4).max(HEADER_BYTES + size);
             created = segment::create(&*self.disk, &self.dir, &header, &[], length).await;
         }
-        self.in_doubt = created.as_ref().is_err_and(|error| !error.may_pass());
+        self.in_doubt = created.as_ref().is_err_and(|error| !error.is_transient());
 
         (self.path, self.file) = created?;
         self.segments.push_back((header.name, length));

@@ -114,7 +114,7 @@ async fn read(
         tail = reader.read(segment, is_last)?;
     }
 
-    let reader = reader.ok_or_else(|| StorageError::NotInitialised { path: dir.to_path_buf() })?;
+    let reader = reader.ok_or_else(|| StorageError::NotInitialized { path: dir.to_path_buf() })?;
     let tail = tail.expect("the last segment of a log has a tail");
     if checkpoint.is_some() {
         reader.check_begin(dir)?;
@@ -130,7 +130,7 @@ pub(crate) async fn find_segments(
     after: u64,
 ) -> Result<(Vec<SegmentName>, Vec<PathBuf>), StorageError> {
     if !disk.exists(dir).await.context(dir, "listing")? {
-        return Err(StorageError::NotInitialised { path: dir.to_path_buf() });
+        return Err(StorageError::NotInitialized { path: dir.to_path_buf() });
     }
     let files = disk.list(dir).await.context(dir, "listing")?;
     let unfinished = files.iter().filter(|name| name.ends_with(TEMPORARY));
@@ -154,7 +154,7 @@ pub(crate) async fn find_segments(
     }
 
     if names.is_empty() {
-        return Err(StorageError::NotInitialised { path: dir.to_path_buf() });
+        return Err(StorageError::NotInitialized { path: dir.to_path_buf() });
     }
     Ok((names, leftovers))
 }

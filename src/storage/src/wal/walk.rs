@@ -83,7 +83,7 @@ pub async fn walk(
         }
         expected = Some(cursor.expected);
     }
-    Err(StorageError::NotInitialised { path: dir.to_path_buf() })
+    Err(StorageError::NotInitialized { path: dir.to_path_buf() })
 }
 
 /// The position where the next batch of a segment is expected.

@@ -22,7 +22,7 @@ fn frames(session: &Session) -> Vec<(u8, u8, usize)> {
 #[test]
 fn small_responses_respect_windows_and_output_limit() {
     let sent = |mut session: Session| {
-        (0..1000).take_while(|_| session.send_at_once(1, &[7; 1000])).count()
+        (0..1000).take_while(|_| session.try_send_now(1, &[7; 1000])).count()
     };
     assert_eq!(sent(session(2999, 1 << 30)), 2);
     assert_eq!(sent(session(1 << 30, 3000)), 3);

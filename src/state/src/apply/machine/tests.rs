@@ -90,7 +90,7 @@ fn entry_is_not_partially_applied_before_its_first_write() {
     let entry = Entry { index, term: 1, kind: EntryKind::Normal, data };
     let mut applying = log.machine.begin(&entry, Duration::ZERO).unwrap();
     let mut seen = Vec::new();
-    while log.machine.go_on(&mut applying, &mut 1).unwrap().is_none() {
+    while log.machine.resume_apply(&mut applying, &mut 1).unwrap().is_none() {
         seen.push((log.machine.is_within_entry(), log.machine.applied().index));
     }
     let whole = seen.iter().filter(|(is_within, _)| !is_within).count();
