@@ -95,6 +95,8 @@ pub enum Guarantee {
     NoNeedlessStop,
     /// A member that has installed a snapshot downloads another one only after a new offer.
     NoNeedlessTransfer,
+    /// The assertions in a scenario's script hold.
+    Assertion,
 }
 
 impl Guarantee {

@@ -6,6 +6,7 @@ mod causes;
 pub mod images;
 pub mod record;
 mod reports;
+mod restore;
 pub(crate) mod tracer;
 mod transfer;
 mod triggers;
@@ -112,6 +113,12 @@ pub struct EventLog {
     /// first fault phase is over.
     pub core: Vec<usize>,
     pub(crate) root_token: Option<Token>,
+    /// Root's password, if a script has chosen it.
+    pub root_password: Option<String>,
+    /// The number of requests that a script has sent.
+    pub(crate) scripted_requests: usize,
+    /// The histories that ended with a restore from a snapshot, for the timeline.
+    earlier_histories: Vec<History>,
     /// Faults that wait for an event.
     triggers: Vec<triggers::Armed>,
     pub coverage: Coverage,
@@ -177,6 +184,9 @@ impl SharedEventLog {
             phase_end: 0,
             core: Vec::new(),
             root_token: None,
+            root_password: None,
+            scripted_requests: 0,
+            earlier_histories: Vec::new(),
             triggers: Vec::new(),
             leases: BTreeMap::new(),
             coverage: Coverage::default(),
@@ -445,7 +455,7 @@ impl EventLog {
         }
     }
 
-    pub(crate) fn is_removed(&self, member: usize) -> bool {
+    pub fn is_removed(&self, member: usize) -> bool {
         self.raft.configuration().is_some_and(|configuration| has(configuration.removed, member))
     }
 

@@ -17,6 +17,7 @@ pub mod outage;
 mod plan;
 pub mod post_heal_check;
 pub mod replan;
+pub mod script;
 pub mod second_phase;
 pub mod settings;
 pub mod spelling;

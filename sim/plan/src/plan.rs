@@ -62,6 +62,12 @@ pub struct Plan {
     /// The run fuzzes one member without a network (`runner/store`). It draws its own faults.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub fuzzes_store: bool,
+    /// A scenario's script injects the faults. Plan files cannot set this.
+    #[serde(skip)]
+    pub is_scripted: bool,
+    /// The number of members that such a script may add.
+    #[serde(skip)]
+    pub spare_members: usize,
 }
 
 impl Default for Plan {
@@ -83,6 +89,8 @@ impl Default for Plan {
             beyond_raft: false,
             statefulset: false,
             fuzzes_store: false,
+            is_scripted: false,
+            spare_members: 0,
         }
     }
 }
@@ -392,7 +400,7 @@ impl Plan {
 
     /// The highest possible number of members: the initial members, and those that an action adds.
     pub fn slots(&self) -> usize {
-        let mut slots = self.options.members;
+        let mut slots = self.options.members + self.spare_members;
         for action in self.all_actions() {
             if let Fault::AddMember { slot, .. } | Fault::ReplaceMember { slot, .. } = action.fault
             {
@@ -410,7 +418,7 @@ impl Plan {
 
     /// Whether members are added, updated, removed or replaced.
     pub fn changes_members(&self) -> bool {
-        self.has_fault(|fault| fault.kind() == FaultKind::Membership)
+        self.spare_members > 0 || self.has_fault(|fault| fault.kind() == FaultKind::Membership)
     }
 
     /// The actions of the first phase, with those that bring about its lasting condition.
@@ -553,7 +561,7 @@ impl Plan {
     }
 
     /// The rule that a field of this fault breaks, if any.
-    fn broken_rule(fault: &Fault) -> Option<&'static str> {
+    pub(crate) fn broken_rule(fault: &Fault) -> Option<&'static str> {
         match fault {
             Fault::ClockRate { per_mille: 0, .. }
             | Fault::StaleLeader { per_mille: 0, .. }

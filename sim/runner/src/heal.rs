@@ -19,7 +19,7 @@ use sim_cluster::owned::Owned;
 use sim_machine::random::SimRng;
 use sim_machine::time::{MILLISECOND, Nanos, SECOND};
 use sim_machine::timer;
-use sim_plan::fault::Direction;
+use sim_plan::fault::{Direction, Fault};
 use sim_plan::options::Mode;
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ pub(super) async fn heal(cluster: &Cluster) {
 
     // A change of the members that was asked for during the faults may still be made.
     let mut _following = None;
-    if cluster.plan().changes_members() {
+    if cluster.plan().changes_members() || cluster.plan().is_scripted {
         _following = Some(Owned(tokio::spawn(follow_changes(cluster.clone()))));
     }
 
@@ -50,7 +50,7 @@ pub(super) async fn heal(cluster: &Cluster) {
 
     require_eventually(cluster, "agree on a leader", agreed_leader).await;
 
-    if cluster.plan().corrupts() {
+    if cluster.has_fault(|fault| matches!(fault, Fault::Corrupt { .. })) {
         let healed = cluster.endpoints();
         let until = event_log.now() + limit(&cluster.plan().options) + CORRUPTION_MAX;
         wait_until(cluster, until, POLL_INTERVAL, || corruption::is_over(cluster, &healed)).await;

@@ -15,6 +15,7 @@ mod heal;
 mod outage;
 mod phases;
 mod post_heal;
+pub mod script;
 mod statefulset;
 mod store;
 

@@ -32,7 +32,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// A run that simulates more time than this is stuck.
-const SIMULATED_MAX: Duration = Duration::from_secs(600);
+pub(crate) const SIMULATED_MAX: Duration = Duration::from_secs(600);
 /// The minimum time for which a member stays down after its process has exited.
 const DOWN_MS: u64 = 200;
 
@@ -48,7 +48,7 @@ pub fn run(plan: &Plan, keep_trace: bool) -> Outcome {
     } else if plan.beyond_raft {
         runtime.block_on(beyond_raft::simulate(plan.clone(), keep_trace))
     } else {
-        runtime.block_on(simulate(plan.clone(), keep_trace))
+        runtime.block_on(simulate(plan.clone(), keep_trace, play))
     };
     drop(runtime);
 
@@ -57,9 +57,13 @@ pub fn run(plan: &Plan, keep_trace: bool) -> Outcome {
     outcome
 }
 
-/// Carries out an ordinary plan: starts the cluster and its monitors, runs the phases until they
-/// end or a guarantee is violated, and checks the history.
-async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
+/// Starts the cluster and its monitors, runs `play` until it ends or a guarantee is violated, and
+/// checks the history.
+pub(crate) async fn simulate(
+    plan: Plan,
+    keep_trace: bool,
+    play: impl AsyncFnOnce(&Cluster),
+) -> Outcome {
     let event_log = SharedEventLog::new(cluster::ids(&plan.options), plan.places(), keep_trace);
     let (cluster, stops) = Cluster::start(&plan, &event_log);
     let background = [
@@ -117,13 +121,7 @@ async fn play(cluster: &Cluster) {
         backup.end_faults();
     }
 
-    // A client may start further tasks before it ends.
-    let mut tasks = cluster.take_tasks();
-    while let Some(task) = tasks.pop() {
-        task.await.expect("a client does not panic");
-        tasks.append(&mut cluster.take_tasks());
-    }
-
+    join_clients(cluster).await;
     bounds::settle(cluster, &cluster.endpoints()).await;
     if SimRng::new(plan.seed, "metrics").chance(100) {
         heal::await_calm(cluster).await;
@@ -134,6 +132,15 @@ async fn play(cluster: &Cluster) {
 
     planned::run(cluster, PostHealCheck::LeaseFailover, lease_failover::check(cluster)).await;
     planned::run(cluster, PostHealCheck::Rollback, rollback::check(cluster)).await;
+}
+
+/// Waits for all client tasks, including those that are started in the meantime.
+pub(crate) async fn join_clients(cluster: &Cluster) {
+    let mut tasks = cluster.take_tasks();
+    while let Some(task) = tasks.pop() {
+        task.await.expect("a client does not panic");
+        tasks.append(&mut cluster.take_tasks());
+    }
 }
 
 /// Runs the clients for a time, and begins each action when it is due. The actions get their
@@ -154,7 +161,7 @@ async fn run_phase(cluster: &Cluster, duration_ms: u64, actions: &[Action], firs
 /// Checks the history: each response must match the model, each failover must have been in time,
 /// each failed call must be explained by an injected fault, and all that is owed under a lasting
 /// condition must have been delivered.
-fn judge(cluster: &Cluster) {
+pub(crate) fn judge(cluster: &Cluster) {
     let is_complete = cluster.event_log().now() >= cluster.plan().duration_ms * MILLISECOND;
     let mut guard = cluster.event_log().lock_ledger();
     let event_log::EventLog { history, ledger, coverage, is_judged, totals, .. } = &mut *guard;
@@ -238,8 +245,14 @@ async fn supervise(cluster: Cluster, mut stops: mpsc::UnboundedReceiver<Stop>) {
 
         let event_log = cluster.event_log();
         event_log.line(format_args!("m{member} has stopped: {}", stop.reason));
-        if membership::is_gone(&cluster, &stop) {
+        let is_removed = membership::is_gone(&cluster, &stop);
+        if is_removed {
             event_log.reach("removed member stopped");
+        }
+
+        let is_awaited = std::mem::take(&mut cluster.state(member).is_exit_expected);
+        if is_removed || is_awaited {
+            cluster.state(member).exit_reason = Some(stop.reason);
             event_log.lock().members[member].out = true;
             cluster.hold_down(member, /* power_cut */ false);
             continue;

@@ -18,6 +18,7 @@ use bytes::Bytes;
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::{AlarmType, TxnResponse, request_op, response_op};
 use detcd_proto::{Error, raftpb, to_status};
+use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 use tonic::Code;
 
@@ -96,7 +97,10 @@ pub(crate) fn is_judged_by_model(call: &Call, limits: &Limits) -> bool {
 
 /// Applies the log to a new model. Fails if a member reported another revision for an entry.
 fn replay(history: &History) -> Result<Model, Violation> {
-    let mut model = Model::new();
+    let mut model = match &history.restored_from {
+        Some(snapshot) => replay(snapshot)?.restored(),
+        None => Model::new(),
+    };
     let empty = Entry::default();
     let last_index = history.entries.last_key_value().map_or(0, |(index, _)| *index);
 
@@ -211,6 +215,15 @@ fn unique_value(request: &Request) -> Option<Bytes> {
     None
 }
 
+/// The encoding of a put or a transaction. Deletes are left out because Unlock also proposes them.
+fn encoded_write(request: &Request) -> Option<Bytes> {
+    match request {
+        Request::Put(put) => Some(put.encode_to_vec().into()),
+        Request::Txn(txn) => Some(txn.encode_to_vec().into()),
+        _ => None,
+    }
+}
+
 /// Whether a call or a stream has sent this token to this member.
 fn uses_token(context: &Context, token: &str, member: usize) -> bool {
     context.token.as_deref() == Some(token) && context.member == member
@@ -230,12 +243,13 @@ impl Judge<'_> {
     /// Checks the response or the error of one call.
     fn check_call(&mut self, call: &Call) -> Verdict {
         let request = &call.request;
-        if request.is_of_queue() || request.is_of_members() || matches!(request, Request::Stream(_))
-        {
+        let is_opaque =
+            matches!(request, Request::Stream(_) | Request::Hash(_) | Request::Downgrade(_));
+        if request.is_of_queue() || request.is_of_members() || is_opaque {
             return self.check_permission(call);
         }
 
-        let invalid = validation::refusals(request, &self.history.limits);
+        let invalid = validation::refusals(request, &self.history.limits_of(&call.context));
         match &call.outcome {
             Some(Ok(_)) if !invalid.is_empty() => {
                 fail(Guarantee::ApiModel, format!("it must be refused with one of {invalid:?}"))
@@ -252,7 +266,7 @@ impl Judge<'_> {
     }
 
     /// Checks only the authorization of a lock, election, membership or stream call. Other
-    /// checkers cover their effects. In all plans, only root is permitted to make these calls.
+    /// checkers cover their effects.
     fn check_permission(&self, call: &Call) -> Verdict {
         let Call { context, request, .. } = call;
         let error = call.error().and_then(refusal);
@@ -446,7 +460,7 @@ impl Judge<'_> {
         self.model
             .writes
             .range(window.first + 1..last + 1)
-            .filter(|(_, write)| self.is_logged_as(&call.request, &write.request))
+            .filter(|(_, write)| self.is_logged_as(call, &write.request))
             .map(|(index, write)| (*index, &write.expected))
     }
 
@@ -454,12 +468,12 @@ impl Judge<'_> {
         self.history.entries[&index].request.as_ref().expect("it holds a request")
     }
 
-    /// Whether `logged` is what a member proposes for `sent`. A member chooses missing lease ids,
+    /// Whether `logged` is what a member proposes for `call`. A member chooses missing lease ids,
     /// raises short TTLs and hashes passwords. It logs all other requests unchanged.
-    fn is_logged_as(&self, sent: &Request, logged: &Request) -> bool {
-        match (sent, logged) {
+    fn is_logged_as(&self, call: &Call, logged: &Request) -> bool {
+        match (&call.request, logged) {
             (Request::LeaseGrant(sent), Request::LeaseGrant(logged)) => {
-                let ttl = sent.ttl.max(self.history.limits.lease_ttl_secs_min);
+                let ttl = sent.ttl.max(self.history.limits_of(&call.context).lease_ttl_secs_min);
                 (sent.id == 0 || sent.id == logged.id) && logged.ttl == ttl
             }
             (Request::UserAdd(sent), Request::UserAdd(logged)) => {
@@ -474,14 +488,14 @@ impl Judge<'_> {
                     && logged.password.is_empty()
                     && is_hash_of(&logged.hashed_password, &sent.password)
             }
-            _ => sent == logged,
+            (sent, _) => sent == logged,
         }
     }
 
     /// Checks that a successful write has a log entry with its request, response and user.
     fn check_write(&mut self, call: &Call, response: &Response, revision: i64) -> Verdict {
         let request = &call.request;
-        if encoded_bytes(request) > self.history.limits.request_bytes {
+        if encoded_bytes(request) > self.history.limits_of(&call.context).request_bytes {
             return fail(Guarantee::ApiModel, "it is too large");
         }
 
@@ -559,7 +573,8 @@ impl Judge<'_> {
         let request = &call.request;
         match (error, request) {
             (Error::RequestTooLarge, _) => {
-                encoded_bytes(request) + ENTRY_OVERHEAD_BYTES > self.history.limits.request_bytes
+                encoded_bytes(request) + ENTRY_OVERHEAD_BYTES
+                    > self.history.limits_of(&call.context).request_bytes
             }
             (Error::NoSpace, _) => needs_space(request) && self.may_lack_space(call),
             (Error::Compacted, Request::RangeStream(range)) => {
@@ -628,11 +643,22 @@ impl Judge<'_> {
 
     /// Checks that each attempt of a write is applied at most once, and a refused one never.
     fn check_applied_at_most_once(&self) -> Result<(), Violation> {
-        // For each value, count the attempts that may have written it.
+        // A script chooses its own values, so its writes are identified by the whole request.
+        let scripted = self.history.calls.iter().filter(|call| call.context.is_scripted);
+        let scripted: BTreeSet<Bytes> =
+            scripted.filter_map(|call| encoded_write(&call.request)).collect();
+        let identity = |request: &Request| match unique_value(request) {
+            None if !scripted.is_empty() => {
+                encoded_write(request).filter(|it| scripted.contains(it))
+            }
+            value => value,
+        };
+
+        // For each write, count the attempts that may have been applied.
         let mut attempts: BTreeMap<Bytes, usize> = BTreeMap::new();
         for call in &self.history.calls {
             let is_refused = call.error().is_some_and(has_no_effect);
-            if !is_refused && let Some(value) = unique_value(&call.request) {
+            if !is_refused && let Some(value) = identity(&call.request) {
                 *attempts.entry(value).or_default() += 1;
             }
         }
@@ -640,7 +666,7 @@ impl Judge<'_> {
         // Each successful entry uses up one attempt.
         for (index, LoggedWrite { request, expected }) in &self.model.writes {
             if expected.is_ok()
-                && let Some(value) = unique_value(request)
+                && let Some(value) = identity(request)
             {
                 let remaining = attempts.entry(value).or_default();
                 if *remaining == 0 {

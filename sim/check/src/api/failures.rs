@@ -71,6 +71,12 @@ impl Judge<'_> {
             return Ok(());
         }
 
+        // A script asserts on its own errors and latencies. It may provoke either on purpose, for
+        // example with a huge value, or by asking a follower to transfer leadership.
+        if call.context.is_scripted {
+            return Ok(());
+        }
+
         let is_degraded = self.conditions.during(time).any(|condition| condition.is_degraded);
         let guarantee =
             if is_balanced && is_degraded { Guarantee::Balancing } else { Guarantee::CalmSucceeds };
@@ -100,7 +106,7 @@ impl Judge<'_> {
     /// Whether an error is acceptable although no fault affects the called member or a quorum.
     fn explains(&self, call: &Call, text: &str) -> bool {
         // If the client gave up, only the duration of the call is checked.
-        if text == GAVE_UP || is_judged_by_model(call, &self.history.limits) {
+        if text == GAVE_UP || is_judged_by_model(call, &self.history.limits_of(&call.context)) {
             return true;
         }
 
@@ -208,6 +214,7 @@ impl Judge<'_> {
         for call in &self.history.calls {
             let time = call.context.time();
             if matches!(call.response(), Some(Response::Put(_)))
+                && !call.context.is_scripted
                 && self.conditions.is_calm(call.context.member, time.clone())
                 && self.queued_before(call) == 0
             {

@@ -8,7 +8,7 @@ use crate::guarantee::{Guarantee, Violation};
 use crate::history::calls::{Request, Response};
 use crate::history::refusals::refusal;
 use crate::history::{Call, History};
-use crate::model::{Model, State};
+use crate::model::{Model, State, queue_key};
 use bytes::Bytes;
 use detcd_proto::Error;
 use detcd_proto::mvccpb::KeyValue;
@@ -150,7 +150,7 @@ impl Judge<'_> {
 
     /// Says why the outcome of a Lock or Campaign call is impossible, if it is.
     fn waiter_contradiction(&self, call: &Call, name: &[u8], lease: i64) -> Option<&'static str> {
-        let key: Bytes = [name, format!("/{lease:x}").as_bytes()].concat().into();
+        let key = queue_key(name, lease);
         let states = self.states(call);
 
         if let Some(response) = call.response() {

@@ -20,7 +20,7 @@ pub(super) fn check(history: &History, call: &Call) -> Result<(), Violation> {
 
     // Go back from the return of the call to the configuration that was in effect at its start.
     for (index, members) in history.configurations.range(..=window.last).rev() {
-        if fits(call, members, history.limits.learners) {
+        if fits(call, members, history.limits_of(&call.context).learners) {
             return Ok(());
         }
         if *index <= first {

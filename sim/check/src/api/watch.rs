@@ -90,7 +90,8 @@ pub(super) fn check(
     let mut verdict = judge.check_nothing_overdue(due, revision);
 
     let since = due.saturating_sub(PROGRESS_ELECTIONS * conditions.timing.election);
-    if conditions.is_calm(context.member, since..closed) {
+    let is_progress_due = !history.limits_of(context).has_custom_progress_interval;
+    if is_progress_due && conditions.is_calm(context.member, since..closed) {
         let revision = model.states[history.committed_at(since)].revisions.newest;
         verdict = verdict.and_then(|()| judge.check_progress_notified(since, revision));
     }

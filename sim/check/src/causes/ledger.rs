@@ -123,6 +123,19 @@ impl Ledger {
         self.update();
     }
 
+    /// Records a cause whose duration is not known yet. Unlike with `begin`, overlapping causes
+    /// stay separate: each needs its own `release`.
+    pub fn hold(&mut self, cause: Cause, members: MemberSet) {
+        self.add_cause(cause, members, Nanos::MAX - self.now);
+    }
+
+    /// Ends one cause that `hold` has recorded, after a further `lasts`.
+    pub fn release(&mut self, cause: Cause, members: MemberSet, lasts: Nanos) {
+        let mut held = self.items.iter_mut().filter(|item| item.until == Some(Nanos::MAX));
+        let item = held.find(|item| item.cause == cause && item.members == members);
+        item.expect("the cause should be held").until = Some(self.now + lasts);
+    }
+
     /// Records the voters after a membership change.
     pub fn set_voters(&mut self, voters: MemberSet) {
         self.voters = voters;

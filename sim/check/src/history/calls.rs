@@ -14,6 +14,18 @@ use tonic::Status;
 
 type Decode = fn(Bytes) -> Result<Response, Status>;
 
+/// The request message of a unary RPC.
+pub trait Rpc {
+    /// The RPC's response message.
+    type Response;
+
+    fn into_request(self) -> Request;
+
+    /// # Panics
+    /// If `response` belongs to another RPC.
+    fn from_response(response: Response) -> Self::Response;
+}
+
 /// Generates `Request`, `Response` and `send` from a table of the unary RPCs.
 macro_rules! rpcs {
     ($($name:ident($request:ident) -> $response:ident;)*) => {
@@ -35,6 +47,19 @@ macro_rules! rpcs {
             LeaseKeepAlive(LeaseKeepAliveResponse),
             Stream(Option<ResponseHeader>),
         }
+
+        $(impl Rpc for $request {
+            type Response = $response;
+
+            fn into_request(self) -> Request {
+                Request::$name(self)
+            }
+
+            fn from_response(response: Response) -> $response {
+                let Response::$name(response) = response else { panic!("mismatched response") };
+                response
+            }
+        })*
 
         impl Request {
             /// Converts a dynamic message for the RPC `name`. `None` if the RPC is not listed here,

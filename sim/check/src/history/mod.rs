@@ -18,6 +18,7 @@ use sim_plan::options::Options;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
+use std::sync::Arc;
 use tonic::Code;
 
 /// The error text that is recorded when a client stops waiting for a response.
@@ -48,9 +49,23 @@ pub struct History {
     /// The membership after each entry that has changed it, by log index.
     pub configurations: BTreeMap<u64, Configuration>,
     pub limits: Limits,
+    /// If the cluster was restored from a snapshot, the log that produced the snapshot.
+    pub restored_from: Option<Arc<History>>,
 }
 
 impl History {
+    /// A copy with only the log, up to and including `index`.
+    pub fn log_up_to(&self, index: u64) -> History {
+        let mut entries = self.entries.clone();
+        entries.split_off(&(index + 1));
+        History { entries, restored_from: self.restored_from.clone(), ..History::default() }
+    }
+
+    /// The limits of the member that received a request.
+    pub(crate) fn limits_of(&self, context: &Context) -> Limits {
+        context.limits.unwrap_or(self.limits)
+    }
+
     /// The commit index at time `at`.
     pub(crate) fn committed_at(&self, at: Nanos) -> usize {
         let earlier = self.entries.iter().take_while(|(_, entry)| entry.at <= at);
@@ -126,6 +141,10 @@ pub struct Context {
     /// A token that is unused for this long must have expired. `None` if wall clocks have jumped.
     pub token_idle_max: Option<Nanos>,
     pub window: Window,
+    /// A scenario's script sent the request.
+    pub is_scripted: bool,
+    /// The member's own limits, in a scenario. Otherwise all members have `History::limits`.
+    pub limits: Option<Limits>,
 }
 
 impl Context {
@@ -255,6 +274,9 @@ pub struct Limits {
     pub(crate) lease_ttl_secs_min: i64,
     /// How often a leader logs the remaining TTL of leases that last longer than this interval.
     pub(crate) lease_checkpoint_interval: Nanos,
+    /// Whether watchers get a progress notification less or more often than once per election
+    /// timeout, which is the simulator's default.
+    pub(crate) has_custom_progress_interval: bool,
     /// The smallest quota of a member.
     pub quota_bytes: Option<i64>,
 }
@@ -269,6 +291,9 @@ impl Limits {
             // One and a half election timeouts, rounded up to seconds.
             lease_ttl_secs_min: (3 * options.election_ms).div_ceil(2_000) as i64,
             lease_checkpoint_interval: options.lease_checkpoint_ms * MILLISECOND,
+            has_custom_progress_interval: options
+                .flags
+                .contains_key("watch-progress-notify-interval"),
             quota_bytes: options.quotas.iter().copied().min(),
         }
     }

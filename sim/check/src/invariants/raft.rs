@@ -68,6 +68,8 @@ pub struct Raft {
     highest_committed: u64,
     /// The member that was started with `--force-new-cluster`. Reports of others are ignored.
     sole_survivor: Option<usize>,
+    /// The index at which the log of a cluster that was restored from a snapshot begins.
+    restored_at: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -123,6 +125,17 @@ impl MemberFacts {
 }
 
 impl Raft {
+    /// The checker for a cluster of `voters` that was restored from a snapshot at `index`.
+    pub fn restored(index: u64, voters: MemberSet) -> Raft {
+        let configuration = Configuration { voters, ..Configuration::default() };
+        Raft {
+            configurations: [(index, configuration)].into(),
+            highest_committed: index,
+            restored_at: Some(index),
+            ..Raft::default()
+        }
+    }
+
     /// Records a fact about `member` at time `at`. Fails if it contradicts the earlier facts.
     pub fn observe(&mut self, at: Nanos, member: usize, fact: Fact) -> Result<(), Violation> {
         if self.sole_survivor.is_some_and(|survivor| survivor != member) {
@@ -488,6 +501,13 @@ impl Raft {
 
     /// Checks that the state of a loaded checkpoint is the one that results from applying the log.
     fn loaded(&mut self, member: usize, index: u64, revision: i64, state_hash: u64) -> Verdict {
+        // No entry produced a restored state, so the members only have to agree on it.
+        if self.restored_at == Some(index) {
+            let entry =
+                AppliedEntry { term: BOOTSTRAP_TERM, revision, state_hash, reporter: member };
+            self.applied.entry(index).or_insert(entry);
+        }
+
         let known = self.applied.get(&index).copied();
         let facts = self.facts(member);
         facts.applied = index;

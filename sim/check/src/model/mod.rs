@@ -16,6 +16,7 @@ use detcd_proto::authpb::permission::Type::{Read, Write};
 use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
 use detcd_proto::etcdserverpb::*;
 use detcd_proto::raftpb::request::Op;
+use detcd_proto::v3electionpb::{ProclaimRequest, ResignRequest};
 use detcd_proto::{Error, raftpb};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -60,6 +61,17 @@ impl Access {
     fn new(kind: Type, key: &Bytes, range_end: &Bytes) -> Access {
         Access { kind, key: key.clone(), range_end: range_end.clone() }
     }
+
+    /// A read of all keys below `NAME/`. (`0` is the byte after `/`.)
+    fn read_queue(name: &[u8]) -> Access {
+        Access::new(Read, &[name, b"/"].concat().into(), &[name, b"0"].concat().into())
+    }
+}
+
+/// The key that represents the holder of `lease` in the queue of a lock or an election.
+pub(crate) fn queue_key(name: &[u8], lease: i64) -> Bytes {
+    let sign = if lease < 0 { "-" } else { "" };
+    [name, format!("/{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat().into()
 }
 
 /// The identity of a caller, according to its auth token.
@@ -152,6 +164,16 @@ impl Model {
             alarms: Rc::default(),
         };
         Model { keys: Keys::default(), states: vec![empty], writes: BTreeMap::new() }
+    }
+
+    /// The model of a new cluster that was restored from a snapshot of this model's last state.
+    pub(crate) fn restored(mut self) -> Model {
+        let mut state = self.states.pop().expect("there is an initial state");
+        Rc::make_mut(&mut state.auth).tokens.clear();
+        for lease in Rc::make_mut(&mut state.leases).values_mut() {
+            lease.grant_index = 0;
+        }
+        Model { keys: self.keys, states: vec![state], writes: BTreeMap::new() }
     }
 
     /// Applies the next log entry, and appends the resulting state.
@@ -328,8 +350,26 @@ impl Model {
             Request::LeaseLeases(_) => {
                 state.leases.keys().flat_map(|id| self.lease_accesses(state, Read, *id)).collect()
             }
+            Request::Lock(lock) => self.enqueue_accesses(state, &lock.name, lock.lease),
+            Request::Campaign(campaign) => {
+                self.enqueue_accesses(state, &campaign.name, campaign.lease)
+            }
+            Request::Leader(leader) => vec![Access::read_queue(&leader.name)],
+            Request::Unlock(unlock) => vec![Access::new(Write, &unlock.key, &Bytes::new())],
+            Request::Proclaim(ProclaimRequest { leader: Some(leader), .. })
+            | Request::Resign(ResignRequest { leader: Some(leader) }) => {
+                [Read, Write].map(|kind| Access::new(kind, &leader.key, &Bytes::new())).into()
+            }
             _ => Vec::new(),
         }
+    }
+
+    /// The accesses with which a caller joins the queue of a lock or an election.
+    fn enqueue_accesses(&self, state: &State, name: &[u8], lease: i64) -> Vec<Access> {
+        let mut accesses = self.lease_accesses(state, Write, lease);
+        accesses.push(Access::new(Write, &queue_key(name, lease), &Bytes::new()));
+        accesses.push(Access::read_queue(name));
+        accesses
     }
 
     /// The accesses of a KV operation. Both branches of a transaction count.
@@ -398,7 +438,7 @@ impl Model {
             Request::Alarm(alarm) => alarm.action() == AlarmAction::Get,
             Request::UserGet(get) => get.name == name,
             Request::RoleGet(get) => auth.has_role(name, &get.role),
-            other => as_op(other).is_some(),
+            other => as_op(other).is_some() || other.is_of_queue(),
         };
         if !is_for_all_users {
             demand(auth.users.contains_key(name), Error::UserNotFound)?;

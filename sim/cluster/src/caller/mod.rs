@@ -8,7 +8,7 @@ mod balancer;
 mod recording;
 mod watch_stream;
 
-pub(crate) use watch_stream::WatchStream;
+pub use watch_stream::WatchStream;
 
 use crate::event_log::SharedEventLog;
 use crate::members::cluster::Cluster;
@@ -42,6 +42,13 @@ pub enum Login {
     Own(Option<Token>),
 }
 
+/// The gRPC metadata that a script has chosen for a request.
+#[derive(Clone, Copy, Default)]
+pub struct Metadata {
+    pub requires_leader: bool,
+    pub deadline: Option<Duration>,
+}
+
 /// One client, with its connections.
 pub struct Caller {
     pub cluster: Cluster,
@@ -54,6 +61,8 @@ pub struct Caller {
     pub timeout: Duration,
     /// When the client stops: at the end of the phase in which it started, or as `end_after` says.
     until: Nanos,
+    /// Set for the requests of a script. Other clients choose their metadata at random.
+    scripted: Option<Metadata>,
     channels: BTreeMap<usize, Channel>,
     balancer: Balancer,
     /// Whether every request has the `hasleader` metadata, instead of a random share of them.
@@ -100,6 +109,7 @@ impl Caller {
             login: Login::Root,
             timeout: Duration::from_millis(plan.workload.timeout_ms),
             until: cluster.phase_end(),
+            scripted: None,
             channels: BTreeMap::new(),
             balancer: Balancer::default(),
             requires_leader: false,
@@ -116,6 +126,16 @@ impl Caller {
     /// Like `fork`, but its calls to this member share this caller's connection.
     pub(crate) fn share(&mut self, member: usize) -> Caller {
         Caller { channels: [(member, self.channel(member))].into(), ..self.fork() }
+    }
+
+    /// A caller for one request of a script, with this caller's number and connection.
+    pub fn scripted(&mut self, member: usize, metadata: Metadata) -> Caller {
+        self.event_log().lock().scripted_requests += 1;
+        Caller {
+            scripted: Some(metadata),
+            channels: [(member, self.channel(member))].into(),
+            ..Caller::numbered(&self.cluster, self.client)
+        }
     }
 
     /// Makes a call in the background. The run waits for it before it ends.
@@ -136,7 +156,9 @@ impl Caller {
 
     /// The time until this client must stop.
     pub(crate) fn time_left(&self) -> Duration {
-        Duration::from_nanos(self.until.saturating_sub(self.event_log().now()))
+        // A scenario ends its phase early, when the script returns.
+        let until = self.until.min(self.cluster.phase_end());
+        Duration::from_nanos(until.saturating_sub(self.event_log().now()))
     }
 
     /// Makes this client stop `ms` milliseconds from now, unless its phase ends earlier.
@@ -256,7 +278,9 @@ impl Caller {
         let (Login::Root, Err(status)) = (&self.login, outcome) else { return false };
         match refusal(status.message()) {
             Some(Error::UserEmpty | Error::InvalidAuthToken) => {
-                let Some(token) = self.sign_in(member, ROOT, PASSWORDS[0]).await else {
+                let password = self.event_log().lock().root_password.clone();
+                let password = password.as_deref().unwrap_or(PASSWORDS[0]);
+                let Some(token) = self.sign_in(member, ROOT, password).await else {
                     return false;
                 };
                 self.event_log().lock().root_token = Some(token);
@@ -279,20 +303,24 @@ impl Caller {
         channel: Channel,
         request: Request,
     ) -> Result<Response, Status> {
-        context.requires_leader = self.requires_leader || self.rng.chance(150);
-        let mut message = with_metadata(&context, request.clone());
-        let has_deadline = self.rng.chance(200);
-        if has_deadline {
+        let Metadata { requires_leader, deadline } = self.scripted.unwrap_or_else(|| Metadata {
+            requires_leader: self.requires_leader || self.rng.chance(150),
             // The deadline is before the client's own timeout, so the member has to enforce it.
-            message.set_timeout(self.timeout / 2);
-            context.deadline = Some((self.timeout / 2).as_nanos() as Nanos);
+            deadline: self.rng.chance(200).then_some(self.timeout / 2),
+        });
+
+        context.requires_leader = requires_leader;
+        let mut message = with_metadata(&context, request.clone());
+        if let Some(deadline) = deadline {
+            message.set_timeout(deadline);
+            context.deadline = Some(deadline.as_nanos() as Nanos);
         }
 
         // The member's clock may be twice as fast.
-        let earliest_deadline = Instant::now() + self.timeout / 4;
+        let earliest_deadline = deadline.map(|deadline| Instant::now() + deadline / 2);
         let sent = async move {
             let outcome = calls::send(channel, message).await;
-            let is_due = has_deadline && Instant::now() >= earliest_deadline;
+            let is_due = earliest_deadline.is_some_and(|earliest| Instant::now() >= earliest);
 
             // An expired deadline counts as a cancellation by the client. It shows as `Cancelled`
             // if the response had begun, because the member then resets the stream.
@@ -309,7 +337,7 @@ impl Caller {
 }
 
 /// Wraps a message in a request with the `token` and `hasleader` metadata of `context`.
-pub(crate) fn with_metadata<T>(context: &Context, message: T) -> tonic::Request<T> {
+pub fn with_metadata<T>(context: &Context, message: T) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     if let Some(token) = &context.token {
         request.metadata_mut().insert("token", token.parse().expect("a token is ASCII"));

@@ -5,7 +5,7 @@ use crate::members::cluster::Cluster;
 use crate::probes::backlog::Backlog;
 use detcd_env::Clock;
 use sim_check::history::calls::{Request, Response};
-use sim_check::history::{Call, Context, GAVE_UP, Window};
+use sim_check::history::{Call, Context, GAVE_UP, Limits, Window};
 use sim_check::invariants::containment;
 use sim_machine::time::{MILLISECOND, Nanos, SECOND};
 use sim_machine::timer;
@@ -62,6 +62,8 @@ impl Caller {
                 first: committed,
                 last: committed,
             },
+            is_scripted: self.scripted.is_some(),
+            requires_leader: self.scripted.is_some_and(|metadata| metadata.requires_leader),
             ..Context::default()
         }
     }
@@ -109,12 +111,13 @@ impl Caller {
 /// Completes the context of a call or stream that ends now: its end time, the log indices that it
 /// may have seen, and what the member must know of its token.
 pub(super) fn complete(cluster: &Cluster, context: &mut Context) {
-    let plan = cluster.plan();
+    let options = cluster.options(context.member);
     let now = cluster.event_log().now();
     let event_log = cluster.event_log().lock();
     let view = &event_log.members[context.member];
 
     context.returned = Some(now);
+    context.limits = cluster.plan().is_scripted.then(|| Limits::of(&options));
     context.window.last = event_log.raft.highest_committed();
 
     // A member that restarts or loads a state during the call may go back to an earlier index.
@@ -123,7 +126,8 @@ pub(super) fn complete(cluster: &Cluster, context: &mut Context) {
     }
 
     // Nothing can be said about the age of a token if wall clocks jump.
-    if context.token.is_none() || plan.has_fault(|fault| matches!(fault, Fault::WallJump { .. })) {
+    if context.token.is_none() || cluster.has_fault(|fault| matches!(fault, Fault::WallJump { .. }))
+    {
         return;
     }
 
@@ -132,14 +136,14 @@ pub(super) fn complete(cluster: &Cluster, context: &mut Context) {
     let wall_times =
         (0..cluster.members()).map(|member| cluster.clock(member).wall().as_nanos() as Nanos);
     let skew = wall_times.clone().max().unwrap_or(0) - wall_times.min().unwrap_or(0);
-    let ttl = plan.options.number("auth-token-ttl", 300) * SECOND;
+    let ttl = options.number("auth-token-ttl", 300) * SECOND;
     // An unused token must have expired after 2.2 TTLs: two for the slowest clock, plus a margin.
     context.token_idle_max = Some(ttl * 22 / 10 + 2 * skew);
 
     // The member must accept the token if it is too young to have expired. But a lagging member
     // learns of a new token only if it reaches a leader in time.
     let has_leader = view.leader.is_some() && view.role_since < context.called;
-    let is_prompt = now - context.called < plan.options.election_ms * MILLISECOND / 2;
+    let is_prompt = now - context.called < options.election_ms * MILLISECOND / 2;
     // The fastest clock expires a token after half its TTL, so 40% leaves a margin.
     let is_young =
         view.loaded_at < context.signed_in && now - context.signed_in + skew < ttl * 4 / 10;

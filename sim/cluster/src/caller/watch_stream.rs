@@ -13,11 +13,13 @@ use sim_check::history::{Context, Stream};
 use sim_machine::timer;
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tonic::Status;
+use tonic::{Code, Status};
 
-pub(crate) struct WatchStream {
+pub struct WatchStream {
     cluster: Cluster,
     record: Stream,
+    /// The gRPC code that belongs to `record.error`.
+    code: Code,
     requests: mpsc::UnboundedSender<WatchRequest>,
     responses: BoxStream<'static, Result<WatchResponse, Status>>,
     /// The events of a response whose last fragment has not arrived.
@@ -27,8 +29,12 @@ pub(crate) struct WatchStream {
 impl WatchStream {
     /// Creates a stream, which connects when it is first read. With `is_slow` it has a small HTTP/2
     /// window, so that a slow reader causes backpressure at the member.
-    pub(crate) fn open(caller: &mut Caller, member: usize, is_slow: bool) -> WatchStream {
-        let context = Context { requires_leader: caller.rng.chance(300), ..caller.context(member) };
+    pub fn open(caller: &mut Caller, member: usize, is_slow: bool) -> WatchStream {
+        let mut context = caller.context(member);
+        if !context.is_scripted {
+            context.requires_leader = caller.rng.chance(300);
+        }
+
         let channel = if is_slow {
             http::narrow_channel(client_address(member), caller.rng.log_between(64, 1_024))
         } else {
@@ -45,24 +51,33 @@ impl WatchStream {
         WatchStream {
             cluster: caller.cluster.clone(),
             record: Stream { context, is_slow, ..Stream::default() },
+            code: Code::Unavailable,
             requests,
             responses: responses.boxed(),
             fragments: Vec::new(),
         }
     }
 
-    pub(crate) fn send(&mut self, request: RequestUnion) {
+    pub fn send(&mut self, request: RequestUnion) {
+        if self.record.context.is_scripted {
+            self.cluster.event_log().lock().scripted_requests += 1;
+        }
         self.record.requests.push((self.cluster.event_log().now(), request.clone()));
         let _broken = self.requests.send(WatchRequest { request_union: Some(request) });
     }
 
-    pub(crate) fn has_ended(&self) -> bool {
+    pub fn has_ended(&self) -> bool {
         self.record.error.is_some()
+    }
+
+    /// The error that ended the stream, if any.
+    pub fn status(&self) -> Option<Status> {
+        self.record.error.as_ref().map(|message| Status::new(self.code, message))
     }
 
     /// The next response, with its fragments joined; `None` if the stream has ended, or is silent
     /// for `limit`.
-    pub(crate) async fn next(&mut self, limit: Duration) -> Option<WatchResponse> {
+    pub async fn next(&mut self, limit: Duration) -> Option<WatchResponse> {
         while !self.has_ended() {
             match timer::timeout(limit, self.responses.next()).await.ok()? {
                 Some(Ok(mut response)) => {
@@ -74,7 +89,10 @@ impl WatchStream {
                         return Some(response);
                     }
                 }
-                Some(Err(status)) => self.record.error = Some(status.message().to_string()),
+                Some(Err(status)) => {
+                    self.code = status.code();
+                    self.record.error = Some(status.message().to_string());
+                }
                 None => self.record.error = Some("the stream has ended".to_string()),
             }
         }
@@ -82,7 +100,7 @@ impl WatchStream {
     }
 
     /// Ends the stream, and adds it to the history.
-    pub(crate) fn close(mut self) {
+    pub fn close(mut self) {
         complete(&self.cluster, &mut self.record.context);
         let Context { client, member, called, .. } = self.record.context;
         let count = self.record.responses.len();

@@ -36,19 +36,23 @@ pub(crate) async fn run(mut caller: Caller) {
         }
 
         let member = *schedule.pick(&caller.cluster.endpoints());
-        let context = caller.context(member);
-        let called = context.called;
-        let mut file = Vec::new();
-        let reader_rng = SimRng::from_state(caller.rng.next());
-        let downloading = download(context.clone(), reader_rng, &mut file);
-        if caller.record(context, Request::Stream("Snapshot"), downloading).await.is_err() {
-            continue;
-        }
+        let called = caller.event_log().now();
+        let Ok(file) = save(&mut caller, member).await else { continue };
 
         caller.event_log().reach("backup taken");
         let image = images::of_backup(file).await;
         images::record(caller.event_log(), member, called, image);
     }
+}
+
+/// Downloads one backup at a random speed.
+pub async fn save(caller: &mut Caller, member: usize) -> Result<Vec<u8>, Status> {
+    let context = caller.context(member);
+    let mut file = Vec::new();
+    let reader_rng = SimRng::from_state(caller.rng.next());
+    let downloading = download(context.clone(), reader_rng, &mut file);
+    caller.record(context, Request::Stream("Snapshot"), downloading).await?;
+    Ok(file)
 }
 
 /// Overwrites values that a running backup has not read yet, and may compact the old ones away.

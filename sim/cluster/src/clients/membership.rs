@@ -54,7 +54,7 @@ pub async fn start_added(cluster: Cluster) {
             // As in etcd, a joiner takes its cluster id from whoever responds. If that was only a
             // process with a wrong token, the operator has to start it again on an empty disk.
             let is_misled = joined_id.zip(cluster_id).is_some_and(|(joined, ours)| joined != ours);
-            if is_misled && cluster.plan().has_fault(|it| matches!(it, Fault::WrongToken { .. })) {
+            if is_misled && cluster.has_fault(|it| matches!(it, Fault::WrongToken { .. })) {
                 cluster.event_log().line(format_args!("m{member} has joined another cluster"));
                 cluster.hold_down(member, /* power_cut */ false);
                 cluster.disk(member).go_back_to(&empty_disks[member]);
@@ -75,7 +75,7 @@ pub fn is_gone(cluster: &Cluster, stop: &Stop) -> bool {
 pub fn may_join_later(cluster: &Cluster, stop: &Stop) -> bool {
     // If a process with a wrong cluster token responds too, the new member can't tell which cluster
     // to join.
-    let has_wrong_token = cluster.plan().has_fault(|it| matches!(it, Fault::WrongToken { .. }));
+    let has_wrong_token = cluster.has_fault(|it| matches!(it, Fault::WrongToken { .. }));
     let is_misled = has_wrong_token && stop.kind == StopKind::SeveralClusters;
 
     (stop.kind == StopKind::NoMemberList || is_misled) && cluster.is_added_member(stop.member)

@@ -1,7 +1,7 @@
 //! Everybody who sends requests: clients of all kinds, and operators.
 
 mod administrator;
-pub(crate) mod backups;
+pub mod backups;
 pub mod burst;
 pub mod client;
 mod frames;
@@ -54,6 +54,11 @@ pub fn start(cluster: &Cluster) {
     }
     if workload.lock_waiters > 0 {
         cluster.spawn_client(lock_client::crowd);
+    }
+
+    // The remaining clients would interfere with a script, for example by deleting its keys.
+    if cluster.plan().is_scripted {
+        return;
     }
     if !cluster.plan().options.quotas.is_empty() {
         cluster.spawn_client(operator::run);

@@ -22,17 +22,23 @@ pub fn record(
     violation: Option<&Violation>,
 ) -> Option<Record> {
     let events = event_log.events.take()?;
-    let calls: Vec<Call> =
-        event_log.history.calls.iter().filter_map(|call| timeline_call(plan, call)).collect();
+    let histories = event_log.earlier_histories.iter().chain([&event_log.history]);
+    let calls = histories.clone().flat_map(|history| &history.calls);
+    let calls: Vec<Call> = calls.filter_map(|call| timeline_call(plan, call)).collect();
     let last_event_at = events.last().map_or(0, |event| event.at);
     let last_return_at = calls.iter().map(|call| call.returned).max().unwrap_or(0);
 
     let options = &plan.options;
     let timing = format!("{} ms, {} ms", options.heartbeat_ms, options.election_ms);
+    let faults = if plan.is_scripted {
+        event_log.totals.faults as usize
+    } else {
+        plan.first_actions().len()
+    };
     let facts = vec![
         ("members".to_string(), options.members.to_string()),
         ("heartbeat, election".to_string(), timing),
-        ("faults".to_string(), plan.first_actions().len().to_string()),
+        ("faults".to_string(), faults.to_string()),
         ("calls".to_string(), calls.len().to_string()),
     ];
 
@@ -45,7 +51,7 @@ pub fn record(
         calls,
         stoppages: Vec::new(),
         failed_writes: Vec::new(),
-        watches: event_log.history.streams.iter().map(watch).collect(),
+        watches: histories.flat_map(|history| &history.streams).map(watch).collect(),
         broken: violation.map(|violation| Broken {
             guarantee: format!("{:?}", violation.guarantee),
             at: violation.at,
@@ -72,6 +78,8 @@ fn timeline_call(plan: &Plan, call: &sim_check::history::Call) -> Option<Call> {
 
     let client = match &call.request {
         Request::Put(put) if put.key == PROBE_KEY => "write probe".to_string(),
+        _ if call.context.is_scripted => "script".to_string(),
+        _ if plan.is_scripted => "background".to_string(),
         _ if client < plan.workload.clients => format!("client {client}"),
         _ => "others".to_string(),
     };

@@ -3,6 +3,7 @@
 
 mod damage;
 mod links;
+mod scripted;
 
 use super::process::{Slot, SlotState};
 use super::work;
@@ -33,7 +34,7 @@ use sim_machine::disk::SimDisk;
 use sim_machine::disk::faults::{DiskCounters, DiskFaults};
 use sim_machine::time::{MILLISECOND, Nanos};
 use sim_plan::Plan;
-use sim_plan::fault::Target;
+use sim_plan::fault::{Fault, Target};
 use sim_plan::options::Options;
 use sim_plan::settings::{Start, TOKEN};
 use std::cmp::Reverse;
@@ -71,6 +72,9 @@ impl Member {
         let member = slot.member;
         slot.state().is_old = member < slot.plan.options.old_members;
         slot.state().is_added = member < slot.plan.options.members;
+        let options = Arc::new(slot.plan.options.clone());
+        slot.state().options = options.clone();
+        slot.state().next_options = options;
         slot.report_crashes();
 
         let process = slot.clone();
@@ -103,6 +107,8 @@ struct Inner {
     callers: AtomicU64,
     /// The tasks of clients, for which the run waits before it ends.
     tasks: Mutex<Vec<JoinHandle<()>>>,
+    /// The faults that a scenario has injected so far.
+    scripted_faults: Mutex<Vec<Fault>>,
     /// How many faults cut each link.
     cuts: Mutex<Cuts>,
     /// The stalls and connection resets that are queued for the next snapshot transfers.
@@ -165,6 +171,7 @@ impl Cluster {
             clients: Mutex::default(),
             callers: AtomicU64::new(0),
             tasks: Mutex::default(),
+            scripted_faults: Mutex::default(),
             cuts: Mutex::default(),
             breaks: breaks.clone(),
             changes: tokio::sync::Mutex::default(),
@@ -429,6 +436,8 @@ impl Cluster {
                 *learner.or(current.iter().max()).expect("a cluster has members")
             }
             Target::Any(number) => current[number % current.len()],
+            // A script can also target a member that was removed, or has not been added yet.
+            Target::Member(member) if self.plan().is_scripted => member,
             Target::Member(member) if current.contains(&member) => member,
             Target::Member(member) => current[member % current.len()],
         }

@@ -21,6 +21,7 @@ use sim_machine::disk::faults::DiskCounters;
 use sim_machine::random::SimRng;
 use sim_machine::time::Nanos;
 use sim_plan::Plan;
+use sim_plan::options::Options;
 use sim_plan::settings;
 use sim_plan::settings::{Start, TOKEN};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -86,6 +87,14 @@ pub struct SlotState {
     pub(super) has_moved: bool,
     /// When the simulator last corrupted one of the member's files.
     pub damaged_at: Nanos,
+    /// The options of the current process. Only a scenario deviates from the plan's.
+    pub(super) options: Arc<Options>,
+    /// The options of the next process.
+    pub(super) next_options: Arc<Options>,
+    /// A script is waiting for the process to exit, so the supervisor must leave it down.
+    pub is_exit_expected: bool,
+    /// Why the process exited, while the supervisor keeps it down.
+    pub exit_reason: Option<String>,
 }
 
 impl SlotState {
@@ -172,7 +181,7 @@ impl Slot {
 
     /// The settings for start number `boot` of this member.
     pub(super) fn start(&self, boot: u64) -> Start {
-        let options = &self.plan.options;
+        let options = &self.state().options.clone();
         let member = self.member;
 
         let mut members = if self.is_founder() {
@@ -234,8 +243,8 @@ impl Slot {
             recorder: self.event_log.recorder(self.member, self.disk.clone(), seed),
         };
 
-        let mut machine =
-            Machine::new(self.member, &self.plan.options, env, self.event_log.clone());
+        let options = self.state().options.clone();
+        let mut machine = Machine::new(self.member, &options, env, self.event_log.clone());
         machine.is_old = self.state().is_old;
         machine.outputs = self.outputs.clone();
 
@@ -257,12 +266,13 @@ impl Slot {
     /// Runs one process of the member, from its command line to its exit. Does nothing if the
     /// member has not been added to the cluster yet.
     pub(super) async fn run(self) {
-        let options = &self.plan.options;
+        let options = &self.state().next_options.clone();
         let boot = {
             let mut state = self.state();
             if !state.is_added {
                 return;
             }
+            state.options = options.clone();
             state.boots += 1;
             state.has_exited = false;
             state.refusal = None;

@@ -28,7 +28,6 @@ const DELAYED: Duration = Duration::from_secs(12);
 
 /// Samples the members until the run is over.
 pub async fn watch(cluster: Cluster) {
-    let limits = limits(cluster.plan());
     loop {
         let members = 0..cluster.members();
         let backlogs: Vec<_> = members.filter_map(|member| Backlog::of(&cluster, member)).collect();
@@ -37,6 +36,7 @@ pub async fn watch(cluster: Cluster) {
             backlog.check_log(&cluster);
         }
 
+        let limits = limits(&cluster);
         for member in 0..cluster.members() {
             let Some(sample) = sample(&cluster, member) else { continue };
             record_reached_limits(&cluster, &sample);
@@ -52,7 +52,7 @@ pub async fn watch(cluster: Cluster) {
 /// busy. Call it after all clients have ended.
 pub async fn settle(cluster: &Cluster, healed: &[usize]) {
     let plan = cluster.plan();
-    let limits = limits(plan);
+    let limits = limits(cluster);
     let timeout = request_timeout(plan) + DELAYED;
     let event_log = cluster.event_log();
     let until = event_log.now() + u64::try_from(timeout.as_nanos()).expect("a short time");
@@ -116,13 +116,13 @@ fn request_timeout(plan: &Plan) -> Duration {
 
 /// The maximum number of reads of `stale_read_probe` that may wait at a member. The probe sends
 /// about one per heartbeat interval while its fault lasts, and does not wait for responses.
-fn stale_read_probes(plan: &Plan) -> usize {
+fn stale_read_probes(plan: &Plan, faults: &[&Fault]) -> usize {
     let held_ms = request_timeout(plan).as_millis() as u64;
     let mut reads = 0;
-    for action in plan.all_actions() {
+    for fault in faults {
         if let Fault::Lag { for_ms, .. }
         | Fault::StaleLeader { for_ms, .. }
-        | Fault::LateResponses { for_ms, .. } = action.fault
+        | Fault::LateResponses { for_ms, .. } = **fault
         {
             reads += held_ms.min(for_ms) / plan.options.heartbeat_ms.max(1) + 1;
         }
@@ -130,11 +130,11 @@ fn stale_read_probes(plan: &Plan) -> usize {
     reads as usize
 }
 
-/// The number of requests in all bursts of a plan.
-fn burst_requests(plan: &Plan) -> usize {
+/// The number of requests in all bursts.
+fn burst_requests(faults: &[&Fault]) -> usize {
     let mut total = 0;
-    for action in plan.all_actions() {
-        if let Fault::Burst { requests, .. } = action.fault {
+    for fault in faults {
+        if let Fault::Burst { requests, .. } = **fault {
             total += requests as usize;
         }
     }
@@ -142,7 +142,8 @@ fn burst_requests(plan: &Plan) -> usize {
 }
 
 /// Upper bounds on a member's queues and tasks, derived from what the plan's clients can send.
-fn limits(plan: &Plan) -> Limits {
+fn limits(cluster: &Cluster) -> Limits {
+    let plan = cluster.plan();
     let options = &plan.options;
     let workload = &plan.workload;
 
@@ -158,15 +159,24 @@ fn limits(plan: &Plan) -> Limits {
     // A caller that has timed out may call again while the member still holds its last request.
     let timeout_ms = workload.timeout_ms.min(options.election_ms).max(1);
     let calls_per_caller = request_timeout(plan).as_millis() as usize / timeout_ms as usize + 1;
-    let calls = callers * calls_per_caller;
+    // A script may have all of its requests and streams open concurrently.
+    let scripted = cluster.event_log().lock().scripted_requests;
+    let calls = callers * calls_per_caller + scripted;
+
+    let scripted_faults = cluster.scripted_faults();
+    let planned_faults = plan.all_actions().map(|action| &action.fault);
+    let faults: Vec<&Fault> = planned_faults.chain(&*scripted_faults).collect();
+
     // The write probe does not wait for responses.
     let probes = (request_timeout(plan).as_millis() as u64).checked_div(workload.probe_ms);
-    let requests =
-        calls + probes.unwrap_or(0) as usize + burst_requests(plan) + stale_read_probes(plan);
+    let requests = calls
+        + probes.unwrap_or(0) as usize
+        + burst_requests(&faults)
+        + stale_read_probes(plan, &faults);
 
     // Watchers and lock waiters use watch streams. The factor allows for broken streams that the
     // member has not noticed yet.
-    let streams = 8 * (workload.watchers + lock_clients + api_calls) as usize + 8;
+    let streams = 8 * (workload.watchers + lock_clients + api_calls) as usize + 8 + scripted;
 
     let retained_entries = options.checkpoint_entries + options.checkpoints.keep_entries;
     let busy = Load {

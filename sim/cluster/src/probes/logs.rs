@@ -35,7 +35,7 @@ pub fn check(cluster: &Cluster) {
 /// Checks that a member's logs are well-formed and show no secrets. A healed, running member must
 /// also have logged that it is ready, and its flight recording must be readable.
 fn check_member(cluster: &Cluster, member: usize) -> Result<(), LogError> {
-    let flags = &cluster.plan().options.flags;
+    let flags = &cluster.options(member).flags;
     let [log, audit] = cluster.logs(member);
 
     // The request generator marks its values with "unique-".
@@ -45,7 +45,7 @@ fn check_member(cluster: &Cluster, member: usize) -> Result<(), LogError> {
         }
     }
 
-    let has_columns = flags.contains_key("log-format");
+    let has_columns = flags.get("log-format").is_some_and(|format| format == "console");
     if let Some(line) = log.lines().find(|line| !is_log_line(line, has_columns)) {
         return Err(LogError::MalformedLine(line.to_string()));
     }

@@ -55,8 +55,8 @@ pub(crate) async fn corrupt(cluster: &Cluster, fault: &Fault) {
     }
 
     // Other faults may delay the repair, so its deadline holds only without them.
-    let is_undisturbed =
-        cluster.plan().actions.iter().all(|action| {
+    let is_undisturbed = !cluster.plan().is_scripted
+        && cluster.plan().actions.iter().all(|action| {
             matches!(action.fault, Fault::Corrupt { .. } | Fault::TransferLeader { .. })
         });
     // Wait in either case, so that later faults in the plan do not affect the schedule.

@@ -38,7 +38,7 @@ async fn sleep_ms(for_ms: u64) {
 pub(crate) type Overrides = Arc<Mutex<BTreeSet<(&'static str, Vec<usize>)>>>;
 
 /// Whether a fault replaces a setting, such as a latency, and puts the usual value back at its end.
-fn overrides_setting(fault: &Fault) -> bool {
+pub(crate) fn overrides_setting(fault: &Fault) -> bool {
     matches!(
         fault,
         Fault::Delay { .. }
@@ -183,12 +183,17 @@ async fn inject(cluster: Cluster, number: usize, action: Action) {
             membership::change(&cluster, &action).await;
         }
     }
+    announce_end(&cluster, number, class);
+}
+
+/// Records that a fault has ended.
+pub(crate) fn announce_end(cluster: &Cluster, number: usize, class: &str) {
     cluster.event_log().line(format_args!("nemesis {class} is over"));
     cluster.event_log().keep(None, || What::FaultOver { number });
 }
 
 /// Records that a fault begins.
-fn announce(cluster: &Cluster, number: usize, fault: &Fault) {
+pub(crate) fn announce(cluster: &Cluster, number: usize, fault: &Fault) {
     let class = fault.class();
     cluster.event_log().line(format_args!("nemesis {class} {}", detail(fault)));
 
@@ -310,12 +315,12 @@ async fn lose_packets(cluster: &Cluster, links: &[(usize, usize)], per_mille: u6
     }
 }
 
-fn addresses(links: &[(usize, usize)]) -> Vec<(IpAddr, IpAddr)> {
+pub(crate) fn addresses(links: &[(usize, usize)]) -> Vec<(IpAddr, IpAddr)> {
     links.iter().map(|(from, to)| (peer_address(*from).ip(), peer_address(*to).ip())).collect()
 }
 
 /// The members at both ends of these links; all if there are none.
-fn ends(links: &[(usize, usize)]) -> MemberSet {
+pub(crate) fn ends(links: &[(usize, usize)]) -> MemberSet {
     if links.is_empty() {
         return ALL;
     }
@@ -433,7 +438,7 @@ pub(crate) fn restore_latency(cluster: &Cluster) {
 
 /// Runs the member's clock at `per_mille` thousandths of the true rate. A rate beyond normal drift
 /// is recorded as a fault for the checkers.
-fn set_clock_rate(cluster: &Cluster, member: usize, per_mille: u64) {
+pub(crate) fn set_clock_rate(cluster: &Cluster, member: usize, per_mille: u64) {
     cluster.clock(member).set_rate(per_mille * (TRUE_RATE / 1000));
     if !USUAL_CLOCK_RATES.contains(&per_mille) {
         cluster.event_log().begin(Cause::BadClock, 1 << member);
@@ -441,10 +446,17 @@ fn set_clock_rate(cluster: &Cluster, member: usize, per_mille: u64) {
 }
 
 /// Sets the clock of a member back to the rate in the plan.
-fn restore_clock_rate(cluster: &Cluster, member: usize) {
+pub(crate) fn restore_clock_rate(cluster: &Cluster, member: usize) {
     let usual = cluster.plan().options.clock_rate(member);
     cluster.clock(member).set_rate(usual * (TRUE_RATE / 1000));
     cluster.event_log().end(Cause::BadClock, 1 << member);
+}
+
+/// Moves a member's wall clock forward, or backward if `by_ms` is negative.
+pub(crate) fn jump_clock(cluster: &Cluster, member: usize, by_ms: i64) {
+    let clock = cluster.clock(member);
+    let by = ms(by_ms.unsigned_abs());
+    if by_ms > 0 { clock.jump_forward(by) } else { clock.jump_back(by) }
 }
 
 async fn cut_for(cluster: &Cluster, links: &[(NodeId, NodeId)], for_ms: u64) {
@@ -572,18 +584,27 @@ async fn inject_disk_fault(cluster: &Cluster, fault: &Fault) {
         Fault::NoSpace { target, slack_bytes, for_ms } => {
             let member = cluster.resolve(*target);
             cluster.set_down_ms(member, *for_ms);
-            let capacity = cluster.disk(member).used_bytes() + slack_bytes;
-            cluster.disk(member).set_faults(|faults| faults.capacity_bytes = capacity);
-            cluster.event_log().begin(Cause::FullDisk, 1 << member);
+            fill_disk(cluster, member, *slack_bytes);
             sleep_ms(*for_ms).await;
-
-            let unlimited = DiskFaults::none().capacity_bytes;
-            cluster.disk(member).set_faults(|faults| faults.capacity_bytes = unlimited);
-            cluster.event_log().end(Cause::FullDisk, 1 << member);
+            free_disk(cluster, member);
         }
         Fault::Rollback { target } => copy_disk(cluster, cluster.resolve(*target)),
         other => unreachable!("{other:?} is no fault of a disk"),
     }
+}
+
+/// Leaves only `slack_bytes` of free space on a member's disk.
+pub(crate) fn fill_disk(cluster: &Cluster, member: usize, slack_bytes: u64) {
+    let capacity = cluster.disk(member).used_bytes() + slack_bytes;
+    cluster.disk(member).set_faults(|faults| faults.capacity_bytes = capacity);
+    cluster.event_log().begin(Cause::FullDisk, 1 << member);
+}
+
+/// Reverses [`fill_disk`].
+pub(crate) fn free_disk(cluster: &Cluster, member: usize) {
+    let unlimited = DiskFaults::none().capacity_bytes;
+    cluster.disk(member).set_faults(|faults| faults.capacity_bytes = unlimited);
+    cluster.event_log().end(Cause::FullDisk, 1 << member);
 }
 
 /// Lets writes and syncs succeed again. A disk that is also slow or full stays so.
@@ -640,11 +661,7 @@ async fn inject_other_fault(cluster: &Cluster, fault: &Fault) {
             sleep_ms(*for_ms).await;
             restore_clock_rate(cluster, member);
         }
-        Fault::WallJump { target, by_ms } => {
-            let clock = cluster.clock(cluster.resolve(*target));
-            let by = ms(by_ms.unsigned_abs());
-            if *by_ms > 0 { clock.jump_forward(by) } else { clock.jump_back(by) }
-        }
+        Fault::WallJump { target, by_ms } => jump_clock(cluster, cluster.resolve(*target), *by_ms),
         Fault::TransferLeader { to } => {
             cluster.spawn_client(|caller| operator::move_leader(caller, cluster.resolve(*to)));
         }

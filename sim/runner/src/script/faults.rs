@@ -1,0 +1,253 @@
+//! The faults of a script. Unlike those of a plan, most last until the script ends them.
+
+use crate::faults::tasks;
+use futures::FutureExt;
+use sim_check::causes::Cause;
+use sim_check::invariants::raft::MemberSet;
+use sim_cluster::members::cluster::{Cluster, usual_disk};
+use sim_cluster::network::sockets::{self, Impairment};
+use sim_cluster::owned::Owned;
+use sim_cluster::probes::durable_images;
+use sim_machine::disk::SimDisk;
+use sim_machine::time::MILLISECOND;
+use sim_machine::timer;
+use sim_plan::fault::{Action, Fault, Target, describe};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::task::JoinHandle;
+
+/// How often a disk stall is extended, and timed faults are polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Reverses the effect of a fault.
+type Undo = Box<dyn FnOnce(&Cluster)>;
+
+/// A fault that lasts until the script ends it.
+struct Ongoing {
+    fault: Fault,
+    members: Vec<usize>,
+    undo: Undo,
+}
+
+/// Injects the faults of one script, and tracks those that have not ended.
+pub struct Faults {
+    cluster: Cluster,
+    /// By the fault's number in the timeline.
+    ongoing: RefCell<BTreeMap<usize, Ongoing>>,
+    /// The tasks of faults that end on their own.
+    timed: RefCell<Vec<JoinHandle<()>>>,
+    overrides: tasks::Overrides,
+}
+
+impl Faults {
+    /// Creates a tracker without faults.
+    pub fn new(cluster: Cluster) -> Faults {
+        Faults {
+            cluster,
+            ongoing: RefCell::default(),
+            timed: RefCell::default(),
+            overrides: tasks::Overrides::default(),
+        }
+    }
+
+    /// Starts a fault that ends on its own, exactly as in a plan.
+    pub fn inject(&self, fault: Fault) {
+        let cluster = self.cluster.clone();
+        let number = cluster.add_scripted_fault(&fault);
+        let action = Action::at(cluster.event_log().now() / MILLISECOND, fault);
+
+        // Poll once, so that the fault is in effect at the script's next statement.
+        let mut task = tasks::execute(cluster, number, action, self.overrides.clone()).boxed();
+        if (&mut task).now_or_never().is_none() {
+            self.timed.borrow_mut().push(tokio::spawn(task));
+        }
+    }
+
+    /// Starts a fault, ignoring its duration, and returns its number for [`end`](Self::end).
+    ///
+    /// # Panics
+    /// If the fault is not one that the scenario API offers without a duration.
+    pub fn begin(&self, fault: Fault) -> usize {
+        let members = describe::aimed_at(&fault, |target| self.cluster.resolve(target));
+
+        // A member has only one fsync latency, disk capacity and clock rate.
+        if tasks::overrides_setting(&fault) && members.len() == 1 {
+            self.end_if(|other| other.fault.class() == fault.class() && other.members == members);
+        }
+
+        let number = self.cluster.add_scripted_fault(&fault);
+        tasks::announce(&self.cluster, number, &fault);
+        let undo = apply(&self.cluster, &fault, members[0]);
+        self.ongoing.borrow_mut().insert(number, Ongoing { fault, members, undo });
+        number
+    }
+
+    /// Ends a fault. Does nothing if it has already ended.
+    pub fn end(&self, number: usize) {
+        let Some(Ongoing { fault, undo, .. }) = self.ongoing.borrow_mut().remove(&number) else {
+            return;
+        };
+        tasks::announce_end(&self.cluster, number, fault.class());
+        undo(&self.cluster);
+    }
+
+    /// Ends all ongoing faults, and waits for the timed ones.
+    pub async fn end_all(&self) {
+        self.end_if(|_| true);
+        while self.timed.borrow().iter().any(|task| !task.is_finished()) {
+            timer::sleep(POLL_INTERVAL).await;
+        }
+
+        // Some timed faults only arm a trap, which may not have been triggered.
+        self.cluster.breaks().clear();
+        for member in 0..self.cluster.members() {
+            self.cluster.disk(member).disarm_crash();
+        }
+    }
+
+    /// Turns the permanent downtime of a member that has exited into a fault that can end.
+    pub fn restart_when_healed(&self, member: usize) {
+        self.cluster.event_log().lock().members[member].out = false;
+        self.cluster.state(member).exit_reason = None;
+
+        let fault = Fault::Terminate { target: Target::Member(member), signals: 1, down_ms: 0 };
+        let number = self.cluster.add_scripted_fault(&fault);
+        tasks::announce(&self.cluster, number, &fault);
+
+        let undo: Undo = Box::new(move |cluster| cluster.release(member));
+        self.ongoing.borrow_mut().insert(number, Ongoing { fault, members: vec![member], undo });
+    }
+
+    /// Kills a member if it is running, and starts it again.
+    pub fn restart(&self, member: usize) {
+        let cluster = &self.cluster;
+        if !cluster.is_held_down(member) {
+            self.begin(Fault::Kill { target: Target::Member(member), down_ms: 0 });
+        }
+
+        // The supervisor holds down a member that has exited.
+        cluster.event_log().lock().members[member].out = false;
+        let has_exited = cluster.state(member).exit_reason.take().is_some();
+        if has_exited {
+            cluster.release(member);
+        }
+
+        self.end_if(|Ongoing { fault, members, .. }| {
+            matches!(fault, Fault::Kill { .. } | Fault::PowerCut { .. } | Fault::Terminate { .. })
+                && *members == [member]
+        });
+    }
+
+    fn end_if(&self, predicate: impl Fn(&Ongoing) -> bool) {
+        let ongoing = self.ongoing.borrow();
+        let matching = ongoing.iter().filter(|(_, fault)| predicate(fault));
+        let numbers: Vec<usize> = matching.map(|(number, _)| *number).collect();
+        drop(ongoing);
+
+        for number in numbers {
+            self.end(number);
+        }
+    }
+}
+
+/// Puts a fault into effect. `member` is its target, if it has one.
+fn apply(cluster: &Cluster, fault: &Fault, member: usize) -> Undo {
+    let ms = Duration::from_millis;
+    match *fault {
+        Fault::Isolate { direction, .. } => {
+            let links = cluster.links_around(member, direction);
+            cluster.cut(&links);
+            Box::new(move |cluster| cluster.join(&links))
+        }
+        Fault::CutLinks { ref links, .. } => {
+            let links = cluster.member_links(links);
+            cluster.cut(&links);
+            Box::new(move |cluster| cluster.join(&links))
+        }
+        Fault::Delay { ref links, from_ms, to_ms, .. } => {
+            impair(cluster, links, Impairment::Latency(ms(from_ms)..ms(to_ms)), ms(to_ms))
+        }
+        Fault::Loss { ref links, per_mille, .. } => {
+            impair(cluster, links, Impairment::Loss { per_mille }, sockets::RETRANSMISSION_MAX)
+        }
+        Fault::Kill { .. } | Fault::PowerCut { .. } => {
+            cluster.hold_down(member, matches!(fault, Fault::PowerCut { .. }));
+            durable_images::check(cluster);
+            Box::new(move |cluster| cluster.release(member))
+        }
+        Fault::Pause { .. } => {
+            cluster.event_log().begin(Cause::Paused, 1 << member);
+            cluster.pause(member);
+            Box::new(move |cluster| cluster.resume(member))
+        }
+        Fault::FsyncSlow { from_ms, to_ms, .. } => {
+            cluster.disk(member).set_faults(|disk| disk.sync_latency = ms(from_ms)..ms(to_ms));
+            let end_cause = begin_cause(cluster, Cause::BadDisk, 1 << member, ms(to_ms));
+            Box::new(move |cluster| {
+                let usual = usual_disk(&cluster.plan().options);
+                cluster.disk(member).set_faults(|disk| disk.sync_latency = usual.sync_latency);
+                end_cause(cluster);
+            })
+        }
+        Fault::FsyncStall { .. } => stall(cluster, member, SimDisk::stall),
+        Fault::DiskFreeze { .. } => stall(cluster, member, SimDisk::freeze),
+        Fault::NoSpace { slack_bytes, .. } => {
+            tasks::fill_disk(cluster, member, slack_bytes);
+            Box::new(move |cluster| tasks::free_disk(cluster, member))
+        }
+        Fault::ClockRate { per_mille, .. } => {
+            tasks::set_clock_rate(cluster, member, per_mille);
+            Box::new(move |cluster| tasks::restore_clock_rate(cluster, member))
+        }
+        Fault::WallJump { by_ms, .. } => {
+            tasks::jump_clock(cluster, member, by_ms);
+            Box::new(move |cluster| tasks::jump_clock(cluster, member, -by_ms))
+        }
+        _ => unreachable!("{fault:?} needs a duration"),
+    }
+}
+
+/// Records a cause that ends `in_flight` after its fault, when the last affected packet or fsync
+/// has completed.
+fn begin_cause(cluster: &Cluster, cause: Cause, members: MemberSet, in_flight: Duration) -> Undo {
+    cluster.event_log().lock_ledger().ledger.hold(cause, members);
+    Box::new(move |cluster| {
+        let in_flight = in_flight.as_nanos() as u64;
+        cluster.event_log().lock_ledger().ledger.release(cause, members, in_flight);
+    })
+}
+
+fn impair(
+    cluster: &Cluster,
+    links: &[(usize, usize)],
+    impairment: Impairment,
+    in_flight: Duration,
+) -> Undo {
+    let end_cause = begin_cause(cluster, Cause::BadNetwork, tasks::ends(links), in_flight);
+    let impaired = sockets::impair(tasks::addresses(links), impairment);
+    Box::new(move |cluster| {
+        drop(impaired);
+        end_cause(cluster);
+    })
+}
+
+/// Stalls a disk indefinitely. A stall cannot be shortened, so a task extends it in small steps.
+fn stall(cluster: &Cluster, member: usize, extend: fn(&SimDisk, Duration)) -> Undo {
+    let step = 2 * POLL_INTERVAL;
+    let end_cause = begin_cause(cluster, Cause::StalledSyncs, 1 << member, step);
+
+    let disk = cluster.disk(member).clone();
+    extend(&disk, step);
+    let task = Owned(tokio::spawn(async move {
+        loop {
+            timer::sleep(POLL_INTERVAL).await;
+            extend(&disk, step);
+        }
+    }));
+
+    Box::new(move |cluster| {
+        drop(task);
+        end_cause(cluster);
+    })
+}
