@@ -110,3 +110,20 @@ fn source_paths_in_code_spans_exist() {
         paths.filter(|path| !is_pattern(path) && !root().join(path).exists()).collect()
     });
 }
+
+#[test]
+fn documented_scenarios_match_their_source() {
+    let sources = files(&root().join("tests/scenarios/src"), ".rs");
+    let source: String = sources.iter().map(|path| fs::read_to_string(path).unwrap()).collect();
+
+    for page in ["README.md", "docs/tutorials/scenarios.md"] {
+        let text = fs::read_to_string(root().join(page)).unwrap();
+        let blocks = text.split("```").filter_map(|block| block.strip_prefix("rust\n"));
+        let examples: Vec<&str> = blocks.filter(|code| code.contains("Scenario::new")).collect();
+
+        assert!(!examples.is_empty(), "{page} shows no scenario");
+        for example in examples {
+            assert!(source.contains(example), "{page} differs from the source:\n{example}");
+        }
+    }
+}

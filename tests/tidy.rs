@@ -132,6 +132,8 @@ const MADSIM_BUDGET: &[(&str, usize)] = &[
     ("sim/cli/src/run.rs", 2),
     ("sim/cluster/src/lib.rs", 1),
     ("sim/runner/src/lib.rs", 1),
+    ("sim/scenario/src/lib.rs", 1),
+    ("tests/scenarios/src/lib.rs", 1),
 ];
 
 /// Length limits count only code, not blank lines or comments.

@@ -6,7 +6,8 @@ use crate::sweep::{Modes, Plans, Report, Sweep, VERSION, describe, verdict};
 use crate::trace_options::TraceOptions;
 use crate::what_if::{self, Change};
 use crate::{
-    histories, known_outages, recorded, run, score, summary, test_seeds, threads, trace_checks,
+    histories, known_outages, recorded, run, scenario, score, summary, test_seeds, threads,
+    trace_checks,
 };
 use anyhow::{Context, Result, bail};
 use clap::{Args, CommandFactory, FromArgMatches, Parser};
@@ -70,6 +71,8 @@ enum Command {
     },
     /// What `cargo test` runs: the trace hashes, the incidents, both fuzzers, and 2,000 seeds
     Test(SweepArgs),
+    /// Run the scripted tests in tests/scenarios
+    Scenario(scenario::Args),
     /// List the incidents that can be replayed
     Incidents,
     /// Print a run as a story and write its timeline page, or compare settings over many seeds
@@ -284,6 +287,7 @@ fn execute(command: Command) -> Result<()> {
         }
         Command::Search { minutes, first, sweep: args } => deep_search(minutes, first, &args)?,
         Command::Test(args) => test(&args)?,
+        Command::Scenario(args) => scenario::run_command(&args)?,
         Command::Incidents => print!("{}", incident::list(Path::new(INCIDENTS))?),
         Command::Replay { source, page, seeds: None, changes, trace } if changes.is_empty() => {
             replay(&source.incident()?, page.as_deref(), &trace)?;

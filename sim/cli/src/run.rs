@@ -77,22 +77,25 @@ pub(crate) mod runner {
 ///
 /// The keys of the standard library's hash maps and the thread-local random generators are drawn
 /// once for each thread. On a new thread they depend only on the seed.
-pub(crate) fn isolated<T: Send + 'static>(
-    seed: u64,
-    job: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, Panic> {
+pub(crate) fn isolated<T: Send>(seed: u64, job: impl FnOnce() -> T + Send) -> Result<T, Panic> {
     INSTALL_HOOK.call_once(install_panic_hook);
 
-    let thread = std::thread::Builder::new()
-        .name(format!("seed {seed}"))
-        .stack_size(STACK_BYTES)
-        .spawn(move || {
-            IS_RUN.set(true);
-            catch_unwind(AssertUnwindSafe(job))
-                .map_err(|_| FIRST_PANIC.take().unwrap_or_else(|| Panic(NO_MESSAGE.into())))
-        })
-        .expect("the system has a thread left");
-    thread.join().unwrap_or_else(|_| Err(Panic("a panic outside of the simulation".into())))
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new()
+            .name(format!("seed {seed}"))
+            .stack_size(STACK_BYTES)
+            .spawn_scoped(scope, move || {
+                IS_RUN.set(true);
+                catch_unwind(AssertUnwindSafe(job)).map_err(|_| Panic(take_panic()))
+            })
+            .expect("the system has a thread left");
+        thread.join().unwrap_or_else(|_| Err(Panic("a panic outside of the simulation".into())))
+    })
+}
+
+/// Takes the first panic of the run on this thread, formatted as `message (file:line)`.
+pub fn take_panic() -> String {
+    FIRST_PANIC.take().map_or(NO_MESSAGE.into(), |panic| panic.0)
 }
 
 /// Makes the threads of runs save their panics in [`FIRST_PANIC`] instead of printing them. Other

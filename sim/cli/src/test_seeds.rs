@@ -21,8 +21,7 @@ pub(crate) fn sweep(
     variable: &dyn Fn(&str) -> Option<String>,
     jobs: usize,
 ) -> Result<Sweep, InvalidVariable> {
-    let first = number(variable, "MADSIM_TEST_SEED", 0..=1 << 62)?;
-    let count = number(variable, "MADSIM_TEST_NUM", 1..=1 << 40)?;
+    let (first, count) = requested(variable)?;
     let threads = number(variable, "MADSIM_TEST_JOBS", 0..=4_096)?;
 
     let default_count = if first.is_some() { 1 } else { DEFAULT_COUNT };
@@ -44,6 +43,15 @@ pub(crate) fn are_selected(variable: &dyn Fn(&str) -> Option<String>) -> bool {
 /// Whether a sweep has all default seeds. Only those are known to reach every coverage point.
 pub(crate) fn must_reach_coverage(sweep: &Sweep) -> bool {
     sweep.first == 0 && sweep.seeds.is_some_and(|count| count >= DEFAULT_COUNT)
+}
+
+/// The first seed and the number of seeds, as far as the environment sets them.
+pub(crate) fn requested(
+    variable: &dyn Fn(&str) -> Option<String>,
+) -> Result<(Option<u64>, Option<u64>), InvalidVariable> {
+    let first = number(variable, "MADSIM_TEST_SEED", 0..=1 << 62)?;
+    let count = number(variable, "MADSIM_TEST_NUM", 1..=1 << 40)?;
+    Ok((first, count))
 }
 
 /// The value of a variable; `None` if it is not set, or empty.

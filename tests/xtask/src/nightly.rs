@@ -103,6 +103,10 @@ fn simulator(sh: &Shell) -> Result {
     cmd!(sh, "cargo sim histories --seeds 200 --mode lite {histories}").run()?;
     cmd!(sh, "{checker} {histories}").run()?;
 
+    cmd!(sh, "cargo sim scenario --seed 1 --seeds 50").run()?;
+    cmd!(sh, "cargo sim scenario --all").run()?;
+    cmd!(sh, "cargo sim-doc").run()?;
+
     // The diagnostic tools must identify the causes of 1,000 previously unseen outages.
     cmd!(sh, "cargo sim diagnosis").run()?;
     // Each incident must fail when the bug that it describes is reintroduced.

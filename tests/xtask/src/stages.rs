@@ -71,9 +71,10 @@ pub(crate) const CI: &[Stage] = &[
     }),
 ];
 
-/// The arguments of the alias `cargo sim`, without its profile.
-const SIMULATOR: [&str; 3] = [
-    "--package=detcd-sim",
+/// Selects the simulated build of the scenarios, which depend on all of the simulator.
+const SIMULATOR: [&str; 4] = [
+    "--package=scenarios",
+    "--tests",
     "--target-dir=target/sim",
     "--config=build.rustflags=['--cfg','madsim']",
 ];

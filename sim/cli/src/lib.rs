@@ -1,0 +1,38 @@
+//! `cargo sim`: the command line of the simulator. One seed gives one run, byte for byte.
+//!
+//! It sweeps seeds, shrinks failures, replays incidents, compares settings and tries mutants.
+//! `docs/internals/simulation.md` says what is simulated and checked, and which crate of `sim/`
+//! does what.
+
+mod commands;
+mod files;
+mod histories;
+mod incident;
+mod instrumented;
+mod known_outages;
+mod recorded;
+mod run;
+pub mod scenario;
+mod score;
+mod shrink;
+mod summary;
+mod sweep;
+mod test_seeds;
+mod threads;
+mod trace_checks;
+mod trace_options;
+mod what_if;
+
+// Runs make many small allocations, at which mimalloc is fast. The choice of the allocator can't
+// change a run, because no address is ever hashed or compared.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// Runs `cargo sim` with the arguments of this process.
+pub fn main() -> std::process::ExitCode {
+    // Traces are long, and people pipe them into `head`. End quietly then, as other tools do.
+    // SAFETY: no other thread runs yet, and the default action needs no handler.
+    unsafe { libc::signal(libc::SIGPIPE, libc::SIG_DFL) };
+
+    commands::main()
+}

@@ -1,0 +1,187 @@
+//! Runs scenarios, and reports their failures.
+//!
+//! Scenarios are `#[test]` functions in a package of their own. `cargo sim scenario` runs that
+//! package's tests with the simulator's build settings, and each test calls [`run_test`].
+
+use crate::incident::{Incident, PAGES};
+use crate::sweep::verdict;
+use crate::trace_options::TraceOptions;
+use crate::{run, test_seeds, threads};
+use anyhow::{Context, Result, bail, ensure};
+use clap::Parser;
+use sim_check::outcome::Outcome;
+use sim_plan::Plan;
+use std::env;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+pub use crate::run::take_panic;
+
+/// Passes the command line to the test process, one argument per line.
+const ARGS_VARIABLE: &str = "DETCD_SCENARIO_ARGS";
+
+#[derive(Parser)]
+pub(crate) struct Args {
+    /// Run only the scenarios whose names contain this string
+    name: Option<String>,
+    /// List the scenarios instead of running them
+    #[arg(long)]
+    list: bool,
+    /// Also run the expensive scenarios, which are marked as ignored (implied by NAME)
+    #[arg(long)]
+    all: bool,
+    /// The first seed [default: MADSIM_TEST_SEED or 0]
+    #[arg(long, value_parser = clap::value_parser!(u64).range(..1 << 62))]
+    seed: Option<u64>,
+    /// The number of seeds per scenario [default: MADSIM_TEST_NUM or 1]
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..1 << 40))]
+    seeds: Option<u64>,
+    /// Print the trace and write the timeline (implied by the other trace options)
+    #[arg(long, help_heading = "Trace options")]
+    trace: bool,
+    #[command(flatten)]
+    options: TraceOptions,
+}
+
+impl Args {
+    fn prints_trace(&self) -> bool {
+        self.trace || self.options != TraceOptions::default()
+    }
+
+    fn seeds(&self) -> Result<Range<u64>> {
+        let (first, count) = test_seeds::requested(&|name| env::var(name).ok())?;
+        let first = self.seed.or(first).unwrap_or(0);
+        Ok(first..first + self.seeds.or(count).unwrap_or(1))
+    }
+}
+
+/// Builds the scenarios, and runs those that `args` selects.
+pub(crate) fn run_command(args: &Args) -> Result<()> {
+    ensure!(source_root().join("tests/scenarios").is_dir(), "scenarios need the source tree");
+    args.seeds()?;
+
+    let filter = args.name.as_deref().unwrap_or_default();
+    let names = list(filter)?;
+    ensure!(!names.is_empty(), "no scenario matches {filter:?}; --list shows all names");
+    if args.list {
+        println!("{}", names.join("\n"));
+        return Ok(());
+    }
+
+    let mut tests = cargo_test()?;
+    tests.arg(filter).env(ARGS_VARIABLE, Vec::from_iter(env::args().skip(1)).join("\n"));
+    if names.iter().any(|name| name == filter) {
+        tests.arg("--exact");
+    }
+    if args.all || args.name.is_some() {
+        tests.arg("--include-ignored");
+    }
+    if args.prints_trace() {
+        tests.args(["--nocapture", "--test-threads=1", "--quiet"]);
+    } else {
+        tests.arg(format!("--test-threads={}", threads::count(0)));
+    }
+
+    ensure!(tests.status()?.success(), "a scenario failed");
+    Ok(())
+}
+
+/// Builds the scenarios, and returns the names that contain `filter`.
+fn list(filter: &str) -> Result<Vec<String>> {
+    let output = cargo_test()?.args([filter, "--list"]).stderr(Stdio::inherit()).output()?;
+    ensure!(output.status.success(), "failed to build the scenarios");
+
+    let text = String::from_utf8(output.stdout)?;
+    Ok(text.lines().filter_map(|line| line.strip_suffix(": test")).map(String::from).collect())
+}
+
+/// `cargo test` for the scenarios, with the settings of the alias that built this program.
+fn cargo_test() -> Result<Command> {
+    let mut command = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    command.current_dir(source_root());
+    command.args(["test", "--package=scenarios", "--lib", "--target-dir=target/sim"]);
+    command.arg("--config=build.rustflags=['--cfg','madsim']");
+    command.arg(if is_dev_build()? {
+        "--config=build.incremental=true"
+    } else {
+        "--profile=simulated"
+    });
+    command.arg("--");
+
+    // Build scripts watch the variables that the outer cargo has set, and would run again.
+    for (name, _) in env::vars_os() {
+        let prefixes = ["CARGO_PKG", "CARGO_MANIFEST", "OUT_DIR", "LD_LIBRARY_PATH"];
+        if prefixes.iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
+            command.env_remove(name);
+        }
+    }
+    Ok(command)
+}
+
+/// Whether `cargo sim-dev` built this program or test.
+fn is_dev_build() -> Result<bool> {
+    Ok(env::current_exe()?.ancestors().take(3).any(|dir| dir.ends_with("debug")))
+}
+
+fn source_root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this is sim/cli").into()
+}
+
+/// Runs the scenario of the current test on each requested seed. `simulate` performs one run, and
+/// keeps the full trace if its second argument is true.
+///
+/// # Errors
+/// At the first seed that fails, with the violation, the command to repeat it, and its timeline.
+pub fn run_test(plan: &Plan, simulate: &(dyn Fn(&Plan, bool) -> Outcome + Sync)) -> Result<()> {
+    let args = Args::try_parse_from(env::var(ARGS_VARIABLE).unwrap_or_default().lines())?;
+    let thread = std::thread::current();
+    let name = thread.name().context("a scenario must run on the thread of its test")?;
+
+    for seed in args.seeds()? {
+        let plan = Plan { seed, ..plan.clone() };
+        let run = |keep_trace: bool| {
+            run::isolated(seed, || simulate(&plan, keep_trace))
+                .unwrap_or_else(|panic| Outcome::panicked(&plan, panic.to_string()))
+        };
+
+        let outcome = run(args.prints_trace());
+        if args.prints_trace() {
+            println!("\n# {name}, seed {seed}");
+            args.options.print_trace(&outcome);
+            println!("{}\ntimeline: {}", verdict(&outcome), write_page(name, &outcome, &args));
+        }
+
+        // A trace is expensive, so it is recorded only in a repetition of the failed run.
+        let Some(violation) = &outcome.violation else { continue };
+        let traced = run(true);
+        let alias = if is_dev_build()? { "sim-dev" } else { "sim" };
+        let mut report = format!(
+            "{}\n    seed: {seed}\n  repeat: cargo {alias} scenario {name} --seed {seed} --trace\n\
+             timeline: {}",
+            violation.brief(),
+            write_page(name, &traced, &args)
+        );
+        if traced.trace_hash != outcome.trace_hash {
+            report += "\n warning: the repetition differs; the script is not deterministic";
+        }
+        bail!(report);
+    }
+    Ok(())
+}
+
+/// Writes the timeline of a run, and returns its path or the reason why there is none.
+fn write_page(name: &str, outcome: &Outcome, args: &Args) -> String {
+    let seed = outcome.plan.seed;
+    let mut outcome = outcome.clone();
+    if let Some(record) = &mut outcome.record {
+        record.title = format!("Scenario {name}, seed {seed}");
+    }
+
+    let page = Path::new(PAGES).join(format!("{}-seed-{seed}.html", name.replace("::", "-")));
+    let incident = Incident::of_seed(outcome.plan.clone());
+    match incident.render(&outcome, source_root().join(&page).to_str(), &args.options) {
+        Ok(_) => page.display().to_string(),
+        Err(error) => format!("none ({error})"),
+    }
+}

@@ -1,0 +1,197 @@
+//! The client with which a script sends requests to one member.
+
+use crate::cluster::{Cluster, Member};
+use crate::time::{DEFAULT_TIMEOUT, timeout};
+use bytes::Bytes;
+use detcd_proto::etcdserverpb as pb;
+use detcd_proto::etcdserverpb::alarm_request::AlarmAction;
+use sim_check::history::GAVE_UP;
+use sim_check::history::calls::{Request, Response, Rpc};
+use sim_cluster::caller::{Caller, Login, Metadata};
+use sim_cluster::network::addresses::client_address;
+use sim_cluster::network::http;
+use sim_runner::script;
+use std::time::Duration;
+use tonic::{Code, Status};
+
+/// A failed request, which compares equal to its message:
+/// `assert_eq!(error, "etcdserver: no leader")`.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct Error {
+    /// The gRPC status code. An expired client timeout or deadline is `DeadlineExceeded`.
+    pub code: Code,
+    /// The gRPC status message.
+    pub message: String,
+}
+
+impl Error {
+    pub(crate) fn timeout() -> Error {
+        Error { code: Code::DeadlineExceeded, message: "context deadline exceeded".into() }
+    }
+}
+
+impl From<Status> for Error {
+    fn from(status: Status) -> Error {
+        if status.message() == GAVE_UP {
+            return Error::timeout();
+        }
+        Error { code: status.code(), message: status.message().to_string() }
+    }
+}
+
+impl PartialEq<&str> for Error {
+    fn eq(&self, message: &&str) -> bool {
+        self.message == *message
+    }
+}
+
+/// A gRPC client for one member. It never fails over, and retries only to refresh root's token.
+///
+/// Keys and values can be anything that is `AsRef<[u8]>`, such as `&str` or `String`.
+///
+/// # Errors
+/// Every request returns the server's error, a connection error, or a timeout after 60 seconds.
+/// A write that timed out may still take effect.
+#[derive(Clone)]
+pub struct Client {
+    pub(crate) cluster: Cluster,
+    pub(crate) member: Member,
+    pub(crate) login: Login,
+    pub(crate) timeout: Duration,
+    metadata: Metadata,
+}
+
+/// # Clients
+impl Cluster {
+    /// A client for `member`. It acts as root if authentication is enabled.
+    #[track_caller]
+    pub fn client(&self, member: Member) -> Client {
+        self.check_member(member);
+        Client {
+            cluster: self.clone(),
+            member,
+            login: Login::Root,
+            timeout: DEFAULT_TIMEOUT,
+            metadata: Metadata::default(),
+        }
+    }
+}
+
+/// # Options and arbitrary requests
+impl Client {
+    /// A client that cancels each request after `timeout`.
+    #[must_use]
+    pub fn with_timeout(&self, timeout: Duration) -> Client {
+        Client { timeout, ..self.clone() }
+    }
+
+    /// A client that sends a gRPC deadline with each unary request, which the server enforces.
+    #[must_use]
+    pub fn with_deadline(&self, deadline: Duration) -> Client {
+        Client { metadata: Metadata { deadline: Some(deadline), ..self.metadata }, ..self.clone() }
+    }
+
+    /// A client whose requests and streams fail while the member has no leader, like etcd's
+    /// `WithRequireLeader`.
+    #[must_use]
+    pub fn require_leader(&self) -> Client {
+        Client { metadata: Metadata { requires_leader: true, ..self.metadata }, ..self.clone() }
+    }
+
+    /// The same client, including its auth token, for another member.
+    #[must_use]
+    #[track_caller]
+    pub fn via(&self, member: Member) -> Client {
+        self.cluster.check_member(member);
+        Client { member, ..self.clone() }
+    }
+
+    /// Sends any unary request of the etcd API, and returns the matching response message:
+    /// `client.call(pb::RangeRequest { key: "k".into(), revision: 2, ..Default::default() })`.
+    pub async fn call<R: Rpc>(&self, request: R) -> Result<R::Response, Error> {
+        self.send(request.into_request()).await.map(R::from_response)
+    }
+
+    pub(crate) async fn send(&self, request: Request) -> Result<Response, Error> {
+        let sent = script::send(self.caller(), self.member, request);
+        Ok(self.cluster.on_client_node(sent).await?)
+    }
+
+    /// A caller for one request, on the script's connection to the member.
+    pub(crate) fn caller(&self) -> Caller {
+        let mut caller = self.cluster.caller.borrow_mut().scripted(self.member, self.metadata);
+        caller.login = self.login.clone();
+        caller.timeout = self.timeout;
+        caller
+    }
+
+    /// A caller for a stream. Streams are not retried, so root's token is refreshed beforehand.
+    pub(crate) async fn stream_caller(&self) -> Result<Caller, Error> {
+        let has_root = self.cluster.sim.event_log().lock().root_password.is_some();
+        if has_root && matches!(self.login, Login::Root) {
+            self.call(pb::MemberListRequest { linearizable: false }).await?;
+        }
+        Ok(self.caller())
+    }
+}
+
+/// # Maintenance and monitoring
+impl Client {
+    /// The member's status, as shown by `etcdctl endpoint status`.
+    pub async fn status(&self) -> Result<pb::StatusResponse, Error> {
+        self.call(pb::StatusRequest {}).await
+    }
+
+    /// Frees the member's disk space that compacted revisions occupy.
+    pub async fn defragment(&self) -> Result<(), Error> {
+        self.call(pb::DefragmentRequest {}).await.map(drop)
+    }
+
+    /// The active alarms.
+    pub async fn alarms(&self) -> Result<Vec<pb::AlarmMember>, Error> {
+        Ok(self.call(pb::AlarmRequest::default()).await?.alarms)
+    }
+
+    /// Clears all alarms, like `etcdctl alarm disarm`.
+    pub async fn disarm_alarms(&self) -> Result<(), Error> {
+        for pb::AlarmMember { member_id, alarm } in self.alarms().await? {
+            let action = AlarmAction::Deactivate.into();
+            self.call(pb::AlarmRequest { action, member_id, alarm }).await?;
+        }
+        Ok(())
+    }
+
+    /// Fetches a page such as `/readyz`, and returns the HTTP status code and the body.
+    pub async fn http_get(&self, path: &str) -> Result<(u16, String), Error> {
+        let wire = http::http1(client_address(self.member));
+        let path = path.to_string();
+        let fetched = self.cluster.on_client_node(async move { http::get(&wire, &path).await });
+
+        let response = timeout(self.timeout, fetched).await.ok_or_else(Error::timeout)??;
+        Ok((response.status().as_u16(), text(response.body())))
+    }
+
+    /// The value of a Prometheus metric, summed over all its labels. The error code is `NotFound`
+    /// if the member exports no such series.
+    pub async fn metric(&self, name: &str) -> Result<f64, Error> {
+        let (_, page) = self.http_get("/metrics").await?;
+        let series = page.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));
+        let values = series.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
+
+        let sum = values.reduce(|sum, value| sum + value);
+        sum.ok_or_else(|| Status::not_found(format!("no metric is named {name}")).into())
+    }
+}
+
+pub(crate) fn bytes(data: impl AsRef<[u8]>) -> Bytes {
+    Bytes::copy_from_slice(data.as_ref())
+}
+
+pub(crate) fn text(data: &[u8]) -> String {
+    String::from_utf8_lossy(data).into_owned()
+}
+
+pub(crate) fn revision(header: Option<pb::ResponseHeader>) -> i64 {
+    header.expect("a response should have a header").revision
+}

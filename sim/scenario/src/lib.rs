@@ -1,0 +1,51 @@
+//! Scenario tests: scripts that drive a simulated cluster through a specific sequence of events.
+//!
+//! A [`Scenario`] starts the real server code in the simulator and passes a [`Cluster`] to your
+//! script, which injects faults and sends requests through a [`Client`]. Every request is recorded
+//! and compared with the reference model, so a stale read or a lost write fails the test even if
+//! the script does not assert on it.
+//!
+//! The scenarios are in `tests/scenarios/src`, and `cargo sim scenario NAME` runs one. See
+//! `docs/tutorials/scenarios.md` for an introduction.
+//!
+//! All times are simulated. This crate is empty unless it is built with `--cfg madsim`.
+
+#![cfg(madsim)]
+
+mod auth;
+mod client;
+mod cluster;
+mod faults;
+mod kv;
+mod lease;
+mod membership;
+mod processes;
+mod scenario;
+mod snapshot;
+mod time;
+mod watch;
+
+pub use auth::Permission;
+pub use client::{Client, Error};
+pub use cluster::{Cluster, Member, Task};
+pub use faults::{ActiveFault, Skew};
+pub use kv::{Txn, Value};
+pub use lease::KeepAliveStream;
+pub use scenario::Scenario;
+pub use snapshot::Snapshot;
+pub use time::{eventually, millis, secs, sleep, timeout};
+pub use watch::{Event, Watch};
+
+pub use futures::future::{join, join_all};
+pub use sim_plan::fault::trigger::Moment;
+pub use sim_plan::fault::{Damage, Direction, Fault, Shape, Target};
+pub use tokio::time::Instant;
+pub use tonic::Code;
+
+/// The protobuf messages of the etcd API, for [`Client::call`].
+pub mod pb {
+    pub use detcd_proto::etcdserverpb::*;
+    pub use detcd_proto::v3electionpb::*;
+    pub use detcd_proto::v3lockpb::*;
+    pub use detcd_proto::{authpb, mvccpb};
+}

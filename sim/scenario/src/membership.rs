@@ -1,0 +1,54 @@
+//! Membership changes and leadership transfer.
+
+use crate::client::{Client, Error};
+use crate::cluster::{Cluster, Member};
+use detcd_proto::etcdserverpb as pb;
+use sim_cluster::network::addresses::peer_url;
+
+/// # Membership
+///
+/// As in etcd, a change can be rejected until the members have been connected for a while, so
+/// call [`Cluster::heal`] between two changes.
+impl Client {
+    /// Adds a [spare member](crate::Scenario::spare_members) as a voter. Its process starts once
+    /// the change is committed, unless the script has [crashed](Cluster::crash) it beforehand.
+    pub async fn add_member(&self, member: Member) -> Result<(), Error> {
+        self.add(member, /* is_learner */ false).await
+    }
+
+    /// Like [`add_member`](Self::add_member), but adds a learner.
+    pub async fn add_learner(&self, member: Member) -> Result<(), Error> {
+        self.add(member, /* is_learner */ true).await
+    }
+
+    /// Promotes a learner to a voter. This fails until the learner has caught up.
+    pub async fn promote(&self, member: Member) -> Result<(), Error> {
+        self.call(pb::MemberPromoteRequest { id: self.cluster.id(member) }).await.map(drop)
+    }
+
+    /// Removes a member, whose process then exits. Its number cannot be reused.
+    pub async fn remove_member(&self, member: Member) -> Result<(), Error> {
+        self.call(pb::MemberRemoveRequest { id: self.cluster.id(member) }).await.map(drop)
+    }
+
+    async fn add(&self, member: Member, is_learner: bool) -> Result<(), Error> {
+        self.cluster.check_member(member);
+        let is_removed = self.cluster.sim.event_log().lock().is_removed(member);
+        assert!(!is_removed, "m{member} was removed; add one of the `spare_members` instead");
+
+        let request = pb::MemberAddRequest { peer_ur_ls: vec![peer_url(member)], is_learner };
+        self.call(request).await.map(drop)
+    }
+}
+
+/// # Leadership
+impl Cluster {
+    /// Asks the current leader to transfer leadership to `member`, like `etcdctl move-leader`.
+    ///
+    /// # Errors
+    /// If the leader rejects the request, or the transfer times out.
+    pub async fn move_leader(&self, member: Member) -> Result<(), Error> {
+        let request = pb::MoveLeaderRequest { target_id: self.id(member) };
+        self.client(self.leader().await).call(request).await.map(drop)
+    }
+}

@@ -1,0 +1,109 @@
+//! Stopping, reconfiguring and restarting members, and destroying their data.
+
+use crate::cluster::{Cluster, Member};
+use crate::time::poll;
+use detcd_env::ProcessSignal;
+use sim_check::invariants::raft::Fact;
+use sim_machine::directories::{DATA_DIR, checkpoint_dir, wal_dir};
+use sim_machine::disk::SimDisk;
+use sim_machine::disk::faults::DiskFaults;
+use std::path::Path;
+
+/// # Processes
+impl Cluster {
+    /// Whether a member's process is running.
+    #[track_caller]
+    pub fn is_running(&self, member: Member) -> bool {
+        self.check_member(member);
+        self.sim.event_log().lock().members[member].up
+    }
+
+    /// Sends SIGTERM to a member and waits for it to exit. [`restart`](Self::restart) and
+    /// [`heal`](Self::heal) start it again.
+    #[track_caller]
+    pub fn stop(&self, member: Member) -> impl Future<Output = ()> {
+        assert!(self.is_running(member), "m{member} is not running");
+        let exit = self.wait_for_exit(member);
+        async move {
+            self.sim.signal(member, ProcessSignal::Terminate);
+            exit.await;
+            self.faults.restart_when_healed(member);
+        }
+    }
+
+    /// Starts a member that is down. A running member is killed first.
+    #[track_caller]
+    pub fn restart(&self, member: Member) {
+        self.check_member(member);
+        self.faults.restart(member);
+    }
+
+    /// Waits until a member exits on its own, for example after its removal or a startup error,
+    /// and returns the reason. Only [`restart`](Self::restart) starts it again.
+    ///
+    /// Without this call, an exit that no fault explains fails the scenario.
+    #[track_caller]
+    pub fn wait_for_exit(&self, member: Member) -> impl Future<Output = String> {
+        self.check_member(member);
+        let has_exited = self.sim.state(member).exit_reason.is_some();
+        self.sim.state(member).is_exit_expected = !has_exited;
+        poll("the member to exit", move || self.sim.state(member).exit_reason.clone())
+    }
+
+    /// Changes a server flag, which takes effect at the member's next start.
+    ///
+    /// # Panics
+    /// If the flag is unsupported, or if it loosens the checkers' limits, as a longer election
+    /// timeout does. Set such a flag with [`Scenario::member_flag`](crate::Scenario::member_flag).
+    #[track_caller]
+    pub fn set_flag(&self, member: Member, name: &str, value: impl ToString) {
+        self.check_member(member);
+        let mut options = self.sim.next_options(member);
+        if let Err(error) = options.set_flag(name, &value.to_string()) {
+            panic!("{error}");
+        }
+
+        let mut limits = self.sim.plan().options.clone();
+        limits.accommodate(&options);
+        assert!(
+            limits == self.sim.plan().options,
+            "the checkers must know this value of --{name} in advance: use `Scenario::member_flag`"
+        );
+        self.sim.set_options(member, options);
+    }
+
+    /// Crashes a member and deletes all its files. Only [`restart`](Self::restart) and
+    /// [`restore`](Self::restore) start it again.
+    #[track_caller]
+    pub fn wipe_disk(&self, member: Member) {
+        self.lose_data(member, "wiped");
+        self.sim.disk(member).go_back_to(&SimDisk::new(0, "empty", DiskFaults::none()));
+    }
+
+    /// Like [`wipe_disk`](Self::wipe_disk), but keeps the files and overwrites the beginning of
+    /// each with zeros. For repairable corruption, [`inject`](Self::inject) a fault such as
+    /// `Fault::BitRot`.
+    #[track_caller]
+    pub fn corrupt_disk(&self, member: Member) {
+        self.lose_data(member, "corrupted");
+        let disk = self.sim.disk(member);
+        let member_dir = Path::new(DATA_DIR).join("member");
+        for dir in [wal_dir(&disk.durable_image()), checkpoint_dir(), member_dir] {
+            for path in disk.durable_names(&dir) {
+                disk.zero(&path, 0, 512);
+            }
+        }
+    }
+
+    /// Takes a member down, and tells the checkers not to count on its disk.
+    #[track_caller]
+    fn lose_data(&self, member: Member, how: &str) {
+        self.crash(member);
+        self.sim.mark_log_corrupt(member);
+
+        let event_log = self.sim.event_log();
+        event_log.line(format_args!("m{member} disk is {how}"));
+        event_log.fact(member, Fact::Damaged);
+        event_log.lock().members[member].out = true;
+    }
+}

@@ -1,0 +1,118 @@
+//! Saving a snapshot, and restoring the whole cluster from it.
+
+use crate::client::{Client, Error};
+use crate::cluster::{Cluster, Member};
+use detcd_env::MemDisk;
+use detcd_storage::{BackupFile, RestoreOptions};
+use sim_check::causes::Cause;
+use sim_check::history::History;
+use sim_cluster::clients::backups;
+use sim_cluster::event_log::images::{self, AnyError};
+use sim_cluster::members::cluster::id_of;
+use sim_cluster::network::addresses::peer_url;
+use sim_machine::directories::DATA_DIR;
+use sim_machine::disk::SimDisk;
+use sim_machine::disk::faults::DiskFaults;
+use sim_plan::settings::TOKEN;
+use sim_runner::script;
+use std::path::Path;
+use std::sync::Arc;
+
+/// A snapshot file, as written by `etcdctl snapshot save`.
+pub struct Snapshot {
+    file: Vec<u8>,
+    /// The log up to the snapshot, from which the model derives the restored state.
+    history: Arc<History>,
+}
+
+impl std::fmt::Debug for Snapshot {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(formatter, "Snapshot({} bytes)", self.file.len())
+    }
+}
+
+/// # Backup
+impl Client {
+    /// Downloads a snapshot. The checkers compare its contents with the model.
+    pub async fn save_snapshot(&self) -> Result<Snapshot, Error> {
+        let event_log = self.cluster.sim.event_log();
+        let started_at = event_log.now();
+        let member = self.member;
+        let mut caller = self.stream_caller().await?;
+        let download = async move { backups::save(&mut caller, member).await };
+        let file = self.cluster.on_client_node(download).await?;
+
+        let image = images::of_backup(file.clone()).await.expect("the snapshot should be valid");
+        let index = image.as_ref().map_or(0, |image| image.index);
+        images::record(event_log, member, started_at, Ok(image));
+
+        let history = Arc::new(event_log.lock().history.log_up_to(index));
+        Ok(Snapshot { file, history })
+    }
+}
+
+/// # Disaster recovery
+impl Cluster {
+    /// Stops all members, replaces each voter's data as `etcdutl snapshot restore` does, starts the
+    /// voters, and waits until they serve. All faults, tasks and streams end first.
+    ///
+    /// Writes after the snapshot are lost by design. The checkers therefore verify the history so
+    /// far, and continue with a new one that starts from the snapshot.
+    pub async fn restore(&self, snapshot: &Snapshot) {
+        let sim = &self.sim;
+        self.disconnect().await;
+        script::stop_load(sim).await;
+        self.end_faults().await;
+
+        let voters = sim.event_log().lock().voters();
+        for member in self.members() {
+            self.crash(member);
+            sim.event_log().lock().members[member].out = true;
+        }
+        script::check_history(sim).await;
+
+        let ids = voters.iter().map(|voter| (id_of(&sim.plan().options, *voter), *voter)).collect();
+        sim.event_log().restore(snapshot.history.clone(), ids);
+        for &voter in &voters {
+            let disk = restored_disk(snapshot, voter, &voters).await.expect("restore failed");
+            sim.disk(voter).go_back_to(&disk);
+            sim.state(voter).log_corrupt = false;
+            sim.state(voter).checkpoints_corrupt = false;
+            sim.event_log().end(Cause::Damage, 1 << voter);
+        }
+
+        for voter in voters {
+            self.restart(voter);
+        }
+        self.heal().await;
+        script::start_load(sim);
+    }
+}
+
+/// A new disk with the data directory of `member` in a cluster of `voters`.
+async fn restored_disk(
+    snapshot: &Snapshot,
+    member: Member,
+    voters: &[Member],
+) -> Result<SimDisk, AnyError> {
+    let source = MemDisk::new();
+    let path = Path::new("/snapshot.db");
+    source.set_contents(path, snapshot.file.clone());
+    let file = BackupFile::open(&source, path, /* skip_hash */ false).await?;
+
+    let initial_cluster = voters.iter().map(|voter| (format!("m{voter}"), vec![peer_url(*voter)]));
+    let options = RestoreOptions {
+        name: format!("m{member}"),
+        initial_cluster: initial_cluster.collect(),
+        initial_cluster_token: TOKEN.into(),
+        initial_advertise_peer_urls: vec![peer_url(member)],
+        data_dir: DATA_DIR.into(),
+        wal_dir: None,
+        skip_hash_check: false,
+        bump_revision: None,
+    };
+
+    let disk = SimDisk::new(0, "restored", DiskFaults::none());
+    detcd_storage::restore(Arc::new(disk.clone()), &file, &options).await?;
+    Ok(disk)
+}

@@ -1,0 +1,88 @@
+//! Tests of the scenario harness itself: what must fail does, with a useful report.
+
+use sim_check::history::calls::Request;
+use sim_scenario::*;
+use std::panic::catch_unwind;
+use std::path::Path;
+use std::sync::Mutex;
+
+#[test]
+#[should_panic(expected = "Linearizability")]
+fn stale_read_fails_without_an_assertion() {
+    Scenario::new().run(async |cluster| {
+        cluster.move_leader(0).await.unwrap();
+        cluster.isolate(2);
+        cluster.client(0).put("k", "v").await.unwrap();
+        cluster.client(2).get_serializable("k").await.unwrap();
+
+        // Plant the bug: record the stale response as that of a linearizable read.
+        let mut event_log = cluster.internals().event_log().lock();
+        let read = &mut event_log.history.calls.last_mut().unwrap().request;
+        *read = Request::Range(pb::RangeRequest { key: "k".into(), ..Default::default() });
+    });
+}
+
+#[test]
+#[should_panic(expected = "RefusedIsNotApplied")]
+fn write_that_is_applied_twice_fails_without_an_assertion() {
+    Scenario::new().members(1).run(async |cluster| {
+        cluster.client(0).put("k", "v").await.unwrap();
+        cluster.client(0).put("k", "v").await.unwrap();
+
+        // Plant the bug: forget that the client sent the second put.
+        cluster.internals().event_log().lock().history.calls.pop();
+    });
+}
+
+#[test]
+#[should_panic(expected = "a spawned task failed")]
+fn panic_in_a_detached_task_fails() {
+    Scenario::new().members(1).run(async |cluster| {
+        cluster.spawn(async { panic!("a spawned task failed") });
+        sleep(secs(1)).await;
+    });
+}
+
+#[test]
+#[should_panic(expected = "timeline: target/timelines/")]
+fn server_panic_fails_and_keeps_the_timeline() {
+    Scenario::new().members(1).run(async |cluster| {
+        cluster.internals().within(0, async |_| panic!("a server failed")).unwrap().await;
+    });
+}
+
+#[test]
+#[should_panic(expected = "snapshot-cuont")]
+fn unknown_flag_fails() {
+    Scenario::new().flag("snapshot-cuont", 1).run(async |_| {});
+}
+
+#[test]
+fn failure_report_has_the_assertion_seed_command_and_timeline() {
+    let failure = catch_unwind(|| {
+        Scenario::new().members(1).run(async |cluster| assert_eq!(cluster.leader().await, 7));
+    });
+    let report = *failure.unwrap_err().downcast::<String>().unwrap();
+
+    for part in ["right: 7", file!(), "seed: ", " scenario checkers::failure_report_has"] {
+        assert!(report.contains(part), "{part:?} is missing from:\n{report}");
+    }
+    let (_, page) = report.split_once("timeline: ").unwrap();
+    assert!(Path::new("../..").join(page).is_file(), "{report}");
+}
+
+#[test]
+fn same_seed_gives_the_same_trace() {
+    let [first, second] = [(); 2].map(|()| {
+        let hashes = Mutex::new(Vec::new());
+        Scenario::new().background_load(50).run(async |cluster| {
+            cluster.power_cut(cluster.leader().await);
+            sleep(secs(1)).await;
+            hashes.lock().unwrap().push(cluster.internals().event_log().lock().trace.hash());
+        });
+        hashes.into_inner().unwrap()
+    });
+
+    assert!(!first.is_empty());
+    assert_eq!(first, second);
+}
