@@ -4,11 +4,11 @@
 //! package's tests with the simulator's build settings, and each test calls [`run_test`].
 
 use crate::incident::{Incident, PAGES};
-use crate::sweep::verdict;
 use crate::trace_options::TraceOptions;
 use crate::{run, test_seeds, threads};
 use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
+use serde_json::Value;
 use sim_check::outcome::Outcome;
 use sim_plan::Plan;
 use std::env;
@@ -58,18 +58,21 @@ impl Args {
 
 /// Builds the scenarios, and runs those that `args` selects.
 pub(crate) fn run_command(args: &Args) -> Result<()> {
-    ensure!(source_root().join("tests/scenarios").is_dir(), "scenarios need the source tree");
+    let package = source_root().join("tests/scenarios");
+    ensure!(package.is_dir(), "scenarios need the source tree");
     args.seeds()?;
 
     let filter = args.name.as_deref().unwrap_or_default();
-    let names = list(filter)?;
+    let program = build()?;
+    let names = list(&program, filter)?;
     ensure!(!names.is_empty(), "no scenario matches {filter:?}; --list shows all names");
     if args.list {
         println!("{}", names.join("\n"));
         return Ok(());
     }
 
-    let mut tests = cargo_test()?;
+    let mut tests = Command::new(program);
+    tests.current_dir(package);
     tests.arg(filter).env(ARGS_VARIABLE, Vec::from_iter(env::args().skip(1)).join("\n"));
     if names.iter().any(|name| name == filter) {
         tests.arg("--exact");
@@ -87,17 +90,17 @@ pub(crate) fn run_command(args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// Builds the scenarios, and returns the names that contain `filter`.
-fn list(filter: &str) -> Result<Vec<String>> {
-    let output = cargo_test()?.args([filter, "--list"]).stderr(Stdio::inherit()).output()?;
-    ensure!(output.status.success(), "failed to build the scenarios");
+/// The names of the scenarios in the test `program` that contain `filter`.
+fn list(program: &Path, filter: &str) -> Result<Vec<String>> {
+    let output = Command::new(program).args([filter, "--list"]).output()?;
+    ensure!(output.status.success(), "failed to list the scenarios");
 
     let text = String::from_utf8(output.stdout)?;
     Ok(text.lines().filter_map(|line| line.strip_suffix(": test")).map(String::from).collect())
 }
 
-/// `cargo test` for the scenarios, with the settings of the alias that built this program.
-fn cargo_test() -> Result<Command> {
+/// Builds the scenarios with the same settings as this program, and returns the test executable.
+fn build() -> Result<PathBuf> {
     let mut command = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(source_root());
     command.args(["test", "--package=scenarios", "--lib", "--target-dir=target/sim"]);
@@ -107,7 +110,7 @@ fn cargo_test() -> Result<Command> {
     } else {
         "--profile=simulated"
     });
-    command.arg("--");
+    command.args(["--no-run", "--message-format=json-render-diagnostics"]);
 
     // Build scripts watch the variables that the outer cargo has set, and would run again.
     for (name, _) in env::vars_os() {
@@ -116,7 +119,13 @@ fn cargo_test() -> Result<Command> {
             command.env_remove(name);
         }
     }
-    Ok(command)
+
+    let output = command.stderr(Stdio::inherit()).output()?;
+    ensure!(output.status.success(), "failed to build the scenarios");
+
+    let messages = serde_json::Deserializer::from_slice(&output.stdout).into_iter::<Value>();
+    let executable = messages.flatten().find_map(|it| it["executable"].as_str().map(PathBuf::from));
+    executable.context("cargo reported no test executable")
 }
 
 /// Whether `cargo sim-dev` built this program or test.
@@ -149,12 +158,20 @@ pub fn run_test(plan: &Plan, simulate: &(dyn Fn(&Plan, bool) -> Outcome + Sync))
         if args.prints_trace() {
             println!("\n# {name}, seed {seed}");
             args.options.print_trace(&outcome);
-            println!("{}\ntimeline: {}", verdict(&outcome), write_page(name, &outcome, &args));
+            if outcome.violation.is_none() {
+                println!("timeline: {}", write_page(name, &outcome, &args));
+            }
         }
 
         // A trace is expensive, so it is recorded only in a repetition of the failed run.
         let Some(violation) = &outcome.violation else { continue };
-        let traced = run(true);
+        let traced = if args.prints_trace() {
+            outcome.clone()
+        } else {
+            println!("seed {seed} failed; running it again to record its timeline");
+            run(true)
+        };
+
         let alias = if is_dev_build()? { "sim-dev" } else { "sim" };
         let mut report = format!(
             "{}\n    seed: {seed}\n  repeat: cargo {alias} scenario {name} --seed {seed} --trace\n\

@@ -31,6 +31,15 @@ impl TraceOptions {
     /// Prints the selected trace lines in time order. The run must have kept its trace.
     pub(crate) fn print_trace(&self, outcome: &Outcome) {
         print!("{}", self.select(&outcome.trace));
+
+        if self.from.zip(self.to).is_some_and(|(from, to)| from > to) {
+            eprintln!("warning: --from is later than --to");
+        }
+        for member in &self.member {
+            if !outcome.trace.iter().any(|text| Line::parse(text).member() == Some(*member)) {
+                eprintln!("warning: m{member} does not occur in this run");
+            }
+        }
     }
 
     /// Sets the initial view of a page, and adds message arrows if they were requested or the run

@@ -235,7 +235,7 @@ async fn run_scripts(cluster: &Cluster) {
 /// Restarts members whose process has exited, as systemd would. An exit that no disk fault, signal
 /// or membership change explains is a violation.
 async fn supervise(cluster: Cluster, mut stops: mpsc::UnboundedReceiver<Stop>) {
-    while let Some(stop) = stops.recv().await {
+    while let Some(mut stop) = stops.recv().await {
         let member = stop.member;
 
         // Ignore the exit if a fault has killed or restarted the member in the meantime.
@@ -279,6 +279,9 @@ async fn supervise(cluster: Cluster, mut stops: mpsc::UnboundedReceiver<Stop>) {
         let is_requested = stop.kind == StopKind::Requested && cluster.state(member).is_terminated;
         let is_expected = is_requested || membership::may_join_later(&cluster, &stop);
         if !cluster.is_excused(&stop) && !is_expected {
+            if cluster.plan().is_scripted {
+                stop.reason += "\n    hint: if the script expects this exit, call `wait_for_exit`";
+            }
             cluster::needless(event_log, &stop);
             continue;
         }

@@ -1,8 +1,8 @@
 //! Authentication and role-based access control.
 
-use crate::client::{Client, Error, bytes};
+use crate::client::{Client, Error, prefix_range};
+use detcd_proto::authpb;
 use detcd_proto::etcdserverpb as pb;
-use detcd_proto::{authpb, prefix_end};
 use sim_cluster::caller::Login;
 
 pub use detcd_proto::authpb::permission::Type as Permission;
@@ -33,16 +33,14 @@ impl Client {
         permission: Permission,
         prefix: &str,
     ) -> Result<(), Error> {
-        let key = bytes(prefix);
-        let range_end = prefix_end(&key);
+        let (key, range_end) = prefix_range(prefix);
         let perm = Some(authpb::Permission { perm_type: permission.into(), key, range_end });
         self.call(pb::AuthRoleGrantPermissionRequest { name: role.into(), perm }).await.map(drop)
     }
 
     /// Reverses [`grant_permission`](Self::grant_permission).
     pub async fn revoke_permission(&self, role: &str, prefix: &str) -> Result<(), Error> {
-        let key = bytes(prefix);
-        let range_end = prefix_end(&key);
+        let (key, range_end) = prefix_range(prefix);
         let request = pb::AuthRoleRevokePermissionRequest { role: role.into(), key, range_end };
         self.call(request).await.map(drop)
     }

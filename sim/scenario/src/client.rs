@@ -188,6 +188,14 @@ pub(crate) fn bytes(data: impl AsRef<[u8]>) -> Bytes {
     Bytes::copy_from_slice(data.as_ref())
 }
 
+/// The key and range end that select a prefix. The empty prefix selects all keys.
+pub(crate) fn prefix_range(prefix: impl AsRef<[u8]>) -> (Bytes, Bytes) {
+    match prefix.as_ref() {
+        [] => (bytes("\0"), bytes("\0")),
+        prefix => (bytes(prefix), detcd_proto::prefix_end(prefix)),
+    }
+}
+
 pub(crate) fn text(data: &[u8]) -> String {
     String::from_utf8_lossy(data).into_owned()
 }

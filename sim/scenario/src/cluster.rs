@@ -32,6 +32,8 @@ pub struct Cluster {
     /// The machine from which the script sends requests.
     node: NodeHandle,
     tasks: Rc<RefCell<Vec<AbortHandle>>>,
+    /// One for each task that the script has spawned. It closes when the task ends.
+    completions: Rc<RefCell<Vec<oneshot::Sender<()>>>>,
 }
 
 impl Cluster {
@@ -42,6 +44,7 @@ impl Cluster {
             node: sim.client_node(caller.client),
             caller: Rc::new(RefCell::new(caller)),
             tasks: Rc::default(),
+            completions: Rc::default(),
             sim,
         }
     }
@@ -89,7 +92,7 @@ impl Cluster {
 
         let supporters = voters.iter().filter(|voter| views[**voter].leader == Some(leader));
         let has_quorum = supporters.count() > voters.len() / 2;
-        (views[leader].leads && has_quorum).then_some(leader)
+        (views[leader].leads && has_quorum && !self.sim.is_paused(leader)).then_some(leader)
     }
 
     /// The term of the most recently elected leader.
@@ -106,21 +109,51 @@ impl Cluster {
         log
     }
 
-    /// Waits until the [log](Self::log) of a member contains `text`.
+    /// Waits until a member has logged `text` since it was last started.
     #[track_caller]
     pub fn wait_for_log(&self, member: Member, text: &str) -> impl Future<Output = ()> {
-        poll(text, move || self.log(member).contains(text).then_some(()))
+        poll(text, move || {
+            let log = self.log(member);
+            log[self.sim.state(member).log_start..].contains(text).then_some(())
+        })
     }
 
     /// Waits for the next internal event of this kind, and returns the member on which it occurs.
     /// Use it to time a fault precisely, for example during a snapshot transfer.
     #[track_caller]
     pub fn wait_for(&self, event: Moment) -> impl Future<Output = Member> {
-        expect_within(DEFAULT_TIMEOUT, "the event", self.sim.event_log().wait_for(event, 1))
+        expect_within(
+            DEFAULT_TIMEOUT,
+            format!("Moment::{event:?}"),
+            self.sim.event_log().wait_for(event, 1),
+        )
     }
 
     /// Runs `future` concurrently with the script. A panic in it fails the scenario.
+    ///
+    /// When the script returns, the scenario waits for the task, so that its assertions run.
+    /// [Cancel](Task::cancel) a task that never finishes.
     pub fn spawn<T: 'static>(&self, future: impl Future<Output = T> + 'static) -> Task<T> {
+        let (completion, running) = oneshot::channel();
+        self.completions.borrow_mut().push(completion);
+        self.spawn_background(async move {
+            let _running = running;
+            future.await
+        })
+    }
+
+    /// Waits until each task from [`spawn`](Self::spawn) has finished or was canceled.
+    pub(crate) async fn join_tasks(&self) {
+        let are_done =
+            || self.completions.borrow().iter().all(|task| task.is_closed()).then_some(());
+        poll("the spawned tasks; await or cancel them before the script returns", are_done).await;
+    }
+
+    /// Like [`spawn`](Self::spawn), but the task is canceled when the script returns.
+    pub(crate) fn spawn_background<T: 'static>(
+        &self,
+        future: impl Future<Output = T> + 'static,
+    ) -> Task<T> {
         let (sender, output) = oneshot::channel();
         let cluster = self.clone();
         let (future, abort) = abortable(async move {
@@ -190,7 +223,7 @@ async fn until_run_ends<T>(output: oneshot::Receiver<T>) -> T {
 
 /// A concurrent part of a script. Await it to get its output.
 ///
-/// Dropping the handle leaves the task running until the script ends.
+/// Dropping the handle leaves the task running.
 pub struct Task<T> {
     output: oneshot::Receiver<T>,
     abort: AbortHandle,

@@ -36,7 +36,8 @@ pub enum Skew {
 /// # Faults
 ///
 /// A fault takes effect immediately, and the checkers account for it. Network faults affect only
-/// traffic between members, so clients can still reach every member.
+/// traffic between members, so clients can still reach every member. As on a real network,
+/// TCP delivers what was sent during a short partition once it ends; see [`Cluster::isolate`].
 impl Cluster {
     /// Blocks all traffic between two groups of members. A member in neither group reaches both.
     #[track_caller]
@@ -46,6 +47,9 @@ impl Cluster {
     }
 
     /// Partitions one member from all the others.
+    ///
+    /// Connections survive a partition of up to about five seconds, which therefore only delays
+    /// messages. To make the member miss entries, wait that long before writing them.
     #[track_caller]
     pub fn isolate(&self, member: Member) -> ActiveFault {
         let target = Target::Member(member);
@@ -69,6 +73,7 @@ impl Cluster {
     /// Drops `percent` of the packets between a member and all the others. TCP retransmits them.
     #[track_caller]
     pub fn packet_loss(&self, member: Member, percent: u64) -> ActiveFault {
+        assert!(percent <= 100, "`percent` must be at most 100");
         self.begin(Fault::Loss { links: self.links_of(member), per_mille: 10 * percent, for_ms: 0 })
     }
 
@@ -84,9 +89,10 @@ impl Cluster {
         self.begin(Fault::PowerCut { target: Target::Member(member), down_ms: 0 })
     }
 
-    /// Suspends a member's process, as with SIGSTOP.
+    /// Suspends a member's process, as with SIGSTOP. A restart ends the pause.
     #[track_caller]
     pub fn pause(&self, member: Member) -> ActiveFault {
+        assert!(self.is_running(member), "cannot pause m{member}, which is not running");
         self.begin(Fault::Pause { target: Target::Member(member), for_ms: 0 })
     }
 
@@ -134,7 +140,7 @@ impl Cluster {
     /// given in its fields, and cannot be ended early.
     ///
     /// # Panics
-    /// If a field is out of range.
+    /// If a field is out of range, or a named fault already controls the same setting.
     #[track_caller]
     pub fn inject(&self, fault: Fault) {
         self.validate(&fault);

@@ -1,11 +1,10 @@
 //! Key-value requests and transactions.
 
-use crate::client::{Client, Error, bytes, revision};
+use crate::client::{Client, Error, bytes, prefix_range, revision};
 use detcd_proto::etcdserverpb as pb;
 use detcd_proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use detcd_proto::etcdserverpb::request_op::Request as Op;
 use detcd_proto::mvccpb::KeyValue;
-use detcd_proto::prefix_end;
 
 /// The result of reading one key. It compares equal to the key's value: `assert_eq!(value, "v1")`.
 #[derive(Clone, Debug, PartialEq)]
@@ -57,8 +56,8 @@ impl Client {
 
     /// Reads all keys with a prefix linearizably, in key order.
     pub async fn get_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<Vec<KeyValue>, Error> {
-        let range_end = prefix_end(prefix.as_ref());
-        Ok(self.call(pb::RangeRequest { range_end, ..get_request(prefix) }).await?.kvs)
+        let (key, range_end) = prefix_range(prefix);
+        Ok(self.call(pb::RangeRequest { range_end, ..get_request(key) }).await?.kvs)
     }
 
     /// Deletes a key, and returns the store's revision afterward.
@@ -68,8 +67,8 @@ impl Client {
 
     /// Deletes all keys with a prefix, and returns the store's revision afterward.
     pub async fn delete_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<i64, Error> {
-        let range_end = prefix_end(prefix.as_ref());
-        let request = pb::DeleteRangeRequest { range_end, ..delete_request(prefix) };
+        let (key, range_end) = prefix_range(prefix);
+        let request = pb::DeleteRangeRequest { range_end, ..delete_request(key) };
         Ok(revision(self.call(request).await?.header))
     }
 

@@ -38,10 +38,11 @@ impl Client {
     }
 
     /// Renews a lease in the background every third of its TTL, and retries after errors, as
-    /// etcd's Go client does. The task finishes when the member reports that the lease is gone.
+    /// etcd's Go client does. The task finishes when the member reports that the lease is gone,
+    /// or when the script returns.
     pub fn keep_alive(&self, lease: i64) -> Task<()> {
         let client = self.clone();
-        self.cluster.spawn(async move {
+        self.cluster.spawn_background(async move {
             loop {
                 match client.renew(lease).await {
                     Ok(0) => return,
@@ -62,7 +63,8 @@ impl Client {
 
         let (renewals, inbox) = mpsc::unbounded();
         let cluster = self.cluster.clone();
-        self.cluster.spawn(async move { cluster.on_client_node(serve(context, inbox)).await });
+        self.cluster
+            .spawn_background(async move { cluster.on_client_node(serve(context, inbox)).await });
         Ok(KeepAliveStream { client, renewals })
     }
 

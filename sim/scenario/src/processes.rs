@@ -32,13 +32,22 @@ impl Cluster {
     }
 
     /// Starts a member that is down. A running member is killed first.
+    ///
+    /// # Panics
+    /// If a fault from [`inject`](Self::inject) keeps the member down. Also if it was wiped and no
+    /// other member is running: it would found a new cluster, which the checkers cannot follow.
     #[track_caller]
     pub fn restart(&self, member: Member) {
         self.check_member(member);
+        let is_wiped = self.sim.is_log_corrupt(member) && self.sim.disk(member).used_bytes() == 0;
+        let is_alone = !self.others(member).into_iter().any(|other| self.is_running(other));
+        assert!(!(is_wiped && is_alone), "m{member} would found a new cluster; use `restore`");
+
         self.faults.restart(member);
+        assert!(!self.sim.is_held_down(member), "an injected fault still keeps m{member} down");
     }
 
-    /// Waits until a member exits on its own, for example after its removal or a startup error,
+    /// Waits until a member exits on its own, for example after its removal or on corrupt data,
     /// and returns the reason. Only [`restart`](Self::restart) starts it again.
     ///
     /// Without this call, an exit that no fault explains fails the scenario.
@@ -47,7 +56,10 @@ impl Cluster {
         self.check_member(member);
         let has_exited = self.sim.state(member).exit_reason.is_some();
         self.sim.state(member).is_exit_expected = !has_exited;
-        poll("the member to exit", move || self.sim.state(member).exit_reason.clone())
+
+        // If the script cancels this wait, a later exit is unexpected again.
+        let guard = ExpectedExit { cluster: self, member };
+        poll("the member to exit", move || guard.reason())
     }
 
     /// Changes a server flag, which takes effect at the member's next start.
@@ -72,8 +84,9 @@ impl Cluster {
         self.sim.set_options(member, options);
     }
 
-    /// Crashes a member and deletes all its files. Only [`restart`](Self::restart) and
-    /// [`restore`](Self::restore) start it again.
+    /// Crashes a member and deletes all its files. It stays down after [`heal`](Self::heal), so
+    /// replace it, or [`restore`](Self::restore) the cluster. If you [`restart`](Self::restart)
+    /// it, expect it to [exit](Self::wait_for_exit) with an error.
     #[track_caller]
     pub fn wipe_disk(&self, member: Member) {
         self.lose_data(member, "wiped");
@@ -105,5 +118,23 @@ impl Cluster {
         event_log.line(format_args!("m{member} disk is {how}"));
         event_log.fact(member, Fact::Damaged);
         event_log.lock().members[member].out = true;
+    }
+}
+
+/// Tells the supervisor, for as long as it exists, to leave a member down once it exits.
+struct ExpectedExit<'a> {
+    cluster: &'a Cluster,
+    member: Member,
+}
+
+impl ExpectedExit<'_> {
+    fn reason(&self) -> Option<String> {
+        self.cluster.sim.state(self.member).exit_reason.clone()
+    }
+}
+
+impl Drop for ExpectedExit<'_> {
+    fn drop(&mut self) {
+        self.cluster.sim.state(self.member).is_exit_expected = false;
     }
 }

@@ -144,10 +144,13 @@ async fn play(sim: SimCluster, member_options: &[Options], body: &Body<'_>) {
     let run = async {
         cluster.heal().await;
         script::start_load(&sim);
+        sim.event_log().line(format_args!("script starts"));
 
         let finished = timeout(DURATION_MAX, body(cluster.clone())).await;
         assert!(finished.is_some(), "the script is still running after {DURATION_MAX:?}");
 
+        cluster.join_tasks().await;
+        sim.event_log().line(format_args!("script ends"));
         cluster.disconnect().await;
         cluster.end_faults().await;
         script::finish(&sim).await;

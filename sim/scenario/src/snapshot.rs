@@ -23,6 +23,7 @@ pub struct Snapshot {
     file: Vec<u8>,
     /// The log up to the snapshot, from which the model derives the restored state.
     history: Arc<History>,
+    root_password: Option<String>,
 }
 
 impl std::fmt::Debug for Snapshot {
@@ -42,12 +43,13 @@ impl Client {
         let download = async move { backups::save(&mut caller, member).await };
         let file = self.cluster.on_client_node(download).await?;
 
-        let image = images::of_backup(file.clone()).await.expect("the snapshot should be valid");
-        let index = image.as_ref().map_or(0, |image| image.index);
-        images::record(event_log, member, started_at, Ok(image));
+        let image = images::of_backup(file.clone()).await;
+        let index = image.iter().flatten().next().map_or(0, |image| image.index);
+        images::record(event_log, member, started_at, image);
 
         let history = Arc::new(event_log.lock().history.log_up_to(index));
-        Ok(Snapshot { file, history })
+        let root_password = event_log.lock().root_password.clone();
+        Ok(Snapshot { file, history, root_password })
     }
 }
 
@@ -73,6 +75,7 @@ impl Cluster {
 
         let ids = voters.iter().map(|voter| (id_of(&sim.plan().options, *voter), *voter)).collect();
         sim.event_log().restore(snapshot.history.clone(), ids);
+        sim.event_log().lock().root_password.clone_from(&snapshot.root_password);
         for &voter in &voters {
             let disk = restored_disk(snapshot, voter, &voters).await.expect("restore failed");
             sim.disk(voter).go_back_to(&disk);

@@ -1,6 +1,7 @@
 //! Durations, sleeping and polling in simulated time.
 
 use sim_machine::timer;
+use std::fmt::Display;
 use std::panic::Location;
 use std::time::Duration;
 
@@ -65,7 +66,7 @@ pub(crate) fn poll<T>(what: &str, probe: impl Fn() -> Option<T>) -> impl Future<
 #[track_caller]
 pub(crate) fn expect_within<T>(
     limit: Duration,
-    what: &str,
+    what: impl Display,
     future: impl Future<Output = T>,
 ) -> impl Future<Output = T> {
     let caller = Location::caller();

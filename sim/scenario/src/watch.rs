@@ -1,11 +1,11 @@
 //! Watch streams.
 
-use crate::client::{Client, Error, bytes, revision, text};
+use crate::client::{Client, Error, prefix_range, revision, text};
 use crate::time::timeout;
 use detcd_proto::etcdserverpb::watch_request::RequestUnion;
 use detcd_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use detcd_proto::mvccpb::event::EventType;
-use detcd_proto::{mvccpb, prefix_end, to_status};
+use detcd_proto::{mvccpb, to_status};
 use sim_cluster::caller::WatchStream;
 use sim_plan::script::DURATION_MAX;
 use std::collections::VecDeque;
@@ -46,8 +46,7 @@ impl Client {
         prefix: impl AsRef<[u8]>,
         start_revision: i64,
     ) -> Result<Watch, Error> {
-        let key = bytes(prefix);
-        let range_end = prefix_end(&key);
+        let (key, range_end) = prefix_range(prefix);
         let request = WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
         self.watch_with(request).await
     }
@@ -61,7 +60,7 @@ impl Client {
 
         let cluster = self.cluster.clone();
         let reader = Reader { stream: Some(stream), outgoing, incoming };
-        self.cluster.spawn(async move { cluster.on_client_node(reader.run()).await });
+        self.cluster.spawn_background(async move { cluster.on_client_node(reader.run()).await });
 
         let events = VecDeque::new();
         let mut watch = Watch { requests, responses, events, timeout: self.timeout };
@@ -110,6 +109,11 @@ impl Watch {
     /// Requests a progress notification, and returns its revision. Events that precede it remain
     /// available from [`next`](Self::next). As in etcd, a lagging watcher gets no notification.
     pub async fn progress(&mut self) -> Result<i64, Error> {
+        // Skip notifications that answer earlier requests.
+        while !self.responses.is_empty() {
+            self.buffer_response().await?;
+        }
+
         self.send(RequestUnion::ProgressRequest(Default::default()));
         let limit = self.timeout;
         let notification = async {
@@ -124,7 +128,15 @@ impl Watch {
     }
 
     /// The next raw response, with its fragments joined.
+    ///
+    /// # Panics
+    /// If [`next`](Self::next) has not yet returned all events of the previous responses.
     pub async fn next_response(&mut self) -> Result<WatchResponse, Error> {
+        assert!(self.events.is_empty(), "`next_response` would skip {:?}", self.events);
+        self.receive().await
+    }
+
+    async fn receive(&mut self) -> Result<WatchResponse, Error> {
         let received = timeout(self.timeout, self.responses.recv()).await;
         match received.ok_or_else(Error::timeout)? {
             Some(response) => Ok(response?),
@@ -140,7 +152,7 @@ impl Watch {
 
     /// Reads one response, and moves its events to `self.events`.
     async fn buffer_response(&mut self) -> Result<WatchResponse, Error> {
-        let mut response = self.next_response().await?;
+        let mut response = self.receive().await?;
         check_not_canceled(&response)?;
         self.events.extend(response.events.drain(..).map(Event::from));
         Ok(response)

@@ -38,8 +38,59 @@ fn write_that_is_applied_twice_fails_without_an_assertion() {
 #[should_panic(expected = "a spawned task failed")]
 fn panic_in_a_detached_task_fails() {
     Scenario::new().members(1).run(async |cluster| {
-        cluster.spawn(async { panic!("a spawned task failed") });
-        sleep(secs(1)).await;
+        cluster.spawn(async {
+            sleep(secs(5)).await;
+            panic!("a spawned task failed");
+        });
+    });
+}
+
+#[test]
+#[should_panic(expected = "call `wait_for_exit`")]
+fn canceled_wait_does_not_hide_a_later_exit() {
+    Scenario::new().run(async |cluster| {
+        assert_eq!(timeout(millis(10), cluster.wait_for_exit(2)).await, None);
+        cluster.wipe_disk(2);
+        cluster.restart(2);
+        sleep(secs(5)).await;
+    });
+}
+
+#[test]
+#[should_panic(expected = "cannot control the same setting")]
+fn timed_fault_cannot_silently_end_a_named_one() {
+    Scenario::new().members(1).run(async |cluster| {
+        cluster.clock_skew(0, Skew::Rate(2.0));
+        cluster.inject(Fault::ClockRate { target: Target::Leader, per_mille: 500, for_ms: 1 });
+    });
+}
+
+#[test]
+fn wait_for_log_ignores_the_previous_process() {
+    Scenario::new().members(1).run(async |cluster| {
+        cluster.restart(0);
+        cluster.wait_for_log(0, "ready to serve client requests").await;
+        assert_eq!(cluster.log(0).matches("ready to serve client requests").count(), 2);
+    });
+}
+
+#[test]
+fn restore_brings_back_the_root_password_and_leases_of_the_snapshot() {
+    Scenario::new().members(1).run(async |cluster| {
+        let client = cluster.client(0);
+        client.enable_auth().await.unwrap();
+        client.put_with_lease("k", "v", client.grant(10).await.unwrap()).await.unwrap();
+        let snapshot = client.save_snapshot().await.unwrap();
+
+        let name = "root".into();
+        let password = "new".into();
+        let change = pb::AuthUserChangePasswordRequest { name, password, ..Default::default() };
+        client.call(change).await.unwrap();
+
+        cluster.restore(&snapshot).await;
+        assert_eq!(client.get_prefix("").await.unwrap().len(), 1);
+        sleep(secs(12)).await;
+        assert_eq!(client.get_prefix("").await.unwrap(), []);
     });
 }
 

@@ -7,6 +7,7 @@
 
 mod api;
 mod checkers;
+mod etcd_bugs;
 mod faults;
 mod guide;
 mod long_runs;

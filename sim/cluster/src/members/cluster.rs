@@ -286,6 +286,11 @@ impl Cluster {
     }
 
     fn restart_node(&self, member: usize) {
+        if self.plan().is_scripted {
+            let [log, _audit_log] = self.logs(member);
+            self.state(member).log_start = log.len();
+        }
+
         let node = self.inner.members[member].node;
         // A restart without a kill leaves the address in use.
         self.inner.runtime.kill(node);

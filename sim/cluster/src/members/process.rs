@@ -91,6 +91,8 @@ pub struct SlotState {
     pub(super) options: Arc<Options>,
     /// The options of the next process.
     pub(super) next_options: Arc<Options>,
+    /// In a scenario, the offset in the member's log at which the current process begins.
+    pub log_start: usize,
     /// A script is waiting for the process to exit, so the supervisor must leave it down.
     pub is_exit_expected: bool,
     /// Why the process exited, while the supervisor keeps it down.

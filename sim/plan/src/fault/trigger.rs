@@ -15,35 +15,65 @@ pub struct Trigger {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Moment {
+    /// A starting member has loaded its data.
     Started,
+    /// A member has become a candidate.
     Candidacy,
+    /// A member has become the leader.
     Elected,
+    /// A follower no longer knows a leader.
     LeaderLost,
+    /// Entries or a vote have been fsynced.
     Synced,
+    /// Uncommitted entries have been overwritten.
     Truncated,
+    /// A member has learned that an entry is committed.
     Committed,
+    /// An entry has been applied.
     Applied,
+    /// A membership change has been applied.
     MembersChanged,
+    /// The leader has proposed a membership change.
     ChangeProposed,
+    /// A member is applying an auth change that can take access away.
     UsersChanged,
+    /// A compaction is being proposed automatically, or applied.
     Compacted,
+    /// A lease grant has been applied.
     LeaseGranted,
+    /// A client has received a keep-alive response.
     LeaseRenewed,
+    /// A lease has expired or was revoked.
     LeaseEnded,
+    /// A checkpoint has been written.
     Checkpointed,
+    /// Data files have been rewritten or merged.
     Rewritten,
+    /// A snapshot has been offered or accepted.
     TransferOffered,
+    /// A snapshot download has started or resumed.
     TransferBegun,
+    /// A snapshot download has ended.
     TransferEnded,
+    /// A downloaded snapshot has been installed.
     Installed,
+    /// A member has detected corruption or data loss.
     DamageFound,
+    /// The WAL, a value or a data file has been repaired.
     Repaired,
+    /// Recovery from data loss has finished, or a state has left quarantine.
     Recovered,
+    /// A member has reported a stalled fsync.
     SyncStalled,
+    /// A peer has become unreachable.
     PeerLost,
+    /// A peer has become reachable again.
     PeerBack,
+    /// An alarm has been raised or cleared.
     AlarmChanged,
+    /// A disk has filled up, or has free space again.
     DiskFull,
+    /// A member is shutting down.
     Stopped,
 }
 

@@ -187,19 +187,25 @@ async fn inject(cluster: Cluster, number: usize, action: Action) {
 }
 
 /// Records that a fault has ended.
-pub(crate) fn announce_end(cluster: &Cluster, number: usize, class: &str) {
-    cluster.event_log().line(format_args!("nemesis {class} is over"));
+pub(crate) fn announce_end(cluster: &Cluster, number: usize, name: &str) {
+    cluster.event_log().line(format_args!("nemesis {name} is over"));
     cluster.event_log().keep(None, || What::FaultOver { number });
 }
 
 /// Records that a fault begins.
 pub(crate) fn announce(cluster: &Cluster, number: usize, fault: &Fault) {
     let class = fault.class();
-    cluster.event_log().line(format_args!("nemesis {class} {}", detail(fault)));
 
     // The target is resolved here only for the timeline. The fault resolves it again.
     let members = describe::aimed_at(fault, |target| cluster.resolve(target));
     let words = describe::describe(fault, &members);
+
+    // A script does not spell out the fields of a fault, so they would mean little to its author.
+    if cluster.plan().is_scripted {
+        cluster.event_log().line(format_args!("nemesis {words}"));
+    } else {
+        cluster.event_log().line(format_args!("nemesis {class} {}", detail(fault)));
+    }
     cluster.event_log().keep(None, || What::Fault {
         number,
         class,

@@ -20,6 +20,8 @@ use tokio::task::JoinHandle;
 /// How often a disk stall is extended, and timed faults are polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
+const OVERLAP: &str = "a named fault and an injected one cannot control the same setting";
+
 /// Reverses the effect of a fault.
 type Undo = Box<dyn FnOnce(&Cluster)>;
 
@@ -28,6 +30,14 @@ struct Ongoing {
     fault: Fault,
     members: Vec<usize>,
     undo: Undo,
+}
+
+impl Ongoing {
+    /// Whether both faults set the fsync latency, disk capacity or clock rate of the same member.
+    fn shares_setting(&self, fault: &Fault, members: &[usize]) -> bool {
+        let is_member_setting = tasks::overrides_setting(fault) && members.len() == 1;
+        is_member_setting && self.fault.class() == fault.class() && self.members == members
+    }
 }
 
 /// Injects the faults of one script, and tracks those that have not ended.
@@ -52,7 +62,16 @@ impl Faults {
     }
 
     /// Starts a fault that ends on its own, exactly as in a plan.
+    ///
+    /// # Panics
+    /// If its end would also undo an ongoing fault.
+    #[track_caller]
     pub fn inject(&self, fault: Fault) {
+        let members = self.members_of(&fault);
+        let conflicts =
+            self.ongoing.borrow().values().any(|it| it.shares_setting(&fault, &members));
+        assert!(!conflicts, "{OVERLAP}");
+
         let cluster = self.cluster.clone();
         let number = cluster.add_scripted_fault(&fault);
         let action = Action::at(cluster.event_log().now() / MILLISECOND, fault);
@@ -67,14 +86,15 @@ impl Faults {
     /// Starts a fault, ignoring its duration, and returns its number for [`end`](Self::end).
     ///
     /// # Panics
-    /// If the fault is not one that the scenario API offers without a duration.
+    /// If the fault is not one that the scenario API offers without a duration, or if the end of a
+    /// timed fault would undo it.
+    #[track_caller]
     pub fn begin(&self, fault: Fault) -> usize {
-        let members = describe::aimed_at(&fault, |target| self.cluster.resolve(target));
-
-        // A member has only one fsync latency, disk capacity and clock rate.
-        if tasks::overrides_setting(&fault) && members.len() == 1 {
-            self.end_if(|other| other.fault.class() == fault.class() && other.members == members);
-        }
+        let members = self.members_of(&fault);
+        let setting = (fault.class(), members.clone());
+        let conflicts = self.overrides.lock().expect("no holder panics").contains(&setting);
+        assert!(!conflicts, "{OVERLAP}");
+        self.end_if(|other| other.shares_setting(&fault, &members));
 
         let number = self.cluster.add_scripted_fault(&fault);
         tasks::announce(&self.cluster, number, &fault);
@@ -85,10 +105,11 @@ impl Faults {
 
     /// Ends a fault. Does nothing if it has already ended.
     pub fn end(&self, number: usize) {
-        let Some(Ongoing { fault, undo, .. }) = self.ongoing.borrow_mut().remove(&number) else {
+        let Some(Ongoing { fault, members, undo }) = self.ongoing.borrow_mut().remove(&number)
+        else {
             return;
         };
-        tasks::announce_end(&self.cluster, number, fault.class());
+        tasks::announce_end(&self.cluster, number, &describe::describe(&fault, &members));
         undo(&self.cluster);
     }
 
@@ -137,6 +158,10 @@ impl Faults {
             matches!(fault, Fault::Kill { .. } | Fault::PowerCut { .. } | Fault::Terminate { .. })
                 && *members == [member]
         });
+    }
+
+    fn members_of(&self, fault: &Fault) -> Vec<usize> {
+        describe::aimed_at(fault, |target| self.cluster.resolve(target))
     }
 
     fn end_if(&self, predicate: impl Fn(&Ongoing) -> bool) {
