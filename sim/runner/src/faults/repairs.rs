@@ -44,12 +44,18 @@ fn is_working(cluster: &Cluster, member: usize) -> bool {
     has_checkpoint && has_caught_up && is_trusted && !view.is_recovering
 }
 
-/// Whether no damaged file is left, and no manifest names a file that was deleted.
+/// Whether no damaged file is left, the WAL exists, and no manifest names a deleted file.
 fn has_sound_files(cluster: &Cluster, member: usize) -> bool {
     let disk = cluster.disk(member);
     let dir = checkpoint_dir();
     let dirs = [wal_dir(&disk.durable_image()), Path::new(DATA_DIR).join("member"), dir.clone()];
     if dirs.iter().any(|dir| disk.has_damaged_file(dir)) {
+        return false;
+    }
+
+    // A running member keeps working on a deleted segment through its open handle.
+    let wal_files = disk.durable_names(&wal_dir(&disk.durable_image()));
+    if !wal_files.iter().any(|path| path.extension().is_some_and(|extension| extension == "wal")) {
         return false;
     }
 
