@@ -9,6 +9,9 @@ use sim_machine::disk::SimDisk;
 use sim_machine::disk::faults::DiskFaults;
 use std::path::Path;
 
+/// The fsynced contents of a disk at one moment, like a volume snapshot.
+pub struct DiskCopy(SimDisk);
+
 /// # Processes
 impl Cluster {
     /// Whether a member's process is running.
@@ -106,6 +109,20 @@ impl Cluster {
                 disk.zero(&path, 0, 512);
             }
         }
+    }
+
+    /// Copies a member's disk for [`roll_back_disk`](Self::roll_back_disk).
+    #[track_caller]
+    pub fn copy_disk(&self, member: Member) -> DiskCopy {
+        self.check_member(member);
+        DiskCopy(self.sim.disk(member).durable_image())
+    }
+
+    /// Like [`wipe_disk`](Self::wipe_disk), but reverts the disk to an earlier copy.
+    #[track_caller]
+    pub fn roll_back_disk(&self, member: Member, copy: &DiskCopy) {
+        self.lose_data(member, "rolled back");
+        self.sim.disk(member).go_back_to(&copy.0);
     }
 
     /// Takes a member down, and tells the checkers not to count on its disk.
