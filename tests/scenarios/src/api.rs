@@ -141,3 +141,37 @@ fn follower_recovers_from_a_power_cut_during_a_snapshot_transfer() {
         assert_eq!(cluster.client(2).get_prefix("k/").await.unwrap().len(), 50);
     });
 }
+
+#[test]
+fn downgrade_is_validated_enabled_and_canceled() {
+    Scenario::new().run(async |cluster| {
+        use pb::downgrade_request::DowngradeAction::{self, Cancel, Enable, Validate};
+
+        let downgrade = async |action: DowngradeAction, version: &str| {
+            let request = pb::DowngradeRequest { action: action.into(), version: version.into() };
+            cluster.client(0).call(request).await.map(|response| response.version)
+        };
+        let error = |code, text| Err(Error { code, message: format!("etcdserver: {text}") });
+        let status = async || cluster.client(1).status().await.unwrap();
+
+        eventually(secs(10), async || status().await.storage_version == "3.7.0").await;
+        for (action, version) in [(Validate, "3.6"), (Validate, "3.6.0"), (Cancel, "")] {
+            assert_eq!(downgrade(action, version).await.unwrap(), "3.7");
+        }
+        let too_old = error(Code::InvalidArgument, "invalid downgrade target version");
+        assert_eq!(downgrade(Validate, "3.5").await, too_old);
+        let malformed = error(Code::InvalidArgument, "wrong downgrade target version format");
+        assert_eq!(downgrade(Enable, "three").await, malformed);
+
+        assert_eq!(downgrade(Enable, "3.6").await.unwrap(), "3.7");
+        eventually(secs(10), async || status().await.storage_version == "3.6.0").await;
+        let enabled = pb::DowngradeInfo { enabled: true, target_version: "3.6.0".into() };
+        assert_eq!(status().await.downgrade_info, Some(enabled));
+        let busy = error(Code::FailedPrecondition, "cluster has a downgrade job in progress");
+        assert_eq!(downgrade(Validate, "3.5").await, busy);
+
+        downgrade(Cancel, "").await.unwrap();
+        eventually(secs(10), async || status().await.storage_version == "3.7.0").await;
+        assert_eq!(status().await.downgrade_info, Some(pb::DowngradeInfo::default()));
+    });
+}

@@ -7,8 +7,20 @@
 
 mod api;
 mod checkers;
+mod checkpoint_damage;
 mod etcd_bugs;
 mod faults;
 mod guide;
+mod leases;
+mod links;
 mod long_runs;
+mod member_states;
+mod membership;
+mod metrics;
 mod plan_faults;
+mod quorum;
+mod restarts;
+mod slow_disks;
+mod space;
+mod support;
+mod wal_damage;

@@ -1,0 +1,101 @@
+//! Members that are joining, recovering or shutting down (`docs/reference/member-states.md`).
+
+use crate::support::{assert_keys, has_state, key, put_keys, restart_and_wait, wait_for_state};
+use sim_scenario::*;
+
+#[test]
+fn joining_member_raises_no_alarm_and_rejects_unauthenticated_clients() {
+    let scenario = Scenario::new()
+        .members(1)
+        .spare_members(1)
+        .flag("feature-gates", "InitialCorruptCheck=true")
+        .flag("wait-cluster-ready-timeout", "1ms")
+        .flag("snapshot-count", 5)
+        .flag("snapshot-catchup-entries", 1);
+    scenario.run(async |cluster| {
+        let root = cluster.client(0);
+        put_keys(&root, 30).await;
+        root.enable_auth().await.unwrap();
+
+        // A slow disk leaves the new member without data for seconds.
+        cluster.slow_fsync(1, millis(300));
+        root.add_learner(1).await.unwrap();
+
+        let anonymous = cluster.client(1).anonymous();
+        let mut was_joining = false;
+        let is_serving = async || {
+            anonymous.remove_member(1).await.unwrap_err();
+            anonymous.get_serializable(key(1)).await.unwrap_err();
+            was_joining |= has_state(&anonymous, "joining").await;
+            has_state(&anonymous, "serving").await
+        };
+        eventually(secs(60), is_serving).await;
+
+        assert!(was_joining);
+        assert_eq!(root.http_get("/readyz").await.unwrap(), (200, "ok\n".into()));
+        assert!(!cluster.log(1).contains("no majority agrees"));
+    });
+}
+
+/// Writes new keys until the connection closes, and returns how many were acknowledged.
+async fn write_until_disconnected(client: &Client, prefix: String) -> usize {
+    let mut count = 0;
+    loop {
+        if let Err(error) = client.put(format!("{prefix}/{count}"), "v").await {
+            assert!(!error.message.contains("etcdserver"), "{error}");
+            return count;
+        }
+        count += 1;
+    }
+}
+
+#[test]
+fn graceful_shutdown_completes_all_accepted_writes() {
+    Scenario::new().run(async |cluster| {
+        let leader = cluster.leader().await;
+        for member in [cluster.others(leader)[0], leader] {
+            let client = cluster.client(member);
+            let mut watch = client.watch("unused").await.unwrap();
+
+            let write = |writer| write_until_disconnected(&client, format!("m{member}/{writer}"));
+            let stop = async {
+                sleep(millis(50)).await;
+                cluster.stop(member).await;
+            };
+            let (acknowledged, ()) = join(join_all((0..8).map(write)), stop).await;
+            assert_eq!(watch.next().await.unwrap_err().code, Code::Unavailable);
+
+            restart_and_wait(&cluster, member).await;
+            let stored = client.get_prefix(format!("m{member}/")).await.unwrap();
+            assert_eq!(stored.len(), acknowledged.iter().sum::<usize>());
+        }
+    });
+}
+
+#[test]
+fn member_with_a_rolled_back_disk_recovers_and_no_write_is_lost() {
+    Scenario::new().run(async |cluster| {
+        cluster.move_leader(0).await.unwrap();
+        let copy = cluster.copy_disk(1);
+        cluster.crash(2);
+        put_keys(&cluster.client(0), 20).await;
+
+        cluster.roll_back_disk(1, &copy);
+        cluster.restart(1);
+        wait_for_state(&cluster.client(1), "recovering").await;
+        assert!(cluster.log(1).contains("has lost log entries"));
+        cluster.client(0).put("k", "v").await.expect_err("m1 should not count toward quorum");
+
+        // On the second restart, there is no leader to reveal the data loss.
+        cluster.crash(0);
+        cluster.restart(1);
+        cluster.restart(2);
+        sleep(secs(3)).await;
+        assert!(has_state(&cluster.client(1), "recovering").await);
+        assert!(has_state(&cluster.client(2), "catching-up").await);
+
+        cluster.heal().await;
+        assert_keys(&cluster.client(2), 20).await;
+        wait_for_state(&cluster.client(1), "serving").await;
+    });
+}

@@ -1,0 +1,48 @@
+//! Metrics that count watchers and failed requests.
+
+use sim_scenario::*;
+
+#[test]
+fn watcher_is_counted_as_soon_as_it_is_created() {
+    Scenario::new().members(1).run(async |cluster| {
+        let client = cluster.client(0);
+        let mut watches = Vec::new();
+        for _ in 0..5 {
+            watches.push(client.watch("k").await.unwrap());
+            let count = client.metric("etcd_debugging_mvcc_watcher_total").await.unwrap();
+            assert_eq!(count, watches.len() as f64);
+        }
+    });
+}
+
+/// Whether the member has counted exactly one request with this method and status code.
+async fn handled_once(client: &Client, method: &str, code: &str) -> bool {
+    let series = format!(r#"grpc_server_handled_total{{grpc_code="{code}",grpc_method="{method}""#);
+    let (_, page) = client.http_get("/metrics").await.unwrap();
+    page.lines().any(|line| line.starts_with(&series) && line.ends_with(" 1"))
+}
+
+#[test]
+fn canceled_and_rejected_requests_are_counted() {
+    Scenario::new().members(2).run(async |cluster| {
+        let client = cluster.client(0);
+        let metric = async |name| client.metric(name).await.unwrap();
+        let histogram = client.metric("grpc_server_handling_seconds_count").await;
+        assert!(histogram.is_err(), "should require --metrics=extensive");
+
+        cluster.crash(1);
+        let writer = client.clone();
+        let put =
+            cluster.spawn(async move { writer.with_timeout(millis(500)).put("k", "v").await });
+        eventually(secs(1), async || metric("etcd_server_proposals_pending").await > 0.0).await;
+
+        put.await.unwrap_err();
+        eventually(secs(1), async || handled_once(&client, "Put", "Canceled").await).await;
+        assert!(metric("etcd_server_proposals_failed_total").await >= 1.0);
+
+        sleep(secs(4)).await;
+        assert_eq!(metric("etcd_server_has_leader").await, 0.0);
+        client.require_leader().watch("k").await.unwrap_err();
+        assert!(handled_once(&client, "Watch", "Unavailable").await);
+    });
+}

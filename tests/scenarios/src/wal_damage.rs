@@ -1,0 +1,127 @@
+//! A member recovers from WAL corruption with its memory, its checkpoints or its peers.
+
+use crate::support::{assert_keys, put_keys, restart_and_wait, value, wait_for_state};
+use sim_scenario::*;
+
+const KEYS: usize = 20;
+
+fn last_segment(cluster: &Cluster, member: Member) -> File {
+    cluster.files(member, ".wal").pop().unwrap()
+}
+
+/// Flips a bit in the WAL entry of the first put, on member 0.
+fn corrupt_first_put(cluster: &Cluster) {
+    let segment = last_segment(cluster, 0);
+    segment.flip_bit(segment.find(&value(0)).unwrap());
+}
+
+#[test]
+fn bootstrap_member_rejoins_its_peers_after_losing_its_wal() {
+    let scenario = Scenario::new().members(1).spare_members(2).flag("strict-reconfig-check", false);
+    scenario.run(async |cluster| {
+        let client = cluster.client(0);
+        for member in [1, 2] {
+            client.add_member(member).await.unwrap();
+            wait_for_state(&cluster.client(member), "serving").await;
+        }
+        put_keys(&client, KEYS).await;
+
+        cluster.crash(0);
+        last_segment(&cluster, 0).delete();
+        restart_and_wait(&cluster, 0).await;
+
+        cluster.wait_for_log(0, "has recovered what its disk had lost").await;
+        wait_for_state(&client, "serving").await;
+        assert_keys(&client, KEYS).await;
+    });
+}
+
+#[test]
+fn single_member_rewrites_its_deleted_wal() {
+    Scenario::new().members(1).run(async |cluster| {
+        put_keys(&cluster.client(0), KEYS).await;
+
+        cluster.files(0, ".wal").iter().for_each(File::delete);
+        cluster.wait_for_log(0, "the damaged log was replaced").await;
+
+        restart_and_wait(&cluster, 0).await;
+        assert_keys(&cluster.client(0), KEYS).await;
+    });
+}
+
+#[test]
+fn scrub_repairs_the_wal_and_vote_files_of_an_idle_single_member() {
+    Scenario::new().members(1).run(async |cluster| {
+        put_keys(&cluster.client(0), KEYS).await;
+
+        corrupt_first_put(&cluster);
+        cluster.files(0, "vote.1")[0].delete();
+        cluster.wait_for_log(0, "the damaged log was replaced").await;
+        assert_eq!(cluster.files(0, "vote.1").len(), 1);
+
+        restart_and_wait(&cluster, 0).await;
+        assert_keys(&cluster.client(0), KEYS).await;
+    });
+}
+
+#[test]
+fn single_member_skips_corruption_that_a_checkpoint_covers() {
+    Scenario::new().members(1).flag("snapshot-count", 10).run(async |cluster| {
+        put_keys(&cluster.client(0), KEYS).await;
+        eventually(secs(5), async || !cluster.files(0, ".manifest").is_empty()).await;
+
+        cluster.crash(0);
+        corrupt_first_put(&cluster);
+
+        restart_and_wait(&cluster, 0).await;
+        cluster.wait_for_log(0, "no needed entry is lost").await;
+        assert_keys(&cluster.client(0), KEYS).await;
+    });
+}
+
+#[test]
+fn wal_bit_flip_loses_nothing_after_a_clean_shutdown() {
+    Scenario::new().members(1).run(async |cluster| {
+        put_keys(&cluster.client(0), KEYS).await;
+
+        cluster.stop(0).await;
+        corrupt_first_put(&cluster);
+
+        restart_and_wait(&cluster, 0).await;
+        assert_keys(&cluster.client(0), KEYS).await;
+    });
+}
+
+#[test]
+fn wal_bit_flip_loses_nothing_after_an_idle_checkpoint() {
+    Scenario::new().members(1).run(async |cluster| {
+        put_keys(&cluster.client(0), KEYS).await;
+        eventually(secs(120), async || !cluster.files(0, ".manifest").is_empty()).await;
+
+        cluster.crash(0);
+        corrupt_first_put(&cluster);
+
+        restart_and_wait(&cluster, 0).await;
+        assert_keys(&cluster.client(0), KEYS).await;
+    });
+}
+
+#[test]
+fn corruption_before_the_end_of_the_wal_stops_a_single_member() {
+    Scenario::new().members(1).run(async |cluster| {
+        put_keys(&cluster.client(0), KEYS).await;
+        cluster.crash(0);
+        let segment = last_segment(&cluster, 0);
+        let offset = segment.find(&value(5)).unwrap();
+        segment.flip_bit(offset);
+
+        cluster.restart(0);
+        let reason = cluster.wait_for_exit(0).await;
+        assert!(reason.contains(segment.path().to_str().unwrap()), "{reason}");
+
+        // The failed startup modified nothing, so the member starts once the bit is restored.
+        segment.flip_bit(offset);
+        restart_and_wait(&cluster, 0).await;
+        assert_keys(&cluster.client(0), KEYS).await;
+    });
+}
