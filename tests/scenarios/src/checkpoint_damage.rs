@@ -46,7 +46,7 @@ fn scrub_detects_corruption_in_unread_data() {
         client.defragment().await.unwrap();
 
         corrupt_all(&cluster, 1, ".run");
-        cluster.wait_for_log(1, "a corrupt data file was replaced").await;
+        cluster.wait_for_log(1, "replaced corrupt data file").await;
         assert_keys(&client, KEYS).await;
     });
 }
@@ -71,8 +71,8 @@ fn member_is_rebuilt_if_peers_compacted_its_corrupt_value() {
         sleep(millis(500)).await;
 
         pause.end();
-        cluster.wait_for_log(1, "a corrupt value can't be repaired").await;
-        cluster.wait_for_log(1, "the state of this member is trusted").await;
+        cluster.wait_for_log(1, "cannot repair a corrupt value").await;
+        cluster.wait_for_log(1, "member state is trusted").await;
         wait_for_state(&cluster.client(1), "serving").await;
         assert_eq!(cluster.client(1).get("k").await.unwrap(), "new");
     });
@@ -95,7 +95,7 @@ fn member_with_only_corrupt_checkpoints_is_rebuilt_from_a_peer() {
             restart_and_wait(&cluster, 1).await;
             let log = &cluster.log(1)[logged_before..];
             assert!(log.contains("no checkpoint can be loaded"), "{log}");
-            assert!(log.contains("rebuilding the state from another member"), "{log}");
+            assert!(log.contains("rebuilding state from a peer"), "{log}");
             assert_keys(&cluster.client(1), KEYS).await;
         }
         cluster.client(1).put("k", "v").await.unwrap();

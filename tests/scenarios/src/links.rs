@@ -30,7 +30,7 @@ fn replication_slower_than_the_election_timeout_causes_no_election() {
         assert!(start.elapsed() > millis(1500), "the links should be throttled");
 
         assert_eq!(cluster.term(), term);
-        assert!(!any_member_logged(&cluster, "replacing the connections"));
+        assert!(!any_member_logged(&cluster, "reconnecting to peer"));
     });
 }
 
@@ -39,7 +39,7 @@ fn bit_flipped_in_transit_does_not_reach_the_log() {
     Scenario::new().run(async |cluster| {
         cluster.inject(Fault::FlipInTransit { bit: 4000 });
         replicate(&cluster, &"x".repeat(1000)).await;
-        assert!(any_member_logged(&cluster, "a message was damaged on its way"));
+        assert!(any_member_logged(&cluster, "message was corrupted in transit"));
     });
 }
 

@@ -75,7 +75,7 @@ fn removed_member_resumes_waiting_for_quorum_after_a_crash() {
         sleep(secs(4)).await;
         assert!(cluster.is_running(0));
         let log = &cluster.log(0)[logged_before..];
-        assert!(log.contains("stops once a quorum of the others has applied that"), "{log}");
+        assert!(log.contains("stops once a quorum of its peers has applied"), "{log}");
         assert!(!log.contains("ready to serve client requests"), "{log}");
 
         cluster.restart(2);

@@ -30,7 +30,7 @@ fn bootstrap_member_rejoins_its_peers_after_losing_its_wal() {
         last_segment(&cluster, 0).delete();
         restart_and_wait(&cluster, 0).await;
 
-        cluster.wait_for_log(0, "has recovered what its disk had lost").await;
+        cluster.wait_for_log(0, "has recovered its lost log data").await;
         wait_for_state(&client, "serving").await;
         assert_keys(&client, KEYS).await;
     });
@@ -42,7 +42,7 @@ fn single_member_rewrites_its_deleted_wal() {
         put_keys(&cluster.client(0), KEYS).await;
 
         cluster.files(0, ".wal").iter().for_each(File::delete);
-        cluster.wait_for_log(0, "the damaged log was replaced").await;
+        cluster.wait_for_log(0, "replaced damaged WAL").await;
 
         restart_and_wait(&cluster, 0).await;
         assert_keys(&cluster.client(0), KEYS).await;
@@ -56,7 +56,7 @@ fn scrub_repairs_the_wal_and_vote_files_of_an_idle_single_member() {
 
         corrupt_first_put(&cluster);
         cluster.files(0, "vote.1")[0].delete();
-        cluster.wait_for_log(0, "the damaged log was replaced").await;
+        cluster.wait_for_log(0, "replaced damaged WAL").await;
         assert_eq!(cluster.files(0, "vote.1").len(), 1);
 
         restart_and_wait(&cluster, 0).await;
@@ -74,7 +74,7 @@ fn single_member_skips_corruption_that_a_checkpoint_covers() {
         corrupt_first_put(&cluster);
 
         restart_and_wait(&cluster, 0).await;
-        cluster.wait_for_log(0, "no needed entry is lost").await;
+        cluster.wait_for_log(0, "no required entries were lost").await;
         assert_keys(&cluster.client(0), KEYS).await;
     });
 }
