@@ -2,7 +2,7 @@
 //!
 //! - [`grpc`]: deadlines, compression and other details of gRPC and HTTP.
 //! - [`invalid_input`]: invalid bytes and invalid requests.
-//! - [`leases`]: leases across leader changes and restores.
+//! - [`leases`]: leases across restores.
 //! - [`require_leader`]: streams that close when the leader is lost.
 //! - [`websocket`]: the JSON gateway over WebSocket.
 

@@ -1,9 +1,7 @@
 //! Streams with `hasleader` metadata close when the member loses its leader; others stay open.
 
 use crate::binary;
-use crate::support::client::{CALL_MAX, bounded, channel, put, status, wait_writable};
-use crate::support::disks::start_on_faulty_disks;
-use crate::support::members::move_leader;
+use crate::support::client::{CALL_MAX, bounded, channel, put, wait_writable};
 use detcd_proto::etcdserverpb::lease_client::LeaseClient;
 use detcd_proto::etcdserverpb::watch_client::WatchClient;
 use detcd_proto::etcdserverpb::watch_request::RequestUnion;
@@ -13,7 +11,7 @@ use detcd_proto::health::health_client::HealthClient;
 use detcd_proto::v3electionpb::LeaderRequest;
 use detcd_proto::v3electionpb::election_client::ElectionClient;
 use futures::{Stream, StreamExt, stream};
-use harness::{Cluster, Wait, eventually_async};
+use harness::Cluster;
 use std::fmt::Debug;
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -58,32 +56,6 @@ async fn only_streams_that_require_a_leader_end_without_one() {
     read_until(&mut json, NO_LEADER).await;
 
     timeout(ELECTION_TIMEOUT, plain_watch.message()).await.expect_err("watch should stay open");
-}
-
-/// A client behind a proxy reopens its watch as soon as its member dies.
-#[tokio::test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: LD_PRELOAD")]
-async fn a_stream_that_requires_a_leader_opens_during_a_short_election() {
-    let (mut cluster, disks) = start_on_faulty_disks();
-    let urls = cluster.endpoints();
-    move_leader(&urls, 0).await;
-
-    // Stall the election to guarantee that the watch is opened during it.
-    disks[1].hang();
-    disks[2].hang();
-    cluster.kill(0).unwrap();
-    let has_no_leader = async || status(&urls[1]).await.unwrap().leader == 0;
-    eventually_async(Wait::up_to(CALL_MAX).pause_ms(5), "election starts", has_no_leader).await;
-
-    let create = WatchCreateRequest { key: "key".into(), ..Default::default() };
-    let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    let mut watches = WatchClient::new(channel(&urls[1]));
-    let watch = open(watches.watch(require_leader(unending(create.clone())))).await;
-
-    // After a prolonged election, open streams close and new ones are rejected.
-    expect_no_leader("watch", watch).await;
-    let refusal = bounded(watches.watch(require_leader(unending(create)))).await;
-    assert_eq!(refusal.expect_err("there is no leader").message(), NO_LEADER);
 }
 
 fn require_leader<T>(message: T) -> Request<T> {

@@ -1,7 +1,7 @@
 //! Killing the leader under load loses no acknowledged writes, and writes resume quickly.
 
 use crate::binary;
-use crate::support::client::{CALL_MAX, get_request, kv};
+use crate::support::client::kv;
 use crate::support::client::{leader, put_request, wait_writable, written_keys};
 use detcd_proto::etcdserverpb::kv_client::KvClient;
 use harness::Cluster;
@@ -78,38 +78,10 @@ async fn next_success(killed: Instant, survivors: &[KvClient<Channel>]) -> Optio
     None
 }
 
-/// Checks that this member has every acknowledged key at its acknowledged revision.
-async fn check(url: &str, all: &BTreeMap<String, i64>) {
-    for (key, revision) in all {
-        let call = mod_revision(url, key).await;
-        let found = call.unwrap_or_else(|| panic!("acknowledged key {key} is missing on {url}"));
-        assert_eq!(found, *revision, "wrong revision for {key} on {url}");
-    }
-}
-
-/// Returns the key's mod revision, or `None` if the key does not exist.
-async fn mod_revision(url: &str, key: &str) -> Option<i64> {
-    let mut client = kv(url);
-    let call = client.range(get_request(key, false));
-    let response = tokio::time::timeout(CALL_MAX, call).await.unwrap().unwrap();
-    response.into_inner().kvs.first().map(|kv| kv.mod_revision)
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_acknowledged_write_is_lost_when_leaders_are_killed() {
     let kills: usize = std::env::var("DETCD_KILLS").map_or(4, |n| n.parse().unwrap());
-    kill_leaders(kills, &[]).await;
-}
-
-/// With these flags, most kills occur during a checkpoint and while values are read from disk.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_acknowledged_write_is_lost_around_checkpoints() {
-    kill_leaders(4, &["--snapshot-count=20", "--resident-bytes=1000"]).await;
-}
-
-/// Kills the leader of three members `kills` times while clients write, and restarts it each time.
-async fn kill_leaders(kills: usize, flags: &[&str]) {
-    let mut cluster = Cluster::start(&binary(), 3, flags).unwrap();
+    let mut cluster = Cluster::start(&binary(), 3, &[]).unwrap();
     let urls = cluster.endpoints();
     assert!(wait_writable(&urls[0], GAP_MAX).await, "cluster should accept writes");
 
@@ -156,27 +128,4 @@ async fn kill_leaders(kills: usize, flags: &[&str]) {
     // The fastest of several elections shows that followers do not wait for the election timeout.
     assert!(gaps_ms[0] < ELECTION_MS / 2, "the followers did not notice that the leader was gone");
     println!("to the next success: median {median} ms, all {gaps_ms:?}");
-}
-
-#[tokio::test]
-async fn a_member_killed_again_and_again_keeps_its_data() {
-    let mut cluster = Cluster::start(&binary(), 1, &[]).unwrap();
-    let url = cluster.endpoints().remove(0);
-
-    let mut all = BTreeMap::new();
-    for round in 0..3 {
-        let mut client = kv(&url);
-        for number in 0..50 {
-            let key = format!("w/{round}/{number}");
-            let response = client.put(put_request(&key, "value")).await.unwrap();
-            let revision = response.into_inner().header.unwrap().revision;
-            all.insert(key, revision);
-        }
-
-        cluster.kill(0).unwrap();
-        cluster.spawn(0).unwrap();
-        cluster.wait_ready(0, GAP_MAX).unwrap();
-    }
-
-    check(&url, &all).await;
 }

@@ -4,7 +4,7 @@
 //! - [`kill`]: leaders that are killed under load.
 //! - [`overload`]: thousands of writes that wait for a quorum.
 //! - [`quorum`]: a member without a quorum.
-//! - [`slow_disks`]: disks that are slow, or hang.
+//! - [`slow_disks`]: a leader whose disk hangs.
 //! - [`states`]: member lifecycle states, from startup to shutdown.
 
 mod catch_up;

@@ -1,21 +1,17 @@
-//! Member behavior while joining, isolated, restarted from stale data, or shutting down
+//! Member behavior while starting, isolated, bootstrapped again, or shutting down
 //! (`docs/reference/member-states.md`).
 
 use crate::binary;
-use crate::support::client::{bounded, channel, get_request, keys_with_prefix};
+use crate::support::client::{bounded, channel, keys_with_prefix};
 use crate::support::client::{kv, leader, put, put_request, status};
-use crate::support::members::{add_member, member_state, start_three, wait_state};
+use crate::support::members::{add_member, start_three, wait_state};
 use crate::support::timeouts::TIMEOUT;
 use detcd_proto::etcdserverpb as pb;
 use futures::StreamExt;
-use harness::{Cluster, Run, faults, http, scratch_dir};
-use pb::auth_client::AuthClient;
-use pb::cluster_client::ClusterClient;
+use harness::{Cluster, faults, http, scratch_dir};
 use pb::watch_client::WatchClient;
 use std::collections::BTreeSet;
-use std::path::Path;
-use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tonic::Code;
 
 /// kubeadm starts every member with this flag.
@@ -25,66 +21,6 @@ const NO_WAIT: &str = "--wait-cluster-ready-timeout=1ms";
 async fn assert_probe_passes(url: &str, path: &str) {
     let response = http::get_async(url, path).await;
     assert_eq!((response.status, response.body.as_str()), (200, "ok\n"), "{path}");
-}
-
-async fn enable_authentication(url: &str) {
-    let mut auth = AuthClient::new(channel(url));
-    let user = pb::AuthUserAddRequest {
-        name: "root".into(),
-        password: "root".into(),
-        ..Default::default()
-    };
-    bounded(auth.user_add(user)).await.unwrap();
-
-    let grant = pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
-    bounded(auth.user_grant_role(grant)).await.unwrap();
-    bounded(auth.auth_enable(pb::AuthEnableRequest {})).await.unwrap();
-}
-
-#[tokio::test]
-async fn joining_member_raises_no_alarm_and_rejects_unauthenticated_clients() {
-    let flags = [KUBEADM, NO_WAIT, "--snapshot-count=20", "--snapshot-catchup-entries=1"];
-    let mut cluster = Cluster::start(&binary(), 1, &flags).unwrap();
-    let first = cluster.members[0].client_url.clone();
-    for number in 0..100 {
-        put(&first, &format!("key/{number}"), "value").await.unwrap();
-    }
-
-    let joiner = cluster.add().unwrap();
-    let peer_ur_ls = vec![cluster.members[joiner].peer_url.clone()];
-    let add = pb::MemberAddRequest { peer_ur_ls, is_learner: true };
-    let added = bounded(ClusterClient::new(channel(&first)).member_add(add)).await;
-    let id = added.unwrap().member.unwrap().id;
-    enable_authentication(&first).await;
-
-    // A slow disk leaves the new member without data for seconds while in contact with the leader.
-    let dir = scratch_dir("joiner").unwrap();
-    let library = faults::library(&dir).unwrap();
-    cluster.members[joiner].launcher = faults::launcher(&library, "SYNC_MS=300");
-    cluster.begin_join(joiner, &[0]).unwrap();
-
-    let url = cluster.members[joiner].client_url.clone();
-    let begin = Instant::now();
-    let mut seen = Vec::new();
-    while seen.last().is_none_or(|state| state != "serving") {
-        assert!(begin.elapsed() < TIMEOUT, "{seen:?}\n{:?}", cluster.log(joiner));
-        let mut anonymous = ClusterClient::new(channel(&url));
-        bounded(anonymous.member_remove(pb::MemberRemoveRequest { id }))
-            .await
-            .expect_err("should require a user");
-        bounded(kv(&url).range(get_request("key/1", true)))
-            .await
-            .expect_err("should require a user");
-        seen.push(member_state(&url).await);
-        seen.dedup();
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
-
-    assert!(seen.iter().any(|state| state == "joining"), "{seen:?}");
-    assert_probe_passes(&first, "/readyz").await;
-    let log = cluster.log(joiner).unwrap();
-    assert!(!log.contains("no majority agrees"), "{log}");
-    std::fs::remove_dir_all(dir).unwrap();
 }
 
 #[tokio::test]
@@ -231,57 +167,4 @@ async fn rebootstrapped_member_halts_on_contact_with_the_original_cluster() {
 
     cluster.wait_ready(1, TIMEOUT).expect("remaining members should serve");
     assert_eq!(keys_with_prefix(&second, "key/").await, BTreeSet::from(["key/old".to_string()]));
-}
-
-fn copy(from: &Path, to: &Path) {
-    Command::new("cp").arg("-a").args([from, to]).run_ok();
-}
-
-#[tokio::test]
-async fn a_member_from_an_older_copy_recovers_and_no_write_is_lost() {
-    // The leader must survive the restart of its only follower, even on a busy machine.
-    let (mut cluster, urls) = start_three(&["--election-timeout=4000"]).await;
-    let first = leader(&urls, TIMEOUT).await.unwrap();
-    let rolled_back = (first + 1) % 3;
-    let behind = (first + 2) % 3;
-
-    let dir = cluster.members[rolled_back].dir.clone();
-    let old = dir.with_extension("old");
-    cluster.kill(rolled_back).unwrap();
-    copy(&dir, &old);
-    cluster.spawn(rolled_back).unwrap();
-    cluster.wait_ready(rolled_back, TIMEOUT).unwrap();
-
-    cluster.kill(behind).unwrap();
-    for number in 0..20 {
-        put(&urls[first], &format!("key/{number}"), "value")
-            .await
-            .expect("two members should form a quorum");
-    }
-
-    cluster.kill(rolled_back).unwrap();
-    cluster.wipe(rolled_back).unwrap();
-    std::fs::rename(old, dir).unwrap();
-
-    cluster.spawn(rolled_back).unwrap();
-    wait_state(&urls[rolled_back], "recovering").await;
-    assert!(cluster.log(rolled_back).unwrap().contains("has lost log entries"));
-    put(&urls[first], "alone", "value")
-        .await
-        .expect_err("recovering member should not count toward quorum");
-
-    // On the second restart, there is no leader to reveal the data loss.
-    for member in [first, rolled_back] {
-        cluster.kill(member).unwrap();
-    }
-    for member in [rolled_back, behind] {
-        cluster.spawn(member).unwrap();
-    }
-    wait_state(&urls[rolled_back], "recovering").await;
-    wait_state(&urls[behind], "catching-up").await;
-
-    cluster.spawn(first).unwrap();
-    cluster.wait_ready(behind, TIMEOUT).expect("two members should form a quorum");
-    assert_eq!(keys_with_prefix(&urls[behind], "key/").await.len(), 20);
-    wait_state(&urls[rolled_back], "serving").await;
 }

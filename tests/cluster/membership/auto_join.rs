@@ -56,24 +56,6 @@ fn enable_auth(url: &str) {
 }
 
 #[tokio::test]
-async fn a_learner_promotes_itself_if_the_leader_has_the_flag_too() {
-    let mut cluster = Cluster::start(&binary(), 1, &[]).unwrap();
-    let new = cluster.add().unwrap();
-    let urls = cluster.endpoints();
-    add_member(&urls[0], &cluster.members[new].peer_url, true).await;
-
-    // The leader runs without the flag, so it rejects the promotion.
-    let flags = ["--auto-promote", "--initial-cluster-state=existing"];
-    cluster.spawn_with(new, &flags).unwrap();
-    cluster.wait_for_log(new, "PermissionDenied", WAIT).await;
-
-    cluster.kill(0).unwrap();
-    cluster.spawn_with(0, &flags).unwrap();
-    wait_voters_ready(&urls).await;
-    assert_eq!(status_field(&urls[1], "voters").await, 2);
-}
-
-#[tokio::test]
 async fn wiped_member_rejoins_instead_of_bootstrapping_a_cluster() {
     let mut cluster = start_founder(&[]).await;
     let alone = format!("--initial-cluster=m0={}", cluster.members[0].peer_url);

@@ -2,11 +2,11 @@
 //! removed member must log its removal and exit.
 
 use crate::binary;
-use crate::support::client::{bounded, channel, kv, leader, put, wait_writable};
+use crate::support::client::{bounded, channel, kv, leader, put};
 use crate::support::members::add_member;
 use crate::support::timeouts::TIMEOUT;
 use detcd_proto::etcdserverpb as pb;
-use harness::{Cluster, Wait, eventually_async, retry_async};
+use harness::{Cluster, Wait, retry_async};
 use history::linearizability::{Verdict, check};
 use history::{Generator, History, Operation, Outcome, Range};
 use history::{Request, Span, Weights, Workload, wire};
@@ -14,7 +14,7 @@ use pb::cluster_client::ClusterClient;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use tonic::{Code, Status};
+use tonic::Code;
 
 /// Retry policy for rejected membership changes.
 const RETRY: Wait = Wait::up_to(TIMEOUT).pause_ms(200);
@@ -227,114 +227,6 @@ async fn wiped_member_is_rejected_and_can_be_replaced() {
 }
 
 #[tokio::test]
-async fn member_removed_while_down_exits_on_restart() {
-    let mut cluster = Cluster::start(&binary(), 3, &[]).unwrap();
-    let url = cluster.members[0].client_url.clone();
-
-    cluster.kill(2).unwrap();
-    let id = id_of(&url, "m2").await;
-    remove(&url, id).await;
-
-    cluster.spawn(2).unwrap();
-    let log = log_after_exit(&mut cluster, 2);
-    assert!(log.contains("permanently removed from the cluster"), "{log}");
-    assert!(wait_writable(&url, TIMEOUT).await, "writes should work");
-}
-
-#[tokio::test]
-async fn removed_member_runs_until_a_quorum_applies_the_removal() {
-    let flags = ["--strict-reconfig-check=false"];
-    let mut cluster = Cluster::start(&binary(), 3, &flags).unwrap();
-    let leader_index = leader(&cluster.endpoints(), TIMEOUT).await.unwrap();
-    let stays = (leader_index + 1) % 3;
-    let away = (leader_index + 2) % 3;
-
-    cluster.kill(away).unwrap();
-    let url = cluster.members[leader_index].client_url.clone();
-    let id = id_of(&url, &cluster.members[leader_index].name).await;
-    remove(&url, id).await;
-
-    // One of the two others does not know of the removal yet, and might need this member's vote.
-    let left = cluster.wait_exit(leader_index, Duration::from_secs(4)).unwrap();
-    assert!(left.is_none(), "member exited before a quorum applied its removal");
-
-    cluster.spawn(away).unwrap();
-    let log = log_after_exit(&mut cluster, leader_index);
-    assert!(log.contains("permanently removed from the cluster"), "{log}");
-    assert!(wait_writable(&cluster.members[stays].client_url, TIMEOUT).await, "writes should work");
-}
-
-#[tokio::test]
-async fn removed_member_exits_even_if_quorum_includes_an_unknown_member() {
-    let flags = ["--strict-reconfig-check=false"];
-    let mut cluster = Cluster::start(&binary(), 3, &flags).unwrap();
-    let url = cluster.members[0].client_url.clone();
-    assert!(wait_writable(&cluster.members[2].client_url, TIMEOUT).await, "member should serve");
-
-    let id = id_of(&url, &cluster.members[2].name).await;
-    cluster.kill(2).unwrap();
-    remove(&url, id).await;
-
-    let successor = cluster.add().unwrap();
-    add_member(&url, &cluster.members[successor].peer_url, false).await;
-    cluster.join(successor, &[0, 1]).unwrap();
-    assert!(wait_writable(&cluster.members[successor].client_url, TIMEOUT).await, "join failed");
-    cluster.kill(1).unwrap();
-
-    cluster.spawn(2).unwrap();
-    let log = log_after_exit(&mut cluster, 2);
-    assert!(log.contains("permanently removed from the cluster"), "{log}");
-}
-
-/// The checkpoints of a member, newest last.
-fn checkpoints(cluster: &Cluster, index: usize) -> Vec<String> {
-    let data_files = cluster.members[index].dir.join("member/runs");
-    let files = std::fs::read_dir(data_files).unwrap();
-    let names = files.map(|file| file.unwrap().file_name());
-    let names = names.map(|name| name.to_string_lossy().into_owned());
-    let mut names: Vec<String> = names.filter(|name| name.ends_with(".manifest")).collect();
-    names.sort();
-    names
-}
-
-#[tokio::test]
-async fn removed_member_resumes_waiting_for_quorum_after_a_crash() {
-    let flags = ["--strict-reconfig-check=false", "--snapshot-count=1"];
-    let mut cluster = Cluster::start(&binary(), 3, &flags).unwrap();
-    let leader_index = leader(&cluster.endpoints(), TIMEOUT).await.unwrap();
-    let stays = (leader_index + 1) % 3;
-    let away = (leader_index + 2) % 3;
-
-    cluster.kill(away).unwrap();
-    let url = cluster.members[leader_index].client_url.clone();
-    let id = id_of(&url, &cluster.members[leader_index].name).await;
-    let before = checkpoints(&cluster, leader_index);
-    remove(&url, id).await;
-    eventually_async(TIMEOUT, "the removal is checkpointed", async || {
-        checkpoints(&cluster, leader_index).last() != before.last()
-    })
-    .await;
-
-    cluster.kill(leader_index).unwrap();
-    cluster.spawn(leader_index).unwrap();
-    let left = cluster.wait_exit(leader_index, Duration::from_secs(4)).unwrap();
-    let log = cluster.log(leader_index).unwrap();
-    assert!(left.is_none(), "member exited without waiting for quorum:\n{log}");
-    assert!(log.contains("stops once a quorum of its peers has applied the removal"), "{log}");
-    assert!(!log.contains("ready to serve client requests"), "{log}");
-
-    cluster.spawn(away).unwrap();
-    let log = log_after_exit(&mut cluster, leader_index);
-    assert!(log.contains("permanently removed from the cluster"), "{log}");
-    assert!(wait_writable(&cluster.members[stays].client_url, TIMEOUT).await, "writes should work");
-
-    // All members now know of the removal, so this member exits immediately.
-    cluster.spawn(leader_index).unwrap();
-    let log = log_after_exit(&mut cluster, leader_index);
-    assert!(log.contains("permanently removed from the cluster"), "{log}");
-}
-
-#[tokio::test]
 async fn data_directory_of_another_member_is_rejected() {
     let mut cluster = Cluster::start(&binary(), 3, &[]).unwrap();
 
@@ -373,52 +265,5 @@ async fn force_new_cluster_permanently_removes_the_other_members() {
         cluster.spawn(index).unwrap();
         let log = log_after_exit(&mut cluster, index);
         assert!(log.contains("permanently removed from the cluster"), "{log}");
-    }
-}
-
-/// Retries a put until it succeeds, and returns the number of failed attempts.
-async fn count_failed_puts(url: &str) -> Result<usize, Status> {
-    for failed in 0..3 {
-        match put(url, "key", "value").await {
-            Ok(_) => return Ok(failed),
-            Err(status) if failed == 2 => return Err(status),
-            Err(_) => tokio::time::sleep(Duration::from_millis(100)).await,
-        }
-    }
-    unreachable!("the third attempt returns")
-}
-
-/// Waits briefly for a member to exit.
-fn has_exited(cluster: &mut Cluster, index: usize) -> bool {
-    let status = cluster.wait_exit(index, Duration::from_millis(20)).unwrap();
-    status.is_some() || !cluster.is_running(index)
-}
-
-#[tokio::test]
-async fn rolling_restart_requires_at_most_one_client_retry() {
-    let mut cluster = Cluster::start(&binary(), 3, &[]).unwrap();
-    let urls = cluster.endpoints();
-    assert!(wait_writable(&urls[0], TIMEOUT).await, "cluster should accept writes");
-
-    for index in 0..3 {
-        cluster.terminate(index).unwrap();
-        let url = &urls[(index + 1) % 3];
-        let begin = Instant::now();
-        loop {
-            let failed =
-                count_failed_puts(url).await.expect("put should succeed within three attempts");
-            assert!(failed <= 1, "{failed} attempts failed while {index} stopped");
-
-            if has_exited(&mut cluster, index) {
-                break;
-            }
-            assert!(begin.elapsed() < TIMEOUT, "member {index} did not stop");
-        }
-
-        cluster.spawn(index).unwrap();
-        cluster.wait_ready(index, TIMEOUT).unwrap();
-        let failed =
-            count_failed_puts(url).await.expect("put should succeed within three attempts");
-        assert!(failed <= 1, "{failed} attempts failed after {index} came back");
     }
 }

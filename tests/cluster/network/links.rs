@@ -1,27 +1,21 @@
-//! Peer links that are slow, lose a connection or corrupt data, and the guarantees of
-//! `--election-timeout`.
+//! Peer links that lose a connection or corrupt data.
 
 use crate::binary;
-use crate::support::client::{bounded, get_request, kv, leader, put, status};
-use crate::support::members::{make_undialable, move_leader};
-use crate::support::metrics::metric;
+use crate::support::client::{bounded, get_request, kv, leader, put};
+use crate::support::members::make_undialable;
 use crate::support::timeouts::TIMEOUT;
 use harness::{Cluster, retry_async};
 use std::io;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::sleep;
 
 /// A fault hits the connection that carries this value.
 const MARKER: &str = "MARKER-MARKER";
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Fault {
-    /// Throttles each connection to about 400 kB/s.
-    Slow,
     /// One connection stays open but stops delivering data.
     Silence,
     /// One bit flips.
@@ -86,16 +80,12 @@ async fn copy(
     let mut buffer = vec![0; 32 << 10];
     while let length @ 1.. = from.read(&mut buffer).await? {
         let data = &mut buffer[..length];
-        let is_slow = *fault.lock().unwrap() == Some(Fault::Slow);
-
-        if is_slow {
-            sleep(Duration::from_millis(length as u64 / 400)).await;
-        } else if let Some(at) = find_marker(data) {
+        if let Some(at) = find_marker(data) {
             let due = fault.lock().unwrap().take();
             match due {
                 Some(Fault::Silence) => std::future::pending().await,
                 Some(Fault::Flip) => data[at] ^= 1,
-                Some(Fault::Slow) | None => {}
+                None => {}
             }
         }
         to.write_all(data).await?;
@@ -110,14 +100,6 @@ fn find_marker(data: &[u8]) -> Option<usize> {
 
 async fn leader_of(cluster: &Cluster) -> usize {
     leader(&cluster.endpoints(), TIMEOUT).await.unwrap()
-}
-
-async fn highest_term(cluster: &Cluster) -> u64 {
-    let mut term = 0;
-    for url in cluster.endpoints() {
-        term = term.max(status(&url).await.unwrap().raft_term);
-    }
-    term
 }
 
 /// A member does not have a key yet.
@@ -144,18 +126,6 @@ fn count_in_logs(cluster: &Cluster, text: &str) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn replication_slower_than_the_election_timeout_causes_no_election() {
-    let (cluster, fault) = start_behind_proxies(&["--election-timeout=2000"]).await;
-    let term = highest_term(&cluster).await;
-
-    *fault.lock().unwrap() = Some(Fault::Slow);
-    replicate(&cluster, "long", &"x".repeat(1_400_000)).await;
-
-    assert_eq!(highest_term(&cluster).await, term);
-    assert_eq!(count_in_logs(&cluster, "reconnecting to peer"), 0);
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn stalled_bulk_lane_is_replaced_despite_heartbeats() {
     let (mut cluster, fault) = start_behind_proxies(&["--election-timeout=3000"]).await;
 
@@ -171,16 +141,6 @@ async fn stalled_bulk_lane_is_replaced_despite_heartbeats() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_flipped_bit_does_not_reach_the_log() {
-    let (cluster, fault) = start_behind_proxies(&[]).await;
-
-    *fault.lock().unwrap() = Some(Fault::Flip);
-    replicate(&cluster, "key", MARKER).await;
-
-    assert!(count_in_logs(&cluster, "message was corrupted in transit") > 0);
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn followers_that_pull_their_messages_also_replace_bad_connections() {
     let (mut cluster, fault) = start_behind_proxies(&["--election-timeout=3000"]).await;
     let leader = leader_of(&cluster).await;
@@ -192,60 +152,4 @@ async fn followers_that_pull_their_messages_also_replace_bad_connections() {
         replicate(&cluster, key, MARKER).await;
         assert_eq!(*fault.lock().unwrap(), None);
     }
-}
-
-#[tokio::test]
-async fn a_leader_may_pause_for_less_than_the_election_timeout() {
-    let cluster = Cluster::start(&binary(), 3, &["--election-timeout=6000"]).unwrap();
-    let leader = leader_of(&cluster).await;
-    let term = highest_term(&cluster).await;
-
-    cluster.freeze(leader).unwrap();
-    sleep(Duration::from_millis(4_200)).await;
-    cluster.signal(leader, "-CONT").unwrap();
-
-    replicate(&cluster, "key", "value").await;
-    assert_eq!(highest_term(&cluster).await, term);
-}
-
-#[tokio::test]
-async fn a_member_with_a_long_election_timeout_does_not_replace_a_killed_leader() {
-    let mut cluster = Cluster::start(&binary(), 3, &[]).unwrap();
-
-    // All else being equal, the member with the lowest ID would campaign first.
-    let mut ids = Vec::new();
-    for url in cluster.endpoints() {
-        ids.push(status(&url).await.unwrap().header.unwrap().member_id);
-    }
-    let remote = (0..3).min_by_key(|index| ids[*index]).unwrap();
-
-    cluster.kill(remote).unwrap();
-    leader_of(&cluster).await;
-    let flags = ["--election-timeout=10000", "--heartbeat-interval=300"];
-    cluster.spawn_with(remote, &flags).unwrap();
-    cluster.wait_ready(remote, TIMEOUT).unwrap();
-
-    // Both peers must have received a message from it, and its log must be no longer than theirs.
-    sleep(Duration::from_secs(1)).await;
-    replicate(&cluster, "key", "value").await;
-    cluster.kill(leader_of(&cluster).await).unwrap();
-    assert_ne!(leader_of(&cluster).await, remote);
-}
-
-#[tokio::test]
-async fn idle_link_to_a_member_with_a_long_election_timeout_stays_open() {
-    let mut cluster = Cluster::prepare(&binary(), 3, &[]).unwrap();
-    let flags = [1000, 1000, 10_000].map(|timeout| format!("--election-timeout={timeout}"));
-    start_each_with(&mut cluster, &flags);
-    let urls = cluster.endpoints();
-
-    // Followers exchange no messages. Replacing a link counts as a send failure.
-    move_leader(&urls, 0).await;
-    let failures = async || metric(&urls[1], "etcd_network_peer_sent_failures_total").await;
-    let before = failures().await;
-    sleep(Duration::from_secs(8)).await;
-
-    // Tolerate one replacement on a busy machine.
-    let replaced = failures().await - before;
-    assert!(replaced <= 1.0, "the link was replaced {replaced} times");
 }

@@ -2,7 +2,7 @@
 //!
 //! - [`connections`]: more connections than file descriptors.
 //! - [`distance`]: long round trip times.
-//! - [`links`]: links that are slow, go silent or flip bits.
+//! - [`links`]: links that go silent or flip bits.
 //! - [`peers`]: name lookups, peer TLS, several peer URLs and listening sockets.
 
 mod connections;

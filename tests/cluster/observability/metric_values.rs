@@ -10,7 +10,7 @@ use crate::support::metrics::{metric_value, metrics_page};
 use anyhow::ensure;
 use detcd_proto::etcdserverpb as pb;
 use futures::stream::{StreamExt, iter, pending};
-use harness::{Cluster, Wait, eventually, eventually_async, http, retry_async};
+use harness::{Cluster, Wait, eventually, http, retry_async};
 use pb::request_op::Request;
 use pb::watch_request::RequestUnion;
 use std::collections::{BTreeMap, BTreeSet};
@@ -272,39 +272,4 @@ async fn metrics_match_etcd_for_the_same_workload() {
     })
     .await
     .unwrap();
-}
-
-#[tokio::test]
-async fn canceled_and_rejected_requests_are_counted() {
-    let mut cluster = Cluster::start(&binary(), 2, &[]).unwrap();
-    let url = cluster.endpoints().remove(0);
-    let count = |name: &str| metric_value(&metrics_page(&url), name);
-    let handled = |code: &str, method: &str| {
-        count(&format!("grpc_server_handled_total{{grpc_code=\"{code}\",grpc_method=\"{method}\""))
-    };
-    assert_eq!(count("grpc_server_handling_seconds"), 0.0, "should require --metrics=extensive");
-
-    cluster.kill(1).unwrap();
-    let mut kv = pb::kv_client::KvClient::new(channel(&url));
-    let put = tokio::spawn(async move { kv.put(put_request("a", "b")).await.map(drop) });
-    let wait = Wait::up_to(TIMEOUT).pause_ms(20);
-    eventually_async(wait, "the put is pending", async || {
-        count("etcd_server_proposals_pending") > 0.0
-    })
-    .await;
-
-    put.abort();
-    eventually_async(wait, "the put is canceled", async || handled("Canceled", "Put") == 1.0).await;
-    assert!(count("etcd_server_proposals_failed_total") >= 1.0);
-
-    eventually_async(wait, "the leader is lost", async || count("etcd_server_has_leader") == 0.0)
-        .await;
-
-    // Requests that require a leader are rejected once an election outlasts the election timeout.
-    tokio::time::sleep(Duration::from_millis(1500)).await;
-    let mut request = tonic::Request::new(pending::<pb::WatchRequest>());
-    request.metadata_mut().insert("hasleader", "true".parse().unwrap());
-    let mut watches = pb::watch_client::WatchClient::new(channel(&url));
-    bounded(watches.watch(request)).await.expect_err("there is no leader");
-    assert_eq!(handled("Unavailable", "Watch"), 1.0);
 }

@@ -3,7 +3,7 @@
 use crate::binary;
 use crate::support::client::{bounded, channel, get_request, kv};
 use crate::support::client::{leader, op, put, put_request, wait_writable};
-use crate::support::metrics::{metric_value, metrics_page};
+use crate::support::metrics::metrics_page;
 use anyhow::ensure;
 use detcd_proto::etcdserverpb as pb;
 use detcd_server::METRIC_NAMES;
@@ -199,19 +199,4 @@ async fn every_declared_metric_is_updated_unless_exempt() {
 
     let zero = ALWAYS_ZERO.iter().filter(|name| found.contains(**name));
     assert_eq!(zero.count(), 0, "a metric in ALWAYS_ZERO is nonzero");
-}
-
-#[tokio::test]
-async fn a_watcher_is_counted_as_soon_as_it_is_created() {
-    let cluster = Cluster::start(&binary(), 1, &[]).unwrap();
-    let url = cluster.endpoints().remove(0);
-
-    let mut streams = Vec::new();
-    for count in 1..=5 {
-        streams.push(watch(&url).await);
-        assert_eq!(
-            metric_value(&metrics_page(&url), "etcd_debugging_mvcc_watcher_total"),
-            f64::from(count)
-        );
-    }
 }

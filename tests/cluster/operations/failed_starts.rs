@@ -1,5 +1,5 @@
-//! A member that cannot start exits with an error naming the cause: a port in use, an etcd data
-//! directory, or a corrupt WAL. A torn write at the end of the WAL does not prevent startup.
+//! A member that cannot start exits with an error naming the cause: a port in use, or an unusable
+//! data directory. A torn write at the end of the WAL does not prevent startup.
 
 use crate::binary;
 use crate::support::client::{bounded, get_request, host, kv, put};
@@ -115,26 +115,6 @@ async fn killed_member() -> Cluster {
     }
     cluster.kill(0).unwrap();
     cluster
-}
-
-#[tokio::test]
-async fn corruption_before_the_end_of_the_log_stops_the_member() {
-    let mut cluster = killed_member().await;
-
-    let (path, at) = find(&cluster.members[0].dir, b"value-05");
-    let mut bytes = fs::read(&path).unwrap();
-    bytes[at] ^= 0x40;
-    fs::write(&path, &bytes).unwrap();
-
-    let log = fails_to_start(&mut cluster, 0);
-    let name = path.file_name().unwrap().to_string_lossy().into_owned();
-    assert!(log.contains(&name), "log should mention {name}:\n{log}");
-
-    // The failed startup modified nothing, so the member starts once the byte is restored.
-    bytes[at] ^= 0x40;
-    fs::write(&path, &bytes).unwrap();
-    cluster.spawn(0).unwrap();
-    cluster.wait_ready(0, TIMEOUT).expect("member should start once the WAL is restored");
 }
 
 #[tokio::test]

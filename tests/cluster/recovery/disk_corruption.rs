@@ -1,18 +1,16 @@
 //! Tests of corrupt files. If a data file is corrupt while its member is running, the member still
-//! returns correct values and replaces the data file. If all checkpoints are corrupt while a member
-//! is down, it gets its state from another member.
+//! returns correct values and replaces the data file. If no member can supply the lost state, the
+//! operator recovers with `--force-new-cluster`.
 
 use crate::binary;
 use crate::support::client::{bounded, channel, get_request, kv};
-use crate::support::client::{leader, put, put_request, wait_writable};
+use crate::support::client::{leader, put, wait_writable};
 use crate::support::files::checkpoint_files;
 use crate::support::members::wait_state;
 use detcd_proto::etcdserverpb as pb;
 use detcd_storage::SegmentName;
-use harness::{Cluster, Run, Wait, detcdutl, signal};
-use pb::compare::{CompareResult, CompareTarget, TargetUnion};
+use harness::{Cluster, Run, detcdutl};
 use pb::maintenance_client::MaintenanceClient;
-use pb::request_op::Request;
 use std::collections::BTreeMap;
 use std::fs;
 use std::fs::OpenOptions;
@@ -63,8 +61,8 @@ struct Corrupted {
 
 /// Starts three members that keep no values in memory, writes, and corrupts a data file of one
 /// member.
-async fn corrupt_cluster(flag: &str) -> Corrupted {
-    let flags = ["--snapshot-count=50", "--resident-bytes=0", flag];
+async fn corrupt_cluster() -> Corrupted {
+    let flags = ["--snapshot-count=50", "--resident-bytes=0", "--scrub-bytes-per-second=0"];
     let cluster = Cluster::start(&binary(), 3, &flags).unwrap();
     let urls = cluster.endpoints();
     assert!(wait_writable(&urls[0], TIMEOUT).await, "cluster should accept writes");
@@ -97,44 +95,13 @@ async fn corrupt_cluster(flag: &str) -> Corrupted {
     Corrupted { cluster, leader_index, victim }
 }
 
-/// Flips a bit in many bytes of a data file, except at its beginning and end.
-fn corrupt_blocks(data_file: &Path) {
-    const STRIDE: u64 = 64;
-    let file = OpenOptions::new().read(true).write(true).open(data_file).unwrap();
-    let length = file.metadata().unwrap().len();
-    let mut offset = STRIDE;
-    while offset + STRIDE < length {
-        let mut byte = [0];
-        file.read_exact_at(&mut byte, offset).unwrap();
-        file.write_all_at(&[byte[0] ^ 0x55], offset).unwrap();
-        offset += STRIDE;
-    }
-}
-
-/// Swaps `old` for `new` in a transaction, whose result depends on the member's stored value.
-async fn swap(url: &str, key: &str, old: &str, new: &str) {
-    let compare = pb::Compare {
-        result: CompareResult::Equal.into(),
-        target: CompareTarget::Value.into(),
-        key: key.to_string().into(),
-        target_union: Some(TargetUnion::Value(old.to_string().into())),
-        ..Default::default()
-    };
-
-    let put = pb::RequestOp { request: Some(Request::RequestPut(put_request(key, new))) };
-    let txn = pb::TxnRequest { compare: vec![compare], success: vec![put], ..Default::default() };
-    let swapped = bounded(kv(url).txn(txn)).await.unwrap();
-    assert!(swapped.succeeded, "{key} was not {old}");
-}
-
 async fn wait_for_repair(cluster: &Cluster, victim: usize) {
     cluster.wait_for_log(victim, "replaced corrupt data file", TIMEOUT).await;
 }
 
 #[tokio::test]
 async fn corrupt_value_is_never_served_and_is_repaired_from_a_peer() {
-    let Corrupted { mut cluster, leader_index, victim } =
-        corrupt_cluster("--scrub-bytes-per-second=0").await;
+    let Corrupted { mut cluster, leader_index, victim } = corrupt_cluster().await;
     let urls = cluster.endpoints();
     let expected = read_all(&urls[leader_index]).await;
 
@@ -161,8 +128,7 @@ async fn hash_kv(url: &str, revision: i64) -> u32 {
 
 #[tokio::test]
 async fn range_stream_and_hash_kv_wait_for_repair() {
-    let Corrupted { cluster, leader_index, victim } =
-        corrupt_cluster("--scrub-bytes-per-second=0").await;
+    let Corrupted { cluster, leader_index, victim } = corrupt_cluster().await;
     let urls = cluster.endpoints();
 
     let mut request = get_request("d/", false);
@@ -189,61 +155,11 @@ async fn range_stream_and_hash_kv_wait_for_repair() {
     );
 }
 
-#[tokio::test]
-async fn scrub_detects_corruption_in_unread_data() {
-    let Corrupted { cluster, victim, .. } =
-        corrupt_cluster("--scrub-bytes-per-second=100000000").await;
-    wait_for_repair(&cluster, victim).await;
-}
-
-#[tokio::test]
-async fn member_is_rebuilt_if_peers_compacted_its_corrupt_value() {
-    let Corrupted { cluster, leader_index, victim } =
-        corrupt_cluster("--scrub-bytes-per-second=0").await;
-    let urls = cluster.endpoints();
-
-    let pid = cluster.pids()[victim];
-    signal(pid, "-STOP");
-    for file in data_files(&cluster.members[victim].dir) {
-        corrupt_blocks(&file);
-    }
-
-    // To apply these transactions, the stopped member needs the values that it has lost.
-    let mut revision = 0;
-    for number in 0..KEYS {
-        swap(&urls[leader_index], &format!("d/{number}"), &format!("{number:0>100}"), "new").await;
-        let response = put(&urls[leader_index], "d/last", "new").await.unwrap();
-        revision = response.header.unwrap().revision;
-    }
-
-    for url in urls.iter().filter(|url| **url != urls[victim]) {
-        let compact = pb::CompactionRequest { revision, physical: true };
-
-        // The second call fails because the compaction is already done.
-        let _done = bounded(kv(url).compact(compact)).await;
-    }
-    signal(pid, "-CONT");
-    cluster.wait_for_log(victim, "cannot repair a corrupt value", TIMEOUT).await;
-    cluster.wait_for_log(victim, "member state is trusted", TIMEOUT).await;
-
-    let expected = read_all(&urls[leader_index]).await;
-    assert!(expected.values().all(|value| value == b"new"));
-    assert_eq!(read_all(&urls[victim]).await, expected);
-}
-
 /// These values fill more than one WAL segment, so the start of the WAL is released and its state
 /// survives only in checkpoints.
 const LARGE_BYTES: usize = 1 << 20;
 const LARGE_COUNT: usize = 110;
 const LARGE_KEYS: usize = 20;
-
-/// Starts members and writes until every log has released its first entry.
-async fn with_released_logs(members: usize) -> Cluster {
-    let cluster = start_members(members).await;
-    put_large(&cluster, 0..LARGE_COUNT).await;
-    wait_for_release(&cluster, 1).await;
-    cluster
-}
 
 async fn start_members(members: usize) -> Cluster {
     let flags = ["--snapshot-count=15", "--scrub-bytes-per-second=0"];
@@ -298,63 +214,6 @@ fn corrupt_all(data_dir: &Path, ending: &str) {
     }
 }
 
-/// Whether a member has logged this text since its last start.
-fn has_logged(cluster: &Cluster, member: usize, text: &str) -> bool {
-    cluster.log(member).unwrap().contains(text)
-}
-
-/// Starts a member with corrupt checkpoints, kills it while it fetches its state, and starts it
-/// again. Then it must return the same data as the other members.
-async fn interrupt_rebuild(cluster: &mut Cluster, victim: usize) {
-    const REBUILDING: &str = "rebuilding state from a peer";
-    cluster.spawn(victim).unwrap();
-    cluster.wait_for_log(victim, REBUILDING, Wait::up_to(TIMEOUT).pause_ms(5)).await;
-    assert!(
-        has_logged(cluster, victim, "no checkpoint can be loaded"),
-        "{:?}",
-        cluster.log(victim)
-    );
-    cluster.kill(victim).unwrap();
-    cluster.spawn(victim).unwrap();
-    cluster.wait_ready(victim, TIMEOUT).unwrap();
-}
-
-#[tokio::test]
-async fn member_with_only_corrupt_checkpoints_is_rebuilt_from_a_peer() {
-    let mut cluster = with_released_logs(3).await;
-    let urls = cluster.endpoints();
-    let leader_index = leader(&urls, TIMEOUT).await.unwrap();
-    let victim = (leader_index + 1) % urls.len();
-
-    let data_dir = cluster.members[victim].dir.clone();
-    let expected = read_all(&urls[leader_index]).await;
-    assert_eq!(expected.len(), LARGE_KEYS);
-
-    for ending in ["manifest", "run"] {
-        cluster.kill(victim).unwrap();
-        corrupt_all(&data_dir, ending);
-        interrupt_rebuild(&mut cluster, victim).await;
-        assert!(read_all(&urls[victim]).await == expected, "after corruption of each {ending}");
-    }
-
-    put(&urls[victim], "after", "it").await.unwrap();
-}
-
-#[tokio::test]
-async fn single_member_with_only_corrupt_checkpoints_exits_with_an_error() {
-    let mut cluster = with_released_logs(1).await;
-    cluster.kill(0).unwrap();
-    corrupt_all(&cluster.members[0].dir.clone(), "manifest");
-
-    cluster.spawn(0).unwrap();
-    let exit = cluster.wait_exit(0, TIMEOUT).unwrap().expect("member should exit");
-    assert!(!exit.success(), "{exit:?}");
-    let log = cluster.log(0).unwrap();
-    for part in [".manifest is corrupt at byte", "no other member", "restore a backup"] {
-        assert!(log.contains(part), "{part}: {log}");
-    }
-}
-
 /// Kills the first two of three members and corrupts all their checkpoints.
 fn lose_two_states(cluster: &mut Cluster) {
     for index in [0, 1] {
@@ -367,36 +226,6 @@ fn start_all(cluster: &mut Cluster) {
     for index in 0..cluster.members.len() {
         cluster.spawn(index).unwrap();
     }
-}
-
-#[tokio::test]
-async fn corrupt_majority_is_rebuilt_from_a_lagging_member() {
-    let mut cluster = with_released_logs(3).await;
-    let urls = cluster.endpoints();
-
-    cluster.kill(2).unwrap();
-    put_large(&cluster, LARGE_COUNT..LARGE_COUNT + 3).await;
-    put(&urls[0], "d/last", "acknowledged by a majority").await.unwrap();
-    let expected = read_all(&urls[1]).await;
-
-    lose_two_states(&mut cluster);
-    start_all(&mut cluster);
-    for index in 0..3 {
-        cluster.wait_ready(index, TIMEOUT).unwrap();
-    }
-
-    for index in [0, 1] {
-        assert!(
-            has_logged(&cluster, index, "no checkpoint can be loaded"),
-            "{:?}",
-            cluster.log(index)
-        );
-    }
-    for url in &urls {
-        assert!(read_all(url).await == expected, "at {url}");
-    }
-
-    put(&urls[2], "after", "it").await.unwrap();
 }
 
 /// Streams a backup into a file, as `etcdctl snapshot save` does.

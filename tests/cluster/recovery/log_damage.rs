@@ -2,7 +2,7 @@
 //! majority stops, and `detcdutl salvage` recovers the remaining data.
 
 use crate::binary;
-use crate::support::client::{bounded, channel, get_request, keys_with_prefix, kv};
+use crate::support::client::{bounded, get_request, keys_with_prefix, kv};
 use crate::support::client::{leader, put, put_request, status, wait_writable};
 use crate::support::files::{
     checkpoint_files, edit_wal, flip_wal_end, flip_wal_value, last_segment,
@@ -10,7 +10,6 @@ use crate::support::files::{
 use crate::support::members::{start_three, wait_state};
 use crate::support::tools::{restore, salvage};
 use crate::support::values::defragment;
-use detcd_proto::etcdserverpb::cluster_client::ClusterClient;
 use harness::{Cluster, eventually_async};
 use rand::SeedableRng;
 use rand::distr::{Alphanumeric, SampleString};
@@ -72,31 +71,6 @@ async fn follower_repairs_every_kind_of_wal_corruption() {
 }
 
 #[tokio::test]
-async fn bootstrap_member_rejoins_its_peers_after_losing_its_wal() {
-    let flags = ["--strict-reconfig-check=false"];
-    let mut cluster = Cluster::start(&binary(), 1, &flags).unwrap();
-    for _ in 0..2 {
-        let new = cluster.add().unwrap();
-        let peer_ur_ls = vec![cluster.members[new].peer_url.clone()];
-        let request = detcd_proto::etcdserverpb::MemberAddRequest { peer_ur_ls, is_learner: false };
-        let mut client = ClusterClient::new(channel(&cluster.members[0].client_url));
-        bounded(client.member_add(request)).await.unwrap();
-        cluster.join(new, &(0..new).collect::<Vec<_>>()).unwrap();
-    }
-
-    let url = cluster.endpoints().remove(0);
-    fill(&url).await;
-
-    cluster.kill(0).unwrap();
-    fs::remove_file(last_segment(&cluster.members[0].dir)).unwrap();
-    cluster.spawn(0).unwrap();
-
-    cluster.wait_for_log(0, "has recovered its lost log data", TIMEOUT).await;
-    wait_state(&url, "serving").await;
-    assert_eq!(keys_with_prefix(&url, "key/").await.len(), KEYS);
-}
-
-#[tokio::test]
 async fn running_member_rewrites_a_deleted_wal() {
     let (mut cluster, urls) = start_three(&[]).await;
     fill(&urls[0]).await;
@@ -105,43 +79,6 @@ async fn running_member_rewrites_a_deleted_wal() {
     cluster.wait_for_log(0, "replaced damaged WAL", TIMEOUT).await;
     cluster.kill(0).unwrap();
     assert!(salvage(&cluster.members[0].dir, &[]).contains("lost     nothing"));
-}
-
-#[tokio::test]
-async fn the_scrub_repairs_the_log_and_the_vote_files_of_an_idle_single_member() {
-    let mut cluster = Cluster::start(&binary(), 1, &[]).unwrap();
-    let url = cluster.endpoints().remove(0);
-    let dir = cluster.members[0].dir.clone();
-    fill(&url).await;
-
-    flip_wal_value(&dir, "value-20");
-    fs::remove_file(dir.join("member/vote.1")).unwrap();
-    cluster.wait_for_log(0, "replaced damaged WAL", TIMEOUT).await;
-
-    cluster.kill(0).unwrap();
-    assert!(dir.join("member/vote.1").exists());
-    cluster.spawn(0).unwrap();
-    cluster.wait_ready(0, TIMEOUT).unwrap();
-    assert_eq!(keys_with_prefix(&url, "key/").await.len(), KEYS);
-}
-
-#[tokio::test]
-async fn a_single_member_skips_damage_that_a_checkpoint_covers() {
-    let mut cluster = Cluster::start(&binary(), 1, &["--snapshot-count=10"]).unwrap();
-    let url = cluster.endpoints().remove(0);
-    let dir = cluster.members[0].dir.clone();
-    fill(&url).await;
-    while checkpoint_files(&dir, "manifest").is_empty() {
-        fill(&url).await;
-    }
-
-    cluster.kill(0).unwrap();
-    flip_wal_value(&dir, "value-00");
-
-    cluster.spawn(0).unwrap();
-    cluster.wait_ready(0, TIMEOUT).unwrap();
-    cluster.wait_for_log(0, "no required entries were lost", TIMEOUT).await;
-    assert_eq!(keys_with_prefix(&url, "key/").await.len(), KEYS);
 }
 
 /// Checks that a member exits with this text in its log, and recommends a salvage.

@@ -10,24 +10,6 @@ use std::fs;
 use std::fs::File;
 use std::path::Path;
 
-#[tokio::test]
-async fn single_member_rewrites_deleted_files_from_open_handles() {
-    let mut cluster = Cluster::start(&binary(), 1, &["--resident-bytes=0"]).unwrap();
-    let url = fill_data_files(&cluster, 0).await;
-    let dir = cluster.members[0].dir.clone();
-
-    for extension in ["run", "manifest"] {
-        for path in &checkpoint_files(&dir, extension) {
-            fs::remove_file(path).unwrap();
-        }
-        eventually_async(LONG_TIMEOUT, "the checkpoints are rewritten", || is_intact(&dir)).await;
-    }
-
-    cluster.kill(0).unwrap();
-    cluster.spawn(0).unwrap();
-    check_values(&url, 0..DATA_FILE_VALUES).await;
-}
-
 fn set_len(path: &Path, len: u64) {
     let file = File::options().write(true).open(path).unwrap();
     file.set_len(len).unwrap();

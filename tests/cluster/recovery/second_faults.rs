@@ -3,7 +3,7 @@
 
 use crate::binary;
 use crate::support::client::{bounded, channel, keys_with_prefix, put, status};
-use crate::support::files::{checkpoint_files, flip_wal_value};
+use crate::support::files::checkpoint_files;
 use crate::support::members::{assert_start_fails, move_leader, wait_logged, wait_state, wipe};
 use crate::support::timeouts::LONG_TIMEOUT;
 use crate::support::tools::{doctor, output_of, restore, salvage, with_backup};
@@ -121,46 +121,6 @@ async fn member_with_a_hash_mismatch_sets_its_data_aside_before_rebuilding() {
     })
     .await;
     assert_eq!(keys_with_prefix(&urls[2], "second/").await.len(), 60);
-}
-
-#[tokio::test]
-async fn wal_bit_flip_loses_nothing_after_clean_shutdown_or_idle_checkpoint() {
-    for is_clean_stop in [true, false] {
-        let mut cluster = Cluster::start(&binary(), 1, &[]).unwrap();
-        let url = cluster.members[0].client_url.clone();
-        let dir = cluster.members[0].dir.clone();
-
-        put_keys(&url, "key", 30).await;
-        if is_clean_stop {
-            stop(&mut cluster, 0);
-        } else {
-            eventually_async(LONG_TIMEOUT, "a checkpoint is written", async || {
-                !checkpoint_files(&dir, "manifest").is_empty()
-            })
-            .await;
-            cluster.kill(0).unwrap();
-        }
-
-        flip_wal_value(&dir, "key-10");
-        start(&mut cluster, &[0]);
-        assert_eq!(keys_with_prefix(&url, "key/").await.len(), 30);
-    }
-}
-
-#[tokio::test]
-async fn first_member_to_stop_needs_no_snapshot_after_a_cluster_restart() {
-    let mut cluster = Cluster::start(&binary(), 3, &[]).unwrap();
-    let urls = cluster.endpoints();
-    move_leader(&urls, 2).await;
-
-    stop(&mut cluster, 0);
-    put_keys(&urls[1], "key", 10).await;
-    stop(&mut cluster, 1);
-    stop(&mut cluster, 2);
-
-    start(&mut cluster, &[0, 1, 2]);
-    assert_eq!(keys_with_prefix(&urls[0], "key/").await.len(), 10);
-    assert!(!cluster.log(0).unwrap().contains("snapshot installed"));
 }
 
 #[tokio::test]

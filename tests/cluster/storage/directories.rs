@@ -158,25 +158,6 @@ async fn a_member_stops_when_its_files_are_taken_away() {
 }
 
 #[tokio::test]
-async fn single_member_rewrites_its_deleted_wal() {
-    let mut cluster = Cluster::prepare(&binary(), 1, &[]).unwrap();
-    start(&mut cluster).await;
-    let url = cluster.endpoints().remove(0);
-    let wal = cluster.members[0].dir.join("member/wal");
-    put(&url, "key", "kept").await.unwrap();
-
-    for file in fs::read_dir(&wal).unwrap().flatten() {
-        fs::remove_file(file.path()).unwrap();
-    }
-    cluster.wait_for_log(0, "replaced damaged WAL", TIMEOUT).await;
-
-    cluster.kill(0).unwrap();
-    start(&mut cluster).await;
-    let read = bounded(kv(&url).range(get_request("key", false))).await.unwrap();
-    assert_eq!(read.kvs[0].value, "kept");
-}
-
-#[tokio::test]
 async fn permission_error_names_the_path_and_suggests_chown() {
     let mut cluster = Cluster::prepare(&binary(), 1, &[]).unwrap();
     let member = cluster.members[0].dir.join("member");

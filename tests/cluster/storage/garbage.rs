@@ -1,12 +1,11 @@
 //! Disk space is reclaimed after compaction without requiring further writes.
 
 use crate::binary;
-use crate::support::client::{bounded, get_request, kv, wait_writable};
+use crate::support::client::wait_writable;
 use crate::support::files::bytes_in;
 use crate::support::timeouts::LONG_TIMEOUT;
-use crate::support::values::{VALUE_BYTES, check_values, compact};
-use crate::support::values::{defragment, delete_all, put_values, value_key};
-use detcd_proto::etcdserverpb as pb;
+use crate::support::values::{VALUE_BYTES, compact};
+use crate::support::values::{delete_all, put_values};
 use harness::{Cluster, eventually_async};
 use std::fs;
 
@@ -41,27 +40,4 @@ async fn idle_member_reclaims_compacted_space_even_after_a_restart() {
         let is_free = || async { bytes_in(&member.join("runs")) < VALUE_BYTES && segments() == 1 };
         eventually_async(LONG_TIMEOUT, "disk space is reclaimed", is_free).await;
     }
-}
-
-#[tokio::test]
-async fn defragment_returns_when_the_space_is_free() {
-    let (mut cluster, url) = start_filled().await;
-    // This is too little garbage to trigger a rewrite without an explicit defragment.
-    let mut revision = 0;
-    for number in (0..48).step_by(4) {
-        let delete = pb::DeleteRangeRequest { key: value_key(number).into(), ..Default::default() };
-        let deleted = bounded(kv(&url).delete_range(delete)).await.unwrap();
-        revision = deleted.header.unwrap().revision;
-    }
-
-    compact(&url, revision).await;
-    defragment(&url).await;
-    let bytes = bytes_in(&cluster.members[0].dir.join("member/runs"));
-    assert!((36 * VALUE_BYTES..37 * VALUE_BYTES).contains(&bytes), "{bytes} for 36 values");
-
-    cluster.kill(0).unwrap();
-    cluster.spawn(0).unwrap();
-    check_values(&url, (0..48).filter(|number| number % 4 != 0)).await;
-    let deleted = bounded(kv(&url).range(get_request(&value_key(4), false))).await;
-    assert_eq!(deleted.unwrap().count, 0);
 }

@@ -1,4 +1,4 @@
-//! Starts members whose fsyncs can be delayed or blocked at run time.
+//! Starts members whose fsyncs can be blocked at run time.
 
 use super::timeouts::LONG_TIMEOUT;
 use crate::binary;
@@ -15,11 +15,6 @@ pub(crate) struct FaultyDisk {
 impl FaultyDisk {
     pub(crate) fn hang(&self) {
         fs::write(&self.fault_file, "").unwrap();
-    }
-
-    /// Makes each fsync take `sync_ms` milliseconds.
-    pub(crate) fn slow_down(&self, sync_ms: u64) {
-        fs::write(&self.fault_file, sync_ms.to_string()).unwrap();
     }
 
     pub(crate) fn heal(&self) {

@@ -115,7 +115,7 @@ pub(crate) async fn move_leader(urls: &[String], target: usize) {
 }
 
 /// The state in `/status`; empty if the member does not respond.
-pub(crate) async fn member_state(url: &str) -> String {
+async fn member_state(url: &str) -> String {
     let Ok(response) = http::Request::get(url, "/status").send_async().await else {
         return String::new();
     };

@@ -2,7 +2,7 @@
 //!
 //! - [`auth`]: enables authentication.
 //! - [`client`]: requests to a single member.
-//! - [`disks`]: disks that become slow, or hang.
+//! - [`disks`]: disks that hang.
 //! - [`files`]: the files in a data directory.
 //! - [`members`]: starts, changes and observes members.
 //! - [`metrics`]: reads metrics.

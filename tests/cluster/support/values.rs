@@ -21,7 +21,7 @@ fn value(number: u64) -> Vec<u8> {
 }
 
 /// The key of value `number`.
-pub(crate) fn value_key(number: u64) -> String {
+fn value_key(number: u64) -> String {
     format!("value/{number:05}")
 }
 
