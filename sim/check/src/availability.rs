@@ -20,7 +20,7 @@ pub fn check(
     coverage: &mut Coverage,
 ) -> Result<Vec<usize>, Violation> {
     let Some(condition) = &plan.condition else { return Ok(Vec::new()) };
-    let periods = owed(condition, &plan.options).expect("a valid plan owes something");
+    let periods = owed(condition, &plan.options).expect("plan should have been validated");
     let bounds = Bounds::of(condition, &plan.options);
     let call_time = bounds.call_ms * MILLISECOND;
     let transfer_time = bounds.transfer_ms * MILLISECOND;
@@ -76,7 +76,8 @@ impl Judge<'_> {
         let mut elections = self.elections(self.condition.begin_ms * MILLISECOND..self.end);
         let Some((at, member)) = elections.nth(changes_max as usize) else { return Ok(()) };
 
-        let text = format!("m{member} is elected, but the leader may change {changes_max} times");
+        let text =
+            format!("m{member} was elected, exceeding the limit of {changes_max} leader changes");
         Err(Violation::new(Guarantee::Available, Some(*at), text))
     }
 
@@ -91,7 +92,8 @@ impl Judge<'_> {
         let first = self.good_leader(settled)?;
         if !self.period.allows_transfer {
             if let Some((at, member)) = self.elections(settled..self.end).next() {
-                let text = format!("m{member} is elected, although m{first} had to stay");
+                let text =
+                    format!("m{member} was elected, but m{first} should have remained leader");
                 return Err(Violation::new(Guarantee::Available, Some(*at), text));
             }
         } else if let Some((at, _)) = self.elections(settled..self.end + self.call_time).next() {
@@ -112,7 +114,7 @@ impl Judge<'_> {
         match self.elections(0..at).last() {
             Some((_, member)) if leaders.contains(member) => Ok(*member),
             Some(_) | None => {
-                let text = format!("none of the members {leaders:?} has become the leader in time");
+                let text = format!("none of the members {leaders:?} became leader in time");
                 Err(Violation::new(Guarantee::Available, Some(at), text))
             }
         }
@@ -156,7 +158,7 @@ impl Judge<'_> {
                 self.check_success(call)?;
                 owed_calls.push(position);
             } else if !self.period.is_viable && call.error().is_some_and(has_no_effect) {
-                let why = "its member refuses it, although no other can do better";
+                let why = "rejected although no healthier member exists";
                 return Err(call.breaks(Guarantee::Available, why));
             }
         }
@@ -168,12 +170,12 @@ impl Judge<'_> {
         let could_renew = !self.has_waited_for_late_transfer(call.context.member);
 
         let why = match call.response() {
-            None => "it must succeed".to_string(),
+            None => "the request should have succeeded".to_string(),
             Some(Response::LeaseKeepAlive(renewal)) if renewal.ttl <= 0 && could_renew => {
-                "its lease must live".to_string()
+                "the lease should not have expired".to_string()
             }
             Some(_) if time.end - time.start > self.call_time => {
-                format!("it may take only {} ms", self.call_time / MILLISECOND)
+                format!("latency exceeded {} ms", self.call_time / MILLISECOND)
             }
             Some(_) => return Ok(()),
         };
@@ -196,7 +198,7 @@ impl Judge<'_> {
         if let Some(error) = &stream.error
             && kept.contains(&open.end)
         {
-            let text = format!("a watch stream at m{member} ends: {error}");
+            let text = format!("a watch stream on m{member} ended: {error}");
             return Err(Violation::new(Guarantee::Available, Some(open.end), text));
         }
 
@@ -210,7 +212,7 @@ impl Judge<'_> {
             let is_watched = created < time.start && due < open.end.min(tenure.time.end);
             let is_owed = is_watched && self.is_within(tenure, time.start);
             if is_owed && revision_seen(stream, due) < put.revision() {
-                let why = format!("its event does not reach the watcher at m{member} in time");
+                let why = format!("the event did not reach the watcher on m{member} in time");
                 return Err(call.breaks(Guarantee::Available, &why));
             }
         }

@@ -32,8 +32,8 @@ impl Trace {
     /// Adds one line.
     pub fn line(&mut self, at: Nanos, text: std::fmt::Arguments<'_>) {
         self.scratch.clear();
-        write!(self.scratch, "{} ", Timestamp(at)).expect("a String takes everything");
-        self.scratch.write_fmt(text).expect("a String takes everything");
+        write!(self.scratch, "{} ", Timestamp(at)).expect("writing to a String cannot fail");
+        self.scratch.write_fmt(text).expect("writing to a String cannot fail");
         self.scratch.push('\n');
 
         self.hash = fnv1a(self.hash, self.scratch.as_bytes());

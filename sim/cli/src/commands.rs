@@ -39,11 +39,11 @@ const RAFT_STEPS: usize = 2_000;
 const MAINTAINER_COMMANDS: [&str; 8] =
     ["test", "search", "twice", "hashes", "diagnosis", "histories", "raft-fuzz", "mutants"];
 
-/// The deterministic simulator of detcd; see docs/internals/simulation.md.
+/// Deterministic simulator for detcd; see docs/internals/simulation.md.
 #[derive(Parser)]
 #[command(name = "detcd-sim", bin_name = incident::program(), version = VERSION)]
 enum Command {
-    /// Sweep seeds (1,000 by default) and list those that fail, or run one with its whole trace
+    /// Run many seeds (default: 1,000) and list failures, or run one seed with a full trace
     #[command(mut_group("TraceOptions", |group| group.requires("seed").conflicts_with("Seeds")))]
     Run {
         /// Run only this seed
@@ -58,35 +58,35 @@ enum Command {
         #[command(flatten)]
         trace: TraceOptions,
     },
-    /// The deep search: run large plans of seeds that have not been run, for a given time
+    /// Run a time-limited deep search with large plans and fresh seeds
     Search {
-        /// The time limit; it may be a fraction
+        /// Time limit in minutes (fractions allowed)
         #[arg(long, value_parser = parse_minutes)]
         minutes: Duration,
-        /// The first seed; a random one by default
+        /// First seed (default: random)
         #[arg(long, value_parser = clap::value_parser!(u64).range(..FRESH_SEEDS.end))]
         first: Option<u64>,
         #[command(flatten)]
         sweep: SweepArgs,
     },
-    /// What `cargo test` runs: the trace hashes, the incidents, both fuzzers, and 2,000 seeds
+    /// Run the `cargo test` suite: trace hashes, incidents, both fuzzers and 2,000 seeds
     Test(SweepArgs),
     /// Run the scripted tests in tests/scenarios
     Scenario(scenario::Args),
     /// List the incidents that can be replayed
     Incidents,
-    /// Print a run as a story and write its timeline page, or compare settings over many seeds
+    /// Replay a run and write its HTML timeline, or compare settings across seeds
     #[command(mut_group("TraceOptions", |group| group.conflicts_with_all(["seeds", "changes"])))]
     Replay {
         #[command(flatten)]
         source: Source,
-        /// The file for the timeline
+        /// Output path for the HTML timeline
         #[arg(long, conflicts_with_all = ["seeds", "changes"])]
         page: Option<String>,
-        /// Run the plan with this many seeds, and print figures instead of a story; 10 with --set
+        /// Run this many seeds and print statistics instead of events (default with --set: 10)
         #[arg(long, value_parser = clap::value_parser!(u64).range(1..=100_000))]
         seeds: Option<u64>,
-        /// Also run it with another election_ms, heartbeat_ms or members; may be repeated
+        /// Compare against a different election_ms, heartbeat_ms or members (repeatable)
         #[arg(long = "set", value_name = "NAME=NUMBER")]
         changes: Vec<Change>,
         #[command(flatten)]
@@ -99,11 +99,11 @@ enum Command {
         #[command(flatten)]
         trace: TraceOptions,
     },
-    /// Check that a seed gives the same trace twice
+    /// Check determinism by running a seed twice
     Twice(Seed),
-    /// Print the plan of a seed
+    /// Print the plan generated from a seed
     Plan(Seed),
-    /// Print a plan with the faults of flight recordings (files or directories)
+    /// Generate a plan from flight recordings (files or directories)
     FromRecording { paths: Vec<PathBuf> },
     /// Score the diagnosis of `detcdctl` on outages with known causes, and print it as Markdown
     Diagnosis {
@@ -111,15 +111,15 @@ enum Command {
         #[arg(long, default_value_t = DEFAULT_SEEDS)]
         #[arg(value_parser = clap::value_parser!(u64).range(1..1 << 24))]
         seeds: u64,
-        /// The first seed; a random one by default
+        /// First seed (default: random)
         #[arg(long, value_parser = clap::value_parser!(u64).range(..FRESH_SEEDS.end))]
         first: Option<u64>,
     },
     /// Shrink a failing plan
     Shrink(Source),
-    /// Compare the trace hashes in a file; REWRITE=1 accepts new ones
+    /// Verify the trace hashes in a file (REWRITE=1 updates them)
     Hashes { file: String },
-    /// Write the histories of seeds for an independent checker
+    /// Export client histories for an independent checker
     Histories {
         /// The number of seeds
         #[arg(long, default_value_t = 200)]
@@ -134,21 +134,21 @@ enum Command {
     /// Fuzz the Raft core alone, until the first failure
     #[command(alias = "ring")]
     RaftFuzz(Seeds),
-    /// Measure which mutants of the server are caught
+    /// Run mutation tests against the server
     Mutants(mutants::Args),
-    /// The process of one mutant
+    /// Run plans against one mutant (internal)
     #[command(hide = true)]
     TryPlans { cpu_ms: u64, files: Vec<String> },
 }
 
 #[derive(Args)]
 struct PlanArgs {
-    /// safety, liveness, availability or lite; idle (no faults);
-    /// beyond-raft (a majority loses data); dense (busy clients, many faults); statefulset (pods
-    /// join by themselves); store (the store fuzzer); or any (drawn from the seed)
+    /// safety, liveness, availability or lite; idle (no faults); beyond-raft (a majority loses
+    /// data); dense (busy clients, many faults); statefulset (auto-joining pods); store (the store
+    /// fuzzer); or any (chosen by the seed)
     #[arg(long, default_value = "any")]
     mode: Modes,
-    /// Draw the large plans of the deep search
+    /// Generate large plans, as the deep search does
     #[arg(long)]
     large: bool,
 }
@@ -161,7 +161,7 @@ impl PlanArgs {
 
 #[derive(Args)]
 struct Seed {
-    /// The seed that the plan is drawn from
+    /// Seed to generate the plan from
     #[arg(long)]
     seed: u64,
     #[command(flatten)]
@@ -179,7 +179,7 @@ struct Source {
     /// A plan file, an incident such as no-leader-partition, or flight recordings
     #[arg(required_unless_present = "seed", conflicts_with_all = ["seed", "mode", "large"])]
     file: Option<String>,
-    /// The seed that the plan is drawn from
+    /// Seed to generate the plan from
     #[arg(long)]
     seed: Option<u64>,
     #[command(flatten)]
@@ -210,7 +210,7 @@ struct Seeds {
     /// The first seed
     #[arg(long, default_value_t, value_parser = clap::value_parser!(u64).range(..1 << 62))]
     first: u64,
-    /// The time limit; it may be a fraction
+    /// Time limit in minutes (fractions allowed)
     #[arg(long, value_parser = parse_minutes)]
     minutes: Option<Duration>,
 }
@@ -228,15 +228,15 @@ impl Seeds {
 fn parse_minutes(text: &str) -> Result<Duration, &'static str> {
     let minutes = text.parse::<f64>().ok().filter(|minutes| *minutes > 0.0);
     let time = minutes.and_then(|minutes| Duration::try_from_secs_f64(minutes * 60.0).ok());
-    time.ok_or("expected a number above 0, such as 30 or 0.5")
+    time.ok_or("expected a positive number, such as 30 or 0.5")
 }
 
 #[derive(Args)]
 struct SweepArgs {
-    /// The number of threads; 0 is one for each core
+    /// Number of threads (0: one per core)
     #[arg(long, default_value_t)]
     jobs: usize,
-    /// Print all counts: of clusters, faults, checkers and coverage points
+    /// Print detailed counts for clusters, faults, checkers and coverage points
     #[arg(long)]
     counts: bool,
     /// Do not shrink the first failure
@@ -344,7 +344,7 @@ fn replay(incident: &Incident, page: Option<&str>, options: &TraceOptions) -> Re
     if !incident.plan.lists_faults() {
         options.print_trace(&outcome);
         println!(
-            "\nThe faults of this run are not in its plan, so it has a trace and no timeline."
+            "\nThis mode generates faults at run time, so the run has a trace but no timeline."
         );
         println!("{}", verdict(&outcome));
     } else {
@@ -367,7 +367,7 @@ fn run_sweep(sweep: &Sweep, args: &SweepArgs) -> Result<Report> {
     if let Some((seed, violation)) = report.failures.first()
         && !args.no_shrink
     {
-        println!("\nshrinking seed {seed}, for two minutes at most");
+        println!("\nshrinking seed {seed} (up to two minutes)");
         print!("{}", incident::keep_failure(&sweep.plans.draw(*seed), violation)?);
     }
     report.check()?;
@@ -412,7 +412,8 @@ fn fuzz_raft(seeds: &Seeds, jobs: usize) -> Result<()> {
             if let Err(error) = sim_fuzzers::raft::run(seed, RAFT_STEPS) {
                 has_failed.store(true, Ordering::SeqCst);
                 bail!(
-                    "seed {seed}: {error}\n  again: cargo sim raft-fuzz --first {seed} --seeds 1"
+                    "seed {seed}: {error}\n  reproduce: cargo sim raft-fuzz --first {seed} \
+                     --seeds 1"
                 );
             }
             passed += 1;
@@ -476,11 +477,11 @@ fn check_determinism(plan: &Plan) -> Result<()> {
         }
     }
     if first.trace_hash != second.trace_hash || first.trace.len() != second.trace.len() {
-        bail!("seed {}: one trace goes on where the other ends", plan.seed);
+        bail!("seed {}: the traces differ in length", plan.seed);
     }
 
     println!(
-        "seed {}: the same {} lines twice, hash {:016x}",
+        "seed {}: both runs produced the same {} lines, hash {:016x}",
         plan.seed, first.trace_lines, first.trace_hash
     );
     Ok(())
@@ -504,27 +505,29 @@ fn check_trace_hashes(file: &str) -> Result<()> {
     for ((seed, expected), found_before) in known.iter().zip(backwards.iter().rev()) {
         let found = trace_hash(file, seed)?;
         if found != *found_before {
-            bail!("seed {seed}: trace hash {found}, in the other order {found_before}");
+            bail!(
+                "seed {seed}: trace hash is {found}, but {found_before} when run in reverse order"
+            );
         }
         if expected.as_str() != Some(found.as_str()) {
-            mismatches.push(format!("seed {seed}: trace hash {found}, in the tree {expected}"));
+            mismatches.push(format!("seed {seed}: trace hash {found}, expected {expected}"));
         }
         rewritten.push_str(&format!("{seed} = \"{found}\"\n"));
     }
 
     if mismatches.is_empty() {
-        println!("{} trace hashes are as in {file}", known.len());
+        println!("{} trace hashes match {file}", known.len());
         return Ok(());
     }
     if std::env::var_os("REWRITE").is_some() {
         return std::fs::write(file, rewritten).with_context(|| file.to_string());
     }
-    bail!("{}\nif the trace was meant to change: REWRITE=1", mismatches.join("\n"))
+    bail!("{}\nif the change is intended, rerun with REWRITE=1", mismatches.join("\n"))
 }
 
 /// Runs a seed that is listed in `file`, and returns its trace hash in hexadecimal.
 fn trace_hash(file: &str, seed: &str) -> Result<String> {
-    let Ok(number) = seed.parse() else { bail!("{file}: {seed} is no seed") };
+    let Ok(number) = seed.parse() else { bail!("{file}: {seed} is not a valid seed") };
     let outcome = run::run(&Plans::default().draw(number), false);
     Ok(format!("{:016x}", outcome.trace_hash))
 }

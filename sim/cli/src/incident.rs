@@ -81,7 +81,7 @@ struct Story {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReadIncidentError {
     /// Neither a file nor an incident has this name.
-    #[error("there is no file or incident {0}; the command `incidents` lists the incidents")]
+    #[error("no such file or incident: {0}; use the `incidents` command to list incidents")]
     NotFound(String),
     /// The file could not be read.
     #[error(transparent)]
@@ -98,10 +98,10 @@ pub(crate) enum ReadIncidentError {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RenderError {
     /// The modes `beyond-raft` and `store` draw their faults while they run.
-    #[error("a run whose faults are not in its plan has no timeline")]
+    #[error("no timeline is available for modes that generate faults at run time")]
     FaultsNotInPlan,
     /// The run panicked with this text, or was not asked to keep its trace.
-    #[error("the run ended with a panic, and nothing of it is left: {0}")]
+    #[error("the run panicked and left no record: {0}")]
     NoRecord(String),
     /// The page could not be written.
     #[error(transparent)]
@@ -205,7 +205,8 @@ pub(crate) fn replay_all(dir: &Path, jobs: usize) -> Result<()> {
             let Err(why) = outcome.check() else { continue };
 
             let path = dir.join(&incident.name);
-            failures.push(format!("FAILED {why}\n  see it: cargo sim replay {}", path.display()));
+            failures
+                .push(format!("FAILED {why}\n  reproduce: cargo sim replay {}", path.display()));
         }
         failures
     });
@@ -214,7 +215,7 @@ pub(crate) fn replay_all(dir: &Path, jobs: usize) -> Result<()> {
     if !failures.is_empty() {
         bail!(failures.join("\n"));
     }
-    println!("{} plans of {} hold", incidents.len(), dir.display());
+    println!("{} plans in {} passed", incidents.len(), dir.display());
     Ok(())
 }
 
@@ -228,7 +229,7 @@ pub(crate) fn check_no_leader_stories(dir: &Path) -> Result<()> {
         }
         let name = &incident.name;
         let outcome = run::run(&incident.plan, true);
-        let record = outcome.record.with_context(|| format!("{name} ends with a panic"))?;
+        let record = outcome.record.with_context(|| format!("{name} panicked"))?;
 
         let timeline = fold(&record);
         let text = story(&timeline);
@@ -249,7 +250,7 @@ pub(crate) fn check_no_leader_stories(dir: &Path) -> Result<()> {
             incident.plan.actions.first().map_or(0, |action| action.at_ms * MILLISECOND);
         let mut early_calls = record.calls.iter().filter(|call| call.returned < first_fault);
         if let Some(call) = early_calls.find(|call| call.outcome == CallOutcome::Failed) {
-            bail!("in {name}, a call fails before any fault: {}", call.words);
+            bail!("in {name}, a request failed before any fault: {}", call.words);
         }
     }
     Ok(())
@@ -309,9 +310,9 @@ impl Group {
     fn heading(self) -> &'static str {
         match self {
             Group::NoLeader => "The three causes of \"no leader\"",
-            Group::KnownOutage => "Outages that others have reported",
-            Group::OtherStory => "Corruption, and exceeded space",
-            Group::Found => "Failures that the simulator has found, and that are fixed",
+            Group::KnownOutage => "Publicly reported outages",
+            Group::OtherStory => "Corruption and space exhaustion",
+            Group::Found => "Fixed bugs found by the simulator",
         }
     }
 }

@@ -52,10 +52,10 @@ pub(crate) fn check() -> Result<()> {
             || !expected.leaderless_secs.contains(&(leaderless / 1_000_000))
             || !expected.outage_secs.contains(&(outage / 1_000_000))
         {
-            bail!("{name} does not end as {expected:?}\n  see it: cargo sim replay {name}");
+            bail!("{name} does not end as {expected:?}\n  reproduce: cargo sim replay {name}");
         }
     }
-    println!("{} known outages end as the manual says", EXPECTED.len());
+    println!("{} known outages behave as documented", EXPECTED.len());
     Ok(())
 }
 

@@ -45,13 +45,13 @@ pub(crate) fn plan_text(paths: &[PathBuf]) -> Result<String> {
 }
 
 fn warn_of_torn_file(file: &Path) {
-    eprintln!("{} is skipped: its first line is torn", file.display());
+    eprintln!("skipping {}: its first line is truncated", file.display());
 }
 
 fn simulate(plan: &Plan) -> Result<Timeline> {
     eprint!("simulating seed {} of at most {SEEDS}: ", plan.seed);
     let outcome = run::run(plan, true);
-    let record = outcome.record.with_context(|| format!("seed {} ends with a panic", plan.seed))?;
+    let record = outcome.record.with_context(|| format!("seed {} panicked", plan.seed))?;
 
     let timeline = fold(&record);
     match timeline.longest_outage() {

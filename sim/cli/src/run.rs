@@ -88,7 +88,7 @@ pub(crate) fn isolated<T: Send>(seed: u64, job: impl FnOnce() -> T + Send) -> Re
                 IS_RUN.set(true);
                 catch_unwind(AssertUnwindSafe(job)).map_err(|_| Panic(take_panic()))
             })
-            .expect("the system has a thread left");
+            .expect("failed to spawn a thread");
         thread.join().unwrap_or_else(|_| Err(Panic("a panic outside of the simulation".into())))
     })
 }

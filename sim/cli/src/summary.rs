@@ -18,7 +18,7 @@ pub(crate) fn summary(totals: &Totals, coverage: &Coverage, took: Duration) -> S
     let speed = simulated.as_secs_f64() / took.as_secs_f64().max(0.001);
     let time = format!("{} in {}, {speed:.0} times real time", duration(simulated), duration(took));
 
-    let mut faults = vec![row(totals.faults, "in all, and among them")];
+    let mut faults = vec![row(totals.faults, "in total, including")];
     faults.extend(MAIN_FAULTS.map(|kind| fault_row(totals, kind)));
 
     let reached = coverage::ALL.iter().filter(|(point, _)| coverage.count(point) > 0).count();
@@ -80,10 +80,10 @@ fn clusters(totals: &Totals) -> Vec<String> {
     let mut rows = Vec::new();
     for (members, count) in &totals.clusters {
         let plural = if *members == 1 { "" } else { "s" };
-        rows.push(row(*count, &format!("began with {members} member{plural}")));
+        rows.push(row(*count, &format!("started with {members} member{plural}")));
     }
     if totals.statefulset_runs > 0 {
-        rows.push(row(totals.statefulset_runs, "StatefulSets, whose pods joined by themselves"));
+        rows.push(row(totals.statefulset_runs, "StatefulSets with auto-joining pods"));
     }
     if totals.beyond_raft_runs > 0 {
         rows.push(row(totals.beyond_raft_runs, "clusters in which a majority lost data"));
@@ -99,24 +99,24 @@ fn fault_row(totals: &Totals, kind: FaultKind) -> String {
 }
 
 fn calls_and_elections(totals: &Totals) -> [String; 3] {
-    let calls = format!("calls of clients, of which {} succeeded", totals.acknowledged);
+    let calls = format!("client requests, of which {} succeeded", totals.acknowledged);
     let owed_percent = totals.owed * 100 / totals.operations.max(1);
     [
         row(totals.operations, &calls),
-        row(totals.owed, &format!("calls ({owed_percent} %) that had to succeed")),
+        row(totals.owed, &format!("requests ({owed_percent} %) required to succeed")),
         row(totals.elections, "elections, each with one leader"),
     ]
 }
 
 fn other_checks(totals: &Totals, coverage: &Coverage) -> Vec<String> {
     let mut rows = vec![
-        row(totals.truncated_logs, "logs whose end a new leader replaced"),
-        row(totals.installed_snapshots, "snapshots that a member installed"),
+        row(totals.truncated_logs, "logs truncated by a new leader"),
+        row(totals.installed_snapshots, "snapshots installed"),
     ];
     for guarantee in coverage::JUDGED {
         let seeds = coverage.judged(*guarantee);
         let percent = seeds * 100 / totals.runs.max(1);
-        rows.push(row(seeds, &format!("seeds ({percent} %) judged by {guarantee:?}")));
+        rows.push(row(seeds, &format!("seeds ({percent} %) checked by {guarantee:?}")));
     }
     rows
 }
@@ -149,7 +149,7 @@ mod tests {
         assert!(text.contains("7  partitions, in 75 % of the seeds\n"), "{text}");
         assert!(counts.contains("1  began with 1 member\n"), "{counts}");
         assert!(counts.contains("3  began with 3 members\n"), "{counts}");
-        assert!(counts.contains("2  pauses of a process, in 25 % of the seeds\n"), "{counts}");
+        assert!(counts.contains("2  process pauses, in 25 % of the seeds\n"), "{counts}");
         assert!(!counts.contains("after healing"), "{counts}");
     }
 }

@@ -133,7 +133,7 @@ impl FromStr for Modes {
         }
 
         let names: Vec<&str> = all.iter().map(|modes| modes.name()).collect();
-        bail!("the modes are {}", names.join(", "))
+        bail!("valid modes are {}", names.join(", "))
     }
 }
 
@@ -156,7 +156,7 @@ impl Sweep {
         let began = Instant::now();
         threads::run(self.jobs, || self.work(began, &begun_seeds, &report));
 
-        let mut report = report.into_inner().expect("no worker panics with the report in hand");
+        let mut report = report.into_inner().expect("lock poisoned");
         report.failures.sort_by_key(|(seed, _)| *seed);
         report.took = began.elapsed();
         report
@@ -178,7 +178,7 @@ impl Sweep {
                 println!("{}", failure(seed, violation, self.plans));
             }
 
-            let mut report = report.lock().expect("no worker panics with the report in hand");
+            let mut report = report.lock().expect("lock poisoned");
             report.add(seed, outcome);
             if began.elapsed() >= report.took + PROGRESS_INTERVAL {
                 report.took = began.elapsed();
@@ -214,7 +214,7 @@ impl Sweep {
         if let Some(seeds) = self.seeds
             && runs < seeds
         {
-            text += &format!("; the time was over before the other {}", seeds - runs);
+            text += &format!("; time limit reached with {} remaining", seeds - runs);
         }
 
         text += "\n";
@@ -248,7 +248,7 @@ impl Report {
         let Totals { runs, silent_runs, full_runs, .. } = self.totals;
         // At most 5% of the runs may have no successful call after their first fault.
         if silent_runs * 20 > runs {
-            bail!("{silent_runs} of {runs} seeds acknowledge nothing after a fault");
+            bail!("{silent_runs} of {runs} seeds acknowledged no request after a fault");
         }
         if full_runs * 2 < runs {
             bail!("only {full_runs} of {runs} seeds have 3 members, 3 faults and 50 responses");
@@ -256,7 +256,7 @@ impl Report {
 
         for guarantee in coverage::JUDGED {
             if self.coverage.judged(*guarantee) == 0 {
-                bail!("the checker of {guarantee:?} had nothing to judge in any seed");
+                bail!("the {guarantee:?} checker was not exercised by any seed");
             }
         }
 
@@ -272,7 +272,7 @@ impl Report {
 fn failure(seed: u64, violation: &Violation, plans: Plans) -> String {
     let short: String = violation.brief().to_string().chars().take(400).collect();
     let arguments = format!("--seed {seed}{}", plans.arguments());
-    format!("FAILED seed {seed} of {VERSION}: {short}\n  see it: cargo sim replay {arguments}")
+    format!("FAILED seed {seed} of {VERSION}: {short}\n  reproduce: cargo sim replay {arguments}")
 }
 
 /// The end of the output of `cargo sim run --seed`: the verdict, totals and related commands.
@@ -286,8 +286,8 @@ pub(crate) fn describe(outcome: &Outcome, plans: Plans) -> String {
 
     if plan.lists_faults() {
         let arguments = format!("--seed {}{}", plan.seed, plans.arguments());
-        text += &format!("as a page: cargo sim replay {arguments}\n");
-        text += &format!("made small: cargo sim shrink {arguments}\n");
+        text += &format!("view timeline: cargo sim replay {arguments}\n");
+        text += &format!("minimize: cargo sim shrink {arguments}\n");
     }
     text
 }

@@ -34,6 +34,6 @@ pub(crate) fn count(jobs: usize) -> usize {
 pub(crate) fn run<T: Send>(jobs: usize, work: impl Fn() -> T + Sync) -> Vec<T> {
     std::thread::scope(|scope| {
         let workers: Vec<_> = (0..count(jobs)).map(|_| scope.spawn(&work)).collect();
-        workers.into_iter().map(|worker| worker.join().expect("a worker does not panic")).collect()
+        workers.into_iter().map(|worker| worker.join().expect("worker panicked")).collect()
     })
 }

@@ -46,9 +46,9 @@ pub(crate) struct Change {
 /// Why a change can't be made.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum InvalidChange {
-    #[error("write NAME=NUMBER; the names are {}", Setting::ALL.map(Setting::name).join(", "))]
+    #[error("expected NAME=NUMBER, where NAME is one of {}", Setting::ALL.map(Setting::name).join(", "))]
     UnknownName,
-    #[error("{0} takes a whole number, without a unit")]
+    #[error("{0} must be an integer without a unit")]
     NoNumber(&'static str),
     #[error("in this plan, {name} can be {} to {}", allowed.start(), allowed.end())]
     OutOfRange { name: &'static str, allowed: RangeInclusive<u64> },
@@ -140,12 +140,12 @@ pub(crate) fn compare(incident: &Incident, changes: &[Change], seeds: u64) -> Re
         text += &format!("{}: {value} instead of {before}\n", setting.name());
     }
     if options.members > original.options.members {
-        text += "A fault of a certain member or link stays there, and spares the added members.\n";
+        text += "Faults that target a specific member or link do not affect the added members.\n";
     }
 
-    let mut columns = vec![("as it was", run_seeds(&original, seeds)?)];
+    let mut columns = vec![("original", run_seeds(&original, seeds)?)];
     if !changes.is_empty() {
-        columns.push(("as changed", run_seeds(&Plan { options, ..original }, seeds)?));
+        columns.push(("modified", run_seeds(&Plan { options, ..original }, seeds)?));
     }
     Ok(format!("{text}\n{}", table(&columns)))
 }
@@ -158,7 +158,11 @@ pub(crate) fn check_five_members() -> Result<()> {
     let of_three = measure(&three)?.outage;
     let of_five = measure(&Plan { options, ..three })?.outage;
     if 2 * of_five >= of_three {
-        bail!("five members are out for {}, and three for {}", time(of_five), time(of_three));
+        bail!(
+            "five members are unavailable for {}, and three for {}",
+            time(of_five),
+            time(of_three)
+        );
     }
     Ok(())
 }
@@ -283,10 +287,10 @@ fn measure(plan: &Plan) -> Result<Figures> {
         let name = format!("what-if-{}-{:016x}.toml", plan.seed, outcome.trace_hash);
         let path = Path::new(FAILURES).join(name);
         files::write(&path, plan.to_toml())?;
-        bail!("FAILED {failure}\n  see it: {} replay {}", incident::program(), path.display());
+        bail!("FAILED {failure}\n  reproduce: {} replay {}", incident::program(), path.display());
     }
 
-    let record = outcome.record.context("the run has kept no record")?;
+    let record = outcome.record.context("the run produced no record")?;
     Ok(Figures::of(plan, &record))
 }
 
@@ -303,7 +307,7 @@ fn table(columns: &[(&str, Vec<Figures>)]) -> String {
     [
         line("", &titles),
         line("", &headings),
-        row("time of outage", columns, |run| run.outage, time),
+        row("outage time", columns, |run| run.outage, time),
         row("elections", columns, |run| run.elections, count),
         row("calls served", columns, |run| run.served_calls, count),
         row("calls failed", columns, |run| run.failed_calls, count),
@@ -364,8 +368,11 @@ mod tests {
     #[test]
     fn a_wrong_name_or_value_is_told_the_right_ones() {
         for (text, expected) in [
-            ("timeout=1", "write NAME=NUMBER; the names are election_ms, heartbeat_ms, members"),
-            ("election_ms=2s", "election_ms takes a whole number, without a unit"),
+            (
+                "timeout=1",
+                "expected NAME=NUMBER, where NAME is one of election_ms, heartbeat_ms, members",
+            ),
+            ("election_ms=2s", "election_ms must be an integer without a unit"),
             ("election_ms=499", "in this plan, election_ms can be 500 to 50000"),
             ("election_ms=50001", "in this plan, election_ms can be 500 to 50000"),
             ("heartbeat_ms=0", "in this plan, heartbeat_ms can be 1 to 200"),
@@ -392,12 +399,12 @@ mod tests {
         let run = |outage, elections| Figures { outage, elections, ..Figures::default() };
         let before = vec![run(28_000_000, 2), run(3_000_000, 9), run(7_500_000, 4)];
 
-        let text = table(&[("as it was", before), ("as changed", vec![run(0, 0)])]);
+        let text = table(&[("original", before), ("modified", vec![run(0, 0)])]);
 
         let expected = [
-            "                                      as it was                     as changed",
+            "                                       original                       modified",
             "                        least   median     most        least   median     most",
-            "time of outage         3.00 s   7.50 s  28.00 s          0 s      0 s      0 s",
+            "outage time            3.00 s   7.50 s  28.00 s          0 s      0 s      0 s",
             "elections                   2        4        9            0        0        0",
         ];
         assert_eq!(text.lines().take(4).collect::<Vec<_>>(), expected);

@@ -224,7 +224,7 @@ impl SharedEventLog {
     }
 
     pub fn lock(&self) -> MutexGuard<'_, EventLog> {
-        self.event_log.lock().expect("no holder of the event log panics and goes on")
+        self.event_log.lock().expect("lock poisoned")
     }
 
     /// Records an event for the timeline, if one is wanted.

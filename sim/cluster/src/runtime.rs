@@ -21,9 +21,10 @@ pub fn runtime(plan: &Plan, limit: Duration) -> Runtime {
         // One-time initialization runs on a thread of its own. On this thread it would consume
         // random numbers of the first run, which would then differ from a repetition.
         let prepared = std::thread::Builder::new().spawn(gateway::prepare);
-        prepared.expect("the system has a thread left").join().expect("the descriptors are valid");
+        prepared.expect("failed to spawn a thread").join().expect("the descriptors are valid");
 
-        tracing::subscriber::set_global_default(host::ProcessLogs).expect("there is no other");
+        tracing::subscriber::set_global_default(host::ProcessLogs)
+            .expect("subscriber is already set");
     });
 
     let mut config = Config::default();

@@ -110,18 +110,18 @@ impl SimClock {
     }
 
     fn state(&self) -> MutexGuard<'_, ClockState> {
-        self.state.lock().expect("no holder of this lock panics")
+        self.state.lock().expect("lock poisoned")
     }
 
     /// Sets the hook that is called with the number of records, each time that the node looks at
     /// some. The hook returns the time at which that work is finished.
     pub fn on_work(&self, hook: impl Fn(u64) -> Instant + Send + Sync + 'static) {
-        assert!(self.on_work.set(Box::new(hook)).is_ok(), "one hook is enough");
+        assert!(self.on_work.set(Box::new(hook)).is_ok(), "hook is already set");
     }
 
     /// Makes this clock run `rate` local microseconds in a second of the simulation.
     pub fn set_rate(&self, rate: u64) {
-        assert!(rate > 0, "a clock that stands still never wakes anybody");
+        assert!(rate > 0, "clock rate must be positive");
         let sleepers: Vec<Arc<Alarm>> = {
             let mut state = self.state();
             state.rebase();

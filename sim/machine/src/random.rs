@@ -56,13 +56,13 @@ impl SimRng {
 
     /// A number in `low..=high`.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
-        assert!(low <= high, "an empty range: {low}..={high}");
+        assert!(low <= high, "empty range: {low}..={high}");
         low + self.below(high - low + 1)
     }
 
     /// A number in `low..=high` from a log-uniform distribution: 1 to 10 is as likely as 10 to 100.
     pub fn log_between(&mut self, low: u64, high: u64) -> u64 {
-        assert!(0 < low && low <= high, "a range without orders of magnitude: {low}..={high}");
+        assert!(0 < low && low <= high, "invalid logarithmic range: {low}..={high}");
         let ln_low = (low as f64).ln();
         let ln_high = (high as f64).ln();
 

@@ -30,7 +30,7 @@ impl Alarm {
     /// Marks the timer as needing another poll, and wakes the task that waits for it.
     pub fn notify(&self) {
         self.fired.store(true, Ordering::SeqCst);
-        let waiting = self.waiting.lock().expect("no holder of this lock panics").take();
+        let waiting = self.waiting.lock().expect("lock poisoned").take();
         if let Some(waker) = waiting {
             waker.wake();
         }
@@ -38,7 +38,7 @@ impl Alarm {
 
     /// Sets the task that `notify` wakes, or none.
     fn set_waker(&self, waker: Option<&Waker>) {
-        let mut waiting = self.waiting.lock().expect("no holder of this lock panics");
+        let mut waiting = self.waiting.lock().expect("lock poisoned");
         match (&mut *waiting, waker) {
             (Some(old), Some(new)) => old.clone_from(new),
             (waiting, new) => *waiting = new.cloned(),

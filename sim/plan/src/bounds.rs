@@ -26,7 +26,7 @@ pub struct OutOfRange {
 
 /// Fails at the first number of a plan that is out of range in a run with this many slots.
 pub(crate) fn check(plan: &impl Serialize, slots: i64) -> Result<(), OutOfRange> {
-    let value = serde_json::to_value(plan).expect("a plan consists of what JSON has");
+    let value = serde_json::to_value(plan).expect("plan should serialize to JSON");
     check_value("", &value, slots)
 }
 

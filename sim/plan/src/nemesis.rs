@@ -242,7 +242,7 @@ fn class_named(name: &str) -> &'static Class {
         &MEMBERS,
         &ROT,
     ];
-    groups.into_iter().flatten().find(|class| class.name == name).expect("a known class")
+    groups.into_iter().flatten().find(|class| class.name == name).expect("fault class should exist")
 }
 
 /// Draws a rolling upgrade that begins in the first half of the run.

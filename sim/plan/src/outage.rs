@@ -89,7 +89,7 @@ impl Outage {
         // The examination begins five election timeouts after the last fault has.
         let starts_ms: Vec<u64> =
             (0..rng.between(1, 2)).map(|_| rng.between(3_000, 5_000)).collect();
-        let during_ms = starts_ms.iter().max().expect("there is a fault") + 5_000;
+        let during_ms = starts_ms.iter().max().expect("outage should have a fault") + 5_000;
         let mut faults: Vec<Injected> = Vec::new();
         for start_ms in starts_ms {
             let cause = *rng.pick(&CAUSES);

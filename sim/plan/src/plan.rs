@@ -111,16 +111,16 @@ pub enum InvalidPlan {
     #[error("the action at {0} ms begins after `duration_ms`")]
     ActionTooLate(u64),
     /// The action with this `at_ms` has the target `trigger`, but waits for no event.
-    #[error("the action at {0} ms aims at a trigger, but has no `after`")]
+    #[error("the action at {0} ms targets a trigger, but has no `after`")]
     MissingTrigger(u64),
     /// The simulated network draws each latency from a range, which must not be empty.
-    #[error("a range of latencies must end above its beginning")]
+    #[error("a latency range must not be empty")]
     EmptyLatencyRange,
     /// The checkers' time limits would not hold.
     #[error("`clock_rates` must be within {USUAL_CLOCK_RATES:?}; use the fault `clock-rate`")]
     UnusualClockRate,
     /// The checkers would not know of a setting that is given as a flag.
-    #[error("use `{option}` in place of the flag `{flag}`")]
+    #[error("use `{option}` instead of the flag `{flag}`")]
     OptionAsFlag {
         /// The flag of the server.
         flag: &'static str,
@@ -148,7 +148,7 @@ pub enum InvalidPlan {
         rule: &'static str,
     },
     /// The action with this `at_ms` would have no effect.
-    #[error("the action at {0} ms slows single links, so members must talk over TCP")]
+    #[error("the action at {0} ms slows individual links, so members must use TCP")]
     LinksWithoutTcp(u64),
     /// What the cluster owes could not be computed, or the run would not show it.
     #[error("a plan with a `condition` must have {0}")]
@@ -452,7 +452,7 @@ impl Plan {
 
     /// The plan as TOML, which [`Plan::from_toml`] reads back.
     pub fn to_toml(&self) -> String {
-        toml::to_string(self).expect("a plan consists of what TOML has")
+        toml::to_string(self).expect("plan should serialize to TOML")
     }
 
     /// Reads a plan from a file, whose actions may be in any order.

@@ -84,7 +84,7 @@ pub fn replan(
 
     plan.actions.extend(chosen.iter().filter_map(|cause| action(cause, from)));
     if chosen.iter().any(|cause| cause.kind == Kind::NoProgress) {
-        warnings.push("calls have timed out for an unknown cause, which is not replayed".into());
+        warnings.push("requests timed out for an unknown reason, which is not replayed".into());
     }
 
     // After the last fault, the cluster gets time for several elections.
@@ -103,7 +103,7 @@ pub fn replan(
     let replayed = choose_seed(&mut plan, recorded, run)?;
     if replayed.abs_diff(recorded) > (2 * election_us).max(recorded / 10) {
         warnings.push(format!(
-            "the replay is not close: its longest outage lasts {}, and the real one {}",
+            "the replay is inaccurate: its longest outage lasts {}, but the recorded one lasted {}",
             length(replayed),
             length(recorded)
         ));
@@ -148,11 +148,11 @@ fn choose_causes(
 
     if near.len() < causes.len() {
         let left_out = causes.len() - near.len();
-        warnings.push(format!("faults that are far from this outage are left out: {left_out}"));
+        warnings.push(format!("faults far from this outage were omitted: {left_out}"));
     }
     if chosen.len() < near.len() {
         let left_out = near.len() - chosen.len();
-        warnings.push(format!("faults of members without a vote are left out: {left_out}"));
+        warnings.push(format!("faults on non-voting members were omitted: {left_out}"));
     }
     (chosen, warnings)
 }
@@ -418,7 +418,7 @@ mod tests {
         let faults: Vec<_> = made.plan.actions.into_iter().map(|action| action.fault).collect();
         let transfer = Fault::TransferLeader { to: Target::Member(0) };
         assert_eq!(faults, [transfer, Fault::Kill { target: Target::Member(0), down_ms: 6_000 }]);
-        assert!(made.warnings[0].ends_with("without a vote are left out: 1"));
+        assert!(made.warnings[0].ends_with("non-voting members were omitted: 1"));
         assert!(made.warnings[1].starts_with("the membership changes"));
     }
 
@@ -451,7 +451,7 @@ mod tests {
     #[test]
     fn a_replay_without_the_outage_comes_with_a_warning() {
         let made = replan_outage(&fold(&Record::default()));
-        assert!(made.warnings[0].starts_with("the replay is not close"));
+        assert!(made.warnings[0].starts_with("the replay is inaccurate"));
     }
 
     #[test]

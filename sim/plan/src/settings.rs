@@ -291,7 +291,7 @@ pub fn fit(options: &Options, is_old: bool, mut config: ServerConfig) -> ServerC
         if FORMER_LIMITS.contains(&name.as_str()) {
             continue;
         }
-        let limit = LIMITS.iter().find(|limit| limit.name == name).expect("a known limit");
+        let limit = LIMITS.iter().find(|limit| limit.name == name).expect("limit should exist");
         (limit.set)(&mut config, *value as usize);
     }
     config

@@ -65,7 +65,7 @@ pub(crate) async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
 
     let runtime = Handle::current();
     let operator = runtime.create_node().name("operator").ip([10, 0, 1, 1].into()).build();
-    operator.spawn(world.play()).await.expect("the operator does not panic");
+    operator.spawn(world.play()).await.expect("operator panicked");
     runtime.kill(operator.id());
     // madsim frees a killed task only when it is next due to run, so let some time pass.
     tokio::time::sleep(Duration::from_secs(1)).await;
@@ -197,7 +197,7 @@ impl World {
 
         // An exit is no violation here: a member that halts or refuses to start loses no data.
         let event_log = self.event_log.clone();
-        let node = Handle::current().get_node(host.node).expect("it was made before");
+        let node = Handle::current().get_node(host.node).expect("node should exist");
         spawn_on(&node, move || async move {
             let (code, last_line) = machine.run(flags).await;
             event_log.line(format_args!("m{member} exits with {code}: {last_line}"));

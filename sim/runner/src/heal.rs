@@ -45,7 +45,7 @@ pub(super) async fn heal(cluster: &Cluster) {
     })
     .await;
     if exited_at.is_none() {
-        event_log.fail(Guarantee::OrderlyExit, "a member does not exit after SIGTERM".into());
+        event_log.fail(Guarantee::OrderlyExit, "a member did not exit after SIGTERM".into());
     }
 
     require_eventually(cluster, "agree on a leader", agreed_leader).await;
@@ -147,7 +147,7 @@ async fn require_eventually(
         is_done(cluster, &cluster.endpoints())
     });
     if done.await.is_none() {
-        let text = format!("the healed members do not {what} within {} ms", limit / MILLISECOND);
+        let text = format!("the healed members did not {what} within {} ms", limit / MILLISECOND);
         cluster.event_log().violated(Violation::new(Guarantee::Liveness, Some(since), text));
     }
 }
@@ -181,7 +181,7 @@ async fn probe(mut caller: Caller, member: usize) {
         let Err(status) = outcome else { return };
 
         if cluster.event_log().now() > until {
-            let text = format!("m{member} is healed, and does not serve: {}", status.message());
+            let text = format!("m{member} is not serving after healing: {}", status.message());
             return cluster.event_log().fail(Guarantee::Liveness, text);
         }
         if error_of(&status) == Some(Error::NoSpace) {

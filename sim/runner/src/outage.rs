@@ -134,7 +134,8 @@ impl Network for Tool {
         path: &'a str,
     ) -> BoxFuture<'a, Result<String, FetchError>> {
         Box::pin(async move {
-            let address = address.trim_start_matches("http://").parse().expect("it is numeric");
+            let address =
+                address.trim_start_matches("http://").parse().expect("address should be numeric");
             match timer::timeout(REQUEST_TIMEOUT, http::get(&http::http1(address), path)).await {
                 Ok(Ok(page)) if page.status().is_success() => {
                     Ok(String::from_utf8_lossy(page.body()).into_owned())

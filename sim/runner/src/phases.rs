@@ -138,7 +138,7 @@ async fn play(cluster: &Cluster) {
 pub(crate) async fn join_clients(cluster: &Cluster) {
     let mut tasks = cluster.take_tasks();
     while let Some(task) = tasks.pop() {
-        task.await.expect("a client does not panic");
+        task.await.expect("client panicked");
         tasks.append(&mut cluster.take_tasks());
     }
 }

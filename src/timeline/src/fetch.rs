@@ -37,13 +37,15 @@ pub trait Network: Sync {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FetchError {
     /// Nothing listens there.
-    #[error("the connection is refused")]
+    #[error("connection refused")]
     Refused,
     /// No response came in time.
-    #[error("it does not respond")]
+    #[error("request timed out")]
     Timeout,
     /// The server has no such page.
-    #[error("it serves none (it is etcd, detcd 0.4, no client port, or has its recorder off)")]
+    #[error(
+        "recording not available (etcd, detcd 0.4, not a client port, or flight recorder disabled)"
+    )]
     NotServed,
     /// Its cluster is not that of the first endpoint, in the given order, that responds.
     #[error("it belongs to another cluster")]
@@ -251,7 +253,9 @@ async fn add_files(
     let since = last_line(recording).saturating_sub(window_us);
     let error = read_files(network, address, recording, since).await.err()?;
     let name = recording.writer.name.escape_debug();
-    Some(format!("the files of {name} can't be read ({error}), so older lines may be missing"))
+    Some(format!(
+        "cannot read the recording files of {name} ({error}), so older events may be missing"
+    ))
 }
 
 /// Puts files in front of `recording`, the newest first, until it reaches back to `since`.
@@ -315,7 +319,7 @@ fn align_clocks(responses: &mut [Response]) -> Vec<String> {
             let name = recording.writer.name.escape_debug();
             let seconds = by_us as f64 / 1e6;
             notes.push(format!(
-                "the clock of {name} differs; its times are moved by {seconds:.1} s"
+                "the clock of {name} is skewed; its timestamps were shifted by {seconds:.1} s"
             ));
         }
     }

@@ -200,7 +200,7 @@ impl OpenLane {
 
         self.stalled = Some(at.saturating_sub(took));
         self.end_stall(at);
-        Some((Kind::Disk, format!("a sync took {}", length(took))))
+        Some((Kind::Disk, format!("fsync took {}", length(took))))
     }
 
     /// Handles the report of a sync that still hangs. Returns an annotation once for each stall.
@@ -217,7 +217,7 @@ impl OpenLane {
 
         let outstanding = whole_micros(outstanding);
         self.stalled = Some(at.saturating_sub(outstanding));
-        Some((Kind::Disk, format!("a write has waited {} for its sync", length(outstanding))))
+        Some((Kind::Disk, format!("a write has waited {} for fsync", length(outstanding))))
     }
 
     fn end_stall(&mut self, at: Micros) {
@@ -267,7 +267,7 @@ impl Fold<'_> {
             (What::Healed, _) => {
                 let bands = std::mem::take(&mut self.bands);
                 self.closed.extend(bands.into_values().map(|band| Band { to: at, ..band }));
-                self.mark(at, None, Kind::Fault, "the faults are over".to_string());
+                self.mark(at, None, Kind::Fault, "all faults healed".to_string());
             }
             (What::Note(text), member) => self.mark(at, member, Kind::Other, text.clone()),
             (what, Some(member)) => self.process(at, member, what),
@@ -298,7 +298,7 @@ impl Fold<'_> {
             What::Runs => lane.become_state(at, LaneState::Running, 0, None),
             What::Refused(reason) => {
                 lane.end_process(at, LaneState::Out);
-                self.mark(at, Some(member), Kind::Crash, format!("does not start: {reason}"));
+                self.mark(at, Some(member), Kind::Crash, format!("fails to start: {reason}"));
             }
             // The member has refused to start, so its lane keeps showing that.
             What::Ended(_) if lane.open.state == LaneState::Out => {}
@@ -441,16 +441,16 @@ impl Fold<'_> {
                 format!("rewrites {} as one", counted(*files as u64, "data file")),
             )),
             Event::HandsOver { to, why } => {
-                Some((Kind::Election, format!("hands over to {}: {why}", self.name(*to))))
+                Some((Kind::Election, format!("transfers leadership to {}: {why}", self.name(*to))))
             }
             Event::PeerLost { peer } => {
-                Some((Kind::Links, format!("loses touch with {}", self.name(*peer))))
+                Some((Kind::Links, format!("loses contact with {}", self.name(*peer))))
             }
             Event::PeerGone { peer } => {
                 Some((Kind::Links, format!("can't connect to {}", self.name(*peer))))
             }
             Event::PeerBack { peer } => {
-                Some((Kind::Links, format!("hears {} again", self.name(*peer))))
+                Some((Kind::Links, format!("regains contact with {}", self.name(*peer))))
             }
             Event::Alarm { member, alarm, raised } => {
                 let verb = if *raised { "raised" } else { "cleared" };
@@ -465,15 +465,15 @@ impl Fold<'_> {
             Event::Corrupt { file } => Some((Kind::Disk, format!("data file {file:x} is corrupt"))),
             Event::LogRepaired => Some((Kind::Disk, "replaces its damaged log".to_string())),
             Event::Recovering { is_over: false, .. } => {
-                Some((Kind::Disk, "has lost a part of its log".to_string()))
+                Some((Kind::Disk, "has lost part of its log".to_string()))
             }
             Event::Recovering { is_over: true, .. } => {
                 Some((Kind::Disk, "has recovered its log".to_string()))
             }
-            Event::ScrubFound => Some((Kind::Disk, "the scrub finds corruption".to_string())),
+            Event::ScrubFound => Some((Kind::Disk, "scrub detects corruption".to_string())),
             Event::ValuesRepaired { values, .. } => Some((
                 Kind::Disk,
-                format!("gets {} from other members", counted(*values as u64, "value")),
+                format!("fetches {} from peers", counted(*values as u64, "value")),
             )),
             Event::FileRepaired { file } => {
                 Some((Kind::Disk, format!("data file {file:x} is repaired")))
@@ -520,7 +520,7 @@ fn revision_suffix(revision: i64) -> String {
 fn integrity_text(integrity: Integrity) -> String {
     let words = match integrity {
         Integrity::Trusted => "its state is trusted",
-        Integrity::Unverified => "its state has yet to be compared",
+        Integrity::Unverified => "its state is not yet verified",
         Integrity::Quarantined => "its state is corrupt: quarantined",
     };
     words.to_string()
@@ -544,7 +544,7 @@ fn state(role: RoleName) -> LaneState {
 fn role_change(was_leader: bool, role: RoleName, term: u64) -> Option<(Kind, String)> {
     match role {
         RoleName::PreCandidate => {
-            Some((Kind::Election, format!("asks for votes, still in term {term}")))
+            Some((Kind::Election, format!("starts a pre-vote in term {term}")))
         }
         RoleName::Candidate => Some((Kind::Election, format!("campaigns in term {term}"))),
         RoleName::Follower if was_leader => Some((Kind::Election, "steps down".to_string())),
@@ -594,9 +594,9 @@ fn elections(timeline: &Timeline) -> Vec<Mark> {
         let words = match (leadership.member, previous) {
             (None, None) => continue,
             (None, Some(_)) if timeline.is_partial_at(leadership.from) => {
-                "no leader is in sight".to_string()
+                "no leader is visible".to_string()
             }
-            (None, Some(_)) => "nobody leads".to_string(),
+            (None, Some(_)) => "cluster has no leader".to_string(),
             (Some(_), Some(gap)) if gap.member.is_none() && gap.from > 0 => {
                 let outage = length(gap.to - gap.from);
                 let limit = if timeline.is_partial_at(gap.from) { " in sight" } else { "" };
@@ -626,7 +626,7 @@ fn calls(record: &Record) -> (Vec<String>, Vec<CallBar>) {
 
 fn call_bar(call: &Call, clients: &[String]) -> CallBar {
     CallBar {
-        client: clients.binary_search(&call.client).expect("every client was entered"),
+        client: clients.binary_search(&call.client).expect("client should be listed"),
         member: call.member,
         from: micros(call.called),
         to: micros(call.returned),
@@ -655,7 +655,7 @@ fn watches(record: &Record) -> (Vec<String>, Vec<WatchBar>) {
 
 fn watch_bar(watch: &Watch, watchers: &[String]) -> WatchBar {
     WatchBar {
-        watcher: watchers.binary_search(&watch.watcher).expect("every watcher was entered"),
+        watcher: watchers.binary_search(&watch.watcher).expect("watcher should be listed"),
         member: watch.member,
         from: micros(watch.opened),
         to: micros(watch.closed),

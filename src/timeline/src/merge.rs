@@ -74,7 +74,7 @@ pub fn merge(observations: &Observations, diagnosis: &Diagnosis) -> Record {
         events,
         stoppages,
         failed_writes,
-        slow_sync: u64::try_from(SLOW_SYNC.as_nanos()).expect("well below 500 years"),
+        slow_sync: u64::try_from(SLOW_SYNC.as_nanos()).expect("duration should fit in u64"),
         end: (end - start) * 1_000,
         wall_us: Some(start),
         ..Record::default()

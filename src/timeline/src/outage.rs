@@ -77,7 +77,7 @@ impl Signs<'_> {
                     is_slow = true;
                 }
                 Obstacle::NoMajorityInSight(members) => minority.extend(members),
-                Obstacle::Alarm(name) => reasons.push(format!("the alarm {name} is raised")),
+                Obstacle::Alarm(name) => reasons.push(format!("the {name} alarm is active")),
             }
         }
 

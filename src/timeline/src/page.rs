@@ -24,7 +24,7 @@ pub fn live_page(timeline: &Timeline) -> String {
 }
 
 fn draw(timeline: &Timeline, script: &str) -> String {
-    let data = serde_json::to_string(timeline).expect("a timeline consists of what JSON has");
+    let data = serde_json::to_string(timeline).expect("timeline should serialize to JSON");
     // The data must not end the HTML element that contains it.
     let data = data.replace('<', "\\u003c");
     // The title has the names of members, which must not be taken for a placeholder either.

@@ -7,8 +7,8 @@ let data = JSON.parse(element("data").textContent);
 let END, MANY_DAYS, events, faultRows, highestIndex, lowestIndex;
 
 const STATES = {
-  leader: "leads", follower: "follows", "pre-candidate": "asks for votes",
-  candidate: "campaigns", down: "down", starting: "starting", out: "refuses to start",
+  leader: "leader", follower: "follower", "pre-candidate": "pre-candidate",
+  candidate: "candidate", down: "down", starting: "starting", out: "failed to start",
   running: "runs",
   unseen: "not seen",
 };
@@ -179,7 +179,7 @@ function describe() {
     const at = data.violation.at;
     const logs = data.members.filter((lane) => lane.durable.length)
       .map((lane) => `${lane.name} ${durableAt(lane, at)}`);
-    parts.push(`When it broke, the logs were reported as durable up to these entries: ` +
+    parts.push(`At the violation, the logs were reported as durable up to these entries: ` +
       `${logs.join(", ")}.`);
   }
   element("summary").textContent = parts.join(" ");
@@ -198,5 +198,5 @@ function outageSummary() {
   if (data.outages.length === 1) return `An outage of ${told}`;
 
   const total = data.outages.reduce((sum, outage) => sum + lasted(outage), 0);
-  return `${data.outages.length} outages, of ${length(total)} in all. The longest lasted ${told}`;
+  return `${data.outages.length} outages, ${length(total)} in total. The longest lasted ${told}`;
 }

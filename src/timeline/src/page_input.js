@@ -77,7 +77,7 @@ function tooltipAt(px, py) {
   if (py >= lanes.reign && py < lanes.reign + REIGN) {
     const reign = data.reigns.find((r) => r.from <= at && at < r.to);
     if (reign) {
-      const who = reign.member === null ? "nobody leads" : `${memberName(reign.member)} leads ` +
+      const who = reign.member === null ? "no leader" : `${memberName(reign.member)} leads ` +
         `term ${reign.term}`;
       lines.push(`${who}\n${moment(reign.from)} for ${length(reign.to - reign.from)}`);
     }
@@ -102,7 +102,7 @@ function tooltipAt(px, py) {
       (isUp(span) ? `\ncommit ${commit}, applied ${applied}` : "") +
       (SHOWS_DURABLE ? `, durable ${durableAt(lane, at)}` : ""));
     for (const [from, to] of lane.stalls) {
-      if (near(from, to)) lines.push(`a sync takes ${length(to - from)}`);
+      if (near(from, to)) lines.push(`fsync took ${length(to - from)}`);
     }
     for (const mark of data.marks) {
       if (mark.member === member && Math.abs(mark.at - at) < slack) lines.push(mark.words);

@@ -77,7 +77,7 @@ async function refresh() {
     const response = await fetch("data", { signal: AbortSignal.timeout(10000) });
     update = await response.json();
   } catch {
-    showHeadline({ text: "detcdctl does not respond. This page is out of date.", level: "warn" });
+    showHeadline({ text: "detcdctl is not responding. This page is out of date.", level: "warn" });
   }
   setTimeout(refresh, 1000);
 

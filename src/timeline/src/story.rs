@@ -12,8 +12,8 @@ const NAME_COLUMNS: usize = 6;
 /// The width at which a `name: text` line of the heading wraps.
 const FACT_COLUMNS: usize = 100;
 /// What the outages of a real cluster leave out.
-const UNCOUNTED: &str = "(a write that no member took is not counted, as at one that is down or \
-                         serves no clients)";
+const UNCOUNTED: &str = "(excludes writes that no member accepted, such as those sent to a member \
+                         that is down or not serving)";
 
 /// Formats a timeline as text: its facts, its events in order, the periods without a leader, the
 /// outages, the outcomes of calls, and any broken guarantee.
@@ -40,7 +40,7 @@ pub fn story(timeline: &Timeline) -> String {
 }
 
 fn line(out: &mut String, text: std::fmt::Arguments<'_>) {
-    writeln!(out, "{text}").expect("a String takes everything");
+    writeln!(out, "{text}").expect("writing to a String cannot fail");
 }
 
 /// Adds a `name: text` line to the heading. A long one continues on indented lines.
@@ -95,7 +95,7 @@ fn events(out: &mut String, timeline: &Timeline) {
     }
     if omitted > 0 {
         let left_out = counted(omitted, "similar event");
-        line(out, format_args!("({left_out} left out; the page has them all)"));
+        line(out, format_args!("({left_out} omitted; see the HTML timeline)"));
     }
 }
 
@@ -161,7 +161,7 @@ fn leaders(out: &mut String, timeline: &Timeline) {
     }
     if gaps.len() > 1 {
         let total = length(gaps.iter().map(|(from, to)| to - from).sum());
-        line(out, format_args!("no leader {} times, for {total} in all", gaps.len()));
+        line(out, format_args!("no leader {} times, for {total} in total", gaps.len()));
     }
 }
 
@@ -198,8 +198,11 @@ fn calls_between(timeline: &Timeline, from: Micros, to: Micros) -> String {
         }
     }
 
-    let fates =
-        [(answered, "answered meanwhile"), (waited, "answered after it"), (failed, "failed")];
+    let fates = [
+        (answered, "completed during the gap"),
+        (waited, "completed afterward"),
+        (failed, "failed"),
+    ];
     let mut text = String::new();
     for (count, fate) in fates.into_iter().filter(|(count, _)| *count > 0) {
         let separator = if text.is_empty() { "; " } else { ", " };
@@ -336,7 +339,7 @@ mod tests {
 
         let text = story(&fold(&record));
 
-        assert!(text.contains("a sync took 2.00 s"), "{text}");
+        assert!(text.contains("fsync took 2.00 s"), "{text}");
         assert!(!text.contains("has waited") && !text.contains("membership"), "{text}");
     }
 
@@ -364,7 +367,7 @@ mod tests {
         let calls =
             vec![call(CallOutcome::Done), call(CallOutcome::Failed), call(CallOutcome::Unknown)];
         let text = story(&fold(&Record { calls, ..record() }));
-        assert!(text.contains("5.000 s; 1 call answered after it, 2 calls failed\n"), "{text}");
+        assert!(text.contains("5.000 s; 1 call completed afterward, 2 calls failed\n"), "{text}");
         assert!(text.contains("client 0: 1 failed, 1 late, 1 unknown\n"), "{text}");
         let silent = story(&fold(&Record { names: vec!["m0".into()], ..Record::default() }));
         assert!(silent.contains("no leader was elected\n"), "{silent}");

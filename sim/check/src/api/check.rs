@@ -113,7 +113,7 @@ fn replay(history: &History) -> Result<Model, Violation> {
             && revision != expected
         {
             let text =
-                format!("revision {revision} in place of {expected} after {index}: {entry:?}");
+                format!("revision {revision} instead of {expected} after {index}: {entry:?}");
             return Err(Violation::new(Guarantee::ApiModel, Some(entry.at), text));
         }
     }
@@ -252,7 +252,7 @@ impl Judge<'_> {
         let invalid = validation::refusals(request, &self.history.limits_of(&call.context));
         match &call.outcome {
             Some(Ok(_)) if !invalid.is_empty() => {
-                fail(Guarantee::ApiModel, format!("it must be refused with one of {invalid:?}"))
+                fail(Guarantee::ApiModel, format!("expected a rejection with one of {invalid:?}"))
             }
             Some(Ok(response)) => self.check_success(call, response),
             Some(Err((code, text))) => match refusal(text) {
@@ -318,7 +318,7 @@ impl Judge<'_> {
             // Only NOSPACE can be justified. Plans corrupt at most a minority of the members, and
             // those are repaired without a CORRUPT alarm.
             if alarm.alarm() != AlarmType::Nospace || !self.may_exceed_quota(state, largest) {
-                let text = format!("nothing explains {alarm:?} in entry {index}");
+                let text = format!("unexplained {alarm:?} in entry {index}");
                 return Err(Violation::new(Guarantee::NoNeedlessAlarm, Some(entry.at), text));
             }
             coverage.judge(Guarantee::NoNeedlessAlarm);
@@ -375,7 +375,7 @@ impl Judge<'_> {
         if matching.peek().is_none() {
             let oldest = states[0].revisions.newest;
             let reason = format!(
-                "the call may read revision {oldest} or later, and no such state gives this \
+                "the request may read revision {oldest} or later, and no such state gives this \
                  response{DETAILS}the first gives {first_expected:?}"
             );
             return fail(Guarantee::ApiModel, reason);
@@ -421,7 +421,7 @@ impl Judge<'_> {
         let mut states = self.model.local_states(context).iter();
         let needs_no_token =
             states.any(|state| self.model.authorize(state, Who::InvalidToken, request).is_ok());
-        ensure(needs_no_token, Guarantee::Authorized, "the time of the token was over")
+        ensure(needs_no_token, Guarantee::Authorized, "the token had expired")
     }
 
     /// Checks that the fields which `comparable` clears are at least plausible.
@@ -430,7 +430,11 @@ impl Judge<'_> {
         let is_plausible = match (&call.request, response) {
             (Request::Authenticate(asked), Response::Authenticate(issued)) => {
                 let is_right = self.model.has_issued(&issued.token, asked);
-                ensure(is_right, Guarantee::Authorized, "its entry has another user or password")?;
+                ensure(
+                    is_right,
+                    Guarantee::Authorized,
+                    "the log entry has a different user or password",
+                )?;
                 states.iter().any(|state| state.auth.tokens.contains_key(&issued.token))
             }
             (_, Response::HashKV(hash)) => {
@@ -447,7 +451,10 @@ impl Judge<'_> {
 
         let newest = states.last().map_or(0, |state| state.revisions.newest);
         if !is_plausible || response.revision() > newest {
-            return fail(Guarantee::ApiModel, "it contradicts the log, or another response");
+            return fail(
+                Guarantee::ApiModel,
+                "the response contradicts the log or another response",
+            );
         }
         Ok(())
     }
@@ -465,7 +472,7 @@ impl Judge<'_> {
     }
 
     fn logged_request(&self, index: u64) -> &raftpb::Request {
-        self.history.entries[&index].request.as_ref().expect("it holds a request")
+        self.history.entries[&index].request.as_ref().expect("entry should contain a request")
     }
 
     /// Whether `logged` is what a member proposes for `call`. A member chooses missing lease ids,
@@ -496,7 +503,7 @@ impl Judge<'_> {
     fn check_write(&mut self, call: &Call, response: &Response, revision: i64) -> Verdict {
         let request = &call.request;
         if encoded_bytes(request) > self.history.limits_of(&call.context).request_bytes {
-            return fail(Guarantee::ApiModel, "it is too large");
+            return fail(Guarantee::ApiModel, "the request is too large");
         }
 
         // The headers of other writes are filled in later, and may have a newer revision.
@@ -514,12 +521,12 @@ impl Judge<'_> {
         }
         if matching.is_empty() {
             let entries: Vec<_> = self.entries(call).collect();
-            return fail(Guarantee::ApiModel, format!("no entry fits; there are {entries:?}"));
+            return fail(Guarantee::ApiModel, format!("no matching log entry among {entries:?}"));
         }
 
         let Some(index) = matching.into_iter().find(|index| self.has_valid_token(call, *index))
         else {
-            return fail(Guarantee::Authorized, "the entry names another user");
+            return fail(Guarantee::Authorized, "the log entry has a different user");
         };
 
         // Without an exact revision the match is ambiguous: the entry may belong to another call.
@@ -555,7 +562,7 @@ impl Judge<'_> {
     /// Checks that a refusal has the right gRPC code, and was justified at some time of the call.
     fn check_refusal(&self, call: &Call, code: Code, error: &Error) -> Verdict {
         if code != to_status(error.clone()).code() {
-            return fail(Guarantee::ApiModel, "the error has a wrong code");
+            return fail(Guarantee::ApiModel, "wrong error code");
         }
 
         let is_explained = self.member_explains(call, error)
@@ -670,8 +677,7 @@ impl Judge<'_> {
             {
                 let remaining = attempts.entry(value).or_default();
                 if *remaining == 0 {
-                    let text =
-                        format!("entry {index} was refused, or is applied twice: {request:?}");
+                    let text = format!("entry {index} was rejected or applied twice: {request:?}");
                     return Err(Violation::new(Guarantee::RefusedIsNotApplied, None, text));
                 }
                 *remaining -= 1;

@@ -46,8 +46,7 @@ pub fn check(
         if let Some(text) = error
             && conditions.is_calm(context.member, context.time())
         {
-            let text =
-                format!("nothing explains the end of a watch stream: {text}{DETAILS}{context:?}");
+            let text = format!("watch stream ended unexpectedly: {text}{DETAILS}{context:?}");
             return Err(Violation::new(Guarantee::CalmSucceeds, context.returned, text));
         }
     }
@@ -65,7 +64,10 @@ impl Judge<'_> {
         // A call that a fault may have lost only has to time out once the fault is over.
         if self.conditions.during(time.clone()).any(|condition| may_be_lost(call, condition)) {
             if calm_time > self.conditions.timing.request_timeout && !may_wait(&call.request) {
-                return Err(call.breaks(Guarantee::CallsReturn, "it does not even time out"));
+                return Err(call.breaks(
+                    Guarantee::CallsReturn,
+                    "the request neither completed nor timed out",
+                ));
             }
             coverage.judge(Guarantee::CallsReturn);
             return Ok(());
@@ -81,7 +83,7 @@ impl Judge<'_> {
         let guarantee =
             if is_balanced && is_degraded { Guarantee::Balancing } else { Guarantee::CalmSucceeds };
         if call.error().is_some_and(|text| !self.explains(call, text)) {
-            return Err(call.breaks(guarantee, "nothing explains its failure"));
+            return Err(call.breaks(guarantee, "no fault explains the failure"));
         }
 
         // The member's clock may run 10% slow.
@@ -90,13 +92,15 @@ impl Judge<'_> {
             .deadline
             .map(|deadline| deadline * 10 / 9 + self.conditions.timing.response);
         if latest.is_some_and(|latest| calm_time > latest) && may_wait(&call.request) {
-            return Err(call.breaks(Guarantee::CallsReturn, "its member ignores its deadline"));
+            return Err(
+                call.breaks(Guarantee::CallsReturn, "the member ignored the request deadline")
+            );
         }
 
         let waited = self.conditions.serving_time(member, call.context.time());
         let is_slow = waited > self.conditions.timing.response && !may_wait(&call.request);
         if is_slow && waited > self.time_limit(call) {
-            let why = format!("nothing explains {} ms of its time", waited / MILLISECOND);
+            let why = format!("{} ms of latency is unexplained", waited / MILLISECOND);
             return Err(call.breaks(guarantee, &why));
         }
         coverage.judge(guarantee);
@@ -229,8 +233,10 @@ impl Judge<'_> {
         let median = times[times.len() / 2];
         let limit = self.conditions.timing.write;
         if median > limit {
-            let text =
-                format!("half of the puts take {median} ns, and their messages and syncs {limit}");
+            let text = format!(
+                "median put latency is {median} ns, but messages and fsyncs explain only \
+                     {limit}"
+            );
             return Err(Violation::new(Guarantee::PromptWrites, None, text));
         }
         coverage.judge(Guarantee::PromptWrites);

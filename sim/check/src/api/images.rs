@@ -29,7 +29,7 @@ pub(super) fn check(
     let leases = state.leases.iter().map(|(id, lease)| (*id, lease.ttl_secs)).collect();
     compare(image, "the leases", &image.leases, &leases)?;
     let live = model.keys.live(&Bytes::new(), &[0], image.revision);
-    compare(image, "the keys of the leases", &image.attached, &attached(&live))?;
+    compare(image, "the lease keys", &image.attached, &attached(&live))?;
 
     let mut found: BTreeMap<&Bytes, Vec<KeyValue>> = BTreeMap::new();
     for record in &image.records {
@@ -44,7 +44,7 @@ pub(super) fn check(
         let found = if image.is_backup { &found } else { retained(&found, image.compacted) };
         compare(image, "a key", found, retained(written, image.compacted))?;
     }
-    compare(image, "keys that nobody wrote", found, BTreeMap::new())?;
+    compare(image, "unexpected keys", found, BTreeMap::new())?;
 
     coverage.judge(guarantee(image));
     Ok(())
@@ -74,7 +74,7 @@ fn compare<T: PartialEq + Debug>(
     if found == expected {
         return Ok(());
     }
-    Err(violation(image, &format!("for {what} it has {found:?}, and the model {expected:?}")))
+    Err(violation(image, &format!("mismatch in {what}: found {found:?}, expected {expected:?}")))
 }
 
 fn guarantee(image: &Image) -> Guarantee {

@@ -86,7 +86,7 @@ fn check_not_early(
         if calls.any(|call| call.request == requests::revoke(lease.id)) {
             return Ok(());
         }
-        let text = format!("{lease:?} is revoked, and no client has asked for that");
+        let text = format!("{lease:?} was revoked without a client request");
         return Err(Violation::new(Guarantee::LeaseLower, Some(end.at), text));
     }
 
@@ -109,7 +109,7 @@ fn check_not_early(
         }
 
         if lived < lease.ttl {
-            let why = format!("{lease:?} has expired only {} ms later", lived / MILLISECOND);
+            let why = format!("{lease:?} expired only {} ms later", lived / MILLISECOND);
             return Err(call.breaks(Guarantee::LeaseLower, &why));
         }
         coverage.judge(Guarantee::LeaseLower);
@@ -202,7 +202,7 @@ fn check_not_late(
     let limit = (lease.ttl / 9 + conditions.timing.election / 9).saturating_mul(10);
     let lived = conditions.longest_steady(renewed..ended);
     if lived > limit.saturating_add(EXPIRY_LAG_MAX) {
-        let text = format!("{lease:?} lives for {} ms without a renewal", lived / MILLISECOND);
+        let text = format!("{lease:?} survived for {} ms without a renewal", lived / MILLISECOND);
         return Err(Violation::new(Guarantee::LeaseUpper, Some(renewed), text));
     }
     if lived > lease.ttl / 2 {
@@ -238,7 +238,7 @@ fn check_remaining_ttl(
         // A new leader extends all leases by an election timeout.
         let extension_secs = (conditions.timing.election / SECOND) as i64;
         if told.ttl > told.granted_ttl + extension_secs {
-            return Err(call.breaks(Guarantee::LeaseUpper, "the lease has less time left"));
+            return Err(call.breaks(Guarantee::LeaseUpper, "the reported TTL is too long"));
         }
 
         let asked = call.context.time();
@@ -247,7 +247,7 @@ fn check_remaining_ttl(
         let used_max = (asked.end - renewal.context.called) * CLOCK_RATE_MAX;
         let left_secs_min = told.granted_ttl - used_max.div_ceil(SECOND) as i64;
         if told.ttl < left_secs_min {
-            return Err(call.breaks(Guarantee::LeaseLower, "the lease has more time left"));
+            return Err(call.breaks(Guarantee::LeaseLower, "the reported TTL is too short"));
         }
     }
     Ok(())

@@ -69,7 +69,7 @@ impl Judge<'_> {
         let are_ordered =
             announcements.is_sorted_by_key(|kv| (kv.create_revision, kv.mod_revision));
         if !are_real || !are_ordered {
-            let text = format!("an observer saw false or disordered leaders: {announcements:?}");
+            let text = format!("an observer saw wrong or out-of-order leaders: {announcements:?}");
             return Err(Violation::new(Guarantee::LockFencing, None, text));
         }
 
@@ -145,7 +145,7 @@ impl Judge<'_> {
                 revisions.any(|revision| self.get(key, revision).is_none())
             }
         };
-        if is_possible { None } else { Some("no state of the queue fits") }
+        if is_possible { None } else { Some("no queue state matches the response") }
     }
 
     /// Says why the outcome of a Lock or Campaign call is impossible, if it is.
@@ -159,7 +159,7 @@ impl Judge<'_> {
                 return Some("another key is first in the queue");
             }
             if self.is_deleted_without_request(&key, response.revision()) {
-                return Some("the service has deleted the holder's key afterwards");
+                return Some("the service later deleted the holder's key");
             }
             return None;
         }
@@ -171,7 +171,7 @@ impl Judge<'_> {
             let deleted = self.deletion_after(&key, states[0].revisions.newest);
             let newest = states.last()?.revisions.newest;
             if !lacks_lease && deleted.is_none_or(|revision| revision > newest) {
-                return Some("its lease and its key were there all the time");
+                return Some("the lease and key existed throughout the request");
             }
         }
 
@@ -181,7 +181,7 @@ impl Judge<'_> {
         if called < due && self.conditions.is_calm(call.context.member, called..returned) {
             let revision = self.model.states[self.history.committed_at(due)].revisions.newest;
             if self.first_in_queue(name, revision).is_some_and(|kv| kv.key == key) {
-                return Some("it was first in the queue, and still waited");
+                return Some("the request blocked despite being first in the queue");
             }
         }
         None

@@ -24,7 +24,9 @@ pub(super) fn check(history: &History, call: &Call) -> Result<(), Violation> {
             return Ok(());
         }
         if *index <= first {
-            return Err(call.breaks(Guarantee::MembershipSafety, "no configuration explains it"));
+            return Err(
+                call.breaks(Guarantee::MembershipSafety, "no membership explains the result")
+            );
         }
     }
 

@@ -44,7 +44,9 @@ pub(super) fn check(calls: &[Call], coverage: &mut Coverage) -> Result<(), Viola
             return Err(call.breaks(Guarantee::Linearizability, &why));
         }
         if has_written && !made_revisions.insert(response.revision()) {
-            return Err(call.breaks(Guarantee::Linearizability, "another write has its revision"));
+            return Err(
+                call.breaks(Guarantee::Linearizability, "another write has the same revision")
+            );
         }
         coverage.judge(Guarantee::Linearizability);
     }

@@ -26,13 +26,16 @@ pub(super) fn check(
 
 fn check_restore(history: &History, model: &Model, restore: &Restore) -> Verdict {
     let Restore { revision, image, .. } = restore;
-    ensure(image.revision == *revision, ArchiveIsExact, "it has another revision")?;
+    ensure(image.revision == *revision, ArchiveIsExact, "wrong revision")?;
 
     if let Some(time) = &restore.current_within {
         let earliest = model.states[history.committed_at(time.start)].revisions.newest;
         let latest = model.states[history.committed_at(time.end)].revisions.newest;
         if !(earliest..=latest).contains(revision) {
-            return fail(ArchiveIsExact, format!("its time had revision {earliest} to {latest}"));
+            return fail(
+                ArchiveIsExact,
+                format!("expected revision {earliest} to {latest} at that time"),
+            );
         }
     }
 
@@ -41,15 +44,19 @@ fn check_restore(history: &History, model: &Model, restore: &Restore) -> Verdict
     keys.retain(|kv| kv.version > 0);
     keys.sort_by(|left, right| left.key.cmp(&right.key));
     if keys != expected {
-        return fail(ArchiveIsExact, format!("the keys of the model are {expected:?}"));
+        return fail(ArchiveIsExact, format!("expected keys {expected:?}"));
     }
 
     let needed: BTreeSet<i64> = keys.iter().map(|kv| kv.lease).filter(|id| *id != 0).collect();
-    ensure(image.leases.keys().eq(&needed), ArchiveIsExact, "its keys need other leases")?;
+    ensure(
+        image.leases.keys().eq(&needed),
+        ArchiveIsExact,
+        "the leases do not match those of the keys",
+    )?;
     ensure(
         image.attached == super::images::attached(&keys),
         ArchiveIsExact,
-        "its leases have other keys",
+        "the wrong keys are attached to a lease",
     )?;
     for (id, ttl_secs) in &image.leases {
         // The archiver asks for a TTL after the event. The id may belong to a new lease by then.
@@ -65,5 +72,5 @@ fn check_restore(history: &History, model: &Model, restore: &Restore) -> Verdict
             && state.auth.roles_by_user() == image.users
             && state.auth.permissions_by_role() == image.roles
     });
-    ensure(has_users_of_base, ArchiveIsExact, "its users are not those of its base")
+    ensure(has_users_of_base, ArchiveIsExact, "the users differ from the base snapshot")
 }

@@ -137,7 +137,7 @@ impl<'a> Judge<'a> {
         let id = response.watch_id;
         let revision = response.header.map_or(0, |header| header.revision);
         let newest = self.states.last().map_or(0, |state| state.revisions.newest);
-        ensure(revision <= newest, Guarantee::Bookmarkable, "its revision is not committed")?;
+        ensure(revision <= newest, Guarantee::Bookmarkable, "the revision is not committed")?;
 
         if response.created {
             return self.check_created(response, revision);
@@ -166,7 +166,11 @@ impl<'a> Judge<'a> {
             // This is a progress notification. A client that resumes after its revision must
             // neither get an event twice nor miss one.
             let goes_back = revision < watcher.next_revision - 1;
-            ensure(!goes_back, Guarantee::Bookmarkable, "it is before the watcher's place")?;
+            ensure(
+                !goes_back,
+                Guarantee::Bookmarkable,
+                "the revision is behind the watcher's position",
+            )?;
             self.check_delivered_up_to(&watcher, revision)?;
         }
         self.watchers.insert(id, watcher);
@@ -181,13 +185,13 @@ impl<'a> Judge<'a> {
 
         let mut pending = requests.iter().skip(self.next_request);
         if pending.any(|(_, request)| matches!(request, RequestUnion::CreateRequest(_))) {
-            return fail(Guarantee::PromptEvents, "a creation has no response");
+            return fail(Guarantee::PromptEvents, "no response to a create request");
         }
 
         for (id, watcher) in &self.watchers {
             let Some(later) = requests.get(watcher.first_later_request..) else { continue };
             if later.iter().any(|(_, request)| cancels(request, *id)) {
-                return fail(Guarantee::PromptEvents, "a cancellation has no response");
+                return fail(Guarantee::PromptEvents, "no response to a cancel request");
             }
             self.check_delivered_up_to(watcher, revision)?;
         }
@@ -243,7 +247,7 @@ impl<'a> Judge<'a> {
     /// Checks the response to a create request, and adds the watcher unless it was refused.
     fn check_created(&mut self, response: &WatchResponse, revision: i64) -> Verdict {
         let Some(request) = self.take_create_request() else {
-            return fail(Guarantee::ApiModel, "nobody asked for it");
+            return fail(Guarantee::ApiModel, "unsolicited response");
         };
         if response.canceled {
             return self.check_refused(request, &response.cancel_reason);
@@ -253,7 +257,7 @@ impl<'a> Judge<'a> {
         let has_requested_id = request.watch_id == 0 || request.watch_id == response.watch_id;
         let is_duplicate = self.watchers.contains_key(&response.watch_id);
         if !has_requested_id || is_duplicate || is_invalid(request) {
-            return fail(Guarantee::ApiModel, "it must be refused, or get another id");
+            return fail(Guarantee::ApiModel, "expected a rejection or a different watch ID");
         }
         ensure(self.may_read(request, 0), Guarantee::Authorized, "the caller may not read this")?;
         let is_current = revision >= self.states[0].revisions.newest;
@@ -273,7 +277,7 @@ impl<'a> Judge<'a> {
             id != 0 && (self.watchers.contains_key(&id) || self.compacted_ids.contains(&id));
         let is_justified =
             is_invalid(request) || is_id_in_use || self.may_deny(request, cancel_reason);
-        ensure(is_justified, Guarantee::PermittedSucceeds, "it is refused without a reason")
+        ensure(is_justified, Guarantee::PermittedSucceeds, "watch rejected without cause")
     }
 
     /// Whether `cancel_reason` is an auth error that the model allows for this watcher.
@@ -319,7 +323,7 @@ impl<'a> Judge<'a> {
         } else {
             self.may_deny(watcher.request, &response.cancel_reason)
         };
-        ensure(is_justified, Guarantee::Reliable, "it is canceled without a reason")
+        ensure(is_justified, Guarantee::Reliable, "watch canceled without cause")
     }
 
     /// The model's events that match a watcher and that it has not received yet, in order.
@@ -330,7 +334,7 @@ impl<'a> Judge<'a> {
         let start = if request.key.is_empty() { &[0][..] } else { &request.key };
 
         events[first..].iter().filter(move |event| {
-            let key = &event.kv.as_ref().expect("an event names its key").key;
+            let key = &event.kv.as_ref().expect("event should have a key").key;
             // The filters NOPUT and NODELETE have the same numbers as the types PUT and DELETE.
             contains(start, &request.range_end, key) && !request.filters.contains(&event.r#type)
         })
@@ -358,7 +362,7 @@ impl<'a> Judge<'a> {
         let expected = due.iter().map(|event| (event.r#type, &event.kv));
         let received = events.iter().map(|event| (event.r#type, &event.kv));
         if !expected.eq(received) {
-            return fail(Guarantee::Reliable, format!("the events that are due are {due:?}"));
+            return fail(Guarantee::Reliable, format!("expected events {due:?}"));
         }
 
         if !self.may_read(watcher.request, last_revision) {
@@ -375,7 +379,7 @@ impl<'a> Judge<'a> {
     /// Whether a compaction at an event's own revision may have removed it. As in etcd, that keeps
     /// only the last change of each key, even if the revision has changed the key twice.
     fn may_be_compacted(&self, event: &Event) -> bool {
-        let kv = event.kv.as_ref().expect("an event names its key");
+        let kv = event.kv.as_ref().expect("event should have a key");
         let mut versions = self.model.keys.versions[&kv.key].iter();
         let last = versions.rfind(|other| other.mod_revision == kv.mod_revision);
         last != Some(kv) && self.states.iter().any(|it| it.revisions.compacted == kv.mod_revision)

@@ -91,7 +91,7 @@ fn a_lease_may_end_at_a_member_that_waits_for_a_late_transfer() {
         check(&plan, &history, &mut Coverage::default())
     };
     assert_eq!(end_lease_at(4).err(), None);
-    assert!(end_lease_at(3).is_err_and(|violation| violation.text.contains("must live")));
+    assert!(end_lease_at(3).is_err_and(|violation| violation.text.contains("not have expired")));
 }
 
 #[test]

@@ -367,7 +367,7 @@ impl Ledger {
         let since = *self.failover_since.get_or_insert(self.now);
         if self.now > since + limit && self.late_failover.is_none() {
             let text = format!(
-                "m{} can't lead, and is not replaced within {} ms",
+                "m{} cannot lead but was not replaced within {} ms",
                 self.leader,
                 limit / MILLISECOND
             );

@@ -53,8 +53,7 @@ impl Limits {
     pub fn check_idle(&self, last: &[Sample]) -> Result<(), Violation> {
         for sample in last {
             if let Some(what) = self.above_idle(sample) {
-                let text =
-                    format!("member {} still holds {what}, and nobody asks it", sample.member);
+                let text = format!("member {} still holds {what} while idle", sample.member);
                 return Err(Violation::new(Guarantee::BoundedQueues, Some(sample.at), text));
             }
         }
@@ -66,12 +65,12 @@ impl Limits {
 fn exceeded(limits: &Load, tasks_max: usize, sample: &Sample) -> Option<String> {
     for ((name, value), (_, limit)) in gauges(&sample.load).into_iter().zip(gauges(limits)) {
         if value > limit {
-            return Some(format!("{value} {name}, of {limit} at the most"));
+            return Some(format!("{value} {name} (limit {limit})"));
         }
     }
 
     if sample.tasks > tasks_max {
-        return Some(format!("{} tasks, of {tasks_max} at the most", sample.tasks));
+        return Some(format!("{} tasks (limit {tasks_max})", sample.tasks));
     }
     None
 }
@@ -99,12 +98,12 @@ fn gauges(load: &Load) -> [(&'static str, u64); 13] {
         ("events in the inbox", inbox as u64),
         ("waiting reads", readers as u64),
         ("waiting keep-alives", keep_alives as u64),
-        ("abandoned places in queues", abandoned as u64),
-        ("entries that are committed and not applied", apply_lag),
+        ("abandoned queue slots", abandoned as u64),
+        ("committed but unapplied entries", apply_lag),
         ("watch streams", watch_streams as u64),
         ("watchers", watchers as u64),
         ("revisions waiting in watch streams", watch_items as u64),
-        ("entries of the log in memory", log_entries),
+        ("in-memory log entries", log_entries),
         ("checkpoints being sent", sent as u64),
         ("backups", backups as u64),
     ]

@@ -34,7 +34,7 @@ pub fn check(corruption: &Corruption, member: usize, called: Nanos) -> Result<()
     if corruption.distrusted.is_none_or(|since| called <= since) {
         return Ok(());
     }
-    let text = format!("member {member} was quarantined, and served a client");
+    let text = format!("member {member} served a client while quarantined");
     Err(Violation::new(Guarantee::CorruptionContained, Some(called), text))
 }
 
@@ -42,8 +42,8 @@ pub fn check(corruption: &Corruption, member: usize, called: Nanos) -> Result<()
 pub fn not_found(at: Nanos, member: usize, corruption: &Corruption) -> Violation {
     let age_ms = corruption.since.map_or(0, |since| at.saturating_sub(since) / 1_000_000);
     let status = match corruption.distrusted {
-        Some(_) => "is quarantined and not healed",
-        None => "was not found out",
+        Some(_) => "is still quarantined",
+        None => "was not detected",
     };
     let text =
         format!("the state of member {member} was corrupted {age_ms} ms ago, and it {status}");
@@ -63,9 +63,8 @@ pub fn told(at: Nanos, member: usize, is_known: bool) -> Result<(), Violation> {
     if is_known {
         return Ok(());
     }
-    let text = format!(
-        "member {member} does not send its checkpoint, as corrupt, but its repair was not told"
-    );
+    let text =
+        format!("member {member} withheld a corrupt checkpoint without notifying its repair task");
     Err(Violation::new(Guarantee::CorruptionContained, Some(at), text))
 }
 

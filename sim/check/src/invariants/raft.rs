@@ -253,7 +253,7 @@ impl Raft {
         }
 
         let text = format!(
-            "entry {index} of term {term} is committed, and in the durable images: {images:?}"
+            "entry {index} of term {term} is committed, but the durable images have: {images:?}"
         );
         Err(Violation::new(Guarantee::CommittedIsDurable, Some(at), text))
     }
@@ -282,7 +282,7 @@ impl Raft {
     /// legal successor of the previous one.
     fn members_changed(&mut self, member: usize, index: u64, new: Configuration) -> Verdict {
         if new.removed & (new.voters | new.learners) != 0 {
-            let text = format!("entry {index} brings a removed member back: {new:x?}");
+            let text = format!("entry {index} re-adds a removed member: {new:x?}");
             return fail(Guarantee::MembershipSafety, text);
         }
 
@@ -346,7 +346,7 @@ impl Raft {
             && previous.index > applied
         {
             let text = format!(
-                "member {} proposed a change at {}, with that at {} under way",
+                "member {} proposed a change at {} while the one at {} was pending",
                 change.leader, change.index, previous.index
             );
             return fail(Guarantee::MembershipSafety, text);
@@ -391,7 +391,7 @@ impl Raft {
         let voters: Vec<usize> =
             each(MemberSet::MAX).filter(|voter| self.has_voted(*voter, term, id)).collect();
         let text =
-            format!("member {member} leads term {term} by the durable votes of {voters:?} alone");
+            format!("member {member} leads term {term} with durable votes only from {voters:?}");
         fail(Guarantee::ElectionSafety, text)
     }
 
@@ -459,15 +459,15 @@ impl Raft {
         let facts = self.facts(member);
         if term < facts.term {
             let text = format!(
-                "member {member} came up in term {term}, but had made term {} durable",
+                "member {member} restarted in term {term}, but had made term {} durable",
                 facts.term
             );
             return fail(Guarantee::CommittedIsDurable, text);
         }
         if term == facts.term && facts.vote != 0 && vote != facts.vote {
             let text = format!(
-                "member {member} came up in term {term} with a vote for {vote:x}, but had made one \
-                 for {:x} durable",
+                "member {member} restarted in term {term} with a vote for {vote:x}, but had made \
+                 one for {:x} durable",
                 facts.vote
             );
             return fail(Guarantee::CommittedIsDurable, text);
@@ -479,14 +479,14 @@ impl Raft {
         let promised = durable.min(facts.committed);
         if last_index < promised {
             let text = format!(
-                "member {member} came up with a log that ends at {last_index}, but had made \
+                "member {member} restarted with a log that ends at {last_index}, but had made \
                  committed entries up to {promised} durable"
             );
             return fail(Guarantee::CommittedIsDurable, text);
         }
         if commit < facts.commit {
             let text = format!(
-                "member {member} came up with commit index {commit}, but had made {} durable",
+                "member {member} restarted with commit index {commit}, but had made {} durable",
                 facts.commit
             );
             return fail(Guarantee::CommittedIsDurable, text);
@@ -524,7 +524,7 @@ impl Raft {
 
         let Some(known) = known else {
             let text =
-                format!("member {member} has a checkpoint at {index}, which nobody has applied");
+                format!("member {member} has a checkpoint at {index}, which no member has applied");
             return fail(Guarantee::StateMachineSafety, text);
         };
         let text = format!(
@@ -587,7 +587,7 @@ impl Raft {
 
         let holders = self.facts.values().filter(|facts| facts.has_persisted(index)).count();
         let text = format!(
-            "member {member} calls entry {index} committed, durable on {holders} of {} members",
+            "member {member} committed entry {index}, which is durable on {holders} of {} members",
             self.facts.len()
         );
         fail(Guarantee::CommittedIsDurable, text)

@@ -28,8 +28,7 @@ pub fn check(step: &Step, step_keys: u64) -> Result<(), Violation> {
         return Ok(());
     }
     let Step { at, member, records } = *step;
-    let text =
-        format!("m{member} looked at {records} records without yielding, and {limit} are the most");
+    let text = format!("m{member} scanned {records} records without yielding (limit {limit})");
     Err(Violation::new(Guarantee::Responsive, Some(at), text))
 }
 

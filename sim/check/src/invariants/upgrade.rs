@@ -43,7 +43,8 @@ pub fn check(
         return Ok(());
     }
     let text = format!(
-        "entry {index} needs feature version {feature_version}, which members {older:?} do not know"
+        "entry {index} needs feature version {feature_version}, which members {older:?} do not \
+         support"
     );
     Err(Violation::new(Guarantee::SafeUpgrade, Some(at), text))
 }
@@ -61,6 +62,6 @@ mod tests {
         let broken =
             check(7, (9, 2), feature_versions(&[2, 1]).into_iter()).expect_err("member 1 is older");
         assert_eq!(broken.guarantee, Guarantee::SafeUpgrade);
-        assert!(broken.text.ends_with("members [1] do not know"), "{}", broken.text);
+        assert!(broken.text.ends_with("members [1] do not support"), "{}", broken.text);
     }
 }

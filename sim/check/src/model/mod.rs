@@ -168,7 +168,7 @@ impl Model {
 
     /// The model of a new cluster that was restored from a snapshot of this model's last state.
     pub(crate) fn restored(mut self) -> Model {
-        let mut state = self.states.pop().expect("there is an initial state");
+        let mut state = self.states.pop().expect("initial state should exist");
         Rc::make_mut(&mut state.auth).tokens.clear();
         for lease in Rc::make_mut(&mut state.leases).values_mut() {
             lease.grant_index = 0;
@@ -178,7 +178,7 @@ impl Model {
 
     /// Applies the next log entry, and appends the resulting state.
     pub(crate) fn apply(&mut self, entry: &Entry) {
-        let mut state = self.states.last().expect("there is an initial state").clone();
+        let mut state = self.states.last().expect("initial state should exist").clone();
 
         if let Some(logged) = &entry.request
             && let Some(op) = &logged.op

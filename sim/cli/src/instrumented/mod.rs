@@ -45,7 +45,7 @@ fn become_instrumented(only_known_bugs: bool) -> Result<()> {
         .args(only_known_bugs.then_some("known"))
         .status();
     if !built.is_ok_and(|status| status.success()) {
-        bail!("there is no instrumented build");
+        bail!("failed to build the instrumented simulator");
     }
 
     // `exec` returns only if it fails.
@@ -63,12 +63,12 @@ fn run_probed(plan: &Plan) -> Probed {
             let result = run::isolated(job.seed, move || run_on_this_thread(&job));
             sender.send(result).ok()
         })
-        .expect("the system has a thread left");
+        .expect("failed to spawn a thread");
 
     let reason = match receiver.recv_timeout(RUN_MAX) {
         Ok(Ok(probed)) => return probed,
         Ok(Err(panic)) => panic.to_string(),
-        Err(_) => "the run does not end".to_string(),
+        Err(_) => "the run did not terminate".to_string(),
     };
     Probed { outcome: Outcome::panicked(plan, reason), marks: Vec::new(), cpu_ms: 0 }
 }

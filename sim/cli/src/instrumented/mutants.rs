@@ -28,23 +28,22 @@ const OUT_OF_TIME: [i32; 2] = [9, 24];
 
 #[derive(clap::Args)]
 pub(crate) struct Args {
-    /// Sites as FILE:LINE, or `known` and rows of sim/mutants.toml (all by default), or
-    /// `incidents`: each must fail with its mutant. Without any,
-    /// mutants are drawn
+    /// Mutants to test: FILE:LINE sites, `known` with rows of sim/mutants.toml (default: all), or
+    /// `incidents` to check that each fails with its mutant. Defaults to a random sample
     names: Vec<String>,
-    /// The number of mutants to draw
+    /// Number of mutants to sample
     #[arg(long, default_value_t = 100)]
     draw: usize,
-    /// The seed of the draw
+    /// Seed for sampling mutants
     #[arg(long, default_value_t)]
     seed: u64,
-    /// The number of seeds of the default sweep that run clean
+    /// Number of default-sweep seeds to run as a baseline
     #[arg(long, default_value_t = 2000)]
     seeds: u64,
-    /// The CPU time of one mutant
+    /// CPU time limit per mutant
     #[arg(long, default_value_t = 60)]
     seconds: u64,
-    /// The number of threads; 0 is one for each core
+    /// Number of threads (0: one per core)
     #[arg(long, default_value_t)]
     jobs: usize,
 }
@@ -162,7 +161,7 @@ fn check_incidents(args: &Args) -> Result<()> {
     })?;
 
     if !passing.is_empty() {
-        bail!("{} of {} incidents no longer bite", passing.len(), incidents.len());
+        bail!("{} of {} incidents no longer catch their mutant", passing.len(), incidents.len());
     }
     Ok(())
 }
@@ -208,7 +207,7 @@ fn choose_sites(args: &Args) -> Result<Vec<Site>> {
         return select_by_name(sites, &args.names);
     }
 
-    println!("drawing {} of {} mutants with seed {}", args.draw, sites.len(), args.seed);
+    println!("sampling {} of {} mutants with seed {}", args.draw, sites.len(), args.seed);
     SimRng::new(args.seed, "mutants").shuffle(&mut sites);
     sites.truncate(args.draw);
     Ok(sites)
@@ -227,7 +226,7 @@ fn known_bugs() -> Vec<Site> {
 fn select_by_name(mut sites: Vec<Site>, names: &[String]) -> Result<Vec<Site>> {
     for name in names {
         if !sites.iter().any(|site| site.has_name(name)) {
-            bail!("there is no mutant {name}");
+            bail!("unknown mutant {name}");
         }
     }
 
@@ -253,7 +252,7 @@ fn run_all_clean(args: &Args) -> Result<Vec<CleanRun>> {
         while let Some(incident) = queue.pop() {
             match run_clean(incident, &cache)? {
                 Some(run) => runs.push(run),
-                None => println!("left out: {} fails without a mutant", incident.name),
+                None => println!("skipped: {} fails without a mutant", incident.name),
             }
         }
         Ok(runs)

@@ -86,7 +86,7 @@ impl Cluster {
     {
         let caller = Caller::new(self);
         let task = self.client_node(caller.client).spawn(work(caller));
-        task.await.expect("a client does not panic")
+        task.await.expect("client panicked")
     }
 }
 
@@ -343,7 +343,7 @@ pub fn with_metadata<T>(context: &Context, message: T) -> tonic::Request<T> {
         request.metadata_mut().insert("token", token.parse().expect("a token is ASCII"));
     }
     if context.requires_leader {
-        request.metadata_mut().insert("hasleader", "true".parse().expect("it is ASCII"));
+        request.metadata_mut().insert("hasleader", "true".parse().expect("value should be ASCII"));
     }
     request
 }

@@ -76,7 +76,8 @@ pub async fn move_leader(mut caller: Caller, to: usize) {
     let leaders = caller.event_log().lock().history.leaders.clone();
     let has_led = leaders.values().skip(terms_before.saturating_sub(1)).any(|member| *member == to);
     if moved.is_ok() && !has_led {
-        let text = format!("m{leader} says that it has handed over to m{to}, which has not led");
+        let text =
+            format!("m{leader} reported a leadership transfer to m{to}, which never became leader");
         caller.event_log().fail(Guarantee::StableLeadership, text);
     }
 }

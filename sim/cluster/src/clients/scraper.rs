@@ -67,13 +67,13 @@ pub(crate) async fn read(
     let needs_leader = path == "/health" || path.starts_with("/readyz");
     let expects_json = healthy_text.starts_with('"');
     let problem = match code {
-        200 if is_leaderless && needs_leader => "says that all is well, but there is no leader",
-        200 if expects_json && serde_json::from_str::<Value>(&text).is_err() => "is no JSON",
+        200 if is_leaderless && needs_leader => "reports healthy without a leader",
+        200 if expects_json && serde_json::from_str::<Value>(&text).is_err() => "is not valid JSON",
         200 if text.contains(healthy_text) => {
             event_log.reach("page read");
             return;
         }
-        _ if must_be_healthy => "does not say that all is well",
+        _ if must_be_healthy => "does not report healthy",
         NO_RESPONSE | 200 | 503 => return,
         _ => "has an unknown status",
     };

@@ -131,7 +131,7 @@ impl SharedEventLog {
         drop(event_log);
 
         if !is_excused {
-            self.fail(guarantee, format!("nothing explains {event:?} of m{member}"));
+            self.fail(guarantee, format!("unexplained {event:?} on m{member}"));
         }
     }
 }

@@ -54,7 +54,7 @@ pub fn record(event_log: &SharedEventLog, member: usize, begun: Nanos, loaded: L
         }
         Ok(None) => {}
         Err(error) => {
-            let text = format!("what m{member} has written can't be loaded: {error}");
+            let text = format!("cannot load the state written by m{member}: {error}");
             event_log.fail(Guarantee::CheckpointIsExact, text);
         }
     }

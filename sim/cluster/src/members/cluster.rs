@@ -309,7 +309,7 @@ impl Cluster {
     /// Makes a node for a client.
     pub fn client_node(&self, client: u64) -> madsim::runtime::NodeHandle {
         // Each client gets its own IP address, with 250 clients in a subnet.
-        let subnet = u8::try_from(client / 250).expect("few clients");
+        let subnet = u8::try_from(client / 250).expect("subnet should be in range");
         let host = 1 + (client % 250) as u8;
         let ip = [10, 2, subnet, host];
 

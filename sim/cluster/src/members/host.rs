@@ -95,7 +95,7 @@ impl Machine {
         let CommandLine { args, variables, file } = CommandLine::new(self.options.source, flags);
         self.config_file = file;
         let code = daemon::run(&args, &variables, &self).await.report(&self);
-        (code, self.last_line.into_inner().expect("no holder of this lock panics"))
+        (code, self.last_line.into_inner().expect("lock poisoned"))
     }
 
     async fn bind(&self, urls: &[Url]) -> io::Result<Vec<Box<dyn Listen>>> {
@@ -129,7 +129,7 @@ impl Host for Machine {
     }
 
     fn signals(&self) -> io::Result<Box<dyn ProcessSignals>> {
-        let signals = self.signals.lock().expect("no holder of this lock panics").take();
+        let signals = self.signals.lock().expect("lock poisoned").take();
         Ok(Box::new(signals.expect("a machine runs one process")))
     }
 
@@ -205,7 +205,7 @@ impl Host for Machine {
     }
 
     fn print_last(&self, text: &str) {
-        *self.last_line.lock().expect("no holder of this lock panics") = text.to_string();
+        *self.last_line.lock().expect("lock poisoned") = text.to_string();
     }
 }
 

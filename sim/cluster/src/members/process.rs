@@ -160,7 +160,7 @@ impl From<&StartError> for StopKind {
 
 impl Slot {
     pub(super) fn state(&self) -> MutexGuard<'_, SlotState> {
-        self.state.lock().expect("no holder of this lock panics and goes on")
+        self.state.lock().expect("lock poisoned")
     }
 
     /// Tells the supervisor when a crash that was set for a disk operation happens.

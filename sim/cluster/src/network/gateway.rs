@@ -23,8 +23,9 @@ use tonic::{Code, Status};
 /// The prefix of a gRPC message: one byte that says if it is compressed, and four for its length.
 const PREFIX_BYTES: usize = 5;
 
-static POOL: LazyLock<DescriptorPool> =
-    LazyLock::new(|| DescriptorPool::decode(detcd_proto::DESCRIPTORS).expect("they are valid"));
+static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
+    DescriptorPool::decode(detcd_proto::DESCRIPTORS).expect("descriptors should be valid")
+});
 
 /// Builds the protobuf descriptors. Call it outside of a run, or it consumes the run's random
 /// numbers.
@@ -58,8 +59,8 @@ pub(crate) fn compressing(grpc: Wire) -> Channel {
 fn compress(message: Bytes) -> Frame<Bytes> {
     // The prefix has the compression flag set. Its length is filled in afterwards.
     let mut encoder = GzEncoder::new(vec![1, 0, 0, 0, 0], Compression::fast());
-    encoder.write_all(&message[PREFIX_BYTES..]).expect("a vector takes everything");
-    let mut bytes = encoder.finish().expect("a vector takes everything");
+    encoder.write_all(&message[PREFIX_BYTES..]).expect("writing to a Vec cannot fail");
+    let mut bytes = encoder.finish().expect("writing to a Vec cannot fail");
 
     let length = (bytes.len() - PREFIX_BYTES) as u32;
     bytes[1..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
@@ -89,7 +90,7 @@ async fn call(
     let input = method.input();
     let objects = split(grpc.into_body(), message_end).map(move |message| {
         let message = DynamicMessage::decode(input.clone(), &message?[PREFIX_BYTES..]);
-        let json = serde_json::to_vec(&message.expect("it was just encoded"));
+        let json = serde_json::to_vec(&message.expect("message should decode"));
         Ok::<_, Status>(Frame::data(Bytes::from(json.expect("a message is JSON"))))
     });
     let response = wire(request.body(Body::new(StreamBody::new(objects))).expect("valid")).await?;

@@ -79,14 +79,17 @@ impl Breaks {
     }
 
     fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.0.lock().expect("no holder of this lock panics")
+        self.0.lock().expect("lock poisoned")
     }
 }
 
 /// The messages that a batch contains or completes.
 fn messages_of(reader: &mut BatchReader, batch: &pb::PeerBatch) -> Vec<pb::RaftMessage> {
     let encoded = reader.read(batch.clone()).expect("a member sends intact batches");
-    encoded.into_iter().map(|bytes| Message::decode(bytes).expect("and valid messages")).collect()
+    encoded
+        .into_iter()
+        .map(|bytes| Message::decode(bytes).expect("message should decode"))
+        .collect()
 }
 
 type Chunks = BoxStream<'static, Result<pb::SnapshotChunk, Status>>;

@@ -132,7 +132,7 @@ thread_local! {
 }
 
 fn with_sockets<T>(work: impl FnOnce(&mut Sockets) -> T) -> T {
-    SOCKETS.with_borrow_mut(|sockets| work(sockets.as_mut().expect("a run has begun")))
+    SOCKETS.with_borrow_mut(|sockets| work(sockets.as_mut().expect("run should have started")))
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -506,7 +506,7 @@ impl Listen for SimListener {
             }
 
             let (tcp, from) = self.tcp.accept().await?;
-            let connection = lock(&self.backlog).pop_front().expect("its client has added it");
+            let connection = lock(&self.backlog).pop_front().expect("connection should be queued");
             let socket = SimSocket::new(tcp, connection, TO_SERVER);
             let opened = Opened { socket: Box::new(socket), is_secure: false, names: None };
             let open = Box::new(|_| async { Ok(opened) }.boxed());

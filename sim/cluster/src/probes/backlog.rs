@@ -62,7 +62,7 @@ impl Backlog {
 
         cluster.event_log().reach("follower waited for a checkpoint");
         if self.without_checkpoint(cluster).is_some_and(|now| now.last_index > self.last_index) {
-            let text = format!("a follower takes entries without a checkpoint: {self:?}");
+            let text = format!("a follower accepted entries without a checkpoint: {self:?}");
             cluster.event_log().fail(Guarantee::BoundedQueues, text);
         }
     }

@@ -55,7 +55,8 @@ pub async fn settle(cluster: &Cluster, healed: &[usize]) {
     let limits = limits(cluster);
     let timeout = request_timeout(plan) + DELAYED;
     let event_log = cluster.event_log();
-    let until = event_log.now() + u64::try_from(timeout.as_nanos()).expect("a short time");
+    let until =
+        event_log.now() + u64::try_from(timeout.as_nanos()).expect("duration should fit in u64");
 
     let mut busy = healed.to_vec();
     loop {

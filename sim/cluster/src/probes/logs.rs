@@ -12,11 +12,11 @@ use std::path::Path;
 /// What is wrong with the logs of a member.
 #[derive(Debug, thiserror::Error)]
 enum LogError {
-    #[error("a log shows a password or a value: {0}")]
+    #[error("the log leaks a password or value: {0}")]
     ShowsSecret(&'static str),
-    #[error("a line of a log is malformed: {0}")]
+    #[error("malformed log line: {0}")]
     MalformedLine(String),
-    #[error("the log does not say that the member is ready")]
+    #[error("the log has no readiness message")]
     NotReady,
     #[error(transparent)]
     UnreadableRecording(#[from] recording::ReadError),

@@ -85,7 +85,7 @@ impl Checker {
             let is_kept = hard.vote == *candidate || may_differ;
             if *voter == id && knows_its_vote && (*term > hard.term || !is_kept) {
                 return Err(Violation::MonotonicVote(format!(
-                    "{id} voted for {candidate} in {term}, came back with {hard:?}"
+                    "{id} voted for {candidate} in {term}, but restarted with {hard:?}"
                 )));
             }
         }
@@ -259,7 +259,7 @@ impl Checker {
 
         if !core.conf_state().voters.contains(&core.id()) {
             let id = core.id();
-            return Err(Violation::StableLeadership(format!("{id} campaigns, and is not a voter")));
+            return Err(Violation::StableLeadership(format!("{id} campaigns but is not a voter")));
         }
 
         let applied = core.applied_index();
@@ -439,7 +439,7 @@ impl Checker {
     pub(crate) fn read(&self, id: NodeId, committed: Index, index: Index) -> Result<(), Violation> {
         if index < committed {
             return Err(Violation::LinearizableRead(format!(
-                "{id} reads at {index}, {committed} was done"
+                "{id} reads at {index}, but {committed} was already committed"
             )));
         }
         Ok(())

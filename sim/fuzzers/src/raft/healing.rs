@@ -96,7 +96,7 @@ impl Group {
 
         let members = self.describe();
         let ticks = self.stats.heal_ticks;
-        Err(Violation::Liveness(format!("not all is applied after {ticks} ticks{members}")))
+        Err(Violation::Liveness(format!("entries remain unapplied after {ticks} ticks{members}")))
     }
 
     /// Whether a member is running, has recovered from any data loss, and has applied up to `last`.
@@ -135,7 +135,9 @@ impl Group {
             }
         }
         let members = self.describe();
-        Err(Violation::StableLeadership(format!("{leader} did not hand over to {target}{members}")))
+        Err(Violation::StableLeadership(format!(
+            "{leader} did not transfer leadership to {target}{members}"
+        )))
     }
 
     /// Describes each member on one line, for failure messages.

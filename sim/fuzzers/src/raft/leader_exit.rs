@@ -78,7 +78,7 @@ impl Group {
         match self.survivor(id).role() {
             RoleKind::PreCandidate => Ok(()),
             role => Err(Violation::StableLeadership(format!(
-                "{id} found {leader} gone, and is a {role:?}"
+                "{id} detected the exit of {leader}, but is a {role:?}"
             ))),
         }
     }
@@ -173,7 +173,7 @@ impl Group {
         });
         if requests.is_empty() {
             let members = self.describe();
-            let text = format!("{behind} can't win, and {ahead} does not ask again{members}");
+            let text = format!("{behind} can't win, and {ahead} does not campaign again{members}");
             return Err(Violation::StableLeadership(text));
         }
         Ok(())

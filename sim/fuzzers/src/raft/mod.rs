@@ -284,7 +284,7 @@ impl Group {
             return Ok(());
         }
         Err(Violation::StableLeadership(format!(
-            "{leader} hands over to {successor}, which lacks {last}"
+            "{leader} transfers leadership to {successor}, which lacks {last}"
         )))
     }
 

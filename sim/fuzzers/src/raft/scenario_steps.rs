@@ -335,7 +335,7 @@ impl Group {
         self.stats.scenarios += 1;
         if self.core(leader).is_some_and(|core| core.is_leader()) {
             return Err(Violation::StableLeadership(format!(
-                "{leader} leads, and hears from nobody"
+                "{leader} remains leader while isolated"
             )));
         }
         Ok(())
@@ -357,7 +357,7 @@ impl Group {
         let leader = core.leader();
         if keeps_term && after > before {
             return Err(Violation::StableLeadership(format!(
-                "{id} was alone, and went from term {before} to {after}"
+                "{id} went from term {before} to {after} while isolated"
             )));
         }
         if let Some(leader) = leader

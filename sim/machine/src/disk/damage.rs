@@ -60,7 +60,7 @@ impl SimDisk {
         let Some(source) = files.get(source_path).cloned() else { return false };
         let Some(target) = files.get(target_path).cloned() else { return false };
 
-        let mut misdirected = vec![0; usize::try_from(bytes).expect("a few sectors")];
+        let mut misdirected = vec![0; usize::try_from(bytes).expect("size should fit in usize")];
         if !source.get().cached.read(source_offset, &mut misdirected) {
             return false;
         }
@@ -87,7 +87,10 @@ impl SimDisk {
         self.damage(path, offset, |inode| {
             for pages in [&mut inode.cached, &mut inode.durable] {
                 let bytes = bytes.min(pages.len().saturating_sub(offset));
-                pages.write(offset, &vec![0; usize::try_from(bytes).expect("a file fits memory")]);
+                pages.write(
+                    offset,
+                    &vec![0; usize::try_from(bytes).expect("file size should fit in usize")],
+                );
             }
         })
     }

@@ -37,7 +37,7 @@ pub(crate) struct FileRef(Arc<Mutex<Inode>>);
 
 impl FileRef {
     pub(crate) fn get(&self) -> MutexGuard<'_, Inode> {
-        self.0.lock().expect("no holder of this lock panics")
+        self.0.lock().expect("lock poisoned")
     }
 
     pub(crate) fn is(&self, other: &FileRef) -> bool {
@@ -240,7 +240,8 @@ fn split_at_sectors(
             return None;
         }
 
-        let room = usize::try_from(sector_bytes - at % sector_bytes).expect("a sector fits memory");
+        let room = usize::try_from(sector_bytes - at % sector_bytes)
+            .expect("sector size should fit in usize");
         let (part, rest) = left.split_at(room.min(left.len()));
         let item = (at, part);
         at += part.len() as u64;

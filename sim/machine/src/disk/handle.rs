@@ -428,7 +428,7 @@ impl SimFile {
             return Ok(false);
         }
 
-        let mut blocks = self.blocks.lock().expect("no holder of this lock panics");
+        let mut blocks = self.blocks.lock().expect("lock poisoned");
         let blocks = blocks.get_or_insert_with(|| WholeBlocks::new(self.file.get().cached.len()));
         blocks.append(
             (offset, data),

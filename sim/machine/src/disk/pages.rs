@@ -88,8 +88,8 @@ impl Pages {
     }
 
     pub(crate) fn to_vec(&self) -> Vec<u8> {
-        let mut bytes = vec![0; usize::try_from(self.len).expect("a simulated file fits memory")];
-        assert!(self.read(0, &mut bytes), "the whole file is as long as it says");
+        let mut bytes = vec![0; usize::try_from(self.len).expect("file size should fit in usize")];
+        assert!(self.read(0, &mut bytes), "read should be within the file");
         bytes
     }
 }

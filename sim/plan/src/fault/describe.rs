@@ -36,7 +36,7 @@ pub fn with_trigger(fault: &Fault, member: usize) -> Fault {
     for (_, value) in fields.iter_mut().filter(|(_, value)| value == "trigger") {
         *value = serde_json::json!({ "member": member });
     }
-    serde_json::from_value(fields.into_iter().collect()).expect("a member is a target too")
+    serde_json::from_value(fields.into_iter().collect()).expect("member should be a valid target")
 }
 
 /// A short text for a fault that hits `members`, such as `kill m2, down 4.00 s`.

@@ -125,7 +125,7 @@ impl Backup {
         while self.step(&mut process, &mut rng).await < Some(acknowledged) {
             if event_log.now() > deadline {
                 let status = process.archiver.status();
-                let text = format!("the archiver does not reach {acknowledged}: {status:?}");
+                let text = format!("the archiver did not reach {acknowledged}: {status:?}");
                 return event_log.fail(ArchiveIsComplete, text);
             }
         }
@@ -187,7 +187,7 @@ impl Backup {
                 Err(Error::Superseded) => event_log.reach("archiver superseded"),
                 Err(error) if error.is_damage() && store.bucket().is_damaged => {}
                 other => {
-                    event_log.fail(ArchiveIsComplete, format!("the archiver exits: {other:?}"))
+                    event_log.fail(ArchiveIsComplete, format!("the archiver exited: {other:?}"))
                 }
             }
         });
@@ -218,7 +218,7 @@ fn observe(cluster: &Cluster, event: &Event<'_>) {
         Event::Expired(_) => event_log.reach("archive expired files"),
         Event::GenerationEnded(Error::Compacted(_)) => event_log.reach("archive has a gap"),
         Event::GenerationEnded(error) if !error.is_damage() => {
-            event_log.fail(ArchiveIsComplete, format!("a generation ends needlessly: {error}"));
+            event_log.fail(ArchiveIsComplete, format!("a generation ended unexpectedly: {error}"));
         }
         Event::Failed(error) => return event_log.line(format_args!("archiver fails: {error}")),
         _ => {}

@@ -54,7 +54,7 @@ pub(super) async fn check_at_rest(backup: &Backup) {
         Ok(it) if it.hash_revision.is_some() => event_log.reach("archive verified by a hash"),
         Ok(_) => {}
         Err(error) if error.is_damage() && backup.is_damaged() => {}
-        Err(error) => event_log.fail(ArchiveIsComplete, format!("a verification fails: {error}")),
+        Err(error) => event_log.fail(ArchiveIsComplete, format!("verification failed: {error}")),
     }
 }
 
@@ -95,7 +95,8 @@ async fn restore(backup: &Backup, point: Point, generation: Option<i64>) -> Resu
     let image = match images::of_backup(snapshot).await {
         Ok(Some(image)) => Image { at: event_log.now(), ..image },
         other => {
-            event_log.fail(ArchiveIsExact, format!("{point:?} makes no member: {other:?}"));
+            event_log
+                .fail(ArchiveIsExact, format!("cannot restore a member from {point:?}: {other:?}"));
             return Ok(());
         }
     };

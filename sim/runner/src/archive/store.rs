@@ -33,7 +33,7 @@ impl Bucket {
         self.is_damaged = true;
 
         let name = self.rng.pick(&names);
-        let mut contents = self.files.remove(name).expect("it was just listed").to_vec();
+        let mut contents = self.files.remove(name).expect("listed object should exist").to_vec();
         if self.rng.chance(600) {
             let index = self.rng.index(contents.len());
             contents[index] ^= 1;

@@ -178,7 +178,7 @@ impl Recovery {
         tokio::time::sleep(self.election_timeouts(3)).await;
         let removed = self.remove(up[0]).await;
         if removed.as_ref().err().and_then(error_of) != Some(Error::UnhealthyCluster) {
-            let text = format!("m{down:?} are down, and removing m{} gives {removed:?}", up[0]);
+            let text = format!("m{down:?} are down, and removing m{} returned {removed:?}", up[0]);
             return Err(self.violation(Guarantee::MembershipSafety, text));
         }
         self.cluster.event_log().reach("removal refused for the quorum");
@@ -222,7 +222,7 @@ impl Recovery {
         self.cluster.release(down);
         wait_for_leader(&self.cluster, &all).await;
         added.map_err(|status| {
-            let text = format!("four of five work, and adding one fails: {status:?}");
+            let text = format!("member add failed with four of five members healthy: {status:?}");
             self.violation(Guarantee::MembershipSafety, text)
         })
     }
@@ -260,7 +260,8 @@ impl Recovery {
         let old = before.keys.len();
         let new = now.keys.len();
         let text = format!(
-            "m{}, {when}, serves other keys at revision {} than before: {new}, there were {old}",
+            "m{}, {when}, serves different keys at revision {} than before: {new}, previously \
+             {old}",
             self.survivor, before.revision
         );
         Err(self.violation(Guarantee::Linearizability, text))
@@ -272,7 +273,8 @@ impl Recovery {
         if urls == [peer_url(self.survivor)] {
             return Ok(());
         }
-        let text = format!("m{} was forced to be alone, and has {urls:?}", self.survivor);
+        let text =
+            format!("m{} was forced into a single-member cluster, but has {urls:?}", self.survivor);
         Err(self.violation(Guarantee::MembershipSafety, text))
     }
 
@@ -304,7 +306,8 @@ impl Recovery {
                 view.up && view.leader == Some(self.survivor)
             });
             if let Some(member) = follower {
-                let text = format!("m{member} was left out for good, and follows again");
+                let text =
+                    format!("m{member} was permanently excluded, but rejoined as a follower");
                 return Err(self.violation(Guarantee::MembershipSafety, text));
             }
             if back.iter().any(|member| views[*member].leads) || !views[self.survivor].leads {

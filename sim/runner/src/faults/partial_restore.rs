@@ -153,7 +153,7 @@ async fn serves(member: usize, saved: &Keyspace) -> Result<bool, RestoreViolatio
 
     let has_other_keys = served.as_ref().is_some_and(|served| served.keys != saved.keys);
     if newest.revision < saved.revision || has_other_keys {
-        let what = format!("m{member} serves other data, at revision {}", newest.revision);
+        let what = format!("m{member} serves different data at revision {}", newest.revision);
         return Err(RestoreViolation { guarantee: Guarantee::BackupIsExact, what });
     }
     Ok(served.is_some())
@@ -199,8 +199,10 @@ impl Host {
         };
         let file = BackupFile::open(&self.disk, path, /* skip_hash */ false)
             .await
-            .expect("a backup can be read");
-        restore(Arc::new(self.disk.clone()), &file, &options).await.expect("it can be restored");
+            .expect("backup should be readable");
+        restore(Arc::new(self.disk.clone()), &file, &options)
+            .await
+            .expect("restore should succeed");
     }
 
     /// Starts the member's process after `delay`. Sets `is_refused` when the process exits.
@@ -234,7 +236,7 @@ impl Host {
         let runtime = Handle::current();
         runtime.kill(self.node.id());
         runtime.restart(self.node.id());
-        self.node = runtime.get_node(self.node.id()).expect("it was made before");
+        self.node = runtime.get_node(self.node.id()).expect("node should exist");
     }
 
     /// Ends the process and takes an empty disk. The next `keep_running` starts it.

@@ -47,8 +47,9 @@ pub(crate) async fn run(cluster: &Cluster) {
     match outcome {
         Ok(KEYS) => cluster.event_log().reach("large keyspace"),
         Ok(found) => {
-            let text =
-                format!("{KEYS} keys are there, and a read beside compactions found {found}");
+            let text = format!(
+                "expected {KEYS} keys, but a read concurrent with compaction found {found}"
+            );
             let at = Some(cluster.event_log().now());
             cluster.event_log().violated(Violation::new(Guarantee::Linearizability, at, text));
         }
@@ -88,7 +89,7 @@ async fn run_workload(server: Handle) -> Result<usize, Error> {
         let revision = server.status.header().revision;
         server.kv.compact(&caller, api::CompactionRequest { revision, physical: false }).await?;
     }
-    let found = reader.await.expect("the reader does not panic")?;
+    let found = reader.await.expect("reader panicked")?;
 
     let delete = api::DeleteRangeRequest {
         key: "filler/".into(),

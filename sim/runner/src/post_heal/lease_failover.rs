@@ -101,7 +101,7 @@ async fn short_lease_ends_under_one_leader(mut caller: Caller) -> Option<()> {
 
         timer::sleep(TERM).await;
         if has_ended(&caller, id) {
-            let text = format!("a new leader has ended a lease of {TTL_SECS} s within {TERM:?}");
+            let text = format!("a new leader expired a lease of {TTL_SECS} s within {TERM:?}");
             caller.event_log().fail(Guarantee::LeaseLower, text);
             return None;
         }
@@ -110,7 +110,7 @@ async fn short_lease_ends_under_one_leader(mut caller: Caller) -> Option<()> {
     // A new leader adds an election timeout to the TTL, and its clock may be slow.
     timer::sleep(TERM + election_timeout(&caller)).await;
     if !has_ended(&caller, id) {
-        let text = "a short lease has not ended under a leader that stays";
+        let text = "a short lease did not expire under a stable leader";
         caller.event_log().fail(Guarantee::LeaseUpper, text.to_string());
         return None;
     }

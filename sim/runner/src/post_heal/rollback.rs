@@ -25,11 +25,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// How a follower, given by its slot, has mishandled the loss of acknowledged entries.
 #[derive(Debug, thiserror::Error)]
 enum RecoveryError {
-    #[error("m{0} takes part with a log that has lost entries")]
+    #[error("m{0} participates with a log that has lost entries")]
     LossNotNoticed(usize),
-    #[error("m{0} counts for a quorum before it has recovered")]
+    #[error("m{0} counts toward quorum before it has recovered")]
     CountedForQuorum(usize),
-    #[error("m{follower} has recovered without a response of m{leader}")]
+    #[error("m{follower} recovered without a response from m{leader}")]
     RecoveredTooEarly { follower: usize, leader: usize },
     #[error("m{0} does not recover, though all members are up")]
     NeverRecovered(usize),

@@ -39,9 +39,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 enum SpaceError {
     #[error("m{member} {problem}")]
     TimedOut { member: usize, problem: &'static str },
-    #[error("m{member} has not stayed aside with its state")]
+    #[error("m{member} did not stay out of service with its state intact")]
     LeftDiskFullState { member: usize },
-    #[error("full disks take no delete and compaction: {0}")]
+    #[error("delete and compaction failed on full disks: {0}")]
     DeleteFailed(Error),
 }
 
@@ -95,7 +95,7 @@ async fn play(cluster: &Cluster, all: &[usize]) -> Result<(), SpaceError> {
 
 /// Waits until none of these members has a data file that no manifest names.
 async fn await_no_orphans(cluster: &Cluster, members: &[usize]) -> Result<(), SpaceError> {
-    await_all(cluster, members, "keeps a file that no manifest names", |member| {
+    await_all(cluster, members, "keeps a file that no manifest references", |member| {
         find_orphan(cluster, member).is_none()
     })
     .await
@@ -224,7 +224,7 @@ async fn fill_follower(
     await_state(cluster, all, "serving", "does not serve").await?;
 
     cluster.disk(full).set_faults(|faults| faults.capacity_bytes = 1);
-    await_state(cluster, &[full], "disk-full", "does not step aside").await?;
+    await_state(cluster, &[full], "disk-full", "does not enter the disk-full state").await?;
 
     // The follower can't append these writes, and may fall so far behind that it needs a snapshot.
     fill(cluster, leader, 2 * SEGMENTS, rng).await;
@@ -240,7 +240,8 @@ async fn fill_follower(
             cluster.hold_down(*member, /* power_cut */ false);
         }
         let verdict =
-            await_state(cluster, &[full], "serving", "stays aside, though it is needed").await;
+            await_state(cluster, &[full], "serving", "stays out of service although it is needed")
+                .await;
         for member in down {
             cluster.release(*member);
         }
@@ -249,7 +250,7 @@ async fn fill_follower(
 
     cluster.heal_disk(full);
     await_space(cluster, &[full]).await?;
-    await_state(cluster, all, "serving", "does not come back").await?;
+    await_state(cluster, all, "serving", "does not resume serving").await?;
     cluster.event_log().reach("stepped aside");
     Ok(())
 }

@@ -47,7 +47,7 @@ struct ApiServer(Mutex<Objects>);
 
 impl ApiServer {
     fn objects(&self) -> MutexGuard<'_, Objects> {
-        self.0.lock().expect("no holder of this lock panics and goes on")
+        self.0.lock().expect("lock poisoned")
     }
 
     /// Responds to a request. The response may be outdated when it arrives.
@@ -270,7 +270,7 @@ impl StatefulSet {
         self.pods[pod].process = Some(machine.kill.clone());
 
         let event_log = self.event_log.clone();
-        let node = Handle::current().get_node(self.pods[pod].node).expect("it was made before");
+        let node = Handle::current().get_node(self.pods[pod].node).expect("node should exist");
         spawn_on(&node, move || async move {
             let (code, last_line) = machine.run(flags).await;
             event_log.line(format_args!("m{pod} exits with {code}"));

@@ -59,7 +59,7 @@ pub(crate) async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
 
     let runtime = Handle::current();
     let node = runtime.create_node().name("operator").ip([10, 0, 1, 1].into()).build();
-    node.spawn(operator.play(plan.clone())).await.expect("the operator does not panic");
+    node.spawn(operator.play(plan.clone())).await.expect("operator panicked");
     runtime.kill(node.id());
     // madsim frees a killed task only when it is next due to run, so let some time pass.
     tokio::time::sleep(Duration::from_secs(1)).await;
@@ -193,12 +193,12 @@ impl Operator {
     /// Waits until the faults have ended by themselves, and the cluster is complete.
     async fn settle(&mut self) {
         self.pass_time(self.set.faults_end().saturating_sub(self.event_log.now())).await;
-        self.event_log.line(format_args!("the faults are over"));
+        self.event_log.line(format_args!("all faults healed"));
 
         let until = self.event_log.now() + SETTLING_MAX;
         while !self.is_complete() && !self.event_log.is_broken() {
             if self.event_log.now() > until {
-                let text = format!("the voters are not the {} pods", self.set.replicas());
+                let text = format!("the voters do not match the {} pods", self.set.replicas());
                 return self.event_log.fail(Guarantee::Liveness, text);
             }
             self.pass_time(100 * MILLISECOND).await;

@@ -38,7 +38,7 @@ impl Observer {
     }
 
     fn reports(&self) -> MutexGuard<'_, Reports> {
-        self.reports.lock().expect("no holder of this lock panics and goes on")
+        self.reports.lock().expect("lock poisoned")
     }
 
     /// The recorder for the processes of one pod.
@@ -55,11 +55,11 @@ impl Observer {
         let mut reports = self.reports();
         let first_id = *reports.cluster_id.get_or_insert(cluster_id);
         if cluster_id != first_id {
-            let text = format!("m{pod} runs cluster {cluster_id:x} beside {first_id:x}");
+            let text = format!("m{pod} runs cluster {cluster_id:x} alongside {first_id:x}");
             self.event_log.fail(Guarantee::OneCluster, text);
         }
         if reports.lost_ids.contains(&id) {
-            let text = format!("m{pod} has lost its volume, and is member {id:x} again");
+            let text = format!("m{pod} lost its volume but reused member ID {id:x}");
             self.event_log.fail(Guarantee::MembershipSafety, text);
         }
 

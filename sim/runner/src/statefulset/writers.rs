@@ -32,7 +32,7 @@ impl Writers {
     }
 
     fn keys(&self) -> MutexGuard<'_, BTreeSet<Bytes>> {
-        self.keys.lock().expect("no holder of this lock panics and goes on")
+        self.keys.lock().expect("lock poisoned")
     }
 
     /// Puts and reads through random pods, even those that are scaled away. It never completes.
@@ -53,7 +53,7 @@ impl Writers {
         let until = self.event_log.now() + SERVES_WITHIN;
         while !self.event_log.is_broken() && !self.read_all(pod).await {
             if self.event_log.now() > until {
-                let text = format!("m{pod} is a voter, and does not serve");
+                let text = format!("m{pod} is a voter but is not serving");
                 self.event_log.fail(Guarantee::Liveness, text);
             }
             sleep(Duration::from_millis(100)).await;

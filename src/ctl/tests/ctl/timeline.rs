@@ -79,7 +79,7 @@ fn a_member_whose_disk_hangs_from_its_start_serves_its_recording() {
         faults::launcher(&faults::library(&dir).unwrap(), "HANG_PATH=.jsonl");
     cluster.spawn(0).unwrap();
 
-    let texts = ["STILL OPEN: the disk of m0 is stalled", "the files of m0 can't be read"];
+    let texts = ["STILL OPEN: the disk of m0 is stalled", "cannot read the recording files of m0"];
     says(&cluster.endpoints()[0], "timeline", &texts);
     fs::remove_dir_all(dir).unwrap();
 }

@@ -149,7 +149,9 @@ impl Cause {
         match self.kind {
             Kind::Down => format!("{name} is down"),
             Kind::Paused => format!("{name} is paused"),
-            Kind::Unreachable { .. } => format!("{name} is unreachable (down, paused or cut off)"),
+            Kind::Unreachable { .. } => {
+                format!("{name} is unreachable (down, paused or partitioned)")
+            }
             Kind::DiskStalled => format!("the disk of {name} is stalled"),
             Kind::DiskSlow { .. } => format!("the disk of {name} is slow"),
             Kind::LongSync => format!("the disk of {name} lags (slow or briefly stalled)"),
@@ -159,11 +161,11 @@ impl Cause {
                 format!("the network is partitioned {}", sides.unwrap_or(links))
             }
             Kind::Silence => {
-                format!("messages stop {links} (a cut, lost packets or a short pause)")
+                format!("messages are lost {links} (a partition, packet loss or a short pause)")
             }
             Kind::Rejected => format!("connections are rejected {links}"),
             Kind::UnreliableLinks => {
-                format!("the links are unreliable {links} (lost packets or overload)")
+                format!("the links are unreliable {links} (packet loss or overload)")
             }
             Kind::SlowLinks { .. } => {
                 format!("messages are slow {links} (the network or an overloaded member)")

@@ -41,7 +41,7 @@ pub(super) fn causes(evidence: &Evidence, member: usize) -> Vec<Cause> {
     let mut causes = Vec::new();
     for incarnation in evidence.members[member].incarnations() {
         for period in full_periods(incarnation).iter() {
-            let why = "it reports that it has no space for its log".to_string();
+            let why = "it reports no space left for its WAL".to_string();
             let period = evidence.held_open(member, period, 0);
             causes.push(Cause::of_member(Kind::DiskFull, member, period, why));
         }
@@ -167,7 +167,7 @@ fn stalls(waits: &[Wait]) -> Periods {
 fn stall_cause(evidence: &Evidence, member: usize, stall: Period, waits: &[Wait]) -> Option<Cause> {
     let longest = during(waits, &stall).iter().max_by_key(|wait| length_us(&wait.period))?;
     let operation = longest.operation.escape_default();
-    let verb = if longest.is_finished { "took" } else { "is unfinished after" };
+    let verb = if longest.is_finished { "took" } else { "is still pending after" };
     let why = format!("one {operation} {verb} {}", length(length_us(&longest.period)));
     let period = evidence.held_open(member, stall, SECOND);
     Some(Cause::of_member(Kind::DiskStalled, member, period, why))

@@ -141,7 +141,7 @@ impl Diagnosis {
             return None;
         }
         let names = self.roster.list(self.failing_members.iter().copied());
-        Some(format!("Writes to {names} have failed in the last seconds."))
+        Some(format!("Writes to {names} have failed in the last few seconds."))
     }
 
     fn explain(&self, obstacle: &Obstacle) -> String {
@@ -152,14 +152,15 @@ impl Diagnosis {
                 self.roster.voters.len()
             ),
             Obstacle::SlowQuorum(_) => {
-                "Writes hang: every quorum needs a disk whose syncs take seconds.".to_string()
+                "Writes are hanging: every quorum includes a disk whose fsyncs take seconds."
+                    .to_string()
             }
             Obstacle::NoMajorityInSight(members) => {
                 let names = self.roster.list(members.iter().copied());
                 let verb = if members.len() == 1 { "reaches" } else { "reach" };
                 format!("{names} {verb} no majority; the others may have one.")
             }
-            Obstacle::Alarm(name) => format!("The alarm {name} is raised."),
+            Obstacle::Alarm(name) => format!("The {name} alarm is active."),
         }
     }
 }

@@ -188,10 +188,10 @@ impl<'a> Link<'a> {
                 // A restart or a pause of one end does not divide a partition in two.
                 last.to = period.end;
             } else if length_us(&period) >= certain_us {
-                let why = "these members run, but do not hear each other".to_string();
+                let why = "these members are running but cannot reach each other".to_string();
                 causes.push(Cause::of_links(Kind::Partition, vec![self.ends], period, why));
             } else if self.is_far_from_absences(&period) {
-                let why = "nothing arrives for more than an election timeout".to_string();
+                let why = "no messages arrived for more than an election timeout".to_string();
                 causes.push(Cause::of_links(Kind::Silence, vec![self.ends], period, why));
             }
         }

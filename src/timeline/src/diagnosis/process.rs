@@ -14,7 +14,7 @@ pub(super) fn causes(evidence: &Evidence, member: usize) -> Vec<Cause> {
     for line in evidence.members[member].recording.iter().flat_map(|recording| recording.lines()) {
         if let What::ClockJump { by_us } = line.what {
             let kind = Kind::ClockJump { by_ms: by_us / 1_000 };
-            let why = "its wall clock has moved against its monotonic one".to_string();
+            let why = "its wall clock shifted relative to its monotonic clock".to_string();
             causes.push(Cause::of_member(kind, member, line.at..line.at, why));
         }
     }
@@ -28,9 +28,9 @@ fn recorded_absences(evidence: &Evidence, position: usize) -> Vec<Cause> {
     for pair in member.incarnations().windows(2) {
         let gap = pair[0].to()..pair[1].from();
         let why = if pair[0].stopped_cleanly() {
-            "it has stopped, and started again"
+            "it shut down and restarted"
         } else {
-            "its recording breaks off, and then a new process starts"
+            "its recording ends abruptly, followed by a restart"
         };
         let period = last_heard(evidence, position, &gap)..gap.end;
         causes.push(Cause::of_member(Kind::Down, position, period, why.into()));
@@ -43,13 +43,13 @@ fn recorded_absences(evidence: &Evidence, position: usize) -> Vec<Cause> {
         && !member.heard.overlaps(&(last.to() + evidence.election_us..WallMicros::MAX))
         && !evidence.roster.removed.contains(&position)
     {
-        let why = "it has recorded its stop".to_string();
+        let why = "it recorded a clean shutdown".to_string();
         causes.push(Cause::of_member(Kind::Down, position, last.to()..evidence.end, why));
     }
 
     for pause in member.paused.iter() {
         let from = last_heard(evidence, position, &pause).min(pause.start + SECOND);
-        let why = "it has recorded that it got no CPU time".to_string();
+        let why = "it recorded a period without CPU time".to_string();
         causes.push(Cause::of_member(Kind::Paused, position, from..pause.end, why));
     }
     causes
@@ -103,7 +103,7 @@ fn classify(evidence: &Evidence, position: usize, period: Period) -> Option<Caus
         return Some(Cause::of_member(Kind::Down, position, period, why));
     }
 
-    let verb = if is_refused { "can't connect to" } else { "can't hear" };
+    let verb = if is_refused { "can't connect to" } else { "received nothing from" };
     let why = format!("{observers} {verb} it, and its own recording is missing");
     Some(Cause::of_member(Kind::Unreachable { is_refused }, position, period, why))
 }

@@ -59,5 +59,8 @@ fn error(evidence: &Evidence, observer: usize, peer: usize, cause: &Cause) -> Op
     }
 
     let (_, error) = errors.last()?;
-    Some(format!("{} dials {}, and gets {error:?}", roster.names[observer], roster.names[peer]))
+    Some(format!(
+        "{} failed to connect to {}: {error:?}",
+        roster.names[observer], roster.names[peer]
+    ))
 }

@@ -166,7 +166,7 @@ fn a_silent_member_is_down_only_if_its_client_port_is_closed_too() {
     let mut observations = observe([Process::new(0, 0..=20).fails_to_dial(1, 10..=20)]);
     assert_eq!(
         causes(&observations),
-        ["m1 is unreachable (down, paused or cut off) for 10.00 s so far"]
+        ["m1 is unreachable (down, paused or partitioned) for 10.00 s so far"]
     );
 
     observations.unreached.push(Unreached { member: id(1), is_refused: true });
@@ -333,7 +333,7 @@ fn a_member_that_is_cut_off_does_not_speak_for_the_others() {
     assert!(outage.ends_with("the others may have had one"), "{outage}");
 
     let text = story_of(&observations);
-    assert!(!text.contains("nobody leads") && !text.contains("no leader for"), "{text}");
+    assert!(!text.contains("cluster has no leader") && !text.contains("no leader for"), "{text}");
 }
 
 #[test]
@@ -355,7 +355,7 @@ fn failed_writes_are_over_once_the_member_applies_entries_unless_something_is_sl
     let m0 = || Process::new(0, 0..=40).fails_writes(21..=35);
     let headline = |m0: Process| diagnose(&observe([m0])).headline();
 
-    assert_eq!(headline(m0()).unwrap(), "Writes to m0 have failed in the last seconds.");
+    assert_eq!(headline(m0()).unwrap(), "Writes to m0 have failed in the last few seconds.");
     assert_eq!(headline(m0().applies()), None);
     assert!(outages(&observe([m0()])).starts_with("outage of 15.00 s"));
     assert!(headline(m0().applies().has_round_trips(1, 10..=40, SECOND / 2)).is_some());
@@ -397,7 +397,7 @@ fn the_story_says_when_a_member_turned_its_clients_away() {
         text.contains("over: m0 serves no clients for 25.00 s: it has a full disk\n"),
         "{text}"
     );
-    assert!(text.contains("is not counted"), "{text}");
+    assert!(text.contains("excludes writes"), "{text}");
     assert!(turns_away(10..=40).contains("STILL OPEN: m0 serves no clients"));
     assert!(turns_away(0..=1).ends_with("\n\nno outage was seen\n"));
 }
@@ -418,7 +418,7 @@ fn short_cuts_amid_slow_round_trips_are_one_fault() {
     assert_eq!(causes_with(m0()).len(), 3);
 
     let lossy = causes_with(m0().has_round_trips(1, 6..=40, SECOND / 2));
-    let title = "the links are unreliable between m0 and each of m1, m2 (lost packets or overload)";
+    let title = "the links are unreliable between m0 and each of m1, m2 (packet loss or overload)";
     assert_eq!(lossy, [format!("{title} for 34.50 s so far")]);
 }
 
@@ -524,7 +524,7 @@ fn syncs_of_five_seconds_are_one_outage_from_the_first_of_them_on() {
         assert!(diagnose(&until(end)).headline().is_some(), "{end}");
     }
 
-    assert!(diagnose(&until(40)).headline().unwrap().starts_with("Writes hang: "));
+    assert!(diagnose(&until(40)).headline().unwrap().starts_with("Writes are hanging: "));
     let expected = "outage of 30.00 s: writes hung from 13:30 to the end, because the disk of m1 \
                     is slow, and the disk of m2 is slow";
     assert_eq!(outages(&until(40)), expected);

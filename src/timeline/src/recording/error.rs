@@ -17,12 +17,12 @@ pub enum ReadError {
     },
     /// Neither this directory nor its subdirectories hold a recording.
     #[error(
-        "{0} holds no flight recording (*.jsonl); a member writes one to DATA_DIR/flight, \
+        "{0} contains no flight recording (*.jsonl); a member writes one to DATA_DIR/flight, \
          unless --flight-recorder-bytes is 0"
     )]
     NotFound(PathBuf),
     /// This file was not written by the flight recorder.
-    #[error("{0}: this is no flight recording: its first line is not of the kind \"segment\"")]
+    #[error("{0}: not a flight recording: the first line is not a \"segment\" header")]
     NotARecording(PathBuf),
     /// A file was written in the format of a later version of detcd.
     #[error("{path}: format {format} is newer than {FORMAT}, the newest that this version reads")]

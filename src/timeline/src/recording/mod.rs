@@ -179,9 +179,9 @@ mod reading {
             let error = read_files(texts).expect_err("no recording");
             assert!(error.to_string().contains(words), "{error}");
         };
-        refused(&["hello\n".into()], "/data/flight/00000000.jsonl: this is no flight recording");
+        refused(&["hello\n".into()], "/data/flight/00000000.jsonl: not a flight recording");
         let newer = segment("m0", 1, 1, &[]).replace("\"format\":1", "\"format\":2");
         refused(&[segment("m0", 1, 1, &[]), newer], "00000001.jsonl: format 2 is newer");
-        refused(&[], "/data holds no flight recording");
+        refused(&[], "/data contains no flight recording");
     }
 }

@@ -106,7 +106,7 @@ impl Observations {
     pub fn to_text(&self) -> String {
         let mut text: String = self.recordings.iter().map(Recording::to_text).collect();
         for unreached in &self.unreached {
-            text += &serde_json::to_string(unreached).expect("it consists of what JSON has");
+            text += &serde_json::to_string(unreached).expect("value should serialize to JSON");
             text.push('\n');
         }
         text
