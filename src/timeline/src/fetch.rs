@@ -1,7 +1,7 @@
 //! Fetches the recordings of a cluster from the client ports of its members.
 //!
-//! It needs no quorum and no login. The requests go through [`Network`], so the simulator scores
-//! the diagnosis on exactly what `detcdctl` gets.
+//! Fetching requires neither quorum nor authentication. The requests go through [`Network`], so the
+//! simulator scores the diagnosis on exactly what `detcdctl` gets.
 
 use crate::recording::{Incarnation, Observations, Recording, Unreached, WallMicros};
 use detcd_env::flight::line::{ListedMember, id_of};
@@ -15,14 +15,15 @@ use std::time::Duration;
 const CLOCK_TOLERANCE_US: u64 = 250_000;
 /// Lines may begin this long after the start of a window, and still cover it.
 const WINDOW_SLACK_US: u64 = 2_000_000;
-/// The most addresses that are asked, whatever the members list.
+/// Maximum number of addresses to query, regardless of the member lists.
 const ADDRESSES_MAX: usize = 256;
-/// The most that is read of one member's files.
+/// Maximum number of bytes to read from one member's files.
 const FILE_BYTES_MAX: usize = 128 << 20;
 
 /// How a tool reaches the members.
 pub trait Network: Sync {
-    /// The body of a successful GET request. It must time out, and bound the length.
+    /// Sends a GET request and returns the body. Implementations must enforce a timeout and size
+    /// limit.
     fn get<'a>(
         &'a self,
         address: &'a str,
@@ -33,13 +34,13 @@ pub trait Network: Sync {
     fn now(&self) -> WallMicros;
 }
 
-/// Why an address gave no recording, or only a part.
+/// The reason a recording could not be fetched in full.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FetchError {
-    /// Nothing listens there.
+    /// The connection was refused.
     #[error("connection refused")]
     Refused,
-    /// No response came in time.
+    /// The request timed out.
     #[error("request timed out")]
     Timeout,
     /// The server has no such page.
@@ -47,10 +48,10 @@ pub enum FetchError {
         "recording not available (etcd, detcd 0.4, not a client port, or flight recorder disabled)"
     )]
     NotServed,
-    /// Its cluster is not that of the first endpoint, in the given order, that responds.
+    /// The member is not in the same cluster as the first listed endpoint that responded.
     #[error("it belongs to another cluster")]
     OtherCluster,
-    /// Its files have more than is read of one member.
+    /// The member's files exceed the read limit.
     #[error("the window is too long")]
     TooLong,
     /// Any other failure, as text.
@@ -61,7 +62,7 @@ pub enum FetchError {
 /// Where the lines may come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Depth {
-    /// Only the last minutes of the running processes. That takes one request for each member.
+    /// Only the last few minutes, from memory. Takes one request per member.
     Memory,
     /// Also their files, if the window begins earlier.
     Files,
@@ -70,23 +71,23 @@ pub enum Depth {
 /// The result of [`fetch`].
 #[derive(Clone, Debug, Default)]
 pub struct Fetched {
-    /// It has no recordings if no member has served one.
+    /// The fetched recordings, which may be empty.
     pub observations: Observations,
-    /// The address at which each member has responded, by its name.
+    /// The responding address of each member, keyed by name.
     pub addresses: BTreeMap<String, String>,
     /// The addresses that gave no recording.
     pub failures: BTreeMap<String, FetchError>,
-    /// Sentences about recordings that are incomplete, or whose times were corrected.
+    /// Notes about incomplete recordings and corrected timestamps.
     pub notes: Vec<String>,
 }
 
-/// What one member has served.
+/// One member's response.
 struct Response {
     address: String,
     recording: Recording,
-    /// How far its clock is ahead of the local one, at least.
+    /// Lower bound on how far the member's clock is ahead of the local clock.
     ahead_us: i64,
-    /// How much further it may be ahead: the duration of the request.
+    /// Request duration, which bounds the error in `ahead_us`.
     took_us: u64,
 }
 
@@ -121,7 +122,7 @@ pub fn fetch<'a>(
     })
 }
 
-/// Asks each address as soon as it is known, so that a member that hangs does not delay the others.
+/// Queries each address as soon as it is discovered, so a hung member does not delay the rest.
 async fn ask_all(
     network: &dyn Network,
     endpoints: &[String],
@@ -156,7 +157,7 @@ async fn ask_all(
             }
         }
 
-        // The order of the endpoints decides which cluster is meant, not their speed.
+        // Select the cluster by endpoint order, not response order.
         responses.sort_by_key(|response| asked.iter().position(|known| *known == response.address));
     }
 
@@ -213,7 +214,7 @@ fn without_scheme(url: &str) -> &str {
     url.trim_end_matches('/').rsplit("://").next().unwrap_or_default()
 }
 
-/// Gets what a member has in memory.
+/// Fetches a member's in-memory recording.
 async fn ask(
     network: &dyn Network,
     address: &str,
@@ -258,7 +259,7 @@ async fn add_files(
     ))
 }
 
-/// Puts files in front of `recording`, the newest first, until it reaches back to `since`.
+/// Prepends files to `recording`, newest first, until it covers `since`.
 async fn read_files(
     network: &dyn Network,
     address: &str,
@@ -302,8 +303,8 @@ fn reaches_back(recording: &Recording, since: WallMicros) -> bool {
     recording.lines().next().is_some_and(|first| first.at <= since + WINDOW_SLACK_US)
 }
 
-/// Moves all recordings to the clock of the member that agrees best with the local one. Returns a
-/// note for each that was moved.
+/// Aligns all recordings to the member clock closest to the local one. Returns a note for each
+/// shifted recording.
 fn align_clocks(responses: &mut [Response]) -> Vec<String> {
     let Some(best) = responses.iter().min_by_key(|response| response.ahead_us.abs()) else {
         return Vec::new();

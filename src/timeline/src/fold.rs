@@ -14,13 +14,13 @@ use std::time::Duration;
 /// The minimum time between two points in the plot of a member's commit and applied index.
 const INDEX_STEP: Micros = 1_000;
 
-/// A call that succeeds after this long is shown as late. For its client, that was an outage.
+/// Successful requests slower than this are shown as late, since the client experienced an outage.
 const LATE_CALL: Nanos = 500_000_000;
 
 /// Reports of an outstanding sync are ignored for this long after the end of a stall.
 const STALL_AFTERMATH: Micros = 100_000;
 
-/// Makes the timeline of a record.
+/// Builds a timeline from a record.
 pub fn fold(record: &Record) -> Timeline {
     let end = micros(record.end);
     let mut fold = Fold {
@@ -99,7 +99,7 @@ struct Fold<'a> {
     bands: BTreeMap<usize, Band>,
     closed: Vec<Band>,
     marks: Vec<Mark>,
-    /// The entry of the newest change of membership that was reported.
+    /// Log index of the latest reported membership change.
     membership_index: u64,
     /// The display names of the members after that entry.
     membership: Vec<String>,
@@ -154,7 +154,7 @@ impl OpenLane {
         }
     }
 
-    /// From now on the log is durable up to this entry.
+    /// Records that the log is durable up to `index`.
     fn log_is_durable(&mut self, at: Micros, index: u64) {
         if self.durable() != index {
             self.lane.durable.push((at, index));
@@ -205,7 +205,8 @@ impl OpenLane {
 
     /// Handles the report of a sync that still hangs. Returns an annotation once for each stall.
     fn sync_stalled(&mut self, at: Micros, outstanding: Duration) -> Option<(Kind, String)> {
-        // Just after a stall, a write that was queued behind it looks slow too. It is no new stall.
+        // Just after a stall, a write that was queued behind it looks slow too, but is not a new
+        // stall.
         let last_stall_ended = self.lane.stalls.last().map(|(_, to)| *to);
         if last_stall_ended.is_some_and(|ended| at.saturating_sub(ended) < STALL_AFTERMATH) {
             return None;
@@ -398,8 +399,8 @@ impl Fold<'_> {
         }
     }
 
-    /// The text for a change of membership. Every member reports it, and again after a restart, but
-    /// it is told only once.
+    /// Describes a membership change once, although every member reports it and repeats it on
+    /// restart.
     fn members_changed(
         &mut self,
         index: u64,
@@ -540,7 +541,7 @@ fn state(role: RoleName) -> LaneState {
     }
 }
 
-/// The annotation for a change of role. `elections` makes the one for a new leader.
+/// Returns the annotation for a role change. New leaders are annotated by `elections`.
 fn role_change(was_leader: bool, role: RoleName, term: u64) -> Option<(Kind, String)> {
     match role {
         RoleName::PreCandidate => {
@@ -552,8 +553,7 @@ fn role_change(was_leader: bool, role: RoleName, term: u64) -> Option<(Kind, Str
     }
 }
 
-/// The leaders with their times. If two members believe that they lead, the one with the higher
-/// term counts.
+/// Returns the leadership periods. If two members claim leadership, the higher term wins.
 fn leaderships(members: &[Lane], end: Micros) -> Vec<Leadership> {
     let mut leader_spans: Vec<(usize, &Span)> = Vec::new();
     let mut borders = vec![0, end];
@@ -566,7 +566,7 @@ fn leaderships(members: &[Lane], end: Micros) -> Vec<Leadership> {
     borders.sort_unstable();
     borders.dedup();
 
-    // The leader can't change between two borders. Neighbours with the same leader are joined.
+    // The leader is constant between boundaries. Merge adjacent periods with the same leader.
     let mut leaderships: Vec<Leadership> = Vec::new();
     for pair in borders.windows(2) {
         let from = pair[0];

@@ -1,12 +1,13 @@
-//! Shows an outage or a simulation to a person: who led, which members were up, which links were
-//! cut, and what the clients got.
+//! Visualizes an outage or simulation run: leadership, member uptime, link failures and client
+//! results.
 //!
-//! A [`record::Record`] holds the events of the simulator, or those that [`merge()`] makes of
-//! the flight recordings of a real cluster. [`fold()`] makes a [`Timeline`] of it. [`story()`]
+//! A [`record::Record`] holds the events of the simulator, or those that [`merge()`] extracts from
+//! the flight recordings of a real cluster. [`fold()`] converts it to a [`Timeline`]. [`story()`]
 //! prints that as text, and [`page()`] as one HTML file, whose script reads the fields by name.
 //!
 //! [`recording`] reads recordings from files, and [`fetch`] gets them from running members.
-//! [`diagnosis`] names the faults in them. [`Outage`] is what all tools mean by that word.
+//! [`diagnosis`] identifies the faults in them. [`Outage`] is the definition of an outage shared by
+//! all tools.
 
 pub mod diagnosis;
 pub mod fetch;

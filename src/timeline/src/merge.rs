@@ -18,7 +18,7 @@ const SLOW_SYNC: Duration = Duration::from_millis(100);
 /// A member that serves no clients for less than this is only starting or stopping.
 const NOT_SERVING_MIN_US: u64 = 3 * SECOND;
 
-/// Makes a record of the recordings and the faults that were found in them.
+/// Builds a record from the recordings and their diagnosed faults.
 pub fn merge(observations: &Observations, diagnosis: &Diagnosis) -> Record {
     let Diagnosis { ref roster, ref causes, start, end, .. } = *diagnosis;
     let recordings = &observations.recordings;
@@ -81,13 +81,13 @@ pub fn merge(observations: &Observations, diagnosis: &Diagnosis) -> Record {
     }
 }
 
-/// A period of the wall clock, as times since `start`.
+/// Converts a wall-clock period to offsets from `start`.
 fn since(start: WallMicros, period: &Period) -> Period {
     period.start.saturating_sub(start)..period.end.saturating_sub(start)
 }
 
-/// The times in which an alarm made the cluster refuse writes. Only its changes are recorded, so
-/// one that is older than the recordings is missing.
+/// Returns the periods when an alarm blocked writes. Only transitions are recorded, so alarms
+/// raised before the recordings began are missed.
 fn alarms(observations: &Observations) -> Vec<Stoppage> {
     let mut changes = Vec::new();
     for line in observations.recordings.iter().flat_map(|recording| recording.lines()) {
@@ -109,7 +109,7 @@ fn alarms(observations: &Observations) -> Vec<Stoppage> {
     let end = observations.end();
     periods.extend(raised_since.into_iter().map(|(alarm, since)| (alarm, since..end)));
 
-    // A member that catches up repeats old changes, one right after the other.
+    // A member that is catching up replays old transitions in quick succession.
     periods.retain(|(_, period)| length_us(period) >= SECOND);
 
     let mut stoppages = Vec::new();
@@ -144,7 +144,7 @@ impl Merge<'_> {
             _ => None,
         });
 
-        // If the process is older than its lines, only a summary tells its role.
+        // If the process predates the recording, its role is only available from a summary.
         let first = match first_vitals {
             Some(vitals) if !incarnation.has_start() => {
                 self.role(member, vitals.term, id_of(&vitals.leader))
@@ -158,8 +158,8 @@ impl Merge<'_> {
         }
     }
 
-    /// Adds the times in which a process turned its clients away. They are shown like faults, but
-    /// are no causes: a new member does that too, while it gets its data.
+    /// Adds the periods when a process rejected clients. They are displayed like faults but are not
+    /// causes, since a new member also rejects clients during its initial sync.
     fn not_serving(&mut self, member: usize, incarnation: &Incarnation) {
         let mut samples = Vec::new();
         for line in &incarnation.lines {

@@ -1,13 +1,13 @@
-//! The one definition of an outage: a time in which writes failed, or could not commit.
+//! Defines an outage: a period when writes failed or could not commit.
 //!
-//! A leader is no proof of service. If the disks of both followers hang, the leader stays, and
-//! every write times out. So the outages of a run are put together from all that shows one:
+//! Having a leader does not imply availability. If both followers' disks hang, the leader remains
+//! but every write times out. Outages therefore combine several signals:
 //!
 //! - the times without a leader, or with a paused one;
 //! - in a simulation, the writes of its clients;
 //! - in a real cluster, the stoppages and the failed writes that the diagnosis has found.
 //!
-//! A member that is down or serves no clients is no outage by itself: its clients use the others.
+//! A single unavailable member is not an outage, because its clients fail over to the others.
 
 use crate::periods::{Period, Periods, SECOND, length_us, overlap};
 use crate::record::{CallOutcome, Obstacle, Record};
@@ -15,14 +15,14 @@ use crate::timeline::{HANDOVER_MAX, Micros, Outage, Timeline};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-/// A write that takes this long has failed its client, even if it succeeds in the end.
+/// A write this slow counts as failed even if it eventually succeeds.
 const HANGING_WRITE: Micros = SECOND;
-/// Writes still time out just after an outage of the cluster. That is no outage of its own.
+/// Timeouts this soon after a cluster outage do not count as a separate outage.
 const AFTERMATH: Micros = 2 * SECOND;
-/// The most faults that the text of one outage lists.
+/// Maximum number of faults listed in an outage description.
 const FAULTS_MAX: usize = 3;
 
-/// The outages of a record, sorted by their start. `timeline` is all else that was made of it.
+/// Returns a record's outages, sorted by start time. `timeline` must be otherwise complete.
 pub(crate) fn outages(record: &Record, timeline: &Timeline) -> Vec<Outage> {
     let signs = Signs {
         record,
@@ -32,7 +32,7 @@ pub(crate) fn outages(record: &Record, timeline: &Timeline) -> Vec<Outage> {
         unserved: unserved(record, timeline),
     };
 
-    // First come the times in which the whole cluster stood still.
+    // Start with the cluster-wide outages.
     let mut periods: Vec<Period> = signs.leaderless.iter().chain(signs.unserved.iter()).collect();
     periods.extend(signs.paused_leaders.iter().map(|(period, _)| period.clone()));
     periods.extend(record.stoppages.iter().map(|stoppage| stoppage.period.clone()));
@@ -52,7 +52,7 @@ pub(crate) fn outages(record: &Record, timeline: &Timeline) -> Vec<Outage> {
     outages
 }
 
-/// All that shows the outages of a record. It puts each of them into words.
+/// The evidence used to identify and describe outages.
 struct Signs<'a> {
     record: &'a Record,
     timeline: &'a Timeline,
@@ -64,7 +64,7 @@ struct Signs<'a> {
 }
 
 impl Signs<'_> {
-    /// Describes a time in which the cluster stood still, as far as it could be seen.
+    /// Describes a period when the visible part of the cluster made no progress.
     fn of_cluster(&self, period: Period) -> Outage {
         let mut minority: BTreeSet<usize> = BTreeSet::new();
         let mut reasons = Vec::new();
@@ -115,7 +115,7 @@ impl Signs<'_> {
             reasons.extend(pauses.map(|(_, name)| format!("the leader {name} is paused")));
         }
 
-        // Say each reason once.
+        // Deduplicate the reasons.
         let mut known = BTreeSet::new();
         reasons.retain(|reason| known.insert(reason.clone()));
 
@@ -188,7 +188,7 @@ fn unserved(record: &Record, timeline: &Timeline) -> Periods {
             CallOutcome::Refused => false,
         };
         if has_failed {
-            // A call that fails at once must not be an empty period, which would be dropped.
+            // Give immediate failures a nonzero length, because empty periods are dropped.
             failures.push(period.start..period.end.max(period.start + 1));
         }
     }
@@ -210,7 +210,7 @@ fn unserved(record: &Record, timeline: &Timeline) -> Periods {
     Periods::of(periods)
 }
 
-/// Lists the faults that overlap a period the most. That does not prove them to be its cause.
+/// Lists the faults that overlap a period the most. Overlap does not imply causation.
 fn concurrent_faults(period: &Period, timeline: &Timeline) -> String {
     let mut faults: Vec<_> = timeline.faults.iter().collect();
     faults.retain(|fault| overlap(&(fault.from..fault.to), period));

@@ -4,7 +4,7 @@ use crate::timeline::Timeline;
 
 const FRAME: &str = include_str!("page.html");
 const STYLE: &str = include_str!("page.css");
-/// The script in the order in which its parts build on each other.
+/// The script files, in dependency order.
 const SCRIPT: [&str; 4] = [
     include_str!("page_data.js"),
     include_str!("page_draw.js"),
@@ -12,7 +12,7 @@ const SCRIPT: [&str; 4] = [
     include_str!("page_input.js"),
 ];
 
-/// Draws the timeline.
+/// Renders the timeline as HTML.
 pub fn page(timeline: &Timeline) -> String {
     draw(timeline, &SCRIPT.concat())
 }
@@ -27,7 +27,7 @@ fn draw(timeline: &Timeline, script: &str) -> String {
     let data = serde_json::to_string(timeline).expect("timeline should serialize to JSON");
     // The data must not end the HTML element that contains it.
     let data = data.replace('<', "\\u003c");
-    // The title has the names of members, which must not be taken for a placeholder either.
+    // Member names in the title must not be interpreted as placeholders either.
     let title = timeline.title.replace('&', "&amp;").replace('<', "&lt;").replace('{', "&#123;");
     FRAME
         .replace("{{title}}", &title)

@@ -1,4 +1,4 @@
-// --- what is shown: the data, and questions about it ---
+// --- timeline data and queries ---
 
 const element = (id) => document.getElementById(id);
 
@@ -112,7 +112,7 @@ function load(timeline) {
   MANY_DAYS = REAL && wall(0).slice(0, 10) !== wall(END).slice(0, 10);
   faultRows = arrangeFaults();
 
-  // Every event, the violation among them, in order.
+  // All events in order, including the violation.
   events = data.marks.map((mark) => ({ ...mark }));
   for (const message of data.messages) {
     const words = describeMessage(message);
@@ -186,7 +186,7 @@ function describe() {
   document.querySelector('[data-do="outage"]').disabled = !data.outages.length;
 }
 
-// Tells the longest outage, and sums up the others.
+// Describes the longest outage and totals the rest.
 function outageSummary() {
   if (!data.outages.length) return "No outage was seen.";
 

@@ -1,4 +1,4 @@
-// --- drawing: a canvas of lanes, and an overview of all of it ---
+// --- rendering: the lane canvas and the overview ---
 
 const canvas = element("canvas"), overview = element("overview");
 
@@ -121,7 +121,7 @@ function drawAxis(pen) {
   const span = view.to - view.from;
   const ticks = Math.max(3, Math.floor((width() - NAMES) / 110));
   const step = STEPS.find((s) => span / s <= ticks) || 86400e6;
-  // The ticks of a real cluster stand at round times of the day.
+  // For a real cluster, align ticks to round wall-clock times.
   const origin = REAL ? data.wall_us : 0;
   const digits = Math.max(0, 6 - Math.floor(Math.log10(step)));
   pen.strokeStyle = colours.line;
@@ -433,7 +433,7 @@ function draw() {
   drawOverview();
 }
 
-// Draws the whole timeline in small, with a frame around the visible period.
+// Draws a miniature of the whole timeline, framing the visible period.
 function drawOverview() {
   const height = 34;
   const pen = prepare(overview, height);

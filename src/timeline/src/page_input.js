@@ -1,4 +1,4 @@
-// --- input: hover, zoom, keys, the table of the moment, the list of events ---
+// --- input: hover, zoom, keyboard, state table and event list ---
 
 const tip = element("tip"), list = element("events"), filter = element("filter");
 const LISTED_MAX = 2500;

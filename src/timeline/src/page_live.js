@@ -66,7 +66,7 @@ function showTimeline(timeline) {
   if (isReading()) listed.forEach((event) => { event.at -= shift; });
 }
 
-// Whether the reader points at the lanes or at the list, which must then hold still.
+// Whether the pointer is over the lanes or the list, which suspends updates to them.
 function isReading() {
   return list.matches(":hover") || canvas.matches(":hover") || !!list.querySelector(":focus-visible");
 }

@@ -1,4 +1,4 @@
-//! Sets of times, such as "when m1 ran" or "when m0 did not hear it".
+//! Sets of time intervals, such as a member's uptime.
 
 use crate::recording::WallMicros;
 use std::ops::Range;
@@ -7,7 +7,7 @@ pub(crate) const SECOND: u64 = 1_000_000;
 
 pub(crate) type Period = Range<WallMicros>;
 
-/// Sorted periods, none of which is empty or touches another.
+/// Sorted, non-empty periods that neither overlap nor touch.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Periods(Vec<Period>);
 

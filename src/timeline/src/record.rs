@@ -1,5 +1,5 @@
-//! The events of a run, or of a cluster's flight recordings, for a later timeline. They are kept as
-//! data, not as texts that would have to be parsed again.
+//! Structured events from a simulation run or from flight recordings. Timelines are built from them
+//! without any text parsing.
 
 use detcd_env::recorder::Event;
 use std::collections::BTreeMap;
@@ -8,7 +8,7 @@ use std::ops::Range;
 /// A moment, in nanoseconds since the record began.
 pub type Nanos = u64;
 
-/// One thing that happened, to one member or to all.
+/// An event affecting one member or the whole cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TimedEvent {
     /// When it happened.
@@ -23,11 +23,11 @@ pub struct TimedEvent {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)] // Each variant explains its fields.
 pub enum What {
-    /// The member's process begins.
+    /// The member's process started.
     Started,
     /// A process starts that is not a Raft member, and so reports no role.
     Runs,
-    /// It could not start, and why.
+    /// The process failed to start for the given reason.
     Refused(String),
     /// An event that the member reported about itself.
     Reported(Event),
@@ -37,10 +37,10 @@ pub enum What {
     Unseen,
     /// The process stops running, as after SIGSTOP.
     Paused,
-    /// It runs again.
+    /// The process resumed.
     Resumed,
     /// A fault begins. `members` are its targets; an empty list means all members. In a real
-    /// cluster, `evidence` says how it has shown.
+    /// cluster, `evidence` describes the symptoms.
     Fault {
         number: usize,
         class: &'static str,
@@ -63,7 +63,7 @@ pub enum Loss {
     Killed,
     /// The page cache is lost.
     PowerCut(Lost),
-    /// It sends nothing any more, and the reason is unknown.
+    /// The process went silent for an unknown reason.
     Gone,
 }
 
@@ -78,50 +78,50 @@ pub struct Lost {
     pub names: u64,
 }
 
-/// How a call ended, as far as its client can know.
+/// The outcome of a request, as seen by the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CallOutcome {
-    /// It succeeded.
+    /// The request succeeded.
     Done,
-    /// The member refused it.
+    /// The member rejected the request.
     Refused,
-    /// It failed, and had no effect.
+    /// The request failed without taking effect.
     Failed,
-    /// It may or may not have had an effect.
+    /// The request may or may not have taken effect.
     Unknown,
 }
 
-/// One call of one client.
+/// A client request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Call {
     /// The client's name.
     pub client: String,
     /// A position in `Record::names`.
     pub member: usize,
-    /// Its start.
+    /// Start time.
     pub called: Nanos,
-    /// Its end.
+    /// End time.
     pub returned: Nanos,
     /// How it ended.
     pub outcome: CallOutcome,
     /// The error message that the client received, if any.
     pub error: Option<String>,
-    /// Whether it asks for a change of keys.
+    /// Whether the request modifies keys.
     pub is_write: bool,
     /// The call as text.
     pub words: String,
 }
 
-/// One stream of one watcher.
+/// A watch stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Watch {
     /// The watcher's name.
     pub watcher: String,
     /// A position in `Record::names`.
     pub member: usize,
-    /// Its start.
+    /// Start time.
     pub opened: Nanos,
-    /// Its end.
+    /// End time.
     pub closed: Nanos,
     /// The time of each message, and the number of its events. A message without events is a
     /// progress report.
@@ -130,12 +130,12 @@ pub struct Watch {
     pub words: String,
 }
 
-/// A time in which a real cluster could not commit writes, or not in time.
+/// A period when a real cluster could not commit writes in time, or at all.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stoppage {
     /// In microseconds: wall times in a diagnosis, and times since the start in a record.
     pub period: Range<u64>,
-    /// What was in the way.
+    /// What prevented progress.
     pub obstacle: Obstacle,
 }
 
@@ -144,17 +144,18 @@ pub struct Stoppage {
 pub enum Obstacle {
     /// These faults left no quorum.
     NoQuorum(Vec<String>),
-    /// These faults left no quorum without a disk whose syncs take seconds. Some writes succeed.
+    /// Because of these faults, every quorum included a disk with multi-second fsyncs. Some writes
+    /// succeed.
     SlowQuorum(Vec<String>),
-    /// These members, as positions in the list of names, reached no majority. Nothing is known of
-    /// the others, which may have been one.
+    /// These members (indexes into the name list) could not reach a majority. The state of the
+    /// others is unknown, and they may have formed one.
     NoMajorityInSight(Vec<usize>),
     /// The alarm with this name was raised.
     Alarm(String),
 }
 
-/// A time in which a member of a real cluster has seen writes of its clients fail again and again.
-/// Others may have succeeded in between.
+/// A period of repeated write failures on one member of a real cluster. Other writes may have
+/// succeeded in between.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FailedWrites {
     /// As in a [`Stoppage`].
@@ -163,10 +164,10 @@ pub struct FailedWrites {
     pub member: usize,
 }
 
-/// A guarantee that was broken. Only the simulator checks guarantees.
+/// A guarantee violation. Only the simulator checks guarantees.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Broken {
-    /// Its name.
+    /// The name of the guarantee.
     pub guarantee: String,
     /// The time at which it was found, if there is one.
     pub at: Option<Nanos>,
@@ -177,12 +178,12 @@ pub struct Broken {
     pub is_about_logs: bool,
 }
 
-/// All data of a timeline.
+/// The input for a timeline.
 #[derive(Clone, Debug, Default)]
 pub struct Record {
     /// The heading.
     pub title: String,
-    /// Facts for the reader, each with a name and a text.
+    /// Name-value pairs to display.
     pub facts: Vec<(String, String)>,
     /// The members' names.
     pub names: Vec<String>,
@@ -202,7 +203,7 @@ pub struct Record {
     pub broken: Option<Broken>,
     /// A sync that takes longer than this is worth showing.
     pub slow_sync: Nanos,
-    /// The last moment.
+    /// End time.
     pub end: Nanos,
     /// For a real cluster: the wall clock at moment 0, in microseconds since the Unix epoch.
     pub wall_us: Option<u64>,

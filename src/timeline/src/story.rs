@@ -5,13 +5,13 @@ use crate::utc::utc;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// If a sentence about one member repeats, it is printed this often and then only counted.
+/// How often a repeated message about a member is printed before it is only counted.
 const REPEATS_MAX: usize = 3;
 /// The narrowest column for the names of members.
 const NAME_COLUMNS: usize = 6;
 /// The width at which a `name: text` line of the heading wraps.
 const FACT_COLUMNS: usize = 100;
-/// What the outages of a real cluster leave out.
+/// Caveat printed with the outages of a real cluster.
 const UNCOUNTED: &str = "(excludes writes that no member accepted, such as those sent to a member \
                          that is down or not serving)";
 
@@ -143,7 +143,7 @@ fn causes(out: &mut String, timeline: &Timeline) {
     }
 }
 
-/// Adds the times without a leader, and what became of the calls that were made meanwhile.
+/// Adds the leaderless periods and the outcomes of requests during them.
 fn leaders(out: &mut String, timeline: &Timeline) {
     if timeline.leaderships.iter().all(|leadership| leadership.member.is_none()) {
         let verb = if timeline.wall_us.is_some() { "seen" } else { "elected" };
@@ -185,7 +185,7 @@ fn outages(out: &mut String, timeline: &Timeline) {
     }
 }
 
-/// What became of the calls that were under way during a period; nothing if there were none.
+/// Summarizes the outcomes of requests in flight during a period. Empty if there were none.
 fn calls_between(timeline: &Timeline, from: Micros, to: Micros) -> String {
     let mut answered = 0;
     let mut waited = 0;

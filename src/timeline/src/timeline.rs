@@ -64,7 +64,7 @@ pub(crate) enum LaneState {
     PreCandidate,
     Candidate,
     Leader,
-    /// It refuses to start.
+    /// The member failed to start.
     Out,
     /// Nothing is known about the member at this time.
     Unseen,
@@ -87,8 +87,7 @@ pub(crate) struct Lane {
     pub(crate) spans: Vec<Span>,
     /// The commit and the applied index over time: time, commit, applied.
     pub(crate) index: Vec<(Micros, u64, u64)>,
-    /// Up to which entry the log was durable over time, as the member reported it. Empty unless a
-    /// guarantee about the logs was broken.
+    /// The member's reported durable index over time. Empty unless a log guarantee was violated.
     pub(crate) durable: Vec<(Micros, u64)>,
     /// Slow syncs: from, to.
     pub(crate) stalls: Vec<(Micros, Micros)>,
@@ -98,9 +97,9 @@ pub(crate) struct Lane {
 /// A period with one leader, or with none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Leadership {
-    /// Its start.
+    /// Start time.
     pub from: Micros,
-    /// Its end.
+    /// End time.
     pub to: Micros,
     /// The leader, if there is one.
     pub member: Option<usize>,
@@ -108,12 +107,12 @@ pub struct Leadership {
     pub term: u64,
 }
 
-/// A time in which writes failed, or could not commit.
+/// A period when writes failed or could not commit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Outage {
-    /// Its start.
+    /// Start time.
     pub from: Micros,
-    /// Its end.
+    /// End time.
     pub to: Micros,
     /// What was seen, such as `writes failed` or `some writes to m3 timed out`.
     pub(crate) what: String,
@@ -123,7 +122,7 @@ pub struct Outage {
     pub(crate) is_partial: bool,
 }
 
-/// A fault, for as long as it lasts.
+/// A fault and its duration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Band {
     pub(crate) from: Micros,
@@ -135,7 +134,7 @@ pub(crate) struct Band {
 }
 
 impl Band {
-    /// Its words, followed by its evidence.
+    /// Returns the description followed by the evidence.
     pub(crate) fn text(&self) -> String {
         match &self.evidence {
             Some(evidence) => format!("{}: {evidence}", self.words),
@@ -144,7 +143,7 @@ impl Band {
     }
 }
 
-/// One call of a client.
+/// A client request.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct CallBar {
     pub(crate) client: usize,
@@ -159,14 +158,14 @@ pub(crate) struct CallBar {
     pub(crate) words: String,
 }
 
-/// One stream of a watcher, for as long as it was open.
+/// A watch stream and its lifetime.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct WatchBar {
     pub(crate) watcher: usize,
     pub(crate) member: usize,
     pub(crate) from: Micros,
     pub(crate) to: Micros,
-    /// When a message came, and how many events were in it.
+    /// The arrival time and event count of each message.
     pub(crate) deliveries: Vec<(Micros, usize)>,
     pub(crate) words: String,
 }
@@ -186,7 +185,7 @@ pub(crate) enum Kind {
     Other,
 }
 
-/// An annotation: a text about one moment of the timeline.
+/// An annotation at a point in time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Mark {
     pub(crate) at: Micros,

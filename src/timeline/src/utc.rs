@@ -1,5 +1,4 @@
-//! Wall-clock times as text, written like those in a server's log, so that lines of both can be
-//! matched.
+//! Formats wall-clock times as in the server log, so the two can be correlated.
 
 use time::UtcDateTime;
 

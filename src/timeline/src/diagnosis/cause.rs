@@ -1,4 +1,4 @@
-//! One fault that the diagnosis has found, and how to say it.
+//! A diagnosed fault and its description.
 
 use super::roster::Roster;
 use crate::periods::Period;
@@ -8,38 +8,38 @@ use std::collections::BTreeSet;
 /// What went wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// The process had ended.
+    /// The process was not running.
     Down,
-    /// The process existed, but did not run.
+    /// The process was suspended.
     Paused,
-    /// Nobody heard the member, and its own recording of that time is missing. It may have been
-    /// paused, off or isolated.
+    /// No peer received messages from the member, and its own recording is missing for that period.
+    /// It may have been paused, powered off or isolated.
     Unreachable {
-        /// Whether connections to it failed at once. A firewall can cause that too.
+        /// Whether connection attempts failed immediately, which a firewall can also cause.
         is_refused: bool,
     },
     /// A disk operation took a second or more, and much longer than the syncs around it.
     DiskStalled,
     /// Syncs took 100 ms or more.
     DiskSlow {
-        /// Their mean duration.
+        /// Mean fsync latency.
         sync_us: u64,
     },
-    /// One or two syncs took long. That is too few to tell a slow disk from a short stall.
+    /// One or two fsyncs were slow, too few to distinguish a slow disk from a brief stall.
     LongSync,
     /// The disk had no space for the log.
     DiskFull,
-    /// Members that ran did not hear each other.
+    /// Running members could not communicate.
     Partition,
-    /// Like `Partition`, but so short that a pause of one end, or lost packets, can explain it.
+    /// Like `Partition`, but brief enough to be explained by a process pause or packet loss.
     Silence,
-    /// Members reached each other, but rejected the connections, such as for a certificate.
+    /// Members were reachable but rejected connections, for example over an invalid certificate.
     Rejected,
-    /// Messages were slow, and stopped again and again. Packets were lost, or links overloaded.
+    /// Messages were slow and intermittent because of packet loss or overloaded links.
     UnreliableLinks,
     /// Round trips were long. The network was slow, or one end was overloaded.
     SlowLinks {
-        /// Their mean duration.
+        /// Mean round-trip time.
         round_trip_us: u64,
     },
     /// Writes timed out, and no other fault explains that.
@@ -72,7 +72,7 @@ impl Kind {
         }
     }
 
-    /// False if it stands for several causes that can't be told apart.
+    /// Returns false if this kind covers several indistinguishable causes.
     pub fn is_certain(self) -> bool {
         !matches!(
             self,
@@ -101,18 +101,18 @@ impl Kind {
     }
 }
 
-/// A fault of one member, or of some links.
+/// A fault affecting one member or a set of links.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cause {
     /// What went wrong.
     pub kind: Kind,
     /// The member, or all ends of the links, as positions in `Roster::names`. Never empty.
     pub members: Vec<usize>,
-    /// The two ends of each link, the lower first. Empty for a fault of a member.
+    /// The endpoints of each link, lower index first. Empty for a member fault.
     pub links: Vec<(usize, usize)>,
-    /// Its start, or that of the recordings if it is older.
+    /// Start time, clamped to the start of the recordings.
     pub from: WallMicros,
-    /// Its end, or that of the recordings if it is still open.
+    /// End time, or the end of the recordings if the fault is ongoing.
     pub to: WallMicros,
     /// What was observed, as a clause without a full stop.
     pub evidence: String,

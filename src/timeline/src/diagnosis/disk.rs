@@ -1,4 +1,4 @@
-//! Finds out when a member's disk was stalled, slow or full.
+//! Detects stalled, slow and full disks.
 
 use super::cause::{Cause, Kind};
 use super::evidence::Evidence;
@@ -9,25 +9,25 @@ use detcd_env::flight::line::What;
 
 /// Slow syncs that are closer to each other than this belong to one fault.
 const SLOW_GAP_US: u64 = 3 * SECOND;
-/// Slow syncs are reported if they take this long together.
+/// Minimum total duration of slow fsyncs to report.
 const SLOW_TOTAL_US: u64 = SECOND / 2;
 
 /// It takes this many slow syncs to tell a slow disk from a stall.
 const SLOW_SYNCS_MIN: usize = 3;
-/// On a slow disk, only a wait of this many usual syncs is a stall. A write needs four to begin a
-/// new segment of the log.
+/// On a slow disk, a wait counts as a stall only at this multiple of the typical fsync latency. A
+/// write that starts a new WAL segment needs four fsyncs.
 const STALL_SYNCS: u64 = 5;
-/// A write waits for the sync that has begun, and then for its own. So from here on, it can exceed
-/// the default timeout of seven seconds.
+/// The fsync latency at which writes can exceed the default seven-second timeout, since a write
+/// waits for the in-progress fsync and then for its own.
 const STUCK_US: u64 = 7 * SECOND / 2;
 
-/// A disk operation that took long.
+/// A slow disk operation.
 struct Wait<'a> {
     operation: &'a str,
     period: Period,
     is_finished: bool,
-    /// Whether it is known to be a single operation. The time of a finished sync may include
-    /// several, or a short pause of the process. But detcd 0.4 has recorded nothing better.
+    /// Whether this is known to be a single operation. A completed fsync's duration may include
+    /// several operations or a brief pause, but detcd 0.4 records nothing more precise.
     can_prove_stall: bool,
 }
 
@@ -57,7 +57,7 @@ pub(super) fn causes(evidence: &Evidence, member: usize) -> Vec<Cause> {
     causes
 }
 
-/// The times in which a member's disk was too slow for it to count towards a quorum.
+/// Returns the periods when a member's disk was too slow for it to count toward quorum.
 pub(super) fn stuck_log(evidence: &Evidence, member: usize) -> Periods {
     let mut stuck = Vec::new();
     for incarnation in evidence.members[member].incarnations() {
@@ -82,7 +82,7 @@ pub(super) fn stuck_log(evidence: &Evidence, member: usize) -> Periods {
     Periods::of(stuck)
 }
 
-/// The long operations of a process, sorted by their end. Only the time after a pause counts.
+/// Returns a process's slow operations, sorted by end time. Only time after a pause counts.
 fn waits<'a>(incarnation: &'a Incarnation, paused: &Periods) -> Vec<Wait<'a>> {
     let full = full_periods(incarnation);
     let mut waits = Vec::new();
@@ -133,7 +133,7 @@ fn periods<'a>(waits: impl IntoIterator<Item = &'a Wait<'a>>) -> Periods {
     Periods::of(waits.into_iter().map(|wait| wait.period.clone()))
 }
 
-/// Extends `long` by the waits that touch it. Those are the start or the rest of the same trouble.
+/// Extends `long` with adjacent waits, which belong to the same fault.
 fn with_adjacent(long: &Periods, waits: &[Wait]) -> Periods {
     let adjacent = waits.iter().filter(|Wait { period, .. }| {
         long.overlaps(&(period.start.saturating_sub(SECOND / 10)..period.end + SECOND / 10))
@@ -149,7 +149,7 @@ fn sync_times_us(waits: &[Wait]) -> Vec<u64> {
     times
 }
 
-/// The times in which the disk did not respond. If each sync takes two seconds, it is only slow.
+/// Returns the periods when the disk was unresponsive. Steady two-second fsyncs only count as slow.
 fn stalls(waits: &[Wait]) -> Periods {
     let mut long = Vec::new();
     for episode in periods(waits).bridged(SLOW_GAP_US).iter() {
@@ -173,7 +173,7 @@ fn stall_cause(evidence: &Evidence, member: usize, stall: Period, waits: &[Wait]
     Some(Cause::of_member(Kind::DiskStalled, member, period, why))
 }
 
-/// The faults that the `waits` outside of stalls show.
+/// Derives faults from the `waits` that are not part of a stall.
 fn slow_syncs(evidence: &Evidence, member: usize, waits: &[Wait]) -> Vec<Cause> {
     // A sync that has not returned yet keeps the fault open. Short waits may be for any file.
     let slow = waits.iter().filter(|wait| wait.is_finished || length_us(&wait.period) >= SECOND);

@@ -1,4 +1,4 @@
-//! Turns lines into periods: when each member ran, and when it did not hear another.
+//! Derives each member's periods of uptime and lost peer contact from the recordings.
 
 use super::roster::Roster;
 use crate::periods::{Period, Periods, SECOND, before};
@@ -8,7 +8,7 @@ use detcd_env::flight::line::{Vitals, What};
 /// The longest gap between two lines of a running member. After a longer one, it records a pause.
 pub(super) const LINE_GAP_US: u64 = 3 * SECOND / 2;
 
-/// What the rules of the diagnosis work on.
+/// Input to the diagnosis rules.
 pub(super) struct Evidence<'a> {
     pub(super) roster: &'a Roster,
     pub(super) members: Vec<Member<'a>>,
@@ -23,16 +23,16 @@ pub(super) struct Evidence<'a> {
 pub(super) struct Member<'a> {
     pub(super) recording: Option<&'a Recording>,
     pub(super) unreached: Option<&'a Unreached>,
-    /// Whether its last line is taken to hold until the end. Recordings are never copied at the
-    /// same instant, so they end at different times.
+    /// Whether the last recorded state is assumed to persist to the end. Recordings end at
+    /// different times because they are never copied simultaneously.
     pub(super) is_current: bool,
-    /// When its own recording shows that its server ran.
+    /// Uptime according to the member's own recording.
     pub(super) running: Periods,
     /// When it may have been paused. Each period begins at the earliest possible time.
     pub(super) paused: Periods,
     /// When at least one other member was in contact with it.
     pub(super) heard: Periods,
-    /// When another member did not hear it.
+    /// Periods when a peer received nothing from this member.
     pub(super) silences: Vec<Silence>,
 }
 
@@ -117,7 +117,7 @@ impl<'a> Evidence<'a> {
         }
     }
 
-    /// Lets the last state of a member hold until the end, unless it seems to have ended there.
+    /// Extends a member's last state to the end, unless the member appears to have exited.
     fn extend_to_end(&mut self, position: usize) {
         let member = &mut self.members[position];
         let Some(incarnation) = member.incarnations().last() else { return };
@@ -143,8 +143,8 @@ impl<'a> Evidence<'a> {
         }
     }
 
-    /// A member counts as heard only up to its last message. If that is recent, and nobody has
-    /// begun to miss the member, the contact lasts.
+    /// Extends contact beyond a member's last message if that message is recent and no peer has
+    /// reported silence since.
     fn extend_heard(&mut self, position: usize) {
         let member = &mut self.members[position];
         let Some(last) = member.heard.iter().last() else { return };
@@ -154,12 +154,13 @@ impl<'a> Evidence<'a> {
         }
     }
 
-    /// The part of a silence in which its observer ran. A paused member hears nobody.
+    /// Restricts a silence to when its observer was running, since a paused member receives
+    /// nothing.
     pub(super) fn observed(&self, silence: &Silence) -> Periods {
         Periods::one(&silence.period).intersection(&self.members[silence.observer].running)
     }
 
-    /// Extends a period to the end, if it is at most `slack_us` short of a member's present.
+    /// Extends a period to the end if it stops within `slack_us` of the member's latest time.
     pub(super) fn held_open(&self, member: usize, period: Period, slack_us: u64) -> Period {
         let member = &self.members[member];
         let Some(last) = member.incarnations().last() else { return period };
@@ -240,8 +241,8 @@ fn running(recording: &Recording) -> Periods {
     Periods::of(periods).without(&paused(recording))
 }
 
-/// A process notices a pause because its next summary is late. So the pause began between the last
-/// line before it and the time at which that summary was due.
+/// Returns possible pauses. A pause is detected by a late summary, so it began between the
+/// preceding line and the time the summary was due.
 fn paused(recording: &Recording) -> Periods {
     let mut periods = Vec::new();
     for Incarnation { lines, .. } in &recording.incarnations {

@@ -1,4 +1,4 @@
-//! Names the faults of a cluster from what its members have observed. It does no I/O.
+//! Diagnoses cluster faults from the members' observations, without performing I/O.
 //!
 //! `doctor`, `top`, the hints, the timeline and the replay all take their causes from [`diagnose`].
 //! `evidence` turns the lines of the recordings into periods, and `process`, `disk`, `network` and
@@ -33,21 +33,21 @@ pub struct Diagnosis {
     pub roster: Roster,
     /// The faults, sorted by their start.
     pub causes: Vec<Cause>,
-    /// The time of the first line of the recordings.
+    /// Timestamp of the first recorded line.
     pub start: WallMicros,
-    /// The time of their last line.
+    /// Timestamp of the last recorded line.
     pub end: WallMicros,
-    /// The times in which the faults left no quorum, in order and without overlaps.
+    /// Sorted, disjoint periods of quorum loss.
     pub lost_quorums: Vec<Stoppage>,
-    /// The times in which members saw writes fail.
+    /// Periods when members observed write failures.
     pub failed_writes: Vec<FailedWrites>,
-    /// The members at which that seems to go on.
+    /// Members on which writes still appear to be failing.
     pub failing_members: Vec<usize>,
     /// The most voters that any leader could write to at the end, including itself.
     pub working_voters: usize,
 }
 
-/// Finds the faults. The recordings of some members are enough, but leave more causes uncertain.
+/// Diagnoses faults. Recordings from a subset of members suffice, but leave more causes uncertain.
 pub fn diagnose(observations: &Observations) -> Diagnosis {
     let roster = Roster::of(observations);
     let evidence = Evidence::of(observations, &roster);
@@ -124,15 +124,15 @@ impl Diagnosis {
         format!("{title} for {at_least}{}{so_far}", length(cause.to - cause.from))
     }
 
-    /// What keeps the members in sight from being a quorum when the recordings end, if anything.
+    /// Returns what prevents the visible members from forming a quorum at the end, if anything.
     pub fn quorum_obstacle(&self) -> Option<&Obstacle> {
         let last = self.lost_quorums.last()?;
         if last.period.end >= self.end { Some(&last.obstacle) } else { None }
     }
 
-    /// One sentence about the outage that lasts until the recordings end; `None` without one.
+    /// Summarizes the ongoing outage, if any, in one sentence.
     pub fn headline(&self) -> Option<String> {
-        // A lost quorum explains why writes fail, so it says more than they do.
+        // Prefer quorum loss, which explains the write failures.
         if let Some(obstacle) = self.quorum_obstacle() {
             return Some(self.explain(obstacle));
         }

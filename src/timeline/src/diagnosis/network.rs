@@ -1,4 +1,4 @@
-//! Finds the links that were cut, slow or unreliable. A link is blamed only while both ends ran.
+//! Detects failed, slow and unreliable links. A link is blamed only while both ends were running.
 //!
 //! Links have no direction here: TCP stops in both directions if packets are lost in one.
 
@@ -10,17 +10,17 @@ use crate::timeline::{counted, length};
 use detcd_env::flight::line::What;
 use std::collections::BTreeSet;
 
-/// A round trip is slow from here on. It is the threshold of etcd's alert.
+/// Threshold for a slow round trip, matching etcd's alert.
 const SLOW_ROUND_TRIP_US: u64 = 150_000;
 /// Slow round trips that are closer to each other than this belong to one fault. Followers measure
 /// one only every few seconds.
 const SLOW_GAP_US: u64 = 4 * SECOND;
 /// Links that fail and heal within this time of each other belong to one fault.
 const SAME_FAULT_US: u64 = 3 * SECOND;
-/// A few packets that are lost in a row can stop a link for nearly this long.
+/// A short burst of packet loss can stall a link for nearly this long.
 const PARTITION_MIN_US: u64 = 4 * SECOND;
-/// Many lost packets can stop it for this long, since TCP waits twice as long after each. It is
-/// also the longest calm within one fault of that kind.
+/// Heavy packet loss can stall a link this long because of TCP's exponential backoff. This is also
+/// the longest quiet interval within one such fault.
 const LOSS_GAP_US: u64 = 15 * SECOND;
 
 /// `others` are the faults of the members.
@@ -57,8 +57,8 @@ pub(super) fn causes(evidence: &Evidence, others: &[Cause]) -> Vec<Cause> {
     causes
 }
 
-/// Replaces slow round trips, and the short cuts that come and go among them, with one cause. If a
-/// network loses every third packet, now one link stops for some seconds, and now another.
+/// Merges slow round trips and the brief link failures among them into one cause. With a third of
+/// packets lost, different links stall for a few seconds at different times.
 fn take_unreliable_links(
     cuts: &mut Vec<Cause>,
     delays: &mut Vec<Cause>,
@@ -95,7 +95,7 @@ fn take_unreliable_links(
     causes
 }
 
-/// The periods in which round trips were slow again and again, each with the links that had one.
+/// Returns the periods of repeated slow round trips, with the affected links.
 fn delays(links: &[Link], evidence: &Evidence) -> Vec<Cause> {
     let trips: Vec<Vec<Period>> = links.iter().map(Link::slow_round_trips).collect();
     let mut causes = Vec::new();
@@ -127,7 +127,7 @@ fn delays(links: &[Link], evidence: &Evidence) -> Vec<Cause> {
     causes
 }
 
-/// When a member is known to have run: by its own recording, or because somebody heard it.
+/// Returns when a member is known to have been running, from its own recording or a peer's.
 fn alive(evidence: &Evidence, position: usize, causes: &[Cause]) -> Periods {
     let member = &evidence.members[position];
     let absences =
@@ -153,9 +153,9 @@ fn add_to_same_fault(causes: &mut Vec<Cause>, cause: Cause, evidence: &Evidence)
 struct Link<'a> {
     evidence: &'a Evidence<'a>,
     ends: (usize, usize),
-    /// When both ends ran.
+    /// Periods when both ends were running.
     alive: Periods,
-    /// When one end did not hear the other, for whatever reason.
+    /// Periods when one end received nothing from the other, for any reason.
     silent: Periods,
 }
 
@@ -172,7 +172,7 @@ impl<'a> Link<'a> {
 
     fn cuts(&self) -> Vec<Cause> {
         let election_us = self.evidence.election_us;
-        // This is longer than a reconnection, and than a pause that a process can overlook.
+        // Longer than both a reconnect and an undetectable process pause.
         let certain_us = election_us + election_us.max(LINE_GAP_US);
 
         let mut causes: Vec<Cause> = Vec::new();

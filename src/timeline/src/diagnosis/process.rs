@@ -1,4 +1,4 @@
-//! Finds out when a member was down, paused or unreachable, and when its clock jumped.
+//! Detects clock jumps and members that were down, paused or unreachable.
 
 use super::cause::{Cause, Kind};
 use super::evidence::{Evidence, LINE_GAP_US, Silence};
@@ -36,7 +36,7 @@ fn recorded_absences(evidence: &Evidence, position: usize) -> Vec<Cause> {
         causes.push(Cause::of_member(Kind::Down, position, period, why.into()));
     }
 
-    // A member that others have heard since has started again, and that recording is missing.
+    // If peers have had contact since, the member restarted and the newer recording is missing.
     if let Some(last) = member.incarnations().last()
         && last.stopped_cleanly()
         && last.to() < evidence.end
@@ -55,8 +55,8 @@ fn recorded_absences(evidence: &Evidence, position: usize) -> Vec<Cause> {
     causes
 }
 
-/// When a member really ended, given a gap in its recording. After a power failure, the recording
-/// may lack its last half minute, in which the others still heard it.
+/// Estimates when a member stopped, given a gap in its recording. A power failure can lose the last
+/// 30 seconds of the recording, during which peers were still in contact.
 fn last_heard(evidence: &Evidence, member: usize, gap: &Period) -> WallMicros {
     // The others do not notice an absence that is shorter than an election timeout.
     let latest = gap.end.saturating_sub(evidence.election_us);
@@ -66,7 +66,7 @@ fn last_heard(evidence: &Evidence, member: usize, gap: &Period) -> WallMicros {
     heard_until.max(gap.start).min(gap.end)
 }
 
-/// The periods in which nobody heard a member, and of which its own recording says nothing.
+/// Returns the periods without peer contact that the member's own recording does not cover.
 fn unrecorded_absences(evidence: &Evidence, position: usize, recorded: &[Cause]) -> Vec<Cause> {
     let member = &evidence.members[position];
     let mut explained: Vec<Period> = recorded.iter().map(|cause| cause.from..cause.to).collect();
@@ -97,7 +97,8 @@ fn classify(evidence: &Evidence, position: usize, period: Period) -> Option<Caus
     let observers: BTreeSet<usize> = silences.iter().map(|silence| silence.observer).collect();
     let observers = evidence.roster.list(observers);
 
-    // A firewall or a missing route also makes connections fail at once, so that is no proof alone.
+    // Refused connections alone are inconclusive: a firewall or missing route also fails
+    // immediately.
     if is_refused && let Some(proof) = proof_of_exit(evidence, position, &period) {
         let why = format!("{observers} can't connect to it, and {proof}");
         return Some(Cause::of_member(Kind::Down, position, period, why));
@@ -108,7 +109,7 @@ fn classify(evidence: &Evidence, position: usize, period: Period) -> Option<Caus
     Some(Cause::of_member(Kind::Unreachable { is_refused }, position, period, why))
 }
 
-/// A second sign that a member's process had ended in this period.
+/// Returns corroborating evidence that the member's process had exited during this period.
 fn proof_of_exit(evidence: &Evidence, member: usize, period: &Period) -> Option<&'static str> {
     let member = &evidence.members[member];
     let is_open = period.end >= evidence.end;

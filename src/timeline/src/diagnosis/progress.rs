@@ -1,7 +1,7 @@
-//! Finds out when the writes of a member's clients failed.
+//! Detects periods of failing client writes.
 //!
-//! That is an outage, whatever its cause. It is also a fault of its own if no other rule has found
-//! one. For example, a network that drops only large packets passes all heartbeats, but no entries.
+//! Such a period is always an outage, and is also reported as a fault if no other rule explains it.
+//! For example, a network that drops only large packets delivers heartbeats but no entries.
 
 use super::cause::{Cause, Kind};
 use super::evidence::Evidence;
@@ -13,13 +13,12 @@ use detcd_env::flight::line::What;
 
 /// By default, a write times out within this time after its start.
 const WRITE_US: u64 = 10 * SECOND;
-/// While a member applies no entry, failed writes this far apart still belong together. Its
-/// clients may write seldom.
+/// Maximum gap within a burst while the member applies no entries, to allow for infrequent writers.
 const STANDSTILL_US: u64 = 30 * SECOND;
 
-/// Failed writes of one process that follow each other closely.
+/// A series of closely spaced write failures in one process.
 struct Burst {
-    /// From the first second in which one has failed to the last.
+    /// From the first to the last second with a failure.
     period: Period,
     count: u64,
     /// Whether the process has applied an entry in that last second, or later.
@@ -50,7 +49,7 @@ pub(super) fn causes(evidence: &Evidence, known: &[Cause]) -> Vec<Cause> {
     causes
 }
 
-/// The times in which writes failed.
+/// Returns the periods when writes failed.
 pub(super) fn failed_writes(evidence: &Evidence) -> Vec<FailedWrites> {
     let mut failed = Vec::new();
     for member in 0..evidence.members.len() {
@@ -61,7 +60,7 @@ pub(super) fn failed_writes(evidence: &Evidence) -> Vec<FailedWrites> {
     failed
 }
 
-/// The members whose writes have just failed, with no sign that this is over.
+/// Returns the members with recent write failures and no sign of recovery.
 pub(super) fn failing_members(evidence: &Evidence, causes: &[Cause]) -> Vec<usize> {
     let mut members = Vec::new();
     for member in 0..evidence.members.len() {
@@ -84,10 +83,10 @@ impl Burst {
         Periods::of(widened).covers(&self.period)
     }
 
-    /// Its period, which lasts until the end if more writes may be about to time out.
+    /// Returns the burst's period, extended to the end if more writes may be about to time out.
     fn held_open(&self, evidence: &Evidence, member: usize, causes: &[Cause]) -> Period {
-        // An applied entry shows that the cluster works again. But not with a slow disk or link,
-        // where each write commits, only after its client has left.
+        // An applied entry indicates recovery, except with a slow disk or link, where writes commit
+        // only after their clients time out.
         let is_slow = causes.iter().any(|one| one.kind.is_slowness() && one.to >= evidence.end);
 
         // After a known fault has ended, an idle member need not apply anything.
@@ -110,8 +109,8 @@ fn bursts(evidence: &Evidence, member: usize) -> Vec<Burst> {
         let samples = samples(incarnation);
         let failing: Vec<&Sample> = samples.iter().filter(|one| one.failed_writes > 0).collect();
 
-        // The failures of a single second are no burst: one client may have left with all its
-        // calls.
+        // Ignore failures confined to one second: a single client may have canceled all its
+        // requests.
         for seconds in failing.chunk_by(|one, next| belong_together(one, next)) {
             let [first, .., last] = seconds else { continue };
             let previous = samples.iter().rfind(|sample| sample.at < last.at).unwrap_or(last);
@@ -126,7 +125,7 @@ fn bursts(evidence: &Evidence, member: usize) -> Vec<Burst> {
     bursts
 }
 
-/// Whether two seconds with failed writes are of one burst.
+/// Whether two seconds with failed writes belong to the same burst.
 fn belong_together(one: &Sample, next: &Sample) -> bool {
     let gap_us_max = if next.applied == one.applied { STANDSTILL_US } else { WRITE_US };
     next.at <= one.at + gap_us_max

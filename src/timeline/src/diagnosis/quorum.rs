@@ -1,4 +1,4 @@
-//! Finds out when the faults left too few members for a write.
+//! Detects quorum loss.
 
 use super::cause::{Cause, Kind, neighbours};
 use super::disk;
@@ -8,11 +8,11 @@ use crate::periods::Periods;
 use crate::record::{Obstacle, Stoppage};
 use crate::recording::{Observations, WallMicros};
 
-/// Tells for any time whether there was a quorum.
+/// Determines whether a quorum existed at a given time.
 pub(super) struct Quorums<'a> {
     observations: &'a Observations,
     roster: &'a Roster,
-    /// The faults that keep a member or a link out of writes, each for the time in which it does.
+    /// Faults that exclude a member or link from replication, limited to the periods when they do.
     blockers: Vec<Cause>,
 }
 
@@ -46,7 +46,7 @@ impl<'a> Quorums<'a> {
         borders.sort_unstable();
         borders.dedup();
 
-        // No fault begins or ends between two borders.
+        // The set of active faults is constant between consecutive boundaries.
         let mut stoppages = Vec::new();
         for pair in borders.windows(2) {
             if let Some(obstacle) = self.just_before(pair[1]).obstacle(self.roster) {
@@ -100,7 +100,7 @@ impl Moment<'_> {
             return None;
         }
 
-        // Seen from a member that is cut off, all others are unreachable, and yet they serve.
+        // To an isolated member all peers look unreachable, even though they may be serving.
         let mut in_sight = self.voters.clone();
         for fault in &self.faults {
             if matches!(fault.kind, Kind::Unreachable { .. }) {
@@ -125,7 +125,7 @@ impl Moment<'_> {
     }
 }
 
-/// Whether a fault is in this member itself. That of a link has two members or more.
+/// Whether this is a fault of the member itself. Link faults list at least two members.
 fn is_fault_of(fault: &Cause, member: usize) -> bool {
     fault.members == [member]
 }

@@ -1,7 +1,7 @@
-//! Finds out whether members were silent because they rejected each other's connections.
+//! Detects silences caused by rejected peer connections.
 //!
-//! A certificate from the wrong CA stops all messages, just as a partition does. But the member
-//! that dials gets an error that says so, and records it.
+//! A certificate from the wrong CA blocks all messages just like a partition, but the dialing
+//! member records a distinctive error.
 
 use super::cause::{Cause, Kind};
 use super::evidence::Evidence;
@@ -17,7 +17,7 @@ pub(super) fn explain_cut(evidence: &Evidence, cut: &mut Cause) {
     }
 }
 
-/// Does the same for a member that nobody hears, and whose own recording is missing.
+/// Like `explain_cut`, for an unreachable member whose own recording is missing.
 pub(super) fn explain_absence(evidence: &Evidence, cause: &mut Cause) {
     if !matches!(cause.kind, Kind::Unreachable { .. }) {
         return;
@@ -38,8 +38,8 @@ pub(super) fn explain_absence(evidence: &Evidence, cause: &mut Cause) {
     }
 }
 
-/// The last error of `observer` about `peer`, as a clause. It must have had one for at least half
-/// of the time of `cause`, because a single handshake can also fail for a network fault.
+/// Describes `observer`'s last error about `peer` as a clause. Errors must cover at least half of
+/// `cause`, because a network fault can also break an individual handshake.
 fn error(evidence: &Evidence, observer: usize, peer: usize, cause: &Cause) -> Option<String> {
     let roster = evidence.roster;
     let mut samples = 0;

@@ -1,4 +1,4 @@
-//! The members that a set of recordings knows of.
+//! The members that appear in a set of recordings.
 
 use crate::recording::{Observations, WallMicros};
 use detcd_env::flight::line::{What, id_of};
@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 /// All known members, sorted by name. Elsewhere, a member is its position in `names`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Roster {
-    /// Their names, without control characters. Six digits of the id stand in for an unknown one.
+    /// Member names without control characters. Unknown names are replaced by six digits of the ID.
     pub names: Vec<String>,
     /// Positions in `names`, by member id.
     pub ids: BTreeMap<u64, usize>,
@@ -63,7 +63,7 @@ impl Roster {
         self.ids.get(&id_of(id)).copied()
     }
 
-    /// The names of these members, with commas between them.
+    /// Returns the members' names, separated by commas.
     pub fn list(&self, members: impl IntoIterator<Item = usize>) -> String {
         let names: Vec<&str> = members.into_iter().map(|member| &*self.names[member]).collect();
         names.join(", ")

@@ -46,7 +46,7 @@ impl Process {
         Process { lines, exact_lines: Vec::new() }
     }
 
-    /// Changes the summaries of a time. `change` gets the seconds since its start.
+    /// Modifies the summaries in `time`. `change` receives the seconds since the range began.
     fn during(mut self, time: RangeInclusive<u64>, change: impl Fn(&mut Summary, u64)) -> Process {
         for (at, what) in &mut self.lines {
             if let What::Summary(summary) = what
@@ -81,7 +81,7 @@ impl Process {
         self.during(time, |summary, _| summary.failed_writes = 1)
     }
 
-    /// It applies an entry in each second.
+    /// Applies one entry per second.
     fn applies(self) -> Process {
         self.during(0..=u64::MAX, |summary, seconds| summary.applied = seconds + 1)
     }
@@ -121,7 +121,7 @@ fn parse(text: &str) -> Observations {
     observations
 }
 
-/// The causes in words. They must be the same after the observations were saved and read again.
+/// Describes the causes, and checks that they survive a serialization round trip.
 fn causes(observations: &Observations) -> Vec<String> {
     let diagnosis = diagnose(observations);
     assert_eq!(diagnose(&parse(&observations.to_text())).causes, diagnosis.causes);
@@ -170,7 +170,7 @@ fn a_silent_member_is_down_only_if_its_client_port_is_closed_too() {
     );
 
     observations.unreached.push(Unreached { member: id(1), is_refused: true });
-    // m2 is heard, so it is only out of reach for the tool.
+    // Peers are in contact with m2, so only the tool cannot reach it.
     observations.unreached.push(Unreached { member: id(2), is_refused: true });
     assert_eq!(causes(&observations), ["m1 is down for 10.00 s so far"]);
     assert_eq!(diagnose(&observations).quorum_obstacle(), None);

@@ -1,8 +1,8 @@
-//! The bounds of the numbers in a recording.
+//! Range validation for numbers in a recording.
 //!
-//! A recording has no checksums, and may come from anybody's machine. A line with a number that no
-//! member writes is left out, like a torn one. So the diagnosis and the replay can add and multiply
-//! without checks. Terms, indexes and revisions have no bound, because they are only compared.
+//! Recordings are untrusted and have no checksums. Lines with out-of-range numbers are dropped like
+//! torn lines, which lets diagnosis and replay use unchecked arithmetic. Terms, indexes and
+//! revisions are unbounded because they are only compared.
 
 use detcd_env::flight::line::{Line, Summary, What, Writer};
 
@@ -10,14 +10,14 @@ use detcd_env::flight::line::{Line, Summary, What, Writer};
 const TIME_US_MAX: u64 = 1 << 53;
 /// About 35 years.
 const DURATION_US_MAX: u64 = 1 << 50;
-/// The bound of a member's timeouts: an hour.
+/// Maximum member timeout: one hour.
 const TIMEOUT_MS_MAX: u64 = 3_600_000;
-/// The bound of what is counted in one summary.
+/// Maximum value of a counter in one summary.
 const COUNT_MAX: u64 = 1 << 40;
-/// A replay allocates by the size of the cluster.
+/// Bounds replay allocations, which scale with cluster size.
 const MEMBERS_MAX: usize = 1_000;
 
-/// Whether a member can have written this line.
+/// Whether all numbers in the line are plausible.
 pub(super) fn is_in_range(line: &Line) -> bool {
     if line.wall_us.max(line.mono_us) >= TIME_US_MAX {
         return false;

@@ -1,10 +1,10 @@
-//! Why flight recordings can't be read.
+//! Errors from reading flight recordings.
 
 use detcd_env::flight::line::FORMAT;
 use std::io;
 use std::path::PathBuf;
 
-/// Why flight recordings can't be read. The text is meant for the operator.
+/// An error reading flight recordings, with an operator-facing message.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// A file can't be read, or a directory can't be listed.
@@ -12,7 +12,7 @@ pub enum ReadError {
     Io {
         /// The file or directory.
         path: PathBuf,
-        /// The error of the disk.
+        /// The underlying I/O error.
         error: io::Error,
     },
     /// Neither this directory nor its subdirectories hold a recording.

@@ -7,8 +7,8 @@ pub type WallMicros = u64;
 
 /// One line with the time at which it was written.
 ///
-/// The time is that of the monotonic clock, shifted to the wall clock in the newest file of the
-/// process. So a jump of the wall clock does not change the order or the distances.
+/// Timestamps come from the monotonic clock, offset to the wall clock in the process's newest file,
+/// so wall-clock jumps affect neither ordering nor intervals.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TimedLine {
     /// Microseconds since the Unix epoch.
@@ -35,7 +35,7 @@ pub struct Recording {
     pub writer: Writer,
     /// The member's id, or 0 if it has not loaded its data yet.
     pub id: u64,
-    /// Its newest list of members.
+    /// The most recent membership.
     pub membership: Option<Membership>,
     /// Its processes, oldest first.
     pub incarnations: Vec<Incarnation>,
@@ -55,7 +55,7 @@ impl Recording {
         })
     }
 
-    /// Its lists of members that are not empty, each with its time, oldest first.
+    /// Returns the non-empty member lists with their timestamps, oldest first.
     pub(super) fn lists(&self) -> impl DoubleEndedIterator<Item = (WallMicros, &[ListedMember])> {
         self.lines().filter_map(|line| match &line.what {
             What::Members(list) if !list.members.is_empty() => Some((line.at, &list.members[..])),
@@ -63,24 +63,24 @@ impl Recording {
         })
     }
 
-    /// How many writes of its clients have failed during this recording.
+    /// Returns the number of failed client writes in this recording.
     pub fn failed_writes(&self) -> u64 {
         self.summaries().map(|summary| summary.failed_writes).sum()
     }
 
-    /// Whether `member` has written it. One that is loading its data knows only its name.
+    /// Whether this is `member`'s recording. A member still loading its data is known only by name.
     pub fn is_of(&self, member: &ListedMember) -> bool {
         if self.id == 0 { self.writer.name == member.name } else { self.id == id_of(&member.id) }
     }
 
-    /// Whether one member has written both. Names need not be unique, but they have to do while an
-    /// id is unknown.
+    /// Whether both recordings come from the same member. Falls back to names, which need not be
+    /// unique, if an ID is unknown.
     pub(crate) fn has_same_writer(&self, other: &Recording) -> bool {
         let ids_differ = self.id != 0 && other.id != 0 && self.id != other.id;
         self.writer.name == other.writer.name && !ids_differ
     }
 
-    /// Makes a recording of the lines of one file. `None` if they do not begin with its header.
+    /// Builds a recording from one file's lines. Returns `None` if the header is missing.
     pub(super) fn of_segment(lines: &[Line]) -> Option<Recording> {
         let Line { what: What::Segment(writer), wall_us, mono_us } = lines.first()? else {
             return None;
@@ -101,7 +101,7 @@ impl Recording {
             timed.push(TimedLine { at: origin + mono_us, what: what.clone() });
         }
 
-        // The header can be later than the events that waited to be written.
+        // Buffered events can predate the header.
         timed.sort_by_key(|line| line.at);
         let started_us = writer.started_us;
         recording.incarnations.push(Incarnation { origin, started_us, lines: timed });
@@ -131,7 +131,7 @@ impl Recording {
         }
     }
 
-    /// Moves all times, to correct a wrong clock.
+    /// Shifts all timestamps to correct clock skew.
     pub(crate) fn shift(&mut self, by_us: i64) {
         for incarnation in &mut self.incarnations {
             incarnation.rebase(incarnation.origin.saturating_add_signed(by_us));
@@ -171,7 +171,7 @@ impl Incarnation {
         self.lines.last().map_or(0, |line| line.at)
     }
 
-    /// Whether detcd 0.4 has written it, which records neither `started_us` nor vitals.
+    /// Whether this was written by detcd 0.4, which records neither `started_us` nor vitals.
     pub(crate) fn is_from_v0_4(&self) -> bool {
         self.started_us == 0
     }

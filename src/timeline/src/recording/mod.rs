@@ -1,7 +1,7 @@
 //! Reads the flight recordings of a real cluster.
 //!
-//! A recording is what `detcd` writes to `<data-dir>/flight/`. Recordings of some members are
-//! enough, because each one also tells what its member saw of the others.
+//! A recording is what `detcd` writes to `<data-dir>/flight/`. A subset of the recordings suffices,
+//! because each one also contains observations of peers.
 
 mod bounds;
 mod error;

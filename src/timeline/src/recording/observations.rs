@@ -1,4 +1,4 @@
-//! All that is known about a cluster: the input of the diagnosis.
+//! Cluster observations, the input to the diagnosis.
 
 use super::bounds::is_in_range;
 use super::error::ReadError;
@@ -18,7 +18,7 @@ pub struct Observations {
     pub unreached: Vec<Unreached>,
 }
 
-/// A member that was asked for its recording in vain, at the time when the others end.
+/// A member whose recording could not be fetched at the time the other recordings end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename = "unreached")]
 pub struct Unreached {
@@ -39,7 +39,7 @@ impl Observations {
         self.incarnations().map(Incarnation::to).max().unwrap_or(0)
     }
 
-    /// The list of the member that has applied the most entries. Empty if nobody has one.
+    /// Returns the member list with the highest applied index, or an empty list if there is none.
     pub fn members(&self) -> &[ListedMember] {
         let lists = self.recordings.iter().filter_map(|recording| {
             let members = &recording.membership.as_ref()?.members[..];
@@ -94,7 +94,7 @@ impl Observations {
         self.recordings.retain(|recording| !recording.incarnations.is_empty());
     }
 
-    /// Adds the result of a later fetch. What a member has served before it died is kept.
+    /// Appends a later fetch, keeping the data from members that have since died.
     pub fn append(&mut self, later: Observations) {
         self.unreached = later.unreached;
         for recording in later.recordings {
@@ -102,7 +102,7 @@ impl Observations {
         }
     }
 
-    /// All of it as one file, which [`read`](super::read) understands.
+    /// Serializes the observations as a single file for [`read`](super::read).
     pub fn to_text(&self) -> String {
         let mut text: String = self.recordings.iter().map(Recording::to_text).collect();
         for unreached in &self.unreached {
