@@ -26,10 +26,10 @@ const TEST_STORE_SEEDS: u64 = 1_000;
 const TEST_RAFT_SEEDS: u64 = 20_000;
 /// The number of outages on which `cargo test` scores the diagnosis.
 const TEST_OUTAGES: u64 = 40;
-/// The number of seeds of other commands, if neither a number nor a time is given.
+/// Default seed count for other commands when neither a count nor a time limit is given.
 const DEFAULT_SEEDS: u64 = 1_000;
-/// A deep search begins at a random seed of this range. The seeds that people type are below it.
-/// It is so wide that searches on different days and machines practically never meet.
+/// Range for a deep search's random first seed. It lies above hand-typed seeds, and is wide enough
+/// that separate searches practically never overlap.
 const FRESH_SEEDS: Range<u64> = (1 << 32)..(1 << 48);
 /// The hashes of the traces of a few seeds.
 const TRACE_HASHES: &str = "sim/trace-hashes.toml";

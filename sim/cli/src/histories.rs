@@ -26,7 +26,7 @@ pub(crate) fn write(plans: Plans, first: u64, seeds: u64, dir: &Path) -> anyhow:
     std::fs::create_dir_all(dir).map_err(|error| anyhow!("{}: {error}", dir.display()))?;
     let mut files = 0;
     for seed in first..first + seeds {
-        // The other checker knows only the requests of a plain workload.
+        // The independent checker only supports plain workloads.
         let mut plan = plans.draw(seed);
         plan.workload = plan.workload.plain();
 
@@ -46,7 +46,7 @@ pub(crate) fn write(plans: Plans, first: u64, seeds: u64, dir: &Path) -> anyhow:
     Ok(files)
 }
 
-/// Plants a stale read in a history. Returns `None` if no read is suited for that.
+/// Injects a stale read into a history. Returns `None` if there is no suitable read.
 fn falsify(mut history: History, seed: u64) -> Option<History> {
     let mut choices = Vec::new();
     for (number, call) in history.calls.iter().enumerate() {

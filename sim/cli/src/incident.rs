@@ -1,5 +1,5 @@
-//! Incidents: plans in files, with their stories as comments at the top. Failures of a sweep become
-//! such files.
+//! Incidents are plan files with a description in their leading comment. Sweep failures are saved
+//! in this format.
 
 use crate::files::{self, FileError};
 use crate::shrink::{Shrunk, shrink};
@@ -27,7 +27,7 @@ macro_rules! embed {
     };
 }
 
-/// The incidents of the manual, by name. The released program has no source tree to read.
+/// The incidents used in the manual, embedded because the released binary has no source tree.
 const BUILT_IN: &[(&str, &str)] = embed![
     "corruption-in-memory",
     "corruption-of-a-majority",
@@ -53,9 +53,9 @@ const BUILT_IN: &[(&str, &str)] = embed![
 /// The directory for timeline pages, unless `--page` names a file.
 pub(crate) const PAGES: &str = "target/timelines";
 
-/// The directory for the plans of failures.
+/// Output directory for failing plans.
 pub(crate) const FAILURES: &str = "target/failures";
-/// The longest time for shrinking a failing plan.
+/// Time limit for shrinking a failing plan.
 const SHRINK_MAX: Duration = Duration::from_secs(120);
 
 /// A plan, with the description (its story) from the top of its file.
@@ -63,7 +63,7 @@ pub(crate) struct Incident {
     /// The name of its page.
     pub(crate) name: String,
     story: Option<Story>,
-    /// The names of the members, if it repeats an outage of a real cluster.
+    /// The real member names, when replaying a recorded outage.
     names: Vec<String>,
     /// The plan to replay.
     pub(crate) plan: Plan,
@@ -97,7 +97,7 @@ pub(crate) enum ReadIncidentError {
 /// Why [`Incident::render`] wrote no timeline.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RenderError {
-    /// The modes `beyond-raft` and `store` draw their faults while they run.
+    /// The `beyond-raft` and `store` modes generate their faults at run time.
     #[error("no timeline is available for modes that generate faults at run time")]
     FaultsNotInPlan,
     /// The run panicked with this text, or was not asked to keep its trace.
@@ -279,13 +279,13 @@ pub(crate) fn list(dir: &Path) -> Result<String> {
     Ok(format!("{text}Replay one: {} replay incidents/no-leader-majority-down\n", program()))
 }
 
-/// The command that has started this program. A release has it under a name of its own.
+/// Returns the command used to invoke this program, which differs in release builds.
 pub(crate) fn program() -> &'static str {
     let path = PathBuf::from(std::env::args_os().next().unwrap_or_default());
     if path.ends_with("detcd-sim") { "detcd-sim" } else { "cargo sim" }
 }
 
-/// The parts of the list of incidents, in their order.
+/// Sections of the incident list, in display order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Group {
     NoLeader,

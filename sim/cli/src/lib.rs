@@ -1,4 +1,4 @@
-//! `cargo sim`: the command line of the simulator. One seed gives one run, byte for byte.
+//! The simulator's command line, `cargo sim`. A seed reproduces its run byte for byte.
 //!
 //! It sweeps seeds, shrinks failures, replays incidents, compares settings and tries mutants.
 //! `docs/internals/simulation.md` says what is simulated and checked, and which crate of `sim/`

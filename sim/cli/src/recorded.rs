@@ -1,4 +1,4 @@
-//! Makes the plan that repeats an outage of a real cluster, from its flight recordings.
+//! Builds a plan that reproduces a real outage from flight recordings.
 
 use crate::run;
 use anyhow::{Context, Result};
@@ -11,7 +11,7 @@ use sim_plan::Plan;
 use sim_plan::replan::{SEEDS, replan};
 use std::path::{Path, PathBuf};
 
-/// Begins the line of a plan file that has the real names of m0, m1 and so on, as a JSON array.
+/// Prefix of the plan file line that lists the real names of m0, m1, etc. as a JSON array.
 pub(crate) const NAMES_PREFIX: &str = "# names: ";
 
 /// Whether a path names recordings, and not a plan.
@@ -19,8 +19,8 @@ pub(crate) fn is_recording(path: &Path) -> bool {
     path.is_dir() || std::fs::read(path).is_ok_and(|bytes| bytes.starts_with(b"{"))
 }
 
-/// Returns the plan as TOML, below a comment that says how close it is. Progress and warnings go to
-/// the standard error.
+/// Returns the plan as TOML, with a leading comment on the replay's accuracy. Prints progress and
+/// warnings to stderr.
 pub(crate) fn plan_text(paths: &[PathBuf]) -> Result<String> {
     let observations = block_on(recording::read(&RealDisk::blocking(), paths, warn_of_torn_file))?;
     let diagnosis = diagnose(&observations);
@@ -73,7 +73,8 @@ pub(crate) fn rename(record: &mut Record, names: &[String]) {
     }
 }
 
-/// Replaces the words m0, m1 and so on. It takes one pass, because real names may look the same.
+/// Substitutes real names for m0, m1, etc. in a single pass, since real names may have that form
+/// too.
 fn with_names(text: &str, names: &[String]) -> String {
     let mut renamed = String::new();
     for part in text.split_inclusive(|letter: char| !letter.is_alphanumeric()) {

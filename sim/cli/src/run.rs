@@ -75,8 +75,8 @@ pub(crate) mod runner {
 
 /// Runs `job` on a new thread, and catches its panic.
 ///
-/// The keys of the standard library's hash maps and the thread-local random generators are drawn
-/// once for each thread. On a new thread they depend only on the seed.
+/// The keys of the standard library's hash maps and the thread-local random generators are
+/// initialized once per thread. On a new thread they depend only on the seed.
 pub(crate) fn isolated<T: Send>(seed: u64, job: impl FnOnce() -> T + Send) -> Result<T, Panic> {
     INSTALL_HOOK.call_once(install_panic_hook);
 

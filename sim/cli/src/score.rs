@@ -8,7 +8,7 @@ use sim_plan::outage::{Outage, TrueCause};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-/// The share of the diagnoses that must be right.
+/// Minimum percentage of correct diagnoses.
 const RIGHT_PERCENT_MIN: f64 = 95.0;
 const MOMENTS: [&str; 2] = ["during", "after"];
 
@@ -54,7 +54,7 @@ fn run_seed(seed: u64) -> Result<[Verdict; 2]> {
     Ok(verdicts)
 }
 
-/// The sums of the verdicts of one moment.
+/// Aggregate results for one diagnosis time.
 #[derive(Default)]
 struct Score {
     diagnoses: usize,
@@ -69,7 +69,7 @@ struct Score {
 
 impl Score {
     fn add(&mut self, verdict: &Verdict) {
-        // To say nothing of a cluster on which no fault had an effect earns no credit.
+        // An empty diagnosis of an unaffected cluster earns no credit.
         if !verdict.named.is_empty() || !verdict.is_right() {
             self.diagnoses += 1;
             self.right += usize::from(verdict.is_right());

@@ -8,7 +8,7 @@ use std::time::Duration;
 /// The width of the column of headings.
 const HEADING_COLUMNS: usize = 15;
 
-/// The kinds of faults that the summary names. `--counts` has all.
+/// Fault kinds shown in the summary. `--counts` shows all of them.
 const MAIN_FAULTS: [FaultKind; 4] =
     [FaultKind::Partition, FaultKind::Crash, FaultKind::SlowDisk, FaultKind::Clock];
 
@@ -52,7 +52,7 @@ pub(crate) fn counts(totals: &Totals, coverage: &Coverage) -> String {
     text + &section("after healing", &post_heal_checks(totals))
 }
 
-/// A length of time, such as `3 min 20 s`.
+/// Formats a duration, such as `3 min 20 s`.
 pub(crate) fn duration(time: Duration) -> String {
     match time.as_secs() {
         seconds @ 0..60 => format!("{seconds} s"),

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 /// with the same code.
 pub(crate) const VERSION: &str = env!("DETCD_VERSION");
 
-/// The time between two lines of progress.
+/// Interval between progress lines.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 /// The share of seeds in which a majority loses data, which Raft does not survive.
 const BEYOND_RAFT_PER_MILLE: u64 = 50;
@@ -49,17 +49,17 @@ pub(crate) struct Plans {
 /// The value of `--mode`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Modes {
-    /// The mode is drawn from the seed too.
+    /// The seed also selects the mode.
     #[default]
     Any,
     Only(Mode),
     /// Busy clients, and a fault about every election timeout.
     Dense,
-    /// The store fuzzer: one member without a network. It is never drawn.
+    /// The store fuzzer: one member without a network. It is never selected at random.
     Store,
     /// Two or all of three disks are damaged, rolled back or wiped.
     BeyondRaft,
-    /// Pods that found, join and leave a cluster by themselves, as those of the Helm chart do.
+    /// Pods that bootstrap, join and leave a cluster automatically, as in the Helm chart.
     StatefulSet,
     /// A nearly idle cluster without faults, to measure what that costs.
     Idle,
@@ -94,7 +94,7 @@ impl Plans {
         }
     }
 
-    /// The arguments that must follow `--seed N` to draw the same plan again, such as ` --large`.
+    /// The arguments that must follow `--seed N` to regenerate the same plan, such as ` --large`.
     pub(crate) fn arguments(self) -> String {
         let mut arguments = String::new();
         if self.modes != Modes::Any {
@@ -149,7 +149,7 @@ pub(crate) struct Report {
 }
 
 impl Sweep {
-    /// Runs the seeds. It prints each failure at once, and its progress every ten seconds.
+    /// Runs the seeds, printing failures immediately and progress every ten seconds.
     pub(crate) fn run(&self) -> Report {
         let begun_seeds = AtomicU64::new(0);
         let report = Mutex::new(Report::default());
@@ -268,7 +268,7 @@ impl Report {
     }
 }
 
-/// The text for a failed seed, with the command that shows it.
+/// Formats a failure with the command to reproduce it.
 fn failure(seed: u64, violation: &Violation, plans: Plans) -> String {
     let short: String = violation.brief().to_string().chars().take(400).collect();
     let arguments = format!("--seed {seed}{}", plans.arguments());

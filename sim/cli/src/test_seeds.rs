@@ -1,4 +1,4 @@
-//! The seeds that `cargo test` sweeps. madsim's environment variables choose others.
+//! Selects the seeds for `cargo test`, with overrides from madsim's environment variables.
 
 use crate::sweep::{Plans, Sweep};
 use std::ops::RangeInclusive;
@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 /// The number of seeds that `cargo test` runs, from 0 on.
 const DEFAULT_COUNT: u64 = 2_000;
 
-/// One of madsim's variables has a value that can't be used.
+/// A madsim environment variable has an invalid value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{name} must be a number from {} to {}", allowed.start(), allowed.end())]
 pub(crate) struct InvalidVariable {

@@ -1,4 +1,4 @@
-//! What if: runs one plan with many seeds, as it was and with other settings, and compares both.
+//! What-if analysis: compares a plan's original and modified settings across many seeds.
 //!
 //! Elections are partly random, so a single run says little about a setting.
 
@@ -19,9 +19,9 @@ use std::str::FromStr;
 
 /// The number of seeds if `--set` comes without `--seeds`.
 pub(crate) const DEFAULT_SEEDS: u64 = 10;
-/// The server refuses a longer election timeout.
+/// The longest election timeout that the server accepts.
 const ELECTION_MS_MAX: u64 = 50_000;
-/// The server demands that an election timeout lasts at least this many heartbeats.
+/// The server's minimum election timeout, in heartbeat intervals.
 const HEARTBEATS_MIN: u64 = 5;
 const MEMBERS_MAX: u64 = 7;
 /// The widths of the table's first column, and of each figure.
@@ -54,7 +54,7 @@ pub(crate) enum InvalidChange {
     OutOfRange { name: &'static str, allowed: RangeInclusive<u64> },
 }
 
-/// What one run shows, from its first fault on.
+/// Statistics for one run, measured from its first fault.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Figures {
     /// The time in which writes failed or could not commit.
@@ -109,7 +109,7 @@ impl Figures {
 
         for call in record.calls.iter().filter(|call| call.returned >= begin) {
             match call.outcome {
-                // A refusal such as "lease not found" is the right response to its request.
+                // A rejection such as "lease not found" is a correct response.
                 CallOutcome::Done | CallOutcome::Refused => figures.served_calls += 1,
                 CallOutcome::Failed | CallOutcome::Unknown => figures.failed_calls += 1,
             }
@@ -118,7 +118,7 @@ impl Figures {
     }
 }
 
-/// Runs the incident with `seeds` seeds, as it was and with the changes, and returns the table.
+/// Runs the incident with `seeds` seeds, with and without the changes, and returns the table.
 ///
 /// # Errors
 /// If a change does not suit the plan, the plan lists no fault, or a run violates a guarantee.
@@ -183,8 +183,8 @@ pub(crate) fn check_total_partition() -> Result<()> {
     Ok(())
 }
 
-/// The plan without all that follows its first faults. A lasting condition becomes its faults,
-/// because what it owes was computed for the old settings.
+/// Strips everything after the plan's first fault phase. A lasting condition is converted to plain
+/// faults, because its requirements were computed for the old settings.
 fn only_faults(plan: &Plan) -> Plan {
     // Outages cannot be measured reliably without the write probe.
     let mut workload = plan.workload.clone();
@@ -214,7 +214,7 @@ fn first_fault_ms(plan: &Plan) -> Option<u64> {
 
 /// The plan's options with the changes, if the server and the simulator can run them.
 fn changed_options(plan: &Plan, changes: &[Change]) -> Result<Options, InvalidChange> {
-    // The faults name members, so none may be missing. An added one needs its number to be free.
+    // Faults refer to members by index, so none may be removed, and added ones need unused indexes.
     let members = plan.options.members as u64;
     let members_max = if plan.changes_members() { members } else { MEMBERS_MAX.max(members) };
 
@@ -252,7 +252,7 @@ fn check_range(
     Ok(())
 }
 
-/// Adds calm time before and after the faults. The clients keep their pace.
+/// Adds fault-free time before and after the faults, preserving the request rate.
 fn add_margins(plan: &mut Plan, margin_ms: u64) {
     let duration_ms = plan.duration_ms + 2 * margin_ms;
     plan.workload.operations = plan.workload.operations * duration_ms / plan.duration_ms.max(1);
@@ -294,7 +294,7 @@ fn measure(plan: &Plan) -> Result<Figures> {
     Ok(Figures::of(plan, &record))
 }
 
-/// The least, the median and the most of each figure, for each titled list of runs.
+/// Tabulates the minimum, median and maximum of each statistic for each group of runs.
 fn table(columns: &[(&str, Vec<Figures>)]) -> String {
     let mut titles = Vec::new();
     let mut headings = Vec::new();
@@ -315,7 +315,7 @@ fn table(columns: &[(&str, Vec<Figures>)]) -> String {
     .concat()
 }
 
-/// The line of one figure. Of an even number of runs, the median is the higher of the middle two.
+/// Formats one statistic, using the upper median for an even number of runs.
 fn row(
     label: &str,
     columns: &[(&str, Vec<Figures>)],

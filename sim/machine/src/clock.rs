@@ -1,4 +1,4 @@
-//! The clock of one simulated node. It has a rate of its own, and its wall clock can jump.
+//! A simulated node's clock, with drift and wall-clock jumps.
 //!
 //! The simulator owns the clock, so it continues while the node is down. When the rate changes, all
 //! tasks that sleep on the clock are woken and compute their remaining time again.
@@ -17,10 +17,10 @@ use tokio::time::Instant;
 /// The rate of a clock without drift, in local microseconds per simulated second.
 pub const TRUE_RATE: u64 = 1_000_000;
 
-/// The first time of every monotonic clock. It is not 0, so that 0 can't be taken for "never".
+/// Initial monotonic time. Nonzero so that it cannot be mistaken for "never".
 const ORIGIN: Duration = Duration::from_secs(1_000);
 
-/// A clock with a rate of its own. Clones are the same clock.
+/// A clock with an adjustable rate. Clones share state.
 #[derive(Clone)]
 pub struct SimClock {
     state: Arc<Mutex<ClockState>>,
@@ -42,7 +42,7 @@ struct ClockState {
     rate: u64,
     /// Counts the changes of rate.
     rate_changes: u64,
-    /// The sleeping tasks that a change of rate wakes, in the order in which they fell asleep.
+    /// Tasks to wake on a rate change, in registration order.
     sleepers: BTreeMap<u64, Arc<Alarm>>,
     next_sleeper: u64,
 }
@@ -72,7 +72,7 @@ impl ClockState {
 
     /// When `left` of local time will have passed.
     fn due_in(&self, left: Duration) -> Instant {
-        // The division rounds down; a nanosecond more makes sure that the moment is reached.
+        // Add a nanosecond because the division rounds down.
         self.present() + scale(left, TRUE_RATE, self.rate) + Duration::from_nanos(1)
     }
 
@@ -113,13 +113,13 @@ impl SimClock {
         self.state.lock().expect("lock poisoned")
     }
 
-    /// Sets the hook that is called with the number of records, each time that the node looks at
-    /// some. The hook returns the time at which that work is finished.
+    /// Sets a hook that is called with the record count whenever the node scans records. The hook
+    /// returns the time at which that work completes.
     pub fn on_work(&self, hook: impl Fn(u64) -> Instant + Send + Sync + 'static) {
         assert!(self.on_work.set(Box::new(hook)).is_ok(), "hook is already set");
     }
 
-    /// Makes this clock run `rate` local microseconds in a second of the simulation.
+    /// Sets the rate, in local microseconds per simulated second.
     pub fn set_rate(&self, rate: u64) {
         assert!(rate > 0, "clock rate must be positive");
         let sleepers: Vec<Arc<Alarm>> = {

@@ -3,7 +3,7 @@
 //! They need no cluster, so other tests use them too. For example, `tests/durability` runs the
 //! storage code on a [`disk::SimDisk`], and cuts its power at every operation.
 
-// Only the simulator and the tests use this crate, so what is obvious needs no comment.
+// This crate is internal to the simulator and tests, so obvious items need no docs.
 #![allow(missing_docs)]
 
 pub mod clock;

@@ -5,7 +5,7 @@ use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 
 /// A deterministic generator. It maps bits to ranges itself, because `rand` may change its
-/// distributions in any release, and every seed would then mean another run.
+/// distributions in any release, which would change the run for every seed.
 #[derive(Clone, Debug)]
 pub struct SimRng(SplitMix64);
 
@@ -83,7 +83,7 @@ impl SimRng {
         &choices[self.index(choices.len())]
     }
 
-    /// The index of one of `weights`, each as likely as its weight says.
+    /// Picks an index with probability proportional to its weight.
     pub fn weighted(&mut self, weights: &[u64]) -> usize {
         let total: u64 = weights.iter().sum();
         assert!(total > 0, "all weights are zero");

@@ -1,4 +1,4 @@
-//! Lets time pass between two steps of a task: see [`detcd_env::steps`].
+//! Injects delays between task steps; see [`detcd_env::steps`].
 
 use crate::disk::is_caller_blocking;
 use crate::random::SimRng;
@@ -8,10 +8,10 @@ use futures::FutureExt;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The shares of the places that may be slow in a run. The fewer they are, the further can the
-/// other tasks get ahead of one that waits.
+/// Possible fractions of delay sites that are slow in a run. With fewer slow sites, other tasks can
+/// get further ahead of a delayed one.
 const SLOW_PLACES_PER_MILLE: [u64; 2] = [250, 500];
-/// How often a task is delayed at a slow place.
+/// Probability of a delay at a slow site.
 const DELAYS_PER_MILLE: u64 = 250;
 
 /// Delays the tasks of all machines until it is dropped.
@@ -23,11 +23,10 @@ impl SlowSteps {
         let mut rng = SimRng::new(seed, "slow steps");
         let slow_per_mille = *rng.pick(&SLOW_PLACES_PER_MILLE);
 
-        // Whether a place is slow is drawn when a task first gets there. So a trace does not
-        // depend on line numbers.
+        // Decide whether a site is slow on first visit, so traces do not depend on line numbers.
         let mut places = BTreeMap::new();
         set_delays(Some(Box::new(move |place| {
-            // A checker that reads a disk under `block_on` would wait for ever.
+            // A checker that reads a disk under `block_on` would wait forever.
             if is_caller_blocking() {
                 return None;
             }

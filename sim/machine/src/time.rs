@@ -1,4 +1,4 @@
-//! Moments of a run.
+//! Simulated time.
 
 /// A moment of the simulation, in nanoseconds since its start.
 pub type Nanos = u64;

@@ -1,9 +1,8 @@
-//! A timer that sets only one timer of the runtime, however often it is polled.
+//! A timer that registers with the runtime only once, however often it is polled.
 //!
-//! The simulated runtime sets a new alarm at every poll of a sleep, and never removes one. So a
-//! sleep that is polled often leaves many alarms, and each wakes its task for nothing when its time
-//! comes. This timer gives the runtime an [`Alarm`] as its waker instead. That wakes the task once,
-//! and not at all if the timer was dropped.
+//! The simulated runtime registers an alarm on every poll of a sleep and never removes it, so
+//! frequent polling causes many spurious wakeups. This timer passes the runtime an [`Alarm`] as its
+//! waker, which wakes the task once, or not at all if the timer was dropped.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -21,7 +20,7 @@ pub struct Timer {
 
 /// The waker that the runtime gets for a timer. It passes a wake-up on to the waiting task.
 pub struct Alarm {
-    /// The alarm has come since the sleep was last polled, so the sleep has to be polled again.
+    /// Whether the alarm has fired since the last poll, so the sleep must be polled again.
     fired: AtomicBool,
     waiting: Mutex<Option<Waker>>,
 }
@@ -59,7 +58,7 @@ impl Timer {
         Timer { alarm: Arc::new(alarm), sleep: Box::pin(tokio::time::sleep_until(at)) }
     }
 
-    /// Sets a new time in place of the previous one.
+    /// Resets the deadline.
     pub fn reset(&mut self, at: Instant) {
         self.sleep.as_mut().reset(at);
         self.alarm.fired.store(true, Ordering::SeqCst);
@@ -107,6 +106,9 @@ pub fn sleep(pause: Duration) -> Timer {
 pub struct Elapsed;
 
 /// Returns the result of `work`, unless it takes longer than `limit`.
+///
+/// # Errors
+/// Returns `Elapsed` if `work` does not complete within `limit`.
 pub async fn timeout<T>(limit: Duration, work: impl Future<Output = T>) -> Result<T, Elapsed> {
     let timer = sleep(limit);
     tokio::select! {

@@ -55,7 +55,7 @@ fn become_instrumented(only_known_bugs: bool) -> Result<()> {
 
 /// Runs a plan and collects its code coverage. A panic or a hang becomes a violation.
 fn run_probed(plan: &Plan) -> Probed {
-    // A thread can't be killed, so that of a hanging run is leaked.
+    // Threads cannot be killed, so a hung run leaks its thread.
     let (sender, receiver) = channel();
     let job = plan.clone();
     std::thread::Builder::new()

@@ -1,4 +1,4 @@
-//! Measures which share of mutants the simulator catches.
+//! Measures the fraction of mutants that the simulator catches.
 //!
 //! First each plan has a *clean* run, without a mutant, which records the sites that it reaches.
 //! Then each mutant runs in a process of its own, on the plans that reach its site.
@@ -19,11 +19,11 @@ use std::time::Instant;
 
 /// Cached results of runs without a mutant, in one directory for each build.
 const CACHE: &str = "target/instrumented/clean";
-/// The highest number of seeds with which the plan of an incident is tried.
+/// Maximum number of seeds to try per incident.
 const INCIDENT_SEEDS: u64 = 200;
-/// The limit of the virtual memory of a mutant's process.
+/// Virtual memory limit for a mutant process.
 const ADDRESS_SPACE_KIB: u64 = 6 << 20;
-/// The signals that end a process at its limit of CPU time: SIGKILL and SIGXCPU.
+/// Signals sent when a process exceeds its CPU time limit: SIGKILL and SIGXCPU.
 const OUT_OF_TIME: [i32; 2] = [9, 24];
 
 #[derive(clap::Args)]
@@ -325,7 +325,7 @@ fn judge(site: &Site, clean_runs: &[CleanRun], seconds: u64) -> Result<Verdict> 
 struct Trial<'a> {
     site: &'a Site,
     plans: Vec<&'a CleanRun>,
-    /// The limit of CPU time.
+    /// CPU time limit.
     seconds: u64,
 }
 
@@ -415,7 +415,7 @@ impl Trial<'_> {
         Ok(Verdict::survived(category, Some(details)))
     }
 
-    /// Names a plan and the mutant, so that a person can repeat the run.
+    /// Identifies a plan and mutant so that the run can be reproduced.
     fn describe_plan(&self, index: usize) -> String {
         let name = self.plans.get(index).map_or("the end", |run| &run.name);
         let count = self.plans.len();

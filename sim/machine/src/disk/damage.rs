@@ -1,4 +1,4 @@
-//! Damage to the files of a simulated disk. It hits the page cache and the durable image at once.
+//! File corruption on a simulated disk, applied to both the page cache and the durable image.
 
 use crate::disk::SimDisk;
 use crate::disk::filesystem::{FileRef, Inode};
@@ -47,8 +47,8 @@ impl SimDisk {
         is_flipped
     }
 
-    /// Moves data to another place, as if its write had gone there. The right place then holds
-    /// zeros. Returns false if one of the files does not exist, or the source is too short.
+    /// Simulates a misdirected write, leaving zeros at the intended location. Returns false if
+    /// either file is missing or the source is too short.
     pub fn misdirect(
         &self,
         (source_path, source_offset): (&Path, u64),
@@ -71,8 +71,8 @@ impl SimDisk {
         true
     }
 
-    /// Lets reads of the sector with this byte fail with `EIO`, until it is written whole or cut
-    /// off. False if there is no such byte.
+    /// Makes reads of the sector at `offset` fail with `EIO` until it is fully overwritten or
+    /// truncated away. Returns false if the byte does not exist.
     pub fn make_unreadable(&self, path: &Path, offset: u64) -> bool {
         // Bad sectors are recorded in units of `SECTOR_BYTES`. This disk's sectors may be larger.
         let sector_bytes = self.state().faults.sector_bytes;
@@ -82,7 +82,7 @@ impl SimDisk {
         self.damage(path, offset, |inode| inode.bad_sectors.extend(sectors))
     }
 
-    /// Turns up to `bytes` from `offset` on into zeros. False if there is no such byte.
+    /// Zeroes up to `bytes` bytes at `offset`. Returns false if that byte does not exist.
     pub fn zero(&self, path: &Path, offset: u64, bytes: u64) -> bool {
         self.damage(path, offset, |inode| {
             for pages in [&mut inode.cached, &mut inode.durable] {
@@ -95,7 +95,7 @@ impl SimDisk {
         })
     }
 
-    /// Shortens a file to `len` bytes. False if it is not longer.
+    /// Truncates a file to `len` bytes. Returns false if it is no longer than that.
     pub fn cut(&self, path: &Path, len: u64) -> bool {
         self.damage(path, len, |inode| {
             inode.cached.set_len(len);
@@ -103,7 +103,7 @@ impl SimDisk {
         })
     }
 
-    /// Deletes a file for good. It stays usable where it is open. False if there is none.
+    /// Durably unlinks a file, leaving open handles valid. Returns false if it does not exist.
     pub fn vanish(&self, path: &Path) -> bool {
         let mut state = self.state();
         let exists = state.tree.cached.files.contains_key(path);
@@ -111,8 +111,8 @@ impl SimDisk {
         exists
     }
 
-    /// Gives `path` to a new, durable file with these contents, such as an older copy. The file
-    /// that had the name stays usable where it is open.
+    /// Durably replaces `path` with a new file, such as an older copy. Handles to the old file stay
+    /// valid.
     pub fn replace(&self, path: &Path, contents: &[u8]) {
         let file = FileRef::default();
         file.get().overwrite(0, contents);

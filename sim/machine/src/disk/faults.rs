@@ -3,28 +3,28 @@
 use std::ops::Range;
 use std::time::Duration;
 
-/// The present behaviour of a disk.
+/// A disk's current fault configuration.
 #[derive(Clone, Debug)]
 pub struct DiskFaults {
     /// How long a sync takes. With an empty range, it always takes `start`.
     pub sync_latency: Range<Duration>,
-    /// How many of a thousand syncs stall.
+    /// Probability that an fsync stalls.
     pub stall_per_mille: u64,
     /// How much longer a stalled sync takes.
     pub stall: Range<Duration>,
-    /// How many of a thousand reads are not in the page cache. Such a read takes as long as a sync.
+    /// Probability that a read misses the page cache, making it as slow as an fsync.
     pub cold_reads_per_mille: u64,
-    /// How many of a thousand writes fail without effect.
+    /// Probability that a write fails without effect.
     pub write_error_per_mille: u64,
-    /// How many of a thousand syncs fail. Only a part of the data is then durable, but all of it
-    /// counts as clean: another sync succeeds without writing the rest.
+    /// Probability that an fsync fails. Only some of the data becomes durable but all of it is
+    /// marked clean, so a retry succeeds without writing the rest.
     pub sync_error_per_mille: u64,
     pub read_error_per_mille: u64,
-    /// In how many of a thousand syncs one write goes to the wrong place of its file.
+    /// Probability that an fsync persists one write at the wrong file offset.
     pub misdirect_per_mille: u64,
     /// The capacity, counting files at their full length.
     pub capacity_bytes: u64,
-    /// The size of a sector, which is written completely or not at all.
+    /// Sector size, the unit of atomic writes.
     pub sector_bytes: u64,
     /// Whether the file system is copy-on-write: overwrites and new directory entries need free
     /// space too. A write that runs out of space fails after it has stored the sectors that fit.
@@ -76,22 +76,22 @@ pub struct DiskCounters {
     pub writes: u64,
     pub(crate) written_bytes: u64,
     pub syncs: u64,
-    /// Syncs of files and directories, including those that still wait.
+    /// File and directory fsyncs, including those in progress.
     pub begun_syncs: u64,
     pub(crate) dir_syncs: u64,
     pub stalls: u64,
-    /// Reads that the page cache could not answer.
+    /// Reads that missed the page cache.
     pub(crate) cold_reads: u64,
     pub(crate) power_cuts: u64,
     pub kills: u64,
-    /// Writes of which a power cut kept only a part.
+    /// Writes torn by a power cut.
     pub torn_writes: u64,
-    /// Changes of directories that a power cut undid.
+    /// Directory changes lost in a power cut.
     pub lost_name_changes: u64,
     pub failed_writes: u64,
     pub failed_syncs: u64,
     pub(crate) failed_reads: u64,
-    /// Changes that were refused for lack of space.
+    /// Changes that were rejected for lack of space.
     pub full: u64,
     pub(crate) flipped_bits: u64,
     pub misdirected: u64,
@@ -114,7 +114,7 @@ pub enum Operation {
     Allocate,
     /// Truncates or extends a file.
     SetLength,
-    /// Before anything of the sync has happened.
+    /// Before the fsync has any effect.
     SyncBegin,
     /// After the data is durable and before the caller is told.
     SyncEnd,

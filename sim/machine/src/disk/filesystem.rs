@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-/// A change of a file that is not durable yet.
+/// A file change that is not yet durable.
 pub(crate) enum Change {
     Data { offset: u64, bytes: Vec<u8> },
     Length(u64),
@@ -19,13 +19,14 @@ pub(crate) enum Change {
 pub(crate) struct Inode {
     /// The content that a reader sees.
     pub(crate) cached: Pages,
-    /// The content that certainly exists after a power cut.
+    /// The contents guaranteed to survive a power cut.
     pub durable: Pages,
     /// The changes that lead from `durable` to `cached`, in order, each with its number.
     pub pending: Vec<(u64, Change)>,
     /// The number of the latest change. A sync that begins now covers the changes up to it.
     pub(crate) last_change: u64,
-    /// The sectors of `SECTOR_BYTES` whose reads fail, until they are written whole or cut off.
+    /// The sectors of `SECTOR_BYTES` whose reads fail, until they are fully overwritten or
+    /// truncated away.
     pub(crate) bad_sectors: BTreeSet<u64>,
     /// Whether an injected fault has changed the file.
     pub is_damaged: bool,
@@ -76,7 +77,7 @@ impl PowerCutEffect {
         }
     }
 
-    /// Draws how many of `count` changes are kept, counted from the oldest.
+    /// Randomly chooses how many of `count` changes survive, oldest first.
     fn draw_kept(self, count: u64, rng: &mut SimRng) -> u64 {
         match self {
             PowerCutEffect::Lost => 0,
@@ -112,13 +113,13 @@ impl Inode {
         self.pending.push((self.last_change, change));
     }
 
-    /// Whether a read of so many bytes touches a bad sector.
+    /// Whether a read of this range touches a bad sector.
     pub(crate) fn is_unreadable(&self, offset: u64, bytes: u64) -> bool {
         let sectors = offset / SECTOR_BYTES..offset.saturating_add(bytes).div_ceil(SECTOR_BYTES);
         bytes > 0 && self.bad_sectors.range(sectors).next().is_some()
     }
 
-    /// Writes bytes to the cache and the durable image at once.
+    /// Writes to both the cache and the durable image.
     pub(crate) fn overwrite(&mut self, offset: u64, bytes: &[u8]) {
         self.is_damaged = true;
         self.cached.write(offset, bytes);
@@ -175,7 +176,7 @@ impl Inode {
         let changes = self.take_pending(seq);
         let count = changes.len() as u64;
 
-        // The length and each sector independently keep the first so many changes.
+        // The file length and each sector independently keep a prefix of the changes.
         let effect = PowerCutEffect::draw(rng);
         let kept_by_length = effect.draw_kept(count, rng);
         let mut kept_by_sector: BTreeMap<u64, u64> = BTreeMap::new();
@@ -264,11 +265,11 @@ impl Default for Names {
     }
 }
 
-/// A change of a directory that is not durable yet.
+/// A directory change that is not yet durable.
 pub(crate) enum NameChange {
     Create(PathBuf, FileRef),
     Rename(PathBuf, PathBuf, FileRef),
-    /// Moves a directory with all that is in it.
+    /// Moves a directory and its contents.
     RenameDir(PathBuf, PathBuf),
     Remove(PathBuf, FileRef),
     MakeDir(PathBuf),
@@ -412,8 +413,8 @@ impl Tree {
         }
     }
 
-    /// The machine loses power. Either the first ones of the pending changes survive, as on a file
-    /// system with a journal, or any of them, as POSIX allows. Returns how many were lost.
+    /// Simulates power loss and returns the number of lost changes. Either a prefix of the pending
+    /// changes survives, as with journaling, or an arbitrary subset, as POSIX allows.
     pub(crate) fn power_cut(&mut self, rng: &mut SimRng) -> u64 {
         let pending = std::mem::take(&mut self.pending);
         let in_order = rng.below(2) == 0;

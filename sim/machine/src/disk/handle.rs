@@ -1,4 +1,4 @@
-//! A simulated disk as a server sees it.
+//! The server-facing interface of a simulated disk.
 
 use crate::disk::faults::Operation;
 use crate::disk::filesystem::{Change, FileRef, NameChange};
@@ -15,8 +15,8 @@ fn not_found(path: &Path) -> io::Error {
     io::Error::new(io::ErrorKind::NotFound, format!("{} does not exist", path.display()))
 }
 
-/// Whether the caller waits with `block_on` instead of `await`. Checkers and faults do that to look
-/// at a disk at once. A member must not.
+/// Whether the caller uses `block_on` instead of `await`. Checkers and faults do so to inspect a
+/// disk instantly, but members must not.
 pub(crate) fn is_caller_blocking() -> bool {
     futures::executor::enter().is_err()
 }
@@ -330,7 +330,7 @@ struct SimLock {
 impl Drop for SimLock {
     fn drop(&mut self) {
         let mut state = self.disk.state();
-        // The lock of a process that was killed may belong to its successor by now.
+        // A killed process's lock may have been acquired by its successor.
         if state.locks.get(&self.path) == Some(&self.number) {
             state.locks.remove(&self.path);
         }
@@ -391,8 +391,7 @@ impl SimFile {
         self.change(Operation::Write, end, change)
     }
 
-    /// Carries out the start of a write that runs out of space: the whole sectors that still fit.
-    /// The file does not grow.
+    /// Performs a short write of the whole sectors that still fit, without growing the file.
     fn overwrite_what_fits(&self, state: &DiskState, offset: u64, bytes: &[u8]) {
         let sector_bytes = state.faults.sector_bytes;
         let space_ends_at = (offset + state.free_bytes()) / sector_bytes * sector_bytes;

@@ -5,8 +5,7 @@
 //! is left, with a random part of the unsynced data. Handles of a dead process fail from then on,
 //! so a task that outlives its node can't write.
 //!
-//! A read that the page cache can't answer takes time. While the disk is frozen, every operation
-//! waits.
+//! Page cache misses incur latency. While the disk is frozen, every operation blocks.
 //!
 //! All random choices come from the disk's own streams.
 
@@ -34,7 +33,7 @@ use tokio::time::Instant;
 /// The data directory of a simulated member.
 pub const DATA_DIR: &str = "/data";
 
-/// A simulated disk. Clones are the same disk.
+/// A simulated disk. Clones share state.
 #[derive(Clone)]
 pub struct SimDisk {
     state: Arc<Mutex<DiskState>>,
@@ -99,13 +98,13 @@ struct DiskState {
     armed: Option<ArmedCrash>,
     crashed: bool,
     on_crash: Option<CrashHook>,
-    /// Until then no sync returns, and no read that misses the page cache.
+    /// Fsyncs and uncached reads block until this time.
     stalled_until: Option<Instant>,
-    /// Until then no sync returns in `DATA_DIR`. A log elsewhere is not affected.
+    /// Fsyncs in `DATA_DIR` block until this time. A separate WAL directory is unaffected.
     data_stalled_until: Option<Instant>,
-    /// Until then no read returns that misses the page cache. Syncs are not affected.
+    /// Uncached reads block until this time. Fsyncs are unaffected.
     reads_stalled_until: Option<Instant>,
-    /// Until then no operation returns.
+    /// All operations block until this time.
     frozen_until: Option<Instant>,
     on_blocked: Option<BlockedHook>,
 }
@@ -166,7 +165,7 @@ impl DiskState {
         }
     }
 
-    /// Refuses a change that needs more than the free space.
+    /// Rejects a change that needs more than the free space.
     fn reserve(&mut self, bytes: u64) -> io::Result<()> {
         if bytes > 0 && bytes > self.free_bytes() {
             self.counters.full += 1;
@@ -175,12 +174,12 @@ impl DiskState {
         Ok(())
     }
 
-    /// Refuses a new directory entry on a full disk, if the file system is copy-on-write.
+    /// Rejects a new directory entry on a full disk, if the file system is copy-on-write.
     fn reserve_name(&mut self) -> io::Result<()> {
         self.reserve(u64::from(self.faults.copies_on_write))
     }
 
-    /// Draws how long a sync takes.
+    /// Samples an fsync latency.
     fn sync_latency(&mut self) -> Duration {
         let mut latency = draw_duration(&mut self.rng, &self.faults.sync_latency);
         if self.rng.chance(self.faults.stall_per_mille) {
@@ -190,7 +189,7 @@ impl DiskState {
         latency
     }
 
-    /// Draws how long a read takes. Returns `None` if it hits the page cache.
+    /// Samples a read latency. Returns `None` for a page cache hit.
     fn read_latency(&mut self) -> Option<Duration> {
         if !self.is_frozen() && !self.reads.chance(self.faults.cold_reads_per_mille) {
             return None;
@@ -216,7 +215,7 @@ impl DiskState {
         self.stalled_until.max(self.reads_stalled_until)
     }
 
-    /// Forgets all that belonged to the process that has died. Its handles fail from now on.
+    /// Clears the dead process's state and invalidates its handles.
     fn begin_process(&mut self) {
         self.process += 1;
         self.locks.clear();
@@ -277,7 +276,7 @@ impl SimDisk {
         self.state.lock().expect("lock poisoned")
     }
 
-    /// Changes the behaviour of the disk from now on.
+    /// Updates the fault configuration.
     pub fn set_faults(&self, change: impl FnOnce(&mut DiskFaults)) {
         change(&mut self.state().faults);
     }
@@ -292,28 +291,28 @@ impl SimDisk {
         self.state().used_bytes()
     }
 
-    /// No sync returns before `pause` has passed.
+    /// Stalls fsyncs for `pause`.
     pub fn stall(&self, pause: Duration) {
         let mut state = self.state();
         state.counters.stalls += 1;
         state.stalled_until = state.stalled_until.max(Some(Instant::now() + pause));
     }
 
-    /// No sync in the data directory returns before `pause` has passed; those elsewhere do.
+    /// Stalls fsyncs in the data directory only, for `pause`.
     pub fn stall_data(&self, pause: Duration) {
         let mut state = self.state();
         state.counters.stalls += 1;
         state.data_stalled_until = state.data_stalled_until.max(Some(Instant::now() + pause));
     }
 
-    /// No read that needs the device returns before `pause` has passed; syncs do.
+    /// Stalls uncached reads, but not fsyncs, for `pause`.
     pub fn stall_reads(&self, pause: Duration) {
         let mut state = self.state();
         state.counters.stalls += 1;
         state.reads_stalled_until = state.reads_stalled_until.max(Some(Instant::now() + pause));
     }
 
-    /// No operation returns before `pause` has passed, as on a frozen file system or a dead volume.
+    /// Blocks all operations for `pause`, like a frozen file system or dead volume.
     pub fn freeze(&self, pause: Duration) {
         let mut state = self.state();
         state.counters.stalls += 1;
@@ -331,7 +330,7 @@ impl SimDisk {
         self.state().armed = Some(ArmedCrash { left: operations, only: None });
     }
 
-    /// Cancels a crash that was set and has not happened.
+    /// Cancels a pending armed crash.
     pub fn disarm_crash(&self) {
         self.state().armed = None;
     }
@@ -352,7 +351,7 @@ impl SimDisk {
         self.state().crashed
     }
 
-    /// The process dies and the machine continues, so the page cache stays.
+    /// Simulates a process kill, which preserves the page cache.
     pub fn kill(&self) {
         let mut state = self.state();
         state.counters.kills += 1;
@@ -376,7 +375,7 @@ impl SimDisk {
         state.begin_process();
     }
 
-    /// How many changes of files no sync has made durable yet.
+    /// Returns the number of file changes that are not yet durable.
     pub fn unsynced_changes(&self) -> u64 {
         let state = self.state();
         let files = state.tree.cached.files.values();
@@ -405,8 +404,8 @@ impl SimDisk {
         paths.filter(|path| path.parent() == Some(dir)).cloned().collect()
     }
 
-    /// A copy for a checker: a disk without faults that holds everything that is certainly durable
-    /// on this one. It shares the pages, so it costs little.
+    /// Returns a fault-free copy of the data guaranteed to be durable, for use by checkers. The
+    /// copy is cheap because pages are shared.
     pub fn durable_image(&self) -> SimDisk {
         let image = SimDisk::new(0, "image", DiskFaults::none());
         let state = self.state();

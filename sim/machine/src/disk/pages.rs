@@ -17,7 +17,7 @@ impl Pages {
         self.len
     }
 
-    /// Cuts the file, or extends it with zeros.
+    /// Truncates or zero-extends the file.
     pub(crate) fn set_len(&mut self, len: u64) {
         if len < self.len {
             let page = len / PAGE_BYTES as u64;

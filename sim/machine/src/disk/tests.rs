@@ -8,7 +8,7 @@ use detcd_env::{Disk, File};
 use futures::FutureExt;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// For futures of a disk that takes no time: they are ready at the first look.
+/// Resolves a future from a zero-latency disk, which is ready on the first poll.
 fn done<T>(future: impl Future<Output = T>) -> T {
     future.now_or_never().expect("this disk takes no time")
 }
@@ -277,8 +277,8 @@ async fn a_sync_takes_its_time_and_waits_for_a_stall() {
     disk.stall(4 * latency);
     file.sync().await.expect("it is healthy");
     assert!(start.elapsed() >= 5 * latency);
-    // The machine dies while a sync is under way: the sync never returns well. It takes so long
-    // that it can't end before that, however busy this machine is.
+    // Crash during an fsync, which must then never succeed. Its latency is high enough that it
+    // cannot finish first, even on a busy host.
     let long = 100 * latency;
     disk.set_faults(|faults| faults.sync_latency = long..long);
     let sync = file.write_and_sync(0, Bytes::from_static(b"late"));
