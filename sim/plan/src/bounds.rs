@@ -1,21 +1,20 @@
-//! The bounds of all numbers in a plan file.
+//! Range validation for numbers in plan files.
 //!
-//! People edit plans, and send them to each other. The simulator allocates by their counts,
-//! converts their times to nanoseconds, and indexes by their members, all without checks. So each
-//! number gets a bound here, by the name of its field. A new field has one without a change of this
-//! file.
+//! Plans are edited by hand and shared, and the simulator uses their numbers unchecked for
+//! allocation, time conversion and indexing. Every number is therefore bounded here by field name,
+//! so new fields are covered automatically.
 
 use serde::Serialize;
 use serde_json::Value;
 use std::ops::RangeInclusive;
 
-/// The most members of a run, with those that are added later.
+/// Maximum number of members in a run, including those added later.
 pub(crate) const MEMBERS_MAX: i64 = 32;
 const DAY_MS: i64 = 24 * 60 * 60 * 1_000;
 /// A clock that has lost its battery jumps by decades.
 const WALL_JUMP_MS_MAX: i64 = 100 * 365 * DAY_MS;
 
-/// A number is so high or so low that the run would overflow, or exhaust the memory.
+/// A number that would cause overflow or memory exhaustion.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("`{field}` must be from {} to {}", .range.start(), .range.end())]
 pub struct OutOfRange {
@@ -30,7 +29,7 @@ pub(crate) fn check(plan: &impl Serialize, slots: i64) -> Result<(), OutOfRange>
     check_value("", &value, slots)
 }
 
-/// Checks all numbers in `value`. The items of a list go by the name of that list.
+/// Checks all numbers in `value`. List items use the list's field name.
 fn check_value(field: &str, value: &Value, slots: i64) -> Result<(), OutOfRange> {
     match value {
         Value::Object(fields) => {
@@ -56,7 +55,7 @@ fn range(field: &str, slots: i64) -> RangeInclusive<i64> {
         "slot" => 0..=MEMBERS_MAX - 1,
         "member" | "links" | "cuts" | "between" => 0..=slots - 1,
         "restored" => 0..=3,
-        // With 0, the run would divide by it, or never end.
+        // Zero would cause a division by zero or an endless run.
         "bytes_per_second" | "piece_bytes" => 1..=1 << 32,
         "lease_checkpoint_ms" | "scrub_interval_ms" => 1..=30 * DAY_MS,
         "by_ms" => -WALL_JUMP_MS_MAX..=WALL_JUMP_MS_MAX,

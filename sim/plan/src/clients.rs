@@ -30,7 +30,7 @@ pub struct Workload {
     pub lease_clients: u64,
     /// Clients that use locks and elections.
     pub lock_clients: u64,
-    /// Clients that ask for the lock all at once and leave together.
+    /// Clients that request the lock simultaneously and leave together.
     pub lock_waiters: u64,
     /// Clients that take backups, one after the other.
     pub backups: u64,
@@ -44,9 +44,9 @@ pub struct Workload {
     /// Clients that send calls back to back just as a fault begins, so that it hits calls in
     /// flight.
     pub rushing_clients: u64,
-    /// Whether the ordinary clients turn authentication on, and sign in.
+    /// Whether the ordinary clients enable authentication and log in.
     pub users: bool,
-    /// Whether a further client keeps taking passwords and permissions from these users.
+    /// Whether an extra client keeps revoking these users' passwords and permissions.
     pub revokes: bool,
     /// The interval of the fixed-rate writer that measures outages, or 0 to disable it.
     pub probe_ms: u64,

@@ -1,9 +1,9 @@
-//! Plans in which much happens in a short time, so that rare states become common.
+//! Dense plans pack many events into a short run, making rare states common.
 //!
-//! An ordinary plan leaves the cluster in peace for most of its run, because only then can a slow
-//! call or an election be called a bug. A dense plan gives that up. Its clients are busy with one
-//! [`Subject`], a fault strikes about every election timeout, and all the time steps are slow. That
-//! last fault excuses every delay, so what remains to judge is safety, and the recovery at the end.
+//! An ordinary plan is fault-free for most of its run, because only then can a slow request or an
+//! election be flagged as a bug. A dense plan trades that away: clients focus on one [`Subject`], a
+//! fault occurs about once per election timeout, and task steps are delayed throughout. Since that
+//! explains any latency, only safety and the final recovery are checked.
 
 use crate::Plan;
 use crate::clients::{Weights, Workload};
@@ -35,7 +35,7 @@ impl Plan {
             // Writes wait only once a checkpoint is due because of their bytes.
             options.checkpoints.log_bytes = rng.log_between(256, 4 << 10);
         }
-        // Encoding the members' messages costs much time, and the ordinary plans cover it.
+        // Encoding peer messages is expensive, and ordinary plans already cover it.
         options.wire = None;
         subject.fit_options(&mut rng, options);
 
@@ -73,7 +73,7 @@ impl Plan {
             apply_step_keys: rng.log_between(1, 32) as usize,
             lease_checkpoint_ms: rng.log_between(100, 1_000),
             thresholds: low_thresholds(seed, &mut rng),
-            // With so low a limit, responses of watches are split into fragments.
+            // A limit this low forces watch responses to be fragmented.
             flags: [("max-request-bytes".into(), rng.pick(&[1_024, 8_192]).to_string())].into(),
             ..Options::shipped(1)
         };
@@ -97,7 +97,7 @@ impl Plan {
 /// Draws thresholds of which most are at their minimum, or near it.
 fn low_thresholds(seed: u64, rng: &mut SimRng) -> Thresholds {
     let spread = *rng.pick(&[1, 4, 16]);
-    // A throttled cluster gets less done, so most plans leave it its speed.
+    // Throttling reduces throughput, so most plans disable it.
     let may_throttle = SimRng::new(seed, "throttles").chance(300);
     Thresholds { seed, lowered_per_mille: 700, spread, may_throttle }
 }

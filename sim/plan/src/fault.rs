@@ -31,11 +31,11 @@ impl Action {
 #[serde(remote = "Self", rename_all = "kebab-case")]
 pub enum Target {
     Leader,
-    /// The leader before the present one.
+    /// The previous leader.
     OldLeader,
     /// The first voter that does not lead.
     Follower,
-    /// The member on which the event happened that the action waited for.
+    /// The member on which the triggering event occurred.
     Trigger,
     LongestLog,
     ShortestLog,
@@ -157,8 +157,8 @@ pub enum Fault {
         target: Target,
         for_ms: u64,
     },
-    /// All connections that the target serves, to members and to clients, are reset, `times` times.
-    /// The calls under way are lost, and both ends know it.
+    /// Resets all peer and client connections served by the target, `times` times. In-flight
+    /// requests are lost, and both ends see the reset.
     ResetConnections {
         target: Target,
         times: u64,
@@ -170,8 +170,8 @@ pub enum Fault {
         to: Target,
         for_ms: u64,
     },
-    /// The target is cut off from all members, but not from the clients, and its clock is slow. So
-    /// a leader notices late that it was deposed.
+    /// Partitions the target from its peers, but not from clients, and slows its clock, so a leader
+    /// is late to notice that it was deposed.
     StaleLeader {
         target: Target,
         per_mille: u64,
@@ -187,21 +187,21 @@ pub enum Fault {
         inbound_cut_ms: u64,
         /// The time from the next leader's first write until the responses arrive.
         late_ms: u64,
-        /// The longest time that all of this may take.
+        /// Maximum total duration.
         for_ms: u64,
     },
-    /// The leader hands over to the member with the longest log, and then receives no messages for
-    /// a while. Proposals that it gets meanwhile wait, and go to the next leader.
+    /// The leader transfers leadership to the member with the longest log, and then receives no
+    /// messages for a while. Proposals that it gets meanwhile wait, and go to the next leader.
     IsolateAfterTransfer {
         inbound_cut_ms: u64,
     },
-    /// The next `times` snapshot transfers break off after `pieces` chunks.
+    /// The next `times` snapshot transfers abort after `pieces` chunks.
     BreakInstall {
         pieces: u64,
         times: u64,
     },
-    /// Each member can send only this much to the others, and a client puts one value of
-    /// `value_bytes`. The leader must stay. The limit needs a plan whose members talk over TCP.
+    /// Limits each member's outbound peer bandwidth while a client puts one value of `value_bytes`.
+    /// The leader must not change. The limit requires peer connections over TCP.
     SlowLinks {
         bytes_per_second: u64,
         value_bytes: usize,
@@ -225,14 +225,14 @@ pub enum Fault {
         target: Target,
         for_ms: u64,
     },
-    /// The peer address of the target leads to another member, as when an address is used again.
+    /// The target's peer address routes to another member, as when an address is reused.
     AddressPasses {
         target: Target,
         to: Target,
         for_ms: u64,
     },
     // --- processes ---
-    /// The target gets `signals` signals to stop, and starts again after its exit.
+    /// The target receives `signals` shutdown signals and restarts after exiting.
     Terminate {
         target: Target,
         signals: u64,
@@ -250,7 +250,7 @@ pub enum Fault {
         gap_ms: u64,
         rolls_back: bool,
     },
-    /// The target is stopped. In its place runs a process with an empty disk and another token.
+    /// Replaces the target with a process that has an empty disk and a different token.
     WrongToken {
         target: Target,
         for_ms: u64,
@@ -290,7 +290,7 @@ pub enum Fault {
         gap_ms: u64,
         power_cut: bool,
     },
-    /// The power of the target fails right after its n-th disk operation from now on.
+    /// The target loses power right after its n-th subsequent disk operation.
     CrashAtDiskOperation {
         target: Target,
         nth: u64,
@@ -320,7 +320,7 @@ pub enum Fault {
         written_bytes: usize,
         for_ms: u64,
     },
-    /// Every operation of the disk waits, as on a frozen file system or a dead volume.
+    /// Every disk operation blocks, as on a frozen file system or a dead volume.
     DiskFreeze {
         target: Target,
         for_ms: u64,
@@ -454,7 +454,7 @@ pub enum Fault {
         requests: u64,
     },
 
-    /// One client takes all the memory of the target that it can get.
+    /// One client consumes as much of the target's memory as it can.
     Greedy {
         target: Target,
         for_ms: u64,
@@ -486,7 +486,7 @@ pub enum Fault {
     },
 }
 
-/// How the links of a cut were chosen. This is only for people who read the plan.
+/// The topology of a partition. Informational only.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Shape {

@@ -1,9 +1,9 @@
 //! What happens in a run, as data: the cluster's options, the workload and the faults.
 //!
-//! A [`Plan`] is drawn from a seed, read from TOML, or made of a flight recording. [`fault`] lists
-//! all faults, and `nemesis` draws them. `sim/runner` carries plans out.
+//! A [`Plan`] is generated from a seed, read from TOML, or derived from a flight recording.
+//! [`fault`] defines the faults, `nemesis` generates them, and `sim/runner` executes plans.
 
-// Only the simulator and the tests use this crate, so what is obvious needs no comment.
+// This crate is internal to the simulator and tests, so obvious items need no docs.
 #![allow(missing_docs)]
 
 pub mod availability;

@@ -1,4 +1,4 @@
-//! Draws the faults of a plan, class by class, each class from a random stream of its own.
+//! Generates a plan's faults, using a separate random stream for each class.
 //!
 //! No plan destroys more than the protocol promises to survive. A power failure loses only data
 //! that was never reported as durable, so it may hit all members, even at once. Bit rot and
@@ -17,11 +17,11 @@ use crate::subject::Subject;
 use frame::{any_member, duration_ms};
 use sim_machine::random::SimRng;
 
-/// A class of faults, and the function that draws one of them.
+/// A fault class and its generator.
 struct Class {
     name: &'static str,
     draw: fn(&mut SimRng, &Frame) -> Fault,
-    /// The highest number of these faults in a run of ten seconds.
+    /// Maximum number of these faults per ten seconds.
     per_ten_seconds: u64,
 }
 
@@ -100,7 +100,7 @@ const MEMBERS: [Class; 4] = [
 /// The chance that a dense plan has a fault after an event of its subject.
 const SUBJECT_EVENT_PER_MILLE: u64 = 600;
 
-/// The highest number of members that a plan adds.
+/// Maximum number of members that a plan adds.
 const ADDED_MEMBERS_MAX: usize = 4;
 
 const CORRUPTION: [Class; 1] = [Class { name: "corrupt", draw: corrupt, per_ten_seconds: 1 }];
@@ -129,7 +129,7 @@ const COMMON: [&str; 8] = [
     "wall-jump",
 ];
 
-/// The classes that a cluster of one member does not get.
+/// Classes excluded from single-member clusters.
 const NEED_SEVERAL_MEMBERS: [&str; 21] = [
     "slow-links",
     "flip-in-transit",
@@ -154,7 +154,7 @@ const NEED_SEVERAL_MEMBERS: [&str; 21] = [
     "address-passes",
 ];
 
-/// Draws the actions of a plan, in the order of their times.
+/// Generates a plan's actions in chronological order.
 pub fn draw(frame: &Frame) -> Vec<Action> {
     let classes: Vec<&Class> = match frame.mode {
         Mode::Lite => CRASHES.iter().chain(&DAEMON).chain(&ROT).chain(&ROLLBACK).collect(),
@@ -195,8 +195,8 @@ pub fn draw(frame: &Frame) -> Vec<Action> {
     actions
 }
 
-/// Draws the actions of a dense plan: slow steps throughout, and about once in each election
-/// timeout a fault of one of three classes.
+/// Generates a dense plan's actions: slow steps throughout, plus about one fault per election
+/// timeout from three classes.
 pub(crate) fn draw_dense(frame: &Frame, subject: Subject) -> Vec<Action> {
     let mut rng = SimRng::new(frame.seed, "nemesis/dense");
     let first = class_named(rng.pick::<&str>(subject.faults()));
@@ -220,7 +220,7 @@ pub(crate) fn draw_dense(frame: &Frame, subject: Subject) -> Vec<Action> {
     actions
 }
 
-/// Isolates the leader for about as long as the others need to replace it. It goes on appending
+/// Isolates the leader for about as long as the others need to replace it. It keeps appending
 /// entries meanwhile, which its successor has to overwrite.
 fn depose_leader(rng: &mut SimRng, frame: &Frame) -> Fault {
     let election_ms = frame.options.election_ms;
@@ -343,7 +343,7 @@ fn triggered_fault(rng: &mut SimRng, frame: &Frame) -> Fault {
     }
 }
 
-/// Gives every added member a number of its own, in order. Additions beyond the limit are dropped.
+/// Assigns sequential slots to added members, dropping additions beyond the limit.
 fn assign_slots(frame: &Frame, actions: &mut Vec<Action>) {
     let mut next = frame.options.members;
     actions.retain_mut(|action| match &mut action.fault {
@@ -359,7 +359,7 @@ fn assign_slots(frame: &Frame, actions: &mut Vec<Action>) {
     partitions::include_added_members(actions, initial, next.min(initial + ADDED_MEMBERS_MAX));
 }
 
-/// In how many of a thousand plans a class is enabled.
+/// Returns the per-mille probability that a plan enables this class.
 fn share_per_mille(frame: &Frame, class: &Class) -> u64 {
     let usual = match class.name {
         "bit-rot" | "data-file-rot" | "value-rot" | "install-rot" | "offer-rot" => 150,
@@ -380,7 +380,7 @@ fn share_per_mille(frame: &Frame, class: &Class) -> u64 {
     if COMMON.contains(&class.name) { 400 } else { (usual / 4).max(60) }
 }
 
-/// Draws whether this plan has faults of `class` (swarm testing), and if so, adds some.
+/// Decides whether this plan has faults of `class` (swarm testing), and if so, adds some.
 fn draw_class(frame: &Frame, class: &Class, actions: &mut Vec<Action>) {
     let mut rng = SimRng::new(frame.seed, &format!("nemesis/{}", class.name));
     if !rng.chance(share_per_mille(frame, class)) {
@@ -566,7 +566,7 @@ fn lag(rng: &mut SimRng, frame: &Frame) -> Fault {
     }
 }
 
-/// Draws a stop by signal. In 20% of the cases a second signal follows.
+/// Generates a shutdown signal, followed by a second signal 20% of the time.
 fn terminate(rng: &mut SimRng, frame: &Frame) -> Fault {
     let signals = if rng.chance(200) { 2 } else { 1 };
     Fault::Terminate { target: target(rng), signals, down_ms: duration_ms(rng, frame) }
@@ -639,7 +639,7 @@ fn fsync_stall(rng: &mut SimRng, frame: &Frame) -> Fault {
     Fault::FsyncStall { target, for_ms: stall_ms(rng, frame) }
 }
 
-/// Draws how long a disk stalls.
+/// Picks the duration of a disk stall.
 fn stall_ms(rng: &mut SimRng, frame: &Frame) -> u64 {
     if frame.is_dense {
         return duration_ms(rng, frame);
@@ -676,7 +676,7 @@ fn lost_sync(rng: &mut SimRng, frame: &Frame) -> Fault {
     Fault::LostSync { target: target(rng), worked_ms, down_ms: duration_ms(rng, frame) }
 }
 
-/// Draws a disk that becomes full: at once, or after `slack_bytes` more bytes.
+/// Generates a disk-full fault that takes effect immediately or after `slack_bytes` more bytes.
 fn no_space(rng: &mut SimRng, frame: &Frame) -> Fault {
     let target = target(rng);
     let for_ms = duration_ms(rng, frame);
@@ -779,7 +779,7 @@ fn transfer(rng: &mut SimRng, _: &Frame) -> Fault {
     Fault::TransferLeader { to: target(rng) }
 }
 
-/// Draws 50 to 400 requests that are sent to one member at once.
+/// Generates a burst of 50 to 400 concurrent requests to one member.
 fn burst(rng: &mut SimRng, _: &Frame) -> Fault {
     Fault::Burst { target: target(rng), requests: rng.log_between(50, 400) }
 }

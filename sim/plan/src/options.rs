@@ -15,7 +15,7 @@ pub const USUAL_CLOCK_RATES: RangeInclusive<u64> = 900..=1100;
 /// The highest `pending_max` of a plan that lowers this limit.
 const FEW_PENDING_MAX: u64 = 100;
 
-/// The mode of a run: which faults it has, and what is demanded at its end. See
+/// The mode of a run: which faults are injected and what must hold at the end. See
 /// `docs/internals/simulation.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -24,18 +24,18 @@ pub enum Mode {
     Safety,
     /// At the end only a quorum is healed, and all other faults stay. The quorum must work.
     Liveness,
-    /// Disks and links are in a bad condition that lasts. The cluster must serve whenever it can.
+    /// Disks and links are persistently degraded. The cluster must serve whenever possible.
     Availability,
     /// Only crashes, and corrupted or rolled-back disks.
     Lite,
 }
 
-/// How much a drawn plan simulates, and so what its run costs.
+/// The scale of a generated plan, which determines its cost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Size {
-    /// A few seconds, few clients and faults, and one check after the healing. Clusters have the
-    /// sizes that people run: mostly three members, often one, sometimes five. Most bugs show in
-    /// the first few runs that reach them, so many small runs find more than few large ones.
+    /// A few seconds, few clients and faults, and one post-heal check. Cluster sizes are realistic:
+    /// mostly three members, often one, sometimes five. Most bugs show in the first few runs that
+    /// reach them, so many small runs find more than few large ones.
     #[default]
     Small,
     /// Up to twenty seconds, often five members, dozens of faults, and several checks. The deep
@@ -66,7 +66,7 @@ impl Mode {
     }
 }
 
-/// The cluster and its surroundings.
+/// The cluster configuration and environment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Options {
@@ -81,18 +81,18 @@ pub struct Options {
     /// The number of entries that are applied between two checkpoints.
     pub checkpoint_entries: u64,
     pub checkpoints: Checkpoints,
-    /// The shortest and the longest one-way delay of a message.
+    /// Minimum and maximum one-way message latency.
     pub latency_us: (u64, u64),
-    /// The shortest and the longest duration of an fsync.
+    /// Minimum and maximum fsync latency.
     pub fsync_us: (u64, u64),
-    /// How many of a thousand reads are not in the page cache.
+    /// Probability that a read misses the page cache.
     pub cold_reads_per_mille: u64,
     pub disks: Disks,
     /// The capacity of a watch stream's queue, in revisions.
     pub watch_queue: usize,
-    /// The most changes that lagging watchers get in one batch.
+    /// Maximum number of changes per batch for lagging watchers.
     pub catch_up_changes: usize,
-    /// The most keys that a member reads or changes before it releases the lock on its state.
+    /// Maximum number of keys that a member accesses before releasing the state lock.
     pub apply_step_keys: usize,
     /// The simulated time that a member needs to visit one record of its state, in nanoseconds. The
     /// release build needs about 100 ns. Higher values make the small state of a run as slow as a
@@ -101,7 +101,7 @@ pub struct Options {
     /// How many members begin with an older build, and the feature version of that build.
     pub old_members: usize,
     pub old_feature_version: u32,
-    /// The most requests that may be pending on one member.
+    /// Maximum number of pending requests per member.
     pub pending_max: usize,
     pub backups: Backups,
     /// The rate of each member's clock, in thousandths of the true rate.
@@ -114,12 +114,12 @@ pub struct Options {
     pub lease_checkpoint_ms: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub host_names: Option<HostNames>,
-    /// If this is set, members talk to each other in bytes on TCP connections, as clients always
-    /// do. Otherwise their messages are passed as values.
+    /// If set, peer messages are serialized over TCP, as client traffic always is. Otherwise they
+    /// are passed as values.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub wire: Option<Wire>,
     pub source: SettingsSource,
-    /// Further flags of all members, by name.
+    /// Additional flags for all members, by name.
     pub flags: BTreeMap<String, String>,
     /// Further limits that have no flag, by name (`settings.rs`).
     pub limits: BTreeMap<String, u64>,
@@ -231,8 +231,8 @@ pub struct Thresholds {
     pub lowered_per_mille: u64,
     /// A lowered threshold is at most `spread` times its minimum.
     pub(crate) spread: u64,
-    /// Whether those may be lowered too at which calls wait or are refused. That makes a healthy
-    /// cluster slow, so it suits only plans that are not judged for their timing.
+    /// Whether thresholds that delay or reject requests may also be lowered. This slows a healthy
+    /// cluster, so it only suits plans without latency checks.
     pub may_throttle: bool,
 }
 
@@ -281,7 +281,7 @@ pub struct Backups {
 }
 
 impl Default for Backups {
-    /// The values of the shipped server.
+    /// The production defaults.
     fn default() -> Backups {
         let shipped = Limits::default();
         Backups {
@@ -302,8 +302,7 @@ impl Backups {
     }
 }
 
-/// When checkpoints are made, what stays of the log and in memory after them, and how they are
-/// sent.
+/// Settings for checkpoint frequency, retention of log entries and values, and snapshot transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Checkpoints {
@@ -323,7 +322,7 @@ pub struct Checkpoints {
 }
 
 impl Default for Checkpoints {
-    /// The values of the shipped server.
+    /// The production defaults.
     fn default() -> Checkpoints {
         let shipped = CheckpointOptions::default();
         Checkpoints {
@@ -402,7 +401,7 @@ impl Options {
         self.thresholds = Thresholds { lowered_per_mille: 1000, spread: 1, ..self.thresholds };
     }
 
-    /// Takes the settings of kubeadm's manifest. It leaves everything else as it is shipped.
+    /// Applies the settings from kubeadm's manifest, with production defaults for the rest.
     pub(crate) fn follow_kubeadm(&mut self) {
         let flags = [("listen-metrics-urls", "http://0.0.0.0:2384"), ("max-learners", "1")];
         *self = Options {
@@ -418,7 +417,7 @@ impl Options {
         };
     }
 
-    /// The settings of the shipped server, on ordinary disks and an ordinary network.
+    /// Production defaults, with typical disks and network.
     pub fn shipped(members: usize) -> Options {
         Options {
             members,

@@ -16,7 +16,7 @@ pub enum TrueCause {
     Killed,
     PowerCut,
     Paused,
-    /// It is cut off from the other members, and from the tool.
+    /// The member is partitioned from its peers and from the diagnostic tool.
     Isolated,
     Partition,
     OneLinkCut,
@@ -59,7 +59,7 @@ const CAUSES: [TrueCause; 14] = {
     ]
 };
 
-/// One fault, as it really was.
+/// The ground truth for one injected fault.
 #[derive(Clone, Debug)]
 pub struct Injected {
     pub cause: TrueCause,
@@ -70,7 +70,7 @@ pub struct Injected {
     pub time_ms: Range<u64>,
 }
 
-/// A plan, with its truth.
+/// A plan and its ground truth.
 #[derive(Clone, Debug)]
 pub struct Outage {
     pub plan: Plan,
@@ -86,7 +86,7 @@ impl Outage {
         let mut members: Vec<usize> = (0..size).collect();
         rng.shuffle(&mut members);
 
-        // The examination begins five election timeouts after the last fault has.
+        // Diagnosis starts five election timeouts after the last fault begins.
         let starts_ms: Vec<u64> =
             (0..rng.between(1, 2)).map(|_| rng.between(3_000, 5_000)).collect();
         let during_ms = starts_ms.iter().max().expect("outage should have a fault") + 5_000;

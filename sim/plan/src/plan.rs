@@ -30,7 +30,7 @@ pub(crate) const DURATION_MS_MAX: u64 = 480_000;
 pub struct Plan {
     pub seed: u64,
     pub mode: Mode,
-    /// How long clients work and faults begin, before the cluster is healed.
+    /// Duration of the workload and fault injection, before the cluster is healed.
     pub duration_ms: u64,
     /// The scripted checks that run after the cluster has healed.
     pub checks: Vec<PostHealCheck>,
@@ -95,7 +95,7 @@ impl Default for Plan {
     }
 }
 
-/// Why [`Plan::from_toml`] refused a text.
+/// The reason [`Plan::from_toml`] rejected its input.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidPlan {
     /// The text is not TOML, or a field is missing, unknown or of the wrong type.
@@ -150,7 +150,7 @@ pub enum InvalidPlan {
     /// The action with this `at_ms` would have no effect.
     #[error("the action at {0} ms slows individual links, so members must use TCP")]
     LinksWithoutTcp(u64),
-    /// What the cluster owes could not be computed, or the run would not show it.
+    /// The availability requirements cannot be computed, or the run would not exercise them.
     #[error("a plan with a `condition` must have {0}")]
     UnfitForCondition(&'static str),
 }
@@ -213,13 +213,13 @@ impl Disaster {
 }
 
 impl Plan {
-    /// The plan that the deep search draws from a seed. Without a mode, that is drawn too.
+    /// Generates the deep search's plan for a seed, picking a random mode if none is given.
     pub fn draw(seed: u64, mode: Option<Mode>) -> Plan {
         Plan::draw_sized(seed, mode, Size::Large)
     }
 
-    /// Draws a whole plan from a seed: options, workload, faults, and the checks after healing.
-    /// Without a mode, that is drawn too.
+    /// Generates a complete plan from a seed: options, workload, faults and post-heal checks. Picks
+    /// a random mode if none is given.
     pub fn draw_sized(seed: u64, mode: Option<Mode>, size: Size) -> Plan {
         let mode = mode.unwrap_or_else(|| Mode::draw(seed, size));
         if mode == Mode::Availability {
@@ -368,7 +368,7 @@ impl Plan {
             checkpoints: drawn.checkpoints,
             disks: drawn.disks,
             host_names: HostNames::draw(seed, Mode::Safety, 500, plan.duration_ms),
-            // A pod says over HTTP that it has no data.
+            // Pods report over HTTP that they have no data.
             wire: Some(Wire::default()),
             flags: [("statefulset".into(), "true".into())].into(),
             ..Options::shipped(*rng.pick(&[1, 3, 3, 3, 5]))
@@ -485,7 +485,7 @@ impl Plan {
         Ok(plan)
     }
 
-    /// Rejects numbers with which the run could not compute.
+    /// Rejects out-of-range numbers.
     pub(crate) fn validate_numbers(&self) -> Result<(), OutOfRange> {
         // The number of slots is computed from the plan, which is safe only after a first pass.
         bounds::check(self, MEMBERS_MAX)?;
@@ -543,8 +543,8 @@ impl Plan {
         Ok(())
     }
 
-    /// Returns what the plan lacks, if its condition is not all that is wrong with the cluster, or
-    /// the run would not show what is owed.
+    /// Returns the unmet precondition if the plan has faults besides its condition, or would not
+    /// exercise the availability requirements.
     fn validate_for_condition(&self, condition: &LastingCondition) -> Result<(), &'static str> {
         if let Some(rule) = condition.broken_rule(&self.options) {
             return Err(rule);

@@ -1,12 +1,12 @@
-//! The checks that a plan may run after its cluster has healed. Most of them disturb the cluster
-//! once more, in one known way, and demand a certain reaction. `Plan::suits` says which plans can
-//! run each, and `runner/post_heal/` carries them out.
+//! Checks that run after the cluster has healed. Most inject one more known disturbance and require
+//! a specific reaction. `Plan::suits` determines eligibility, and `runner/post_heal/` executes
+//! them.
 
 use crate::options::Options;
 use PostHealCheck::*;
 use serde::{Deserialize, Serialize};
 
-/// One check of the healed cluster. A run carries out those of its plan in this order.
+/// A post-heal check. A plan's checks run in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum PostHealCheck {
@@ -17,7 +17,7 @@ pub enum PostHealCheck {
     LargeKeyspace,
 }
 
-/// For each check: how many of a thousand small plans run it, among those that it suits.
+/// Per-mille probability that an eligible small plan runs each check.
 pub(crate) const SHARES: [(PostHealCheck, u64); 5] =
     [(LeaseFailover, 60), (Rollback, 1000), (WrongUrls, 40), (Space, 500), (LargeKeyspace, 400)];
 
@@ -33,7 +33,7 @@ impl PostHealCheck {
         }
     }
 
-    /// What it does to the cluster, for the reader of a timeline.
+    /// Describes the check for the timeline.
     pub fn action(self) -> &'static str {
         match self {
             LeaseFailover => "leaders change while leases live",

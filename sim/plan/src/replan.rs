@@ -1,10 +1,9 @@
-//! Makes a plan with the same faults as a recorded outage, so that the outage can be repeated.
+//! Builds a plan that reproduces the faults of a recorded outage.
 //!
-//! The plan's cluster has the recorded timing and about the recorded load. Each recorded fault
-//! becomes a fault of the same member, at the same distance in time from the others. The leader
-//! before the first fault also leads in the plan, by a transfer. Elections are partly random. So
-//! several seeds are tried, and the one is taken whose longest outage is closest to the recorded
-//! one.
+//! The plan uses the recorded timing and approximate load. Each fault keeps its member and relative
+//! time, and a leadership transfer installs the recorded leader before the first fault. Because
+//! elections are randomized, several seeds are tried, and the one whose longest outage best matches
+//! the recording is kept.
 
 use crate::clients::{PROBE_MS, Weights, Workload};
 use crate::fault::{Action, Direction, Fault, Shape, Target};
@@ -21,7 +20,7 @@ use std::ops::Range;
 const INCIDENT_MARGIN: WallMicros = 60_000_000;
 /// The share of lost packets on unreliable links, which no recording shows.
 const GUESSED_LOSS_PER_MILLE: u64 = 300;
-/// The most seeds that are tried.
+/// Maximum number of seeds to try.
 pub const SEEDS: u64 = 24;
 
 /// A plan, and how well it repeats the recorded outage.
@@ -54,7 +53,7 @@ pub fn replan(
     let recordings = &observations.recordings;
     let outage = outage(diagnosis, timeline);
 
-    // A change of members is recorded up to a second late, so the list at the start may be stale.
+    // A membership change is recorded up to a second late, so the list at the start may be stale.
     let voters = diagnosis.roster.voters_at(observations, outage.start.midpoint(outage.end));
     let names: Vec<_> = voters.iter().map(|voter| diagnosis.roster.names[*voter].clone()).collect();
     let has_list = !observations.members().is_empty();
@@ -70,7 +69,7 @@ pub fn replan(
         ));
     }
 
-    // The plan begins early enough to elect a leader, and to hand over to the recorded one.
+    // The plan begins early enough to elect a leader and transfer leadership to the recorded one.
     let mut plan = base_plan(recordings, members);
     let election_us = plan.options.election_ms * 1_000;
     let warm_up_us = 4 * election_us + 2_000_000;

@@ -1,8 +1,8 @@
-//! The second phase of a plan: one disturbance meets the healed cluster, under the full workload.
+//! A plan's second phase: a single disturbance of the healed cluster under full load.
 //!
-//! Nothing else is wrong then, so the rules of `causes` demand the most. For example, a leader that
-//! is killed must be replaced without an election timeout, and no write through a follower may be
-//! lost.
+//! With no other fault active, the `causes` rules are at their strictest. For example, a leader
+//! that is killed must be replaced without an election timeout, and no write through a follower may
+//! be lost.
 
 use crate::fault::{Action, Direction, Fault, Target};
 use crate::options::{Mode, Options};

@@ -1,5 +1,5 @@
-//! How a member is started: the flags for the real parser, the limits that have no flag, and the
-//! thresholds. A test makes sure that plans vary all of them, but for those in `fixed.toml`.
+//! Member startup settings: flags for the real parser, limits without a flag, and thresholds. A
+//! test ensures that plans vary all of them except those in `fixed.toml`.
 
 use crate::options::{Mode, Options, SettingsSource, Thresholds};
 use detcd_env::Threshold;
@@ -17,7 +17,7 @@ pub const CONFIG_FILE: &str = "/etc/detcd.yaml";
 pub const METRICS_PORT: u16 = 2384;
 pub const HTTP_PORT: u16 = 2385;
 
-/// Values by the names of their flags.
+/// Flag values by name.
 pub type Flags = BTreeMap<String, String>;
 
 /// The settings that differ between members, or between two starts of one member.
@@ -126,8 +126,7 @@ impl CommandLine {
     }
 }
 
-/// Flags that any plan may have: the name, how many of a thousand plans set it, and the values to
-/// pick from.
+/// Flags that any plan may set: name, per-mille probability and candidate values.
 const FLAGS: &[(&str, u64, &[&str])] = &[
     ("initial-election-tick-advance", 200, &["false"]),
     ("max-learners", 300, &["1", "3"]),
@@ -162,7 +161,7 @@ pub(crate) fn draw_flags(seed: u64, mode: Mode, options: &Options) -> Flags {
 
     // These flags suit only some plans. Each has its name, whether it fits, and its values.
     let conditional: [(&str, bool, &[&str]); 5] = [
-        // Without a pre-vote, a member that can't hear the leader deposes it again and again.
+        // Without pre-vote, a member that receives nothing from the leader repeatedly deposes it.
         ("pre-vote", matches!(mode, Mode::Safety | Mode::Lite), &["false"]),
         ("max-txn-ops", has_small_limits, &["2", "4", "8"]),
         ("max-request-bytes", has_small_limits, &["2048", "4096"]),
@@ -297,7 +296,7 @@ pub fn fit(options: &Options, is_old: bool, mut config: ServerConfig) -> ServerC
     config
 }
 
-/// The thresholds at which calls wait or are refused.
+/// Thresholds that delay or reject requests.
 const THROTTLES: [&str; 9] = [
     "checkpointing/room-bytes",
     "keep-alive-queue/waiting-max",

@@ -1,8 +1,8 @@
-//! What the clients of a dense plan are busy with.
+//! The feature that a dense plan's workload focuses on.
 //!
-//! A bug in leases may need several leases, a short interval of their checkpoints, and a crash
-//! right after a renewal. If each of these is drawn by itself, few plans have all. So a dense plan
-//! draws a subject, and gets its clients, its narrowest settings and its faults together.
+//! A lease bug may need several leases, a short checkpoint interval and a crash right after a
+//! renewal. Independent choices rarely combine all three, so a dense plan picks a subject that
+//! determines its clients, tightest settings and faults together.
 
 use crate::clients::Workload;
 use crate::fault::trigger::Moment;

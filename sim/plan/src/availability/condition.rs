@@ -1,4 +1,4 @@
-//! A condition of disks and links that begins at one moment, and lasts.
+//! A persistent degradation of disks and links.
 
 use crate::fault::{Action, Fault, Shape, Target};
 use crate::options::Options;
@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 /// One direction of a link: the sender, and the receiver.
 pub(super) type Link = (usize, usize);
 
-/// The memory limit in a plan with [`Disk::DataStalled`]. A member's writes wait once a sixteenth
-/// of it is in no checkpoint.
+/// The memory limit in a plan with [`Disk::DataStalled`]. A member's writes block once
+/// uncheckpointed data reaches a sixteenth of this limit.
 pub(super) const DATA_STALL_MEMORY_BYTES: u64 = 16 << 20;
 
 /// What is wrong with a cluster from `begin_ms` until the plan's `duration_ms`.
@@ -16,14 +16,14 @@ pub(super) const DATA_STALL_MEMORY_BYTES: u64 = 16 << 20;
 #[serde(deny_unknown_fields)]
 pub struct LastingCondition {
     pub begin_ms: u64,
-    /// The member that leads at the beginning. An operator makes it the leader shortly before.
+    /// The initial leader, installed by a leadership transfer shortly before the condition begins.
     pub leader: usize,
     /// When that member is killed. It stays down.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kill_ms: Option<u64>,
     /// The disk of each member.
     pub disks: Vec<Disk>,
-    /// The links that carry nothing, each as `[from, to]`.
+    /// Failed links, each as `[from, to]`.
     #[serde(default)]
     pub cuts: Vec<Link>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -39,18 +39,18 @@ pub struct LastingCondition {
 #[serde(rename_all = "kebab-case")]
 pub enum Disk {
     Healthy,
-    /// Each sync takes between nine tenths of this many milliseconds and all of them.
+    /// Each fsync takes 90% to 100% of this many milliseconds.
     SlowMs(u64),
-    /// No sync returns.
+    /// Fsyncs block indefinitely.
     Stalled,
-    /// No operation returns.
+    /// All operations block indefinitely.
     Frozen,
-    /// The log has a disk of its own, which works. No sync of the data directory returns, and
-    /// clients write so much that the member has to wait for a checkpoint.
+    /// The WAL is on a separate, healthy disk. Data directory fsyncs block, and clients write
+    /// enough that the member must wait for a checkpoint.
     DataStalled,
 }
 
-/// Links on which each message takes between half of `ms` and all of it.
+/// Links that delay each message by 50% to 100% of `ms`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Delay {
@@ -58,7 +58,7 @@ pub struct Delay {
     pub ms: u64,
 }
 
-/// The link between two members is cut in both directions and works, in turns.
+/// A link that repeatedly fails in both directions and recovers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Flap {
@@ -67,7 +67,7 @@ pub struct Flap {
     pub up_ms: u64,
 }
 
-/// The syncs of all disks stall at the same time, again and again, as on shared storage.
+/// Recurring, simultaneous fsync stalls on all disks, as on shared storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Stalls {
@@ -77,7 +77,7 @@ pub struct Stalls {
 }
 
 impl LastingCondition {
-    /// The faults that bring the condition about, and keep it up until `end_ms`.
+    /// Returns the faults that establish the condition and maintain it until `end_ms`.
     pub fn actions(&self, options: &Options, end_ms: u64) -> Vec<Action> {
         let transfer = Fault::TransferLeader { to: Target::Member(self.leader) };
         let mut actions = vec![Action::at(self.begin_ms - 2 * options.election_ms, transfer)];
@@ -142,7 +142,7 @@ impl LastingCondition {
         !flaps && !self.is_cut(one, other)
     }
 
-    /// Whether the link between two members is cut for good, in one direction or both.
+    /// Whether the link between two members is permanently down, in one direction or both.
     pub(super) fn is_cut(&self, one: usize, other: usize) -> bool {
         self.cuts.contains(&(one, other)) || self.cuts.contains(&(other, one))
     }

@@ -1,4 +1,4 @@
-//! Draws the plans of the mode `availability`. Chances are per mille.
+//! Generates plans for the `availability` mode. Probabilities are per mille.
 
 use super::condition::{
     DATA_STALL_MEMORY_BYTES, Delay, Disk, Flap, LastingCondition, Link, Stalls,
@@ -9,10 +9,10 @@ use crate::clients::{Weights, Workload};
 use crate::options::{Mode, Options, Size, Wire};
 use sim_machine::random::SimRng;
 
-/// The slowest sync that is drawn. A write may need three, and a member gives it up after five
-/// seconds and two election timeouts.
+/// Maximum generated fsync latency. A write may need three fsyncs, and times out after five seconds
+/// plus two election timeouts.
 const SYNC_MS_MAX: u64 = 1_600;
-/// For how many election timeouts a cluster is observed once it must have settled.
+/// Observation time after the cluster should have settled, in election timeouts.
 const OBSERVED_TIMEOUTS: u64 = 15;
 const CLIENTS: u64 = 4;
 
@@ -23,7 +23,7 @@ impl Plan {
         let mut plan = Plan::without_faults(seed, Mode::Availability, Size::Small);
         plan.options = ordinary_options(&mut rng, &plan.options);
 
-        // A condition under which nothing is owed would test nothing.
+        // A condition with no availability requirements would test nothing.
         let (condition, duration_ms) = loop {
             let condition = LastingCondition::draw(&mut rng, &plan.options);
             if let Some(duration_ms) = condition.duration_ms_min(&plan.options) {
@@ -70,7 +70,7 @@ fn ordinary_options(rng: &mut SimRng, drawn: &Options) -> Options {
 }
 
 impl LastingCondition {
-    /// How long a run must be to show all that is owed. `None` if nothing is.
+    /// Minimum run length needed to check every requirement, or `None` if there are none.
     pub(crate) fn duration_ms_min(&self, options: &Options) -> Option<u64> {
         let last = owed(self, options)?.pop()?;
         let observed_ms = OBSERVED_TIMEOUTS * options.election_ms;
@@ -92,7 +92,7 @@ impl LastingCondition {
             ..LastingCondition::default()
         };
 
-        // This comes alone: other faults could keep the long values from being written.
+        // Use this fault alone, since others could prevent the large values from being written.
         if rng.chance(30) {
             condition.disks[members[0]] = Disk::DataStalled;
             return condition;

@@ -1,9 +1,9 @@
-//! The mode `availability`: disks and links get into a bad condition that lasts, and the cluster
-//! must have a leader and serve whenever that is possible.
+//! The `availability` mode: disks and links degrade persistently, and the cluster must keep a
+//! leader and serve requests whenever possible.
 //!
-//! In the other modes faults come and go, and each excuses failures for a while. Here nothing is
-//! excused. [`LastingCondition`] says what is wrong, and [`owed()`] computes from it what the
-//! cluster must deliver all the same. `sim/check/src/availability.rs` compares that with the run.
+//! Other modes tolerate failures for a while after each transient fault, but this one has no such
+//! tolerance. [`LastingCondition`] describes the degradation, [`owed()`] derives the service that
+//! is still required, and `sim/check/src/availability.rs` checks the run against it.
 
 mod condition;
 mod draw;

@@ -1,13 +1,13 @@
-//! What a cluster owes under a lasting condition. It follows from the plan alone.
+//! Availability requirements under a lasting condition, derived from the plan alone.
 //!
-//! A majority is *viable* if its disks complete their syncs, and all its members talk with each
-//! other. While there is one, the cluster must have a leader and serve. The leader may change only
-//! if it is lost, or if another member is better.
+//! A majority is *viable* if its disks complete their syncs, and all its members can communicate.
+//! While there is one, the cluster must have a leader and serve. The leader may change only if it
+//! is lost, or if another member is healthier.
 
 use super::condition::{Disk, LastingCondition};
 use crate::options::Options;
 
-/// A member takes another's disk for faster once its own has needed this many times as long.
+/// Latency ratio at which a member considers a peer's disk faster than its own.
 const SLOWER_FACTOR: u64 = 5;
 
 /// The time limits under a condition, in milliseconds.
@@ -19,8 +19,8 @@ const SLOWER_FACTOR: u64 = 5;
 pub struct Bounds {
     /// From the loss of a leader to the first commit of the next: `6T + 10S + 10D`.
     ///
-    /// - 4T to notice the loss. A leader that hears nobody steps down within 2T. Its followers wait
-    ///   for another T, and then campaign in turns.
+    /// - 4T to notice the loss. A leader without peer contact steps down within 2T. Its followers
+    ///   wait for another T, and then campaign in turn.
     /// - 4S + 4D for a campaign: a pre-vote, the candidate's own vote, and those of the others.
     /// - 2T + 4S + 4D for a random timeout and a second campaign, if the vote is split.
     /// - 2S + 2D for the first commit.
@@ -60,15 +60,14 @@ impl Bounds {
         }
     }
 
-    /// The TTL of a lease that must live, if it is renewed at a member that must serve. A leader
-    /// that does not talk with that member may stay until its transfer.
+    /// A TTL that must not expire if the lease is renewed on a member required to serve. A leader
+    /// partitioned from that member may remain until its transfer completes.
     pub fn lease_ttl_secs(&self) -> u64 {
         (self.transfer_ms + 2 * self.call_ms).div_ceil(1_000)
     }
 }
 
-/// What is owed from one event of the plan to the next. The events are the beginning of the
-/// condition, and the kill.
+/// The requirements between two plan events. The events are the condition's onset and the kill.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Period {
     pub begin_ms: u64,
@@ -81,19 +80,19 @@ pub struct Period {
     /// From this time on, one of `leaders` leads.
     pub settled_ms: u64,
     pub leaders: Vec<usize>,
-    /// Whether a majority is viable. If not, its disks hang. Calls may then wait in vain, but the
-    /// leader stays, and no member that talks with it refuses them.
+    /// Whether a majority is viable. If not, its disks are hung: requests may time out, but the
+    /// leader must remain, and members connected to it must not reject them.
     pub is_viable: bool,
-    /// The running members whose disks complete their syncs. Those that talk with the leader must
-    /// serve all calls.
+    /// Running members whose fsyncs complete. Those connected to the leader must serve all
+    /// requests.
     pub working: Vec<usize>,
     /// Whether watch streams must also survive the election, at the members that must serve after
     /// it.
     pub keeps_streams: bool,
 }
 
-/// What the cluster owes, period by period. Returns `None` if it owes nothing in one of them:
-/// no majority is viable, and the leader is lost or links are cut.
+/// Returns the requirements for each period, or `None` if some period has none because no majority
+/// is viable and the leader is lost or links are down.
 pub fn owed(condition: &LastingCondition, options: &Options) -> Option<Vec<Period>> {
     let mut cluster = Cluster { condition, options, running: (0..options.members).collect() };
     let mut periods = vec![cluster.period(condition.begin_ms)?];
@@ -166,7 +165,7 @@ impl Cluster<'_> {
         })
     }
 
-    /// Whether the plan's first leader is dead, or talks with no majority.
+    /// Whether the initial leader is dead or cannot reach a majority.
     fn is_leader_lost(&self) -> bool {
         let leader = self.condition.leader;
         !self.running.contains(&leader) || !self.is_majority(&self.reach(leader))
@@ -174,7 +173,7 @@ impl Cluster<'_> {
 
     fn allows_transfer(&self) -> bool {
         if self.is_leader_lost() {
-            // An election does not ask who is best.
+            // An election does not necessarily pick the healthiest member.
             let mut winners = self.running.iter().filter(|member| self.can_lead(**member));
             return winners.any(|winner| self.may_step_aside(*winner));
         }
@@ -184,8 +183,8 @@ impl Cluster<'_> {
         blocks_others || self.may_step_aside(leader)
     }
 
-    /// Whether the leader may go for its disk, and its successor for a link. A stalled leader goes
-    /// after T, and does not know yet of links that were cut at the same moment.
+    /// Whether leadership may move once for a disk and again for a link. A stalled leader steps
+    /// down after T, before it learns of links that failed at the same time.
     fn allows_second_transfer(&self) -> bool {
         let leader = self.condition.leader;
         if self.is_leader_lost() || !self.is_slower_than_majority(leader) {
@@ -222,7 +221,7 @@ impl Cluster<'_> {
         self.is_majority(&faster)
     }
 
-    /// Whether a member with a working disk talks with more voters than this leader.
+    /// Whether a member with a working disk reaches more voters than this leader.
     fn is_outreached(&self, leader: usize) -> bool {
         // For its first seconds, a disk that hangs looks like one that works.
         let own = self.reach(leader);
@@ -232,7 +231,7 @@ impl Cluster<'_> {
         })
     }
 
-    /// Whether a member that talks with all working voters is clearly better than this leader. If
+    /// Whether a member that reaches all working voters is clearly healthier than this leader. If
     /// the leader has lost such a voter, that member needs a fast disk. If the leader is far slower
     /// than a majority, it must be one of that majority.
     fn must_step_aside(&self, leader: usize) -> bool {
@@ -262,7 +261,7 @@ impl Cluster<'_> {
         proof_ms.saturating_add(3 * self.options.election_ms / 2) < self.sync_ms(leader)
     }
 
-    /// Whether nothing but the kill is wrong, so that an election takes well below three election
+    /// Whether the kill is the only fault, so that an election takes well below three election
     /// timeouts. Streams that require a leader must survive that.
     fn elects_quickly(&self) -> bool {
         let LastingCondition { disks, cuts, delay, flap, stalls, .. } = self.condition;
@@ -270,7 +269,7 @@ impl Cluster<'_> {
         are_disks_healthy && cuts.is_empty() && delay.is_none() && flap.is_none()
     }
 
-    /// The running members with which this one always talks, and itself.
+    /// Returns this member and the running members that it can always reach.
     fn reach(&self, member: usize) -> Vec<usize> {
         self.running.iter().copied().filter(|other| self.condition.talk(member, *other)).collect()
     }

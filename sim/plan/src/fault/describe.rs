@@ -1,5 +1,5 @@
-//! Texts for faults and their targets. They are made from the form that a fault has in a plan file,
-//! so new faults need no code here.
+//! Describes faults and their targets. Descriptions are derived from the serialized form, so new
+//! faults need no code here.
 
 use super::{Fault, Target};
 use detcd_timeline::length;

@@ -1,8 +1,8 @@
-//! The broad kinds of faults, by which the summary of a sweep counts them.
+//! Broad fault categories for the sweep summary.
 
 use super::Fault;
 
-/// A group of classes of faults.
+/// A group of fault classes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FaultKind {
     Partition,

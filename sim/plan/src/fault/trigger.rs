@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Lets an action wait for the `nth` event of a kind, on any member. The count begins at 1, at the
+/// Delays an action until the `nth` event of a kind, on any member. The count begins at 1, at the
 /// action's time. If the event does not come before the phase ends, the fault does not happen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -77,8 +77,8 @@ pub enum Moment {
     Stopped,
 }
 
-/// For each kind of event: in how many of a thousand plans a fault waits for it. Rare events have
-/// high shares, because most runs never produce them.
+/// Per-mille probability that a plan has a fault triggered by each event kind. Rare events get high
+/// probabilities because most runs never produce them.
 pub(crate) const SHARES: &[(Moment, u64)] = &[
     (Moment::Started, 80),
     (Moment::Candidacy, 20),

@@ -1,4 +1,4 @@
-//! The inputs from which faults are drawn.
+//! Inputs to fault generation.
 
 use crate::fault::Target;
 use crate::options::{Mode, Options, Size};

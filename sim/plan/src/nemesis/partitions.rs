@@ -2,8 +2,8 @@
 
 use crate::fault::{Action, Fault};
 
-/// Gives each added member the side of one initial member in every partition, as if both stood in
-/// one rack. Partitions are drawn for the `initial` members; the plan has `slots` members in all.
+/// Places each added member on the same side of every partition as one initial member, as if they
+/// shared a rack. Partitions are generated for `initial` members, out of `slots` in total.
 pub(super) fn include_added_members(actions: &mut [Action], initial: usize, slots: usize) {
     let rack_of = |member: usize| (member..slots).step_by(initial);
 

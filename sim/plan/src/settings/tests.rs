@@ -36,7 +36,7 @@ struct Group {
     constants: Vec<String>,
 }
 
-/// Demands that one kind of names in the list are exactly those that are fixed.
+/// Asserts that the listed names of one kind are exactly the fixed ones.
 fn assert_listed(fixed: BTreeSet<String>, kind: fn(Group) -> Vec<String>) {
     let list: Fixed = toml::from_str(include_str!("../../fixed.toml")).unwrap();
     assert!(list.group.iter().all(|group| !group.reason.is_empty()), "a group has no reason");
@@ -53,8 +53,8 @@ fn assert_listed(fixed: BTreeSet<String>, kind: fn(Group) -> Vec<String>) {
     );
 }
 
-/// The starts of a plan's processes: its last first member, an added member, the survivor of a
-/// disaster, and a process with a wrong token.
+/// Startup settings for the last initial member, an added member, a disaster survivor and a process
+/// with a wrong token.
 fn starts(plan: &Plan) -> Vec<Start> {
     let options = &plan.options;
     let urls = |member: usize| match options.host_names.is_some() && member < options.members {
@@ -123,7 +123,7 @@ fn every_flag_varies_or_is_listed() {
     assert_listed(names.filter(is_fixed).collect(), |group| group.flags);
 }
 
-/// The values of the fields, and of those of the structures in it, by names like `limits.name`.
+/// Returns all field values, including nested ones, keyed by paths like `limits.name`.
 fn fields(config: &ServerConfig) -> BTreeMap<String, String> {
     let mut fields = BTreeMap::<_, String>::new();
     let mut outer = None;
@@ -158,7 +158,7 @@ fn every_field_varies_or_is_listed() {
     assert_listed(all[0].keys().filter(is_fixed).cloned().collect(), |group| group.fields);
 }
 
-/// Adds the code without its tests of each file below `path`, by names like `raft/leader`.
+/// Adds the non-test code of each file under `path`, keyed by names like `raft/leader`.
 fn read_code(path: &str, files: &mut Vec<(String, String)>) {
     let full = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../src").join(path);
     if path.trim_end_matches(".rs").ends_with("tests") || path.ends_with("/thread_orders.rs") {

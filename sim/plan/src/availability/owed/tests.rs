@@ -1,4 +1,4 @@
-//! What is owed in the situations that the manual names. Member 0 is the first leader.
+//! Tests the requirements for the situations in the manual. Member 0 is the initial leader.
 
 use super::*;
 use crate::availability::{Delay, Flap, Stalls};
