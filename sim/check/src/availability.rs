@@ -1,6 +1,6 @@
-//! Compares a run of the mode `availability` with what its plan says is owed.
+//! Checks a run in `availability` mode against its plan's requirements.
 //!
-//! Nothing here knows of the faults that were injected, or of what they might excuse.
+//! This checker is independent of the injected faults and their tolerances.
 
 use crate::coverage::Coverage;
 use crate::guarantee::{Guarantee, Violation};
@@ -14,6 +14,9 @@ use std::ops::Range;
 
 /// Checks the leaders, calls, leases and watches of a run. Returns the positions in
 /// `history.calls` of the calls that had to succeed; none if the plan has no lasting condition.
+///
+/// # Errors
+/// Returns a violation if the run misses an availability requirement.
 pub fn check(
     plan: &Plan,
     history: &History,
@@ -32,7 +35,7 @@ pub fn check(
         let end = end_ms * MILLISECOND;
         let judge = Judge { condition, period, history, call_time, transfer_time, end };
 
-        // A change that one event has begun may end after the next.
+        // A leader change triggered by one event may finish after the next.
         changes_max += period.changes_max;
         judge.check_changes(changes_max)?;
 
@@ -59,7 +62,7 @@ struct Judge<'a> {
     end: Nanos,
 }
 
-/// A time in which one leader is in office, and no change is under way.
+/// A period with a stable leader and no change in progress.
 struct Tenure {
     leader: usize,
     time: Range<Nanos>,
@@ -81,8 +84,8 @@ impl Judge<'_> {
         Err(Violation::new(Guarantee::Available, Some(*at), text))
     }
 
-    /// Who leads once the cluster must have settled, and when. Checks that each is a good leader.
-    /// There are two if the first has made use of its transfer only later.
+    /// Returns the leaders after the cluster should have settled, checking that each is acceptable.
+    /// There are two if the first performs its permitted transfer late.
     fn tenures(&self) -> Result<Vec<Tenure>, Violation> {
         let settled = self.period.settled_ms * MILLISECOND;
         if settled >= self.end {
@@ -120,7 +123,7 @@ impl Judge<'_> {
         }
     }
 
-    /// Whether a call that begins at `called` has all its time within a tenure.
+    /// Whether the entire time limit of a request sent at `called` falls within the tenure.
     fn is_within(&self, tenure: &Tenure, called: Nanos) -> bool {
         tenure.time.start <= called && called + self.call_time < tenure.time.end
     }
@@ -131,8 +134,8 @@ impl Judge<'_> {
             && self.condition.talk(leader, member)
     }
 
-    /// Whether a leader that may stay has stayed for longer than a transfer takes, and has not
-    /// talked with `member`. No lease that is renewed there outlasts that.
+    /// Whether an acceptable leader was partitioned from `member` for longer than a transfer takes.
+    /// Leases renewed on that member cannot survive this.
     fn has_waited_for_late_transfer(&self, member: usize) -> bool {
         let begin = self.period.begin_ms * MILLISECOND;
         self.history.elections.array_windows().any(|[(from, leader), (until, _)]| {
@@ -142,8 +145,8 @@ impl Judge<'_> {
         })
     }
 
-    /// Checks the calls to the members that talk with the leader. Returns the positions of those
-    /// that had to succeed.
+    /// Checks requests to members connected to the leader. Returns the indexes of those required to
+    /// succeed.
     fn check_calls(&self, tenure: &Tenure) -> Result<Vec<usize>, Violation> {
         let leader = tenure.leader;
         let mut owed_calls = Vec::new();

@@ -1,4 +1,4 @@
-//! Compares the causes that the diagnosis names with the faults that were injected.
+//! Compares diagnosed causes with the injected faults.
 
 use detcd_timeline::diagnosis::{Cause, Diagnosis, Kind, diagnose};
 use detcd_timeline::recording::{Observations, WallMicros};
@@ -7,9 +7,9 @@ use std::ops::Range;
 
 /// The time between two samples of `Examined::syncs`.
 pub const SAMPLE_MS: u64 = 100;
-/// A named cause may begin this much before the true one: members are heard only now and then.
+/// How early a diagnosed cause may begin, since peer contact is only intermittent.
 const EARLY_MS: u64 = 1_500;
-/// It may end this much after the true one, because members need time to reconnect.
+/// How late a diagnosed cause may end, since members need time to reconnect.
 const LATE_MS: u64 = 4_000;
 
 /// The result of running an `Outage`.
@@ -22,16 +22,16 @@ pub struct Examined {
     pub epoch: WallMicros,
 }
 
-/// How good one diagnosis was.
+/// The accuracy of one diagnosis.
 #[derive(Debug, Default)]
 pub struct Verdict {
-    /// Each fault that had an effect, with what it was named; `None` if it was missed.
+    /// Each fault that had an effect, with its diagnosis, or `None` if it was missed.
     pub named: Vec<(TrueCause, Option<Kind>)>,
     /// The number of faults that had no effect, or were hidden by another.
     pub without_effect: usize,
-    /// The named causes that were not injected.
+    /// False positives: diagnosed causes that were not injected.
     pub invented: Vec<Kind>,
-    /// All named causes in words.
+    /// Descriptions of all diagnosed causes.
     pub words: Vec<String>,
 }
 
@@ -41,7 +41,7 @@ impl Verdict {
     }
 }
 
-/// Judges the diagnosis during the faults, and the one after them.
+/// Scores the diagnoses made during and after the faults.
 pub fn judge(outage: &Outage, examined: &Examined) -> [Verdict; 2] {
     [0, 1].map(|index| {
         let diagnosis = diagnose(&examined.observations[index]);
@@ -114,7 +114,8 @@ impl Comparison<'_> {
         links
     }
 
-    /// What a fault was named, with its member or all its links, and rightly as open or as over.
+    /// Returns the diagnosis that matches a fault's member or links, and whether it is still
+    /// ongoing.
     fn name_of(&self, fault: &Injected) -> Option<Kind> {
         let is_open = fault.time_ms.contains(&self.at_ms);
         let mut missing_links = self.visible_links(fault);
@@ -184,7 +185,7 @@ fn has_link(links: &[(usize, usize)], (one, other): (usize, usize)) -> bool {
 mod tests {
     use super::*;
 
-    /// Judges one cause, where in truth m1 was killed from 5 s to 10 s.
+    /// Scores one cause against a ground truth of m1 being down from 5 s to 10 s.
     fn is_right(kind: Kind, member: usize, seconds: Range<u64>) -> bool {
         let faults = [Injected {
             cause: TrueCause::Killed,

@@ -135,7 +135,7 @@ pub fn set_up_users() -> Vec<Request> {
     requests
 }
 
-/// A change that takes something from a user, and the requests that give it back.
+/// A revocation of a user's access, and the requests that restore it.
 pub struct Revocation {
     pub user: &'static str,
     /// After these, the user has the first of `PASSWORDS`, and all that `revoke` takes.
@@ -392,7 +392,7 @@ impl Generator {
         let (key, range_end) = self.key_range();
         let target = self.enum_value(5);
 
-        // Now and then the operand is of another kind than the target.
+        // Occasionally mismatch the operand and target kinds.
         let operand_kind = if self.rng.chance(30) { self.enum_value(5) } else { target };
         let operand = match operand_kind {
             0 => TargetUnion::Version(self.rng.below(4) as i64),
@@ -504,7 +504,7 @@ impl Generator {
         }
     }
 
-    /// Draws a change that ends a user's password, or some of what that user may do.
+    /// Generates a change that invalidates a user's password or revokes some permissions.
     pub fn revocation(&mut self) -> Revocation {
         let position = self.rng.index(USERS.len());
         let user = USERS[position];

@@ -2,7 +2,7 @@
 
 use sim_machine::time::Nanos;
 
-/// In the text of a violation, this comes before whole requests and responses, which fill a screen.
+/// Separates a violation's summary from the lengthy request and response dumps.
 pub(crate) const DETAILS: &str = "\n  in detail: ";
 
 /// The guarantees that are checked. Their names appear in verdicts.
@@ -16,21 +16,22 @@ pub enum Guarantee {
     CommittedIsDurable,
     /// Members change one at a time, and a removed member never comes back.
     MembershipSafety,
-    /// The pods of a StatefulSet found no second cluster while a volume has the data of the first.
+    /// StatefulSet pods never bootstrap a second cluster while a volume holds data from the first.
     OneCluster,
-    // The guarantees of a watch, by the names that etcd gives them.
+    // Watch guarantees, named as in etcd.
     Unique,
     Resumable,
     Reliable,
     Bookmarkable,
     PrevKv,
-    /// A lease never ends early while a client renews it in time.
+    /// A lease never expires early while it is renewed in time.
     LeaseLower,
-    /// A lease that no client renews ends soon.
+    /// A lease that is not renewed expires promptly.
     LeaseUpper,
     /// Locks and elections have one holder at a time, in the order of their queues.
     LockFencing,
-    /// A corrupt state is found, is not served, and is replaced, while the other members go on.
+    /// Corrupt state is detected, withheld from clients and replaced, while other members keep
+    /// serving.
     CorruptionContained,
     /// A backup holds the state at its revision.
     BackupIsExact,
@@ -49,23 +50,24 @@ pub enum Guarantee {
     /// A value is in memory, or in a data file that can be read.
     ValuesReachable,
     Liveness,
-    /// As long as a majority can sync and talk, the cluster has a leader, keeps it, and serves.
+    /// While a majority can fsync and communicate, the cluster keeps a stable leader and serves
+    /// requests.
     Available,
     ReplicasAgree,
     /// Leadership changes when it has to, and only then.
     StableLeadership,
-    /// In a cluster at rest, a write waits for nothing but the messages and syncs that it needs.
+    /// In an idle cluster, a write waits only for its own messages and fsyncs.
     PromptWrites,
     BoundedQueues,
     /// No request keeps a member from serving its other clients.
     Responsive,
-    /// Nobody sees what they may not read at that moment.
+    /// No client sees data that it is not currently authorized to read.
     Authorized,
-    /// Every response is that of the model of the whole API (`api/`).
+    /// Every response matches the API reference model (`api/`).
     ApiModel,
-    /// Nobody is refused what they are permitted to do.
+    /// No authorized request is denied.
     PermittedSucceeds,
-    /// Every call returns once the faults are over, even if its client never gives up.
+    /// Every request returns after healing, even without a client timeout.
     CallsReturn,
     /// While no fault affects a quorum, each request to one of its members succeeds at the first
     /// attempt.
@@ -74,15 +76,15 @@ pub enum Guarantee {
     Balancing,
     /// HTTP pages, logs and flight recordings are well-formed and accurate, and contain no secret.
     Observable,
-    /// No operation gets into the log before every member knows it.
+    /// No operation is logged until every member supports it.
     SafeUpgrade,
     /// A write that was refused as never proposed is not applied.
     RefusedIsNotApplied,
     /// An alarm is raised only because of a fault or a setting that explains it.
     NoNeedlessAlarm,
-    /// A member frees the space of what it does not need, without further writes.
+    /// A member reclaims unused disk space without needing further writes.
     SpaceComesBack,
-    /// A member whose disk was rolled back counts for no quorum until it has recovered.
+    /// A member whose disk was rolled back does not count toward quorum until it has recovered.
     LostLogRecovers,
     /// Even if a majority has lost data, no repair deletes what is still readable.
     RepairKeepsData,
@@ -100,7 +102,7 @@ pub enum Guarantee {
 }
 
 impl Guarantee {
-    /// Whether it is about what the members' logs hold.
+    /// Whether the guarantee concerns the contents of the Raft logs.
     pub fn is_about_logs(self) -> bool {
         matches!(
             self,
@@ -123,7 +125,7 @@ impl Violation {
         Violation { guarantee, at, text: text.into() }
     }
 
-    /// The same without whole requests and responses, for a story or a list of failures.
+    /// Returns a copy without the request and response dumps, for timelines and failure lists.
     pub fn brief(&self) -> Violation {
         let text = self.text.split_once(DETAILS).map_or(self.text.as_str(), |(brief, _)| brief);
         Violation::new(self.guarantee, self.at, text)
@@ -152,6 +154,9 @@ pub struct Finding {
 pub type Verdict = Result<(), Finding>;
 
 /// Fails a check.
+///
+/// # Errors
+/// Always returns a `Finding` with the given guarantee and reason.
 pub fn fail(guarantee: Guarantee, reason: impl Into<String>) -> Verdict {
     Err(Finding { guarantee, reason: reason.into() })
 }

@@ -1,7 +1,7 @@
-//! Judges what has happened in a run.
+//! Checks simulation runs for guarantee violations.
 //!
-//! A checker is a function of recorded data. It needs no runtime and no server. Checkers are tested
-//! with false histories, which they must reject, and with mutants.
+//! Checkers are functions of recorded data and need no runtime or server. They are tested with
+//! mutants, and with invalid histories that they must reject.
 //!
 //! | module | contents |
 //! |---|---|
@@ -15,7 +15,7 @@
 //! | [`diagnosis`] | whether the tools name the injected faults |
 //! | [`trace`], [`coverage`], [`outcome`] | the results of a run |
 
-// Only the simulator and the tests use this crate, so what is obvious needs no comment.
+// This crate is internal to the simulator and tests, so obvious items need no docs.
 #![allow(missing_docs)]
 
 pub mod api;

@@ -35,7 +35,10 @@ pub enum RunFailed {
 }
 
 impl Outcome {
-    /// Returns an error if the run violated a guarantee, or missed a coverage point in `shows`.
+    /// Checks whether the run passed.
+    ///
+    /// # Errors
+    /// Returns an error if the run violated a guarantee or missed a coverage point in `shows`.
     pub fn check(&self) -> Result<(), RunFailed> {
         let seed = self.plan.seed;
         if let Some(violation) = &self.violation {
@@ -64,15 +67,15 @@ impl Outcome {
     }
 }
 
-/// Sums over one run or many.
+/// Aggregate statistics for one or more runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
     pub runs: u64,
     pub simulated_ms: u64,
     pub operations: u64,
     pub acknowledged: u64,
-    /// The number of operations that had to succeed, because no fault affected them, or because
-    /// they were owed under a lasting condition.
+    /// The number of operations that had to succeed, because no fault affected them, or because a
+    /// lasting condition required it.
     pub owed: u64,
     /// Operations whose client never learned whether they took effect.
     pub unknown: u64,
@@ -85,7 +88,7 @@ pub struct Totals {
     pub drawn: BTreeMap<&'static str, u64>,
     pub faults_by_kind: BTreeMap<FaultKind, u64>,
     pub runs_with_fault: BTreeMap<FaultKind, u64>,
-    /// Runs by the number of members that they began with.
+    /// Run counts by initial cluster size.
     pub clusters: BTreeMap<usize, u64>,
     /// Runs in which a majority lost data.
     pub beyond_raft_runs: u64,

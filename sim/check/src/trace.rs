@@ -154,7 +154,7 @@ impl std::fmt::Display for Timestamp {
     }
 }
 
-/// A moment in seconds, to the microsecond.
+/// Formats a time as seconds with microsecond precision.
 pub fn clock(at: Nanos) -> String {
     format!("{}s", Timestamp(at).to_string().trim_start())
 }

@@ -24,11 +24,14 @@ use tonic::Code;
 
 /// The prefix of generated values. No two requests put the same value with this prefix.
 pub(crate) const UNIQUE: &str = "unique-";
-/// The most that a log entry adds to the size of its request.
+/// Maximum overhead of a log entry over its request.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 
 /// Runs all checkers of the API on a history, and returns the first violation. Records in
 /// `coverage` which guarantees the history has exercised.
+///
+/// # Errors
+/// Returns the first violation of an API guarantee.
 pub fn check(
     history: &History,
     conditions: &Conditions,
@@ -86,7 +89,7 @@ pub(crate) fn is_judged_by_model(call: &Call, limits: &Limits) -> bool {
     let Some(text) = call.error() else { return false };
     let mut invalid = validation::refusals(&call.request, limits).into_iter();
 
-    // The gRPC transport refuses an oversized request with a text of its own.
+    // The gRPC transport rejects oversized requests with its own message.
     let is_too_large = encoded_bytes(&call.request) > limits.request_bytes
         && matches!(call.outcome, Some(Err((Code::ResourceExhausted, _))));
     refusal(text).is_some()
@@ -181,7 +184,7 @@ fn remove_headers(txn: &mut TxnResponse) {
     }
 }
 
-/// The length of a request of the KV service; 0 for others.
+/// Returns the encoded size of a KV request, or 0 for other requests.
 pub(super) fn encoded_bytes(request: &Request) -> usize {
     as_op(request).map_or(0, |op| op.encoded_len())
 }
@@ -301,7 +304,7 @@ impl Judge<'_> {
         self.history.limits.quota_bytes.is_some_and(|quota| bytes as i64 >= quota)
     }
 
-    /// Checks that members raised no needless alarm, since one stops all writes of the cluster.
+    /// Checks for spurious alarms, which would block all writes.
     fn check_alarms(&self, coverage: &mut Coverage) -> Result<(), Violation> {
         for (index, write) in &self.model.writes {
             let Request::Alarm(alarm) = &write.request else { continue };
@@ -687,8 +690,8 @@ impl Judge<'_> {
     }
 }
 
-/// Whether a response lists the leases while one entry ends several, one after the other. In etcd
-/// each expiry is an entry of its own, so its clients see such lists too.
+/// Whether a lease listing was taken partway through an entry that expires several leases. etcd
+/// uses one entry per expiry, so its clients also see such listings.
 fn is_amid_expiry(before: &State, after: &State, response: &Response) -> bool {
     let Response::LeaseLeases(list) = response else { return false };
     let listed: BTreeSet<i64> = list.leases.iter().map(|lease| lease.id).collect();

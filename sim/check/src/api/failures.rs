@@ -17,9 +17,9 @@ use std::ops::Range;
 
 /// Up to this many concurrent calls do not slow each other down noticeably.
 const CONCURRENT_CALLS: usize = 8;
-/// The fewest puts for which the median latency is checked.
+/// Minimum number of puts for the median latency check.
 const TIMED_PUTS_MIN: usize = 10;
-/// The size with which a small write counts in the queue of its member.
+/// Minimum size charged for a write in the member's queue.
 const WRITE_BYTES_MIN: usize = 1 << 10;
 
 /// Compares the errors and latencies of calls with the faults that were active during them.
@@ -31,6 +31,9 @@ struct Judge<'a> {
 
 /// Checks that no call or watch stream failed, and no call was slow, without an injected fault that
 /// explains it. Also checks the median latency of puts.
+///
+/// # Errors
+/// Returns a violation for the first unexplained failure or delay.
 pub fn check(
     options: &Options,
     history: &History,
@@ -109,7 +112,7 @@ impl Judge<'_> {
 
     /// Whether an error is acceptable although no fault affects the called member or a quorum.
     fn explains(&self, call: &Call, text: &str) -> bool {
-        // If the client gave up, only the duration of the call is checked.
+        // If the client timed out, check only the duration.
         if text == GAVE_UP || is_judged_by_model(call, &self.history.limits_of(&call.context)) {
             return true;
         }
@@ -142,8 +145,8 @@ impl Judge<'_> {
         })
     }
 
-    /// Whether a call does not fit into its member's queue of writes, beside the earlier ones that
-    /// a fault may have lost. The member keeps those until they time out.
+    /// Whether the member's write queue has no room for this request because of earlier writes that
+    /// a fault may have lost. Those stay queued until they time out.
     fn waits_behind_lost_writes(&self, call: &Call) -> bool {
         if is_read(&call.request) {
             return false;

@@ -1,12 +1,12 @@
-//! Checks the ids and the term in the headers of responses. Patroni, for example, refuses a member
-//! whose term goes back, and starts afresh when the cluster id changes.
+//! Checks the IDs and term in response headers. Patroni, for example, rejects a member whose term
+//! decreases, and resets when the cluster ID changes.
 
 use crate::guarantee::{Guarantee, Violation};
 use crate::history::History;
 use crate::model::validation::as_op;
 
-/// Checks that each response of the KV service names the called member, the one cluster, and a term
-/// that is not older than the entries which that member had applied.
+/// Checks that each KV response has the right member and cluster IDs, and a term no older than the
+/// entries that the member had applied.
 pub(super) fn check(history: &History) -> Result<(), Violation> {
     let mut cluster_id = None;
     for call in history.calls.iter().filter(|call| as_op(&call.request).is_some()) {

@@ -1,7 +1,7 @@
-//! Judges when leases end: never while a client renews them in time, and soon after none does.
+//! Checks that leases never expire while renewed in time, and expire soon after renewals stop.
 //!
-//! The lower bound is measured on the monotonic clock of the leader that ended the lease. So jumps
-//! of wall clocks must have no effect.
+//! The lower bound uses the monotonic clock of the leader that expired the lease, so wall-clock
+//! jumps must have no effect.
 
 use crate::causes::conditions::Conditions;
 use crate::coverage::Coverage;
@@ -16,7 +16,7 @@ use sim_machine::time::{MILLISECOND, Nanos, SECOND};
 
 /// No member's clock runs more than this many times faster than real time, even under a fault.
 const CLOCK_RATE_MAX: u64 = 2;
-/// The time in which a leader notices that a lease has run out, and commits its end.
+/// Time allowed for a leader to detect and commit a lease expiry.
 const EXPIRY_LAG_MAX: Nanos = 750 * MILLISECOND;
 
 /// One lease, from its grant to its end. Its id may be granted again afterwards.
@@ -220,7 +220,7 @@ fn restarts_ttl(call: &Call, lease: &Lease) -> bool {
     }
 }
 
-/// Checks each remaining TTL that a client was told, against the renewals before it.
+/// Checks each reported remaining TTL against the preceding renewals.
 fn check_remaining_ttl(
     history: &History,
     conditions: &Conditions,

@@ -1,4 +1,4 @@
-//! Judges the calls of the Lock and Election services.
+//! Checks Lock and Election requests.
 //!
 //! Both keep a queue: a key `NAME/LEASE` for each caller. The oldest key holds the lock, or leads.
 
@@ -15,7 +15,7 @@ use detcd_proto::mvccpb::KeyValue;
 use detcd_proto::v3electionpb::LeaderKey;
 use std::ops::Range;
 
-/// The errors that say that a key is not in its queue.
+/// Errors indicating that a key is not in its queue.
 const REFUSALS: [&str; 3] =
     ["mutex: session is expired", "election: not leader", "election: no leader"];
 

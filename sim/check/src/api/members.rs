@@ -1,4 +1,4 @@
-//! Judges the calls that list or change the members, by the configurations of the log.
+//! Checks membership requests against the configurations in the log.
 
 use crate::guarantee::{Guarantee, Violation};
 use crate::history::calls::{Request, Response};

@@ -7,8 +7,8 @@
 //! - A read must match one of the model's states between its call and its return.
 //! - A forbidden request must fail, and a permitted one must not be denied.
 //!
-//! The same model judges watches, leases, locks, backups and checkpoints. `order` checks that the
-//! log agrees with what the clients saw of each other.
+//! The same model checks watches, leases, locks, backups and checkpoints. `order` verifies that the
+//! log agrees with the order observed by clients.
 
 pub mod check;
 pub mod failures;

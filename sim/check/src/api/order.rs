@@ -1,7 +1,7 @@
-//! Checks the order of calls by what their clients saw, without the log.
+//! Checks request ordering from client observations alone, without the log.
 //!
-//! Revisions order all calls of the KV service. So a history is linearizable if each response fits
-//! the model at its revision, and no call has a lower revision than one that returned before it.
+//! Revisions order all KV requests, so a history is linearizable if each response matches the model
+//! at its revision and no request has a lower revision than one that completed before it.
 
 use crate::coverage::Coverage;
 use crate::guarantee::{Guarantee, Violation};

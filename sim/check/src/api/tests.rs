@@ -1,4 +1,4 @@
-//! Tests of the checker: a true history made by hand, and one falsification for each kind of error.
+//! Tests the checker with a valid handwritten history and one mutation per kind of error.
 
 use crate::causes::conditions::Conditions;
 use crate::coverage::Coverage;
@@ -23,7 +23,7 @@ macro_rules! with {
 }
 
 const LEASE: i64 = 7;
-/// Alice's token, by the entry that made it.
+/// Alice's token, which ends with the index of the entry that issued it.
 const TOKEN: &str = "letters.12";
 
 // The positions of some calls in `history`.
@@ -295,7 +295,7 @@ fn a_checkpoint_must_have_the_records_and_the_leases_of_its_entry() {
     assert_breaks(Guarantee::BackupIsExact, |h| h.images.push(without_lease));
 }
 
-/// The lease expires after so many seconds, instead of being revoked.
+/// Expires the lease after `secs` seconds instead of revoking it.
 fn expire(history: &mut History, secs: u64) {
     let expiry = with!(raftpb::LeaseExpire { term: 1_u64, ids: [LEASE], granted_at: [2_u64] });
     let entry = Entry { clocks: vec![secs * SECOND], ..entry("", 0, Op::LeaseExpire(expiry), 4) };
@@ -361,7 +361,7 @@ fn a_header_with_a_wrong_id_or_an_old_term_is_rejected() {
     }
 }
 
-/// A second after the grant of ten seconds, a client is told this remaining TTL.
+/// Reports `ttl` as remaining one second after the ten-second grant.
 fn tell_ttl(history: &mut History, ttl: i64) {
     history.calls[1].context.returned = Some(0);
 
@@ -383,7 +383,7 @@ fn a_remaining_ttl_must_fit_the_last_renewal() {
     assert_breaks(Guarantee::LeaseUpper, |history| tell_ttl(history, 11));
 }
 
-/// So many seconds after the grant of ten seconds, the leader saves four as the remaining TTL.
+/// Checkpoints a remaining TTL of four seconds, `secs` seconds after the ten-second grant.
 fn save_ttl(history: &mut History, secs: u64) {
     let lease = raftpb::LeaseRemaining { id: LEASE, remaining_ttl: 4, granted_at: 2 };
     let saved = Op::LeaseCheckpoint(raftpb::LeaseCheckpoint { term: 1, leases: vec![lease] });

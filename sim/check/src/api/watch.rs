@@ -1,4 +1,4 @@
-//! Judges a stream with many watchers, which are created and canceled while it runs.
+//! Checks a watch stream on which watchers are created and canceled over time.
 
 use crate::causes::conditions::Conditions;
 use crate::coverage::Coverage;

@@ -1,5 +1,5 @@
-//! True and false histories under one condition: the leader m0 and the follower m1 are cut, and the
-//! disk of m4 hangs. So m2 or m3 must take over.
+//! Valid and invalid histories under one condition: the link between leader m0 and follower m1 is
+//! down and m4's disk hangs, so m2 or m3 must take over.
 
 use super::*;
 use crate::history::{Context, GAVE_UP, requests};
@@ -9,7 +9,7 @@ use sim_plan::availability::Disk::{Frozen, Healthy};
 use sim_plan::availability::Stalls;
 use sim_plan::options::Options;
 
-/// A second at which the cluster must have settled.
+/// A time, in seconds, by which the cluster must have settled.
 const LATE: u64 = 40;
 
 fn holds(change: impl FnOnce(&mut History)) -> bool {
@@ -68,8 +68,8 @@ fn a_renewed_lease_lives() {
     assert!(!holds(|history| history.calls = vec![renewal]));
 }
 
-/// The stalls keep m2 at a limit, so it may take long to step aside for m1. Until then, m4 has no
-/// leader.
+/// The stalls keep m2 at a limit, so it may take long to transfer leadership to m1. Until then, m4
+/// has no leader.
 #[test]
 fn a_lease_may_end_at_a_member_that_waits_for_a_late_transfer() {
     let condition = LastingCondition {

@@ -48,7 +48,7 @@ impl Condition {
     }
 }
 
-/// The conditions of a whole run. All ranges of time are cut off at its end.
+/// The conditions of a whole run. Time ranges are clamped to its end.
 #[derive(Clone, Debug, Default)]
 pub struct Conditions {
     pub timing: Timing,

@@ -29,7 +29,7 @@ impl Item {
         self.grace_left.is_none()
     }
 
-    /// Whether the cause goes on until `Ledger::end` is called for it.
+    /// Whether the cause lasts until `Ledger::end` is called for it.
     fn is_open_ended(&self) -> bool {
         self.is_ongoing() && self.until.is_none()
     }
@@ -71,7 +71,7 @@ pub struct Ledger {
     candidacies: u64,
     /// Whether the last election ended a failover, and nothing has disturbed the leadership since.
     has_successor: bool,
-    /// Members that have been cut off from all others ever since their start.
+    /// Members that have been isolated since startup.
     unready: MemberSet,
 }
 
@@ -166,8 +166,9 @@ impl Ledger {
         self.update();
     }
 
-    /// Whether the leader may have lost a voter that this member still hears. Then it may transfer
-    /// its leadership to this member. The mode `availability` checks when it must, and must not.
+    /// Whether the leader may have lost a voter that this member still reaches, in which case it
+    /// may transfer its leadership to this member. The `availability` mode checks when it must, and
+    /// must not.
     pub fn may_reach_more(&self, member: usize) -> bool {
         let lost = self.cut_from(self.leader)
             | self.excused_by(Cause::BrokenConnections)
@@ -319,7 +320,7 @@ impl Ledger {
         if !self.is_quorum(electors) || !self.are_healthy(electors) {
             return None;
         }
-        // The limits count on the usual time for each message.
+        // The limits assume normal message latency.
         if self.excused_by(Cause::SlowLinks) != 0 {
             return None;
         }
@@ -327,14 +328,14 @@ impl Ledger {
             return timing.takeover;
         }
 
-        // A leader that hears nobody still sends heartbeats, until it notices the lost quorum. That
-        // takes up to two election timeouts, by a clock that may run 10% slow.
+        // A leader that receives nothing still sends heartbeats, until it notices the lost quorum.
+        // That takes up to two election timeouts, by a clock that may run 10% slow.
         if self.hears_nobody(self.leader) && !has(self.impaired(), self.leader) {
             return Some(timing.takeover? + 2 * timing.election * 10 / 9);
         }
 
-        // A leader that is stopping, or whose syncs stall, transfers its leadership by itself. That
-        // is demanded only if no other cause affects it, or the successor that it may choose.
+        // A leader that is stopping, or whose syncs stall, transfers its leadership by itself. This
+        // is required only if no other cause affects it, or the successor that it may choose.
         if silent != 0 {
             return None;
         }

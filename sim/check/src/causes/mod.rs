@@ -1,9 +1,9 @@
-//! Tracks the injected faults, to tell the failures that they explain from those that are bugs.
+//! Tracks injected faults to distinguish expected failures from bugs.
 //!
 //! Whenever the simulator disturbs the cluster, it enters a [`Cause`] into the [`ledger`]. One
-//! table ([`Cause::excuse`]) says what each excuses, and for how long after its end. From that the
-//! ledger derives the [`conditions`] of each moment, and `api/failures.rs` judges every slow or
-//! failed call by them.
+//! table ([`Cause::excuse`]) defines which failures each cause explains, and for how long after its
+//! end. From that the ledger derives the [`conditions`] of each moment, and `api/failures.rs`
+//! checks every slow or failed request against them.
 //!
 //! The members' own reports are used only to learn who is a voter, a candidate or the leader.
 //!
@@ -15,7 +15,7 @@ pub mod ledger;
 use sim_machine::time::{MILLISECOND, Nanos, SECOND};
 use sim_plan::Plan;
 
-/// Something that the simulator does to a member, or to all.
+/// A disturbance injected into one member or all of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
     /// The member's process is not running.
@@ -36,7 +36,7 @@ pub enum Cause {
     CutFromClients,
     /// Messages are lost or late, or names are not resolved.
     BadNetwork,
-    /// Entries are late, because the members can send only little. Heartbeats must not be.
+    /// Limited bandwidth delays entries, but must not delay heartbeats.
     SlowLinks,
     StalledSyncs,
     /// The member's syncs are slow, or fail.
@@ -64,12 +64,12 @@ pub enum Cause {
 pub enum Excuse {
     /// No general rule applies. The ledger handles each such cause separately.
     Special,
-    /// Calls to the member may fail. It still does its part in Raft.
+    /// Requests to the member may fail, but it still participates in Raft.
     Calls,
-    /// The member counts for no quorum, and direct calls to it may fail. Calls of a load-balancing
-    /// client must not, since the member must not appear ready to it.
+    /// The member does not count toward quorum, and direct requests may fail. Load-balanced
+    /// requests must not, because the member must not appear ready.
     Absence,
-    /// The member counts for no quorum, and any call to it may fail.
+    /// The member does not count toward quorum, and any request to it may fail.
     Everything,
 }
 
@@ -110,7 +110,7 @@ impl Cause {
     }
 }
 
-/// How long things may take while nothing is wrong, by the settings of a plan.
+/// Fault-free time limits derived from a plan's settings.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Timing {
     /// The election timeout.
@@ -119,15 +119,15 @@ pub struct Timing {
     pub write: Nanos,
     /// The time limit for any response, even on a new connection and with concurrent calls.
     pub response: Nanos,
-    /// The time until a leader that is gone is replaced. `None` without a pre-vote: then any member
-    /// may depose the leader, and votes may be split again and again.
+    /// Time to replace a lost leader. `None` without pre-vote, where any member may depose the
+    /// leader and votes may split repeatedly.
     pub(crate) takeover: Option<Nanos>,
     /// The time to resolve a peer's host name; 0 if the plan uses no host names.
     pub(crate) lookup: Nanos,
     /// The time that a starting member needs to find its peers and, if it must, to compare its
     /// state with theirs.
     pub start: Nanos,
-    /// The time after which a member gives up a request, by the slowest clock.
+    /// The server-side request timeout, on the slowest clock.
     pub request_timeout: Nanos,
 }
 

@@ -103,6 +103,9 @@ macro_rules! rpcs {
         }
 
         /// Sends a request once.
+        ///
+        /// # Errors
+        /// Returns the gRPC status if the request fails or the response cannot be decoded.
         pub async fn send(
             channel: Channel,
             request: tonic::Request<Request>,

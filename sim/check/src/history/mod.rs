@@ -30,7 +30,7 @@ pub type Token = (String, Nanos);
 /// The times of all members' monotonic clocks at one moment.
 pub type Clocks = Vec<Nanos>;
 
-/// All that the checkers need of a run.
+/// Everything that the checkers need from a run.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     /// The committed log, by index.
@@ -94,7 +94,7 @@ impl Peer {
 #[derive(Clone, Debug, Default)]
 pub struct Entry {
     pub term: u64,
-    /// `None` for an empty entry and for a change of the members.
+    /// `None` for empty entries and membership changes.
     pub request: Option<raftpb::Request>,
     /// The store's revision after this entry was applied, as a member reported it.
     pub revision: Option<i64>,
@@ -114,7 +114,7 @@ pub struct Window {
     pub last: u64,
 }
 
-/// Who has made a call, and when.
+/// The origin and timing of a request.
 #[derive(Clone, Debug, Default)]
 pub struct Context {
     pub client: u64,
@@ -154,7 +154,7 @@ impl Context {
     }
 }
 
-/// One attempt of a client at one member.
+/// A single request attempt against one member.
 #[derive(Clone, Debug)]
 pub struct Call {
     pub context: Context,
@@ -216,7 +216,7 @@ pub struct Stream {
     pub context: Context,
     pub requests: Vec<(Nanos, RequestUnion)>,
     pub responses: Vec<(Nanos, WatchResponse)>,
-    /// Its client reads slowly, so responses may still be on their way at its end.
+    /// Whether the client reads slowly, so responses may still be in flight when the stream closes.
     pub is_slow: bool,
     /// The error that ended the stream; `None` if there was none, as when its client closed it.
     pub error: Option<String>,
@@ -236,7 +236,7 @@ pub struct Image {
     pub compacted: i64,
     /// All versions of all keys, ordered by revision. One with `version == 0` is a tombstone.
     pub records: Vec<KeyValue>,
-    /// The TTLs in seconds, by the ids of the leases.
+    /// TTLs in seconds, keyed by lease ID.
     pub leases: BTreeMap<i64, i64>,
     /// The keys that each lease would delete, as pairs of its id and a key.
     pub attached: BTreeSet<(i64, Bytes)>,
@@ -259,7 +259,7 @@ pub struct Restore {
     pub current_within: Option<Range<Nanos>>,
     /// The revision of the base snapshot, from which the users come.
     pub base_revision: i64,
-    /// The leases of which the restore has said that it does not know their TTL.
+    /// Leases whose TTL the restore reported as unknown.
     pub leases_without_ttl: Vec<i64>,
     /// The state of a member that was made from the restored snapshot.
     pub image: Image,

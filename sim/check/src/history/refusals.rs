@@ -1,4 +1,4 @@
-//! The errors that the model judges.
+//! The errors that the model predicts.
 
 use detcd_proto::{Error, from_message, to_status};
 use tonic::Status;

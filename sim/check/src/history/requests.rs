@@ -1,4 +1,4 @@
-//! Short ways to write the most common requests.
+//! Constructors for common requests.
 
 use crate::history::calls::Request;
 use bytes::Bytes;

@@ -1,9 +1,7 @@
-//! Bounds: no queue of a member grows beyond its limit, and all queues drain once no client asks
-//! for anything any more.
+//! Checks that member queues stay within their limits and drain when clients go idle.
 //!
-//! Examples are a queue that is never emptied, a table that keeps clients which have left, and a
-//! task that is never ended. None of them gives a wrong response, and each of them causes an outage
-//! after a month.
+//! This catches leaks such as undrained queues, entries for departed clients and tasks that never
+//! exit. They produce no wrong responses, but eventually cause outages.
 
 use crate::guarantee::{Guarantee, Violation};
 use detcd_server::Load;
@@ -34,6 +32,9 @@ pub struct Limits {
 
 impl Limits {
     /// Checks a sample that was taken during the run.
+    ///
+    /// # Errors
+    /// Returns a `BoundedQueues` violation if a gauge exceeds its busy limit.
     pub fn check_busy(&self, sample: &Sample) -> Result<(), Violation> {
         let Some(excess) = exceeded(&self.busy, self.busy_tasks, sample) else { return Ok(()) };
         let text = format!("member {} holds {excess}", sample.member);
@@ -50,6 +51,9 @@ impl Limits {
 
     /// Checks the last sample of each member, which was taken after enough time to drain: it must
     /// be at the idle level.
+    ///
+    /// # Errors
+    /// Returns a `BoundedQueues` violation if a gauge exceeds its idle limit.
     pub fn check_idle(&self, last: &[Sample]) -> Result<(), Violation> {
         for sample in last {
             if let Some(what) = self.above_idle(sample) {

@@ -1,5 +1,5 @@
-//! Corruption: a corrupt state is found in time, is not served once it is found, and is repaired in
-//! the end.
+//! Checks that corruption is detected in time, never served after detection, and eventually
+//! repaired.
 //!
 //! Until the corruption is found, a member may answer anything, so its responses count as unknown.
 
@@ -30,6 +30,9 @@ impl Corruption {
 }
 
 /// Checks that a member was not yet quarantined when a successful call to it began.
+///
+/// # Errors
+/// Returns a `CorruptionContained` violation if the request began during quarantine.
 pub fn check(corruption: &Corruption, member: usize, called: Nanos) -> Result<(), Violation> {
     if corruption.distrusted.is_none_or(|since| called <= since) {
         return Ok(());
@@ -59,6 +62,9 @@ pub fn persisted(at: Nanos, member: usize, revision: i64) -> Violation {
 
 /// Checks a member that refuses to send its checkpoint because it is corrupt: it must also have
 /// reported the corruption to its own repair task. `is_known` says whether it has.
+///
+/// # Errors
+/// Returns a `CorruptionContained` violation if `is_known` is false.
 pub fn told(at: Nanos, member: usize, is_known: bool) -> Result<(), Violation> {
     if is_known {
         return Ok(());

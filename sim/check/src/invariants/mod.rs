@@ -1,4 +1,4 @@
-//! The checkers of what no client sees. They read the events and samples that members report.
+//! Checkers for internal invariants, based on the events and samples that members report.
 
 pub mod bounds;
 pub mod containment;

@@ -136,7 +136,10 @@ impl Raft {
         }
     }
 
-    /// Records a fact about `member` at time `at`. Fails if it contradicts the earlier facts.
+    /// Records a fact about `member` at time `at`.
+    ///
+    /// # Errors
+    /// Returns a violation if the fact contradicts earlier ones.
     pub fn observe(&mut self, at: Nanos, member: usize, fact: Fact) -> Result<(), Violation> {
         if self.sole_survivor.is_some_and(|survivor| survivor != member) {
             return Ok(());
@@ -233,6 +236,9 @@ impl Raft {
 
     /// Checks that the disks of a quorum hold the last committed entry, and so all entries before
     /// it. `images[m]` is what the disk of member `m` has at that index.
+    ///
+    /// # Errors
+    /// Returns a `CommittedIsDurable` violation if too few disks hold the entry.
     pub fn check_durable(&self, at: Nanos, images: &[DurableEntry]) -> Result<(), Violation> {
         let index = self.highest_committed;
         let Some(&CommittedEntry { term, reporter, .. }) = self.committed.get(&index) else {
@@ -420,7 +426,8 @@ impl Raft {
         }
     }
 
-    /// Checks that a member's term and commit index never go back, and that it votes once a term.
+    /// Checks that a member's term and commit index never decrease, and that it votes once per
+    /// term.
     fn hard_state(&mut self, member: usize, term: u64, vote: u64, commit: u64) -> Verdict {
         let facts = self.facts(member);
         if term < facts.term {

@@ -1,5 +1,4 @@
-//! Responsiveness: no task does so much work at once that the other tasks of its member have to
-//! wait.
+//! Checks that no task starves a member's other tasks by running too long without yielding.
 
 use crate::guarantee::{Guarantee, Violation};
 use sim_machine::time::Nanos;
@@ -17,11 +16,14 @@ pub struct Step {
 /// limits by entries, events or bytes instead of keys. The most that was seen in hundreds of runs
 /// is 8,600 records.
 const BASE_RECORDS: u64 = 10_000;
-/// The most records that a step may visit for each key that it handles.
+/// Maximum number of records that a step may visit per key.
 const RECORDS_PER_KEY: u64 = 8;
 
 /// Checks that a task did not visit too many records without yielding. `step_keys` is the server's
 /// limit of keys between two yields (`Limits::apply_step_keys`).
+///
+/// # Errors
+/// Returns a `Responsive` violation if the step exceeds the record limit.
 pub fn check(step: &Step, step_keys: u64) -> Result<(), Violation> {
     let limit = BASE_RECORDS + RECORDS_PER_KEY * step_keys;
     if step.records <= limit {

@@ -1,5 +1,5 @@
-//! Upgrades: members are upgraded one by one, so a new operation may get into the log only when
-//! every member runs a build that knows it. An older member would have to stop there.
+//! Checks rolling upgrades: a new operation may be logged only when every member supports it,
+//! because an older member would have to stop at that entry.
 
 use crate::guarantee::{Guarantee, Violation};
 use detcd_proto::raftpb::request::Op;
@@ -32,6 +32,9 @@ pub fn version_of(op: &Op) -> u32 {
 /// Checks that `feature_version` may be used by the entry `index`.
 /// `known` is the feature version of the build that each present member runs, or ran last; members
 /// that never started are left out.
+///
+/// # Errors
+/// Returns a `SafeUpgrade` violation if any member has an older feature version.
 pub fn check(
     at: Nanos,
     (index, feature_version): (u64, u32),

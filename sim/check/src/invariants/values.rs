@@ -13,6 +13,9 @@ pub struct OnDisk {
 
 /// Checks that all values of `member` which are only in data files are in one of its open data
 /// files.
+///
+/// # Errors
+/// Returns a `ValuesReachable` violation if a value is in a closed file.
 pub fn check(
     at: Nanos,
     member: usize,

@@ -13,7 +13,7 @@ pub(crate) fn identify<'a>(state: &'a State, context: &Context) -> Who<'a> {
 }
 
 impl Model {
-    /// The state after the log entry that issued a token. A token ends with the index of that.
+    /// The state after the log entry that issued a token. A token ends with that entry's index.
     fn state_at_login(&self, token: &str) -> Option<&State> {
         let (_, index) = token.rsplit_once('.')?;
         self.states.get(index.parse::<usize>().ok()?)
@@ -26,8 +26,8 @@ impl Model {
 
     /// Whether the log has issued a token to the user of a login, while that user had its password.
     ///
-    /// A change of the password ends only the tokens that are before it in the log. So it is not
-    /// enough that the password was right at some time of the call.
+    /// A password change only invalidates tokens that precede it in the log, so it is not enough
+    /// for the password to have been correct at some point during the request.
     pub(crate) fn has_issued(&self, token: &str, login: &AuthenticateRequest) -> bool {
         self.user_of(token) == Some(&login.name)
             && self.state_at_login(token).is_some_and(|it| authenticate(&it.auth, login).is_ok())

@@ -136,7 +136,7 @@ impl Keys {
         (succeeded, ops.iter().filter_map(|op| op.request.as_ref()).collect())
     }
 
-    /// All reasons for which an operation is refused. etcd names one of them.
+    /// Returns every reason to reject an operation. etcd reports one of them.
     pub(crate) fn refusals(
         &self,
         op: &request_op::Request,
@@ -193,7 +193,7 @@ impl Keys {
         }
     }
 
-    /// Carries out an operation that is not refused. Its changes get the revision after `before`.
+    /// Executes an accepted operation at the revision after `before`.
     pub(crate) fn execute(
         &mut self,
         op: &request_op::Request,

@@ -91,7 +91,7 @@ pub(crate) struct Model {
     pub writes: BTreeMap<u64, LoggedWrite>,
 }
 
-/// The request of a client that leads to this operation. Passwords are hashed in it.
+/// Reconstructs the client request for an operation, with passwords hashed.
 fn request_of(op: &Op) -> Option<Request> {
     Some(match op.clone() {
         Op::Put(request) => Request::Put(request),
@@ -409,7 +409,7 @@ impl Model {
         keys.into_iter().map(|key| Access { kind, key, range_end: Bytes::new() }).collect()
     }
 
-    /// Decides whether somebody may send a request.
+    /// Checks whether the caller is authorized to send a request.
     pub(crate) fn authorize(
         &self,
         state: &State,

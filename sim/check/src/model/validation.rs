@@ -1,4 +1,4 @@
-//! What is wrong with a request, whatever the state (etcd, `server/etcdserver/api/v3rpc/key.go`).
+//! Stateless request validation (etcd, `server/etcdserver/api/v3rpc/key.go`).
 
 use super::keys::contains;
 use crate::history::Limits;
@@ -14,7 +14,7 @@ const DEPTH_MAX: usize = 32;
 /// detcd's limit for all compares and operations of a request, as a multiple of `--max-txn-ops`.
 const TOTAL_FACTOR: usize = 4;
 
-/// All reasons to refuse a request. The server names one of them.
+/// Returns every reason to reject a request. The server reports one of them.
 pub fn refusals(request: &Request, limits: &Limits) -> Vec<Error> {
     let mut validator = Validator::default();
     match request {
@@ -100,7 +100,7 @@ impl Validator {
             self.require((0..5).contains(&compare.target), Error::UnknownEnum("compare target"));
         }
 
-        // As in etcd, nested transactions get what this one leaves of the limit.
+        // As in etcd, nested transactions get the remainder of the limit.
         for op in txn.success.iter().chain(&txn.failure) {
             match &op.request {
                 Some(op) => self.check(op, ops_max.saturating_sub(longest), depth + 1),

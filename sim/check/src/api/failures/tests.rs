@@ -1,4 +1,4 @@
-//! Tests of what causes excuse, and for how long.
+//! Tests which failures each cause explains, and for how long.
 
 use crate::causes::ledger::{ALL, Ledger};
 use crate::causes::{Cause, Timing};
@@ -12,7 +12,7 @@ use sim_plan::Plan;
 use sim_plan::options::Options;
 use std::ops::Range;
 
-/// Three members have been calm until the tenth second. The first one leads.
+/// Three members, led by the first, after ten fault-free seconds.
 fn calm() -> Ledger {
     let plan = Plan { options: Options::shipped(3), ..Plan::idle(1) };
     let mut ledger = Ledger::new(Timing::of(&plan), 3, 3);

@@ -34,7 +34,7 @@ pub enum Fact {
         revision: i64,
         state_hash: u64,
     },
-    /// The log of a member that has started again.
+    /// The log of a restarted member.
     Recovered {
         term: u64,
         vote: u64,
@@ -65,7 +65,7 @@ pub enum Fact {
         learners: MemberSet,
         removed: MemberSet,
     },
-    /// A leader has put a change of membership into its log.
+    /// A leader appended a membership change to its log.
     ChangeProposed {
         index: u64,
         term: u64,
@@ -138,6 +138,6 @@ pub enum DurableEntry {
     Covered,
     /// There is no such entry. The log ends at this index.
     EndsAt(u64),
-    /// The simulator corrupted the disk, so nothing is demanded of it.
+    /// The simulator corrupted the disk, so it is exempt from the check.
     Destroyed,
 }

@@ -1,4 +1,4 @@
-//! Tests with facts that contradict each other, and with facts that do not.
+//! Tests with consistent and contradictory facts.
 
 use super::*;
 
