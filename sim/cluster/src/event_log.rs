@@ -56,7 +56,7 @@ pub struct MemberView {
     pub(crate) has_offer: bool,
     /// When it last began to receive a snapshot.
     pub(crate) transfer_began_at: Nanos,
-    /// The index of the snapshot that it has installed last; 0 if there is none.
+    /// Index of the most recently installed snapshot, or 0 if none.
     pub(crate) installed: u64,
     /// When it began to receive that snapshot.
     pub(crate) install_began_at: Nanos,
@@ -109,8 +109,7 @@ pub struct EventLog {
     pub is_judged: bool,
     /// When the faults and the clients of the present phase end.
     pub phase_end: Nanos,
-    /// The members whose faults have been ended, and which must work from then on. Empty until the
-    /// first fault phase is over.
+    /// The healed members, which must work from then on. Empty until the first fault phase ends.
     pub core: Vec<usize>,
     pub(crate) root_token: Option<Token>,
     /// Root's password, if a script has chosen it.
@@ -132,9 +131,9 @@ pub struct EventLog {
     pub first_fault: Option<Nanos>,
     /// The highest revision in any response to a client.
     pub acknowledged_revision: i64,
-    /// The data for a timeline, if one is wanted.
+    /// Timeline events, if requested.
     pub events: Option<Vec<TimedEvent>>,
-    /// For each id of a lease, the last entry that granted or ended it, and when that was applied.
+    /// The latest grant, revocation or expiry of each lease ID, and when it was applied.
     pub leases: BTreeMap<i64, LeaseChange>,
     /// The clocks of the members.
     clocks: Vec<SimClock>,

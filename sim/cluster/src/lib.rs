@@ -10,7 +10,7 @@
 //! This crate is empty unless it is built with `--cfg madsim`, as `cargo sim` does.
 
 #![cfg(madsim)]
-// Only the simulator and the tests use this crate, so what is obvious needs no comment.
+// This crate is internal to the simulator and tests, so obvious items need no docs.
 #![allow(missing_docs)]
 
 pub mod caller;

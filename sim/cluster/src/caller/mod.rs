@@ -1,8 +1,8 @@
-//! The one way in which clients call members. Every attempt enters the history.
+//! The single path for client requests. Every attempt is recorded in the history.
 //!
-//! A caller behaves like etcd's Go client: it signs in when its token is refused, may send
-//! `hasleader` and a deadline, and may balance its calls. All calls are bytes on TCP connections,
-//! so all pass admission control and the audit log.
+//! A caller behaves like etcd's Go client: it reauthenticates when its token is rejected, may send
+//! `hasleader` and a deadline, and may load-balance. All requests are serialized over TCP, so they
+//! pass through admission control and the audit log.
 
 mod balancer;
 mod recording;
@@ -30,13 +30,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tonic::{Code, Status};
 
-/// The maximum number of attempts of a call whose errors allow a retry.
+/// Maximum number of attempts for retryable errors.
 const ATTEMPTS: usize = 3;
 
 /// Whose token a caller sends.
 #[derive(Clone)]
 pub enum Login {
-    /// Root's token, which all such callers share. They sign in again automatically.
+    /// The shared root token, renewed automatically.
     Root,
     /// The client's own token, or `None` for an anonymous client. It is not renewed automatically.
     Own(Option<Token>),
@@ -174,7 +174,7 @@ impl Caller {
         !self.time_left().is_zero() && !self.event_log().is_broken()
     }
 
-    /// A random one of the members that clients may call.
+    /// Picks a random member from those available to clients.
     pub(crate) fn some_member(&mut self) -> usize {
         *self.rng.pick(&self.cluster.endpoints())
     }
@@ -186,7 +186,10 @@ impl Caller {
         if others.is_empty() { excluded } else { *self.rng.pick(&others) }
     }
 
-    /// Calls a member. As root, it signs in and repeats the call if its token is refused.
+    /// Sends a request to a member. As root, reauthenticates and retries if the token is rejected.
+    ///
+    /// # Errors
+    /// Returns the status of the last attempt if it fails or times out.
     pub async fn ask(&mut self, member: usize, request: Request) -> Result<Response, Status> {
         let channel = self.channel(member);
         for _ in 1..ATTEMPTS {
@@ -200,6 +203,9 @@ impl Caller {
     }
 
     /// Like `ask`, at a random member.
+    ///
+    /// # Errors
+    /// Fails under the same conditions as `ask`.
     pub async fn ask_any(&mut self, request: Request) -> Result<Response, Status> {
         let member = self.some_member();
         self.ask(member, request).await
@@ -248,7 +254,10 @@ impl Caller {
         }
     }
 
-    /// Puts a value that no other request has.
+    /// Puts a unique value.
+    ///
+    /// # Errors
+    /// Fails under the same conditions as `ask`.
     pub async fn put(&mut self, member: usize, key: &'static str) -> Result<Response, Status> {
         let mut value = self.generator.value();
         // Stay below the smallest request size limit of any plan.

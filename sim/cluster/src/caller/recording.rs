@@ -69,6 +69,9 @@ impl Caller {
     }
 
     /// Waits for the outcome of a request until the caller's timeout, and records both.
+    ///
+    /// # Errors
+    /// Returns the request's error, or `Unknown` if it times out or may have read corrupted state.
     pub async fn record(
         &mut self,
         context: Context,
@@ -125,7 +128,7 @@ pub(super) fn complete(cluster: &Cluster, context: &mut Context) {
         context.window.local = 0;
     }
 
-    // Nothing can be said about the age of a token if wall clocks jump.
+    // Token age is indeterminate if wall clocks jump.
     if context.token.is_none() || cluster.has_fault(|fault| matches!(fault, Fault::WallJump { .. }))
     {
         return;

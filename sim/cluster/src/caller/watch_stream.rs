@@ -1,4 +1,4 @@
-//! A watch stream that enters the history when it is closed.
+//! A watch stream that is recorded in the history when closed.
 
 use super::recording::complete;
 use super::{Caller, with_metadata};

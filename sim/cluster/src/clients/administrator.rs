@@ -1,7 +1,7 @@
-//! A client that keeps taking passwords and permissions from users, while they use them.
+//! A client that repeatedly revokes passwords and permissions while they are in use.
 //!
-//! A member that lags learns of such a change late, and one that gets a snapshot never applies it.
-//! So the user goes on with the old token and the old password, mostly at such a member.
+//! A lagging member applies such a change late, and one that installs a snapshot never applies it
+//! directly. The user therefore keeps using the old token and password, mostly on such a member.
 
 use super::watcher;
 use crate::caller::{Caller, Login};
@@ -9,7 +9,7 @@ use sim_check::generator::{PASSWORDS, Revocation};
 use sim_check::history::calls::Request;
 use sim_plan::fault::Target;
 
-/// How long a user goes on after a revocation. A lagging member catches up meanwhile.
+/// How long a user stays active after a revocation, during which a lagging member catches up.
 const GOES_ON_MS: u64 = 600;
 
 /// Grants and revokes as root until the phase ends, once authentication is on.
@@ -21,7 +21,7 @@ pub(super) async fn run(mut root: Caller) {
     }
 }
 
-/// Gives a user something, lets that user sign in and watch, and takes it away again.
+/// Grants access, lets the user authenticate and watch, and then revokes it.
 async fn grant_and_revoke(root: &mut Caller) {
     let Revocation { user: name, grants, revoke } = root.generator.revocation();
     for request in grants {

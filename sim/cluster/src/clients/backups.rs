@@ -22,8 +22,8 @@ const WRITES_MAX: u64 = 8;
 pub(crate) async fn run(mut caller: Caller) {
     caller.timeout = Duration::from_secs(3);
 
-    // All backup clients of a phase draw the same schedule, like cron jobs. So a member has to
-    // serve several backups at once.
+    // All backup clients in a phase share a schedule, like cron jobs, so a member must serve
+    // concurrent backups.
     let mut schedule =
         SimRng::new(caller.cluster.plan().seed ^ caller.cluster.phase_end(), "backups");
     loop {
@@ -46,6 +46,9 @@ pub(crate) async fn run(mut caller: Caller) {
 }
 
 /// Downloads one backup at a random speed.
+///
+/// # Errors
+/// Returns an error if the download fails, times out or may have read corrupted state.
 pub async fn save(caller: &mut Caller, member: usize) -> Result<Vec<u8>, Status> {
     let context = caller.context(member);
     let mut file = Vec::new();

@@ -56,7 +56,7 @@ pub async fn put_long_value(mut caller: Caller, bytes: usize) {
     drop(caller.ask_any(sim_check::history::requests::put(key, value.into())).await);
 }
 
-/// Puts long values of `bytes` in all, one after the other, at members other than `avoided`.
+/// Sequentially puts large values totaling `bytes` through members other than `avoided`.
 pub async fn write_elsewhere(mut caller: Caller, avoided: usize, bytes: usize) {
     const VALUE_BYTES: usize = 100_000;
     for _ in 0..bytes.div_ceil(VALUE_BYTES) {

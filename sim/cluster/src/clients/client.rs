@@ -1,4 +1,4 @@
-//! The ordinary clients. Each sends one random request after the other.
+//! The ordinary clients, each of which sends random requests sequentially.
 //!
 //! If the workload has `weights.any`, they also misbehave: they cancel calls, send them twice at
 //! once, wait very long, and keep using expired tokens.
@@ -132,8 +132,8 @@ impl Client {
     }
 }
 
-/// Signs in as a random user at a random member. So the token is often used at a member that has
-/// not applied it yet. If signing in fails, the client sometimes invents a token.
+/// Authenticates as a random user on a random member, so the token often reaches a member that has
+/// not applied it yet. On failure, the client sometimes forges a token.
 async fn sign_in(caller: &mut Caller) {
     let member = caller.some_member();
     let name = *caller.rng.pick(&USERS);

@@ -28,7 +28,7 @@ use tonic::{Response, Status, Streaming};
 /// Sends fuzzed requests until the phase ends. Each is sent once for each of its drawn timeouts.
 pub(crate) async fn run(mut caller: Caller) {
     let fuzzer = Fuzzer::new(caller.rng.next());
-    // A client that gives up before a response is due would hide a request that never ends.
+    // A timeout shorter than the expected response time would hide a hung request.
     let response_time = Duration::from_nanos(Timing::of(caller.cluster.plan()).response);
     let default_timeout = caller.timeout.max(2 * response_time);
     let mut number = 0;
@@ -65,7 +65,7 @@ async fn send(caller: &mut Caller, fuzzed: &FuzzedRequest) -> Result<(), Status>
     let channel = channel(member);
     let name = fuzzed.method.name();
 
-    // Changes of users would lock the other clients out, and an added member would never start.
+    // User changes would lock the other clients out, and an added member would never start.
     if fuzzed.method.parent_service().name() == "Auth" || name == "MemberAdd" {
         return Ok(());
     }

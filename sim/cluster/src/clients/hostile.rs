@@ -1,4 +1,4 @@
-//! A client that breaks the rules of HTTP/2 and of the gateway. The other clients must not notice.
+//! A client that violates the HTTP/2 and gateway protocols. Other clients must be unaffected.
 
 use super::frames::{
     self, CONNECTION, DATA, END_HEADERS, Frame, HEADERS, NO_FLAGS, PING, RST_STREAM, SETTINGS,

@@ -1,5 +1,5 @@
-//! Clients that hold one lease after the other. They attach keys, keep the lease alive for a while,
-//! and then revoke it or let it run out.
+//! Clients that repeatedly grant a lease, attach keys, keep it alive for a while, and then revoke
+//! it or let it expire.
 
 use crate::caller::{Caller, with_metadata};
 use crate::network::addresses::channel;
@@ -11,7 +11,7 @@ use sim_check::history::requests;
 use tokio::sync::mpsc;
 use tonic::Status;
 
-/// A stream of keep-alives that stays open.
+/// A long-lived keep-alive stream.
 struct KeepAliveStream {
     requests: mpsc::UnboundedSender<LeaseKeepAliveRequest>,
     responses: tonic::Streaming<LeaseKeepAliveResponse>,
@@ -89,8 +89,8 @@ async fn renew_on_stream(
 ) -> Option<bool> {
     let context = caller.context(member);
 
-    // A stream keeps the token with which it was opened. And a fault since the last renewal may
-    // have broken it, so that this call would fail long after that fault.
+    // A stream keeps its original token. It may also have been broken by a fault since the last
+    // renewal, which would fail this request long after that fault.
     let usable = last_renewal.take().filter(|last| {
         let ledger = &caller.event_log().lock_ledger().ledger;
         last.context.token == context.token

@@ -5,8 +5,8 @@ use crate::caller::Caller;
 use sim_check::history::requests;
 use sim_plan::fault::Target;
 
-/// A leader whose disk stalls can commit entries, but not apply them. This grants leases through
-/// the other members, and asks for them at once. The leader must not say that they do not exist.
+/// Grants leases through other members and queries them immediately. A leader with a stalled disk
+/// can commit entries but not apply them, and must not report these leases as missing.
 pub async fn grant_and_ask(mut caller: Caller, stalled: usize, for_ms: u64) {
     let options = caller.cluster.plan().options.clone();
     caller.end_after(for_ms.min(2 * options.election_ms));
@@ -33,7 +33,7 @@ pub async fn renew_late(mut caller: Caller, behind: usize, for_ms: u64) {
     }
 }
 
-/// Lets a lease nearly run out on `leader`, and renews it at the next leader.
+/// Lets a lease nearly expire on `leader`, and renews it at the next leader.
 pub async fn renew_at_successor(mut caller: Caller, leader: usize, within_ms: u64) {
     caller.pause(0..=within_ms).await;
     let member = caller.other_member(leader);

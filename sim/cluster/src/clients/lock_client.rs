@@ -110,7 +110,7 @@ async fn hold(caller: &mut Caller, key: Bytes) {
     }
 }
 
-/// Acts as the winner of the election: proclaims values, and usually resigns. It may go on
+/// Acts as the winner of the election: proclaims values, and usually resigns. It may keep
 /// proclaiming after that, which must be refused.
 async fn lead(caller: &mut Caller, leader: Option<LeaderKey>) {
     caller.event_log().reach("election won");

@@ -1,8 +1,8 @@
 //! Membership changes: operators request them over the network, and the processes of added members
 //! are started.
 //!
-//! An operator knows only the responses, like a real one. A change without a response may still
-//! take effect. From then on no disk is destroyed, because nobody knows which members vote.
+//! Like a real operator, this one sees only responses, and an unanswered change may still take
+//! effect. After such a change no disk is destroyed, because the voter set is unknown.
 
 use crate::caller::Caller;
 use crate::event_log::SharedEventLog;
@@ -51,8 +51,9 @@ pub async fn start_added(cluster: Cluster) {
             }
             cluster.start_added(member);
 
-            // As in etcd, a joiner takes its cluster id from whoever responds. If that was only a
-            // process with a wrong token, the operator has to start it again on an empty disk.
+            // As in etcd, a joiner takes its cluster id from whichever peer responds. If that was
+            // only a process with a wrong token, the operator has to start it again on an empty
+            // disk.
             let is_misled = joined_id.zip(cluster_id).is_some_and(|(joined, ours)| joined != ours);
             if is_misled && cluster.has_fault(|it| matches!(it, Fault::WrongToken { .. })) {
                 cluster.event_log().line(format_args!("m{member} has joined another cluster"));
@@ -139,7 +140,7 @@ struct Operator {
     cluster: Cluster,
     event_log: SharedEventLog,
     rng: SimRng,
-    /// Every request goes to two members at once, as if two operators did not know of each other.
+    /// Sends every request to two members concurrently, like two uncoordinated operators.
     asks_two: bool,
     /// Raises a NOSPACE alarm for a member before removing it. The removal must clear the alarm.
     raises_alarm: bool,
@@ -153,7 +154,7 @@ impl Operator {
     async fn execute(mut self, fault: Fault, was_certain: bool) -> Changes {
         let has_succeeded = self.change(fault, was_certain).await;
 
-        // Any member must show the change at once.
+        // Every member must reflect the change immediately.
         let member = self.caller.some_member();
         self.caller.send(member, Request::MemberList(MemberListRequest { linearizable: true }));
         Changes { uncertain: !(has_succeeded && was_certain), doubtful: self.doubtful }
@@ -201,7 +202,7 @@ impl Operator {
         }
     }
 
-    /// Takes a member and its disk away for the rest of the run.
+    /// Destroys a member and its disk for the rest of the run.
     fn lose(&self, member: usize) {
         self.event_log.line(format_args!("m{member} is lost with its disk"));
         self.event_log.lock().members[member].out = true;

@@ -40,7 +40,7 @@ const GROWTH_IN_CLUSTER: &[(&str, f64)] = &[
     ("etcd_network_peer_received_bytes_total", 16.0),
 ];
 
-/// The gauges that are 0 while no client asks for anything.
+/// Gauges that must be 0 while there are no client requests.
 const IDLE_GAUGES: &[&str] = &[
     "etcd_debugging_mvcc_watch_stream_total",
     "etcd_debugging_mvcc_watcher_total",

@@ -1,4 +1,4 @@
-//! Everybody who sends requests: clients of all kinds, and operators.
+//! Simulated clients and operators.
 
 mod administrator;
 pub mod backups;

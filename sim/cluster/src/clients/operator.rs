@@ -11,7 +11,7 @@ use sim_check::history::calls::{Request, Response};
 use sim_check::history::requests;
 use sim_plan::fault::Target;
 
-/// Now and then clears an alarm, compacts, or deletes everything.
+/// Occasionally clears an alarm, compacts, or deletes all keys.
 pub async fn run(mut caller: Caller) {
     while caller.pause(300..=3_000).await {
         let member = caller.some_member();
@@ -28,9 +28,9 @@ pub async fn run(mut caller: Caller) {
     }
 }
 
-/// Deletes all keys and compacts, if the plan has quotas. Then clears the NOSPACE alarms that
-/// nobody else can clear: a working member must clear its own, and a removal clears that of the
-/// removed member.
+/// Deletes all keys and compacts, if the plan has quotas. Then clears the NOSPACE alarms that would
+/// otherwise remain: a working member must clear its own, and a removal clears that of the removed
+/// member.
 pub async fn free_space(caller: &mut Caller, member: usize) {
     if !caller.cluster.plan().options.quotas.is_empty()
         && let Ok(deleted) = caller.ask(member, requests::delete_all()).await

@@ -1,5 +1,5 @@
-//! Clients that stay with one member whatever happens, as an API server of kubeadm does. In the
-//! mode `availability`, each member has one that holds a lease, and one that watches.
+//! Clients pinned to one member, like a kubeadm API server. In `availability` mode, each member has
+//! one lease holder and one watcher.
 
 use crate::caller::{Caller, WatchStream};
 use detcd_proto::etcdserverpb::WatchCreateRequest;

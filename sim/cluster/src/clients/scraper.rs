@@ -16,7 +16,7 @@ use std::time::Duration;
 /// reads split a large page into many segments, and madsim takes a millisecond for each.
 pub(crate) const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Stands for the HTTP status of a request that got no response.
+/// Placeholder HTTP status for a request without a response.
 const NO_RESPONSE: u16 = 0;
 
 /// Each path, with a text that its page contains on a healthy member.

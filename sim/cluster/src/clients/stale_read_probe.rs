@@ -1,5 +1,5 @@
-//! Clients that would notice a stale response. While a member may be out of date without knowing
-//! it, one client reads there all the time and another one writes elsewhere.
+//! Clients that detect stale reads. While a member may be unknowingly stale, one client reads from
+//! it continuously and another writes elsewhere.
 
 use crate::caller::Caller;
 use crate::members::cluster::Cluster;

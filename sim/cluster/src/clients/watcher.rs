@@ -1,4 +1,4 @@
-//! Clients that watch.
+//! Watch clients.
 
 use crate::caller::{Caller, WatchStream};
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use sim_check::history::requests;
 use sim_machine::random::SimRng;
 use std::time::Duration;
 
-/// A stream that is silent for this long is given up, as a client's keep-alive would do.
+/// A stream that is silent for this long is abandoned, as with a client keep-alive timeout.
 const SILENCE: Duration = Duration::from_secs(3);
 /// The id of the watcher that a client resumes on each new stream. Its other watchers come from the
 /// request generator, and have lower ids.

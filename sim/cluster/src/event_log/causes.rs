@@ -20,7 +20,7 @@ impl SharedEventLog {
         event_log.history.limits = sim_check::history::Limits::of(&plan.options);
         event_log.ledger = Ledger::new(Timing::of(plan), plan.options.members, plan.slots());
 
-        // The faults of host names are options and not actions, so no fault task records them.
+        // DNS faults are options rather than actions, so no fault task records them.
         if let Some(names) = plan.options.host_names {
             let until_ms = names.outage_ms.1.max(names.silent_at_ms);
             event_log.ledger.add_cause(Cause::BadNetwork, ALL, until_ms * MILLISECOND);

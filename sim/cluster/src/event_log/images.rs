@@ -70,6 +70,9 @@ pub async fn of_backup(bytes: Vec<u8>) -> Loaded {
 }
 
 /// Restores the only member of a new cluster on `disk`. Returns the opened backup.
+///
+/// # Errors
+/// Returns an error if the backup is invalid or cannot be restored to `disk`.
 pub async fn restore_backup(bytes: Vec<u8>, disk: Arc<dyn Disk>) -> Result<BackupFile, AnyError> {
     let source = MemDisk::new();
     let path = Path::new("/backup.db");

@@ -22,7 +22,7 @@ use sim_plan::fault::trigger::Moment;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The share of new checkpoints that are read back at once. Rewrites and installs always are.
+/// Fraction of new checkpoints that are read back immediately. Rewrites and installs always are.
 const READ_BACK_PER_MILLE: u64 = 150;
 
 /// Receives the events of one member, in place of its flight recorder.

@@ -209,7 +209,7 @@ impl Cluster {
         }
     }
 
-    /// Pauses all tasks of a member until `until`. A running task first goes on until it yields.
+    /// Pauses all tasks of a member until `until`. A running task continues until it yields.
     pub fn block_member(&self, member: usize, until: Instant) {
         self.pause(member);
         // No task of this member runs meanwhile, so a task of another node has to resume it.
@@ -253,8 +253,8 @@ impl Cluster {
         &self.inner.event_log
     }
 
-    /// The most members that this run may have (`Plan::slots`), including those that are not added
-    /// yet or already removed. `current` has the present ones.
+    /// The maximum number of members in this run (`Plan::slots`), including those that are not
+    /// added yet or already removed. `current` has the present ones.
     pub fn members(&self) -> usize {
         self.inner.members.len()
     }
@@ -345,7 +345,7 @@ impl Cluster {
         if event_log.core.is_empty() { event_log.current() } else { event_log.core.clone() }
     }
 
-    /// Restarts a member at its second peer address. Nobody listens at the first one any more.
+    /// Restarts a member on its second peer address, leaving the first unbound.
     pub(crate) fn move_member(&self, member: usize) {
         self.state(member).has_moved = true;
         self.hold_down(member, /* power_cut */ false);
@@ -365,7 +365,7 @@ impl Cluster {
         Duration::from_nanos(left.min(ms * MILLISECOND))
     }
 
-    /// Makes the syncs of a member wait for a time.
+    /// Stalls a member's fsyncs for `time`.
     pub fn stall_syncs(&self, member: usize, time: Duration) {
         self.disk(member).stall(time);
         self.event_log().add_cause_for(Cause::StalledSyncs, 1 << member, time);
@@ -411,7 +411,7 @@ impl Cluster {
         self.inner.members[member].slot.state()
     }
 
-    /// The member that a target means at this moment.
+    /// Resolves a target to a member in the current cluster state.
     pub fn resolve(&self, target: Target) -> usize {
         let event_log = self.inner.event_log.lock();
         let current = event_log.current();
@@ -510,7 +510,7 @@ impl Cluster {
             return;
         }
 
-        // A second signal ends the process at once.
+        // A second signal terminates the process immediately.
         if state.is_terminated {
             self.event_log().add_cause(Cause::BrokenConnections, 1 << member);
         }
@@ -525,7 +525,7 @@ impl Cluster {
         }
     }
 
-    /// All that the processes of a member have written to the log, and to the audit log.
+    /// Returns a member's log and audit log output across all restarts.
     pub fn logs(&self, member: usize) -> [String; 2] {
         self.inner.members[member].slot.outputs.each_ref().map(|output| output.text())
     }
@@ -639,7 +639,7 @@ impl Cluster {
             self.hold_down(member, /* power_cut */ true);
         } else if let Some(reason) = reason {
             // The process is stopping, but its exit may take seconds. Report the stop now, so that
-            // it is restarted at once.
+            // it is restarted immediately.
             let boot = self.boots(member);
             let kind = StopKind::from(&reason);
             let reason = format!("{reason:?}");
@@ -708,7 +708,7 @@ fn cut_power(disk: &SimDisk) -> Lost {
     }
 }
 
-/// A healthy disk of the speed that the plan drew.
+/// A healthy disk with the plan's latency.
 pub fn usual_disk(options: &Options) -> DiskFaults {
     let (low, high) = options.fsync_us;
     DiskFaults {

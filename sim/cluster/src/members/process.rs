@@ -60,7 +60,7 @@ pub struct SlotState {
     pub log_corrupt: bool,
     /// The plan corrupted its checkpoints.
     pub checkpoints_corrupt: bool,
-    /// It is started with `--force-new-cluster`.
+    /// Whether to start with `--force-new-cluster`.
     pub(super) forced: bool,
     /// The member has started successfully once, so its data directory records where the WAL is.
     pub came_up: bool,
@@ -73,15 +73,15 @@ pub struct SlotState {
     /// An earlier copy of the disk, to which the rollback check may revert it.
     pub copy: Option<SimDisk>,
     pub(crate) worker: Worker,
-    /// Its next process runs the older build.
+    /// Whether the next process runs the older build.
     pub is_old: bool,
     /// Sends signals to its process.
     pub(super) kill: Option<mpsc::Sender<ProcessSignal>>,
-    /// Its process has got a signal to stop.
+    /// Whether the process has received a shutdown signal.
     pub is_terminated: bool,
-    /// Its last process has ended by itself.
+    /// Whether the last process exited on its own.
     pub(super) has_exited: bool,
-    /// Why the server of the present process has not started, if it has not.
+    /// Why the current process's server failed to start, if it did.
     refusal: Option<StopKind>,
     /// The member listens for peers on `SECOND_PEER_PORT` instead of its original port.
     pub(super) has_moved: bool,
@@ -111,26 +111,26 @@ pub struct Stop {
     /// Which start of the member this was, counted from 1.
     pub boot: u64,
     pub kind: StopKind,
-    /// The same for people.
+    /// A human-readable exit reason.
     pub reason: String,
     /// The process ended before its server had started.
     pub(crate) at_start: bool,
 }
 
-/// Why a process has ended, as far as its supervisor tells that apart.
+/// The exit reasons that the supervisor distinguishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StopKind {
-    /// It got a signal.
+    /// The process received a signal.
     Requested,
     /// Its member was removed from the cluster.
     Removed,
-    /// It is new, and got no list of the members, or one that lacks the last change.
+    /// A new member received no member list, or one missing the latest change.
     NoMemberList,
-    /// It is new, and members of several clusters have responded.
+    /// A new member received responses from several clusters.
     SeveralClusters,
-    /// It does not start on its damaged files.
+    /// Startup failed because of damaged files.
     Damage,
-    /// Only a fault of its disk can explain this.
+    /// A failure that only a disk fault can explain.
     Failure,
 }
 
@@ -163,7 +163,7 @@ impl Slot {
         self.state.lock().expect("lock poisoned")
     }
 
-    /// Tells the supervisor when a crash that was set for a disk operation happens.
+    /// Notifies the supervisor when an armed disk crash fires.
     pub(super) fn report_crashes(&self) {
         let member = self.member;
         let stops = self.stops.clone();

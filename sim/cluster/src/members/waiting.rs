@@ -1,4 +1,4 @@
-//! Waits for conditions that the members must reach, with a limit.
+//! Waits for cluster conditions, with a timeout.
 
 use super::cluster::Cluster;
 use detcd_proto::Error;
@@ -54,8 +54,10 @@ pub async fn wait_until(
     }
 }
 
-/// Calls the services of a member from within its process, and waits for the result. It is
-/// `Stopped` if the process is down, or ends meanwhile.
+/// Calls a member's services from within its process and waits for the result.
+///
+/// # Errors
+/// Returns the error from `work`, or `Stopped` if the process is down or exits first.
 pub async fn call<F: Future<Output = Result<(), Error>> + Send + 'static>(
     cluster: &Cluster,
     member: usize,

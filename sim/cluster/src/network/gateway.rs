@@ -1,5 +1,5 @@
-//! Channels that translate gRPC calls to the JSON of the gateway, or compress them. So every
-//! simulated client can use these encodings.
+//! Channels that translate gRPC requests to gateway JSON or compress them, so that any simulated
+//! client can use these encodings.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use detcd_proto::Channel;

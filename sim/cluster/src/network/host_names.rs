@@ -51,7 +51,7 @@ pub fn peer_ports(options: &Options, own_port: u16) -> Vec<u16> {
     ports
 }
 
-/// The resolver of a new process, which knows no name yet.
+/// Creates a resolver with an empty cache for a new process.
 pub(crate) fn resolver(
     options: &Options,
     clock: &Arc<dyn Clock>,

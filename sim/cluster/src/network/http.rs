@@ -154,6 +154,9 @@ pub fn http1(address: SocketAddr) -> Wire {
 }
 
 /// Sends a GET request, and reads the whole response.
+///
+/// # Errors
+/// Returns an error if sending the request or reading the body fails.
 pub async fn get(wire: &Wire, path: &str) -> Result<Response<Bytes>, Status> {
     let request = Request::get(path).body(Body::empty()).expect("a valid path");
     let (head, body) = wire(request).await?.into_parts();

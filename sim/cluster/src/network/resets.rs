@@ -1,4 +1,4 @@
-//! Resets connections: the calls under way are lost, and both ends know it.
+//! Connection resets: in-flight requests are lost, and both ends are notified.
 //!
 //! The simulated network delays and cuts messages, but has no resets. So calls to a member's peer
 //! port go through this service, which drops them when the member's connections are reset. Clients
@@ -20,10 +20,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-/// How long a new call hangs at a port that drops all data, before it fails. Its caller has given
-/// up by then.
+/// How long a request to a blackholed port hangs before failing. The caller times out first.
 const SILENT_CALL: Duration = Duration::from_secs(3);
-/// Shorter messages hold no request of a client.
+/// Shorter messages cannot contain a client request.
 const ENTRY_BYTES_MIN: usize = 40;
 
 /// The service of a member's peer port, over connections that may be reset.
@@ -34,11 +33,11 @@ pub struct ResettablePeer {
     member: usize,
     breaks: Breaks,
     internals: Arc<Internals>,
-    /// From this time of the run on, the port drops all data.
+    /// The time from which the port drops all data.
     silent_at: Option<Duration>,
 }
 
-/// Faults that wait for the traffic which they hit.
+/// Faults queued until matching traffic arrives.
 #[derive(Clone, Default)]
 pub struct Breaks(Arc<Mutex<Waiting>>);
 

@@ -23,11 +23,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-/// The time after which a lost attempt to connect is repeated.
+/// Retry interval for a lost connection attempt.
 const SYN_PAUSE: Duration = Duration::from_millis(200);
-/// The time after which a lost packet is first sent again, as on Linux. It doubles with each loss.
+/// Initial retransmission timeout, as on Linux. It doubles with each loss.
 const RETRANSMISSION: Duration = Duration::from_millis(200);
-/// The longest delay of a packet by losses: the fourth attempt always arrives.
+/// Maximum delay from packet loss: the fourth attempt always arrives.
 pub const RETRANSMISSION_MAX: Duration = RETRANSMISSION.saturating_mul(1 + 2 + 4);
 /// The longest stall of a read.
 const STALL_MS_MAX: u64 = 10;
@@ -48,14 +48,14 @@ struct Sockets {
     connections: Vec<(IpAddr, Weak<Mutex<Connection>>)>,
     redirects: BTreeMap<SocketAddr, SocketAddr>,
     failing_accepts: Vec<IpAddr>,
-    /// The most that one member can send to the others.
+    /// Outbound peer bandwidth limit per member.
     bytes_per_second: Option<u64>,
     /// When the link of each machine will have sent the packets that wait for it.
     link_free_at: BTreeMap<NodeId, Instant>,
     impaired: Vec<Arc<ImpairedLinks>>,
 }
 
-/// What is wrong with a single link.
+/// A fault on a single link.
 pub enum Impairment {
     Latency(Range<Duration>),
     Loss { per_mille: u64 },
@@ -210,7 +210,7 @@ pub fn fail_accepts(server: IpAddr) -> Undo {
     }))
 }
 
-/// Limits what each member can send to the others.
+/// Limits each member's outbound peer bandwidth.
 pub fn limit_rate(bytes_per_second: u64) -> Undo {
     with_sockets(|sockets| sockets.bytes_per_second = Some(bytes_per_second));
     Undo(Box::new(|| with_sockets(|sockets| sockets.bytes_per_second = None)))
@@ -336,8 +336,8 @@ impl SimSocket {
         1 - self.inbound
     }
 
-    /// Connects from the current node, without a timeout. Fails with `ConnectionRefused` if nobody
-    /// listens.
+    /// Connects from the current node, without a timeout. Fails with `ConnectionRefused` if there
+    /// is no listener.
     pub(crate) async fn connect(address: SocketAddr) -> io::Result<SimSocket> {
         loop {
             let to =
@@ -360,7 +360,7 @@ impl SimSocket {
                 return Ok(SimSocket::new(tcp, connection, TO_CLIENT));
             }
 
-            // Somebody listens, so the network has lost the attempt.
+            // A listener exists, so the attempt was lost in the network.
             drop(backlog);
             timer::sleep(SYN_PAUSE).await;
         }

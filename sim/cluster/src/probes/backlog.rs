@@ -1,8 +1,8 @@
-//! Checks that writes wait for a checkpoint that is late.
+//! Checks that an overdue checkpoint applies backpressure to writes.
 //!
-//! A value stays in memory until a checkpoint has written it. So a member that is too far ahead of
-//! its checkpoint must take no puts of its clients. At twice that backlog, a follower must take no
-//! entries from its leader either.
+//! Values stay in memory until they are checkpointed, so a member too far ahead of its checkpoint
+//! must stop accepting client puts. At twice that backlog, a follower must also stop accepting
+//! entries from the leader.
 
 use crate::members::cluster::Cluster;
 use sim_check::guarantee::Guarantee;

@@ -1,4 +1,4 @@
-//! Checks what the members have written for people: logs, audit logs and flight recordings.
+//! Checks the members' logs, audit logs and flight recordings.
 
 use crate::members::cluster::Cluster;
 use detcd_timeline::recording;

@@ -1,4 +1,4 @@
-//! Checks of what no client sees: queues, disks and values.
+//! Checks of internal state: queues, disks and values.
 
 pub(crate) mod backlog;
 pub mod bounds;

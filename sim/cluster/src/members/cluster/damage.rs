@@ -1,4 +1,4 @@
-//! Which members have injected damage that is not repaired yet.
+//! Tracks members with unrepaired injected corruption.
 
 use super::Cluster;
 use sim_check::causes::Cause;

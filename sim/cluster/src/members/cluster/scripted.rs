@@ -1,4 +1,4 @@
-//! What a scenario's script changes at run time, and the plan therefore does not list.
+//! Run-time changes made by a scenario script, which the plan does not list.
 
 use super::Cluster;
 use sim_plan::fault::Fault;
