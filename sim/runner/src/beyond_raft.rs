@@ -1,6 +1,6 @@
-//! Three members, of which two or all lose data at the same time: their disks are damaged, rolled
-//! back or wiped. Raft does not survive that, so none of its guarantees is demanded. Only this is:
-//! what was readable on some disk after the faults is still on some disk after the repairs.
+//! Simulates simultaneous data loss on two or all of three members, whose disks are corrupted,
+//! rolled back or wiped. This exceeds Raft's fault model, so the only requirement is that data
+//! readable on some disk after the faults is still on some disk after the repairs.
 //!
 //! Each value is random, so the check searches the raw bytes of all files for it, and uses no code
 //! of the server. The faults follow from the seed, and are not in the plan.
@@ -195,7 +195,7 @@ impl World {
         let mut machine = Machine::new(member, &self.options, env, self.event_log.clone());
         machine.outputs[0] = host.log.clone();
 
-        // An exit is no violation here: a member that halts or refuses to start loses no data.
+        // An exit is not a violation here: a member that halts or refuses to start loses no data.
         let event_log = self.event_log.clone();
         let node = Handle::current().get_node(host.node).expect("node should exist");
         spawn_on(&node, move || async move {

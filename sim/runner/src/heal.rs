@@ -32,7 +32,7 @@ pub(super) async fn heal(cluster: &Cluster) {
     let event_log = cluster.event_log();
     end_faults(cluster);
 
-    // A change of the members that was asked for during the faults may still be made.
+    // A membership change requested during the faults may still take effect.
     let mut _following = None;
     if cluster.plan().changes_members() || cluster.plan().is_scripted {
         _following = Some(Owned(tokio::spawn(follow_changes(cluster.clone()))));
@@ -242,7 +242,7 @@ fn choose_members_to_heal(cluster: &Cluster) -> Vec<usize> {
         Mode::Liveness => {
             let mut healed = alive;
             // Prefer intact members. One that has lost its state can't lead, and if it has the
-            // longest log of a bare quorum, nobody else can be elected either.
+            // longest log of a bare quorum, no other member can be elected either.
             let intact = healed.iter().filter(|member| !cluster.is_corrupt(**member)).count();
             if intact >= quorum {
                 healed.retain(|member| !cluster.is_corrupt(*member));

@@ -1,8 +1,8 @@
-//! Carries out a plan on a simulated cluster: `phases` starts the clients, injects the `faults`,
-//! heals the cluster, and has the history judged.
+//! Executes a plan on a simulated cluster: `phases` starts the clients, injects the `faults`, heals
+//! the cluster and checks the history.
 //!
-//! The other modules are scripts for some of the runs. All of this mostly waits, so it is built
-//! without optimisation. What runs for each message belongs in `sim/cluster`.
+//! The other modules script particular kinds of runs. This crate mostly waits, so it is built
+//! without optimization. Per-message code belongs in `sim/cluster`.
 //!
 //! This crate is empty unless it is built with `--cfg madsim`, as `cargo sim` does.
 

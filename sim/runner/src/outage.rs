@@ -24,7 +24,7 @@ use tokio::time::sleep;
 
 /// Longer than any of these runs.
 const WINDOW: Duration = Duration::from_secs(300);
-/// That of `top` and of the live page.
+/// Matches the timeout of `top` and the live page.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs the outage in a new runtime. The history of its clients is not checked.
@@ -116,7 +116,7 @@ async fn sleep_until(cluster: &Cluster, at_ms: u64) {
     sleep(Duration::from_nanos(left)).await;
 }
 
-/// Stands for `detcdctl`.
+/// A stand-in for `detcdctl`.
 struct Tool(Cluster);
 
 impl Tool {

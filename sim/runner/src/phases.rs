@@ -3,8 +3,8 @@
 //!
 //! In the first phase, clients work while the plan's faults pile up. Then the cluster is healed. In
 //! the second phase the clients work again, and a single fault hits a healthy cluster, so the
-//! checkers accept few failures. Everything is recorded in one `event_log`, whose checkers look at
-//! each event at once. The history of the clients is checked at the end.
+//! checkers accept few failures. Everything is recorded in one `event_log`, whose checkers process
+//! each event as it occurs. The history of the clients is checked at the end.
 
 use crate::faults::{disaster, log_damage, tasks};
 use crate::post_heal::{large_keyspace, lease_failover, planned, rollback, space, wrong_urls};
@@ -159,8 +159,8 @@ async fn run_phase(cluster: &Cluster, duration_ms: u64, actions: &[Action], firs
 }
 
 /// Checks the history: each response must match the model, each failover must have been in time,
-/// each failed call must be explained by an injected fault, and all that is owed under a lasting
-/// condition must have been delivered.
+/// each failed call must be explained by an injected fault, and any availability requirements must
+/// have been met.
 pub(crate) fn judge(cluster: &Cluster) {
     let is_complete = cluster.event_log().now() >= cluster.plan().duration_ms * MILLISECOND;
     let mut guard = cluster.event_log().lock_ledger();
@@ -178,7 +178,7 @@ pub(crate) fn judge(cluster: &Cluster) {
         history.entries.pop_last();
     }
 
-    // A run that a violation has cut short does not show what is owed.
+    // Availability cannot be checked if a violation ended the run early.
     let mut owed_calls = Vec::new();
     let verdict = api::check::check(history, &ledger.conditions, coverage)
         .and_then(|()| {
@@ -259,7 +259,8 @@ async fn supervise(cluster: Cluster, mut stops: mpsc::UnboundedReceiver<Stop>) {
         }
 
         if stop.kind == StopKind::Damage && log_damage::has_lost_its_votes(&cluster, member) {
-            // Its operator would have to replace it. That may show only when it is to be healed.
+            // An operator would have to replace this member, which may only become apparent when
+            // healing.
             event_log.reach("member given up for its lost votes");
             event_log.lock().members[member].out = true;
             event_log.lock().core.retain(|healed| *healed != member);
@@ -268,7 +269,7 @@ async fn supervise(cluster: Cluster, mut stops: mpsc::UnboundedReceiver<Stop>) {
         }
 
         if stop.kind == StopKind::Damage && log_damage::may_have_lost_identity(&cluster, member) {
-            // It has promised nothing to anybody, so its operator may start it anew.
+            // The member has acknowledged nothing, so an operator may start it from scratch.
             event_log.line(format_args!("m{member} gets an empty log"));
             cluster.hold_down(member, /* power_cut */ true);
             log_damage::remove_log(cluster.disk(member));

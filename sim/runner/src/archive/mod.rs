@@ -1,9 +1,9 @@
-//! Runs a continuous backup beside the other clients, under the faults of the plan and its own.
+//! Runs a continuous backup alongside the other clients, under the plan's faults and its own.
 //!
-//! The archiver is killed, or a second one is started beside it. The store fails, and in some runs
-//! damages files. Periods are so short that a few seconds have several bases, merges and expiries.
-//! These faults follow from the seed, and are not in the plan. Meanwhile `restorer` uses the
-//! archive.
+//! The archiver is killed or duplicated, and the store fails and sometimes corrupts files.
+//! Intervals are short enough to fit several base snapshots, merges and expirations into a few
+//! seconds. These faults derive from the seed and are not in the plan. `restorer` reads the archive
+//! concurrently.
 
 mod restorer;
 mod store;
@@ -146,7 +146,7 @@ impl Backup {
         let generation = status.generation?.number;
         let revision = status.archived_revision;
 
-        // A repeated report is no new promise: the archiver may have been replaced unawares.
+        // A repeated report is not a new promise: the archiver may not know that it was replaced.
         let mut promises = self.promises.lock().expect("no holder panics");
         if promises
             .last()
@@ -194,7 +194,7 @@ impl Backup {
         Process { archiver, task: Owned(task) }
     }
 
-    /// The archive, as a process sees it that has this connection and a scratch disk of its own.
+    /// Opens the archive over this connection, with a private scratch disk.
     fn archive(&self, store: SimStore) -> Archive {
         let disk = Arc::new(MemDisk::new());
         let scratch_dir = PathBuf::from("/scratch");

@@ -29,7 +29,7 @@ pub(super) async fn run(backup: Arc<Backup>, mut rng: SimRng) {
         };
         let _may_be_outside = restore(&backup, point, None).await;
 
-        // The oldest promise is the one that retention endangers.
+        // The oldest promise is the most at risk from retention.
         let valid = valid_promises(&backup);
         if !valid.is_empty() {
             let promise = if rng.chance(500) { valid[0] } else { *rng.pick(&valid) };
@@ -120,8 +120,8 @@ async fn restore(backup: &Backup, point: Point, generation: Option<i64>) -> Resu
     Ok(())
 }
 
-/// The moments whose state a restore to `time` may have: never a later one than that millisecond,
-/// and none before the call whose response arrived three seconds earlier.
+/// Returns the acceptable time range for a restore to `time`: no later than that millisecond, and
+/// no earlier than the request whose response arrived three seconds before.
 fn precision_of(time: Timestamp) -> Range<Nanos> {
     let end = (time.0.unsigned_abs() + 1) * MILLISECOND;
     end.saturating_sub(3 * SECOND + COMMAND_TIMEOUT.as_nanos() as Nanos)..end

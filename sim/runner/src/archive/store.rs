@@ -1,4 +1,4 @@
-//! An object store in memory, which is slow, fails, and damages files.
+//! An in-memory object store with injected latency, errors and corruption.
 
 use bytes::Bytes;
 use detcd_archive::Store;
@@ -10,14 +10,14 @@ use std::io::{self, ErrorKind};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-/// The longest time after which a change that has failed may still take effect.
+/// Maximum delay after which a failed change may still take effect.
 const LATE_MS_MAX: u64 = 600;
 
 /// The contents of the store, and its present faults.
 pub(super) struct Bucket {
     files: BTreeMap<String, Bytes>,
     rng: SimRng,
-    /// How many of a thousand calls of an archiver fail.
+    /// Probability that an archiver request fails.
     pub(super) failures_per_mille: u64,
     /// Whether a file was ever lost or corrupted.
     pub(super) is_damaged: bool,
@@ -82,7 +82,7 @@ impl SimStore {
         self.bucket.lock().expect("no holder panics")
     }
 
-    /// Takes the time of one message, and may lose it.
+    /// Simulates the latency and possible loss of one message.
     async fn transmit(&self) -> io::Result<()> {
         let latency_ms = self.bucket().rng.log_between(1, 6);
         sleep(Duration::from_millis(latency_ms)).await;
@@ -94,7 +94,7 @@ impl SimStore {
         Ok(())
     }
 
-    /// Sends a change. If this fails, the change was made, is made later, or is never made.
+    /// Sends a change. On failure, it may have been applied, be applied later, or never be applied.
     async fn send_change(&self, name: String, contents: Option<Bytes>) -> io::Result<()> {
         if let Err(error) = self.transmit().await {
             if self.bucket().rng.chance(400) {
@@ -115,7 +115,7 @@ impl SimStore {
 }
 
 impl Store for SimStore {
-    /// Lists in two pages, so the result may be no state that the bucket ever had.
+    /// Lists in two pages, so the result may not be a consistent snapshot.
     fn list(&self) -> BoxFuture<'_, io::Result<Vec<String>>> {
         Box::pin(async {
             let mut names: Vec<String> = self.bucket().files.keys().cloned().collect();

@@ -71,7 +71,7 @@ pub(crate) fn damage_file(
     if is_done { Some(Place { path: path.to_path_buf(), offset }) } else { None }
 }
 
-/// Damages every hint file of a member. None of its data is lost by that.
+/// Corrupts all of a member's hint files, which loses no data.
 pub(crate) fn rot_hint_files(cluster: &Cluster, member: usize, rng: &mut SimRng) {
     let disk = cluster.disk(member);
     let dir = checkpoint_dir().join("outlines");

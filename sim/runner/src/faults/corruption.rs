@@ -12,7 +12,7 @@ use sim_cluster::members::cluster::Cluster;
 use sim_plan::fault::Fault;
 use std::time::Duration;
 
-/// A checkpoint is nearly due when this many entries are missing.
+/// A checkpoint is nearly due when it is this many entries away.
 const NEARLY_DUE_ENTRIES: u64 = 3;
 /// How often a task checks whether a checkpoint is nearly due, or has been written.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -48,7 +48,7 @@ pub(crate) async fn corrupt(cluster: &Cluster, fault: &Fault) {
         event_log.reach("value corrupt before it was persisted");
     }
 
-    // Make the flipped bit show in the member's state hash at once.
+    // Reflect the flipped bit in the state hash immediately.
     if shows {
         let difference = hash_difference(&server);
         server.internals.repairs.write().set_corruption(difference);

@@ -1,5 +1,4 @@
-//! What operators and machines do to a daemon: signals, upgrades, logs that fail, and addresses
-//! that lead to the wrong process.
+//! Daemon-level faults: signals, upgrades, log output failures and misrouted addresses.
 
 use detcd_env::MemDisk;
 use detcd_env::ProcessSignal::{Hangup, Interrupt, Terminate};
@@ -85,7 +84,7 @@ pub(super) async fn execute(cluster: &Cluster, number: usize, fault: &Fault) {
     }
 }
 
-/// Restarts one member after the other with the old build, or with the present one.
+/// Performs a rolling restart onto the old or current build.
 async fn change_build(cluster: &Cluster, is_old: bool, gap_ms: u64) {
     for member in cluster.current() {
         if is_old && !may_roll_back(cluster) {
@@ -107,8 +106,8 @@ async fn change_build(cluster: &Cluster, is_old: bool, gap_ms: u64) {
 }
 
 /// Whether a rollback is safe, which it is only until the cluster's feature version rises. A new
-/// cluster or a fuzzed request can raise the version at once. Otherwise it rises some seconds after
-/// the last member was upgraded.
+/// cluster or a fuzzed request can raise the version immediately. Otherwise it rises some seconds
+/// after the last member was upgraded.
 fn may_roll_back(cluster: &Cluster) -> bool {
     let plan = cluster.plan();
     let now = cluster.event_log().now();

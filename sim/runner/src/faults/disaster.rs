@@ -1,11 +1,10 @@
-//! The loss of a majority: its disks are gone for good, and an operator makes a new cluster from
-//! one remaining member (`--force-new-cluster`).
+//! Permanent loss of a majority's disks, after which an operator creates a new cluster from one
+//! survivor with `--force-new-cluster`.
 //!
-//! This comes after the checks of the healed cluster, and its requests are not in the history of
-//! the clients, because acknowledged writes may be lost: the remaining member may have been cut off
-//! before. Afterwards that member must serve what it had applied. It must be the only member:
-//! learners and members that never started must be gone, and old members that come back must not
-//! join it.
+//! This runs after the post-heal checks and outside the client history, because acknowledged writes
+//! may be lost if the survivor was partitioned beforehand. The survivor must then serve everything
+//! it had applied, as the only member: learners and unstarted members must be gone, and returning
+//! old members must not join it.
 
 use super::partial_restore;
 use detcd_proto::Error;
@@ -86,11 +85,11 @@ impl Recovery {
             self.grow(others[0]).await?;
         }
         if disaster.learner {
-            // This member never starts. The run goes on even if it was not added.
+            // This member never starts. The run continues even if it was not added.
             let _may_fail = self.add(others[0], /* is_learner */ true).await;
         }
 
-        // Read what the survivor has. Cut it off only once it serves: after a restart, it may need
+        // Read what the survivor has. Isolate it only once it serves: after a restart, it may need
         // the others to verify its state.
         self.retry("while it is connected", || self.read_keyspace(0)).await?;
         self.leave_behind(&others, disaster.unheard_writes).await;
@@ -121,7 +120,7 @@ impl Recovery {
         compared &= self.check_serves(&before, "started again").await?;
         event_log.reach("forced into a new cluster");
 
-        // Less than a majority of the old members comes back.
+        // A minority of the old members returns.
         let back = &others[..disaster.back.min(others.len() / 2)];
         self.come_back(back).await?;
         compared &= self.check_serves(&before, "with old members running").await?;
@@ -227,8 +226,7 @@ impl Recovery {
         })
     }
 
-    /// Cuts the survivor off from the others until these are lost, and lets them do a few writes
-    /// without it.
+    /// Isolates the survivor until the others are lost, and commits a few writes without it.
     async fn leave_behind(&self, others: &[usize], writes: u64) {
         if writes == 0 {
             return;

@@ -1,5 +1,5 @@
-//! Freezes a member between the two steps of a put: its caller waits, and the consensus task has
-//! not seen it yet. When the member goes on, the put has timed out.
+//! Freezes a member after a put is submitted but before the consensus task sees it. By the time the
+//! member resumes, the put has timed out.
 
 use detcd_proto::etcdserverpb::PutRequest;
 use detcd_proto::{Error, to_status};

@@ -1,4 +1,4 @@
-//! Damages the log and the vote files of a member, anywhere.
+//! Corrupts arbitrary locations in a member's WAL and vote files.
 //!
 //! Damage is undone if it looks like a torn write at the end of the log, because a member can't
 //! detect such a loss of entries by itself. Only a leader can, so `post_heal/rollback.rs` tests
@@ -61,15 +61,15 @@ fn is_vote_file(path: &str) -> bool {
     path.ends_with("/vote.0") || path.ends_with("/vote.1")
 }
 
-/// Whether damage may have destroyed every record of who a member is, so that it must refuse to
-/// start. That takes a first start which was cut short before it had both vote files.
+/// Whether corruption may have destroyed every record of a member's identity, so that it must
+/// refuse to start. This requires a first startup interrupted before both vote files existed.
 pub(crate) fn may_have_lost_identity(cluster: &Cluster, member: usize) -> bool {
     let has_run = cluster.event_log().lock().members[member].applied > 0;
     cluster.is_log_corrupt(member) && !has_run && vote_files(cluster.disk(member)).len() < 2
 }
 
 /// Whether a member that has run has no intact vote file left, and can't recover without one: it
-/// has no other voter to ask, or no intact segment or manifest that says who it is.
+/// has no other voter to ask, or no intact segment or manifest that records its identity.
 pub(crate) fn has_lost_its_votes(cluster: &Cluster, member: usize) -> bool {
     let disk = cluster.disk(member);
     let votes = vote_paths(disk);

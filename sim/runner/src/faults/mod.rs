@@ -1,4 +1,4 @@
-//! The faults of a plan. `tasks` carries out each of them, with the help of the other files.
+//! Fault injection. `tasks` executes each of a plan's faults using the other modules.
 
 pub(crate) mod bit_rot;
 pub(crate) mod corruption;

@@ -1,9 +1,9 @@
 //! A backup is restored on only some members of a new cluster, and the others start empty, with the
 //! same settings and in any order. The empty ones must not outvote the restored data.
 //!
-//! The new cluster has members of its own, and reports nothing to the checkers of the old one.
-//! Members may refuse to start, or refuse each other. Then the operator does what they advise: the
-//! empty ones join. After that every member must serve the data of the backup.
+//! The new cluster has its own members and does not report to the old cluster's checkers. If
+//! members refuse to start or reject each other, the operator follows their advice and has the
+//! empty ones join. Every member must then serve the backup's data.
 
 use detcd_env::MemDisk;
 use detcd_proto::etcdserverpb as pb;
@@ -239,7 +239,7 @@ impl Host {
         self.node = runtime.get_node(self.node.id()).expect("node should exist");
     }
 
-    /// Ends the process and takes an empty disk. The next `keep_running` starts it.
+    /// Kills the process and wipes its disk. The next `keep_running` restarts it.
     fn wipe(&mut self) {
         self.reboot();
         self.disk = MemDisk::new();

@@ -1,4 +1,4 @@
-//! Carries out the faults of a plan, one task for each. The task also ends the fault.
+//! Executes a plan's faults. Each runs in its own task, which also ends the fault.
 
 use super::{corruption, crashes, daemon, disk_corruption, freeze};
 use detcd_timeline::record::What;
@@ -102,7 +102,7 @@ pub(crate) async fn execute(
         return inject(cluster, number, action).await;
     }
 
-    // Two such faults take turns. Otherwise the end of the shorter one would end both.
+    // Serialize such faults, or the end of the shorter one would cancel both.
     let setting = loop {
         let members = describe::aimed_at(&action.fault, |target| cluster.resolve(target));
         let setting = (action.fault.class(), members);
@@ -306,7 +306,7 @@ async fn delay(cluster: &Cluster, links: &[(usize, usize)], latency: Range<Durat
     }
 }
 
-/// Loses packets on these links, or on the whole network if there are none.
+/// Drops packets on these links, or on the whole network if the list is empty.
 async fn lose_packets(cluster: &Cluster, links: &[(usize, usize)], per_mille: u64, for_ms: u64) {
     if links.is_empty() {
         cluster.excuse(Cause::BadNetwork, ALL, for_ms);
@@ -561,7 +561,7 @@ async fn inject_disk_fault(cluster: &Cluster, fault: &Fault) {
             stall_data(cluster, cluster.resolve(*target), *written_bytes, *for_ms).await;
         }
         Fault::DiskFreeze { target, for_ms } => {
-            // It excuses no more than stalled syncs do.
+            // This gets the same tolerance as stalled fsyncs.
             let member = cluster.resolve(*target);
             cluster.disk(member).freeze(cluster.within_phase(*for_ms));
             stall_syncs(cluster, member, *for_ms).await;

@@ -59,7 +59,7 @@ pub(crate) async fn run(cluster: &Cluster) {
     }
 }
 
-/// Writes, watches, reads and deletes the keys. Returns the fewest keys that any read has found.
+/// Writes, watches, reads and deletes the keys. Returns the minimum key count over all reads.
 async fn run_workload(server: Handle) -> Result<usize, Error> {
     let caller = Caller::anonymous();
     let start_revision = server.status.header().revision + 1;
@@ -113,7 +113,7 @@ fn put(number: usize, value: &'static str) -> api::PutRequest {
     api::PutRequest { key, value: value.into(), ..Default::default() }
 }
 
-/// Reads all keys in several long transactions. Returns the fewest keys that any read has found.
+/// Reads all keys in several long transactions. Returns the minimum key count over all reads.
 async fn read_repeatedly(server: Handle) -> Result<usize, Error> {
     let key = "filler/".into();
     let range_end = "filler0".into();

@@ -1,4 +1,4 @@
-//! Leases under leaders that change faster than the leases run out. They must behave as etcd's.
+//! Checks that leases behave as in etcd when leaders change faster than the TTL.
 //!
 //! A lease is *long* if its TTL exceeds the interval of lease checkpoints, and *short* otherwise.
 //! The plan's interval decides which kind this check gets. The model demands of both kinds that a
@@ -14,12 +14,12 @@ use sim_plan::fault::Target;
 use std::time::Duration;
 
 const TTL_SECS: u64 = 9;
-/// How long each leader stays. That is less than the TTL, and enough to save at least three
-/// seconds of a long lease in the log.
+/// Duration of each leader's term: less than the TTL, but enough to checkpoint at least three
+/// seconds of a long lease.
 const TERM: Duration = Duration::from_secs(6);
-/// A long lease must end within this number of terms after its grant or renewal.
+/// A long lease must expire within this number of terms after its grant or renewal.
 const TERMS_MAX: u64 = 5;
-/// How long the disks of the followers hang. That is more than the TTL.
+/// How long the followers' disks hang, which exceeds the TTL.
 const HANG: Duration = Duration::from_secs(11);
 
 pub(crate) async fn check(cluster: &Cluster) {
@@ -88,8 +88,8 @@ async fn short_lease_needs_no_commit(mut caller: Caller) -> Option<()> {
     Some(())
 }
 
-/// Each new leader gives a short lease its full TTL, although nobody renews it. It ends once a
-/// leader stays.
+/// Each new leader resets a short lease to its full TTL even without renewals. The lease expires
+/// once leadership is stable.
 async fn short_lease_ends_under_one_leader(mut caller: Caller) -> Option<()> {
     let id = grant(&mut caller).await?;
 

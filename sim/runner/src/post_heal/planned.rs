@@ -9,7 +9,7 @@ use sim_plan::post_heal_check::PostHealCheck;
 /// which count from 0. Checks never overlap, so they share one id.
 const BAND: usize = usize::MAX;
 
-/// Carries out `work` if the plan names the check. Otherwise its result is the default.
+/// Runs `work` if the plan includes the check, and otherwise returns the default.
 pub(crate) async fn run<T: Default>(
     cluster: &Cluster,
     check: PostHealCheck,
@@ -43,7 +43,7 @@ pub(crate) async fn labelled<T>(
     let result = work.await;
 
     event_log.keep(None, || What::FaultOver { number: BAND });
-    // A check that finds nothing to do returns at once.
+    // A check that finds nothing to do returns immediately.
     if event_log.now() > began {
         event_log.lock().totals.post_heal_checks.insert(name, 1);
     } else {

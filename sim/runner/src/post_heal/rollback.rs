@@ -1,6 +1,6 @@
-//! The disk of a follower goes back to an earlier copy, or the end of its log turns to zeros, after
-//! it has acknowledged writes as part of a bare quorum. It must count for no quorum until it has
-//! recovered. Otherwise it elects a member that lacks those writes, once the leader is down.
+//! Rolls back a follower's disk, or zeroes its log tail, after it acknowledged writes as part of a
+//! bare quorum. The follower must not count toward quorum until it recovers, or it could elect a
+//! member that lacks those writes once the leader is down.
 //!
 //! This runs in the healed cluster, because only the leader that got the acknowledgements can tell
 //! the follower of its loss. If that leader failed first, Raft could not keep the writes.

@@ -34,7 +34,7 @@ const VALUES_PER_SEGMENT: u64 = 4;
 const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A way in which the cluster has failed to free space, or to cope with a full disk.
+/// A failure to reclaim space or handle a full disk.
 #[derive(Debug, thiserror::Error)]
 enum SpaceError {
     #[error("m{member} {problem}")]
@@ -234,7 +234,7 @@ async fn fill_follower(
     }
 
     if rng.chance(500) {
-        // Stop so many other followers that a quorum needs the full one.
+        // Stop enough followers that the quorum depends on the full one.
         let down = &followers[1..=(all.len() - 1) / 2];
         for member in down {
             cluster.hold_down(*member, /* power_cut */ false);
@@ -340,7 +340,7 @@ async fn delete_all(server: Handle) -> Result<(), Error> {
     compact(server).await
 }
 
-/// Compacts at the current revision. It is no error if that is compacted already.
+/// Compacts at the current revision, succeeding if it is already compacted.
 async fn compact(server: Handle) -> Result<(), Error> {
     let compaction =
         api::CompactionRequest { revision: server.status.header().revision, physical: false };

@@ -1,5 +1,5 @@
-//! An operator gives members peer URLs at which nobody listens. The cluster must keep serving, and
-//! the operator must be able to undo the change.
+//! An operator gives members unreachable peer URLs. The cluster must keep serving, and the operator
+//! must be able to undo the change.
 //!
 //! These requests are not in the history of the clients, which is checked without them.
 
@@ -37,7 +37,7 @@ async fn update_and_undo(cluster: &Cluster, all: &[usize]) -> Result<(), Violati
     let moved = all[0];
     let restarted = all[1];
 
-    // Each member must have had the time to dial each other one.
+    // Allow time for every member to dial every peer.
     tokio::time::sleep(Duration::from_nanos(limit(options))).await;
 
     // With all URLs wrong, only the connections that exist keep the cluster together.

@@ -26,11 +26,11 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// The most replicas of a run.
+/// Maximum number of replicas in a run.
 pub(super) const PODS_MAX: usize = 5;
 /// The time for a request to the API server, and again for its response.
 const API_LATENCY: Duration = Duration::from_millis(5);
-/// The time after which a process that has exited is started again.
+/// Delay before an exited process is restarted.
 const RESTART_DELAY: Nanos = SECOND / 2;
 
 /// What the API server knows.
@@ -81,7 +81,7 @@ struct Pod {
     volume: SimDisk,
     /// Sends signals to its process, and is closed once that has exited. `None` while it is down.
     process: Option<mpsc::Sender<ProcessSignal>>,
-    /// Its process has got SIGTERM.
+    /// Whether the process has received SIGTERM.
     is_terminating: bool,
     /// No process starts before this time.
     down_until: Nanos,
@@ -104,7 +104,7 @@ pub(super) struct StatefulSet {
 }
 
 impl StatefulSet {
-    /// A set with no replicas.
+    /// Creates a StatefulSet with no replicas.
     pub(super) fn new(plan: &Plan, event_log: SharedEventLog, observer: Observer) -> StatefulSet {
         let runtime = Handle::current();
         let mut pods = Vec::new();
@@ -157,7 +157,7 @@ impl StatefulSet {
         }
     }
 
-    /// Ends the faults whose time is over, and starts the wanted pods that do not run.
+    /// Ends expired faults and starts any desired pods that are not running.
     pub(super) fn reconcile(&mut self) {
         let now = self.event_log.now();
         self.api_server.objects().is_down = now < self.api_server_down_until;
@@ -251,7 +251,7 @@ impl StatefulSet {
         Handle::current().restart(*node);
     }
 
-    /// Starts a process with the flags of the chart: they name no other member.
+    /// Starts a process with the chart's flags, which list no other members.
     fn start(&mut self, pod: usize) {
         self.event_log.line(format_args!("m{pod} starts"));
         let start = Start {

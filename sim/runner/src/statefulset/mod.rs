@@ -1,5 +1,5 @@
-//! The pods of a StatefulSet, as the Helm chart runs them. Nobody tells them who the members are:
-//! they found the cluster, join it, replace themselves and leave it by themselves.
+//! StatefulSet pods as the Helm chart runs them. With no configured membership, they bootstrap,
+//! join, replace themselves and leave automatically.
 //!
 //! Pods start in any order, crash, lose their volumes, and are scaled up and down, while links, DNS
 //! and the API server fail. There must never be a second cluster, and no acknowledged write may be
@@ -24,15 +24,15 @@ use sim_plan::Plan;
 use std::time::Duration;
 use writers::Writers;
 
-/// How often Kubernetes compares the pods with those that it wants.
+/// The Kubernetes reconciliation interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The time in which all pods must be voters once the faults are over. A pod gives up a request to
-/// join after 30 s, and may need one to remove its former member and one to add itself.
+/// Time limit for all pods to become voters after the faults end. Join requests time out after 30
+/// s, and a pod may need one to remove its former member and one to add itself.
 const SETTLING_MAX: Nanos = 75 * SECOND;
-/// How long pods without data get to found a second cluster, at the end of a run.
+/// How long empty pods are given to wrongly bootstrap a second cluster at the end of a run.
 const TEMPTATION: Nanos = 5 * SECOND;
 
-/// Draws the faults, and does what an operator may do.
+/// Generates faults and performs permitted operator actions.
 struct Operator {
     event_log: SharedEventLog,
     rng: SimRng,
@@ -113,7 +113,7 @@ impl Operator {
         self.rng.log_between(50, 4_000) * MILLISECOND
     }
 
-    /// Lets Kubernetes work for a time, or until a guarantee is violated.
+    /// Reconciles for `time`, or until a guarantee is violated.
     async fn pass_time(&mut self, time: Nanos) {
         let until = self.event_log.now() + time;
         while self.event_log.now() < until && !self.event_log.is_broken() {
@@ -134,7 +134,7 @@ impl Operator {
         }
         self.event_log.lock().totals.faults += 1;
 
-        // Only pod 0 may found a cluster, so it is hit more often.
+        // Only pod 0 may bootstrap a cluster, so it is hit more often.
         let pod = if self.rng.chance(300) { 0 } else { self.rng.index(self.set.replicas()) };
         let time = self.draw_time();
         match self.rng.weighted(&[3, 3, 1, 1, 1, 5, 2, 3]) {
@@ -171,8 +171,8 @@ impl Operator {
         }
     }
 
-    /// Replaces the volume of a pod, as the manual allows: for one member of at least three at a
-    /// time. If a pod is being replaced already, it is that one which loses its volume again.
+    /// Replaces a pod's volume within the documented limits: one member at a time, out of at least
+    /// three. If a replacement is in progress, that pod loses its volume again.
     fn lose_volume(&mut self, pod: usize, time: Nanos) {
         if self.is_complete() && self.set.replicas() >= 3 {
             self.replaced = Some(pod);

@@ -1,5 +1,5 @@
-//! Checks what the pods report: that they are of one cluster with one history, and that none takes
-//! the id of a member whose votes and entries are lost.
+//! Checks that the pods form one cluster with one history, and that none reuses the ID of a member
+//! whose votes and entries were lost.
 
 use detcd_env::recorder::{Event, Recorder, RoleName};
 use detcd_server::Handle;

@@ -1,4 +1,4 @@
-//! Clients that put new keys through any pod, and demand that all acknowledged ones are there.
+//! Clients that put new keys through any pod and verify that all acknowledged keys persist.
 
 use super::kubernetes::PODS_MAX;
 use bytes::Bytes;
