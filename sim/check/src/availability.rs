@@ -51,7 +51,7 @@ pub fn check(
     Ok(owed_calls)
 }
 
-/// Judges one period of a run.
+/// Checks one period of a run.
 struct Judge<'a> {
     condition: &'a LastingCondition,
     period: &'a Period,

@@ -1,6 +1,6 @@
 //! Generates random requests of all kinds, with all their fields.
 //!
-//! Keys, lease ids and names come from small sets, so that requests often conflict.
+//! Keys, lease IDs and names come from small sets, so that requests often conflict.
 
 use crate::api::check::UNIQUE;
 use crate::history::calls::Request;
@@ -19,7 +19,7 @@ use std::collections::BTreeSet;
 pub const ROOT: &str = "root";
 pub const USERS: [&str; 2] = ["ann", "bob"];
 pub const PASSWORDS: [&str; 2] = ["first secret", "second secret"];
-/// The id of a member that never exists.
+/// The ID of a member that never exists.
 pub const NO_MEMBER: u64 = 7;
 const ROLES: [&str; 3] = ["ann's", "bob's", "third"];
 
@@ -38,7 +38,7 @@ pub struct Generator {
     habits: Habits,
     /// The newest revision that this client has seen.
     pub revision: i64,
-    /// Whether it uses a negative lease id, which an old build does not know.
+    /// Whether it uses a negative lease ID, which an old build does not know.
     pub has_negative_leases: bool,
 }
 
@@ -76,8 +76,8 @@ impl KindWeights {
     }
 }
 
-/// How often, per mille, requests have certain features. If all were rare, hardly any request would
-/// have three of them. So each seed makes some of them common, for all of its clients.
+/// Per-mille frequencies of request features. If all were rare, few requests would combine three,
+/// so each seed makes some of them common for all its clients.
 #[derive(Clone, Copy)]
 struct Habits {
     old_revisions: u64,
@@ -278,7 +278,7 @@ impl Generator {
         }
     }
 
-    /// A random Alarm request, for a member id that does not exist.
+    /// A random Alarm request, for a member ID that does not exist.
     fn alarm(&mut self) -> AlarmRequest {
         // 0 lists, 1 activates and 2 deactivates. Most deactivate, since an alarm blocks writes.
         let action = *self.rng.pick(&[0, 0, 1, 2, 2, 2, 2, 2]);
@@ -331,13 +331,13 @@ impl Generator {
         }
     }
 
-    /// One of four lease ids. With `has_negative_leases`, -3 replaces 3.
+    /// One of four lease IDs. With `has_negative_leases`, -3 replaces 3.
     fn lease(&mut self) -> i64 {
         let id = self.rng.between(1, 4) as i64;
         if id == 3 && self.has_negative_leases { -id } else { id }
     }
 
-    /// A put with random options. All chances are per mille.
+    /// A put with random options. All probabilities are per mille.
     fn put(&mut self) -> PutRequest {
         let value = self.value();
         let ignore_value = self.rng.chance(60);
@@ -357,8 +357,8 @@ impl Generator {
         }
     }
 
-    /// A range request with random options. All chances are per mille. `SortOrder` has 3 variants,
-    /// and `SortTarget` has 5.
+    /// A range request with random options. All probabilities are per mille. `SortOrder` has 3
+    /// variants, and `SortTarget` has 5.
     fn range(&mut self) -> RangeRequest {
         let (key, range_end) = self.key_range();
         let sorts = self.rng.chance(400);
@@ -379,7 +379,7 @@ impl Generator {
         }
     }
 
-    /// A deletion of a random key range in 30% of the cases, and otherwise of one key.
+    /// A deletion of a random key range in 30% of cases, and otherwise of one key.
     fn delete(&mut self) -> DeleteRangeRequest {
         let (key, range_end) =
             if self.rng.chance(300) { self.key_range() } else { (self.key(), Bytes::new()) };
@@ -435,8 +435,8 @@ impl Generator {
     fn lease_request(&mut self) -> Request {
         let id = self.lease();
         match self.rng.below(10) {
-            // An id always gets the same TTL. A response to TimeToLive is put together from two
-            // reads, and the id may be granted anew between them.
+            // An ID always gets the same TTL. A response to TimeToLive is put together from two
+            // reads, and the ID may be granted anew between them.
             0..=2 => Request::LeaseGrant(LeaseGrantRequest { id, ttl: id.abs() - 1 }),
             3 => Request::LeaseGrant(LeaseGrantRequest { id: 0, ttl: 1 }),
             4 => Request::LeaseRevoke(LeaseRevokeRequest { id }),
@@ -470,7 +470,7 @@ impl Generator {
         ];
         let (key, end) = *self.rng.pick(&ranges);
 
-        // Never change the user `root`, because other clients sign in as it.
+        // Never change the user `root`, because other clients authenticate as it.
         let is_root = name == ROOT;
         let non_root = if is_root { USERS[0] } else { &name };
 
@@ -547,7 +547,7 @@ impl Generator {
                     range_end,
                     start_revision: self.some_revision(600),
                     progress_notify: self.rng.chance(300),
-                    // Each of NOPUT (0) and NODELETE (1) is drawn separately.
+                    // Each of NOPUT (0) and NODELETE (1) is chosen independently.
                     filters: (0..2).filter(|_| self.rng.chance(150)).collect(),
                     prev_kv: self.rng.chance(500),
                     watch_id: if self.rng.chance(500) { watch_id } else { 0 },

@@ -78,7 +78,7 @@ pub enum Guarantee {
     Observable,
     /// No operation is logged until every member supports it.
     SafeUpgrade,
-    /// A write that was refused as never proposed is not applied.
+    /// A write that was rejected as never proposed is not applied.
     RefusedIsNotApplied,
     /// An alarm is raised only because of a fault or a setting that explains it.
     NoNeedlessAlarm,

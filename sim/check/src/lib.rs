@@ -5,11 +5,11 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | [`guarantee`] | the names of all that is checked |
+//! | [`guarantee`] | the checked guarantees |
 //! | [`history`] | what the clients sent and received |
-//! | [`model`], [`generator`] | what etcd would respond, and random requests to try it with |
+//! | [`model`], [`generator`] | the reference model and the request generator |
 //! | [`api`] | the checkers that compare a history with the model |
-//! | [`invariants`] | the checkers of what no client sees, such as votes and queues |
+//! | [`invariants`] | checkers for internal state, such as votes and queues |
 //! | [`causes`] | which failures each injected fault explains |
 //! | [`availability`] | whether a cluster serves under a lasting condition |
 //! | [`diagnosis`] | whether the tools name the injected faults |

@@ -21,7 +21,7 @@ pub struct Outcome {
     pub totals: Totals,
     /// The data of a timeline, if the whole trace was requested.
     pub record: Option<Record>,
-    /// The history of the clients, if the whole trace was requested.
+    /// The client history, if the whole trace was requested.
     pub history: Option<History>,
 }
 

@@ -94,7 +94,7 @@ pub(crate) enum ReadIncidentError {
     UnknownPoint { path: PathBuf, point: String, hint: String },
 }
 
-/// Why [`Incident::render`] wrote no timeline.
+/// An error from [`Incident::render`].
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RenderError {
     /// The `beyond-raft` and `store` modes generate their faults at run time.
@@ -147,7 +147,7 @@ impl Incident {
         Ok(Incident { name: stem.into_owned(), story: parse_story(text), names, plan })
     }
 
-    /// Writes the timeline of a run to `page`, by default below `target/timelines`, and returns its
+    /// Writes the timeline of a run to `page`, by default under `target/timelines`, and returns its
     /// story and that path. Fails if the run kept no trace, or the file can't be written.
     pub(crate) fn render(
         &self,

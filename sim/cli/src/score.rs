@@ -12,7 +12,7 @@ use std::ops::Range;
 const RIGHT_PERCENT_MIN: f64 = 95.0;
 const MOMENTS: [&str; 2] = ["during", "after"];
 
-/// Prints the score as Markdown, and each wrong diagnosis to the standard error.
+/// Prints the score as Markdown, and each wrong diagnosis to stderr.
 ///
 /// # Errors
 /// If too few are right, a wrong cause was stated as certain, or a run has panicked.

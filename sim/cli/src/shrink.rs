@@ -1,5 +1,5 @@
-//! Shrinks a failing plan: removes classes of faults, single faults, operations, clients, members
-//! and kinds of requests, as long as the same guarantee is still broken.
+//! Shrinks a failing plan by removing fault classes, individual faults, operations, clients,
+//! members and request kinds, as long as the same guarantee is still violated.
 
 use sim_check::guarantee::{Guarantee, Violation};
 use sim_machine::time::{MILLISECOND, Nanos};
@@ -255,7 +255,7 @@ impl Search<'_> {
         }
     }
 
-    /// Tries to reset options to their defaults, one after the other.
+    /// Tries to reset options to their defaults, one at a time.
     fn simpler_options(&mut self) {
         self.attempt_change(|plan| plan.options.clock_rates = vec![1000; plan.options.members]);
         self.attempt_change(|plan| plan.options.host_names = None);

@@ -5,7 +5,7 @@ use sim_check::outcome::Totals;
 use sim_plan::fault::FaultKind;
 use std::time::Duration;
 
-/// The width of the column of headings.
+/// Width of the heading column.
 const HEADING_COLUMNS: usize = 15;
 
 /// Fault kinds shown in the summary. `--counts` shows all of them.

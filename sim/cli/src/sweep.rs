@@ -69,8 +69,8 @@ impl Plans {
     /// The runs of the store fuzzer.
     pub(crate) const STORE: Plans = Plans { modes: Modes::Store, size: Size::Small };
 
-    /// The plan of a seed. If no mode is chosen, a few seeds get a run in which a majority loses
-    /// data, and a few a StatefulSet. Two thirds of the others get a dense plan.
+    /// Generates the plan for a seed. Without an explicit mode, a few seeds simulate majority data
+    /// loss or a StatefulSet, and two thirds of the rest get a dense plan.
     pub(crate) fn draw(self, seed: u64) -> Plan {
         let mut modes = self.modes;
         if modes == Modes::Any && SimRng::new(seed, "beyond-raft").chance(BEYOND_RAFT_PER_MILLE) {

@@ -150,7 +150,7 @@ pub(crate) fn compare(incident: &Incident, changes: &[Change], seeds: u64) -> Re
     Ok(format!("{text}\n{}", table(&columns)))
 }
 
-/// Checks a prediction with a known answer: five members survive the loss of two, and three don't.
+/// Checks a known prediction: five members survive the loss of two, but three do not.
 pub(crate) fn check_five_members() -> Result<()> {
     let three = only_faults(&Incident::read("no-leader-majority-down")?.plan);
     let options = changed_options(&three, &[Change { setting: Setting::Members, value: 5 }])?;

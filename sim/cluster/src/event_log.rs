@@ -107,7 +107,7 @@ pub struct EventLog {
     /// elections, repairs and alarms need not be explained by a fault. The scripts in `post_heal`
     /// that run afterwards do their own checks.
     pub is_judged: bool,
-    /// When the faults and the clients of the present phase end.
+    /// When the faults and the clients of the current phase end.
     pub phase_end: Nanos,
     /// The healed members, which must work from then on. Empty until the first fault phase ends.
     pub core: Vec<usize>,
@@ -137,7 +137,7 @@ pub struct EventLog {
     pub leases: BTreeMap<i64, LeaseChange>,
     /// The clocks of the members.
     clocks: Vec<SimClock>,
-    /// The slot of each member id.
+    /// The slot of each member ID.
     pub ids: BTreeMap<u64, usize>,
     /// Like `ids`, but includes members that the checkers do not observe. Used only for tracing.
     traced_ids: BTreeMap<u64, usize>,
@@ -171,7 +171,7 @@ pub struct SharedEventLog {
 }
 
 impl SharedEventLog {
-    /// Creates an empty event log. `ids` maps the id of each initial member to its slot. `slots`
+    /// Creates an empty event log. `ids` maps the ID of each initial member to its slot. `slots`
     /// also counts the members that may join later.
     pub fn new(ids: BTreeMap<u64, usize>, slots: usize, keep_trace: bool) -> SharedEventLog {
         let event_log = EventLog {
@@ -289,7 +289,7 @@ impl SharedEventLog {
         self.resets[member].get()
     }
 
-    /// Runs some work over a connection to a member. Returns nothing if the connection is reset
+    /// Runs some work over a connection to a member. Returns `None` if the connection is reset
     /// first.
     pub(crate) async fn unless_reset<T>(
         &self,
@@ -420,12 +420,12 @@ impl EventLog {
         self.leaders[1]
     }
 
-    /// The present times of the members' clocks.
+    /// The current times of the members' clocks.
     pub(crate) fn clocks(&self) -> Clocks {
         self.clocks.iter().map(|clock| clock.now().since_start().as_nanos() as Nanos).collect()
     }
 
-    /// All members that ever existed, by their ids.
+    /// All members that ever existed, by their IDs.
     pub fn ids(&self) -> &BTreeMap<u64, usize> {
         &self.ids
     }
@@ -458,7 +458,7 @@ impl EventLog {
         self.raft.configuration().is_some_and(|configuration| has(configuration.removed, member))
     }
 
-    /// The id of a member, once it is known.
+    /// The ID of a member, once it is known.
     pub fn id_of(&self, member: usize) -> Option<u64> {
         self.ids.iter().find(|(_, slot)| **slot == member).map(|(id, _)| *id)
     }

@@ -18,8 +18,8 @@ use std::time::Duration;
 pub fn runtime(plan: &Plan, limit: Duration) -> Runtime {
     static PREPARED: Once = Once::new();
     PREPARED.call_once(|| {
-        // One-time initialization runs on a thread of its own. On this thread it would consume
-        // random numbers of the first run, which would then differ from a repetition.
+        // One-time initialization runs on its own thread. On this thread it would consume random
+        // numbers of the first run, which would then differ from a repetition.
         let prepared = std::thread::Builder::new().spawn(gateway::prepare);
         prepared.expect("failed to spawn a thread").join().expect("the descriptors are valid");
 

@@ -1,5 +1,5 @@
-//! Random streams. Each is derived from a seed and a label, so drawing more from one stream, or
-//! adding another one, does not change the rest. Renaming a label changes what every seed draws.
+//! Random streams, each derived from a seed and a label, so consuming more of one stream or adding
+//! another does not affect the rest. Renaming a label changes its output for every seed.
 
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{RngCore, SeedableRng};

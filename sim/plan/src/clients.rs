@@ -1,4 +1,4 @@
-//! How many clients of each kind a plan has, and their mix of requests.
+//! A plan's client counts and request mix.
 
 use crate::options::{Mode, draw_quotas};
 use serde::{Deserialize, Serialize};
@@ -32,7 +32,7 @@ pub struct Workload {
     pub lock_clients: u64,
     /// Clients that request the lock simultaneously and leave together.
     pub lock_waiters: u64,
-    /// Clients that take backups, one after the other.
+    /// Clients that take backups, one at a time.
     pub backups: u64,
     /// Whether a continuous backup runs, with faults of its own (`runner/archive`).
     pub archiver: bool,
@@ -91,7 +91,8 @@ impl Workload {
         }
     }
 
-    /// Draws the number of clients of each kind, and their mix of requests. Chances are per mille.
+    /// Picks the number of clients of each kind, and their mix of requests. Probabilities are per
+    /// mille.
     pub fn draw(seed: u64, mode: Mode) -> Workload {
         let mut rng = SimRng::new(seed, "workload");
         let (clients, operations) = match mode {
@@ -102,8 +103,8 @@ impl Workload {
         let keys = draw_many_keys(seed).unwrap_or(keys);
         let timeout_ms = rng.log_between(500, 6_000);
 
-        // Swarm testing: each kind of request is left out in half of the seeds. Puts and gets are
-        // always there, because a run without them shows nothing.
+        // Swarm testing: omit each request kind in half of the seeds. Puts and gets are always
+        // included, since a run without them tests nothing.
         let weights = Weights {
             range: draw_weight(&mut rng, 8),
             delete: draw_weight(&mut rng, 6),
@@ -158,17 +159,17 @@ impl Workload {
     }
 }
 
-/// Draws 0 in half of the cases, and otherwise a weight from 1 to `max`.
+/// Picks 0 in half of the cases, and otherwise a weight from 1 to `max`.
 fn draw_weight(rng: &mut SimRng, max: u64) -> u64 {
     if rng.chance(500) { rng.between(1, max) } else { 0 }
 }
 
-/// Whether the options that are drawn from this seed have quotas.
+/// Whether the options that are generated from this seed have quotas.
 fn has_quotas(seed: u64) -> bool {
     !draw_quotas(seed, 1).is_empty()
 }
 
-/// Draws how many clients send fuzzed requests: 1 to 4 in 10% of the plans that allow them, and
+/// Picks how many clients send fuzzed requests: 1 to 4 in 10% of the plans that allow them, and
 /// otherwise none.
 fn draw_fuzz_clients(seed: u64, mode: Mode) -> u64 {
     let mut rng = SimRng::new(seed, "workload/wild");

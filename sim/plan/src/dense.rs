@@ -16,7 +16,7 @@ const HEARTBEAT_MS: u64 = 25;
 const ELECTION_MS: u64 = 150;
 
 impl Plan {
-    /// Draws a dense plan.
+    /// Generates a dense plan.
     pub fn dense(seed: u64, size: Size) -> Plan {
         let mut rng = SimRng::new(seed, "dense");
         let subject = Subject::draw(seed);
@@ -53,7 +53,7 @@ impl Plan {
         plan
     }
 
-    /// Draws the settings and the requests of one run of the store fuzzer (`runner/store`).
+    /// Generates the settings and the requests of one run of the store fuzzer (`runner/store`).
     pub fn store(seed: u64) -> Plan {
         let mut rng = SimRng::new(seed, "store");
         let mut plan = Plan::without_faults(seed, Mode::Safety, Size::Small);
@@ -94,7 +94,7 @@ impl Plan {
     }
 }
 
-/// Draws thresholds of which most are at their minimum, or near it.
+/// Generates thresholds of which most are at their minimum, or near it.
 fn low_thresholds(seed: u64, rng: &mut SimRng) -> Thresholds {
     let spread = *rng.pick(&[1, 4, 16]);
     // Throttling reduces throughput, so most plans disable it.

@@ -1,5 +1,4 @@
-//! The faults of a plan, with their fields and targets. The "nemesis" is the part of the simulator
-//! that causes them.
+//! Fault definitions and targets. The "nemesis" is the simulator component that injects them.
 
 pub mod describe;
 mod kind;
@@ -41,7 +40,7 @@ pub enum Target {
     ShortestLog,
     /// A learner if there is one, and otherwise the member that was added last.
     Newcomer,
-    /// The member at this position in the present list of members. The count wraps around.
+    /// The member at this position in the current list of members. The count wraps around.
     Any(usize),
     /// A specific member, written as `"m1"` or `{ member = 1 }`.
     Member(usize),
@@ -138,7 +137,7 @@ pub enum Fault {
         times: u64,
     },
     /// Messages take this long, on the whole network or only on `links`. Single links need a plan
-    /// whose members talk over TCP.
+    /// whose members communicate over TCP.
     Delay {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         links: Vec<(usize, usize)>,
@@ -285,7 +284,7 @@ pub enum Fault {
         target: Target,
         for_ms: u64,
     },
-    /// Crashes and restarts the members one after the other, `gap_ms` apart.
+    /// Crashes and restarts the members one at a time, `gap_ms` apart.
     RollingRestart {
         gap_ms: u64,
         power_cut: bool,
@@ -493,7 +492,7 @@ pub enum Shape {
     Halves,
     /// Two halves, with one member that reaches both.
     Bridge,
-    /// Every member reaches only its two neighbours.
+    /// Every member reaches only its two neighbors.
     Ring,
     /// Single links, each in one direction.
     #[default]

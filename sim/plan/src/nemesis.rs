@@ -117,7 +117,7 @@ const ROT: [Class; 9] = [
     Class { name: "misdirected-write", draw: misdirected_write, per_ten_seconds: 1 },
 ];
 
-/// The classes that are common in small plans too: partitions, crashes, slow syncs and clock skew.
+/// Classes that are common even in small plans: partitions, crashes, slow fsyncs and clock skew.
 const COMMON: [&str; 8] = [
     "isolate",
     "cut-links",
@@ -245,7 +245,7 @@ fn class_named(name: &str) -> &'static Class {
     groups.into_iter().flatten().find(|class| class.name == name).expect("fault class should exist")
 }
 
-/// Draws a rolling upgrade that begins in the first half of the run.
+/// Generates a rolling upgrade that begins in the first half of the run.
 fn draw_upgrade(frame: &Frame) -> Action {
     let mut rng = SimRng::new(frame.seed, "nemesis/upgrade");
     let fault =
@@ -253,7 +253,7 @@ fn draw_upgrade(frame: &Frame) -> Action {
     Action::at(rng.below(frame.duration_ms / 2), fault)
 }
 
-/// Adds power cuts if hardly any fault was drawn, because such a run would find little.
+/// Adds power cuts if hardly any fault was generated, because such a run would find little.
 fn fill_with_power_cuts(frame: &Frame, actions: &mut Vec<Action>) {
     let faults_min = if frame.size == Size::Small { 3 } else { 5 };
     if actions.len() >= faults_min {
@@ -266,9 +266,9 @@ fn fill_with_power_cuts(frame: &Frame, actions: &mut Vec<Action>) {
     }
 }
 
-/// Draws memory corruption or membership changes, and makes sure that no plan combines membership
-/// changes with any corruption. Corruption hits a minority of the initial members. If the healthy
-/// members left, the corrupt ones could hold the last copies.
+/// Generates memory corruption or membership changes, and makes sure that no plan combines
+/// membership changes with any corruption. Corruption hits a minority of the initial members. If
+/// the healthy members left, the corrupt ones could hold the last copies.
 fn draw_corruption_or_membership(frame: &Frame, actions: &mut Vec<Action>) {
     let count_before = actions.len();
     if frame.options.members > 1 {
@@ -302,12 +302,12 @@ fn maybe_drop_most_faults(frame: &Frame, actions: &mut Vec<Action>) {
     let kept_count = actions.len().min(rng.between(1, 3) as usize);
     let mut others = actions.split_off(kept_count);
 
-    // Jumps of the wall clock can stay: no checker accepts them as the cause of a failure.
+    // Keep wall-clock jumps, since no checker accepts them as the cause of a failure.
     others.retain(|action| matches!(action.fault, Fault::WallJump { .. }));
     actions.extend(others);
 }
 
-/// Draws the faults that wait for an event, such as an election: at most one for each kind of
+/// Generates the faults that wait for an event, such as an election: at most one for each kind of
 /// event. Those after the `favored` events are more likely.
 fn draw_triggered(frame: &Frame, favored: &[Moment], actions: &mut Vec<Action>) {
     for (event, per_mille) in crate::fault::trigger::SHARES {
@@ -322,12 +322,13 @@ fn draw_triggered(frame: &Frame, favored: &[Moment], actions: &mut Vec<Action>) 
     }
 }
 
-/// Draws the fault that follows an event. It mostly hits the member on which the event happened.
+/// Generates the fault that follows an event. It mostly hits the member on which the event
+/// happened.
 fn triggered_fault(rng: &mut SimRng, frame: &Frame) -> Fault {
     let target = if rng.chance(750) { Target::Trigger } else { Target::Leader };
     let ms = duration_ms(rng, frame);
 
-    // The first five choices are crashes, the only ones that the mode `lite` has.
+    // The first five choices are crashes, the only ones that the `lite` mode has.
     let weights = [5, 5, 2, 1, 1, 2, 1, 1, 1];
     let choices = if frame.mode == Mode::Lite { 5 } else { weights.len() };
     match rng.weighted(&weights[..choices]) {
@@ -402,7 +403,7 @@ fn at_random_time(
     Action::at(at_ms, fault(rng, frame))
 }
 
-/// Draws the target of a fault: mostly the leader or a random member.
+/// Picks the target of a fault: mostly the leader or a random member.
 fn target(rng: &mut SimRng) -> Target {
     match rng.weighted(&[40, 8, 6, 6, 10, 30]) {
         0 => Target::Leader,
@@ -419,7 +420,7 @@ fn isolate(rng: &mut SimRng, frame: &Frame) -> Fault {
     Fault::Isolate { target: target(rng), direction, for_ms: duration_ms(rng, frame) }
 }
 
-/// Draws a network partition of a random `Shape`, as a list of one-way links to cut.
+/// Generates a network partition of a random `Shape`, as a list of one-way links to cut.
 fn cut_links(rng: &mut SimRng, frame: &Frame) -> Fault {
     // The members are lined up in a random order. A shape is defined on their positions.
     let members = frame.options.members;
@@ -453,7 +454,7 @@ fn cut_links(rng: &mut SimRng, frame: &Frame) -> Fault {
     Fault::CutLinks { shape, links, for_ms: duration_ms(rng, frame) }
 }
 
-/// Draws a member whose links go down and up two to eight times.
+/// Picks a member whose links go down and up two to eight times.
 fn flap(rng: &mut SimRng, frame: &Frame) -> Fault {
     let period_ms = rng.log_between(frame.options.heartbeat_ms, frame.options.election_ms * 2);
     Fault::Flap { target: target(rng), period_ms, times: rng.between(2, 8) }
@@ -474,8 +475,8 @@ fn loss(rng: &mut SimRng, frame: &Frame) -> Fault {
     Fault::Loss { links, per_mille: rng.log_between(5, 300), for_ms: duration_ms(rng, frame) }
 }
 
-/// If members talk over TCP, this often picks one direction of one link. Otherwise the list is
-/// empty, which stands for the whole network.
+/// If members communicate over TCP, this often picks one direction of one link. Otherwise the list
+/// is empty, which stands for the whole network.
 fn maybe_one_link(rng: &mut SimRng, frame: &Frame) -> Vec<(usize, usize)> {
     let members = frame.options.members;
     if frame.options.wire.is_none() || members == 1 || rng.chance(400) {
@@ -496,8 +497,8 @@ fn reset_connections(rng: &mut SimRng, frame: &Frame) -> Fault {
     Fault::ResetConnections { target: target(rng), times: rng.between(1, 6), period_ms }
 }
 
-/// Draws a fault that isolates a member, mostly the leader, and slows its clock to `per_mille` of
-/// the true rate. It lasts long enough for the others to elect a new leader.
+/// Generates a fault that isolates a member, mostly the leader, and slows its clock to `per_mille`
+/// of the true rate. It lasts long enough for the others to elect a new leader.
 fn stale_leader(rng: &mut SimRng, frame: &Frame) -> Fault {
     let target = if rng.chance(700) { Target::Leader } else { target(rng) };
     let election_ms = frame.options.election_ms;
@@ -505,7 +506,7 @@ fn stale_leader(rng: &mut SimRng, frame: &Frame) -> Fault {
     Fault::StaleLeader { target, per_mille, for_ms: rng.between(election_ms * 2, election_ms * 6) }
 }
 
-/// Draws a fault that delays the followers' responses to the leader until it is replaced.
+/// Generates a fault that delays the followers' responses to the leader until it is replaced.
 /// `per_mille` is the rate of its clock meanwhile.
 fn late_responses(rng: &mut SimRng, frame: &Frame) -> Fault {
     let heartbeat_ms = frame.options.heartbeat_ms;
@@ -528,12 +529,12 @@ fn isolate_after_transfer(rng: &mut SimRng, frame: &Frame) -> Fault {
     }
 }
 
-/// Draws a fault that aborts the next snapshot transfers after `pieces` chunks.
+/// Generates a fault that aborts the next snapshot transfers after `pieces` chunks.
 fn break_install(rng: &mut SimRng, _: &Frame) -> Fault {
     Fault::BreakInstall { pieces: rng.log_between(1, 30), times: rng.between(1, 3) }
 }
 
-/// Draws a fault that stalls the next snapshot transfers after `pieces` chunks.
+/// Generates a fault that stalls the next snapshot transfers after `pieces` chunks.
 fn stall_install(rng: &mut SimRng, frame: &Frame) -> Fault {
     let pieces = rng.log_between(1, 30);
     let times = rng.between(1, 3);
@@ -584,12 +585,12 @@ fn accept_error(rng: &mut SimRng, frame: &Frame) -> Fault {
     Fault::AcceptError { target: target(rng), for_ms: duration_ms(rng, frame) }
 }
 
-/// Draws a fault in which one member's peer address leads to another member.
+/// Generates a fault in which one member's peer address leads to another member.
 fn address_passes(rng: &mut SimRng, frame: &Frame) -> Fault {
     Fault::AddressPasses { target: target(rng), to: target(rng), for_ms: duration_ms(rng, frame) }
 }
 
-/// Draws a fault that replaces a member by a process with another cluster token.
+/// Generates a fault that replaces a member by a process with another cluster token.
 fn wrong_token(rng: &mut SimRng, frame: &Frame) -> Fault {
     Fault::WrongToken { target: target(rng), for_ms: 2 * duration_ms(rng, frame) }
 }
@@ -624,7 +625,7 @@ fn rolling_restart(rng: &mut SimRng, frame: &Frame) -> Fault {
     Fault::RollingRestart { gap_ms: duration_ms(rng, frame), power_cut: rng.chance(500) }
 }
 
-/// Draws a power cut at one of a member's next 60 disk operations.
+/// Generates a power cut at one of a member's next 60 disk operations.
 fn crash_at(rng: &mut SimRng, frame: &Frame) -> Fault {
     let target = target(rng);
     Fault::CrashAtDiskOperation {
@@ -670,7 +671,8 @@ fn fsync_error(rng: &mut SimRng, frame: &Frame) -> Fault {
     Fault::FsyncError { target: target(rng), down_ms: duration_ms(rng, frame) }
 }
 
-/// Draws a failed sync, followed by a restart of the process and, `worked_ms` later, a power cut.
+/// Generates a failed sync, followed by a restart of the process and, `worked_ms` later, a power
+/// cut.
 fn lost_sync(rng: &mut SimRng, frame: &Frame) -> Fault {
     let worked_ms = rng.log_between(1, frame.options.election_ms * 2);
     Fault::LostSync { target: target(rng), worked_ms, down_ms: duration_ms(rng, frame) }
@@ -691,7 +693,7 @@ fn bit_rot(rng: &mut SimRng, frame: &Frame) -> Fault {
     Fault::BitRot { target: minority_member(rng, frame), down_ms: duration_ms(rng, frame) }
 }
 
-/// Draws damage to a member's WAL or vote file. In 75% of the cases the member is also stopped.
+/// Generates damage to a member's WAL or vote file. In 75% of cases the member is also stopped.
 fn log_damage(rng: &mut SimRng, frame: &Frame) -> Fault {
     let down_ms = if rng.chance(750) { Some(duration_ms(rng, frame)) } else { None };
     Fault::LogDamage { target: minority_member(rng, frame), down_ms }
@@ -701,33 +703,33 @@ fn data_file_rot(rng: &mut SimRng, frame: &Frame) -> Fault {
     Fault::DataFileRot { target: minority_member(rng, frame), damage: Damage::draw(rng) }
 }
 
-/// Draws a bit flip in a value that is stored only in a data file.
+/// Generates a bit flip in a value that is stored only in a data file.
 fn value_rot(rng: &mut SimRng, frame: &Frame) -> Fault {
     let within_ms = rng.between(frame.duration_ms / 10, frame.duration_ms / 2);
     Fault::ValueRot { target: minority_member(rng, frame), within_ms }
 }
 
-/// Draws a bit flip in a snapshot that a member has received but not yet loaded.
+/// Generates a bit flip in a snapshot that a member has received but not yet loaded.
 fn install_rot(rng: &mut SimRng, frame: &Frame) -> Fault {
     let within_ms = rng.between(frame.duration_ms / 10, frame.duration_ms / 2);
     let down_ms = if rng.chance(700) { Some(duration_ms(rng, frame)) } else { None };
     Fault::InstallRot { target: minority_member(rng, frame), within_ms, down_ms }
 }
 
-/// Draws a bit flip in a snapshot that a leader is about to send.
+/// Generates a bit flip in a snapshot that a leader is about to send.
 fn offer_rot(rng: &mut SimRng, frame: &Frame) -> Fault {
     let within_ms = rng.between(frame.duration_ms / 4, frame.duration_ms);
     Fault::OfferRot { target: minority_member(rng, frame), within_ms }
 }
 
-/// Draws damage to all checkpoints of a member while it is down.
+/// Generates damage to all checkpoints of a member while it is down.
 fn checkpoint_rot(rng: &mut SimRng, frame: &Frame) -> Fault {
     let target = minority_member(rng, frame);
     let down_ms = duration_ms(rng, frame);
     Fault::CheckpointRot { target, damage: Damage::draw(rng), down_ms }
 }
 
-/// Draws damage to a member's checkpoints just after it has deleted its old WAL segments.
+/// Generates damage to a member's checkpoints just after it has deleted its old WAL segments.
 fn released_rot(rng: &mut SimRng, frame: &Frame) -> Fault {
     let within_ms = rng.between(frame.duration_ms / 20, frame.duration_ms / 4);
     Fault::ReleasedRot {
@@ -753,8 +755,8 @@ fn minority_member(rng: &mut SimRng, frame: &Frame) -> Target {
     Target::Member(member as usize)
 }
 
-/// Draws a bit flip in the `nth` value in a member's memory. With `shows`, the state hash changes
-/// too. With `unwritten`, the value is one that is not on disk yet.
+/// Generates a bit flip in the `nth` value in a member's memory. With `shows`, the state hash
+/// changes too. With `unwritten`, the value is one that is not on disk yet.
 fn corrupt(rng: &mut SimRng, frame: &Frame) -> Fault {
     let nth = rng.below(1_000) as usize;
     let target = minority_member(rng, frame);
@@ -763,13 +765,13 @@ fn corrupt(rng: &mut SimRng, frame: &Frame) -> Fault {
     Fault::Corrupt { target, nth, shows: shows && !unwritten, unwritten }
 }
 
-/// Draws a clock that runs at between half and twice the true rate.
+/// Generates a clock that runs at between half and twice the true rate.
 fn clock_rate(rng: &mut SimRng, frame: &Frame) -> Fault {
     let per_mille = *rng.pick(&[500, 800, 950, 1050, 1250, 2000]);
     Fault::ClockRate { target: target(rng), per_mille, for_ms: duration_ms(rng, frame) * 2 }
 }
 
-/// Draws a jump of a wall clock, forward or back, by up to two hours.
+/// Generates a jump of a wall clock, forward or back, by up to two hours.
 fn wall_jump(rng: &mut SimRng, _: &Frame) -> Fault {
     let by_ms = rng.log_between(100, 7_200_000) as i64;
     Fault::WallJump { target: target(rng), by_ms: if rng.chance(500) { by_ms } else { -by_ms } }
@@ -784,7 +786,7 @@ fn burst(rng: &mut SimRng, _: &Frame) -> Fault {
     Fault::Burst { target: target(rng), requests: rng.log_between(50, 400) }
 }
 
-/// Draws the addition of a member. Its number (`slot`) is filled in later, by [`assign_slots`].
+/// Generates the addition of a member. Its number (`slot`) is filled in later, by [`assign_slots`].
 fn add_member(rng: &mut SimRng, _: &Frame) -> Fault {
     Fault::AddMember { slot: 0, learner: rng.chance(500), promote: rng.chance(800) }
 }

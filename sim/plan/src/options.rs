@@ -1,5 +1,5 @@
-//! The options of a simulated cluster. They are drawn from a seed, printed with every plan, and can
-//! be edited.
+//! The options of a simulated cluster. They are generated from a seed, printed with every plan, and
+//! can be edited.
 
 use SettingsSource::{File, Flags, Variables};
 use detcd_server::{CheckpointOptions, Limits};
@@ -55,7 +55,7 @@ impl Mode {
         }
     }
 
-    /// Draws the mode of a seed, if the caller did not choose one.
+    /// Picks the mode of a seed, if the caller did not choose one.
     pub fn draw(seed: u64, size: Size) -> Mode {
         // The weights are in the order of `Mode::ALL`.
         let weights = match size {
@@ -74,7 +74,7 @@ pub struct Options {
     pub heartbeat_ms: u64,
     pub election_ms: u64,
     pub wal_segment_bytes: u64,
-    /// Whether the log has a directory of its own, outside of the data directory.
+    /// Whether the log has its own directory, outside of the data directory.
     pub wal_elsewhere: bool,
     /// Whether members start as kubeadm starts them: with `InitialCorruptCheck`.
     pub kubeadm: bool,
@@ -157,7 +157,7 @@ impl Default for Disks {
 }
 
 impl Disks {
-    /// Draws the properties of the members' disks. Chances are per mille.
+    /// Generates the properties of the members' disks. Probabilities are per mille.
     fn draw(seed: u64) -> Disks {
         let mut rng = SimRng::new(seed, "options/disks");
         Disks {
@@ -196,8 +196,8 @@ impl Default for Wire {
 }
 
 impl Wire {
-    /// Draws the behaviour of sockets for 30% of the seeds. In the others, members exchange
-    /// messages without sockets.
+    /// Picks the behavior of sockets for 30% of the seeds. In the others, members exchange messages
+    /// without sockets.
     fn draw(seed: u64) -> Option<Wire> {
         let mut rng = SimRng::new(seed, "options/wire");
         if !rng.chance(300) {
@@ -236,7 +236,7 @@ pub struct Thresholds {
     pub may_throttle: bool,
 }
 
-/// The last version without negative lease ids, which are the newest operation.
+/// The last version without negative lease IDs, which are the newest operation.
 fn default_old_feature_version() -> u32 {
     5
 }
@@ -254,7 +254,7 @@ pub struct HostNames {
 }
 
 impl HostNames {
-    /// Draws whether a run uses host names, and their faults. Most lookups take longer than an
+    /// Decides whether a run uses host names, and their faults. Most lookups take longer than an
     /// election timeout.
     pub fn draw(seed: u64, mode: Mode, election_ms: u64, run_ms: u64) -> Option<HostNames> {
         let mut rng = SimRng::new(seed, "options/host-names");
@@ -292,7 +292,7 @@ impl Default for Backups {
 }
 
 impl Backups {
-    /// Draws small chunks, because the state of a run is small.
+    /// Picks small chunks, because the state of a run is small.
     fn draw(seed: u64) -> Backups {
         let mut rng = SimRng::new(seed, "options/backups");
         Backups {
@@ -338,7 +338,7 @@ impl Default for Checkpoints {
 }
 
 impl Checkpoints {
-    /// Draws the checkpoint settings from wide ranges, in which small values are common.
+    /// Generates the checkpoint settings from wide ranges, in which small values are common.
     fn draw(seed: u64) -> Checkpoints {
         let mut rng = SimRng::new(seed, "options/checkpoints");
         let mut scrub = SimRng::new(seed, "options/scrub");
@@ -453,7 +453,7 @@ impl Options {
         }
     }
 
-    /// Draws the cluster's size, timing and limits from a seed. Chances are per mille.
+    /// Generates the cluster's size, timing and limits from a seed. Probabilities are per mille.
     pub fn draw(seed: u64, mode: Mode, size: Size) -> Options {
         let mut rng = SimRng::new(seed, "options");
         let members = draw_members(&mut rng, mode, size);
@@ -513,7 +513,7 @@ impl Options {
     }
 }
 
-/// Draws the number of initial members: 1, 3 or 5.
+/// Picks the number of initial members: 1, 3 or 5.
 fn draw_members(rng: &mut SimRng, mode: Mode, size: Size) -> usize {
     // The modes that keep a quorum healthy while other members fail need at least three.
     let weights = match (size, mode) {
@@ -577,7 +577,7 @@ fn draw_pending_max(seed: u64, mode: Mode) -> usize {
     }
 }
 
-/// Draws the retention of automatic compaction in milliseconds. It is 0 (off) in 75% of the runs.
+/// Picks the retention of automatic compaction in milliseconds. It is 0 (off) in 75% of the runs.
 fn draw_auto_compaction(seed: u64) -> u64 {
     let mut rng = SimRng::new(seed, "options/auto-compaction");
     if rng.chance(250) { rng.log_between(500, 8_000) } else { 0 }
@@ -590,7 +590,7 @@ fn draw_lease_checkpoints(seed: u64) -> u64 {
     if rng.chance(700) { rng.log_between(100, 2_000) } else { default_lease_checkpoints() }
 }
 
-/// Draws how many members begin with an older build: all in 10% of the runs whose mode has
+/// Picks how many members begin with an older build: all in 10% of the runs whose mode has
 /// upgrades, and otherwise none.
 fn draw_old_members(seed: u64, mode: Mode, members: usize) -> usize {
     let mut rng = SimRng::new(seed, "options/old-members");

@@ -1,8 +1,8 @@
-//! A plan is data: everything that a run depends on. It can be drawn from a seed, printed, edited,
-//! replayed and shrunk.
+//! A plan is data: everything that a run depends on. It can be generated from a seed, printed,
+//! edited, replayed and shrunk.
 //!
-//! The seed is only used to draw the plan. Each class of fault has its own random stream, so a new
-//! class does not change the plans of the others.
+//! The seed is only used to generate the plan. Each fault class has its own random stream, so
+//! adding a class does not change the others.
 
 use crate::availability::LastingCondition;
 use crate::bounds::{self, MEMBERS_MAX, OutOfRange};
@@ -37,14 +37,13 @@ pub struct Plan {
     /// For an incident: the row of `sim/mutants.toml` with which it must fail.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mutant: Option<String>,
-    /// For an incident: the coverage points that the run must reach, or its story is no longer
-    /// true.
+    /// For an incident: the coverage points that the run must reach for its description to hold.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub shows: Vec<String>,
     pub options: Options,
     pub workload: Workload,
     pub actions: Vec<Action>,
-    /// In the mode `availability`, this takes the place of the actions.
+    /// In the `availability` mode, this takes the place of the actions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub condition: Option<LastingCondition>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -55,11 +54,11 @@ pub struct Plan {
     /// the thresholds from this plan.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub beyond_raft: bool,
-    /// The members are the pods of a StatefulSet (`runner/statefulset`). The run draws its own
+    /// The members are the pods of a StatefulSet (`runner/statefulset`). The run generates its own
     /// faults and clients.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub statefulset: bool,
-    /// The run fuzzes one member without a network (`runner/store`). It draws its own faults.
+    /// The run fuzzes one member without a network (`runner/store`). It generates its own faults.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub fuzzes_store: bool,
     /// A scenario's script injects the faults. Plan files cannot set this.
@@ -127,7 +126,7 @@ pub enum InvalidPlan {
         /// The field of `[options]` that sets it.
         option: &'static str,
     },
-    /// The clients would have no request to draw.
+    /// All request weights are zero.
     #[error("at least one of the `weights` must be above 0")]
     NoRequests,
     /// With 0 in this field, the run would never end, or would panic.
@@ -136,7 +135,7 @@ pub enum InvalidPlan {
     /// The store fuzzer would ignore a part of the plan, or could not run it.
     #[error("a plan with `fuzzes_store` must have {0}")]
     UnfitForStore(&'static str),
-    /// The survivor of the disaster is not one of the first members.
+    /// The disaster's survivor is not an initial member.
     #[error("`survivor` must be below `members`")]
     NoSurvivor,
     /// A field of an action has a value with which the fault is impossible.
@@ -181,8 +180,8 @@ pub struct Disaster {
 }
 
 impl Disaster {
-    /// Draws a disaster for some seeds. There is none if memory gets corrupted, if members
-    /// come and go, or if quotas may leave no space for a write.
+    /// Generates a disaster for some seeds. There is none if memory gets corrupted, if members come
+    /// and go, or if quotas may leave no space for a write.
     fn draw(plan: &Plan, size: Size) -> Option<Disaster> {
         let heals_all = matches!(plan.mode, Mode::Safety | Mode::Lite);
         if !heals_all || plan.options.members <= 1 {
@@ -240,7 +239,7 @@ impl Plan {
         plan
     }
 
-    /// Draws the duration, the options and the workload.
+    /// Generates the duration, the options and the workload.
     pub(crate) fn without_faults(seed: u64, mode: Mode, size: Size) -> Plan {
         let duration_ms = match (size, mode) {
             (Size::Small, _) => SimRng::new(seed, "duration").between(30, 50) * 100,
@@ -264,7 +263,7 @@ impl Plan {
         plan
     }
 
-    /// Overrides some of the independently drawn options with a set that belongs together: the
+    /// Overrides some of the independently generated options with a set that belongs together: the
     /// harshest one, or kubeadm's.
     fn draw_profile(&mut self) {
         match SimRng::new(self.seed, "options/profile").weighted(&[72, 14, 14]) {
@@ -277,8 +276,8 @@ impl Plan {
         }
     }
 
-    /// Draws the timed faults, whether the run ends with the loss of a majority (`Disaster`), and
-    /// the DNS faults.
+    /// Generates the timed faults, whether the run ends with the loss of a majority (`Disaster`),
+    /// and the DNS faults.
     fn draw_actions(&mut self, size: Size) {
         let Plan { seed, mode, duration_ms, .. } = *self;
         let frame =
@@ -293,8 +292,8 @@ impl Plan {
         }
     }
 
-    /// Draws the checks that run after healing: at most one for a small plan. The faults must have
-    /// been drawn before.
+    /// Picks the checks that run after healing: at most one for a small plan. The faults must have
+    /// been generated before.
     fn draw_checks(&self, size: Size) -> Vec<PostHealCheck> {
         let mut rng = SimRng::new(self.seed, "post-heal checks");
         let mut checks = Vec::new();
@@ -339,7 +338,7 @@ impl Plan {
         }
     }
 
-    /// The plan of a run in which a majority loses data. Its faults follow from the seed.
+    /// The plan of a run in which a majority loses data. Its faults derive from the seed.
     pub fn beyond_raft(seed: u64) -> Plan {
         let plan = Plan::draw(seed, Some(Mode::Safety));
         Plan {
@@ -398,7 +397,7 @@ impl Plan {
         plan
     }
 
-    /// The highest possible number of members: the initial members, and those that an action adds.
+    /// The maximum number of members: the initial members, and those that an action adds.
     pub fn slots(&self) -> usize {
         let mut slots = self.options.members + self.spare_members;
         for action in self.all_actions() {
@@ -410,8 +409,8 @@ impl Plan {
         slots
     }
 
-    /// The highest possible number of members, including the learner and the voter that a
-    /// `Disaster` may add but never starts.
+    /// The maximum number of members, including the learner and the voter that a `Disaster` may add
+    /// but never starts.
     pub fn places(&self) -> usize {
         self.slots() + if self.disaster.is_some() { 2 } else { 0 }
     }

@@ -384,7 +384,7 @@ mod tests {
         replan(observations, &diagnosis, &timeline(), &|_| Ok(replayed.clone())).expect("a plan")
     }
 
-    /// A list that m1 has recorded. The id of a member is its number plus 7, and m2 is a learner.
+    /// A list that m1 has recorded. The ID of a member is its number plus 7, and m2 is a learner.
     fn list(members: &[u64]) -> Membership {
         let members = members.iter().map(|member| ListedMember {
             id: format!("{:x}", member + 7),

@@ -39,7 +39,7 @@ enum Script {
 }
 
 impl Script {
-    /// Draws a script by its weight. Those that take a member out need at least three members, all
+    /// Picks a script by its weight. Those that take a member out need at least three members, all
     /// of which have been healed (`heals_all`).
     fn draw(rng: &mut SimRng, options: &Options, heals_all: bool) -> Script {
         let mut choices = vec![(Script::NoFault, 8), (Script::Burst, 3)];
@@ -71,7 +71,7 @@ impl Script {
 }
 
 impl Phase {
-    /// Draws one `Script`, and turns it into timed faults. The phase goes on for a while after a
+    /// Picks one `Script`, and turns it into timed faults. The phase continues for a while after a
     /// typical fault, so that clients also see the recovery.
     pub fn draw(seed: u64, mode: Mode, options: &Options) -> Phase {
         let mut rng = SimRng::new(seed, "second phase");

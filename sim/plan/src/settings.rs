@@ -154,7 +154,7 @@ const FLAGS: &[(&str, u64, &[&str])] = &[
     ("warning-apply-duration", 200, &["1ms"]),
 ];
 
-/// Draws the flags that the other options do not decide.
+/// Generates the flags that the other options do not decide.
 pub(crate) fn draw_flags(seed: u64, mode: Mode, options: &Options) -> Flags {
     let mut rng = SimRng::new(seed, "options/flags");
     let has_small_limits = rng.chance(400);
@@ -245,7 +245,7 @@ const FORMER_LIMITS: [&str; 5] = [
     "max_window_bytes",
 ];
 
-/// Draws values for a random subset of `LIMITS`. Each is included with a chance of 20%.
+/// Generates values for a random subset of `LIMITS`. Each is included with a chance of 20%.
 pub(crate) fn draw_limits(seed: u64) -> BTreeMap<String, u64> {
     let mut rng = SimRng::new(seed, "options/limits");
     let mut limits = BTreeMap::new();

@@ -83,7 +83,7 @@ impl Subject {
             Subject::Limits => {
                 workload.operations /= 4;
                 workload.backups *= 10;
-                // Its snapshots are not in the history, which must explain each refused backup.
+                // Its snapshots are not in the history, which must explain each rejected backup.
                 workload.archiver = false;
             }
         }
@@ -123,7 +123,7 @@ impl Subject {
         }
     }
 
-    /// The classes of faults from which a plan with this subject draws two.
+    /// The fault classes for this subject, of which a plan picks two.
     pub(crate) fn faults(self) -> &'static [&'static str] {
         match self {
             Subject::Transactions => &[

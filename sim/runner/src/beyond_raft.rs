@@ -3,7 +3,7 @@
 //! readable on some disk after the faults is still on some disk after the repairs.
 //!
 //! Each value is random, so the check searches the raw bytes of all files for it, and uses no code
-//! of the server. The faults follow from the seed, and are not in the plan.
+//! of the server. The faults derive from the seed, and are not in the plan.
 
 use detcd_env::log::MemOutput;
 use detcd_env::recorder::NoRecorder;
@@ -36,8 +36,8 @@ use std::time::Duration;
 
 const MEMBERS: usize = 3;
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
-/// The pause between two puts. Each gets a batch of its own in the log, which also records that
-/// the previous one is committed.
+/// The pause between two puts. Each gets its own batch in the log, which also records that the
+/// previous one is committed.
 const PUT_PAUSE: Duration = Duration::from_millis(30);
 
 /// The machine of one member. It outlives the member's processes.
@@ -57,7 +57,7 @@ struct World {
     puts: BTreeMap<[u8; 8], usize>,
 }
 
-/// Carries out a plan with `beyond_raft`.
+/// Executes a plan with `beyond_raft`.
 pub(crate) async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
     let event_log = SharedEventLog::new(Default::default(), 0, keep_trace);
     sockets::begin(plan.seed, None);

@@ -71,8 +71,8 @@ pub(super) async fn heal(cluster: &Cluster) {
     event_log.judge(Guarantee::Liveness);
 }
 
-/// Writes and reads through each healed member, and compares their hashes. A late change of the
-/// members may add one meanwhile, which must serve too.
+/// Writes and reads through each healed member, and compares their hashes. A late membership change
+/// may add one meanwhile, which must serve too.
 async fn check_that_all_serve(cluster: &Cluster) {
     let mut probed = Vec::new();
     loop {
@@ -201,8 +201,8 @@ async fn compare_hashes(mut caller: Caller) {
 }
 
 /// Frees all members from cuts and pauses, even those that were removed. The simulated transport
-/// accepts connections one after the other. So a connection whose first message never arrives would
-/// delay all others to the same member.
+/// accepts connections one at a time, so a connection whose first message never arrives would delay
+/// all others to the same member.
 fn reconnect_and_resume_all(cluster: &Cluster) {
     let all: Vec<usize> = (0..cluster.members()).collect();
     cluster.heal_links(&all);
@@ -256,7 +256,7 @@ fn choose_members_to_heal(cluster: &Cluster) -> Vec<usize> {
     }
 }
 
-/// Makes all members that are not in `healed` unreachable for good: dead, cut off, or with their
+/// Makes all members that are not in `healed` permanently unreachable: dead, cut off, or with their
 /// inbound links cut. The last kind still sends, and must not disturb the healed members.
 fn lose_the_others(cluster: &Cluster, healed: &[usize]) {
     let mut rng = SimRng::new(cluster.plan().seed, "core/others");

@@ -1,4 +1,4 @@
-//! Carries out an `Outage`, and fetches the recordings over the client ports as `detcdctl` does.
+//! Executes an `Outage`, and fetches the recordings over the client ports as `detcdctl` does.
 
 use crate::faults::tasks;
 use detcd_proto::etcdserverpb::StatusResponse;

@@ -1,10 +1,9 @@
-//! Runs a cluster of real servers in the simulated runtime: carries out a plan and checks the
-//! result.
+//! Runs a cluster of real servers in the simulated runtime: executes a plan and checks the result.
 //!
 //! In the first phase, clients work while the plan's faults pile up. Then the cluster is healed. In
 //! the second phase the clients work again, and a single fault hits a healthy cluster, so the
 //! checkers accept few failures. Everything is recorded in one `event_log`, whose checkers process
-//! each event as it occurs. The history of the clients is checked at the end.
+//! each event as it occurs. The client history is checked at the end.
 
 use crate::faults::{disaster, log_damage, tasks};
 use crate::post_heal::{large_keyspace, lease_failover, planned, rollback, space, wrong_urls};
@@ -36,8 +35,8 @@ pub(crate) const SIMULATED_MAX: Duration = Duration::from_secs(600);
 /// The minimum time for which a member stays down after its process has exited.
 const DOWN_MS: u64 = 200;
 
-/// Carries out a plan in a new runtime. With `keep_trace`, the outcome has the lines of the trace,
-/// and not only their hash.
+/// Executes a plan in a new runtime. With `keep_trace`, the outcome has the lines of the trace, and
+/// not only their hash.
 pub fn run(plan: &Plan, keep_trace: bool) -> Outcome {
     let thresholds = runtime::lower_thresholds(plan.options.thresholds);
     let runtime = runtime::runtime(plan, SIMULATED_MAX);

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-/// A smaller difference between two members' clocks is not corrected.
+/// Clock skew below this threshold is not corrected.
 const CLOCK_TOLERANCE_US: u64 = 250_000;
 /// Lines may begin this long after the start of a window, and still cover it.
 const WINDOW_SLACK_US: u64 = 2_000_000;
@@ -20,7 +20,7 @@ const ADDRESSES_MAX: usize = 256;
 /// Maximum number of bytes to read from one member's files.
 const FILE_BYTES_MAX: usize = 128 << 20;
 
-/// How a tool reaches the members.
+/// The transport used to reach members.
 pub trait Network: Sync {
     /// Sends a GET request and returns the body. Implementations must enforce a timeout and size
     /// limit.

@@ -280,7 +280,7 @@ impl Fold<'_> {
         self.marks.push(Mark { at, member, kind, words });
     }
 
-    /// The name of the member with this id.
+    /// The name of the member with this ID.
     fn name(&self, id: u64) -> String {
         match self.record.ids.get(&id) {
             Some(&member) => self.record.names[member].clone(),
@@ -501,7 +501,7 @@ impl Fold<'_> {
     }
 }
 
-/// What a power cut has destroyed, in parentheses; nothing if all was synced.
+/// Describes the data lost in a power cut, in parentheses. Empty if everything was synced.
 fn losses(lost: &Lost) -> String {
     let counts = [
         (lost.changes, "unsynced write"),

@@ -189,7 +189,7 @@ impl Merge<'_> {
         }
     }
 
-    /// The event that a member is the leader with this id, or follows it.
+    /// The event that a member is the leader with this ID, or follows it.
     fn role(&self, member: usize, term: u64, leader: u64) -> What {
         let leads = self.diagnosis.roster.ids.get(&leader) == Some(&member);
         let role = if leads { RoleName::Leader } else { RoleName::Follower };

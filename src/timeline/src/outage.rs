@@ -3,8 +3,8 @@
 //! Having a leader does not imply availability. If both followers' disks hang, the leader remains
 //! but every write times out. Outages therefore combine several signals:
 //!
-//! - the times without a leader, or with a paused one;
-//! - in a simulation, the writes of its clients;
+//! - periods with no leader or a paused leader;
+//! - in a simulation, client write results;
 //! - in a real cluster, the stoppages and the failed writes that the diagnosis has found.
 //!
 //! A single unavailable member is not an outage, because its clients fail over to the others.
@@ -108,7 +108,7 @@ impl Signs<'_> {
         Outage { from: period.start, to: period.end, what, why, is_partial: false }
     }
 
-    /// Explains a standstill by the `reasons` of its stoppages, or else by its leader.
+    /// Explains an outage by the `reasons` for its stoppages, or else by the leader's state.
     fn why(&self, period: &Period, mut reasons: Vec<String>) -> String {
         if reasons.is_empty() {
             let pauses = self.paused_leaders.iter().filter(|(pause, _)| overlap(pause, period));
@@ -128,7 +128,7 @@ impl Signs<'_> {
         }
     }
 
-    /// Whether a write that was under way in this period is known to have ended with an error.
+    /// Whether a write that was in progress in this period is known to have ended with an error.
     fn has_failed_write(&self, period: &Period) -> bool {
         let Record { calls, failed_writes, .. } = self.record;
         let has_failed_call = calls.iter().any(|call| {

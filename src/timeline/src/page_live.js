@@ -1,4 +1,4 @@
-// --- the live page: asks `detcdctl` for new data each second, and shows the present state ---
+// --- live page: polls `detcdctl` every second and shows the current state ---
 
 // Appends an element with a text. Names come from the cluster, so they never become markup.
 function add(parent, tag, text = "", className = "") {
@@ -39,7 +39,7 @@ function showPanel(panel) {
   fillTable("metrics", panel.metrics);
 }
 
-// Replaces the timeline. A view that shows the present follows it, and any other stays where it is.
+// Replaces the timeline, scrolling only if the view was following the latest data.
 function showTimeline(timeline) {
   const shift = timeline.wall_us - data.wall_us;
   const followsPresent = view.to >= END - 1;

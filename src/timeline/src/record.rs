@@ -123,8 +123,8 @@ pub struct Watch {
     pub opened: Nanos,
     /// End time.
     pub closed: Nanos,
-    /// The time of each message, and the number of its events. A message without events is a
-    /// progress report.
+    /// The time and event count of each message. A message without events is a progress
+    /// notification.
     pub deliveries: Vec<(Nanos, usize)>,
     /// What is watched.
     pub words: String,
@@ -187,7 +187,7 @@ pub struct Record {
     pub facts: Vec<(String, String)>,
     /// The members' names.
     pub names: Vec<String>,
-    /// Positions in `names`, by member id.
+    /// Positions in `names`, by member ID.
     pub ids: BTreeMap<u64, usize>,
     /// What happened to the members.
     pub events: Vec<TimedEvent>,

@@ -5,7 +5,7 @@ use serde::Serialize;
 /// Microseconds since the timeline began.
 pub type Micros = u64;
 
-/// A shorter time without a leader counts as a leadership transfer, not as an outage.
+/// Shorter leaderless periods count as leadership transfers rather than outages.
 pub(crate) const HANDOVER_MAX: Micros = 10_000;
 
 /// A timeline, ready for display. Members, clients and watchers are identified by their positions

@@ -478,7 +478,7 @@ impl Judge<'_> {
         self.history.entries[&index].request.as_ref().expect("entry should contain a request")
     }
 
-    /// Whether `logged` is what a member proposes for `call`. A member chooses missing lease ids,
+    /// Whether `logged` is what a member proposes for `call`. A member chooses missing lease IDs,
     /// raises short TTLs and hashes passwords. It logs all other requests unchanged.
     fn is_logged_as(&self, call: &Call, logged: &Request) -> bool {
         match (&call.request, logged) {
@@ -562,7 +562,7 @@ impl Judge<'_> {
             .any(|who| matches!(who, Who::User(name) if name == logged.username))
     }
 
-    /// Checks that a refusal has the right gRPC code, and was justified at some time of the call.
+    /// Checks that a rejection has the right gRPC code, and was justified at some time of the call.
     fn check_refusal(&self, call: &Call, code: Code, error: &Error) -> Verdict {
         if code != to_status(error.clone()).code() {
             return fail(Guarantee::ApiModel, "wrong error code");
@@ -628,7 +628,7 @@ impl Judge<'_> {
         })
     }
 
-    /// Whether the call has a log entry that the model refuses with this error.
+    /// Whether the call has a log entry that the model rejects with this error.
     fn entry_explains(&self, call: &Call, error: &Error) -> bool {
         // If a member logged the wrong user, the model would deny the entry too, and hide that bug.
         self.entries(call).any(|(index, expected)| {
@@ -651,7 +651,7 @@ impl Judge<'_> {
             && logged.auth_revision > at_call.auth.changes
     }
 
-    /// Checks that each attempt of a write is applied at most once, and a refused one never.
+    /// Checks that each attempt of a write is applied at most once, and a rejected one never.
     fn check_applied_at_most_once(&self) -> Result<(), Violation> {
         // A script chooses its own values, so its writes are identified by the whole request.
         let scripted = self.history.calls.iter().filter(|call| call.context.is_scripted);

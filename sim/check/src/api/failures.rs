@@ -57,7 +57,7 @@ pub fn check(
 }
 
 impl Judge<'_> {
-    /// Checks that a call failed, or was slow, only as far as the faults during it allow.
+    /// Checks that any failure or delay of a request is explained by concurrent faults.
     fn check_call(&self, call: &Call, coverage: &mut Coverage) -> Result<(), Violation> {
         let Context { member, is_balanced, .. } = call.context;
         let time = call.context.time();
@@ -117,7 +117,7 @@ impl Judge<'_> {
             return true;
         }
 
-        // A lock or a campaign that has written its key must not say that it had no effect.
+        // A Lock or Campaign request that has written its key must not claim to have had no effect.
         let is_refused = is_error(text, Error::TooManyRequests)
             || (call.request.is_of_queue() && is_error(text, Error::Timeout));
         if is_refused && self.is_overloaded(call) {

@@ -19,7 +19,7 @@ const CLOCK_RATE_MAX: u64 = 2;
 /// Time allowed for a leader to detect and commit a lease expiry.
 const EXPIRY_LAG_MAX: Nanos = 750 * MILLISECOND;
 
-/// One lease, from its grant to its end. Its id may be granted again afterwards.
+/// One lease, from its grant to its end. Its ID may be granted again afterwards.
 #[derive(Debug)]
 struct Lease {
     id: i64,
@@ -73,7 +73,7 @@ fn leases(model: &Model) -> Vec<Lease> {
 }
 
 /// Checks that a lease ended only because a client revoked it, or at least a TTL after its last
-/// acknowledged renewal. `next_grant` is the log index at which its id is reused.
+/// acknowledged renewal. `next_grant` is the log index at which its ID is reused.
 fn check_not_early(
     history: &History,
     lease: &Lease,
@@ -142,8 +142,8 @@ fn saved_ttls(history: &History, lease: &Lease) -> Vec<SavedTtl> {
     saved
 }
 
-/// Checks that the log never gives a lease less time than a renewal has promised. The lease would
-/// end early only if the leader changed just then, which few runs would show.
+/// Checks that a checkpointed TTL is never shorter than a renewal promised. This would cause an
+/// early expiry only on an ill-timed leader change, which few runs would hit.
 fn check_saved_ttls(history: &History, lease: &Lease) -> Result<(), Violation> {
     let saved = saved_ttls(history, lease);
 
@@ -211,7 +211,7 @@ fn check_not_late(
     Ok(())
 }
 
-/// Whether a call has granted or renewed a lease with this id.
+/// Whether a call has granted or renewed a lease with this ID.
 fn restarts_ttl(call: &Call, lease: &Lease) -> bool {
     match call.response() {
         Some(Response::LeaseGrant(grant)) => grant.id == lease.id,

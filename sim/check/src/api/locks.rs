@@ -107,7 +107,7 @@ impl Judge<'_> {
         self.model.states_since(call.context.window.first, &call.context)
     }
 
-    /// Says why the outcome of a call is impossible, if it is.
+    /// Returns the reason that a request's outcome is impossible, if any.
     fn contradiction(&self, call: &Call) -> Option<&'static str> {
         let mut revisions = self.states(call).iter().map(|state| state.revisions.newest);
         let is_refused = call.error().is_some_and(is_refusal);
@@ -148,7 +148,7 @@ impl Judge<'_> {
         if is_possible { None } else { Some("no queue state matches the response") }
     }
 
-    /// Says why the outcome of a Lock or Campaign call is impossible, if it is.
+    /// Returns the reason that a Lock or Campaign outcome is impossible, if any.
     fn waiter_contradiction(&self, call: &Call, name: &[u8], lease: i64) -> Option<&'static str> {
         let key = queue_key(name, lease);
         let states = self.states(call);

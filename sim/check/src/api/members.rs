@@ -100,7 +100,7 @@ fn explains(
     match error {
         Error::MemberNotFound => !members.contains_key(&id),
         Error::MemberNotLearner => members.get(&id).is_some_and(|member| !member.is_learner),
-        // The id of a new member is derived from its URLs, so both errors mean a URL in use.
+        // The ID of a new member is derived from its URLs, so both errors mean a URL in use.
         Error::MemberExists | Error::PeerUrlExists => {
             let mut others = members.iter().filter(|(other, _)| **other != id);
             others.any(|(_, other)| urls.iter().any(|url| other.urls.contains(url)))

@@ -59,7 +59,7 @@ fn check_restore(history: &History, model: &Model, restore: &Restore) -> Verdict
         "the wrong keys are attached to a lease",
     )?;
     for (id, ttl_secs) in &image.leases {
-        // The archiver asks for a TTL after the event. The id may belong to a new lease by then.
+        // The archiver asks for a TTL after the event. The ID may belong to a new lease by then.
         let mut grants = model.states.iter().filter_map(|state| state.leases.get(id));
         let is_granted = grants.any(|lease| lease.ttl_secs == *ttl_secs);
         let is_reported = restore.leases_without_ttl.contains(id);

@@ -15,7 +15,7 @@ use detcd_proto::mvccpb::Event;
 use sim_machine::time::Nanos;
 use std::collections::BTreeMap;
 
-/// The watch id of a progress notification for the whole stream.
+/// The watch ID of a progress notification for the whole stream.
 const NO_ID: i64 = -1;
 
 struct Watcher<'a> {
@@ -32,7 +32,7 @@ struct Judge<'a> {
     /// The states that the member may have had while the stream was open.
     states: &'a [State],
     watchers: BTreeMap<i64, Watcher<'a>>,
-    /// The ids of watchers that a compaction has canceled. A member may refuse to reuse them.
+    /// The IDs of watchers that a compaction has canceled. A member may refuse to reuse them.
     compacted_ids: Vec<i64>,
     /// The position in `Stream::requests` right after the last create request with a response.
     next_request: usize,
@@ -244,7 +244,7 @@ impl<'a> Judge<'a> {
         None
     }
 
-    /// Checks the response to a create request, and adds the watcher unless it was refused.
+    /// Checks the response to a create request, and adds the watcher unless it was rejected.
     fn check_created(&mut self, response: &WatchResponse, revision: i64) -> Verdict {
         let Some(request) = self.take_create_request() else {
             return fail(Guarantee::ApiModel, "unsolicited response");
@@ -253,7 +253,7 @@ impl<'a> Judge<'a> {
             return self.check_refused(request, &response.cancel_reason);
         }
 
-        // With an id of 0, the client lets the member choose one.
+        // With an ID of 0, the client lets the member choose one.
         let has_requested_id = request.watch_id == 0 || request.watch_id == response.watch_id;
         let is_duplicate = self.watchers.contains_key(&response.watch_id);
         if !has_requested_id || is_duplicate || is_invalid(request) {
@@ -270,7 +270,7 @@ impl<'a> Judge<'a> {
         Ok(())
     }
 
-    /// Checks that the member had a reason to refuse a create request.
+    /// Checks that the member had a reason to reject a create request.
     fn check_refused(&self, request: &WatchCreateRequest, cancel_reason: &str) -> Verdict {
         let id = request.watch_id;
         let is_id_in_use =

@@ -12,9 +12,9 @@ pub enum Leadership {
     /// The leader and a quorum are undisturbed, so it stays the leader.
     #[default]
     Steady,
-    /// The leader is transferring its leadership. Calls may wait, but not fail.
+    /// The leader is transferring leadership. Calls may wait, but not fail.
     Handover,
-    /// The leader is gone, and the other voters are healthy. Calls may be refused, but accepted
+    /// The leader is gone, and the other voters are healthy. Calls may be rejected, but accepted
     /// ones must complete under the next leader.
     Failover,
     /// Any call may fail, or be lost.
@@ -31,13 +31,13 @@ pub struct Condition {
     pub(crate) unreliable: MemberSet,
     /// Members that may repair themselves.
     pub damaged: MemberSet,
-    /// Members that may refuse writes for lack of space.
+    /// Members that may reject writes for lack of space.
     pub full: MemberSet,
     /// Some voter, or some link between two, is disturbed.
     pub(crate) is_degraded: bool,
-    /// Some member may run an old build. Newer operations may then be refused.
+    /// Some member may run an old build. Newer operations may then be rejected.
     pub has_old_build: bool,
-    /// A lost leader has been replaced. Calls may still be refused for a while, but must not wait.
+    /// A lost leader has been replaced. Calls may still be rejected for a while, but must not wait.
     pub(crate) has_successor: bool,
 }
 

@@ -47,7 +47,7 @@ impl Item {
 }
 
 /// Records causes as they begin and end, and derives the [`Conditions`] of a run from them. It has
-/// no clock: call `advance` with the present time before any other method.
+/// no clock: call `advance` with the current time before any other method.
 #[derive(Clone, Debug, Default)]
 pub struct Ledger {
     pub conditions: Conditions,
@@ -167,7 +167,7 @@ impl Ledger {
     }
 
     /// Whether the leader may have lost a voter that this member still reaches, in which case it
-    /// may transfer its leadership to this member. The `availability` mode checks when it must, and
+    /// may transfer leadership to this member. The `availability` mode checks when it must, and
     /// must not.
     pub fn may_reach_more(&self, member: usize) -> bool {
         let lost = self.cut_from(self.leader)
@@ -334,8 +334,8 @@ impl Ledger {
             return Some(timing.takeover? + 2 * timing.election * 10 / 9);
         }
 
-        // A leader that is stopping, or whose syncs stall, transfers its leadership by itself. This
-        // is required only if no other cause affects it, or the successor that it may choose.
+        // A leader that is stopping, or whose syncs stall, transfers leadership by itself. This is
+        // required only if no other cause affects it, or the successor that it may choose.
         if silent != 0 {
             return None;
         }
@@ -376,7 +376,7 @@ impl Ledger {
         }
     }
 
-    /// Whether a departing leader is still able to transfer its leadership in an orderly way.
+    /// Whether a departing leader is still able to transfer leadership in an orderly way.
     fn can_hand_over(&self) -> bool {
         let faulty = self.members(|item| self.excuse(item) == Excuse::Everything);
         !has(faulty, self.leader)
@@ -384,7 +384,7 @@ impl Ledger {
             && self.condition().leadership <= Leadership::Handover
     }
 
-    /// Derives the state of the leadership from the present causes. Also records their
+    /// Derives the state of the leadership from the current causes. Also records their
     /// consequences: followers that fall behind, and the election after an outage.
     fn update_leadership(&mut self) -> Leadership {
         // A partition cuts its links one by one, all at the same moment. Only the result counts: a
@@ -429,7 +429,7 @@ impl Ledger {
         }
     }
 
-    /// Derives the present condition, and starts a new period if it has changed.
+    /// Derives the current condition, and starts a new period if it has changed.
     fn update(&mut self) {
         if self.members(|item| item.is_ongoing() || matches!(item.cause, Cause::CutFrom(_))) != 0 {
             self.last_fault_at = self.now;
@@ -437,7 +437,7 @@ impl Ledger {
         let leadership = self.update_leadership();
 
         // A member that has never reached its peers must not appear ready to a load-balancing
-        // client. So it must not fail such a client's calls, even though its log is behind.
+        // client, so it must not fail such a client's calls, even though its log is behind.
         let isolated = each(self.unready).filter(|member| self.is_isolated(*member));
         self.unready = isolated.fold(self.ongoing(Cause::Down), |set, member| set | 1 << member);
         let unreliable = self.members(|item| match item.cause {

@@ -51,7 +51,7 @@ pub enum Cause {
     Behind,
     /// An operator moves the leadership.
     Transfer,
-    /// A leader has just transferred its leadership, as a consequence of another cause.
+    /// A leader has just transferred leadership, as a consequence of another cause.
     Handover,
     /// A new leader has just been elected, as a consequence of another cause.
     Election,

@@ -224,7 +224,7 @@ impl Request {
         matches!(self, Lock(_) | Unlock(_) | Campaign(_) | Proclaim(_) | Leader(_) | Resign(_))
     }
 
-    /// Whether the request changes the membership or transfers the leadership.
+    /// Whether the request changes the membership or transfers leadership.
     pub fn is_of_members(&self) -> bool {
         use Request::{MemberAdd, MemberPromote, MemberRemove, MemberUpdate, MoveLeader};
         matches!(

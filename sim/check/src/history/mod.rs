@@ -73,7 +73,7 @@ impl History {
     }
 }
 
-/// The members of a cluster, by their ids.
+/// The members of a cluster, by their IDs.
 pub type Configuration = BTreeMap<u64, Peer>;
 
 /// A member, as the others know it.
@@ -119,7 +119,7 @@ pub struct Window {
 pub struct Context {
     pub client: u64,
     pub member: usize,
-    /// The id of that member, once it has one.
+    /// The ID of that member, once it has one.
     pub member_id: Option<u64>,
     pub called: Nanos,
     /// The members' clocks at that time.
@@ -173,7 +173,7 @@ impl Call {
         Some(text)
     }
 
-    /// Whether the outcome is definite: a success, or a refusal such as "lease not found".
+    /// Whether the outcome is definite: a success, or a rejection such as "lease not found".
     pub(crate) fn is_decided(&self) -> bool {
         self.response().is_some() || self.error().and_then(refusal).is_some()
     }
@@ -238,7 +238,7 @@ pub struct Image {
     pub records: Vec<KeyValue>,
     /// TTLs in seconds, keyed by lease ID.
     pub leases: BTreeMap<i64, i64>,
-    /// The keys that each lease would delete, as pairs of its id and a key.
+    /// The keys that each lease would delete, as pairs of its ID and a key.
     pub attached: BTreeSet<(i64, Bytes)>,
     /// The roles of each user.
     pub users: BTreeMap<String, BTreeSet<String>>,
@@ -246,7 +246,7 @@ pub struct Image {
     /// role `root` have no effect, and are left out.
     pub roles: BTreeMap<String, BTreeMap<(Bytes, Bytes), i32>>,
     pub is_auth_enabled: bool,
-    /// The active alarms, each as its `AlarmType` and a member id.
+    /// The active alarms, each as its `AlarmType` and a member ID.
     pub alarms: BTreeSet<(i32, u64)>,
 }
 
@@ -265,7 +265,7 @@ pub struct Restore {
     pub image: Image,
 }
 
-/// The settings that decide which requests are refused, and when leases end.
+/// The settings that decide which requests are rejected, and when leases end.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Limits {
     pub(crate) txn_ops: usize,

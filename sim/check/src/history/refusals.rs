@@ -59,7 +59,7 @@ pub fn error_of(status: &Status) -> Option<Error> {
     from_message(status.message())
 }
 
-/// The refusal with this text, if it is one.
+/// The rejection with this text, if it is one.
 pub fn refusal(text: &str) -> Option<Error> {
     from_message(text).filter(|error| REFUSALS.contains(error))
 }

@@ -1,7 +1,7 @@
 //! Checks that corruption is detected in time, never served after detection, and eventually
 //! repaired.
 //!
-//! Until the corruption is found, a member may answer anything, so its responses count as unknown.
+//! Until corruption is detected, a member may return anything, so its responses count as unknown.
 
 use crate::guarantee::{Guarantee, Violation};
 use sim_machine::time::Nanos;

@@ -18,7 +18,7 @@ const BOOTSTRAP_TERM: u64 = 1;
 
 /// The facts that one member has reported.
 ///
-/// Invariant: `applied` belongs to the present process. Everything else was reported as durable and
+/// Invariant: `applied` belongs to the current process. Everything else was reported as durable and
 /// holds across restarts.
 #[derive(Clone, Debug, Default)]
 struct MemberFacts {
@@ -212,7 +212,7 @@ impl Raft {
         self.highest_committed
     }
 
-    /// The last index that the present process of `member` has applied, with revision and state
+    /// The last index that the current process of `member` has applied, with revision and state
     /// hash.
     pub fn last_applied(&self, member: usize) -> Option<(u64, i64, u64)> {
         self.facts.get(&member)?.state
@@ -316,8 +316,8 @@ impl Raft {
             self.check_promotion(promoted, index)?;
         }
 
-        // A member that installed a snapshot reports several changes as one. So the rule of one
-        // voter applies only if all entries in between were reported.
+        // A member that installed a snapshot reports several changes as one, so the single-voter
+        // rule applies only if all entries in between were reported.
         let reported_between = self.applied.range(before + 1..index).count() as u64;
         let is_single_change = reported_between == index - before - 1;
         let changed_voters = (old.voters ^ new.voters).count_ones();
@@ -480,7 +480,7 @@ impl Raft {
             return fail(Guarantee::CommittedIsDurable, text);
         }
 
-        // A write in flight at the crash may have truncated uncommitted entries. So only entries
+        // A write in flight at the crash may have truncated uncommitted entries, so only entries
         // that were both durable and known to be committed must be there.
         let durable = if facts.checkpoints_corrupted { facts.logged } else { facts.persisted };
         let promised = durable.min(facts.committed);

@@ -1,4 +1,4 @@
-//! The keys of the model with their whole history. Nothing is ever removed.
+//! The model's keyspace with its full history. Nothing is ever removed.
 
 use bytes::Bytes;
 use detcd_proto::Error;

@@ -30,10 +30,10 @@ pub(crate) type Expected = Result<Response, Vec<Error>>;
 #[derive(Clone)]
 pub(crate) struct State {
     pub revisions: Revisions,
-    /// The existing leases, by id.
+    /// The existing leases, by ID.
     pub leases: Rc<BTreeMap<i64, GrantedLease>>,
     pub auth: Rc<Users>,
-    /// The active alarms, each as its `AlarmType` and a member id.
+    /// The active alarms, each as its `AlarmType` and a member ID.
     pub alarms: Rc<BTreeSet<(i32, u64)>>,
 }
 
@@ -188,7 +188,7 @@ impl Model {
                 Op::LeaseExpire(expire) if expire.term == entry.term => {
                     self.expire_leases(&mut state, expire)
                 }
-                // A refused token changes nothing. `read` predicts the response to Authenticate.
+                // A rejected token changes nothing. `read` predicts the response to Authenticate.
                 Op::AuthToken(_) => _ = Rc::make_mut(&mut state.auth).apply(self.next_index(), op),
                 _ => self.apply_write(&mut state, logged, op),
             }
@@ -218,7 +218,7 @@ impl Model {
 
     fn expire_leases(&mut self, state: &mut State, expire: &raftpb::LeaseExpire) {
         for (id, grant_index) in expire.ids.iter().zip(&expire.granted_at) {
-            // The id may have been revoked and granted again since. That new lease stays.
+            // The ID may have been revoked and granted again since. That new lease stays.
             if state.leases.get(id).is_some_and(|lease| lease.grant_index == *grant_index) {
                 self.end_lease(state, *id);
             }
@@ -237,7 +237,7 @@ impl Model {
         self.writes.insert(self.next_index(), LoggedWrite { request, expected });
     }
 
-    /// The errors with which a logged request is refused because of the user who sent it.
+    /// The errors with which a logged request is rejected because of the user who sent it.
     fn auth_errors(
         &self,
         state: &State,
@@ -261,7 +261,7 @@ impl Model {
             errors.push(error);
         }
 
-        // Access to keys is refused if users or roles have changed since the token was checked.
+        // Access to keys is rejected if users or roles have changed since the token was checked.
         // Only root's lease requests are exempt.
         let is_exempt = !is_kv_request && state.auth.is_root(&logged.username);
         let is_outdated = has_user && logged.auth_revision <= state.auth.changes;
@@ -316,7 +316,7 @@ impl Model {
         }
     }
 
-    /// Fails with all errors for which a KV operation may be refused in this state.
+    /// Fails with all errors for which a KV operation may be rejected in this state.
     fn check_keys(&self, state: &State, op: &request_op::Request) -> Result<(), Vec<Error>> {
         let refusals =
             self.keys.refusals(op, state.revisions, &|id| state.leases.contains_key(&id));
@@ -553,7 +553,7 @@ impl Model {
     }
 }
 
-/// The errors with which the active alarms refuse a write.
+/// The errors with which the active alarms reject a write.
 fn alarm_errors(state: &State, request: &Request) -> Vec<Error> {
     let changes_data = as_op(request).is_some()
         || matches!(
@@ -603,7 +603,7 @@ pub(crate) fn is_hash_of(hash: &str, password: &str) -> bool {
     bcrypt::verify(password, hash).unwrap_or(false)
 }
 
-/// Lists, activates or deactivates alarms. `raised` holds alarm types with member ids.
+/// Lists, activates or deactivates alarms. `raised` holds alarm types with member IDs.
 fn apply_alarm(raised: &mut BTreeSet<(i32, u64)>, request: &AlarmRequest) -> Response {
     let requested = (request.alarm, request.member_id);
     let has_type = request.alarm != AlarmType::None as i32;

@@ -1,7 +1,7 @@
 //! Measures the fraction of mutants that the simulator catches.
 //!
 //! First each plan has a *clean* run, without a mutant, which records the sites that it reaches.
-//! Then each mutant runs in a process of its own, on the plans that reach its site.
+//! Then each mutant runs in its own process, on the plans that reach its site.
 
 use super::{MARK_EQUAL, become_instrumented, cpu_time, on_threads, probe, run_probed};
 use crate::files::{self, FileError};

@@ -84,7 +84,7 @@ async fn send(
     let error = failure.into_error();
 
     // A call may be queued in hyper until a stream is free. After a GOAWAY, hyper drops it with a
-    // "user" error, so that counts as not sent. If this were wrong, the model would find a refused
+    // "user" error, so that counts as not sent. If this were wrong, the model would find a rejected
     // write in the log.
     let cause = error.source().and_then(|cause| cause.downcast_ref::<h2::Error>());
     let is_refused = cause.is_some_and(|cause| {

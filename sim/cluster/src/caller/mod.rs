@@ -70,7 +70,7 @@ pub struct Caller {
 }
 
 impl Cluster {
-    /// Runs a new client on a node of its own, in the background.
+    /// Runs a new client on its own node, in the background.
     pub fn spawn_client<F: Future<Output = ()> + Send + 'static>(
         &self,
         work: impl FnOnce(Caller) -> F,
@@ -79,7 +79,7 @@ impl Cluster {
         self.add_task(self.client_node(caller.client).spawn(work(caller)));
     }
 
-    /// Runs a new client on a node of its own, and returns its result.
+    /// Runs a new client on its own node, and returns its result.
     pub async fn run_client<F>(&self, work: impl FnOnce(Caller) -> F) -> F::Output
     where
         F: Future<Output: Send> + Send + 'static,
@@ -237,8 +237,8 @@ impl Caller {
         outcome
     }
 
-    /// Grants a lease. Returns its id and its TTL in seconds, or `None` if the call fails. With id
-    /// 0, the server chooses the id.
+    /// Grants a lease. Returns its ID and its TTL in seconds, or `None` if the call fails. With ID
+    /// 0, the server chooses the ID.
     pub async fn grant(&mut self, member: usize, id: i64, ttl: i64) -> Option<(i64, u64)> {
         match self.ask(member, Request::LeaseGrant(LeaseGrantRequest { id, ttl })).await {
             Ok(Response::LeaseGrant(granted)) => Some((granted.id, granted.ttl.unsigned_abs())),
@@ -281,8 +281,8 @@ impl Caller {
         }
     }
 
-    /// Signs in as root again if `outcome` says that root's token is missing or invalid. Returns
-    /// whether the call should be retried.
+    /// Authenticates as root again if `outcome` says that root's token is missing or invalid.
+    /// Returns whether the call should be retried.
     async fn renew_token(&mut self, member: usize, outcome: &Result<Response, Status>) -> bool {
         let (Login::Root, Err(status)) = (&self.login, outcome) else { return false };
         match refusal(status.message()) {

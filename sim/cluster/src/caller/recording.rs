@@ -94,8 +94,8 @@ impl Caller {
             backlog.check_put(&self.cluster);
         }
 
-        // A quarantined member must not have served the call. And a response that may come from a
-        // corrupted state can't be compared with the model, so its outcome is recorded as unknown.
+        // A quarantined member must not have served the request. A response that may come from
+        // corrupted state cannot be checked against the model, so it is recorded as unknown.
         let corruption = self.event_log().lock().corruption[member];
         if matches!(call.outcome, Ok(Response::Range(_) | Response::Put(_) | Response::Txn(_))) {
             self.event_log().check(containment::check(&corruption, member, called));

@@ -25,7 +25,7 @@ pub(super) async fn run(mut root: Caller) {
 async fn grant_and_revoke(root: &mut Caller) {
     let Revocation { user: name, grants, revoke } = root.generator.revocation();
     for request in grants {
-        // Most of these are refused, because the user or the role still exists.
+        // Most of these are rejected, because the user or the role still exists.
         ask_leader(root, request).await;
     }
 
@@ -61,7 +61,7 @@ fn lagging_member(user: &mut Caller) -> usize {
     }
 }
 
-/// Signs in while the password may be changing.
+/// Authenticates while the password may be changing.
 async fn sign_in_meanwhile(mut user: Caller, name: &'static str) {
     let member = user.some_member();
     drop(user.sign_in(member, name, PASSWORDS[0]).await);

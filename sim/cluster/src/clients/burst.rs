@@ -28,7 +28,7 @@ pub async fn rush(mut caller: Caller, fault_times_ms: Vec<u64>) {
     sim_machine::timer::sleep(caller.time_left()).await;
 }
 
-/// Overloads one member with concurrent requests, and cancels some of them. The member must refuse
+/// Overloads one member with concurrent requests, and cancels some of them. The member must reject
 /// those beyond its limits, respond to the rest, and keep running.
 pub async fn run(mut caller: Caller, member: usize, requests: u64) {
     // A burst of only reads is more likely to fill the read queue.

@@ -36,7 +36,7 @@ pub async fn run(mut caller: Caller, number: u64) {
         enable_authentication(&mut caller).await;
     }
 
-    // The first negative lease id raises the cluster's feature version, which rules out a rollback.
+    // The first negative lease ID raises the cluster's feature version, which rules out a rollback.
     caller.generator.has_negative_leases =
         !plan.has_fault(|fault| matches!(fault, Fault::Upgrade { rolls_back: true, .. }));
 
@@ -61,7 +61,7 @@ async fn enable_authentication(caller: &mut Caller) {
             caller.cluster.stall_syncs(lagging, LAG);
         }
 
-        // Retry until the request succeeds, or is refused for a reason that the model knows.
+        // Retry until the request succeeds, or is rejected for a reason that the model knows.
         while let Err(status) = caller.ask_any(request.clone()).await
             && refusal(status.message()).is_none()
         {
@@ -71,7 +71,7 @@ async fn enable_authentication(caller: &mut Caller) {
         }
     }
 
-    // The lagging member may not have applied AuthEnable yet. Even so, it must refuse an anonymous
+    // The lagging member may not have applied AuthEnable yet. Even so, it must reject an anonymous
     // request that only root may make.
     let mut anonymous = caller.fork();
     anonymous.login = Login::Own(None);
@@ -97,7 +97,7 @@ impl Client {
         other.send(member, request.clone());
     }
 
-    /// Sends a request. Depending on its outcome, the client signs in or changes its member.
+    /// Sends a request. Depending on its outcome, the client authenticates or changes its member.
     async fn ask(&mut self, request: Request) {
         let caller = &mut self.caller;
         let is_read = matches!(request, Request::Range(_));
@@ -121,7 +121,7 @@ impl Client {
             {
                 sign_in(caller).await;
             }
-            // The call failed without a refusal, for example with a timeout.
+            // The call failed without a rejection, for example with a timeout.
             Err(None) => changes_member = true,
             Ok(_) | Err(Some(_)) => {}
         }

@@ -1,4 +1,4 @@
-//! HTTP/2 frames (RFC 9113), encoded by hand for clients that do what no library would.
+//! Hand-encoded HTTP/2 frames (RFC 9113), for clients that deliberately misbehave.
 
 use bytes::BufMut;
 
@@ -15,7 +15,7 @@ pub(super) const NO_FLAGS: u8 = 0;
 pub(super) const END_STREAM: u8 = 1;
 pub(super) const END_HEADERS: u8 = 4;
 
-/// The stream id of frames that concern the whole connection.
+/// The stream ID of frames that concern the whole connection.
 pub(super) const CONNECTION: u32 = 0;
 
 /// A frame, which need not be valid.

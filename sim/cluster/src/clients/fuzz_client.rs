@@ -46,7 +46,7 @@ pub(crate) async fn run(mut caller: Caller) {
     }
 }
 
-/// Real member ids and a real revision for the fuzzer, so that its requests pass validation.
+/// Real member IDs and a real revision for the fuzzer, so that its requests pass validation.
 fn known(cluster: &Cluster) -> Known {
     let event_log = cluster.event_log().lock();
     let newest_leader = event_log.leaders.iter().flatten().last().copied();
@@ -69,7 +69,7 @@ async fn send(caller: &mut Caller, fuzzed: &FuzzedRequest) -> Result<(), Status>
     if fuzzed.method.parent_service().name() == "Auth" || name == "MemberAdd" {
         return Ok(());
     }
-    // Tell the checkers that a change of leader is expected now.
+    // Tell the checkers that a leader change is expected now.
     if name == "MoveLeader" {
         caller.event_log().add_cause(Cause::Transfer, ALL);
     }

@@ -48,8 +48,8 @@ async fn take_all(member: usize, budget_bytes: usize) {
     Frame::new(HEADERS, END_HEADERS, 1, headers).append_to(&mut first_call);
     Frame::new(DATA, END_STREAM, 1, READ).append_to(&mut first_call);
 
-    // These calls announce large requests, and never send them.
-    // Streams that a client opens have odd ids, and the first call has used id 1.
+    // These calls announce large requests, and never send them. Streams that a client opens have
+    // odd IDs, and the first call has used ID 1.
     let mut streams = (3..).step_by(2);
     let mut large_calls = Vec::new();
     for stream in streams.by_ref().take(32) {

@@ -24,7 +24,7 @@ const TIMEOUT: Duration = Duration::from_millis(200);
 const PATHS: [&str; 4] =
     ["/etcdserverpb.KV/Range", "/etcdserverpb.KV/None", "/none/None", "/detcd.raft.Peer/Info"];
 
-/// Requests that must be refused, as (method, path, body, expected HTTP status).
+/// Requests that must be rejected, as (method, path, body, expected HTTP status).
 const MALFORMED: &[(&str, &str, &str, u16)] = &[
     ("POST", "/v3/kv/put", r#"{"key":"#, 400),
     ("POST", "/v3/kv/put", r#"{"key":"not base64"}"#, 400),
@@ -70,7 +70,7 @@ async fn send_malformed_request(cluster: &Cluster, member: usize, rng: &mut SimR
     // The gateway is on by default. A plan has this flag only to turn it off.
     let has_gateway = !cluster.plan().options.flags.contains_key("enable-grpc-gateway");
 
-    // A member that is overloaded or still starting may refuse any request with 429 or 503.
+    // A member that is overloaded or still starting may reject any request with 429 or 503.
     let status = response.status();
     if has_gateway && ![expected, 429, 503].contains(&status.as_u16()) {
         let text = format!("m{member} responds with {status} to {method} {path} {body}");
@@ -93,7 +93,7 @@ async fn send_frames(address: SocketAddr, rng: &mut SimRng) -> std::io::Result<u
     socket.read_to_end(&mut Vec::new()).await
 }
 
-/// Draws a frame of any type. `stream` is the id of the newest stream; a new call advances it.
+/// Generates a frame of any type. `stream` is the ID of the newest stream; a new call advances it.
 fn draw_frame(rng: &mut SimRng, stream: &mut u32) -> Frame {
     let path = rng.pick(&PATHS);
     match rng.below(10) {
@@ -107,7 +107,7 @@ fn draw_frame(rng: &mut SimRng, stream: &mut u32) -> Frame {
         }
         5 => Frame::new(RST_STREAM, NO_FLAGS, *stream, CANCEL.to_be_bytes()),
         6 => {
-            // A setting has an id of two bytes and a value of four.
+            // A setting has an ID of two bytes and a value of four.
             let id = rng.between(1, 6) as u8;
             let value = rng.below(256) as u8;
             Frame::new(SETTINGS, NO_FLAGS, CONNECTION, [0, id, 0, 0, value, 0])
@@ -126,7 +126,7 @@ fn draw_frame(rng: &mut SimRng, stream: &mut u32) -> Frame {
     }
 }
 
-/// Corrupts the flags, the stream id or the payload of about every fourth frame.
+/// Corrupts the flags, the stream ID or the payload of about every fourth frame.
 fn maybe_corrupt(frame: &mut Frame, rng: &mut SimRng) {
     match rng.below(16) {
         0 => frame.flags = rng.next() as u8,

@@ -23,7 +23,7 @@ struct Renewal {
     stream: KeepAliveStream,
 }
 
-/// Holds one lease after the other until the phase ends.
+/// Repeatedly grants and holds leases until the phase ends.
 pub async fn run(mut caller: Caller) {
     while caller.pause(10..=400).await {
         hold(&mut caller).await;
@@ -32,7 +32,7 @@ pub async fn run(mut caller: Caller) {
 
 /// Grants a lease and uses it for a few rounds. Then revokes it, or leaves it to expire.
 async fn hold(caller: &mut Caller) {
-    // With id 0 the server chooses the id. There are only two fixed ids, so that they are reused
+    // With ID 0 the server chooses the ID. There are only two fixed IDs, so that they are reused
     // often. Each has the same TTL as in the request generator.
     let (id, ttl) = *caller.rng.pick(&[(0, 1), (0, 1), (0, 2), (0, 4), (2, 1), (3, 2)]);
     let member = caller.some_member();

@@ -1,5 +1,5 @@
-//! Clients of the Lock and Election services. They may stop waiting at any moment, and ask again
-//! with the same lease, at the same member or at another.
+//! Lock and Election clients. They may cancel at any time and retry with the same lease on any
+//! member.
 
 use crate::caller::{Caller, with_metadata};
 use crate::network::addresses::channel;
@@ -16,7 +16,7 @@ use tonic::Status;
 const LOCK: &str = "lock";
 const ELECTION: &str = "vote";
 
-/// Takes the lock or campaigns in the election again and again, each time with a new lease.
+/// Takes the lock or campaigns in the election repeatedly, each time with a new lease.
 pub(crate) async fn run(mut caller: Caller) {
     // All clients of a run prefer the same service, so that they contend with each other.
     let prefers_election = SimRng::new(caller.cluster.plan().seed, "queue").chance(500);
@@ -111,7 +111,7 @@ async fn hold(caller: &mut Caller, key: Bytes) {
 }
 
 /// Acts as the winner of the election: proclaims values, and usually resigns. It may keep
-/// proclaiming after that, which must be refused.
+/// proclaiming after that, which must be rejected.
 async fn lead(caller: &mut Caller, leader: Option<LeaderKey>) {
     caller.event_log().reach("election won");
     for number in 0..caller.rng.between(2, 6) {

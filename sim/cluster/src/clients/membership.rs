@@ -51,7 +51,7 @@ pub async fn start_added(cluster: Cluster) {
             }
             cluster.start_added(member);
 
-            // As in etcd, a joiner takes its cluster id from whichever peer responds. If that was
+            // As in etcd, a joiner takes its cluster ID from whichever peer responds. If that was
             // only a process with a wrong token, the operator has to start it again on an empty
             // disk.
             let is_misled = joined_id.zip(cluster_id).is_some_and(|(joined, ours)| joined != ours);
@@ -82,7 +82,7 @@ pub fn may_join_later(cluster: &Cluster, stop: &Stop) -> bool {
     (stop.kind == StopKind::NoMemberList || is_misled) && cluster.is_added_member(stop.member)
 }
 
-/// Carries out one membership change, after all earlier ones have ended.
+/// Executes one membership change, after all earlier ones have ended.
 pub async fn change(cluster: &Cluster, action: &Action) {
     let mut changes = cluster.changes().lock().await;
 
@@ -210,7 +210,7 @@ impl Operator {
     }
 
     /// Whether the member in this slot may be removed. It may not while an unanswered request could
-    /// add it again under another id.
+    /// add it again under another ID.
     fn may_be_removed(&self, slot: usize) -> bool {
         let is_doubtful = self.doubtful.contains(&slot);
         if is_doubtful {
@@ -219,8 +219,8 @@ impl Operator {
         !is_doubtful
     }
 
-    /// Whether this member may be lost before its removal. One that an earlier change has removed
-    /// may not: others that have not applied that may still need its vote.
+    /// Whether this member may be destroyed before its removal. One removed by an earlier change
+    /// may not, because peers that have not applied that change may still need its vote.
     fn may_lose(&self, lost: usize) -> bool {
         self.has_quorum_without(lost) && !self.event_log.lock().is_removed(lost)
     }
@@ -306,8 +306,7 @@ impl Operator {
         }
 
         for _ in 0..ATTEMPTS {
-            // A leader transfers its leadership before it is removed. Tell the checkers to expect
-            // that.
+            // A leader transfers leadership before it is removed. Tell the checkers to expect that.
             if self.cluster.resolve(Target::Leader) == slot {
                 self.event_log.add_cause(Cause::Transfer, ALL);
             }

@@ -24,7 +24,7 @@ use crate::members::cluster::Cluster;
 use sim_machine::random::SimRng;
 use sim_plan::availability::Bounds;
 
-/// Starts the clients of the plan's workload. All end with the present phase, or soon after it.
+/// Starts the clients of the plan's workload. All end with the current phase, or soon after it.
 pub fn start(cluster: &Cluster) {
     let workload = &cluster.plan().workload;
     for number in 0..workload.clients {

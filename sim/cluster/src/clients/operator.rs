@@ -48,7 +48,7 @@ pub async fn free_space(caller: &mut Caller, member: usize) {
     }
 }
 
-/// The ids that have a NOSPACE alarm; none if the member does not respond.
+/// The IDs that have a NOSPACE alarm; none if the member does not respond.
 async fn alarmed_members(caller: &mut Caller, member: usize) -> Vec<u64> {
     match caller.ask(member, requests::space_alarm(AlarmAction::Get, 0)).await {
         Ok(Response::Alarm(listed)) => listed.alarms.iter().map(|alarm| alarm.member_id).collect(),
@@ -56,8 +56,8 @@ async fn alarmed_members(caller: &mut Caller, member: usize) -> Vec<u64> {
     }
 }
 
-/// Asks the leader to transfer its leadership to `to`, and checks that a reported success is true.
-/// Does nothing unless `to` is a voter.
+/// Asks the leader to transfer leadership to `to`, and checks that a reported success is true. Does
+/// nothing unless `to` is a voter.
 pub async fn move_leader(mut caller: Caller, to: usize) {
     let leader = caller.cluster.resolve(Target::Leader);
     let Some(target_id) = caller.event_log().lock().id_of(to) else { return };
@@ -65,8 +65,8 @@ pub async fn move_leader(mut caller: Caller, to: usize) {
         return;
     }
 
-    // Tell the checkers to expect a change of leader. That holds only for a limited time, and the
-    // call may be slow, so it is repeated after the call.
+    // Tell the checkers to expect a leader change. That holds only for a limited time, and the call
+    // may be slow, so it is repeated after the call.
     caller.event_log().add_cause(Cause::Transfer, ALL);
     let terms_before = caller.event_log().lock().history.leaders.len();
     let moved = caller.ask(leader, Request::MoveLeader(MoveLeaderRequest { target_id })).await;

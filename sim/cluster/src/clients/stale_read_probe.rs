@@ -14,8 +14,8 @@ pub fn send(cluster: &Cluster, member: usize, for_ms: u64) {
     cluster.spawn_client(|caller| write(caller, member, for_ms));
 }
 
-/// Reads again and again without waiting for responses: a late request must not get a response that
-/// was meant for an earlier one.
+/// Reads repeatedly without waiting for responses: a late request must not get a response that was
+/// meant for an earlier one.
 async fn read(mut caller: Caller, member: usize, for_ms: u64) {
     let options = caller.cluster.plan().options.clone();
     caller.timeout = Duration::from_millis(options.election_ms);

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 /// A stream that is silent for this long is abandoned, as with a client keep-alive timeout.
 const SILENCE: Duration = Duration::from_secs(3);
-/// The id of the watcher that a client resumes on each new stream. Its other watchers come from the
-/// request generator, and have lower ids.
+/// The ID of the watcher that a client resumes on each new stream. Its other watchers come from the
+/// request generator, and have lower IDs.
 const MAIN_WATCH_ID: i64 = 100;
 
 /// Watches one key or a range as Kubernetes does. It resumes where its last stream broke, and reads
@@ -45,7 +45,8 @@ pub async fn run(mut caller: Caller) {
         let canceled = listen(&mut caller, &mut stream, &mut request, is_slow).await;
         stream.close();
 
-        // Read after a cancellation. If an invalid token caused it, the read also signs in again.
+        // Read after a cancellation. If an invalid token caused it, the read also authenticates
+        // again.
         let Some(canceled) = canceled else { continue };
         let read = caller.ask(member, requests::get(request.key.clone())).await;
         if canceled.compact_revision > 0 {
@@ -58,7 +59,7 @@ pub async fn run(mut caller: Caller) {
     }
 }
 
-/// Draws the event types that a watcher filters out; usually none.
+/// Picks the event types that a watcher filters out; usually none.
 fn draw_filters(rng: &mut SimRng) -> Vec<i32> {
     let mut filters = Vec::new();
     for filter in [FilterType::Noput, FilterType::Nodelete] {

@@ -27,7 +27,7 @@ impl SharedEventLog {
         }
     }
 
-    /// Like `lock`, but first advances the ledger of injected faults to the present time.
+    /// Like `lock`, but first advances the ledger of injected faults to the current time.
     pub fn lock_ledger(&self) -> MutexGuard<'_, EventLog> {
         let mut event_log = self.lock();
         event_log.ledger.advance(self.now());

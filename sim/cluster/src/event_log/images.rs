@@ -61,6 +61,9 @@ pub fn record(event_log: &SharedEventLog, member: usize, begun: Nanos, loaded: L
 }
 
 /// Restores a member from a backup, and loads its checkpoint.
+///
+/// # Errors
+/// Returns an error if the restore fails, or its checkpoint is missing or cannot be loaded.
 pub async fn of_backup(bytes: Vec<u8>) -> Loaded {
     let disk = Arc::new(MemDisk::new());
     let file = restore_backup(bytes, disk.clone()).await?;

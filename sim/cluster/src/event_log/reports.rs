@@ -1,5 +1,4 @@
-//! Turns the events that members report about themselves into lines of the trace, coverage points,
-//! and facts for the checkers.
+//! Converts member events into trace lines, coverage points and facts for the checkers.
 
 use super::{EventLog, LeaseChange, SharedEventLog, transfer, triggers};
 use crate::event_log::images;
@@ -367,7 +366,7 @@ impl SharedEventLog {
     }
 
     /// Records the configuration that `member` has after entry `index`. Each item of `members` is
-    /// an id, whether that member is a voter, and its comma-separated peer URLs.
+    /// an ID, whether that member is a voter, and its comma-separated peer URLs.
     fn members_changed(
         &self,
         member: usize,

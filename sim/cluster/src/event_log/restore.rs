@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 impl SharedEventLog {
-    /// Starts a new history from the state at the end of `snapshot`. `ids` maps the id of each
+    /// Starts a new history from the state at the end of `snapshot`. `ids` maps the ID of each
     /// voter in the new cluster to its slot.
     ///
     /// # Panics

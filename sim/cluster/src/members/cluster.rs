@@ -1,5 +1,5 @@
-//! The members of a simulated cluster: nodes of the simulated runtime that run the shipped server,
-//! with all operations on them and on the links between them.
+//! The members of a simulated cluster, each a runtime node running the production server, and the
+//! operations on them and their links.
 
 mod damage;
 mod links;
@@ -51,12 +51,12 @@ pub use super::process::{Stop, StopKind};
 /// The wall-clock time at which every run begins.
 pub const EPOCH: Duration = Duration::from_secs(1_700_000_000);
 
-/// The id of a member, as the server computes it.
+/// The ID of a member, as the server computes it.
 pub fn id_of(options: &Options, member: usize) -> u64 {
     member_id(&peer_urls(options, member), TOKEN, None)
 }
 
-/// Maps the id of each initial member to its slot, which is its index in the simulator.
+/// Maps the ID of each initial member to its slot, which is its index in the simulator.
 pub fn ids(options: &Options) -> BTreeMap<u64, usize> {
     (0..options.members).map(|member| (id_of(options, member), member)).collect()
 }
@@ -123,7 +123,7 @@ pub(crate) struct Changes {
     /// Some membership change is not known to have succeeded, and may still take effect.
     pub(crate) uncertain: bool,
     /// Slots whose addition got no response and may still be made. A member that is removed there
-    /// may have to be added again, under another id.
+    /// may have to be added again, under another ID.
     pub(crate) doubtful: BTreeSet<usize>,
 }
 
@@ -254,12 +254,12 @@ impl Cluster {
     }
 
     /// The maximum number of members in this run (`Plan::slots`), including those that are not
-    /// added yet or already removed. `current` has the present ones.
+    /// added yet or already removed. `current` returns the actual membership.
     pub fn members(&self) -> usize {
         self.inner.members.len()
     }
 
-    /// The present members, by the newest configuration that any member has applied.
+    /// The current members, by the newest configuration that any member has applied.
     pub fn current(&self) -> Vec<usize> {
         self.inner.event_log.lock().current()
     }
@@ -333,7 +333,7 @@ impl Cluster {
         std::mem::take(&mut *self.inner.tasks.lock().expect("not poisoned"))
     }
 
-    /// When the faults and the clients of the present phase end.
+    /// When the faults and the clients of the current phase end.
     pub fn phase_end(&self) -> Nanos {
         self.event_log().lock().phase_end
     }

@@ -1,4 +1,4 @@
-//! A simulated machine, on which the shipped daemon runs from its command line to its exit.
+//! A simulated machine that runs the production daemon from argument parsing to exit.
 
 use crate::event_log::SharedEventLog;
 use crate::event_log::tracer::Tracer;
@@ -49,8 +49,8 @@ pub struct Machine {
     pub on_start: Box<dyn Fn(&Server) + Send + Sync>,
     /// Called if the server does not start.
     pub(crate) on_refusal: Box<dyn Fn(&StartError) + Send + Sync>,
-    /// Returns the service of the peer port. If members do not talk over TCP, it also serves it
-    /// through madsim's tonic.
+    /// Returns the service of the peer port. If members do not communicate over TCP, it also serves
+    /// it through madsim's tonic.
     pub(crate) serve_peers: Box<dyn Fn(&Server) -> HttpService + Send + Sync>,
     /// The API server, if the process runs in a pod.
     pub kubernetes: Option<Arc<dyn Kubernetes>>,
@@ -89,8 +89,7 @@ impl Machine {
         }
     }
 
-    /// Runs the daemon on the present node. Returns its exit code, and its last line on the
-    /// standard error.
+    /// Runs the daemon on the current node. Returns its exit code, and its last line on stderr.
     pub async fn run(mut self, flags: Flags) -> (u8, String) {
         let CommandLine { args, variables, file } = CommandLine::new(self.options.source, flags);
         self.config_file = file;

@@ -1,7 +1,7 @@
 //! Simulated DNS, for plans in which each initial member has two peer URLs with host names.
 //!
 //! Lookups are slow, and fail for a while. The first address of each name is unreachable. If
-//! members do not talk over TCP, one URL of each member also stops responding for good.
+//! members do not communicate over TCP, one URL of each member also stops responding permanently.
 
 use super::addresses::{peer_address, peer_url};
 use super::resets::ResettablePeer;
@@ -62,8 +62,8 @@ pub(crate) fn resolver(
     Resolver::new(names, clock.clone())
 }
 
-/// Returns the service for all peer ports of a member. If members do not talk over TCP, it also
-/// serves these ports through madsim's tonic.
+/// Returns the service for all peer ports of a member. If members do not communicate over TCP, it
+/// also serves these ports through madsim's tonic.
 pub fn serve(
     options: &Options,
     member: usize,

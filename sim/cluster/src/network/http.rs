@@ -22,7 +22,7 @@ pub(crate) const WINDOW_BYTES: u32 = 65_535;
 /// The host that clients name. `--host-whitelist` may list it.
 const HOST: &str = "member";
 
-/// Spawns the tasks of hyper on the present node.
+/// Spawns hyper tasks on the current node.
 #[derive(Clone)]
 struct Executor;
 

@@ -1,6 +1,6 @@
 //! Connection resets: in-flight requests are lost, and both ends are notified.
 //!
-//! The simulated network delays and cuts messages, but has no resets. So calls to a member's peer
+//! The simulated network delays and cuts messages, but has no resets, so calls to a member's peer
 //! port go through this service, which drops them when the member's connections are reset. Clients
 //! drop their calls themselves (`SharedEventLog::unless_reset`).
 

@@ -68,7 +68,7 @@ struct ImpairedLinks {
 }
 
 impl Sockets {
-    /// Draws how long a packet takes on a link. `None` if it takes the usual time.
+    /// Picks how long a packet takes on a link. `None` if it takes the usual time.
     fn draw_latency(&mut self, link: (IpAddr, IpAddr)) -> Option<Duration> {
         let mut latency = Duration::ZERO;
         for impaired in self.impaired.iter().filter(|impaired| impaired.links.contains(&link)) {
@@ -99,7 +99,7 @@ impl Sockets {
         Some(timer::sleep(*free_at - now))
     }
 
-    /// Draws whether a read is short, and then how many of the `available` bytes it returns.
+    /// Decides whether a read is short, and then how many of the `available` bytes it returns.
     fn draw_short_read(&mut self, available: usize) -> Option<usize> {
         if !self.rng.chance(self.wire.unwrap_or_default().short_reads_per_mille) {
             return None;
@@ -110,7 +110,7 @@ impl Sockets {
         Some(self.rng.log_between(1, available as u64) as usize)
     }
 
-    /// Draws whether the next read stalls. That is more likely after a short read, because the
+    /// Decides whether the next read stalls. That is more likely after a short read, because the
     /// reader would otherwise get the remaining bytes without yielding.
     fn draw_stall(&mut self, after_short_read: bool) -> Option<Timer> {
         let mut per_mille = self.wire.unwrap_or_default().stalls_per_mille;
@@ -127,7 +127,7 @@ impl Sockets {
 type Backlog = Mutex<VecDeque<Arc<Mutex<Connection>>>>;
 
 thread_local! {
-    /// The sockets of the current run. Each run has a thread of its own.
+    /// The sockets of the current run. Each run has its own thread.
     static SOCKETS: RefCell<Option<Sockets>> = const { RefCell::new(None) };
 }
 
@@ -168,7 +168,7 @@ pub(crate) enum Encoding {
     JsonInHttp2,
 }
 
-/// Draws the encoding for a new channel of a client.
+/// Picks the encoding for a new channel of a client.
 pub(crate) fn draw_encoding() -> Encoding {
     use Encoding::{Gzip, JsonInHttp1, JsonInHttp2, Protobuf};
     with_sockets(|Sockets { wire, rng, .. }| match wire {

@@ -18,7 +18,7 @@ const TASKS_IDLE: usize = 40;
 const GREEDY_CALLS_MAX: usize = 32 + (36 << 20) / 4 / (6 << 10);
 /// The maximum number of tasks for the streams to and from one peer.
 const TASKS_PER_PEER: usize = 12;
-/// The additional tasks for the connections of one peer, if members talk over TCP.
+/// The additional tasks for the connections of one peer, if members communicate over TCP.
 const TCP_TASKS_PER_PEER: usize = 8;
 /// The maximum number of events in the inbox of an idle member: ticks, and reports of the server's
 /// tasks.
@@ -199,7 +199,7 @@ fn limits(cluster: &Cluster) -> Limits {
     let idle = Load {
         inbox: EVENTS_IDLE,
         log_entries: 2 * retained_entries + 200,
-        // Snapshots that are being sent to members which are lost for good.
+        // Snapshots that are being sent to members which are permanently lost.
         sent: plan.slots(),
         ..Load::default()
     };

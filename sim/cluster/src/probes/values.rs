@@ -80,7 +80,7 @@ pub async fn cold_within(cluster: &Cluster, member: usize, within: Duration) -> 
     Vec::new()
 }
 
-/// The ids of the member's data files; none if it is down.
+/// The IDs of the member's data files; none if it is down.
 fn data_files(cluster: &Cluster, member: usize) -> Vec<u64> {
     let server = cluster.server(member);
     let metas = server.map(|server| server.internals.files.metas()).unwrap_or_default();

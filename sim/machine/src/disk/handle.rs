@@ -50,7 +50,7 @@ impl SimDisk {
         }
     }
 
-    /// Makes a call that takes no time, unless the disk is frozen.
+    /// Performs an operation instantly, unless the disk is frozen.
     fn call<'a, T: Send>(
         &'a self,
         work: impl FnOnce() -> io::Result<T> + Send + 'a,
@@ -204,7 +204,7 @@ impl Disk for SimDisk {
             let file = self.state().tree.cached.files.get(path).cloned();
             self.remove_now(path)?;
 
-            // The name is gone at once, but the space stays in use for a while.
+            // The file is unlinked immediately, but its space is freed later.
             let mut state = self.state();
             if let Some(file) = file
                 && !state.faults.freeing.is_zero()

@@ -17,7 +17,7 @@ const OBSERVED_TIMEOUTS: u64 = 15;
 const CLIENTS: u64 = 4;
 
 impl Plan {
-    /// Draws a lasting condition, for a cluster with ordinary settings and a light load.
+    /// Generates a lasting condition, for a cluster with ordinary settings and a light load.
     pub(crate) fn availability(seed: u64) -> Plan {
         let mut rng = SimRng::new(seed, "availability");
         let mut plan = Plan::without_faults(seed, Mode::Availability, Size::Small);
@@ -53,7 +53,7 @@ impl Plan {
     }
 }
 
-/// The shipped settings, with the machines of `drawn`, and sometimes with half the timeouts.
+/// Production defaults with the machine settings of `drawn`, and sometimes halved timeouts.
 fn ordinary_options(rng: &mut SimRng, drawn: &Options) -> Options {
     let heartbeat_ms = *rng.pick(&[50, 100]);
     Options {

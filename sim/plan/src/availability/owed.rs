@@ -71,7 +71,7 @@ impl Bounds {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Period {
     pub begin_ms: u64,
-    /// How many new leaders this event may cause: by one election, and by one transfer for a
+    /// Maximum number of leader changes that this event may cause: one election, one transfer for a
     /// disk and one for a link.
     pub changes_max: u64,
     /// Whether one of these changes may be a transfer. If the leader is only a little worse than

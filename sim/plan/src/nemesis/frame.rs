@@ -4,7 +4,7 @@ use crate::fault::Target;
 use crate::options::{Mode, Options, Size};
 use sim_machine::random::SimRng;
 
-/// The parts of a plan that are known before its faults are drawn.
+/// The parts of a plan that are known before its faults are generated.
 pub struct Frame<'a> {
     pub seed: u64,
     pub mode: Mode,
@@ -22,9 +22,9 @@ impl Frame<'_> {
     }
 }
 
-/// Draws how long a fault lasts, from one heartbeat interval to six election timeouts. In a short
-/// run it is at most a quarter of the run, so that the cluster has time to recover. The faults of
-/// a dense plan last from a quarter of an election timeout to four.
+/// Picks how long a fault lasts, from one heartbeat interval to six election timeouts. In a short
+/// run it is at most a quarter of the run, so that the cluster has time to recover. The faults of a
+/// dense plan last from a quarter of an election timeout to four.
 pub(super) fn duration_ms(rng: &mut SimRng, frame: &Frame) -> u64 {
     if frame.is_dense {
         return rng.log_between(frame.options.election_ms / 4, frame.options.election_ms * 4);

@@ -1,4 +1,4 @@
-//! Tests that plans vary every flag, limit and size, and that the daemon accepts what they draw.
+//! Tests that plans vary every flag, limit and size, and that the daemon accepts the values.
 
 use super::*;
 use crate::plan::Plan;

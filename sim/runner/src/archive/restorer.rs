@@ -65,7 +65,7 @@ fn valid_promises(backup: &Backup) -> Vec<Promise> {
     promises.iter().filter(|promise| promise.expires_at > soon).copied().collect()
 }
 
-/// Demands that a revision can be restored, unless it expires meanwhile or the store is damaged.
+/// Checks that a revision can be restored, unless it expires meanwhile or the store is damaged.
 async fn check_promise(backup: &Backup, promise: Promise) {
     let event_log = backup.cluster.event_log();
     let point = Point::Revision(promise.revision);

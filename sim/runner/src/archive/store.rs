@@ -13,7 +13,7 @@ use std::time::Duration;
 /// Maximum delay after which a failed change may still take effect.
 const LATE_MS_MAX: u64 = 600;
 
-/// The contents of the store, and its present faults.
+/// The contents of the store, and its current faults.
 pub(super) struct Bucket {
     files: BTreeMap<String, Bytes>,
     rng: SimRng,

@@ -19,7 +19,7 @@ use std::pin::pin;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The highest number of sectors in a misdirected write.
+/// The maximum number of sectors in a misdirected write.
 const SECTORS_MAX: u64 = 8;
 /// How often a fault polls a member's files. It is shorter than the time between two writes.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -32,7 +32,7 @@ pub(crate) struct MisdirectedWrite {
     pub(crate) to: Place,
 }
 
-/// Draws an aligned offset from which `sectors` sectors fit into the written part of `file`. It is
+/// Picks an aligned offset from which `sectors` sectors fit into the written part of `file`. It is
 /// 0 if that part is too short.
 fn draw_sector_offset(file: &WrittenFile, sectors: u64, rng: &mut SimRng) -> u64 {
     let last_start = (file.used / SECTOR_BYTES).saturating_sub(sectors);

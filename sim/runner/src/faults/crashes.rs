@@ -1,5 +1,5 @@
-//! A crash at the moment when a log is most easily lost: a sync has failed, and only the process
-//! has restarted.
+//! Crashes a member when its log is most vulnerable: after a failed fsync and a process-only
+//! restart.
 
 use sim_check::causes::Cause;
 use sim_cluster::members::cluster::Cluster;

@@ -27,7 +27,7 @@ async fn sleep_ms(ms: u64) {
     tokio::time::sleep(Duration::from_millis(ms)).await;
 }
 
-/// Carries out a fault of a daemon. `number` is the position of its action in the plan.
+/// Injects a daemon fault. `number` is the position of its action in the plan.
 pub(super) async fn execute(cluster: &Cluster, number: usize, fault: &Fault) {
     match *fault {
         Fault::Terminate { target, signals, down_ms } => {
@@ -138,7 +138,7 @@ impl Impostor {
         let env = unobserved(clock, MemDisk::new(), plan.seed + number as u64);
         let mut machine = Machine::new(number, &plan.options, env, event_log.clone());
 
-        // The impostor must stay at revision 1, unless it forms a cluster of its own.
+        // The impostor must stay at revision 1, unless it forms its own cluster.
         machine.on_start = Box::new(move |server| {
             let handle = server.handle();
             let event_log = event_log.clone();

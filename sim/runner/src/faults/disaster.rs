@@ -29,7 +29,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 
 type Checked<T> = Result<T, Violation>;
 
-/// Carries out the disaster of the plan, if all members are up and intact.
+/// Executes the disaster of the plan, if all members are up and intact.
 pub(crate) async fn run(cluster: &Cluster) {
     let Some(disaster) = cluster.plan().disaster else { return };
     let are_all_intact = {
@@ -161,7 +161,7 @@ impl Recovery {
     }
 
     /// Asks to remove a healthy member while as many others are down as the cluster can spare. The
-    /// remaining running members would not be a quorum, so this must be refused.
+    /// remaining running members would not be a quorum, so this must be rejected.
     async fn shrink(&self, others: &[usize]) -> Checked<()> {
         let spared = others.len() / 2;
         let (down, up) = others.split_at(spared);
@@ -317,7 +317,7 @@ impl Recovery {
         Ok(())
     }
 
-    /// The survivor's data at a revision, or now for 0. Returns nothing if that is compacted.
+    /// The survivor's data at a revision, or now for 0. Returns `None` if that is compacted.
     async fn read_keyspace(&self, revision: i64) -> Result<Option<Keyspace>, Status> {
         let mut client = KvClient::new(channel(self.survivor));
         let request = pb::RangeRequest {

@@ -1,4 +1,4 @@
-//! Carries out the faults that corrupt files on a disk. `super::bit_rot` knows which places may be
+//! Injects the faults that corrupt files on a disk. `super::bit_rot` knows which places may be
 //! corrupted.
 
 use super::bit_rot::{self, MisdirectedWrite};
@@ -16,7 +16,7 @@ fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-/// Carries out an action whose fault corrupts files.
+/// Executes an action whose fault corrupts files.
 pub(crate) async fn execute(cluster: &Cluster, action: &Action) {
     match &action.fault {
         Fault::DataFileRot { target, damage } => {
@@ -136,8 +136,8 @@ async fn damage_value(cluster: &Cluster, action: &Action, member: usize, within_
     let damaged = rng.pick(&cold).location;
     trace_damage(cluster, member, bit_rot::rot_value(cluster, member, damaged, &mut rng));
 
-    // Overwrite the damaged value and its neighbours with `prev_kv`. The member then finds the
-    // damage in the middle of applying a write, which it can't refuse.
+    // Overwrite the damaged value and its neighbors with `prev_kv`. The member then finds the
+    // damage in the middle of applying a write, which it can't reject.
     cold.retain(|value| value.location.file == damaged.file);
     cold.sort_by_key(|value| value.location.offset.abs_diff(damaged.offset));
     cluster.spawn_client(|mut caller| async move {

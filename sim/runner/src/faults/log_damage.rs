@@ -159,7 +159,7 @@ pub(crate) fn damage_log(
     if is_done { Some(format!("{how} at {offset} of {}", path.display())) } else { None }
 }
 
-/// Draws a place in the log or a vote file, with a bias towards the end of the log. Marks the
+/// Picks a place in the log or a vote file, with a bias towards the end of the log. Marks the
 /// member's log as corrupt.
 fn draw_place_in_log(cluster: &Cluster, member: usize, rng: &mut SimRng) -> Option<Place> {
     let disk = cluster.disk(member);

@@ -1,5 +1,5 @@
-//! A backup is restored on only some members of a new cluster, and the others start empty, with the
-//! same settings and in any order. The empty ones must not outvote the restored data.
+//! Restores a backup on only some members of a new cluster. The rest start empty, with the same
+//! settings and in any order, and must not outvote the restored data.
 //!
 //! The new cluster has its own members and does not report to the old cluster's checkers. If
 //! members refuse to start or reject each other, the operator follows their advice and has the

@@ -226,8 +226,8 @@ fn detail(fault: &Fault) -> String {
     text.split_once(' ').map(|(_, rest)| rest.to_string()).unwrap_or_default()
 }
 
-/// Carries out a fault of the network, and undoes it when its time is over. Faults of snapshot
-/// transfers are only queued for the next transfers.
+/// Injects a network fault, and undoes it when its time is over. Faults of snapshot transfers are
+/// only queued for the next transfers.
 async fn inject_network_fault(cluster: &Cluster, fault: &Fault) {
     match fault {
         Fault::Isolate { target, direction, for_ms } => {
@@ -325,7 +325,7 @@ pub(crate) fn addresses(links: &[(usize, usize)]) -> Vec<(IpAddr, IpAddr)> {
     links.iter().map(|(from, to)| (peer_address(*from).ip(), peer_address(*to).ip())).collect()
 }
 
-/// The members at both ends of these links; all if there are none.
+/// Returns the endpoints of these links, or all members if the list is empty.
 pub(crate) fn ends(links: &[(usize, usize)]) -> MemberSet {
     if links.is_empty() {
         return ALL;
@@ -398,8 +398,8 @@ fn is_superseded(cluster: &Cluster, leader: usize, revision: i64) -> bool {
     event_log.last_elected() != Some(leader) && event_log.acknowledged_revision > revision
 }
 
-/// Makes the leader `member` transfer its leadership, and cuts its inbound links before it can
-/// learn that the transfer has succeeded.
+/// Makes the leader `member` transfer leadership, and cuts its inbound links before it can learn
+/// that the transfer has succeeded.
 async fn isolate_after_transfer(cluster: &Cluster, member: usize, inbound_cut_ms: u64) {
     // Grant leases a second ahead, so that the shortest of them are due to expire during the cut.
     if cluster.plan().workload.lease_clients > 0 {
@@ -482,7 +482,7 @@ async fn crash_for(cluster: &Cluster, member: usize, power_cut: bool, down_ms: u
     cluster.release(member);
 }
 
-/// Carries out a fault that kills, pauses or restarts processes.
+/// Injects a fault that kills, pauses or restarts processes.
 async fn inject_process_fault(cluster: &Cluster, fault: &Fault) {
     match fault {
         Fault::Kill { target, down_ms } => {
@@ -658,7 +658,7 @@ fn copy_disk(cluster: &Cluster, member: usize) {
     state.copy = if state.came_up { Some(copy) } else { None };
 }
 
-/// Carries out a clock fault, a leadership transfer, a freeze, or an overload by a client.
+/// Injects a clock fault, a leadership transfer, a freeze, or an overload by a client.
 async fn inject_other_fault(cluster: &Cluster, fault: &Fault) {
     match fault {
         Fault::ClockRate { target, per_mille, for_ms } => {

@@ -2,7 +2,7 @@
 //! with a large keyspace. 20,000 keys are written, watched from their first revision, read during
 //! compactions, deleted at once, and compacted again. Each read must find all keys.
 //!
-//! These requests are not in the history of the clients, which is checked without them.
+//! These requests are excluded from the client history and its checks.
 
 use detcd_proto::etcdserverpb::request_op::Request;
 use detcd_proto::etcdserverpb::response_op::Response;

@@ -1,8 +1,8 @@
 //! Checks that leases behave as in etcd when leaders change faster than the TTL.
 //!
 //! A lease is *long* if its TTL exceeds the interval of lease checkpoints, and *short* otherwise.
-//! The plan's interval decides which kind this check gets. The model demands of both kinds that a
-//! renewed lease keeps its full time.
+//! The plan's interval decides which kind this check gets. For both kinds, the model requires that
+//! a renewed lease keeps its full TTL.
 
 use sim_check::guarantee::Guarantee;
 use sim_cluster::caller::Caller;
@@ -28,7 +28,7 @@ pub(crate) async fn check(cluster: &Cluster) {
         return;
     }
 
-    // A client whose token expires needs a commit to sign in again.
+    // A client whose token expires needs a commit to authenticate again.
     if !cluster.plan().workload.users {
         cluster.run_client(short_lease_needs_no_commit).await;
     }
@@ -133,8 +133,8 @@ fn has_ended(caller: &Caller, id: i64) -> bool {
     caller.event_log().lock().leases[&id].is_end
 }
 
-/// Restarts the leader, or asks it to transfer its leadership. Returns whether a new term has a
-/// leader afterwards.
+/// Restarts the leader, or asks it to transfer leadership. Returns whether a new term has a leader
+/// afterwards.
 async fn replace_leader(caller: &mut Caller) -> bool {
     let cluster = caller.cluster.clone();
     let terms_before = cluster.event_log().lock().raft.elections();

@@ -1,5 +1,5 @@
-//! Scripts for the end of a run. Each needs more time, more data or a more exact order of steps
-//! than random faults provide.
+//! End-of-run checks that need more time, more data or a more precise sequence than random faults
+//! provide.
 
 pub(crate) mod large_keyspace;
 pub(crate) mod lease_failover;

@@ -5,8 +5,8 @@ use detcd_timeline::record::What;
 use sim_cluster::members::cluster::Cluster;
 use sim_plan::post_heal_check::PostHealCheck;
 
-/// The id of the band that shows a check in the timeline. It must differ from the faults' ids,
-/// which count from 0. Checks never overlap, so they share one id.
+/// The ID of the band that shows a check in the timeline. It must differ from the faults' IDs,
+/// which count from 0. Checks never overlap, so they share one ID.
 const BAND: usize = usize::MAX;
 
 /// Runs `work` if the plan includes the check, and otherwise returns the default.
@@ -21,7 +21,7 @@ pub(crate) async fn run<T: Default>(
     labelled(cluster, check.name(), check.action(), work).await
 }
 
-/// Carries out `work` under a label in the trace and the timeline, and counts it for the summary.
+/// Executes `work` under a label in the trace and the timeline, and counts it for the summary.
 pub(crate) async fn labelled<T>(
     cluster: &Cluster,
     name: &'static str,

@@ -35,7 +35,7 @@ enum RecoveryError {
     NeverRecovered(usize),
 }
 
-/// Carries out the rollback of the plan, if all members are up and intact.
+/// Executes the rollback of the plan, if all members are up and intact.
 pub(crate) async fn check(cluster: &Cluster) {
     let event_log = cluster.event_log();
     let all: Vec<usize> = (0..cluster.plan().options.members).collect();

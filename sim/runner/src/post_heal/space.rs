@@ -4,7 +4,7 @@
 //! become full, and deleting, compacting and perhaps defragmenting must free space. Or the disk of
 //! one follower becomes full, and it must stop serving while the others are a quorum without it.
 //!
-//! These requests are not in the history of the clients, which is checked without them.
+//! These requests are excluded from the client history and its checks.
 
 use detcd_env::Disk;
 use detcd_proto::{Error, etcdserverpb as api};

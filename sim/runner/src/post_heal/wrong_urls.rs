@@ -1,7 +1,7 @@
 //! An operator gives members unreachable peer URLs. The cluster must keep serving, and the operator
 //! must be able to undo the change.
 //!
-//! These requests are not in the history of the clients, which is checked without them.
+//! These requests are excluded from the client history and its checks.
 
 use detcd_proto::Error;
 use detcd_server::{Caller, Handle};

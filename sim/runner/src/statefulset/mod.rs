@@ -3,7 +3,7 @@
 //!
 //! Pods start in any order, crash, lose their volumes, and are scaled up and down, while links, DNS
 //! and the API server fail. There must never be a second cluster, and no acknowledged write may be
-//! lost. The faults follow from the seed, and are not in the plan.
+//! lost. The faults derive from the seed, and are not in the plan.
 
 mod kubernetes;
 mod observer;
@@ -42,7 +42,7 @@ struct Operator {
     replaced: Option<usize>,
 }
 
-/// Carries out a plan with `statefulset`.
+/// Executes a plan with `statefulset`.
 pub(crate) async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
     let event_log = SharedEventLog::new(Default::default(), 0, keep_trace);
     sockets::begin(plan.seed, plan.options.wire);
@@ -108,7 +108,7 @@ impl Operator {
         self.set.kill_all();
     }
 
-    /// Draws the length of a fault, or of the pause before the next.
+    /// Picks the length of a fault, or of the pause before the next.
     fn draw_time(&mut self) -> Nanos {
         self.rng.log_between(50, 4_000) * MILLISECOND
     }
@@ -122,7 +122,7 @@ impl Operator {
         }
     }
 
-    /// Whether the voters are exactly the wanted pods, each with the id that is on its volume.
+    /// Whether the voters are exactly the wanted pods, each with the ID that is on its volume.
     fn is_complete(&self) -> bool {
         self.observer.has_voters(self.set.replicas())
     }

@@ -11,9 +11,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 #[derive(Default)]
 struct Reports {
     cluster_id: Option<u64>,
-    /// The member id on the volume of each pod that has one.
+    /// The member ID on the volume of each pod that has one.
     ids: BTreeMap<usize, u64>,
-    /// The ids that were on lost volumes.
+    /// The IDs that were on lost volumes.
     lost_ids: BTreeSet<u64>,
     /// For each member of the newest configuration, whether it is a voter.
     members: BTreeMap<u64, bool>,
@@ -46,7 +46,7 @@ impl Observer {
         Arc::new(PodRecorder { observer: self.clone(), pod })
     }
 
-    /// Checks the ids with which the server of a pod has started.
+    /// Checks the IDs with which the server of a pod has started.
     pub(super) fn started(&self, pod: usize, server: &Handle) {
         let cluster_id = server.settings.cluster_id;
         let id = server.settings.member_id;

@@ -48,7 +48,7 @@ impl Writers {
         }
     }
 
-    /// Demands that a pod serves all acknowledged keys.
+    /// Checks that a pod serves all acknowledged keys.
     pub(super) async fn check_all(&self, pod: usize) {
         let until = self.event_log.now() + SERVES_WITHIN;
         while !self.event_log.is_broken() && !self.read_all(pod).await {

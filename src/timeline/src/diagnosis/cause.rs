@@ -52,7 +52,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// A short name, such as `disk-stalled`.
+    /// Returns a short name, such as `disk-stalled`.
     pub fn name(self) -> &'static str {
         match self {
             Kind::Down => "down",
@@ -114,7 +114,7 @@ pub struct Cause {
     pub from: WallMicros,
     /// End time, or the end of the recordings if the fault is ongoing.
     pub to: WallMicros,
-    /// What was observed, as a clause without a full stop.
+    /// The observed symptoms, as a clause without a final period.
     pub evidence: String,
 }
 

@@ -12,7 +12,7 @@ const SLOW_GAP_US: u64 = 3 * SECOND;
 /// Minimum total duration of slow fsyncs to report.
 const SLOW_TOTAL_US: u64 = SECOND / 2;
 
-/// It takes this many slow syncs to tell a slow disk from a stall.
+/// Minimum number of slow fsyncs needed to distinguish a slow disk from a stall.
 const SLOW_SYNCS_MIN: usize = 3;
 /// On a slow disk, a wait counts as a stall only at this multiple of the typical fsync latency. A
 /// write that starts a new WAL segment needs four fsyncs.

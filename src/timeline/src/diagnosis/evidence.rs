@@ -5,7 +5,7 @@ use crate::periods::{Period, Periods, SECOND, before};
 use crate::recording::{Incarnation, Observations, Recording, Unreached, WallMicros};
 use detcd_env::flight::line::{Vitals, What};
 
-/// The longest gap between two lines of a running member. After a longer one, it records a pause.
+/// Maximum gap between a running member's lines. A longer gap is recorded as a pause.
 pub(super) const LINE_GAP_US: u64 = 3 * SECOND / 2;
 
 /// Input to the diagnosis rules.
@@ -36,7 +36,7 @@ pub(super) struct Member<'a> {
     pub(super) silences: Vec<Silence>,
 }
 
-/// A period in which one process got no message from a peer.
+/// A period when one process received no messages from a peer.
 pub(super) struct Silence {
     pub(super) observer: usize,
     pub(super) period: Period,

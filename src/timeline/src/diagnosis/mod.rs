@@ -2,8 +2,8 @@
 //!
 //! `doctor`, `top`, the hints, the timeline and the replay all take their causes from [`diagnose`].
 //! `evidence` turns the lines of the recordings into periods, and `process`, `disk`, `network` and
-//! `progress` hold the rules. `cargo sim diagnosis` scores them against known faults.
-//! `quorum` tells when the faults have left no quorum, and `progress` when writes have failed.
+//! `progress` hold the rules. `cargo sim diagnosis` scores them against known faults. `quorum`
+//! detects quorum loss, and `progress` detects write failures.
 
 mod cause;
 mod disk;
@@ -43,7 +43,8 @@ pub struct Diagnosis {
     pub failed_writes: Vec<FailedWrites>,
     /// Members on which writes still appear to be failing.
     pub failing_members: Vec<usize>,
-    /// The most voters that any leader could write to at the end, including itself.
+    /// The maximum number of voters that any leader could replicate to at the end, including
+    /// itself.
     pub working_voters: usize,
 }
 

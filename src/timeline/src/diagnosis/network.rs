@@ -40,7 +40,7 @@ pub(super) fn causes(evidence: &Evidence, others: &[Cause]) -> Vec<Cause> {
     for cut in &mut cuts {
         rejection::explain_cut(evidence, cut);
 
-        // Lost packets can explain a short silence, and amid slow round trips a longer one too.
+        // Packet loss can explain a short silence, or a longer one if round trips are also slow.
         let is_amid_delays =
             delays.iter().any(|delay| overlap(&(delay.from..delay.to), &(cut.from..cut.to)));
         let certain_us = if is_amid_delays { LOSS_GAP_US } else { PARTITION_MIN_US };

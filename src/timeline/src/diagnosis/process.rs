@@ -119,7 +119,7 @@ fn proof_of_exit(evidence: &Evidence, member: usize, period: &Period) -> Option<
         return unreached.is_refused.then_some("its client port refuses connections too");
     }
 
-    // A new process that starts afterwards is no proof: the old one may have run until then.
+    // A later restart proves nothing, since the old process may have run until then.
     let last = member.incarnations().last()?.to();
     let ends_then = before(period.start + 1, LINE_GAP_US + evidence.election_us).contains(&last);
     if ends_then && is_open { Some("its recording ends at that time") } else { None }

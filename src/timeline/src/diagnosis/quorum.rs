@@ -40,7 +40,7 @@ impl<'a> Quorums<'a> {
         Quorums { observations, roster: evidence.roster, blockers }
     }
 
-    /// The times without a quorum, in order.
+    /// Returns the periods of quorum loss, in order.
     pub(super) fn lost(&self) -> Vec<Stoppage> {
         let mut borders: Vec<_> = self.blockers.iter().flat_map(|one| [one.from, one.to]).collect();
         borders.sort_unstable();
@@ -56,7 +56,7 @@ impl<'a> Quorums<'a> {
         stoppages
     }
 
-    /// The most voters that any leader could write to, including itself.
+    /// Returns the maximum number of voters that any leader could replicate to, including itself.
     pub(super) fn working_voters_at(&self, at: WallMicros) -> usize {
         self.just_before(at).working_voters()
     }
@@ -112,7 +112,7 @@ impl Moment<'_> {
             return Some(Obstacle::NoMajorityInSight(in_sight));
         }
 
-        // A slow disk takes part in each write, only late.
+        // A member with a slow disk still acknowledges every write, just late.
         let mut with_patience = self.clone();
         with_patience.faults.retain(|fault| !fault.kind.is_slowness());
 

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 pub struct Roster {
     /// Member names without control characters. Unknown names are replaced by six digits of the ID.
     pub names: Vec<String>,
-    /// Positions in `names`, by member id.
+    /// Positions in `names`, by member ID.
     pub ids: BTreeMap<u64, usize>,
     /// For each member, the position of its recording in `Observations::recordings`.
     pub recordings: Vec<Option<usize>>,
@@ -58,7 +58,7 @@ impl Roster {
         voters
     }
 
-    /// The member with this hexadecimal id.
+    /// The member with this hexadecimal ID.
     pub fn position(&self, id: &str) -> Option<usize> {
         self.ids.get(&id_of(id)).copied()
     }

@@ -33,7 +33,7 @@ pub struct Incarnation {
 pub struct Recording {
     /// The member's name and settings.
     pub writer: Writer,
-    /// The member's id, or 0 if it has not loaded its data yet.
+    /// The member's ID, or 0 if it has not loaded its data yet.
     pub id: u64,
     /// The most recent membership.
     pub membership: Option<Membership>,

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 /// Reads the recordings at `paths`.
 ///
 /// A path is a file, a flight directory, a data directory, or the parent of such directories. The
-/// files of one member must be given oldest first. A file whose first line is torn is skipped, and
+/// files of one member must be given oldest first. A file whose first line is torn is skipped and
 /// passed to `on_torn`.
 ///
 /// # Errors

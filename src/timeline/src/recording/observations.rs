@@ -22,7 +22,7 @@ pub struct Observations {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename = "unreached")]
 pub struct Unreached {
-    /// Its id, in hexadecimal.
+    /// Its ID, in hexadecimal.
     pub member: String,
     /// Whether nothing listened at any of its client URLs.
     pub is_refused: bool,

@@ -10,7 +10,7 @@ pub enum Fact {
     /// The member has become the leader of a term.
     Leads {
         term: u64,
-        /// The id of the member, which the others use in their votes.
+        /// The ID of the member, which the others use in their votes.
         id: u64,
     },
     /// Term, vote and commit, once they are durable.

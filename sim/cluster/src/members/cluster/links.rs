@@ -121,7 +121,7 @@ fn cut_of(cuts: &mut Cuts, from: NodeId, to: NodeId) -> &mut Cut {
     cuts.entry((sort_key(from), sort_key(to))).or_insert(Cut { from, to, faults: 0 })
 }
 
-/// The number inside a node id, which madsim shows only as text.
+/// The number inside a node ID, which madsim shows only as text.
 fn sort_key(node: NodeId) -> u64 {
     node.to_string().parse().expect("a node's id is a number")
 }
