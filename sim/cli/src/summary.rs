@@ -147,8 +147,8 @@ mod tests {
         assert_eq!(text.lines().count(), 10, "{text}");
         assert!(text.contains("3 min 20 s in 2 s, 100 times real time\n"), "{text}");
         assert!(text.contains("7  partitions, in 75 % of the seeds\n"), "{text}");
-        assert!(counts.contains("1  began with 1 member\n"), "{counts}");
-        assert!(counts.contains("3  began with 3 members\n"), "{counts}");
+        assert!(counts.contains("1  started with 1 member\n"), "{counts}");
+        assert!(counts.contains("3  started with 3 members\n"), "{counts}");
         assert!(counts.contains("2  process pauses, in 25 % of the seeds\n"), "{counts}");
         assert!(!counts.contains("after healing"), "{counts}");
     }

@@ -46,7 +46,7 @@ pub(crate) struct Change {
 /// Why a change can't be made.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum InvalidChange {
-    #[error("expected NAME=NUMBER, where NAME is one of {}", Setting::ALL.map(Setting::name).join(", "))]
+    #[error("expected NAME=NUMBER; valid names: {}", Setting::ALL.map(Setting::name).join(", "))]
     UnknownName,
     #[error("{0} must be an integer without a unit")]
     NoNumber(&'static str),
@@ -300,7 +300,7 @@ fn table(columns: &[(&str, Vec<Figures>)]) -> String {
     let mut headings = Vec::new();
     for (title, _) in columns {
         titles.push(format!("{title:>width$}", width = 3 * FIGURE_COLUMNS));
-        headings.push(cells(["least", "median", "most"].map(String::from)));
+        headings.push(cells(["min", "median", "max"].map(String::from)));
     }
 
     let count = |count: u64| count.to_string();
@@ -368,10 +368,7 @@ mod tests {
     #[test]
     fn a_wrong_name_or_value_is_told_the_right_ones() {
         for (text, expected) in [
-            (
-                "timeout=1",
-                "expected NAME=NUMBER, where NAME is one of election_ms, heartbeat_ms, members",
-            ),
+            ("timeout=1", "expected NAME=NUMBER; valid names: election_ms, heartbeat_ms, members"),
             ("election_ms=2s", "election_ms must be an integer without a unit"),
             ("election_ms=499", "in this plan, election_ms can be 500 to 50000"),
             ("election_ms=50001", "in this plan, election_ms can be 500 to 50000"),
@@ -403,7 +400,7 @@ mod tests {
 
         let expected = [
             "                                       original                       modified",
-            "                        least   median     most        least   median     most",
+            "                          min   median      max          min   median      max",
             "outage time            3.00 s   7.50 s  28.00 s          0 s      0 s      0 s",
             "elections                   2        4        9            0        0        0",
         ];

@@ -135,7 +135,7 @@ fn end_faults(cluster: &Cluster) {
 }
 
 /// Fails the run unless `is_done` becomes true for the healed members within the time limit of an
-/// election. `what` completes the sentence "the healed members do not ...".
+/// election. `what` completes the sentence "the healed members did not ...".
 async fn require_eventually(
     cluster: &Cluster,
     what: &str,

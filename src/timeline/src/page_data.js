@@ -9,7 +9,7 @@ let END, MANY_DAYS, events, faultRows, highestIndex, lowestIndex;
 const STATES = {
   leader: "leader", follower: "follower", "pre-candidate": "pre-candidate",
   candidate: "candidate", down: "down", starting: "starting", out: "failed to start",
-  running: "runs",
+  running: "running",
   unseen: "not seen",
 };
 const KINDS = {

@@ -408,7 +408,7 @@ fn a_raised_alarm_is_an_outage() {
     let process = Process::new(0, 0..=40).says(10, alarm(true)).says(30, alarm(false));
 
     let outage = outages(&observe([process]));
-    assert!(outage.ends_with("13:30 to 13:50, because the alarm NOSPACE is raised"), "{outage}");
+    assert!(outage.ends_with("13:30 to 13:50, because the NOSPACE alarm is active"), "{outage}");
     assert_eq!(outages(&observe([Process::new(0, 0..=40)])), "no outage was seen");
 }
 
@@ -427,9 +427,9 @@ fn a_cut_that_lost_packets_can_explain_is_no_certain_partition() {
     let slow = || Process::new(0, 0..=40).has_round_trips(1, 6..=40, SECOND / 2);
 
     let brief = causes_with(Process::new(0, 0..=40).misses(2, 10..=12));
-    assert!(brief[0].starts_with("messages stop between m0 and m2"), "{brief:?}");
+    assert!(brief[0].starts_with("messages are lost between m0 and m2"), "{brief:?}");
     let short = causes_with(slow().misses(2, 10..=18));
-    assert!(short[1].starts_with("messages stop between m0 and m2"), "{short:?}");
+    assert!(short[1].starts_with("messages are lost between m0 and m2"), "{short:?}");
     let long = causes_with(slow().misses(2, 10..=40));
     assert!(long[1].starts_with("the network is partitioned between m0 and m2"), "{long:?}");
 }
@@ -444,7 +444,7 @@ fn a_rejected_certificate_is_no_partition() {
     observations.append(observe([isolated(2, 0..=20, 10)]));
     assert_eq!(causes(&observations), expected);
     let evidence = &diagnose(&observations).causes[0].evidence;
-    assert_eq!(evidence, "m0 dials m2, and gets \"UnknownIssuer\"");
+    assert_eq!(evidence, "m0 failed to connect to m2: \"UnknownIssuer\"");
 }
 
 #[test]
