@@ -24,7 +24,7 @@ pub struct Examined {
 
 /// The accuracy of one diagnosis.
 #[derive(Debug, Default)]
-pub struct Verdict {
+pub struct Assessment {
     /// Each fault that had an effect, with its diagnosis, or `None` if it was missed.
     pub named: Vec<(TrueCause, Option<Kind>)>,
     /// The number of faults that had no effect, or were hidden by another.
@@ -35,14 +35,14 @@ pub struct Verdict {
     pub words: Vec<String>,
 }
 
-impl Verdict {
+impl Assessment {
     pub fn is_right(&self) -> bool {
         self.invented.is_empty() && self.named.iter().all(|(_, named)| named.is_some())
     }
 }
 
 /// Scores the diagnoses made during and after the faults.
-pub fn judge(outage: &Outage, examined: &Examined) -> [Verdict; 2] {
+pub fn judge(outage: &Outage, examined: &Examined) -> [Assessment; 2] {
     [0, 1].map(|index| {
         let diagnosis = diagnose(&examined.observations[index]);
         let at_ms = outage.examined_at_ms[index];
@@ -59,8 +59,8 @@ struct Comparison<'a> {
 }
 
 impl Comparison<'_> {
-    fn verdict(&self) -> Verdict {
-        let mut verdict = Verdict::default();
+    fn verdict(&self) -> Assessment {
+        let mut verdict = Assessment::default();
         for fault in self.faults {
             if self.has_effect(fault) {
                 verdict.named.push((fault.cause, self.name_of(fault)));

@@ -3,7 +3,7 @@
 use crate::threads::WorkQueue;
 use crate::{run, threads};
 use anyhow::{Context, Result, ensure};
-use sim_check::diagnosis::{Verdict, judge};
+use sim_check::diagnosis::{Assessment, judge};
 use sim_plan::outage::{Outage, TrueCause};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -40,7 +40,7 @@ pub(crate) fn run(seeds: Range<u64>, jobs: usize) -> Result<()> {
     Ok(())
 }
 
-fn run_seed(seed: u64) -> Result<[Verdict; 2]> {
+fn run_seed(seed: u64) -> Result<[Assessment; 2]> {
     let outage = Outage::draw(seed);
     let faults = outage.faults.clone();
     let verdicts = run::isolated(seed, move || judge(&outage, &run::runner::examine(&outage)));
@@ -68,7 +68,7 @@ struct Score {
 }
 
 impl Score {
-    fn add(&mut self, verdict: &Verdict) {
+    fn add(&mut self, verdict: &Assessment) {
         // An empty diagnosis of an unaffected cluster earns no credit.
         if !verdict.named.is_empty() || !verdict.is_right() {
             self.diagnoses += 1;
