@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_needed_is_dropped() {
+    fn shrinking_drops_irrelevant_parts_of_the_plan() {
         let plan = (0..)
             .map(|seed| Plan::draw(seed, Some(Mode::Safety)))
             .find(|p| {

@@ -131,7 +131,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     #[test]
-    fn a_summary_has_the_main_figures_and_leaves_the_others_to_the_counts() {
+    fn summary_omits_detailed_counts() {
         let totals = Totals {
             runs: 4,
             simulated_ms: 200_000,

@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn progress_says_how_long_the_rest_will_take() {
+    fn progress_estimates_the_remaining_time() {
         let totals = Totals { runs: 500, ..Totals::default() };
         let report = Report { totals, took: Duration::from_secs(30), ..Report::default() };
 

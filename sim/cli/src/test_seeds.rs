@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn the_variables_choose_the_seeds_and_only_the_default_ones_owe_coverage() {
+    fn env_vars_select_seeds_and_only_defaults_require_coverage() {
         for (environment, first, count, jobs, owes_coverage) in [
             ("", 0, 2_000, 0, true),
             ("SEED=42", 42, 1, 0, false),
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_can_not_be_used_is_refused() {
+    fn invalid_env_values_are_rejected() {
         assert_eq!(sweep_with("SEED=abc").unwrap_err().name, "MADSIM_TEST_SEED");
         assert_eq!(sweep_with("NUM=0").unwrap_err().name, "MADSIM_TEST_NUM");
     }

@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_name_or_value_is_told_the_right_ones() {
+    fn invalid_change_errors_list_valid_choices() {
         for (text, expected) in [
             ("timeout=1", "expected NAME=NUMBER; valid names: election_ms, heartbeat_ms, members"),
             ("election_ms=2s", "election_ms must be an integer without a unit"),
@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn margins_keep_the_distances_of_the_faults_and_the_pace() {
+    fn margins_preserve_fault_spacing_and_request_rate() {
         let mut plan = plan();
         let operations = plan.workload.operations;
 
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_has_the_least_the_median_and_the_most_of_each_figure() {
+    fn table_shows_min_median_and_max() {
         let run = |outage, elections| Figures { outage, elections, ..Figures::default() };
         let before = vec![run(28_000_000, 2), run(3_000_000, 9), run(7_500_000, 4)];
 

@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn draws_stay_in_their_ranges_and_reach_the_ends() {
+    fn random_values_stay_in_range_and_reach_both_bounds() {
         let mut s = SimRng::new(1, "t");
         let mut seen = [0u32; 4];
         for _ in 0..4000 {

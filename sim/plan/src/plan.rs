@@ -609,7 +609,7 @@ mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
     #[test]
-    fn a_plan_survives_its_file() {
+    fn plan_round_trips_through_toml() {
         for seed in 0..300 {
             let plan = Plan::draw(seed, None);
             let text = plan.to_toml();
@@ -637,7 +637,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_that_could_only_raise_a_false_alarm_is_refused() {
+    fn plans_that_would_cause_false_positives_are_rejected() {
         fn refusal(edit: impl FnOnce(&mut Plan)) -> InvalidPlan {
             let mut plan = Plan::draw(7, Some(Mode::Safety));
             edit(&mut plan);
@@ -662,7 +662,7 @@ mod tests {
     }
 
     #[test]
-    fn a_condition_is_refused_if_the_run_would_not_show_what_is_owed() {
+    fn condition_with_uncheckable_requirements_is_rejected() {
         fn is_refused(edit: impl FnOnce(&mut Plan)) -> bool {
             let mut plan = Plan::availability(7);
             edit(&mut plan);
@@ -696,7 +696,7 @@ mod tests {
     }
 
     #[test]
-    fn the_modes_keep_their_shapes() {
+    fn generated_plans_satisfy_mode_constraints() {
         let mut classes: BTreeMap<&str, u64> = BTreeMap::new();
         for seed in 0..400 {
             let lite = Plan::draw(seed, Some(Mode::Lite));
@@ -742,7 +742,7 @@ mod tests {
     }
 
     #[test]
-    fn small_plans_have_the_clusters_that_people_run() {
+    fn small_plans_have_realistic_cluster_sizes() {
         for (members, expected) in [(1, 15..30), (3, 55..80), (5, 5..20)] {
             let percent = percent_of_small_plans(|plan| plan.options.members == members);
             assert!(expected.contains(&percent), "{percent} % have {members} members");
@@ -762,7 +762,7 @@ mod tests {
     }
 
     #[test]
-    fn no_field_of_any_plan_takes_the_highest_number() {
+    fn every_plan_field_rejects_the_maximum_integer() {
         let mut tried = BTreeSet::new();
         for seed in 0..300 {
             let text = Plan::draw(seed, None).to_toml();

@@ -454,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn the_plan_has_the_same_faults_at_the_same_distances() {
+    fn plan_preserves_faults_and_their_spacing() {
         let made = replan_outage(&timeline());
         assert!(made.warnings.is_empty());
         assert_eq!((made.recorded, made.replayed), (7_000_000, 7_000_000));

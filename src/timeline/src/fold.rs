@@ -687,7 +687,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_without_a_leader_lasts_from_the_end_of_one_to_the_election_of_the_next() {
+    fn leaderless_period_lasts_until_the_next_election() {
         let timeline = fold(&record(vec![
             (0, 0, What::Started),
             (0, 1, What::Started),
@@ -710,7 +710,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_leaders_the_one_of_the_higher_term_reigns() {
+    fn leader_with_the_higher_term_wins() {
         let timeline = fold(&record(vec![
             (1, 0, role(RoleName::Leader, 2, 7)),
             (3, 1, role(RoleName::Leader, 3, 8)),
@@ -722,7 +722,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_sync_is_a_stall_and_one_that_never_ends_ends_with_the_process() {
+    fn slow_fsync_is_a_stall_that_ends_at_process_exit() {
         let persisted = |last_index, ms| {
             let took = Duration::from_millis(ms);
             What::Reported(Event::Persisted { last_index, entries: 1, took })
@@ -738,7 +738,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watcher_has_a_lane_with_its_streams_and_what_they_brought() {
+    fn watcher_lane_shows_streams_and_deliveries() {
         let watch = |watcher: &str, opened, deliveries: &[(Nanos, usize)]| Watch {
             watcher: watcher.into(),
             member: 1,
@@ -763,7 +763,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_of_membership_is_told_once_and_the_bootstrap_not_at_all() {
+    fn membership_change_is_shown_once_and_bootstrap_is_omitted() {
         let changed = |index, ids: &[(u64, bool)]| {
             let members = ids.iter().map(|(id, is_voter)| (*id, *is_voter, String::new()));
             let members = members.collect();
@@ -780,7 +780,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_lasts_until_it_is_over_or_all_are() {
+    fn fault_lasts_until_it_ends_or_the_cluster_heals() {
         let fault = |number| What::Fault {
             number,
             class: "pause",

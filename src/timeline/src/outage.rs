@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_that_fail_beside_a_leader_are_an_outage_until_one_succeeds() {
+    fn write_failures_with_a_leader_are_an_outage_until_a_success() {
         let writes = [
             (5..5, CallOutcome::Done),
             (10..17, CallOutcome::Unknown),
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_election_and_single_failures_between_successes_are_no_outage() {
+    fn first_election_and_isolated_failures_are_not_outages() {
         let writes = [
             (0..2, CallOutcome::Done),
             (10..10, CallOutcome::Failed),

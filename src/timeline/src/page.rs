@@ -51,7 +51,7 @@ mod tests {
     }
 
     #[test]
-    fn the_page_is_whole_and_asks_nobody_for_anything() {
+    fn page_is_self_contained() {
         let title = "</script><b>&".to_string();
         let page = live_page(&fold(&Record { title, end: 5, ..Record::default() }));
         assert!(!page.contains("{{"), "a part of the page was not filled in");

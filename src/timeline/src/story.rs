@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stall_and_a_membership_are_each_told_once() {
+    fn stalls_and_memberships_are_not_repeated() {
         let took = Duration::from_secs(2);
         let members = vec![(7, true, String::new()), (8, true, String::new())];
         let mut record = record();
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn calls_are_counted_only_where_there_were_any() {
+    fn zero_request_counts_are_omitted() {
         let call = |outcome| Call {
             client: "client 0".into(),
             member: 0,
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_guarantee_about_logs_comes_with_what_was_durable_then() {
+    fn log_violation_includes_durable_indexes() {
         let broken = |is_about_logs| Broken {
             guarantee: "CommittedIsDurable".into(),
             at: Some(4 * SECOND),

@@ -261,7 +261,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_length_has_the_unit_that_suits_it() {
+    fn durations_use_a_suitable_unit() {
         let lengths = [999, 250_000, 6_700_000, 119_990_000, 125_000_000, 40_000_000_000];
         let texts = lengths.map(length);
         assert_eq!(texts, ["999 us", "250 ms", "6.70 s", "119.99 s", "2 min 5 s", "11 h 6 min"]);

@@ -16,7 +16,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_is_written_as_in_the_log() {
+    fn timestamps_match_the_log_format() {
         assert_eq!(utc(0), "1970-01-01T00:00:00.000000Z");
         assert_eq!(utc(1_797_536_063_012_345), "2026-12-17T19:34:23.012345Z");
         assert_eq!(utc(u64::MAX), "9999-12-31T23:59:59.999999Z");

@@ -199,7 +199,7 @@ fn assert_breaks(guarantee: Guarantee, falsify: impl FnOnce(&mut History)) {
 }
 
 #[test]
-fn a_true_history_is_accepted() {
+fn valid_history_is_accepted() {
     assert_eq!(check(&history()).map_err(|violation| violation.to_string()), Ok(()));
 }
 
@@ -247,7 +247,7 @@ fn a_permitted_call_that_is_denied_is_rejected() {
 }
 
 #[test]
-fn an_ended_token_that_is_accepted_is_rejected() {
+fn accepting_an_invalidated_token_is_a_violation() {
     assert_breaks(Guarantee::Authorized, |h| h.calls[WITH_ENDED_TOKEN].outcome = no_leases());
 }
 
@@ -306,7 +306,7 @@ fn expire(history: &mut History, secs: u64) {
 }
 
 #[test]
-fn a_list_may_show_that_only_some_leases_of_one_expiry_have_ended() {
+fn lease_list_may_show_a_partially_applied_expiry() {
     let grant = |id| entry("", 0, Op::LeaseGrant(LeaseGrantRequest { id, ttl: 10 }), 1);
     let expiry = with!(raftpb::LeaseExpire { term: 1_u64, ids: [1, 2], granted_at: [1_u64, 2] });
     let expiry = Entry { clocks: vec![10 * SECOND], ..entry("", 0, Op::LeaseExpire(expiry), 1) };

@@ -61,7 +61,7 @@ fn once_settled_each_call_at_a_working_member_succeeds_in_time() {
 }
 
 #[test]
-fn a_renewed_lease_lives() {
+fn renewed_lease_must_not_expire() {
     let gone = Response::LeaseKeepAlive(LeaseKeepAliveResponse::default());
     let renewal = Call { outcome: Some(Ok(gone)), ..put(1, LATE..LATE) };
 

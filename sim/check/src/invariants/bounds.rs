@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_load_at_its_limits_passes_and_one_more_of_anything_does_not() {
+    fn load_passes_at_its_limits_and_fails_above_them() {
         let limits = limits();
         let sample = Sample { at: 7, member: 2, load: limits.busy, charged_bytes: 1, tasks: 200 };
         limits.check_busy(&sample).expect("at the limit");
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn what_never_drains_is_seen_in_the_end() {
+    fn undrained_queues_are_detected() {
         let limits = limits();
         let sample = Sample { at: 9, member: 0, load: limits.idle, charged_bytes: 0, tasks: 40 };
         assert!(limits.above_idle(&Sample { charged_bytes: 1, ..sample }).is_some());

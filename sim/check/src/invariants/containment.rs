@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_response_of_a_quarantined_member_is_seen() {
+    fn a_response_of_a_quarantined_member_is_detected() {
         let corruption = Corruption { since: Some(5), until: 0, distrusted: Some(100) };
         check(&corruption, 2, 99).expect("called before");
         check(&corruption, 2, 101).expect_err("answered");
@@ -87,14 +87,14 @@ mod tests {
     }
 
     #[test]
-    fn unrepaired_corruption_is_seen() {
+    fn unrepaired_corruption_is_detected() {
         told(5, 1, true).expect("it is being repaired");
         let broken = told(5, 1, false).expect_err("nobody knows of it");
         assert_eq!(broken.guarantee, Guarantee::CorruptionContained);
     }
 
     #[test]
-    fn what_was_asked_before_the_state_was_sound_is_doubtful() {
+    fn requests_started_before_repair_are_tainted() {
         let corruption = Corruption { since: Some(5), until: 0, distrusted: None };
         assert!(corruption.taints(3));
         let healed = Corruption { since: None, until: 50, distrusted: None };

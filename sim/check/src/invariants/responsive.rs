@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_step_is_named() {
+    fn long_step_is_reported() {
         let step = |records| Step { at: 7, member: 2, records };
         assert_eq!(check(&step(BASE_RECORDS), 1), Ok(()));
         let broken =

@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_operation_that_one_member_does_not_know_is_named() {
+    fn operation_unsupported_by_a_member_is_reported() {
         let feature_versions = |feature_versions: &[u32]| {
             feature_versions.iter().copied().enumerate().collect::<Vec<_>>()
         };

@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_in_a_closed_data_file_is_seen() {
+    fn a_value_in_a_closed_data_file_is_detected() {
         let left = |revision, file| OnDisk { revision, file };
         let is_open = |file| file > 3;
         check(0, 1, [left(7, 4), left(8, 5)], is_open).expect("all can be read");

@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_times_of_user_and_kernel_are_added() {
+    fn cpu_time_sums_user_and_system_time() {
         let stat = "7 (a) b) S 1 2 3 4 5 6 7 8 9 10 41 59 0 0 20 0";
         assert_eq!(ticks(stat), Some(100));
         assert_eq!(ticks("7 (a"), None);

@@ -96,7 +96,7 @@ mod tests {
     use std::path::Path;
 
     #[test]
-    fn the_known_bugs_fit_the_tree() {
+    fn known_mutants_match_the_source() {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         let read = |path: &str| fs::read_to_string(root.join(path)).unwrap();
         let list: toml::Table = read("sim/mutants.toml").parse().unwrap();

@@ -68,7 +68,7 @@ fn a_power_cut_keeps_what_was_synced_and_any_sectors_of_the_rest() {
 }
 
 #[test]
-fn a_kill_keeps_the_cache_and_ends_the_handles() {
+fn kill_keeps_the_page_cache_and_invalidates_handles() {
     let disk = disk(1);
     let file = durable_file(&disk, "a", 10);
     let lock = done(disk.lock(&path("lock"))).expect("nobody has it");
@@ -108,7 +108,7 @@ fn names_are_durable_once_the_directory_is_synced() {
 }
 
 #[test]
-fn a_directory_that_was_not_synced_may_take_all_below_with_it() {
+fn unsynced_directory_may_be_lost_with_its_contents() {
     let mut gone = 0;
     for seed in 0..50 {
         let disk = disk(seed);
@@ -125,7 +125,7 @@ fn a_directory_that_was_not_synced_may_take_all_below_with_it() {
 }
 
 #[test]
-fn after_a_failed_sync_the_next_one_succeeds_and_brings_nothing() {
+fn fsync_retry_succeeds_without_persisting_lost_data() {
     let mut lost = 0;
     for seed in 0..50 {
         let disk = disk(seed);
@@ -171,7 +171,7 @@ fn a_crash_comes_at_the_operation_it_was_armed_for() {
 }
 
 #[test]
-fn a_full_disk_refuses_growth_and_takes_the_rest() {
+fn full_disk_rejects_only_growth() {
     let disk = disk(1);
     disk.set_faults(|faults| faults.capacity_bytes = 1000);
     let file = durable_file(&disk, "a", 900);
@@ -251,7 +251,7 @@ fn a_durable_image_holds_synced_data_and_is_independent() {
 }
 
 #[test]
-fn one_seed_is_one_disk() {
+fn disk_is_deterministic_for_a_seed() {
     let history = |seed| {
         let disk = disk(seed);
         let file = durable_file(&disk, "a", 20_000);
@@ -307,7 +307,7 @@ fn a_bad_sector_fails_its_reads_until_it_is_written() {
 }
 
 #[test]
-fn files_are_cut_zeroed_deleted_and_replaced_for_good() {
+fn truncation_zeroing_deletion_and_replacement_are_durable() {
     let disk = disk(1);
     let files = ["a", "b", "c"].map(|name| durable_file(&disk, name, 4));
     assert!(disk.cut(&path("a"), 3) && disk.zero(&path("a"), 1, 9) && disk.vanish(&path("b")));

@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn the_outages_that_people_meet_are_common() {
+    fn realistic_outages_are_generated_often() {
         type Situation = fn(&LastingCondition) -> bool;
         let situations: [(&str, Situation); 11] = [
             ("all slow", |it| count_slow(it) == 3 && it.kill_ms.is_none()),

@@ -112,7 +112,7 @@ mod tests {
     use crate::fault::{Direction, Shape};
 
     #[test]
-    fn a_fault_says_whom_it_strikes_and_for_how_long() {
+    fn fault_description_includes_target_and_duration() {
         let kill = Fault::Kill { target: Target::Leader, down_ms: 4_000 };
         let members = aimed_at(&kill, |_| 2);
         assert_eq!(members, [2]);

@@ -136,13 +136,13 @@ fn isolated(member: usize, time: RangeInclusive<u64>, since: u64) -> Process {
 }
 
 #[test]
-fn recordings_that_were_copied_one_after_the_other_show_no_fault() {
+fn staggered_recording_copies_show_no_fault() {
     let observations = observe([Process::new(0, 0..=10), Process::new(1, 0..=40)]);
     assert!(causes(&observations).is_empty());
 }
 
 #[test]
-fn a_partition_is_still_open_in_copies_that_were_made_during_it() {
+fn partition_is_ongoing_in_recordings_copied_during_it() {
     let observations =
         observe([isolated(0, 0..=20, 10), isolated(1, 0..=25, 10), isolated(2, 0..=30, 10)]);
 
@@ -177,7 +177,7 @@ fn a_silent_member_is_down_only_if_its_client_port_is_closed_too() {
 }
 
 #[test]
-fn a_member_that_somebody_hears_is_not_unreachable() {
+fn member_with_peer_contact_is_not_unreachable() {
     let observations =
         observe([Process::new(0, 0..=20).misses(2, 10..=20), Process::new(1, 0..=19)]);
     let expected = "the network is partitioned between m0 and m2 for 10.00 s so far";
@@ -185,7 +185,7 @@ fn a_member_that_somebody_hears_is_not_unreachable() {
 }
 
 #[test]
-fn the_others_know_when_a_member_lost_its_power_and_its_last_lines() {
+fn peer_recordings_date_a_power_loss() {
     let survivor = Process::new(0, 6..=50).misses(1, 30..=40);
     let observations = observe([survivor, Process::new(1, 0..=5), Process::new(1, 40..=50)]);
     assert_eq!(causes(&observations), ["m1 is down for 10.00 s"]);
@@ -244,7 +244,7 @@ fn recordings_of_version_0_4_show_partitions_and_stalls() {
 }
 
 #[test]
-fn stalls_beside_a_working_log_do_not_cost_the_quorum() {
+fn stalls_outside_the_wal_do_not_lose_quorum() {
     let processes = (0..3).map(|member| {
         Process::new(member, 0..=20).stalls(10..=20).during(0..=20, |summary, _| summary.syncs = 5)
     });
@@ -280,7 +280,7 @@ fn causes_with(m0: Process) -> Vec<String> {
 }
 
 #[test]
-fn calls_that_time_out_without_a_known_fault_are_reported_while_they_do() {
+fn unexplained_timeouts_are_reported_while_ongoing() {
     let open = causes_with(Process::new(0, 0..=40).fails_writes(21..=35));
     assert_eq!(open, ["writes to m0 time out (the cause is unknown) for 20.00 s so far"]);
 
@@ -289,7 +289,7 @@ fn calls_that_time_out_without_a_known_fault_are_reported_while_they_do() {
 }
 
 #[test]
-fn calls_that_time_out_are_no_fault_by_themselves() {
+fn request_timeouts_alone_are_not_a_fault() {
     let once = Process::new(0, 0..=40).fails_writes(39..=39);
     assert!(causes_with(once).is_empty());
 
@@ -323,7 +323,7 @@ fn two_stalled_followers_are_an_outage_although_the_leader_stays() {
 }
 
 #[test]
-fn a_member_that_is_cut_off_does_not_speak_for_the_others() {
+fn isolated_member_does_not_imply_a_cluster_outage() {
     let observations = observe([isolated(2, 0..=20, 10)]);
 
     let headline = diagnose(&observations).headline().unwrap();
@@ -351,7 +351,7 @@ fn failed_writes_are_an_outage_even_if_most_succeed() {
 }
 
 #[test]
-fn failed_writes_are_over_once_the_member_applies_entries_unless_something_is_slow() {
+fn applied_entries_end_write_failures_unless_disk_or_link_is_slow() {
     let m0 = || Process::new(0, 0..=40).fails_writes(21..=35);
     let headline = |m0: Process| diagnose(&observe([m0])).headline();
 
@@ -384,7 +384,7 @@ fn a_short_fault_does_not_explain_writes_that_fail_for_long() {
 }
 
 #[test]
-fn the_story_says_when_a_member_turned_its_clients_away() {
+fn story_reports_when_a_member_rejected_clients() {
     let turns_away = |time| {
         let process = Process::new(0, 0..=40).during(time, |summary, _| {
             summary.vitals.as_mut().unwrap().not_serving = Some("has a full disk".into());
@@ -423,7 +423,7 @@ fn short_cuts_amid_slow_round_trips_are_one_fault() {
 }
 
 #[test]
-fn a_cut_that_lost_packets_can_explain_is_no_certain_partition() {
+fn possible_packet_loss_is_not_a_certain_partition() {
     let slow = || Process::new(0, 0..=40).has_round_trips(1, 6..=40, SECOND / 2);
 
     let brief = causes_with(Process::new(0, 0..=40).misses(2, 10..=12));
@@ -435,7 +435,7 @@ fn a_cut_that_lost_packets_can_explain_is_no_certain_partition() {
 }
 
 #[test]
-fn a_rejected_certificate_is_no_partition() {
+fn rejected_certificate_is_not_a_partition() {
     let others = || [0, 1].map(|member| Process::new(member, 0..=20).rejects(2, 10..=20));
     let mut observations = observe(others());
     let expected = ["connections are rejected between m2 and each of m0, m1 for 10.00 s so far"];
@@ -448,7 +448,7 @@ fn a_rejected_certificate_is_no_partition() {
 }
 
 #[test]
-fn the_time_between_two_terms_in_an_old_recording_is_no_round_trip() {
+fn gap_between_terms_in_old_recordings_is_not_a_round_trip() {
     let leads = What::Role { role: "leader".into(), term: 4, leader: id(0) };
     let mut process = Process::new(0, 0..=40)
         .has_round_trips(1, 12..=13, SECOND / 5)
@@ -512,13 +512,13 @@ fn a_slow_disk_can_stall_too() {
 }
 
 #[test]
-fn syncs_that_end_every_three_seconds_are_no_outage() {
+fn three_second_fsyncs_are_not_an_outage() {
     let observations = observe((0..3).map(|member| steadily_slow(member, 3 * SECOND, 40)));
     assert_eq!(outages(&observations), "no outage was seen");
 }
 
 #[test]
-fn syncs_of_five_seconds_are_one_outage_from_the_first_of_them_on() {
+fn five_second_fsyncs_form_one_continuous_outage() {
     let until = |end| observe([1, 2].map(|member| steadily_slow(member, 5 * SECOND, end)));
     for end in 14..=40 {
         assert!(diagnose(&until(end)).headline().is_some(), "{end}");
@@ -531,7 +531,7 @@ fn syncs_of_five_seconds_are_one_outage_from_the_first_of_them_on() {
 }
 
 #[test]
-fn a_start_does_not_prove_that_a_member_was_down_all_the_time_before() {
+fn startup_does_not_imply_prior_downtime() {
     let observer = Process::new(0, 0..=40).fails_to_dial(1, 10..=30);
     let start = What::Start { member: id(1), term: 1, last_index: 1, commit: 1, applied: 1 };
     let mut restarted = Process::new(1, 30..=40);

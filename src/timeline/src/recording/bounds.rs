@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn no_number_overflows_on_its_way_to_the_page() {
+    fn extreme_numbers_do_not_overflow_during_rendering() {
         let intact = lines();
         assert_eq!(show(&intact), intact.len());
 

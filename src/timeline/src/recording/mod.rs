@@ -146,7 +146,7 @@ mod reading {
     }
 
     #[test]
-    fn the_directory_of_a_local_cluster_stands_for_its_members() {
+    fn local_cluster_directory_expands_to_its_members() {
         let disk = MemDisk::new();
         for name in ["m1", "m2"] {
             let dir = Path::new("/cluster").join(name).join("flight");
@@ -174,7 +174,7 @@ mod reading {
     }
 
     #[test]
-    fn what_is_no_recording_is_refused_by_name() {
+    fn invalid_recording_errors_include_the_path() {
         let refused = |texts: &[String], words: &str| {
             let error = read_files(texts).expect_err("no recording");
             assert!(error.to_string().contains(words), "{error}");

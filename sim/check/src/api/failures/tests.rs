@@ -42,7 +42,7 @@ fn is_excused(ledger: &mut Ledger, context: Context, error: &str) -> bool {
 }
 
 #[test]
-fn a_fault_of_a_follower_excuses_only_that_member_and_only_for_a_while() {
+fn follower_fault_tolerance_is_local_and_temporary() {
     let mut ledger = calm();
     ledger.add_cause(Cause::Paused, 1 << 2, 2 * SECOND);
 
@@ -53,14 +53,14 @@ fn a_fault_of_a_follower_excuses_only_that_member_and_only_for_a_while() {
 }
 
 #[test]
-fn a_lost_quorum_excuses_every_member() {
+fn quorum_loss_explains_failures_on_all_members() {
     let mut ledger = calm();
     ledger.begin(Cause::Down, 0b110);
     assert!(is_excused(&mut ledger, context(0, 30..40), GAVE_UP));
 }
 
 #[test]
-fn a_lost_leader_excuses_a_delay_but_no_lost_call() {
+fn leader_loss_explains_delays_but_not_lost_requests() {
     let mut ledger = calm();
     ledger.begin(Cause::Paused, 1);
     ledger.advance(10 * SECOND + SECOND * 9 / 10);
@@ -125,7 +125,7 @@ fn three_of_five_members_must_replace_their_leader() {
 }
 
 #[test]
-fn only_an_old_build_excuses_the_refusal_of_a_new_operation_during_a_handover() {
+fn only_old_builds_explain_rejecting_new_operations_during_transfer() {
     let is_excused_with = |old_builds, error: Error| {
         let mut ledger = calm();
         ledger.begin(Cause::OldBuild, old_builds);
@@ -139,7 +139,7 @@ fn only_an_old_build_excuses_the_refusal_of_a_new_operation_during_a_handover() 
 }
 
 #[test]
-fn the_start_of_a_cluster_excuses_little() {
+fn cluster_startup_has_a_limited_tolerance() {
     assert!(!is_excused(&mut calm(), context(1, 2..2), "broken"));
 }
 
@@ -153,7 +153,7 @@ fn a_limit_on_failover_depends_on_the_value_of_pre_vote() {
 }
 
 #[test]
-fn an_orderly_stop_does_not_excuse_a_call_of_a_client_that_balances() {
+fn graceful_shutdown_must_not_fail_load_balanced_requests() {
     let mut ledger = calm();
     ledger.begin(Cause::Stopping, 1 << 2);
 

@@ -16,7 +16,7 @@ fn applied(index: u64, state_hash: u64) -> Fact {
 }
 
 #[test]
-fn two_leaders_of_a_term_are_seen() {
+fn two_leaders_of_a_term_are_detected() {
     let vote = |member| (member, Fact::HardState { term: 3, vote: 7, commit: 0 });
     let leads = |member, id| (member, Fact::Leads { term: 3, id });
     let facts = [vote(0), vote(1), leads(0, 7), leads(0, 7), leads(1, 8)];
@@ -24,7 +24,7 @@ fn two_leaders_of_a_term_are_seen() {
 }
 
 #[test]
-fn a_leader_without_a_quorum_of_durable_votes_is_seen() {
+fn a_leader_without_a_quorum_of_durable_votes_is_detected() {
     let voters = (0, Fact::Members { index: 1, voters: 0b111, learners: 0b1000, removed: 0 });
     let applied = (0, applied(1, 1));
     let vote = |member, term, vote| (member, Fact::HardState { term, vote, commit: 0 });
@@ -54,14 +54,14 @@ fn terms_votes_and_commits_do_not_go_back() {
 }
 
 #[test]
-fn two_entries_at_a_committed_index_are_seen() {
+fn two_entries_at_a_committed_index_are_detected() {
     let commit = |term, checksum| Fact::Committed { index: 7, term, checksum };
     assert_eq!(broken(&[(0, commit(2, 5)), (1, commit(3, 5))]), Guarantee::LogMatching);
     assert_eq!(broken(&[(0, commit(2, 5)), (1, commit(2, 6))]), Guarantee::LogMatching);
 }
 
 #[test]
-fn states_that_differ_are_seen_also_across_a_restart() {
+fn states_that_differ_are_detected_also_across_a_restart() {
     let facts =
         [(0, applied(1, 10)), (0, applied(2, 20)), (1, applied(1, 10)), (1, applied(2, 21))];
     assert_eq!(broken(&facts), Guarantee::StateMachineSafety);
@@ -81,7 +81,7 @@ fn a_state_that_was_corrupted_on_purpose_is_ignored_until_it_is_replaced() {
 }
 
 #[test]
-fn a_checkpoint_with_another_state_is_seen() {
+fn a_checkpoint_with_another_state_is_detected() {
     let loaded =
         |index, state_hash| (1, Fact::Loaded { index, revision: index as i64, state_hash });
     let past = [(0, applied(1, 10)), (0, applied(2, 20))];
@@ -100,7 +100,7 @@ fn a_checkpoint_with_another_state_is_seen() {
 }
 
 #[test]
-fn a_checkpoint_within_an_entry_is_seen_when_it_is_written() {
+fn a_checkpoint_within_an_entry_is_detected_when_it_is_written() {
     let wrote = |revision, state_hash| (0, Fact::Checkpointed { index: 1, revision, state_hash });
     for last in [wrote(2, 10), wrote(1, 11)] {
         assert_eq!(broken(&[(0, applied(1, 10)), last]), Guarantee::StateMachineSafety);
@@ -113,7 +113,7 @@ fn a_checkpoint_within_an_entry_is_seen_when_it_is_written() {
 }
 
 #[test]
-fn an_install_is_a_promise_like_any_other() {
+fn installed_snapshot_counts_as_durable() {
     let kept = |member| (member, Fact::Persisted { last_index: 9 });
     let commit = (0, Fact::Committed { index: 9, term: 4, checksum: 0 });
     let installed = |term| (1, Fact::Installed { index: 9, term });
@@ -125,7 +125,7 @@ fn an_install_is_a_promise_like_any_other() {
 }
 
 #[test]
-fn a_member_that_lost_what_was_durable_is_seen() {
+fn a_member_that_lost_what_was_durable_is_detected() {
     let up = |term, last_index, commit| (1, Fact::Recovered { term, vote: 2, last_index, commit });
     let state = (1, Fact::HardState { term: 4, vote: 2, commit: 7 });
     let kept = (1, Fact::Persisted { last_index: 9 });
@@ -165,7 +165,7 @@ fn an_installed_state_is_durable_unless_it_was_corrupted() {
 }
 
 #[test]
-fn a_commit_before_a_quorum_has_it_durable_is_seen() {
+fn a_commit_before_a_quorum_has_it_durable_is_detected() {
     let kept = |member, last_index| (member, Fact::Persisted { last_index });
     let commit = (0, Fact::Committed { index: 5, term: 1, checksum: 0 });
     assert_eq!(
@@ -179,7 +179,7 @@ fn a_commit_before_a_quorum_has_it_durable_is_seen() {
 }
 
 #[test]
-fn a_commit_without_a_quorum_of_durable_images_is_seen() {
+fn a_commit_without_a_quorum_of_durable_images_is_detected() {
     let mut raft = Raft::default();
     let commit = Fact::Committed { index: 5, term: 2, checksum: 0 };
     raft.observe(0, 1, commit).expect("true");
@@ -221,7 +221,7 @@ fn members_change_one_at_a_time_and_never_come_back() {
 }
 
 #[test]
-fn a_promotion_of_a_learner_that_is_far_behind_is_seen() {
+fn a_promotion_of_a_learner_that_is_far_behind_is_detected() {
     let after = Fact::Members { index: 19, voters: 0b1111, learners: 0, removed: 0 };
     let before = Fact::Members { index: 9, voters: 0b111, learners: 0b1000, removed: 0 };
     let kept = |last_index| (3, Fact::Persisted { last_index });
@@ -234,7 +234,7 @@ fn a_promotion_of_a_learner_that_is_far_behind_is_seen() {
 }
 
 #[test]
-fn a_change_before_its_time_is_seen() {
+fn premature_membership_change_is_detected() {
     let committed = (0, Fact::Committed { index: 5, term: 3, checksum: 0 });
     let proposed =
         |index, term, applied| (0, Fact::ChangeProposed { index, term, commit: 5, applied });
@@ -260,7 +260,7 @@ fn a_commit_needs_a_quorum_of_those_who_vote() {
 }
 
 #[test]
-fn who_was_forced_to_be_alone_goes_on_from_what_it_had_applied() {
+fn forced_new_cluster_resumes_from_the_applied_index() {
     let commit = |member, index, term| (member, Fact::Committed { index, term, checksum: 0 });
     let kept = |member| (member, Fact::Persisted { last_index: 9 });
     let vote = |member, vote| (member, Fact::HardState { term: 5, vote, commit: 4 });

@@ -42,21 +42,21 @@ fn a_leader_stays_and_serves_at_once_unless_a_majority_is_faster() {
 }
 
 #[test]
-fn a_leader_whose_disk_alone_is_slow_may_go_and_must_if_it_is_far_slower() {
+fn slow_leader_may_transfer_and_much_slower_leader_must() {
     assert_eq!(leadership(&with_disks(&[SlowMs(600), Healthy, Healthy])), (1, vec![0, 1, 2]));
     assert_eq!(leadership(&with_disks(&[SlowMs(2_500), Healthy, Healthy])), (1, vec![1, 2]));
     assert_eq!(leadership(&with_disks(&[Stalled, Healthy, Healthy])), (1, vec![1, 2]));
 }
 
 #[test]
-fn if_all_disks_hang_the_leader_stays_and_no_write_is_owed() {
+fn all_disks_hung_requires_a_stable_leader_but_no_writes() {
     let period = last_period(&with_disks(&[Stalled; 3])).unwrap();
 
     assert_eq!((period.changes_max, period.is_viable), (0, false));
 }
 
 #[test]
-fn the_member_that_reaches_everybody_leads_if_its_disk_is_fast() {
+fn fully_connected_member_leads_if_its_disk_is_fast() {
     let cut = with_cuts(3, &[(0, 1)]);
     let slow_third = LastingCondition { disks: vec![Healthy, Healthy, SlowMs(900)], ..cut.clone() };
 
@@ -81,7 +81,7 @@ fn a_lost_leader_allows_a_transfer_after_the_election_only_if_members_differ() {
 }
 
 #[test]
-fn nothing_is_owed_without_a_viable_majority_once_the_leader_is_lost() {
+fn no_requirements_without_a_leader_or_viable_majority() {
     let killed =
         LastingCondition { kill_ms: Some(9_000), ..with_disks(&[Healthy, Frozen, Healthy]) };
     let ring_of_five = with_cuts(5, &[(0, 1), (0, 2), (0, 3), (1, 3), (1, 4), (2, 4)]);
