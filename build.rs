@@ -1,8 +1,8 @@
 //! Sets `DETCD_VERSION` for the binaries: the version and the commit, as in `0.3.0+1a2b3c4d`.
 //!
-//! Only the packages with binaries run this, and only when their sources have changed. So a
-//! commit rebuilds nothing, and no library depends on it. Changes that were not committed at the
-//! time of the build add `.dirty`. The variable `DETCD_COMMIT` replaces what git says.
+//! Only packages with binaries run this script, and only when their sources change, so a commit
+//! triggers no rebuild and no library depends on the version. Uncommitted changes add `.dirty`. Set
+//! `DETCD_COMMIT` to override the commit reported by git.
 
 use std::path::Path;
 use std::process::Command;
@@ -49,7 +49,7 @@ fn commit(root: &Path, sources: &[String]) -> Option<String> {
         let output = git.output().ok().filter(|output| output.status.success())?;
         String::from_utf8(output.stdout).ok()
     };
-    // An unpacked archive may lie in the repository of another project.
+    // An unpacked source archive may be inside another project's repository.
     let head = git(&["rev-parse", "HEAD"], &[]).filter(|_| root.join(".git").exists())?;
     let is_clean = git(&["status", "--porcelain", "--"], sources)?.is_empty();
     Some(format!("{}{}", head.get(..8)?, if is_clean { "" } else { ".dirty" }))
