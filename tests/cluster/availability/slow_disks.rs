@@ -36,6 +36,6 @@ async fn leader_transfers_leadership_when_only_its_disk_hangs() {
     assert!(write_at_all(&urls).await);
 
     let story = output_of("detcdctl", &["--endpoints", &urls[0], "timeline"]);
-    let handover = story.lines().find(|line| line.contains("hands over to m"));
+    let handover = story.lines().find(|line| line.contains("transfers leadership to m"));
     assert!(handover.is_some_and(|line| line.contains("this member's WAL is stalled")), "{story}");
 }
