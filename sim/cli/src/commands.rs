@@ -36,8 +36,17 @@ const TRACE_HASHES: &str = "sim/trace-hashes.toml";
 /// The number of steps with faults in one run of the Raft fuzzer.
 const RAFT_STEPS: usize = 2_000;
 /// The commands that `--help` lists separately, because only work on detcd itself needs them.
-const MAINTAINER_COMMANDS: [&str; 8] =
-    ["test", "search", "twice", "hashes", "diagnosis", "histories", "raft-fuzz", "mutants"];
+const MAINTAINER_COMMANDS: [&str; 9] = [
+    "test",
+    "search",
+    "twice",
+    "hashes",
+    "diagnosis",
+    "histories",
+    "raft-fuzz",
+    "aging",
+    "mutants",
+];
 
 /// Deterministic simulator for detcd; see docs/internals/simulation.md.
 #[derive(Parser)]
@@ -134,6 +143,12 @@ enum Command {
     /// Fuzz the Raft core alone, until the first failure
     #[command(alias = "ring")]
     RaftFuzz(Seeds),
+    /// Check that an aged store costs about as much as a fresh one
+    Aging {
+        /// The seed of the workload
+        #[arg(long, default_value_t)]
+        seed: u64,
+    },
     /// Run mutation tests against the server
     Mutants(mutants::Args),
     /// Run plans against one mutant (internal)
@@ -315,6 +330,7 @@ fn execute(command: Command) -> Result<()> {
             println!("{} histories", histories::write(plans.plans(), first, seeds, &dir)?);
         }
         Command::RaftFuzz(seeds) => fuzz_raft(&seeds, /* jobs */ 0)?,
+        Command::Aging { seed } => check_aging(seed)?,
         Command::Mutants(args) => mutants::run(&args)?,
         Command::TryPlans { cpu_ms, files } => mutants::try_plans(cpu_ms, &files)?,
     }
@@ -463,7 +479,15 @@ fn run_fixed_tests(plans: Plans, jobs: usize) -> Result<()> {
     check_determinism(&Plans::STORE.draw(1))?;
     println!("fuzzing the store with {TEST_STORE_SEEDS} seeds");
     let seeds = Some(TEST_STORE_SEEDS);
-    Sweep { first: 0, seeds, time: None, jobs, plans: Plans::STORE }.run().check()
+    Sweep { first: 0, seeds, time: None, jobs, plans: Plans::STORE }.run().check()?;
+    check_aging(0)
+}
+
+/// Runs the aging test, and prints its measurements.
+fn check_aging(seed: u64) -> Result<()> {
+    println!("aging a store with seed {seed}");
+    print!("{}", run::isolated(seed, move || run::runner::check_aging(seed))?);
+    Ok(())
 }
 
 /// Runs a plan twice, and checks that both traces are the same.

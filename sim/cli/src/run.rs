@@ -68,6 +68,10 @@ pub(crate) mod runner {
         refuse(&outage.plan)
     }
 
+    pub(crate) fn check_aging(seed: u64) -> String {
+        refuse(&Plan::store(seed))
+    }
+
     fn refuse(plan: &Plan) -> ! {
         panic!("seed {} needs the simulated build: run it with `cargo sim`", plan.seed);
     }

@@ -9,6 +9,7 @@
 pub mod clock;
 pub mod directories;
 pub mod disk;
+pub mod heap;
 pub mod random;
 pub mod slow_steps;
 pub mod time;

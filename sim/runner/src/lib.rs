@@ -21,3 +21,4 @@ mod store;
 
 pub use outage::examine;
 pub use phases::run;
+pub use store::aging::check_aging;

@@ -74,7 +74,7 @@ pub struct DiskCounters {
     /// The number of attempted disk operations of all kinds in `Operation`. Reads do not count.
     pub operations: u64,
     pub writes: u64,
-    pub(crate) written_bytes: u64,
+    pub written_bytes: u64,
     pub syncs: u64,
     /// File and directory fsyncs, including those in progress.
     pub begun_syncs: u64,

@@ -59,7 +59,6 @@ impl Process {
     ) -> Result<Process, NotServing> {
         let mut config =
             settings::fit(&plan.options, /* is_old */ false, ServerConfig::default());
-        config.data_dir = DATA_DIR.into();
         config.election_ms = plan.options.election_ms;
         config.progress_notify_interval = Duration::from_millis(100);
         config.first_segment_bytes = config.segment_bytes;
@@ -70,8 +69,20 @@ impl Process {
 
         // Each start needs another seed, or it would repeat the ids of earlier requests.
         let seed = plan.seed ^ (disk.counters().operations << 32);
+        Process::start_with(config, seed, SimClock::new(EPOCH), disk, recorder).await
+    }
+
+    /// Like `start`, with explicit settings instead of a plan.
+    pub(super) async fn start_with(
+        mut config: ServerConfig,
+        seed: u64,
+        clock: SimClock,
+        disk: &SimDisk,
+        recorder: Arc<dyn Recorder>,
+    ) -> Result<Process, NotServing> {
+        config.data_dir = DATA_DIR.into();
         let env = Env {
-            clock: Arc::new(SimClock::new(EPOCH)),
+            clock: Arc::new(clock),
             disk: Arc::new(disk.clone()),
             seed,
             secrets: Arc::new(SeededSecrets::new(seed)),

@@ -8,6 +8,7 @@
 //! history then judge all that the `clients` have seen. At the end, `copies` restores a backup, and
 //! starts members on damaged copies of the disk.
 
+pub(crate) mod aging;
 mod clients;
 mod copies;
 mod member;

@@ -1,0 +1,78 @@
+//! What a compacted store costs, and how much more an aged one may cost than a fresh one.
+
+use super::subject::{BUFFER_BYTES, SMALL_FILE_BYTES, Subject};
+use sim_cluster::event_log::images::AnyError;
+use sim_machine::directories::{checkpoint_dir, wal_dir};
+use sim_machine::heap;
+use std::sync::atomic::Ordering;
+
+/// An aged store may cost this many times as much as a fresh one, plus a constant.
+const FACTOR: u64 = 3;
+/// The number of keys that are updated before the measured compaction.
+const UPDATED_KEYS: usize = 125;
+
+/// The name and the allowed constant of each cost, in the order of `Cost`.
+const CONSTANTS: [(&str, u64); 6] = [
+    // The value cache, the block cache and the WAL buffer.
+    ("heap bytes", 3 * BUFFER_BYTES),
+    ("peak heap bytes at startup", 3 * BUFFER_BYTES + SMALL_FILE_BYTES),
+    // The rewrite policy tolerates one tombstone per 64 bytes of a small file.
+    ("records loaded at startup", SMALL_FILE_BYTES / 64),
+    // Small files are merged in tiers that double in size.
+    ("files", SMALL_FILE_BYTES.ilog2() as u64),
+    ("disk bytes", 2 * BUFFER_BYTES + 2 * SMALL_FILE_BYTES),
+    ("records visited in one step", 0),
+];
+
+/// The costs that `CONSTANTS` names.
+pub(super) struct Cost([u64; CONSTANTS.len()]);
+
+impl Cost {
+    /// Updates some old keys, compacts and restarts. Also checks that the restart changes no key.
+    pub(super) async fn measure(subject: &mut Subject) -> Result<Cost, AnyError> {
+        subject.settle().await?;
+        let contents = subject.contents().await?;
+        let updated = contents[contents.len() / 2..].iter().take(UPDATED_KEYS);
+
+        subject.step_work_max.store(0, Ordering::Relaxed);
+        subject.put_each(updated.map(|kv| (kv.key.clone(), kv.value.len()))).await?;
+        subject.compact().await?;
+        let step_work = subject.step_work_max.load(Ordering::Relaxed);
+        subject.settle().await?;
+
+        let disk = &subject.disk;
+        let disk_bytes = disk.used_bytes();
+        let files =
+            disk.durable_names(&checkpoint_dir()).len() + disk.durable_names(&wal_dir(disk)).len();
+        let records = subject.server().internals.files.metas().iter().map(|it| it.records).sum();
+        let contents = subject.contents().await?;
+
+        // The simulated disk is on the heap too, so a member's memory is what killing it frees.
+        let running_bytes = heap::used_bytes();
+        subject.stop().await;
+        let stopped_bytes = heap::used_bytes();
+        let heap_bytes = u64::try_from(running_bytes - stopped_bytes)?;
+
+        heap::take_peak_bytes();
+        subject.start().await?;
+        let startup_bytes = u64::try_from(heap::take_peak_bytes() - stopped_bytes)?;
+
+        let key_bytes = subject.server().state.read().key_memory_bytes() as u64;
+        assert!(heap_bytes > key_bytes / 2, "a heap of {heap_bytes} bytes cannot hold the keys");
+        assert!(subject.contents().await? == contents, "a restart changed the keys");
+        Ok(Cost([heap_bytes, startup_bytes, records, files as u64, disk_bytes, step_work]))
+    }
+
+    /// The name, value and limit of each cost of this aged store. The cost of an `empty` member is
+    /// not multiplied, because it would dominate the limit at this small scale.
+    pub(super) fn limits(&self, fresh: &Cost, empty: &Cost) -> Vec<(String, u64, u64)> {
+        let mut limits = Vec::new();
+        for (index, (name, constant)) in CONSTANTS.into_iter().enumerate() {
+            let fresh = fresh.0[index];
+            let empty = empty.0[index];
+            let limit = empty + FACTOR * fresh.saturating_sub(empty) + constant;
+            limits.push((format!("{name} (fresh: {fresh})"), self.0[index], limit));
+        }
+        limits
+    }
+}

@@ -1,0 +1,103 @@
+//! The aging test: an aged store must cost about as much as a fresh one with the same contents.
+//!
+//! Simulating months of heartbeats would take hours, so the store ages by operations instead, with
+//! scaled-down buffers and files. `workload` ages it, and `cost` defines the invariant. All costs
+//! are counted rather than timed, so the result is deterministic.
+
+mod cost;
+mod subject;
+mod workload;
+
+use cost::Cost;
+use detcd_env::Threshold;
+use sim_cluster::event_log::images::AnyError;
+use sim_cluster::runtime::runtime;
+use sim_plan::Plan;
+use std::time::Duration;
+use subject::Subject;
+
+const EPOCHS: u64 = 100;
+/// The epochs after which the invariant is checked.
+const AGES: [u64; 2] = [EPOCHS / 2, EPOCHS];
+/// The most bytes written to disk per byte of keys and values, averaged over a run.
+const WRITE_AMPLIFICATION_MAX: u64 = 12;
+/// A run that simulates more time than this is stuck.
+const SIMULATED_MAX: Duration = Duration::from_hours(1);
+
+/// One line for each measurement, and whether any has exceeded its limit.
+#[derive(Default)]
+struct Report {
+    text: String,
+    has_failed: bool,
+}
+
+impl Report {
+    fn check(&mut self, what: &str, value: u64, limit: u64) {
+        let verdict = if value > limit { "EXCEEDS" } else { "is within" };
+        self.text += &format!("  {what}: {value} {verdict} {limit}\n");
+        self.has_failed |= value > limit;
+    }
+
+    fn check_writes(&mut self, workload: &str, subject: &Subject) {
+        let written_bytes = subject.disk.counters().written_bytes;
+        let amplification = written_bytes.div_ceil(subject.payload_bytes);
+        let what = format!("{workload}, write amplification");
+        self.check(&what, amplification, WRITE_AMPLIFICATION_MAX);
+    }
+}
+
+/// Runs the aging test on the current thread, and returns its measurements, one per line.
+///
+/// # Panics
+/// If a request fails or a cost exceeds its limit.
+pub fn check_aging(seed: u64) -> String {
+    Threshold::choose_with(subject::scale_down);
+
+    let mut report = Report::default();
+    runtime(&Plan::store(seed), SIMULATED_MAX).block_on(async {
+        check_churn(seed, &mut report).await.expect("churn should succeed");
+        check_trickle(seed, &mut report).await.expect("slow writes should succeed");
+    });
+
+    assert!(!report.has_failed, "an aged store costs too much:\n{}", report.text);
+    report.text
+}
+
+/// Ages a store as Kubernetes would, and compares it with a fresh copy at each of `AGES`.
+async fn check_churn(seed: u64, report: &mut Report) -> Result<(), AnyError> {
+    const CHECKPOINT_ENTRIES: u64 = 200;
+
+    let mut aged = Subject::create(seed, CHECKPOINT_ENTRIES).await?;
+    let empty = Cost::measure(&mut aged).await?;
+
+    for epoch in 1..=EPOCHS {
+        workload::churn(&mut aged, epoch).await?;
+        if !AGES.contains(&epoch) {
+            workload::disturb(&mut aged).await?;
+            continue;
+        }
+
+        aged.settle().await?;
+        let mut fresh = Subject::create(seed, CHECKPOINT_ENTRIES).await?;
+        let contents = aged.contents().await?;
+        fresh.put_each(contents.into_iter().map(|kv| (kv.key, kv.value.len()))).await?;
+
+        let fresh_cost = Cost::measure(&mut fresh).await?;
+        fresh.stop().await;
+        let aged_cost = Cost::measure(&mut aged).await?;
+        for (name, value, limit) in aged_cost.limits(&fresh_cost, &empty) {
+            report.check(&format!("epoch {epoch}, {name}"), value, limit);
+        }
+    }
+
+    report.check_writes("churn", &aged);
+    Ok(())
+}
+
+/// Writes to a small store so slowly that every checkpoint is tiny, as Patroni does.
+async fn check_trickle(seed: u64, report: &mut Report) -> Result<(), AnyError> {
+    let mut subject = Subject::create(seed, workload::TRICKLE_KEYS).await?;
+    workload::trickle(&mut subject, EPOCHS).await?;
+    report.check_writes("trickle", &subject);
+    Ok(())
+}

@@ -1,0 +1,80 @@
+//! The write patterns that age a store.
+
+use super::subject::{SEGMENT_RECORDS, SMALL_FILE_BYTES, Subject};
+use bytes::Bytes;
+use detcd_proto::etcdserverpb::{DeleteRangeRequest, LeaseGrantRequest};
+use detcd_server::Caller;
+use sim_cluster::event_log::images::AnyError;
+use sim_machine::timer::sleep;
+use std::time::Duration;
+
+const COLD_KEYS_PER_EPOCH: u64 = 20;
+/// Cold values outweigh all tombstones in bytes, although the tombstones are far more numerous.
+const COLD_VALUE_BYTES: usize = 1_000;
+const SMALL_VALUE_BYTES: usize = 16;
+/// The number of keys that `trickle` updates between two checkpoints.
+pub(super) const TRICKLE_KEYS: u64 = 3;
+
+/// Runs one epoch of Kubernetes-like writes, and compacts. The first `epoch` is 1.
+pub(super) async fn churn(subject: &mut Subject, epoch: u64) -> Result<(), AnyError> {
+    let server = subject.server();
+    let caller = Caller::anonymous();
+
+    // Updates of hot keys leave the revisions of cold keys far apart.
+    let cold_keys = epoch * COLD_KEYS_PER_EPOCH;
+    let mut puts = Vec::new();
+    for number in cold_keys - COLD_KEYS_PER_EPOCH..cold_keys {
+        puts.push((key("cold", number), COLD_VALUE_BYTES));
+        puts.extend((1..SEGMENT_RECORDS).map(|hot| (key("hot", hot), SMALL_VALUE_BYTES)));
+    }
+    puts.push((key("cold", subject.rng.below(cold_keys)), COLD_VALUE_BYTES));
+    subject.put_each(puts).await?;
+
+    // This leaves a dead put in an old file, whose tombstone must survive rewrites.
+    let old_key = key("cold", subject.rng.below(cold_keys));
+    let delete = DeleteRangeRequest { key: old_key, ..Default::default() };
+    server.kv.delete_range(&caller, delete).await?;
+
+    // Short-lived keys are deleted in the next epoch, or expire with their lease.
+    let pods =
+        DeleteRangeRequest { key: "pod/".into(), range_end: "pod0".into(), prev_kv: false };
+    server.kv.delete_range(&caller, pods).await?;
+    subject.put_hundred(&format!("pod/{epoch}"), SMALL_VALUE_BYTES, 0).await?;
+    for group in 0..3 {
+        let lease = server.lease.grant(&caller, LeaseGrantRequest { id: 0, ttl: 2 }).await?;
+        subject.put_hundred(&format!("event/{epoch}/{group}"), SMALL_VALUE_BYTES, lease.id).await?;
+    }
+
+    sleep(Duration::from_millis(subject.rng.below(2_000))).await;
+    subject.compact().await
+}
+
+/// Occasionally makes the wall clock jump, or cuts the power.
+pub(super) async fn disturb(subject: &mut Subject) -> Result<(), AnyError> {
+    let jump = Duration::from_hours(subject.rng.between(1, 1_000));
+    match subject.rng.below(10) {
+        0 => subject.clock.jump_forward(jump),
+        1 => subject.clock.jump_back(jump),
+        2 => {
+            subject.stop().await;
+            subject.disk.power_cut();
+            subject.start().await?;
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Writes half a small data file of cold keys, and then updates a few keys `rounds` times.
+pub(super) async fn trickle(subject: &mut Subject, rounds: u64) -> Result<(), AnyError> {
+    subject.put_hundred("cold", SMALL_FILE_BYTES as usize / 2 / 100, 0).await?;
+    for _ in 0..rounds {
+        subject.put_each((0..TRICKLE_KEYS).map(|number| (key("hot", number), 300))).await?;
+        sleep(Duration::from_millis(200)).await;
+    }
+    Ok(())
+}
+
+fn key(kind: &str, number: u64) -> Bytes {
+    format!("{kind}/{number:05}").into()
+}
