@@ -1,25 +1,24 @@
 //! The records in the order of their revisions.
 //!
-//! The records are in segments. Each segment covers a fixed range of main revisions, so that the
-//! position of a record can be computed. After a compaction has removed records, a short binary
-//! search finds it. A range with many records has several segments: a transaction can change a
-//! million keys, and a single large segment would have to be moved when it grows.
+//! The records are stored in segments of bounded size, so that no write has to move many of them.
+//! Compaction merges segments that it has thinned out. Their number therefore depends on how many
+//! records are left, not on how far apart their revisions are.
 
 use crate::mvcc::key_index::KeyId;
 use crate::mvcc::numbers::{Numbers, Packed};
 use crate::mvcc::record::Value;
 use crate::mvcc::revision::Revision;
-use crate::mvcc::work::Work;
+use crate::mvcc::work::{BYTES_PER_KEY, Work};
 use bytes::Bytes;
 use detcd_env::Threshold;
 use std::collections::VecDeque;
 
-const SEGMENT_BITS: u32 = 8;
-const SEGMENT_REVISIONS: usize = 1 << SEGMENT_BITS;
-/// Limit for the records in one segment. (Small in tests, so that some ranges have several.)
+/// Limit for the records in one segment. (Small in tests, so that there are several.)
 const SEGMENT_RECORDS_MAX: Threshold =
-    Threshold::new("log/segment-records-max", if cfg!(test) { 5 } else { 1 << 14 }, 5);
-/// The key id that marks a removed record until `Segment::drop_removed` frees it.
+    Threshold::new("log/segment-records-max", if cfg!(test) { 5 } else { 512 }, 5);
+/// A segment is rebuilt once `1 / REMOVED_PART` of its records are removed.
+const REMOVED_PART: usize = 4;
+/// The key id that marks a removed record until `Segment::rebuild` frees it.
 const REMOVED: KeyId = KeyId::MAX;
 
 /// One record in 64 bytes. The key itself is in `Keys`.
@@ -61,12 +60,11 @@ impl Version {
     }
 }
 
-/// Consecutive records, all with `main >> SEGMENT_BITS == id`.
+/// Consecutive records.
 ///
 /// Invariant: `records` ascends by (main, sub), and none is below `first`.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Segment {
-    id: i64,
     first: (i64, u32),
     removed: usize,
     records: Vec<Version>,
@@ -80,24 +78,28 @@ impl Segment {
         self.records.push(record);
     }
 
-    /// Frees the records that are marked as removed.
-    fn drop_removed(&mut self) {
-        self.records.retain(|record| !record.is_removed());
-        // Round the capacity up to a power of two, so that the allocator can reuse the memory.
-        self.records.shrink_to(self.records.len().next_power_of_two());
-        self.removed = 0;
+    /// The number of records that are not removed.
+    fn len(&self) -> usize {
+        self.records.len() - self.removed
+    }
 
-        // Rebuild `listed` without the entries of the removed records.
-        let listed = std::mem::take(&mut self.listed);
-        for record in &mut self.records {
-            let numbers = record.numbers.unpack(record.main, || &listed);
-            record.numbers = Packed::new(record.main, numbers, &mut self.listed);
+    /// Frees the removed records, and appends those of `next`, which may be empty.
+    fn rebuild(&mut self, next: Segment) {
+        // Shrinking in place would not do, because the allocator may keep the whole block.
+        let records = Vec::with_capacity(self.len() + next.len());
+        let empty = Segment { first: self.first, records, ..Segment::default() };
+
+        for Segment { records, listed, .. } in [std::mem::replace(self, empty), next] {
+            for record in records.into_iter().filter(|record| !record.is_removed()) {
+                let numbers = record.numbers.unpack(record.main, || &listed);
+                self.push(record, numbers);
+            }
         }
     }
 
     fn position(&self, main: i64, sub: u32) -> Option<usize> {
         // If every revision has one record and none is removed, the position is known.
-        let guess = main as usize & (SEGMENT_REVISIONS - 1);
+        let guess = (main - self.first.0) as usize;
         if self.records.get(guess).is_some_and(|record| record.order() == (main, sub)) {
             return Some(guess);
         }
@@ -120,9 +122,8 @@ impl RevisionLog {
     }
 
     /// Appends a record, which must be newer than all others. Starts a new segment if the last one
-    /// is full or covers another range of revisions.
+    /// is full.
     pub(super) fn push(&mut self, record: Version, numbers: Numbers) {
-        let id = record.main >> SEGMENT_BITS;
         let first = record.order();
         self.len += 1;
         self.work.note(1);
@@ -130,15 +131,17 @@ impl RevisionLog {
         if let Some(last) = self.segments.back_mut() {
             let end = last.records.last().expect("no segment is empty").order();
             assert!(end < first, "record {record:?} is not after {end:?}");
-            if last.id == id && last.records.len() < SEGMENT_RECORDS_MAX.get() {
+            let space = SEGMENT_RECORDS_MAX.get() - last.records.len();
+            if space > 0 {
+                // After a rebuild, doubling the capacity could exceed the segment size.
+                last.records.reserve_exact(space);
                 last.push(record, numbers);
                 return;
             }
-            last.records.shrink_to_fit();
         }
 
-        let records = Vec::with_capacity(SEGMENT_REVISIONS);
-        let mut segment = Segment { id, first, removed: 0, records, listed: Vec::new() };
+        let records = Vec::with_capacity(SEGMENT_RECORDS_MAX.get());
+        let mut segment = Segment { first, records, ..Segment::default() };
         segment.push(record, numbers);
         self.segments.push_back(segment);
     }
@@ -162,8 +165,9 @@ impl RevisionLog {
         let revision = (main, sub);
         let oldest = self.segments.front()?;
 
-        // If every range of revisions has exactly one segment, the index can be computed.
-        let guess = usize::try_from((main >> SEGMENT_BITS) - oldest.id).unwrap_or(0);
+        // If every revision has one record and none is removed, the index can be computed.
+        let distance = usize::try_from(main.saturating_sub(oldest.first.0)).unwrap_or(0);
+        let guess = distance / SEGMENT_RECORDS_MAX.get();
         if self.segments.get(guess).is_some_and(|segment| segment.first <= revision)
             && self.segments.get(guess + 1).is_none_or(|next| next.first > revision)
         {
@@ -187,7 +191,7 @@ impl RevisionLog {
         if record.is_removed() { None } else { Some(record) }
     }
 
-    /// Removes an existing record. Its memory is freed once half of its segment is removed.
+    /// Removes an existing record. Its memory is freed when its segment is next rebuilt.
     pub(super) fn remove(&mut self, main: i64, sub: u32) {
         let index = self.segment(main, sub).expect("segment should exist");
         let segment = &mut self.segments[index];
@@ -200,13 +204,36 @@ impl RevisionLog {
         segment.removed += 1;
         self.len -= 1;
 
-        if segment.removed * 2 < segment.records.len() {
-            return;
+        if segment.removed * REMOVED_PART >= segment.records.len() {
+            self.shrink(index);
         }
-        segment.drop_removed();
-        if segment.records.is_empty() {
-            self.segments.remove(index);
+    }
+
+    /// Frees the removed records of a segment, and merges it with a neighbor if both fit into one.
+    fn shrink(&mut self, index: usize) {
+        // Leave some space, or alternating pushes and removals would merge every time.
+        let merged_max = SEGMENT_RECORDS_MAX.get() - SEGMENT_RECORDS_MAX.get() / REMOVED_PART;
+        let len = self.segments[index].len();
+        let fits = |neighbor: &Segment| len + neighbor.len() <= merged_max;
+
+        if len == 0 {
+            self.take_segment(index);
+        } else if index > 0 && fits(&self.segments[index - 1]) {
+            let segment = self.take_segment(index);
+            self.segments[index - 1].rebuild(segment);
+        } else if self.segments.get(index + 1).is_some_and(fits) {
+            let next = self.take_segment(index + 1);
+            self.segments[index].rebuild(next);
+        } else {
+            self.segments[index].rebuild(Segment::default());
         }
+    }
+
+    /// Removes a segment from the list, which shifts those between it and the nearer end.
+    fn take_segment(&mut self, index: usize) -> Segment {
+        let shifted = index.min(self.segments.len() - index);
+        self.work.note(shifted * size_of::<Segment>() / BYTES_PER_KEY);
+        self.segments.remove(index).expect("the segment exists")
     }
 
     /// The records from (main, sub) on.
@@ -214,7 +241,7 @@ impl RevisionLog {
         self.with_removed(main, sub).filter(|record| !record.is_removed())
     }
 
-    /// Like `from`, but includes the removed records that are not freed yet. There can be thousands
+    /// Like `from`, but includes the removed records that are not freed yet. There can be many
     /// in a row, so a caller that must bound its work has to count them too.
     pub(super) fn with_removed(&self, main: i64, sub: u32) -> impl Iterator<Item = &Version> {
         let (first, skip) = match self.segment(main, sub) {
@@ -229,5 +256,26 @@ impl RevisionLog {
         let tail = self.segments.range((first + 1).min(self.segments.len())..);
         let records = head.iter().chain(tail.flat_map(|segment| segment.records.iter()));
         records.inspect(|_| self.work.note(1))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scattered_survivors_share_segments() {
+        let numbers = |main| Numbers { create_revision: main, version: 1, lease: main };
+        let mut log = RevisionLog::default();
+        for main in 1..=30_000 {
+            log.push(Version::new((main, 0), 0, Value::Resident(Bytes::new()), 0), numbers(main));
+        }
+        for main in (1..=30_000).filter(|main| main % 300 != 0) {
+            log.remove(main, 0);
+        }
+
+        assert_eq!(log.from(0, 0).count(), 100);
+        assert!(log.from(0, 0).all(|record| log.numbers(record) == numbers(record.main)));
+        assert!(log.segments.len() <= 3 * 100 / SEGMENT_RECORDS_MAX.get());
     }
 }
