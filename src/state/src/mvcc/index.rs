@@ -31,8 +31,8 @@ const MERGED_MAX: usize = 48;
 /// index exactly once. The keys themselves are in `Keys`, which the caller passes to every call.
 #[derive(Debug)]
 pub(super) struct Index {
-    #[expect(clippy::vec_box, reason = "a table of large leaves would move when it grows")]
-    leaves: Vec<Box<Leaf>>,
+    /// `None` for the ids in `free_leaves`.
+    leaves: Vec<Option<Box<Leaf>>>,
     free_leaves: Vec<NodeId>,
     branches: Vec<Branch>,
     free_branches: Vec<NodeId>,
@@ -45,7 +45,7 @@ pub(super) struct Index {
 impl Default for Index {
     fn default() -> Index {
         Index {
-            leaves: vec![Leaf::new()],
+            leaves: vec![Some(Leaf::new())],
             free_leaves: Vec::new(),
             branches: Vec::new(),
             free_branches: Vec::new(),
@@ -65,7 +65,11 @@ struct Split {
 
 impl Index {
     fn leaf(&self, node: NodeId) -> &Leaf {
-        &self.leaves[node as usize]
+        self.leaves[node as usize].as_ref().expect("the leaf is in use")
+    }
+
+    fn leaf_mut(&mut self, node: NodeId) -> &mut Leaf {
+        self.leaves[node as usize].as_mut().expect("the leaf is in use")
     }
 
     fn branch(&self, node: NodeId) -> &Branch {
@@ -106,7 +110,7 @@ impl Index {
             *count = if live { *count + 1 } else { *count - 1 };
             node = branch.child(slot);
         }
-        let leaf = &mut self.leaves[node as usize];
+        let leaf = self.leaf_mut(node);
         let slot = leaf.search(keys, key).expect("the key is in the index");
         leaf.set_live(slot, live);
     }
@@ -194,7 +198,7 @@ impl Index {
         id: KeyId,
         live: bool,
     ) -> Option<Split> {
-        let leaf = &mut self.leaves[node as usize];
+        let leaf = self.leaf_mut(node);
         let slot = leaf.search(keys, keys.key(id)).expect_err("the key is not in the index");
         if leaf.len() < LEAF_KEYS {
             leaf.insert(keys, slot, id, live);
@@ -217,10 +221,10 @@ impl Index {
 
     fn add_leaf(&mut self, leaf: Box<Leaf>) -> NodeId {
         if let Some(node) = self.free_leaves.pop() {
-            self.leaves[node as usize] = leaf;
+            self.leaves[node as usize] = Some(leaf);
             return node;
         }
-        self.leaves.push(leaf);
+        self.leaves.push(Some(leaf));
         NodeId::try_from(self.leaves.len() - 1).expect("node count fits in u32")
     }
 
@@ -250,7 +254,7 @@ impl Index {
     /// Removes a key below a node. Returns the number of keys or children that the node still has.
     fn remove_below(&mut self, keys: &Keys, node: NodeId, height: usize, key: &[u8]) -> usize {
         if height == 0 {
-            let leaf = &mut self.leaves[node as usize];
+            let leaf = self.leaf_mut(node);
             let slot = leaf.search(keys, key).expect("the key is in the index");
             leaf.remove(slot);
             return leaf.len();
@@ -270,7 +274,7 @@ impl Index {
     /// Clears a node and puts it on the free list. A node at height 0 is a leaf.
     fn release(&mut self, node: NodeId, height: usize) {
         if height == 0 {
-            self.leaves[node as usize] = Leaf::new();
+            self.leaves[node as usize] = None;
             self.free_leaves.push(node);
         } else {
             self.branches[node as usize] = Branch::default();
@@ -297,8 +301,8 @@ impl Index {
         let into = branch.child(left);
         let from = branch.child(left + 1);
         if below == 0 {
-            let right = std::mem::replace(&mut self.leaves[from as usize], Leaf::new());
-            self.leaves[into as usize].append(keys, &right);
+            let right = self.leaves[from as usize].take().expect("the leaf is in use");
+            self.leaf_mut(into).append(keys, &right);
         } else {
             let separator = branch.separator(left).clone();
             let right = std::mem::take(&mut self.branches[from as usize]);

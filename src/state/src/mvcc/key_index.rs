@@ -12,7 +12,7 @@
 use crate::mvcc::owned::owned;
 use bytes::Bytes;
 use detcd_env::Threshold;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 /// The index of a key in `Keys`. After the key's last record is removed, another key may get it.
 pub(super) type KeyId = u32;
@@ -141,12 +141,21 @@ impl KeyEntry {
 /// The number of keys in each allocation of `Keys`.
 const PIECE_KEYS: Threshold = Threshold::new("key-index/piece-keys", 1024, 2);
 
+/// The entries of `PIECE_KEYS` consecutive ids. A piece without keys holds no memory.
+#[derive(Default, Debug)]
+struct Piece {
+    entries: Vec<KeyEntry>,
+    /// The ids of the entries whose keys were removed.
+    free: Vec<KeyId>,
+}
+
 /// All keys that have a record, by id. The table grows in fixed-size chunks (`pieces`), so that no
 /// write has to wait while a large table is reallocated.
 #[derive(Default, Debug)]
 pub(super) struct Keys {
-    pieces: Vec<Vec<KeyEntry>>,
-    free: Vec<KeyId>,
+    pieces: Vec<Piece>,
+    /// The pieces that are not full. New keys go into the first, so that later ones can drain.
+    with_space: BTreeSet<usize>,
     len: usize,
     name_bytes: usize,
 }
@@ -172,18 +181,27 @@ impl Keys {
             Key::Long(Box::new(owned(key)))
         };
         let entry = KeyEntry { key, newest, older: None };
-        if let Some(id) = self.free.pop() {
-            *self.entry_mut(id) = entry;
-            return id;
-        }
 
-        if self.pieces.last().is_none_or(|piece| piece.len() == PIECE_KEYS.get()) {
-            self.pieces.push(Vec::with_capacity(PIECE_KEYS.get()));
+        if self.with_space.is_empty() {
+            self.with_space.insert(self.pieces.len());
+            self.pieces.push(Piece::default());
         }
-        let before = (self.pieces.len() - 1) * PIECE_KEYS.get();
-        let last = self.pieces.last_mut().expect("a piece with space exists");
-        let id = KeyId::try_from(before + last.len()).expect("key count fits in u32");
-        last.push(entry);
+        let number = *self.with_space.first().expect("a piece has space");
+        let Piece { entries, free } = &mut self.pieces[number];
+
+        let id = if let Some(id) = free.pop() {
+            entries[id as usize % PIECE_KEYS.get()] = entry;
+            id
+        } else {
+            let id = number * PIECE_KEYS.get() + entries.len();
+            entries.reserve_exact(PIECE_KEYS.get() - entries.len());
+            entries.push(entry);
+            KeyId::try_from(id).expect("key count fits in u32")
+        };
+
+        if free.is_empty() && entries.len() == PIECE_KEYS.get() {
+            self.with_space.remove(&number);
+        }
         id
     }
 
@@ -191,15 +209,33 @@ impl Keys {
         self.len -= 1;
         self.name_bytes -= self.key(id).len();
         self.entry_mut(id).clear();
-        self.free.push(id);
+
+        let number = id as usize / PIECE_KEYS.get();
+        let piece = &mut self.pieces[number];
+        if piece.free.is_empty() {
+            self.with_space.insert(number);
+        }
+        piece.free.push(id);
+        if piece.free.len() == piece.entries.len() {
+            *piece = Piece::default();
+        }
+    }
+
+    /// The ids of all keys, in ascending order.
+    pub(super) fn ids(&self) -> impl Iterator<Item = KeyId> {
+        self.pieces.iter().enumerate().flat_map(|(number, piece)| {
+            let free = BTreeSet::from_iter(&piece.free);
+            let first = (number * PIECE_KEYS.get()) as KeyId;
+            (first..).take(piece.entries.len()).filter(move |id| !free.contains(id))
+        })
     }
 
     pub(super) fn entry(&self, id: KeyId) -> &KeyEntry {
-        &self.pieces[id as usize / PIECE_KEYS.get()][id as usize % PIECE_KEYS.get()]
+        &self.pieces[id as usize / PIECE_KEYS.get()].entries[id as usize % PIECE_KEYS.get()]
     }
 
     pub(super) fn entry_mut(&mut self, id: KeyId) -> &mut KeyEntry {
-        &mut self.pieces[id as usize / PIECE_KEYS.get()][id as usize % PIECE_KEYS.get()]
+        &mut self.pieces[id as usize / PIECE_KEYS.get()].entries[id as usize % PIECE_KEYS.get()]
     }
 
     pub(super) fn key(&self, id: KeyId) -> &[u8] {
@@ -233,5 +269,18 @@ mod tests {
             assert_eq!((keys.key(id), &*keys.bytes(id)), (&*key, &*key));
             assert_eq!(keys.bytes(id).as_ptr() == keys.key(id).as_ptr(), is_shared);
         }
+    }
+
+    #[test]
+    fn removing_a_burst_of_keys_frees_their_entries() {
+        let mark = Mark { main: 2, sub: 0, tombstone: false };
+        let mut keys = Keys::default();
+        let burst: Vec<_> = (0..10 * PIECE_KEYS.get()).map(|_| keys.add(b"old", mark)).collect();
+        burst[1..].iter().for_each(|id| keys.remove(*id));
+        let new = keys.add(b"new", mark);
+
+        let capacity: usize = keys.pieces.iter().map(|piece| piece.entries.capacity()).sum();
+        assert_eq!(capacity, PIECE_KEYS.get());
+        assert!(keys.ids().eq([burst[0], new]));
     }
 }

@@ -26,14 +26,14 @@ struct Subtree {
 }
 
 impl Index {
-    /// The index of all `keys`, of which none may have been removed.
+    /// The index of all `keys`.
     pub(in crate::mvcc) fn build(keys: &Keys) -> Index {
         if keys.len() == 0 {
             return Index::default();
         }
 
-        let count = KeyId::try_from(keys.len()).expect("key count fits in u32");
-        let mut entries: Vec<_> = (0..count).map(|id| SortEntry { head: 0, id }).collect();
+        let mut entries = Vec::with_capacity(keys.len());
+        entries.extend(keys.ids().map(|id| SortEntry { head: 0, id }));
         sort(keys, &mut entries, HEAD_ROUNDS.get());
 
         let mut index = Index { leaves: Vec::new(), ..Index::default() };

@@ -80,7 +80,7 @@ impl Index {
         live: bool,
     ) {
         assert!(cursor.is_set, "cursor is not positioned");
-        let leaf = &mut self.leaves[cursor.leaf as usize];
+        let leaf = self.leaf_mut(cursor.leaf);
         if leaf.len() == LEAF_KEYS {
             // The leaf must be split, which invalidates the cursor's path.
             cursor.is_set = false;

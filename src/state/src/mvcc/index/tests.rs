@@ -9,6 +9,7 @@ impl Index {
     fn check(&self, keys: &Keys) {
         self.check_below(keys, self.root, self.height, None, None);
         let used = self.leaves.len() - self.free_leaves.len();
+        assert_eq!(self.leaves.iter().flatten().count(), used, "a free leaf holds memory");
         assert!(self.height > 0 || used == 1, "{used} leaves without a branch");
     }
 
@@ -179,7 +180,7 @@ fn keys_that_ascend_are_told_apart_by_their_heads() {
         index.insert(&keys, id, true);
     }
     index.check(&keys);
-    let shared = index.leaves.iter().map(|leaf| leaf.prefix()).min();
+    let shared = index.leaves.iter().flatten().map(|leaf| leaf.prefix()).min();
     assert!(shared >= Some("/registry/pods/00".len()), "{shared:?}");
 }
 
