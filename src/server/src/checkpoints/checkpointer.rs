@@ -26,7 +26,7 @@ use detcd_env::{BURST, Disk, Mono, Pace, recorder, yield_now};
 use detcd_raft::Index;
 use detcd_state::apply::Image;
 use detcd_state::mvcc::{Location, Record, Revision, Store, Value};
-use detcd_storage::checkpoint::{NextNumbers, clean_up, next_rewrite};
+use detcd_storage::checkpoint::{NextNumbers, clean_up};
 use detcd_storage::data_file::{DataFile, DataFileMeta, Format};
 use detcd_storage::data_file_writer::{DataFileWriter, rewrite};
 use detcd_storage::manifest::{self, Manifest};
@@ -165,8 +165,9 @@ impl Checkpointer {
         let takes_much_memory = checkpoints.unwritten_bytes() >= EARLY_BYTES.get() as u64;
         let age_max = if takes_much_memory { EARLY_AGE } else { AGE_MAX };
 
-        self.handles.status.view().applied > self.index
-            && self.handles.context.clock.now() - self.last_started_at >= age_max
+        // A sweep may end after the last write's checkpoint, and leave files to rewrite.
+        self.handles.context.clock.now() - self.last_started_at >= age_max
+            && (self.handles.status.view().applied > self.index || self.next_rewrite().is_some())
             && !self.handles.space.is_disk_full()
     }
 
@@ -252,7 +253,7 @@ impl Checkpointer {
 
     /// The next data files to rewrite. A corrupt data file must be repaired first.
     pub(super) fn next_rewrite(&self) -> Option<Range<usize>> {
-        let range = next_rewrite(&self.handles.files.sizes())?;
+        let range = self.handles.files.next_rewrite()?;
         let metas = self.handles.files.metas();
         let corruption = &self.handles.files.corruption;
         if metas[range.clone()].iter().any(|meta| corruption.is_corrupt(meta.id)) {
@@ -553,7 +554,7 @@ impl Checkpointer {
         let id = self.next_file();
         let handles = self.handles.clone();
         let dropped = handles.files.droppable(range.clone());
-        let filter = Filter::new(&handles.state.read().store, range.start == 0);
+        let filter = Filter::new(&handles.state.read().store, dropped.includes_tombstones());
         let keep = |record: &stored::Record| filter.keeps(&handles.state.read().store, record);
 
         // If few values are live, the hint file lets the rewrite skip the dead ones unread.
@@ -635,25 +636,25 @@ impl Checkpointer {
 
 /// Decides which records a rewrite copies.
 struct Filter {
-    /// There is no older data file than those that are rewritten.
-    is_oldest: bool,
+    /// No older data file needs the tombstones that were dead when the rewrite began.
+    drops_tombstones: bool,
     /// The revision of the last compaction whose records had all left memory when the rewrite
     /// began.
     swept: i64,
 }
 
 impl Filter {
-    fn new(store: &Store, is_oldest: bool) -> Filter {
-        Filter { is_oldest, swept: store.swept_revision() }
+    fn new(store: &Store, drops_tombstones: bool) -> Filter {
+        Filter { drops_tombstones, swept: store.swept_revision() }
     }
 
     /// Keeps the records that the store may still read, and the tombstones that are still needed.
     fn keeps(&self, store: &Store, record: &stored::Record) -> bool {
-        let Filter { is_oldest, swept } = *self;
+        let Filter { drops_tombstones, swept } = *self;
 
         // A tombstone hides the older versions of its key. Those may be in an older data file. Or
         // this rewrite may have copied them, unless they were swept before it began.
-        let may_drop_tombstone = is_oldest && record.main < swept;
+        let may_drop_tombstone = drops_tombstones && record.main < swept;
         if record.tombstone && !may_drop_tombstone {
             return true;
         }
@@ -714,9 +715,9 @@ mod tests {
         assert!(begun.keeps(&store, &version));
         while store.compact_step(1) {}
         assert!(begun.keeps(&store, &tombstone), "a start would bring the key back");
-        let later = |is_oldest| {
+        let later = |drops_tombstones| {
             [&version, &tombstone]
-                .map(|record| Filter::new(&store, is_oldest).keeps(&store, record))
+                .map(|record| Filter::new(&store, drops_tombstones).keeps(&store, record))
         };
         assert_eq!([later(true), later(false)], [[false, false], [false, true]]);
     }

@@ -388,7 +388,9 @@ impl Transfer {
             limit: owner.handles.context.settings.limits.memory(),
             old_key_bytes: owner.handles.state.read().key_memory_bytes(),
         };
-        self.loader = Some(Loader::new(&owner.handles.files, bytes, records, budget));
+        let Manifest { revision, compact_revision, .. } = manifest;
+        let restored = Restored { revision, compact_revision };
+        self.loader = Some(Loader::new(&owner.handles.files, restored, bytes, records, budget));
         self.manifest = Some(manifest);
         Ok(Some(bytes))
     }
@@ -514,8 +516,7 @@ async fn into_state(transfer: Transfer, handles: &CheckpointHandles) -> Option<S
         handles.files.open(file);
     }
 
-    let Manifest { revision, compact_revision, .. } = received;
-    let store = loader.finish(Restored { revision, compact_revision });
+    let store = loader.finish(&handles.files);
     let applied = Position { index: received.applied_index, term: received.applied_term };
     let min_ttl = handles.context.settings.lease_ttl_secs_min;
     let state = match StateMachine::from_image(store, applied, &received.sections, min_ttl) {

@@ -92,7 +92,7 @@ impl Checkpointer {
     fn garbage_bytes(&self, divisor: u64) -> u64 {
         let files = &self.handles.files;
 
-        let tombstones = files.prefix_with_tombstones(divisor).map_or(0, |(_, bytes)| bytes);
+        let (tombstones, _) = files.blockers_of_part(divisor);
         self.dead_bytes(divisor)
             + tombstones
             + files.dead_in_log()
@@ -140,14 +140,11 @@ impl Checkpointer {
         let files = self.handles.files.clone();
         let index = self.index;
 
-        for dead in self.dead_files(divisor) {
-            if let Some(position) = files.metas().iter().position(|meta| meta.id == dead.id) {
-                self.rewrite_with_reserve(position..position + 1, may_borrow).await?;
-            }
-        }
-        if let Some((range, _)) = files.prefix_with_tombstones(divisor) {
-            self.rewrite_with_reserve(range, may_borrow).await?;
-        }
+        // Dropping dead puts unblocks tombstones in newer files, which the second pass then drops.
+        self.rewrite_dead_files(divisor, may_borrow).await?;
+        let (_, blockers) = files.blockers_of_part(divisor);
+        self.rewrite_each(blockers, may_borrow).await?;
+        self.rewrite_dead_files(divisor, may_borrow).await?;
 
         // Merging small files frees little, so it must not use the reserve.
         for _ in 0..REWRITES_IN_A_ROW.get() {
@@ -158,6 +155,26 @@ impl Checkpointer {
         }
 
         self.free_replaced(index, may_borrow).await
+    }
+
+    async fn rewrite_dead_files(
+        &mut self,
+        divisor: u64,
+        may_borrow: bool,
+    ) -> Result<(), StorageError> {
+        let ids = self.dead_files(divisor).iter().map(|meta| meta.id).collect();
+        self.rewrite_each(ids, may_borrow).await
+    }
+
+    /// Rewrites the data files with these ids, one at a time.
+    async fn rewrite_each(&mut self, ids: Vec<u64>, may_borrow: bool) -> Result<(), StorageError> {
+        for id in ids {
+            let metas = self.handles.files.metas();
+            if let Some(position) = metas.iter().position(|meta| meta.id == id) {
+                self.rewrite_with_reserve(position..position + 1, may_borrow).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Takes a checkpoint, unless the state is quarantined. If it does not fit and `may_borrow` is

@@ -4,6 +4,7 @@
 pub(crate) mod block_cache;
 pub(crate) mod block_reader;
 pub(crate) mod corruption;
+mod garbage;
 pub(crate) mod hint_file;
 pub(crate) mod load;
 pub(crate) mod restore;

@@ -1,5 +1,6 @@
 //! Fills a store from the data files of a checkpoint.
 
+use super::garbage::{Counted, Garbage};
 use super::hint_file::{self, HintFiles};
 use super::load::{Loaded, parts, to_borrowed};
 use super::table::DataFileTable;
@@ -58,34 +59,38 @@ impl From<StorageError> for LoadError {
 /// disk. A data file with a hint file is then not read at all.
 pub(crate) async fn restore(
     table: &Arc<DataFileTable>,
-    files: &[DataFileMeta],
+    metas: &[DataFileMeta],
     restored: Restored,
     budget: LoadBudget,
     hint_files: Option<&HintFiles>,
 ) -> Result<Store, LoadError> {
-    let records = files.iter().map(|meta| meta.records).sum();
+    let records = metas.iter().map(|meta| meta.records).sum();
     let files: Vec<Arc<DataFile>> =
-        files.iter().map(|meta| table.get(meta.id).expect("data files should be open")).collect();
+        metas.iter().map(|meta| table.get(meta.id).expect("data files should be open")).collect();
     let bytes = files.iter().map(|file| file.plain_bytes()).sum();
 
-    let mut loader = Loader::new(table, bytes, records, budget);
+    let mut loader = Loader::new(table, restored, bytes, records, budget);
     for file in &files {
         loader.add(file, hint_files).await?;
     }
 
-    let mut store = loader.build_index().await.finish(restored);
-    table.count_swept(store.take_swept(), store.swept_revision());
+    let store = loader.build_index().await.finish(table);
+    table.set_current(metas);
     Ok(store)
 }
 
 /// Fills a store with one data file after the other.
 pub(crate) struct Loader {
     restore: Restore,
+    /// The data files so far, with the compacted records that `restore` has dropped.
+    garbage: Garbage,
     /// How many more bytes of data files may have their values in memory.
     space_bytes: u64,
     budget: LoadBudget,
     /// The number of records in all data files.
     records: u64,
+    /// The number of records read so far, including dropped ones.
+    read_records: usize,
 }
 
 impl Loader {
@@ -93,6 +98,7 @@ impl Loader {
     /// the budget, no value is loaded into memory.
     pub(crate) fn new(
         table: &Arc<DataFileTable>,
+        restored: Restored,
         least_bytes: u64,
         records: u64,
         budget: LoadBudget,
@@ -104,8 +110,9 @@ impl Loader {
         let keys_max = usize::try_from(records).unwrap_or(usize::MAX);
         let capacity = if keys_max <= free_bytes / FAST_LOAD_RECORD_BYTES { keys_max } else { 0 };
 
-        let restore = Restore::with_capacity(Some(table.clone()), capacity);
-        Loader { restore, space_bytes, budget, records }
+        let restore = Restore::with_capacity(Some(table.clone()), restored, capacity);
+        let garbage = Garbage { files: Vec::new(), swept: restored.compact_revision };
+        Loader { restore, garbage, space_bytes, budget, records, read_records: 0 }
     }
 
     /// Enters the records of the next data file.
@@ -117,6 +124,7 @@ impl Loader {
         file: &Arc<DataFile>,
         hint_files: Option<&HintFiles>,
     ) -> Result<(), LoadError> {
+        self.garbage.files.push(Counted::new(file));
         let is_cold = file.plain_bytes() > self.space_bytes;
         self.space_bytes = self.space_bytes.saturating_sub(file.plain_bytes());
 
@@ -165,9 +173,10 @@ impl Loader {
         .await
     }
 
-    /// The store. All its data files must be open in the table by now.
-    pub(crate) fn finish(self, restored: Restored) -> Store {
-        self.restore.finish(restored)
+    /// Returns the store, and prepares `table` for `DataFileTable::set_current`.
+    pub(crate) fn finish(self, table: &DataFileTable) -> Store {
+        table.set_loaded(self.garbage);
+        self.restore.finish()
     }
 
     /// Adds the records after `last` to the store, and advances `last`. With `is_cold`, their
@@ -185,7 +194,12 @@ impl Loader {
                     *last = Some(record.revision());
                     let cold_location = if is_cold { location } else { None };
                     self.restore.take(to_borrowed(&record), digest, cold_location);
+                    self.read_records += 1;
                 }
+            }
+
+            for swept in self.restore.take_swept() {
+                assert!(self.garbage.count(&swept), "{swept:?} is in no data file");
             }
             self.check_memory()?;
             yield_now().await;
@@ -203,7 +217,7 @@ impl Loader {
         }
 
         // Estimate the total for the error message, from the average of the records so far.
-        let record_bytes = loaded_bytes.div_ceil(self.restore.records().max(1));
+        let record_bytes = loaded_bytes.div_ceil(self.read_records.max(1));
         let key_bytes = record_bytes.saturating_mul(self.records as usize).max(old_key_bytes);
         Err(LoadError::Memory(KeysDoNotFit { limit, key_bytes }))
     }
@@ -335,9 +349,10 @@ mod tests {
         table.open(member.file.clone());
         let bytes = member.file.plain_bytes();
         for (budget, is_in_memory) in [(bytes, true), (bytes - 1, false)] {
-            let mut loader = Loader::new(&table, 0, 0, LoadBudget::for_values(budget));
-            loader.add(&member.file, None).await.expect("transfer should be complete");
-            let store = loader.finish(Restored { revision: LAST, compact_revision: -1 });
+            let restored = Restored { revision: LAST, compact_revision: -1 };
+            let mut loader = Loader::new(&table, restored, 0, 0, LoadBudget::for_values(budget));
+            loader.add(&member.file, None).await.unwrap();
+            let store = loader.finish(&table);
             assert_eq!(store.resident_bytes() > 0, is_in_memory);
         }
     }

@@ -3,21 +3,18 @@
 
 use super::block_reader::{BlockReader, Corrupt, NeededBlocks};
 use super::corruption::Corruption;
+use super::garbage::{Counted, Droppable, Garbage, RECORD_OVERHEAD_BYTES};
 use bytes::Bytes;
 use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_env::{Clock, Mono};
 use detcd_proto::{Error, Result};
 use detcd_state::mvcc::{ColdValues, Location, Revision, Swept};
-use detcd_storage::checkpoint::DataFileSizes;
 use detcd_storage::data_file::{DataFile, DataFileMeta};
 use detcd_storage::record::{RecordRevision, ValuePosition};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-
-/// The approximate size of a record in a data file, without its key and its value.
-const RECORD_OVERHEAD_BYTES: u64 = 12;
 
 /// The open data files of one state. Values that are not in memory are read through this table.
 ///
@@ -38,88 +35,18 @@ pub struct DataFileTable {
 struct Inner {
     open: BTreeMap<u64, Arc<DataFile>>,
     /// The data files that make up the state, oldest first.
-    current: Vec<Counted>,
+    current: Garbage,
+    /// The data files of the store that was loaded last, until `set_current` adopts them.
+    loaded: Garbage,
     /// Data files that do not belong to the state, although some of its values can be read only
     /// there.
     held: BTreeSet<u64>,
     /// Tombstones that memory has dropped, and that are newer than the last data file.
-    dropped_tombstones: Vec<(Revision, Bytes)>,
+    dropped_tombstones: Vec<Swept>,
     /// Bytes of the dead records that are newer than the last checkpoint. Only the log has them.
     dead_in_log: u64,
     /// Bytes of the dead records in the log between the two kept checkpoints.
     dead_in_older_log: u64,
-    /// The revision of the last compaction whose records are all removed from memory.
-    swept: i64,
-}
-
-/// The uncompressed bytes of dead records: those that compaction has removed from memory, and that
-/// still take space on disk.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Dead {
-    /// Bytes of dead records other than tombstones. A rewrite can always drop them.
-    records: u64,
-    /// Bytes of dead tombstones. A rewrite can drop them only if there is no older data file, and
-    /// once their compaction has removed all its records from memory.
-    tombstones: u64,
-    /// The main revision of the newest of these tombstones.
-    last_tombstone: i64,
-}
-
-impl Dead {
-    fn add_tombstone(&mut self, revision: Revision, key: &[u8]) {
-        self.tombstones += key.len() as u64 + RECORD_OVERHEAD_BYTES;
-        self.last_tombstone = self.last_tombstone.max(revision.main);
-    }
-
-    fn bytes(self) -> u64 {
-        self.records + self.tombstones
-    }
-}
-
-impl Inner {
-    /// All dead records of some data files.
-    fn dead(&self, range: Range<usize>) -> Dead {
-        let mut sum = Dead::default();
-        for Counted { dead, .. } in &self.current[range] {
-            sum.records += dead.records;
-            sum.tombstones += dead.tombstones;
-            sum.last_tombstone = sum.last_tombstone.max(dead.last_tombstone);
-        }
-        sum
-    }
-
-    /// The dead records that a rewrite of these data files would drop now.
-    fn droppable(&self, range: Range<usize>) -> Dead {
-        let dead = self.dead(range.clone());
-        // A tombstone must stay while an older record of its key may remain: in an older file, or
-        // because its compaction is not complete.
-        let drops_tombstones = range.start == 0 && dead.last_tombstone < self.swept;
-        Dead { tombstones: if drops_tombstones { dead.tombstones } else { 0 }, ..dead }
-    }
-}
-
-/// A data file of the state, and how many of its bytes a rewrite would save.
-#[derive(Clone, Copy)]
-struct Counted {
-    meta: DataFileMeta,
-    /// The uncompressed length of the data file. Dead bytes are counted uncompressed too.
-    plain_bytes: u64,
-    dead: Dead,
-}
-
-impl Counted {
-    fn new(file: &DataFile) -> Counted {
-        Counted { meta: *file.meta(), plain_bytes: file.plain_bytes(), dead: Dead::default() }
-    }
-
-    /// The metadata, with an estimate of the bytes that remain without `droppable`.
-    fn meta(&self, droppable: Dead) -> DataFileMeta {
-        let live = self.plain_bytes.saturating_sub(droppable.bytes());
-        // Live and dead records probably compress alike.
-        let live_bytes =
-            u128::from(live) * u128::from(self.meta.bytes) / u128::from(self.plain_bytes);
-        DataFileMeta { live_bytes: live_bytes as u64, ..self.meta }
-    }
 }
 
 impl DataFileTable {
@@ -127,7 +54,7 @@ impl DataFileTable {
     pub fn new(files: Vec<DataFile>) -> DataFileTable {
         let mut inner = Inner::default();
         for file in files {
-            inner.current.push(Counted::new(&file));
+            inner.current.files.push(Counted::new(&file));
             inner.open.insert(file.meta().id, Arc::new(file));
         }
         DataFileTable {
@@ -149,53 +76,27 @@ impl DataFileTable {
 
     /// The data files in order, each with the number of bytes that a rewrite would keep.
     pub fn metas(&self) -> Vec<DataFileMeta> {
-        let inner = self.lock();
-        let files = inner.current.iter().enumerate();
-        files.map(|(i, file)| file.meta(inner.droppable(i..i + 1))).collect()
+        self.lock().current.metas()
     }
 
-    /// The sizes of the data files, in order.
-    pub(crate) fn sizes(&self) -> Vec<DataFileSizes> {
-        let inner = self.lock();
-        let sizes = inner.current.iter().enumerate().map(|(i, file)| {
-            let DataFileMeta { bytes, live_bytes, .. } = file.meta(inner.droppable(i..i + 1));
-            DataFileSizes { bytes, live_bytes, plain_bytes: file.plain_bytes }
-        });
-        sizes.collect()
+    /// The positions of the adjacent data files that should be rewritten next, if any.
+    pub(crate) fn next_rewrite(&self) -> Option<Range<usize>> {
+        self.lock().current.next_rewrite()
     }
 
     /// The ids of the data files of the state.
     pub(crate) fn ids(&self) -> BTreeSet<u64> {
-        self.lock().current.iter().map(|file| file.meta.id).collect()
+        self.lock().current.files.iter().map(|file| file.meta.id).collect()
     }
 
     /// The dead records that a rewrite of these data files drops if it begins now.
-    pub(crate) fn droppable(&self, range: Range<usize>) -> Dead {
-        self.lock().droppable(range)
+    pub(crate) fn droppable(&self, range: Range<usize>) -> Droppable {
+        self.lock().current.droppable(range)
     }
 
-    /// The longest run of the oldest data files in which dead tombstones take more than the
-    /// fraction `1 / divisor` of the bytes. Also returns the bytes of those tombstones. A rewrite
-    /// can drop a tombstone only if it includes all older files.
-    pub(crate) fn prefix_with_tombstones(&self, divisor: u64) -> Option<(Range<usize>, u64)> {
-        let inner = self.lock();
-        let mut found = None;
-        let mut tombstone_bytes = 0;
-        let mut total_bytes = 0;
-        for (i, Counted { plain_bytes, dead, .. }) in inner.current.iter().enumerate() {
-            // Tombstones can't be dropped before their sweep is complete.
-            if dead.last_tombstone >= inner.swept && dead.tombstones > 0 {
-                break;
-            }
-
-            // Both the whole run and its last file must be worth a rewrite.
-            tombstone_bytes += dead.tombstones;
-            total_bytes += plain_bytes;
-            if dead.tombstones > plain_bytes / divisor && tombstone_bytes > total_bytes / divisor {
-                found = Some((0..i + 1, tombstone_bytes));
-            }
-        }
-        found
+    /// See [`Garbage::blockers_of_part`].
+    pub(crate) fn blockers_of_part(&self, divisor: u64) -> (u64, Vec<u64>) {
+        self.lock().current.blockers_of_part(divisor)
     }
 
     /// Bytes of the dead records that only the log has.
@@ -237,29 +138,34 @@ impl DataFileTable {
     pub fn append(&self, id: u64) {
         let mut inner = self.lock();
         let mut file = Counted::new(&inner.open[&id]);
-        if let Some(last) = inner.current.last() {
+        if let Some(last) = inner.current.files.last() {
             assert!(file.meta.first > last.meta.last, "file {id} overlaps file {}", last.meta.id);
         }
 
         // The file includes the tombstones that memory had dropped. They are dead from the start.
         let last = to_revision(file.meta.last);
-        for (revision, key) in inner.dropped_tombstones.extract_if(.., |(at, _)| *at <= last) {
-            file.dead.add_tombstone(revision, &key);
+        for tombstone in inner.dropped_tombstones.extract_if(.., |swept| swept.revision <= last) {
+            file.dead.add(&tombstone);
         }
-        inner.current.push(file);
+        inner.dropped_tombstones.shrink_to_fit();
+        inner.current.files.push(file);
     }
 
-    /// Sets the data files of the state. They must be open already.
+    /// Records the data files of a store that was just loaded, with the dead records found in them.
+    pub(super) fn set_loaded(&self, loaded: Garbage) {
+        self.lock().loaded = loaded;
+    }
+
+    /// Switches to the data files of the store that was loaded last. They must be open already.
     pub(crate) fn set_current(&self, files: &[DataFileMeta]) {
         let mut inner = self.lock();
-        let mut current = Vec::with_capacity(files.len());
-        for meta in files {
-            let file = inner.open.get(&meta.id).expect("data files should be open");
-            current.push(Counted::new(file));
-        }
+        inner.current = std::mem::take(&mut inner.loaded);
 
-        inner.current = current;
-        inner.dropped_tombstones.clear();
+        let ids = inner.current.files.iter().map(|file| file.meta.id);
+        assert!(ids.eq(files.iter().map(|meta| meta.id)), "{files:?} were not loaded last");
+        assert!(files.iter().all(|meta| inner.open.contains_key(&meta.id)), "a file is not open");
+
+        inner.dropped_tombstones = Vec::new();
         inner.held.clear();
     }
 
@@ -268,19 +174,17 @@ impl DataFileTable {
     ///
     /// `dropped` is the result of `droppable` at the start of the rewrite. Records that died later
     /// may have been copied, so they count as dead in the new file.
-    pub(crate) fn replace(&self, range: Range<usize>, id: Option<u64>, dropped: Dead) {
+    pub(crate) fn replace(&self, range: Range<usize>, id: Option<u64>, dropped: Droppable) {
         let mut inner = self.lock();
-        let mut dead = inner.dead(range.clone());
-        dead.records -= dropped.records;
-        dead.tombstones -= dropped.tombstones;
-        let new = id.map(|id| Counted { dead, ..Counted::new(&inner.open[&id]) });
-        inner.current.splice(range, new);
+        let new = id.map(|id| Counted::new(&inner.open[&id]));
+        inner.current.replace(range, new, dropped);
     }
 
     /// Closes all data files that the state does not need.
     pub(crate) fn close_others(&self) {
         let mut inner = self.lock();
-        let mut needed: BTreeSet<u64> = inner.current.iter().map(|file| file.meta.id).collect();
+        let mut needed: BTreeSet<u64> =
+            inner.current.files.iter().map(|file| file.meta.id).collect();
         needed.extend(&inner.held);
         inner.open.retain(|id, _| needed.contains(id));
         self.corruption.retain(|id| needed.contains(&id));
@@ -328,19 +232,18 @@ impl DataFileTable {
     /// log that holds them. `complete` is the revision of the last finished compaction.
     pub(crate) fn count_swept(&self, swept: Vec<Swept>, complete: i64) {
         let inner = &mut *self.lock();
-        inner.swept = complete;
-        for Swept { revision, tombstone, bytes } in swept {
-            let position =
-                inner.current.partition_point(|file| to_revision(file.meta.last) < revision);
-            let bytes = u64::from(bytes) + RECORD_OVERHEAD_BYTES;
-            let has_files = !inner.current.is_empty();
-            match (inner.current.get_mut(position), tombstone) {
-                (Some(file), Some(key)) => file.dead.add_tombstone(revision, &key),
-                (Some(file), None) => file.dead.records += bytes,
+        inner.current.swept = complete;
+        for record in swept {
+            if inner.current.count(&record) {
+                continue;
+            }
+
+            if record.tombstone.is_some() && !inner.current.files.is_empty() {
                 // The next data file needs this tombstone, because an older one may hold its key.
-                (None, Some(key)) if has_files => inner.dropped_tombstones.push((revision, key)),
+                inner.dropped_tombstones.push(record);
+            } else {
                 // A record that is in no data file yet will never be written to one.
-                (None, _) => inner.dead_in_log += bytes,
+                inner.dead_in_log += u64::from(record.bytes) + RECORD_OVERHEAD_BYTES;
             }
         }
     }
@@ -349,8 +252,12 @@ impl DataFileTable {
     /// order. The next data file must include them, because older ones may still hold the deleted
     /// keys.
     pub(crate) fn dropped_tombstones(&self, up_to: i64) -> Vec<(Revision, Bytes)> {
-        let mut dropped_tombstones = self.lock().dropped_tombstones.clone();
-        dropped_tombstones.retain(|(revision, _)| revision.main <= up_to);
+        let inner = self.lock();
+        let due = inner.dropped_tombstones.iter().filter(|swept| swept.revision.main <= up_to);
+        let mut dropped_tombstones: Vec<_> =
+            due.filter_map(|swept| Some((swept.revision, swept.tombstone.clone()?))).collect();
+        drop(inner);
+
         dropped_tombstones.sort_unstable();
         dropped_tombstones
     }
@@ -515,19 +422,25 @@ mod tests {
         let table = table_of_one().await;
         let swept = |main, is_tombstone: bool| {
             let tombstone = is_tombstone.then(|| Bytes::from(vec![0; 900]));
-            vec![Swept { revision: Revision::new(main, 0), tombstone, bytes: 900 }]
+            vec![Swept {
+                revision: Revision::new(main, 0),
+                superseded_at: 5,
+                tombstone,
+                bytes: 900,
+            }]
         };
         let is_dead = |n: usize| table.metas()[n].live_bytes < table.metas()[n].bytes / 2;
         // A checkpoint writes a tombstone that is swept already, and a rewrite copies it.
+        table.count_swept(swept(3, false), 4);
         table.count_swept(swept(5, true), 4);
         open_file(&table, 2, 5).await;
         table.append(2);
-        assert_eq!(table.prefix_with_tombstones(2), None, "its sweep is not complete");
+        assert_eq!(table.blockers_of_part(2), (0, vec![]), "its sweep is not complete");
         table.count_swept(Vec::new(), 6);
         open_file(&table, 3, 5).await;
         table.replace(1..2, Some(3), table.droppable(1..2));
         assert!(!is_dead(1), "an older data file may have its key");
-        assert_eq!(table.prefix_with_tombstones(2), Some((0..2, 912)));
+        assert_eq!(table.blockers_of_part(2), (912, vec![1]));
         table.replace(0..1, None, table.droppable(0..1));
         assert!(is_dead(0));
         // A record is swept while it is being copied.
@@ -535,7 +448,7 @@ mod tests {
         open_file(&table, 4, 5).await;
         table.count_swept(swept(5, false), 7);
         table.replace(0..1, Some(4), dropped);
-        assert_eq!(table.droppable(0..1).bytes(), 912);
+        assert!(is_dead(0));
     }
 
     #[test]
@@ -543,7 +456,7 @@ mod tests {
         let table = block_on(table_of_one());
         let is_open = || table.get(1).is_some();
         table.hold(1);
-        table.replace(0..1, None, Dead::default());
+        table.replace(0..1, None, Droppable::default());
         table.close_others();
         assert!(is_open());
         table.set_current(&[]);

@@ -65,7 +65,7 @@ impl MemoryLimit {
     }
 
     /// The memory available for keys while loading a checkpoint. This exceeds the steady-state
-    /// limit, because compacted versions are freed only once loading completes.
+    /// limit, because the queues and caches are still empty at startup.
     pub(crate) fn loadable_bytes(self) -> usize {
         self.0 - PROGRAM_BYTES.min(self.0 / 4)
     }

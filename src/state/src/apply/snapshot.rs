@@ -208,14 +208,12 @@ mod tests {
     fn image_round_trip_preserves_state_hash() {
         let machine = machine();
         let image = machine.image();
-        let mut restore = Restore::new(None);
+        let Image { revision, compact_revision, .. } = image;
+        let mut restore = Restore::new(None, Restored { revision, compact_revision });
         for record in machine.store.records(Revision::new(0, 0)) {
             restore.push(record, None);
         }
-        let store = restore.finish(Restored {
-            revision: image.revision,
-            compact_revision: image.compact_revision,
-        });
+        let store = restore.finish();
         let back = StateMachine::from_image(store, image.applied, &image.sections, 1).unwrap();
         assert_eq!(back.state_hash(), machine.state_hash());
         assert_eq!(recorded_hash(&image.sections), Some(machine.state_hash()));

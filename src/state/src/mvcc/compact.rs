@@ -118,14 +118,14 @@ impl Store {
                 if (oldest.main, oldest.sub) >= (main, sub) {
                     break;
                 }
-                self.remove_record(oldest.main, oldest.sub);
+                self.remove_record(oldest.main, oldest.sub, main);
                 assert!(self.keys.entry_mut(id).pop_oldest(), "a revision after the oldest");
                 work += 1;
             }
 
             // If the tombstone was the key's last record, the key goes with it.
             if tombstone && main < self.compacted {
-                self.remove_record(main, sub);
+                self.remove_record(main, sub, main);
                 if !self.keys.entry_mut(id).pop_oldest() {
                     self.index.remove(&self.keys, id);
                     self.keys.remove(id);
@@ -136,7 +136,7 @@ impl Store {
     }
 
     /// Removes a record from the log, and lists it for `take_swept`.
-    fn remove_record(&mut self, main: i64, sub: u32) {
+    pub(super) fn remove_record(&mut self, main: i64, sub: u32, superseded_at: i64) {
         let record = self.log.find(main, sub).expect("every revision of a key has its record");
         self.resident_bytes -= record.value.resident_bytes();
 
@@ -144,7 +144,7 @@ impl Store {
         let bytes = u32::try_from(bytes).expect("a record is shorter than 4 GiB");
         let tombstone = if record.tombstone() { Some(self.keys.bytes(record.key)) } else { None };
         let revision = Revision::new(main, i64::from(sub));
-        self.swept_out.push(Swept { revision, tombstone, bytes });
+        self.swept_out.push(Swept { revision, superseded_at, tombstone, bytes });
         self.log.remove(main, sub);
     }
 }

@@ -15,8 +15,10 @@ const PROBES_MAX: Threshold = Threshold::new("key-table/probes-max", 32, 1);
 /// The hash of a key in the high half, which is never 0, and its id in the low half.
 type Slot = u64;
 const EMPTY: Slot = 0;
+/// The slot of a removed key. It matches no hash and is never reused, so searches continue past it.
+const REMOVED: Slot = 1;
 
-/// A hash table with linear probing. No key is ever removed. The default has no slots.
+/// A hash table with linear probing. The default has no slots.
 #[derive(Default)]
 pub(super) struct KeyTable {
     slots: Vec<Slot>,
@@ -24,7 +26,10 @@ pub(super) struct KeyTable {
 
 /// The result of a search.
 pub(super) enum Search {
-    Found(KeyId),
+    Found {
+        id: KeyId,
+        position: usize,
+    },
     /// The key is new: every earlier search for it would have found space too.
     Vacant(Vacancy),
     /// The key is not in the table, and there is no space for it.
@@ -66,7 +71,7 @@ impl KeyTable {
             }
             let id = slot as KeyId;
             if (slot >> KeyId::BITS) as u32 == hash && keys.key(id) == key {
-                return Search::Found(id);
+                return Search::Found { id, position };
             }
         }
         Search::Full
@@ -75,5 +80,10 @@ impl KeyTable {
     /// Adds the key `id` at the place that `search` has just returned.
     pub(super) fn insert(&mut self, vacancy: Vacancy, id: KeyId) {
         self.slots[vacancy.position] = Slot::from(vacancy.hash) << KeyId::BITS | Slot::from(id);
+    }
+
+    /// Removes the key at a position that `search` has returned.
+    pub(super) fn remove(&mut self, position: usize) {
+        self.slots[position] = REMOVED;
     }
 }

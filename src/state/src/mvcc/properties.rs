@@ -521,8 +521,8 @@ impl Harness {
             compact_revision: self.store.compact_revision(),
         };
         let mut restore =
-            Restore::with_capacity(Some(self.disk.clone()), self.store.record_count());
-        let mut restored_lazy = Restore::new(None);
+            Restore::with_capacity(Some(self.disk.clone()), options, self.store.record_count());
+        let mut restored_lazy = Restore::new(None, options);
         for record in self.store.records(Revision::default()) {
             let value = self.store.value_of(record.revision).unwrap().unwrap();
             let cold = (record.revision.main % 2 == 0).then(|| self.disk.keep(value.clone()));
@@ -530,9 +530,9 @@ impl Harness {
             let value = Value::Resident(value);
             restored_lazy.push(crate::mvcc::record::Record { value, ..record }, None);
         }
-        let store = restore.finish(options);
+        let store = restore.finish();
         assert_eq!(store.record_count(), self.model.entries.len());
-        self.lazy = restored_lazy.finish(options);
+        self.lazy = restored_lazy.finish();
         assert_eq!(store.state_hash(), self.store.state_hash());
         self.store = store;
     }

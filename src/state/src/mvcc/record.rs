@@ -92,6 +92,8 @@ pub struct RecordRef<'a> {
 pub struct Swept {
     /// The revision of the record.
     pub revision: Revision,
+    /// The main revision that overwrote or deleted the record. For a tombstone it has no meaning.
+    pub superseded_at: i64,
     /// The key, if the record is a tombstone: data files need it while they still hold the versions
     /// before it.
     pub tombstone: Option<Bytes>,

@@ -11,7 +11,7 @@ use crate::mvcc::log::Version;
 use crate::mvcc::numbers::Numbers;
 use crate::mvcc::owned::owned;
 use crate::mvcc::record::{Location, Record, RecordRef, Swept, Value};
-use crate::mvcc::revision::Revision;
+use crate::mvcc::revision::{Point, Revision};
 use crate::mvcc::store::{SharedColdValues, Store};
 use bytes::Bytes;
 use detcd_env::Threshold;
@@ -71,25 +71,33 @@ fn narrow_sub(sub: i64) -> u32 {
 /// Keys come in the order in which they were written, and random inserts into an index get slower
 /// as it grows. So keys are collected in a hash table, and the index is built at the end.
 ///
+/// Data files may hold far more compacted records than fit into memory. Each is dropped as soon as
+/// the record that supersedes it arrives, so the store never exceeds a size that it once had.
+///
 /// Invariant: each key is either in `table` or in the store's index.
 pub struct Restore {
     store: Store,
+    restored: Restored,
     table: KeyTable,
     cursor: Cursor,
 }
 
 impl Restore {
     /// Begins an empty store. `cold` reads the values that stay on disk.
-    pub fn new(cold: Option<SharedColdValues>) -> Restore {
-        Restore::with_capacity(cold, 0)
+    pub fn new(cold: Option<SharedColdValues>, restored: Restored) -> Restore {
+        Restore::with_capacity(cold, restored, 0)
     }
 
     /// Like `new`, but with a hash table for about `keys` keys, which takes 12 bytes for each.
     /// Further keys are inserted into the index one by one, which is slower.
-    pub fn with_capacity(cold: Option<SharedColdValues>, keys: usize) -> Restore {
+    pub fn with_capacity(
+        cold: Option<SharedColdValues>,
+        restored: Restored,
+        keys: usize,
+    ) -> Restore {
         let mut store = Store::new();
         store.cold = cold;
-        Restore { store, table: KeyTable::with_capacity(keys), cursor: Cursor::default() }
+        Restore { store, restored, table: KeyTable::with_capacity(keys), cursor: Cursor::default() }
     }
 
     /// Adds the next record, with its value in memory or on disk.
@@ -110,11 +118,15 @@ impl Restore {
         assert!(main >= store.revision, "record {main} after revision {}", store.revision);
         store.revision = main;
 
+        if record.tombstone && main < self.restored.compact_revision {
+            return self.drop_key(record);
+        }
+
         // Add the revision to its key, with the same accounting as for a write.
         let sub = narrow_sub(record.revision.sub);
         let mark = Mark { main, sub, tombstone: record.tombstone };
         let id = match self.table.search(&store.keys, record.key) {
-            Search::Found(id) => {
+            Search::Found { id, .. } => {
                 self.add_revision(id, mark);
                 id
             }
@@ -135,6 +147,46 @@ impl Restore {
             Value::Resident(owned(record.value))
         };
         self.store.add_record(Version::new((main, sub), id, value, digest), record.numbers());
+    }
+
+    /// Applies a compacted tombstone: removes its key, if that was loaded, and stores nothing.
+    fn drop_key(&mut self, tombstone: BorrowedRecord) {
+        let BorrowedRecord { revision, key, .. } = tombstone;
+        let Store { index, keys, .. } = &mut self.store;
+        let found = match self.table.search(keys, key) {
+            Search::Found { id, position } => {
+                self.table.remove(position);
+                Some(id)
+            }
+            Search::Vacant(_) => None,
+            Search::Full => index.get(keys, key).inspect(|&id| {
+                index.set_live(keys, id, false);
+                index.remove(keys, id);
+                self.cursor = Cursor::default();
+            }),
+        };
+        if let Some(id) = found {
+            self.drop_record(self.store.keys.entry(id).newest(), revision.main);
+            self.store.keys.remove(id);
+        }
+
+        self.store.swept_out.push(Swept {
+            revision,
+            superseded_at: revision.main,
+            tombstone: Some(owned(key)),
+            bytes: u32::try_from(key.len()).expect("a key is shorter than 4 GiB"),
+        });
+    }
+
+    /// Removes a compacted record, and takes it out of the store's size and hash.
+    fn drop_record(&mut self, mark: Mark, superseded_at: i64) {
+        let store = &mut self.store;
+        // A tombstone was already counted as garbage when it was added.
+        if !mark.tombstone {
+            let sum = store.sum(store.record(mark));
+            store.added.sub(sum);
+        }
+        store.remove_record(mark.main, mark.sub, superseded_at);
     }
 
     /// Adds a revision of a key for which the table has no space.
@@ -163,11 +215,20 @@ impl Restore {
         if newest.tombstone && !mark.tombstone {
             store.supersede_tombstone(mark.main, newest);
         }
-        if !newest.tombstone {
+        store.keys.entry_mut(id).push(mark);
+
+        if mark.main <= self.restored.compact_revision {
+            store.keys.entry_mut(id).pop_oldest();
+            self.drop_record(newest, mark.main);
+        } else if !newest.tombstone {
             let sum = store.sum(store.record(newest));
             store.count_garbage(mark.main, sum);
         }
-        store.keys.entry_mut(id).push(mark);
+    }
+
+    /// The compacted records that were dropped since the last call.
+    pub fn take_swept(&mut self) -> Vec<Swept> {
+        self.store.take_swept()
     }
 
     /// Replaces the hash table with an index of all keys. This sorts them, so the caller may do it
@@ -191,22 +252,26 @@ impl Restore {
         self.store.key_memory_bytes()
     }
 
-    /// The number of records so far.
+    /// The number of records kept so far.
     pub fn records(&self) -> usize {
         self.store.record_count()
     }
 
     /// Returns the store, compacted and at the revision that `restored` names.
-    pub fn finish(mut self, restored: Restored) -> Store {
+    pub fn finish(mut self) -> Store {
         self.build_index();
 
+        let restored = self.restored;
         let store = &mut self.store;
         store.revision = store.revision.max(restored.revision).max(restored.compact_revision);
         if restored.compact_revision > store.compacted {
             store.compact(restored.compact_revision).expect("the revision was raised to it");
             // Cancel the hash that `compact` scheduled: the records it covers may be long gone.
             store.compaction_hashes = CompactionHashes::default();
-            while store.compact_step(usize::MAX) {}
+
+            // `take` has already dropped everything that the sweep would remove.
+            store.swept = store.compacted;
+            store.sweep_next = Point { main: store.compacted, sub: 0 };
         }
         self.store
     }
@@ -215,11 +280,11 @@ impl Restore {
 impl Store {
     /// Builds a store from records in ascending order of revision.
     pub fn restore(records: impl Iterator<Item = Record>, restored: Restored) -> Store {
-        let mut restore = Restore::new(None);
+        let mut restore = Restore::new(None, restored);
         for record in records {
             restore.push(record, None);
         }
-        restore.finish(restored)
+        restore.finish()
     }
 
     /// The records from `from` on, oldest first, without those that compaction has killed.
@@ -487,9 +552,10 @@ mod tests {
     }
 
     fn restore_with_capacity(keys: usize, compact_revision: i64) -> Store {
-        let mut restore = Restore::with_capacity(None, keys);
+        let restored = Restored { revision: LAST, compact_revision };
+        let mut restore = Restore::with_capacity(None, restored, keys);
         history().for_each(|record| restore.push(record, None));
-        restore.finish(Restored { revision: LAST, compact_revision })
+        restore.finish()
     }
 
     #[test]
@@ -534,5 +600,39 @@ mod tests {
         }
         // Five steps of a hundred records, and one for each of the large values.
         assert_eq!((found, steps), (vec![store.revision()], 7));
+    }
+
+    #[test]
+    fn dropping_records_while_loading_equals_compacting_afterwards() {
+        for compact_revision in (2..30).chain([LAST / 2, LAST - 1]) {
+            let mut store = restore_with_capacity(KEYS / 3, compact_revision);
+            let mut expected = restore_with_capacity(0, -1);
+            expected.compact(compact_revision).unwrap();
+            assert_equal_after_sweep(&mut store, &mut expected);
+
+            store.compact(LAST).unwrap();
+            expected.compact(LAST).unwrap();
+            assert_equal_after_sweep(&mut store, &mut expected);
+        }
+    }
+
+    fn assert_equal_after_sweep(store: &mut Store, expected: &mut Store) {
+        let [found, expected] = [store, expected].map(|store| {
+            while store.compact_step(usize::MAX) {}
+            store.assert_invariants(std::iter::empty());
+            let mut swept: Vec<_> = store.take_swept().iter().map(|it| it.revision).collect();
+            swept.sort();
+            (store.state_hash(), store.record_count(), store.keys.len(), swept)
+        });
+        assert_eq!(found, expected);
+    }
+
+    #[test]
+    fn compacted_records_do_not_accumulate_while_loading() {
+        let mut restore = Restore::new(None, Restored { revision: LAST, compact_revision: LAST });
+        for record in history() {
+            restore.push(record, None);
+            assert!(restore.records() <= KEYS);
+        }
     }
 }

@@ -286,15 +286,13 @@ impl BackupFile {
     /// Fails if the file is corrupt or can't be read.
     pub async fn store(&self) -> Result<Store, BackupError> {
         let decoded = self.decode().await?;
-        let mut restore = Restore::new(None);
-        let mut revision = 1;
+        let restored = Restored { revision: 1, compact_revision: decoded.compact_revision };
+        let mut restore = Restore::new(None, restored);
         let mut stream = self.records();
         while let Some(record) = stream.next().await {
-            let record = record?;
-            revision = record.revision.main;
-            restore.push(record, None);
+            restore.push(record?, None);
         }
-        Ok(restore.finish(Restored { revision, compact_revision: decoded.compact_revision }))
+        Ok(restore.finish())
     }
 }
 

@@ -1,4 +1,4 @@
-//! Checkpoints: how they are stored, cleaned up and rewritten, and how a starting member finds the
+//! Checkpoints: how they are stored and cleaned up, and how a starting member finds the
 //! newest one that its log continues.
 //!
 //! Invariants:
@@ -19,10 +19,8 @@ use crate::wal::replay::replay_rest;
 use crate::wal::segment::WalMetadata;
 use crate::wal::{Wal, WalOptions, WalState};
 use detcd_env::Disk;
-use detcd_env::Threshold;
 use detcd_raft::HardState;
 use std::collections::BTreeSet;
-use std::ops::Range;
 use std::path::Path;
 
 /// A checkpoint with its data files open.
@@ -345,79 +343,4 @@ async fn remove_all(disk: &dyn Disk, dir: &Path, names: &[String]) -> Result<(),
         return Ok(());
     }
     disk.sync_dir(dir).await.context(dir, "syncing")
-}
-
-/// A data file smaller than this may be merged with its neighbours. It counts without compression,
-/// because the work of a merge does: a gigabyte of zeros is a short file.
-const SMALL_BYTES: Threshold = Threshold::new("checkpoint/small-bytes", 4 << 20, 256);
-/// The minimum number of adjacent small data files that are merged into one.
-const SMALL_NEIGHBOURS: usize = 4;
-/// The most files that one rewrite merges. Its cost for each record grows with their number.
-const MERGED_FILES_MAX: Threshold = Threshold::new("checkpoint/merged-files-max", 32, 4);
-
-/// The sizes by which a data file is chosen for a rewrite.
-#[derive(Clone, Copy, Debug)]
-pub struct DataFileSizes {
-    /// The length of the file.
-    pub bytes: u64,
-    /// The part of `bytes` that a rewrite would keep.
-    pub live_bytes: u64,
-    /// The length that the file would have without compression.
-    pub plain_bytes: u64,
-}
-
-/// Chooses the adjacent data files to rewrite as one, if any: a file of which more than half is
-/// compacted records, otherwise a group of small files.
-pub fn next_rewrite(files: &[DataFileSizes]) -> Option<Range<usize>> {
-    let dead = files.iter().position(|file| file.live_bytes < file.bytes / 2);
-    if let Some(position) = dead {
-        return Some(position..position + 1);
-    }
-
-    // Look for enough small files in a row. `start` is the first of the current row.
-    let mut start = 0;
-    for (position, file) in files.iter().enumerate() {
-        if file.plain_bytes >= SMALL_BYTES.get() as u64 {
-            start = position + 1;
-        } else if position + 1 - start >= SMALL_NEIGHBOURS {
-            // Take the next ones too if the result stays small, or it would be rewritten again.
-            let mut bytes = 0;
-            let small = files[start..].iter().take(MERGED_FILES_MAX.get()).take_while(|file| {
-                bytes += file.plain_bytes;
-                bytes < SMALL_BYTES.get() as u64
-            });
-            return Some(start..start + small.count().max(SMALL_NEIGHBOURS));
-        }
-    }
-    None
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn run(bytes: u64, live_bytes: u64) -> DataFileSizes {
-        DataFileSizes { bytes, live_bytes, plain_bytes: bytes }
-    }
-
-    /// Otherwise all data would be rewritten at every fourth checkpoint.
-    #[test]
-    fn files_that_are_only_small_by_compression_are_not_merged() {
-        let zeros = DataFileSizes { plain_bytes: 8 << 20, ..run(40_000, 40_000) };
-        assert_eq!(next_rewrite(&[zeros; 9]), None);
-    }
-
-    #[test]
-    fn dead_data_files_and_rows_of_small_ones_are_rewritten() {
-        let small = run(1 << 20, 1 << 20);
-        let large = run(64 << 20, 64 << 20);
-        assert_eq!(next_rewrite(&[]), None);
-        assert_eq!(next_rewrite(&[large, small, small, small]), None);
-        assert_eq!(next_rewrite(&[large, small, small, small, small]), Some(1..5));
-        assert_eq!(next_rewrite(&[small, small, large, small, small]), None);
-        assert_eq!(next_rewrite(&[small; 9]), Some(0..4));
-        assert_eq!(next_rewrite(&[run(9000, 9000); 99]), Some(0..MERGED_FILES_MAX.get()));
-        let dead = run(64 << 20, 31 << 20);
-        assert_eq!(next_rewrite(&[small, small, small, small, dead]), Some(4..5));
-    }
 }

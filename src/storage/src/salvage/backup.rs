@@ -365,7 +365,8 @@ async fn readable(dir: &DataDir, manifest: &Manifest) -> Result<Readable, Storag
 
 /// Builds the state machine from a manifest and its records.
 fn load(manifest: &Manifest, records: Vec<Record>) -> Result<StateMachine, BadSection> {
-    let mut restore = Restore::new(None);
+    let Manifest { revision, compact_revision, .. } = *manifest;
+    let mut restore = Restore::new(None, Restored { revision, compact_revision });
     for Record { main, sub, tombstone, key, create_revision, version, lease, value } in records {
         let record = BorrowedRecord {
             revision: Revision::new(main, sub),
@@ -379,8 +380,7 @@ fn load(manifest: &Manifest, records: Vec<Record>) -> Result<StateMachine, BadSe
         restore.take(record, record.digest(), None);
     }
 
-    let Manifest { revision, compact_revision, .. } = *manifest;
-    let store = restore.finish(Restored { revision, compact_revision });
+    let store = restore.finish();
     let applied = Position { index: manifest.applied_index, term: manifest.applied_term };
     StateMachine::from_image(store, applied, &manifest.sections, 1)
 }

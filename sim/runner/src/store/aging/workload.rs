@@ -36,8 +36,7 @@ pub(super) async fn churn(subject: &mut Subject, epoch: u64) -> Result<(), AnyEr
     server.kv.delete_range(&caller, delete).await?;
 
     // Short-lived keys are deleted in the next epoch, or expire with their lease.
-    let pods =
-        DeleteRangeRequest { key: "pod/".into(), range_end: "pod0".into(), prev_kv: false };
+    let pods = DeleteRangeRequest { key: "pod/".into(), range_end: "pod0".into(), prev_kv: false };
     server.kv.delete_range(&caller, pods).await?;
     subject.put_hundred(&format!("pod/{epoch}"), SMALL_VALUE_BYTES, 0).await?;
     for group in 0..3 {

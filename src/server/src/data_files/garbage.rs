@@ -1,0 +1,396 @@
+//! Tracks the dead records in each data file, and decides which files to rewrite. It does no I/O.
+//!
+//! A record is *dead* once compaction has removed it from memory. Dead records cost disk space by
+//! their size and startup time by their number, so the policy bounds both.
+//!
+//! A rewrite can always drop a dead put. A dead tombstone must stay while an older file may hold a
+//! put of its key, or the key would reappear at the next startup. Such a put is itself dead, and
+//! was superseded no later than the tombstone's revision. Each file therefore records the earliest
+//! revision that superseded one of its puts, and *blocks* the tombstones from that revision on. A
+//! file without dead puts blocks nothing, so unchanged data is never copied to drop tombstones.
+
+use detcd_env::Threshold;
+use detcd_state::mvcc::Swept;
+use detcd_storage::data_file::{DataFile, DataFileMeta};
+use std::ops::Range;
+
+/// The approximate size of a record in a data file, without its key and its value.
+pub(super) const RECORD_OVERHEAD_BYTES: u64 = 12;
+/// A smaller data file may be merged with its neighbors. Sizes are uncompressed, because they
+/// determine the cost of a merge. This many bytes of blocked tombstones are always tolerated.
+const SMALL_BYTES: Threshold = Threshold::new("checkpoint/small-bytes", 4 << 20, 256);
+/// The size of a typical tombstone, which converts `SMALL_BYTES` into a number of tombstones.
+const TOMBSTONE_BYTES: u64 = 64;
+/// The fewest small files that one rewrite merges.
+const MERGED_FILES_MIN: usize = 4;
+/// The most files that one rewrite merges. Its cost per record grows with their number.
+const MERGED_FILES_MAX: Threshold = Threshold::new("checkpoint/merged-files-max", 32, 4);
+
+/// A number of records and their uncompressed size.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Amount {
+    records: u64,
+    bytes: u64,
+}
+
+impl Amount {
+    fn plus(self, other: Amount) -> Amount {
+        Amount { records: self.records + other.records, bytes: self.bytes + other.bytes }
+    }
+
+    /// Saturates, because a record that died before its checkpoint may be counted for a file that
+    /// does not hold it.
+    fn minus(self, other: Amount) -> Amount {
+        Amount {
+            records: self.records.saturating_sub(other.records),
+            bytes: self.bytes.saturating_sub(other.bytes),
+        }
+    }
+
+    fn exceeds_half_of(self, other: Amount) -> bool {
+        self.records > other.records / 2 || self.bytes > other.bytes / 2
+    }
+}
+
+/// The dead records of one or more data files.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Dead {
+    puts: Amount,
+    tombstones: Amount,
+    /// No dead put was superseded before this main revision. `None` if there are no dead puts.
+    first_superseded: Option<i64>,
+    /// The main revision of the newest dead tombstone.
+    last_tombstone: i64,
+}
+
+impl Dead {
+    pub(super) fn add(&mut self, swept: &Swept) {
+        let amount = Amount { records: 1, bytes: u64::from(swept.bytes) + RECORD_OVERHEAD_BYTES };
+        *self = self.plus(if swept.tombstone.is_some() {
+            Dead { tombstones: amount, last_tombstone: swept.revision.main, ..Dead::default() }
+        } else {
+            Dead { puts: amount, first_superseded: Some(swept.superseded_at), ..Dead::default() }
+        });
+    }
+
+    fn plus(self, other: Dead) -> Dead {
+        Dead {
+            puts: self.puts.plus(other.puts),
+            tombstones: self.tombstones.plus(other.tombstones),
+            first_superseded: self.first_superseded.into_iter().chain(other.first_superseded).min(),
+            last_tombstone: self.last_tombstone.max(other.last_tombstone),
+        }
+    }
+
+    /// Whether one of these puts may need a tombstone of the `newer` files.
+    fn blocks(self, newer: Dead) -> bool {
+        self.first_superseded.is_some_and(|revision| revision <= newer.last_tombstone)
+    }
+}
+
+/// The dead records that a rewrite drops, as determined when it begins.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Droppable {
+    puts: Amount,
+    /// Either all dead tombstones or `None`, so that the remainder is known exactly.
+    tombstones: Option<Amount>,
+    /// The value of `Garbage::swept` at that time.
+    swept: i64,
+}
+
+impl Droppable {
+    pub(crate) fn includes_tombstones(self) -> bool {
+        self.tombstones.is_some()
+    }
+
+    fn total(self) -> Amount {
+        self.puts.plus(self.tombstones.unwrap_or_default())
+    }
+}
+
+/// A data file and its dead records.
+#[derive(Clone, Copy)]
+pub(super) struct Counted {
+    pub(super) meta: DataFileMeta,
+    size: Amount,
+    pub(super) dead: Dead,
+}
+
+impl Counted {
+    pub(super) fn new(file: &DataFile) -> Counted {
+        let size = Amount { records: file.meta().records, bytes: file.plain_bytes() };
+        Counted { meta: *file.meta(), size, dead: Dead::default() }
+    }
+}
+
+/// The data files of a state, with their dead records.
+///
+/// Invariant: every record in these files that the store has removed is counted. A missed put
+/// would let a rewrite drop a tombstone that is still needed.
+#[derive(Default)]
+pub(super) struct Garbage {
+    /// Oldest first. All revisions of a file precede those of the next.
+    pub(super) files: Vec<Counted>,
+    /// The revision of the last compaction whose records are all removed from memory.
+    pub(super) swept: i64,
+}
+
+impl Garbage {
+    /// Counts a dead record. Returns false if it is newer than all files.
+    pub(super) fn count(&mut self, swept: &Swept) -> bool {
+        let revision = (swept.revision.main, swept.revision.sub);
+        let position =
+            self.files.partition_point(|file| (file.meta.last.main, file.meta.last.sub) < revision);
+        let Some(file) = self.files.get_mut(position) else { return false };
+        file.dead.add(swept);
+        true
+    }
+
+    /// The metadata of each file, with an estimate of the bytes that a rewrite would keep.
+    pub(super) fn metas(&self) -> Vec<DataFileMeta> {
+        let metas = self.each_droppable().map(|(Counted { meta, size, .. }, droppable)| {
+            // Live and dead records probably compress alike.
+            let live = size.minus(droppable.total()).bytes;
+            let live_bytes = u128::from(live) * u128::from(meta.bytes) / u128::from(size.bytes);
+            DataFileMeta { live_bytes: live_bytes as u64, ..*meta }
+        });
+        metas.collect()
+    }
+
+    /// What a rewrite of these files drops if it begins now.
+    pub(super) fn droppable(&self, range: Range<usize>) -> Droppable {
+        self.droppable_after(self.dead(0..range.start), self.dead(range))
+    }
+
+    /// Replaces some files by the result of their rewrite. Records that died after `dropped` was
+    /// determined may have been copied, so they count as dead in the new file.
+    pub(super) fn replace(
+        &mut self,
+        range: Range<usize>,
+        new: Option<Counted>,
+        dropped: Droppable,
+    ) {
+        let mut dead = self.dead(range.clone());
+        dead.puts = dead.puts.minus(dropped.puts);
+        dead.tombstones = dead.tombstones.minus(dropped.tombstones.unwrap_or_default());
+        dead.first_superseded = (dead.puts.records > 0).then_some(dropped.swept);
+        self.files.splice(range, new.map(|file| Counted { dead, ..file }));
+    }
+
+    /// The adjacent files to rewrite next: a file that is mostly dead, otherwise one that blocks
+    /// too many tombstones, otherwise a group of small files.
+    pub(super) fn next_rewrite(&self) -> Option<Range<usize>> {
+        let mostly_dead = self
+            .each_droppable()
+            .position(|(file, droppable)| droppable.total().exceeds_half_of(file.size));
+        if let Some(position) = mostly_dead.or_else(|| self.overdue_blocker()) {
+            return Some(position..position + 1);
+        }
+        (0..self.files.len()).find_map(|start| self.small_files_from(start))
+    }
+
+    /// If blocked tombstones take more than `1 / divisor` of all bytes, returns their size and the
+    /// ids of the files that block them. Otherwise returns 0 and no ids.
+    pub(super) fn blockers_of_part(&self, divisor: u64) -> (u64, Vec<u64>) {
+        let blocked_bytes = self.blocked().bytes;
+        if blocked_bytes <= self.size().bytes / divisor {
+            return (0, Vec::new());
+        }
+        (blocked_bytes, self.blockers().into_iter().map(|at| self.files[at].meta.id).collect())
+    }
+
+    /// The file that has blocked tombstones for longest, if there are too many. Unblocking them may
+    /// rewrite all data, so the limit grows with the data, which bounds write amplification.
+    fn overdue_blocker(&self) -> Option<usize> {
+        let dead = self.dead(0..self.files.len());
+        let live = self.size().minus(dead.puts).minus(dead.tombstones);
+        let bytes = SMALL_BYTES.get() as u64;
+        let tolerated = Amount { records: bytes / TOMBSTONE_BYTES, bytes };
+        if !self.blocked().minus(tolerated).exceeds_half_of(live) {
+            return None;
+        }
+        self.blockers().into_iter().min_by_key(|at| self.files[*at].dead.first_superseded)
+    }
+
+    /// The tombstones that only older files keep from being dropped.
+    fn blocked(&self) -> Amount {
+        let mut blocked = Amount::default();
+        for (file, droppable) in self.each_droppable() {
+            if self.is_swept(file.dead) && !droppable.includes_tombstones() {
+                blocked = blocked.plus(file.dead.tombstones);
+            }
+        }
+        blocked
+    }
+
+    /// The positions of the files that block those tombstones.
+    fn blockers(&self) -> Vec<usize> {
+        let mut blockers = Vec::new();
+        let mut newer = Dead::default();
+        for (position, Counted { dead, .. }) in self.files.iter().enumerate().rev() {
+            if dead.blocks(newer) {
+                blockers.push(position);
+            }
+            if dead.tombstones.records > 0 && self.is_swept(*dead) {
+                newer = newer.plus(*dead);
+            }
+        }
+        blockers
+    }
+
+    /// The longest group of small files from `start` on that is worth merging. No file may be more
+    /// than half of the group, so a record's file doubles in size each time that it is copied.
+    fn small_files_from(&self, start: usize) -> Option<Range<usize>> {
+        let small_bytes = SMALL_BYTES.get() as u64;
+        let sizes = self.files[start..].iter().map(|file| file.size.bytes);
+        let small = sizes.take_while(|bytes| *bytes < small_bytes).take(MERGED_FILES_MAX.get());
+
+        let mut group = None;
+        let mut total_bytes = 0;
+        let mut largest_bytes = 0;
+        for (count, bytes) in (1..).zip(small) {
+            total_bytes += bytes;
+            largest_bytes = largest_bytes.max(bytes);
+            if count >= MERGED_FILES_MIN && largest_bytes <= total_bytes / 2 {
+                group = Some(start..start + count);
+                if total_bytes >= small_bytes {
+                    break;
+                }
+            }
+        }
+        group
+    }
+
+    /// Each file, with what a rewrite of only that file would drop.
+    fn each_droppable(&self) -> impl Iterator<Item = (&Counted, Droppable)> {
+        let mut older = Dead::default();
+        self.files.iter().map(move |file| {
+            let droppable = self.droppable_after(older, file.dead);
+            older = older.plus(file.dead);
+            (file, droppable)
+        })
+    }
+
+    fn droppable_after(&self, older: Dead, dead: Dead) -> Droppable {
+        let drops_tombstones = self.is_swept(dead) && !older.blocks(dead);
+        let tombstones = drops_tombstones.then_some(dead.tombstones);
+        Droppable { puts: dead.puts, tombstones, swept: self.swept }
+    }
+
+    /// Whether the compaction of these tombstones has removed all its records from memory.
+    fn is_swept(&self, dead: Dead) -> bool {
+        dead.last_tombstone < self.swept
+    }
+
+    fn dead(&self, range: Range<usize>) -> Dead {
+        self.files[range].iter().fold(Dead::default(), |sum, file| sum.plus(file.dead))
+    }
+
+    fn size(&self) -> Amount {
+        self.files.iter().fold(Amount::default(), |sum, file| sum.plus(file.size))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use detcd_storage::record::RecordRevision;
+
+    const MIB: u64 = 1 << 20;
+
+    fn file(records: u64, bytes: u64) -> Counted {
+        let first = RecordRevision::default();
+        // The policy must ignore the compressed size.
+        let meta = DataFileMeta {
+            id: 0,
+            bytes: 1,
+            live_bytes: 1,
+            records,
+            first,
+            last: first,
+            fingerprint: 0,
+        };
+        Counted { meta, size: Amount { records, bytes }, dead: Dead::default() }
+    }
+
+    fn cold() -> Counted {
+        file(10_000, 40 * MIB)
+    }
+
+    fn dead_puts(records: u64, superseded_at: i64) -> Dead {
+        let puts = Amount { records, bytes: records * 20 };
+        Dead { puts, first_superseded: Some(superseded_at), ..Dead::default() }
+    }
+
+    fn with_dead_put(superseded_at: i64) -> Counted {
+        Counted { dead: dead_puts(1, superseded_at), ..cold() }
+    }
+
+    /// A file of dead tombstones up to revision 50.
+    fn tombstones(records: u64) -> Counted {
+        let file = file(records, records * 20);
+        Counted { dead: Dead { tombstones: file.size, last_tombstone: 50, ..file.dead }, ..file }
+    }
+
+    fn garbage(files: &[Counted]) -> Garbage {
+        Garbage { files: files.to_vec(), swept: 100 }
+    }
+
+    #[test]
+    fn tombstones_are_dropped_unless_an_older_put_may_need_them() {
+        assert_eq!(garbage(&[cold(), tombstones(9)]).next_rewrite(), Some(1..2));
+        assert_eq!(garbage(&[with_dead_put(51), tombstones(9)]).next_rewrite(), Some(1..2));
+        assert_eq!(Garbage { swept: 50, ..garbage(&[tombstones(9)]) }.next_rewrite(), None);
+
+        let blocked = garbage(&[with_dead_put(50), cold(), tombstones(9)]);
+        assert_eq!(blocked.next_rewrite(), None);
+        assert!(!blocked.droppable(1..3).includes_tombstones());
+        assert!(blocked.droppable(0..3).includes_tombstones());
+    }
+
+    #[test]
+    fn many_blocked_tombstones_trigger_rewrites_of_only_their_blockers() {
+        let mut garbage =
+            garbage(&[with_dead_put(40), cold(), with_dead_put(30), tombstones(100_000)]);
+        for range in [2..3, 0..1, 3..4] {
+            assert_eq!(garbage.next_rewrite(), Some(range.clone()));
+            garbage.replace(range.clone(), Some(cold()), garbage.droppable(range));
+        }
+        assert_eq!(garbage.next_rewrite(), None);
+    }
+
+    #[test]
+    fn a_put_that_dies_during_a_rewrite_still_blocks_its_tombstone() {
+        let mut garbage = Garbage { swept: 40, ..garbage(&[with_dead_put(30)]) };
+        let dropped = garbage.droppable(0..1);
+
+        garbage.files[0].dead = dead_puts(2, 30);
+        garbage.files.push(tombstones(1));
+        garbage.swept = 100;
+        garbage.replace(0..1, Some(cold()), dropped);
+
+        assert_eq!(garbage.droppable(0..1).total().records, 1);
+        assert!(!garbage.droppable(1..2).includes_tombstones());
+    }
+
+    #[test]
+    fn many_small_dead_puts_trigger_a_rewrite() {
+        let next = |dead| garbage(&[Counted { dead: dead_puts(dead, 9), ..cold() }]).next_rewrite();
+        assert_eq!([5_000, 5_001].map(next), [None, Some(0..1)]);
+    }
+
+    #[test]
+    fn only_small_files_of_similar_size_are_merged() {
+        let tiny = file(1, 1_000);
+        let small = file(1, MIB);
+        let next = |files: &[Counted]| garbage(files).next_rewrite();
+
+        assert_eq!(next(&[]), None);
+        assert_eq!(next(&[cold(); 9]), None);
+        assert_eq!(next(&[small, small, cold(), small, small]), None);
+        assert_eq!(next(&[small, tiny, tiny, tiny]), None);
+        assert_eq!(next(&[small, tiny, tiny, tiny, tiny]), Some(1..5));
+        assert_eq!(next(&[small; 9]), Some(0..4));
+        assert_eq!(next(&[tiny; 99]), Some(0..MERGED_FILES_MAX.get()));
+    }
+}
