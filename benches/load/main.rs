@@ -3,12 +3,13 @@
 //! | module | subject |
 //! |---|---|
 //! | `publish` | the figures of the README and of `docs/reference/performance.md` |
-//! | `large`, `churn`, `size` | the large runs of `docs/reference/performance.md` |
+//! | `large`, `churn`, `size`, `aging` | the large runs of `docs/reference/performance.md` |
 //! | `client` | connections, keys, requests, and when to send them |
 //! | `report` | latencies, tables and charts |
 //!
 //! The benchmarks use `client` and `report`, and never each other.
 
+mod aging;
 mod churn;
 mod client;
 mod large;
@@ -50,6 +51,8 @@ enum Benchmark {
     Churn(churn::ChurnOptions),
     /// The memory, the disk space and the time of a restart of one member after a fill.
     Size(size::SizeOptions),
+    /// Measure compaction, backup, restart and join before and after millions of deleted keys.
+    Aging(aging::AgingOptions),
 }
 
 impl Benchmark {
@@ -59,6 +62,7 @@ impl Benchmark {
             Benchmark::Large(options) => large::run(options).await,
             Benchmark::Churn(options) => churn::run(options).await,
             Benchmark::Size(options) => size::run(options).await,
+            Benchmark::Aging(options) => aging::run(options).await,
         }
     }
 }

@@ -1,0 +1,123 @@
+//! Ages a cluster with short-lived keys, and measures what maintenance costs before and after.
+
+mod maintenance;
+
+use crate::DETCD;
+use crate::client::{LARGE_QUOTA, key, kv, requests, shuffle, value};
+use crate::report::{figure, markdown_table};
+use anyhow::Result;
+use clap::{Args, value_parser};
+use detcd_proto::etcdserverpb as pb;
+use futures::{StreamExt, TryStreamExt, stream};
+use maintenance::{COLUMNS, Members};
+use std::ops::Range;
+use std::path::PathBuf;
+use tonic::transport::Channel;
+
+const KEYS_PER_TXN: u64 = 100;
+const SHORT_VALUE_BYTES: usize = 16;
+const PUTS_IN_FLIGHT: usize = 200;
+const TXNS_IN_FLIGHT: usize = 8;
+/// One key in this many is updated before the measured compaction.
+const UPDATED_PART: u64 = 40;
+
+#[derive(Clone, Debug, Args)]
+pub(crate) struct AgingOptions {
+    /// The server to measure: detcd or etcd.
+    #[arg(long, default_value = DETCD)]
+    server: PathBuf,
+    /// The number of permanent keys.
+    #[arg(long, default_value_t = 10_000, value_parser = value_parser!(u64).range(1..))]
+    keys: u64,
+    /// The size of their values in bytes.
+    #[arg(long, default_value_t = 4096)]
+    val_size: usize,
+    /// The number of rounds, each of which creates, deletes and compacts short-lived keys.
+    #[arg(long, default_value_t = 20)]
+    rounds: u64,
+    /// The number of short-lived keys per round.
+    #[arg(long, default_value_t = 50_000)]
+    round_keys: u64,
+    /// Update each permanent key once during the run, this many revisions after the previous one.
+    #[arg(long, value_parser = value_parser!(u64).range(1..))]
+    spacing: Option<u64>,
+    /// Also measure after every N rounds. A measurement restarts all members and replaces one.
+    #[arg(long, value_name = "N")]
+    measure_every: Option<u64>,
+    /// Additional flags for the servers.
+    #[arg(last = true)]
+    flags: Vec<String>,
+}
+
+/// Prints one table row for the fresh cluster and one for each measured age.
+pub(crate) async fn run(options: &AgingOptions) -> Result<()> {
+    let mut flags = vec![LARGE_QUOTA];
+    flags.extend(options.flags.iter().map(String::as_str));
+    let mut members = Members::start(&options.server, &flags)?;
+    update(&members.connect().await?, options, 0..options.keys, 1).await?;
+
+    let mut table = markdown_table(&format!("deleted keys | {COLUMNS}"));
+    for round in 0..=options.rounds {
+        let channel = members.connect().await?;
+        if round > 0 {
+            age(&channel, options, round).await?;
+        }
+
+        let interval = options.measure_every.unwrap_or(options.rounds);
+        if round.is_multiple_of(interval) || round == options.rounds {
+            let middle = options.keys / 2;
+            update(&channel, options, middle..middle + options.keys / UPDATED_PART, 1).await?;
+
+            let mut row = vec![(round * options.round_keys).to_string()];
+            row.extend(members.measure(options.keys).await?.into_iter().map(figure));
+            println!("round {round}: {}", row.join(" | "));
+            table.add_row(row);
+        }
+    }
+
+    println!("\n{table}");
+    Ok(())
+}
+
+/// Runs one round of aging. The first `round` is 1.
+async fn age(channel: &Channel, options: &AgingOptions, round: u64) -> Result<()> {
+    let AgingOptions { keys, rounds, round_keys, .. } = *options;
+    if let Some(spacing) = options.spacing {
+        let share = keys * (round - 1) / rounds..keys * round / rounds;
+        update(channel, options, share, spacing).await?;
+    }
+
+    let txns = (0..round_keys).step_by(KEYS_PER_TXN as usize).map(|first| async move {
+        let numbers = first..round_keys.min(first + KEYS_PER_TXN);
+        let keys = numbers.map(|number| format!("/events/default/{round:08}/{number:016}").into());
+        kv(channel).txn(requests::put_all(keys, SHORT_VALUE_BYTES)).await.map(drop)
+    });
+    stream::iter(txns).buffer_unordered(TXNS_IN_FLIGHT).try_collect::<()>().await?;
+
+    let events = pb::DeleteRangeRequest {
+        key: "/events/".into(),
+        range_end: "/events0".into(),
+        prev_kv: false,
+    };
+    kv(channel).delete_range(events).await?;
+    maintenance::compact(channel).await
+}
+
+/// Writes the permanent keys at these positions of a fixed random order. Puts of a hot key keep
+/// their revisions `spacing` apart.
+async fn update(
+    channel: &Channel,
+    options: &AgingOptions,
+    positions: Range<u64>,
+    spacing: u64,
+) -> Result<()> {
+    let puts = (positions.start * spacing..positions.end * spacing).map(|step| async move {
+        let put = if step.is_multiple_of(spacing) {
+            requests::put(key(shuffle(step / spacing, options.keys)), value(options.val_size))
+        } else {
+            requests::put("hot".into(), value(SHORT_VALUE_BYTES))
+        };
+        kv(channel).put(put).await.map(drop)
+    });
+    Ok(stream::iter(puts).buffer_unordered(PUTS_IN_FLIGHT).try_collect().await?)
+}
