@@ -5,7 +5,7 @@ use detcd_env::Mono;
 use detcd_env::locks::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// The maximum number of tokens. At the limit, the token closest to expiry is evicted.
@@ -16,6 +16,8 @@ pub(crate) struct Tokens {
     /// How long a token is valid after its last use.
     ttl: Duration,
     held: Mutex<BTreeMap<String, Token>>,
+    /// The number of tokens at which expired ones are next removed.
+    purge_at: AtomicUsize,
     /// The auth revision at which all tokens were last revoked.
     all_ended_at: AtomicU64,
 }
@@ -27,7 +29,12 @@ struct Token {
 
 impl Tokens {
     pub(crate) fn new(ttl: Duration) -> Tokens {
-        Tokens { ttl, held: Mutex::default(), all_ended_at: AtomicU64::new(0) }
+        Tokens {
+            ttl,
+            held: Mutex::default(),
+            purge_at: AtomicUsize::new(0),
+            all_ended_at: AtomicU64::new(0),
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Token>> {
@@ -41,8 +48,9 @@ impl Tokens {
         let mut held = self.lock();
 
         // Make room: drop the expired tokens, or else the one that expires first.
-        if held.len() >= TOKENS_MAX {
+        if held.len() >= self.purge_at.load(Ordering::Relaxed) {
             held.retain(|_, token| token.expires_at > now);
+            self.purge_at.store(TOKENS_MAX.min(2 * held.len()), Ordering::Relaxed);
         }
         if held.len() >= TOKENS_MAX {
             let first = held.iter().min_by_key(|(_, token)| token.expires_at);
@@ -105,5 +113,14 @@ mod tests {
         assert_eq!(tokens.user("c.3", at(9)).as_deref(), Some("bob"));
         tokens.end_all(7);
         assert_eq!(tokens.user("c.3", at(9)), None);
+    }
+
+    #[test]
+    fn expired_tokens_do_not_accumulate() {
+        let tokens = Tokens::new(Duration::from_secs(10));
+        for second in 0..1_000 {
+            tokens.add("ann", format!("a.{second}"), Duration::ZERO, at(second));
+            assert!(tokens.lock().len() <= 20);
+        }
     }
 }
