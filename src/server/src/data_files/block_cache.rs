@@ -13,7 +13,7 @@ pub(crate) type BlockId = (u64, usize);
 
 /// The most bytes of blocks in the cache.
 const BUDGET_BYTES: Threshold =
-    Threshold::new("block-cache/budget-bytes", if cfg!(test) { 1000 } else { 16 << 20 }, 1000);
+    Threshold::new("block-cache/budget-bytes", if cfg!(test) { 1000 } else { 4 << 20 }, 1000);
 
 /// Verified blocks, the most recently used first.
 pub(crate) struct BlockCache(Mutex<Inner>);

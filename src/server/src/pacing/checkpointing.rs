@@ -25,6 +25,8 @@ const BULK_ROOM_BYTES: Threshold = Threshold::new("checkpointing/bulk-room-bytes
 /// How far any write may run ahead of a due checkpoint. In the daemon, only the memory limit lowers
 /// this.
 const ROOM_BYTES: Threshold = Threshold::new("checkpointing/room-bytes", usize::MAX, 256);
+/// The most bytes of checkpointed entries that a follower keeps in memory.
+const FOLLOWER_KEEP_BYTES: u64 = 4 << 20;
 
 /// Options for checkpoint frequency, in-memory retention of entries and values, and the scrub rate.
 #[derive(Clone, Copy, Debug)]
@@ -77,6 +79,12 @@ impl CheckpointOptions {
             scrub_bytes_per_second: flags.scrub_bytes_per_second,
             scrub_interval: Duration::from_secs(60),
         }
+    }
+
+    /// The most bytes of checkpointed entries to keep in memory. Only the leader sends them, so a
+    /// follower keeps just enough to serve slightly slower members if it is elected.
+    pub(crate) fn keep_bytes_as(&self, is_leader: bool) -> u64 {
+        if is_leader { self.keep_bytes } else { self.keep_bytes.min(FOLLOWER_KEEP_BYTES) }
     }
 }
 
@@ -368,5 +376,11 @@ mod tests {
             due.inspect(|index| checkpoints.taken(*index, 0)).collect::<Vec<_>>()
         };
         assert_eq!([0, 1, 2].map(indexes), [[91, 182, 273], [35, 126, 210], [63, 154, 245]]);
+    }
+
+    #[test]
+    fn only_the_leader_keeps_the_whole_catch_up_window() {
+        let options = CheckpointOptions::default();
+        assert_eq!([true, false].map(|is_leader| options.keep_bytes_as(is_leader) / MIB), [32, 4]);
     }
 }
