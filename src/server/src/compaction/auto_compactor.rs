@@ -4,6 +4,7 @@
 //! Every member records revisions, so that a new leader knows the past ones. Only the leader
 //! compacts.
 
+use super::sample_file::SampleFile;
 use crate::consensus::RaftStatus;
 use crate::context::Context;
 use crate::lifecycle::Lifecycle;
@@ -55,6 +56,15 @@ impl Periodic {
         }
     }
 
+    /// Continues with the samples of earlier runs. Each was followed by a whole `pause` of uptime,
+    /// which counts toward the first period.
+    fn resume(&mut self, samples: impl Iterator<Item = i64>) {
+        for revision in samples {
+            self.sample(revision);
+            self.interval = self.interval.saturating_sub(self.pause);
+        }
+    }
+
     /// Records the current revision, and forgets the oldest sample once the period is covered.
     fn sample(&mut self, revision: i64) {
         self.samples.push_back(revision);
@@ -84,6 +94,7 @@ pub(crate) struct AutoCompactor {
     pub(crate) status: Arc<RaftStatus>,
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) kv: Arc<KvService>,
+    pub(crate) sample_file: SampleFile,
 }
 
 impl AutoCompactor {
@@ -99,6 +110,16 @@ impl AutoCompactor {
     /// Samples the revision regularly, and compacts the history that is older than `period`.
     async fn by_period(&self, period: Duration) {
         let mut periodic = Periodic::new(period, self.context.clock.now().since_start());
+
+        // Only long periods are at risk from restarts. They all sample at the same rate, so their
+        // samples stay valid if the setting changes.
+        let saves_samples = period >= INTERVAL_MAX;
+        if saves_samples && let Some(saved) = self.sample_file.load().await {
+            // Disaster recovery may have discarded the latest revisions.
+            let current = self.state.revision();
+            periodic.resume(saved.into_iter().filter(|revision| *revision <= current));
+        }
+
         while self.lifecycle.stop_reason().is_none() {
             let revision = self.state.revision();
             periodic.sample(revision);
@@ -107,6 +128,10 @@ impl AutoCompactor {
                 && self.compact(revision).await
             {
                 periodic.compacted(revision, self.context.clock.now().since_start());
+            }
+
+            if saves_samples && let Err(error) = self.sample_file.save(&periodic.samples).await {
+                tracing::warn!(%error, "cannot save the progress of automatic compaction");
             }
         }
     }

@@ -3,3 +3,4 @@
 
 pub(crate) mod auto_compactor;
 pub(crate) mod compactor;
+pub(crate) mod sample_file;

@@ -9,6 +9,7 @@ use crate::pacing::Checkpointing;
 use detcd_env::{Disk, recorder};
 use detcd_storage::data_file::{self, DataFile};
 use detcd_storage::manifest::{self, KEPT, Manifest};
+use detcd_storage::record::RecordRevision;
 use detcd_storage::{StorageError, remove_unneeded};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,6 +29,10 @@ pub(crate) struct Scrubber {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) checkpoints: Arc<Checkpointing>,
     pub(crate) files: Arc<DataFileTable>,
+    /// A random number that selects the first file of each pass and the first block of each file.
+    /// A pass can take days, so a member that restarts more often would otherwise never reach the
+    /// end of its data.
+    pub(crate) origin: u64,
 }
 
 impl Scrubber {
@@ -77,7 +82,11 @@ impl Scrubber {
         }
         loop {
             let next = self.context.clock.now() + self.checkpoints.options.scrub_interval;
-            for meta in self.files.metas() {
+            let mut metas = self.files.metas();
+            let first_file = (self.origin >> u32::BITS) as usize % metas.len().max(1);
+            metas.rotate_left(first_file);
+
+            for meta in metas {
                 // A missing data file has been rewritten in the meantime.
                 let Some(file) = self.files.get(meta.id) else { continue };
                 if self.files.corruption.is_corrupt(meta.id) {
@@ -135,11 +144,16 @@ impl Scrubber {
     async fn read_all(&self, file: &DataFile) -> Result<(), StorageError> {
         // The first pause also covers the bytes that were read to open the file.
         let mut opening_bytes = file.ends_bytes();
-        let mut next_block = 0;
-        while next_block < file.blocks() && self.is_current(file) {
-            let (end_block, bytes) = file.verify_blocks(next_block).await?;
+        let mut parts: Vec<_> = file.parts_from(RecordRevision::default()).collect();
+        let first_part = self.origin as usize % parts.len().max(1);
+        parts.rotate_left(first_part);
+
+        for blocks in parts {
+            if !self.is_current(file) {
+                break;
+            }
+            let (_, bytes) = file.verify_blocks(blocks.start).await?;
             self.pause(opening_bytes + bytes, file).await;
-            next_block = end_block;
             opening_bytes = 0;
         }
         Ok(())

@@ -5,6 +5,7 @@ use crate::checkpoints::checkpointer::CheckpointHandles;
 use crate::checkpoints::hint_writer::HintWriter;
 use crate::compaction::auto_compactor::AutoCompactor;
 use crate::compaction::compactor::Compactor;
+use crate::compaction::sample_file::{self, SampleFile};
 use crate::handle::Handle;
 use crate::integrity::compare::{Rebuild, StateChecker};
 use crate::integrity::repair::Repairer;
@@ -224,6 +225,7 @@ impl Handles {
 
     fn scrubber(&self) -> Scrubber {
         Scrubber {
+            origin: self.rng.draw(),
             context: self.context.clone(),
             disk: self.disk.clone(),
             checkpoints: self.checkpoints.clone(),
@@ -317,7 +319,13 @@ impl Handles {
     }
 
     fn auto_compactor(&self, services: &Handle) -> AutoCompactor {
+        let sample_file = SampleFile {
+            disk: self.disk.clone(),
+            path: self.checkpoints.checkpoint_dir.with_file_name(sample_file::NAME),
+            cluster_id: self.context.settings.cluster_id,
+        };
         AutoCompactor {
+            sample_file,
             context: self.context.clone(),
             state: self.state.clone(),
             status: self.status.clone(),

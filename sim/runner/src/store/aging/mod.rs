@@ -5,6 +5,7 @@
 //! are counted rather than timed, so the result is deterministic.
 
 mod cost;
+mod restarts;
 mod subject;
 mod workload;
 
@@ -22,7 +23,7 @@ const AGES: [u64; 2] = [EPOCHS / 2, EPOCHS];
 /// The most bytes written to disk per byte of keys and values, averaged over a run.
 const WRITE_AMPLIFICATION_MAX: u64 = 12;
 /// A run that simulates more time than this is stuck.
-const SIMULATED_MAX: Duration = Duration::from_hours(1);
+const SIMULATED_MAX: Duration = Duration::from_hours(5);
 
 /// One line for each measurement, and whether any has exceeded its limit.
 #[derive(Default)]
@@ -57,6 +58,8 @@ pub fn check_aging(seed: u64) -> String {
     runtime(&Plan::store(seed), SIMULATED_MAX).block_on(async {
         check_churn(seed, &mut report).await.expect("churn should succeed");
         check_trickle(seed, &mut report).await.expect("slow writes should succeed");
+        restarts::check_compaction(seed).await.expect("compaction should survive restarts");
+        restarts::check_scrub(seed).await.expect("the scrub should survive restarts");
     });
 
     assert!(!report.has_failed, "an aged store costs too much:\n{}", report.text);

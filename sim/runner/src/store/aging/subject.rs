@@ -50,7 +50,8 @@ pub(super) struct Subject {
     pub(super) payload_bytes: u64,
     /// The most records visited under one acquisition of the state lock.
     pub(super) step_work_max: Arc<AtomicU64>,
-    config: ServerConfig,
+    /// The settings for the next start.
+    pub(super) config: ServerConfig,
     process: Option<Process>,
 }
 
