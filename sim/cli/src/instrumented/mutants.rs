@@ -150,8 +150,8 @@ fn check_incidents(args: &Args) -> Result<()> {
         let mut passing = Vec::new();
         while let Some(Incident { name, plan, .. }) = queue.pop() {
             let site = select_by_name(known_bugs(), plan.mutant.as_slice())?.remove(0);
-            if plan_catches(plan, &site, &cache, args.seconds)? {
-                println!("{name} fails with {}", site.place);
+            if let Some(seed) = failing_seed(plan, &site, &cache, args.seconds)? {
+                println!("{name} fails with {} on seed {seed}", site.place);
             } else {
                 println!("{name} PASSES with {}", site.place);
                 passing.push(name);
@@ -166,22 +166,22 @@ fn check_incidents(args: &Args) -> Result<()> {
     Ok(())
 }
 
-/// Whether a plan catches the mutant of `site`. Any change of the server shifts the timing of a
-/// run, so the plan is also tried with the seeds after its own, for about `seconds`.
-fn plan_catches(plan: &Plan, site: &Site, cache: &Path, seconds: u64) -> Result<bool> {
+/// The first seed on which a plan catches the mutant of `site`. Any server change shifts a run's
+/// timing, so this tries the plan's own seed and then the following ones, for about `seconds`.
+fn failing_seed(plan: &Plan, site: &Site, cache: &Path, seconds: u64) -> Result<Option<u64>> {
     let began = Instant::now();
     for seed in plan.seed..plan.seed + INCIDENT_SEEDS {
         let reseeded = Incident::of_seed(Plan { seed, ..plan.clone() });
         if let Some(clean_run) = run_clean(&reseeded, cache)?
             && judge(site, &[clean_run], seconds)?.is_caught
         {
-            return Ok(true);
+            return Ok(Some(seed));
         }
         if began.elapsed().as_secs() > seconds {
             break;
         }
     }
-    Ok(false)
+    Ok(None)
 }
 
 /// The directory in which this build caches its runs without a mutant. It is named after a hash of
