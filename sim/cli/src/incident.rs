@@ -241,6 +241,7 @@ pub(crate) fn check_no_leader_stories(dir: &Path) -> Result<()> {
 
         if !text.contains("failed with: etcdserver: no leader")
             || text.matches(" status: ").count() != incident.plan.options.members
+            || text.contains("unavailable (etcdserver")
             || !text.contains("diagnosis: No quorum")
         {
             bail!("{name} lacks the client error, a member's status or the diagnosis:\n{text}");

@@ -10,7 +10,7 @@ use futures::future::{BoxFuture, join, join_all, join3};
 use sim_check::diagnosis::{Examined, SAMPLE_MS};
 use sim_check::history::calls::{Request, Response};
 use sim_check::history::refusals::NOT_SENT;
-use sim_cluster::caller::Caller;
+use sim_cluster::caller::{Caller, Metadata};
 use sim_cluster::event_log::SharedEventLog;
 use sim_cluster::members::cluster::{self, Cluster, EPOCH};
 use sim_cluster::network::addresses::client_url;
@@ -82,6 +82,8 @@ async fn investigate(caller: Caller, at_ms: u64) {
 }
 
 async fn report_status(mut caller: Caller, member: usize) {
+    // A random `hasleader` would make a leaderless member reject the request.
+    let mut caller = caller.scripted(member, Metadata::default());
     caller.timeout = REQUEST_TIMEOUT;
     let text = match caller.ask(member, Request::Status(Default::default())).await {
         Ok(Response::Status(StatusResponse { leader, raft_term, raft_index, errors, .. })) => {

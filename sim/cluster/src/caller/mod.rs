@@ -65,8 +65,6 @@ pub struct Caller {
     scripted: Option<Metadata>,
     channels: BTreeMap<usize, Channel>,
     balancer: Balancer,
-    /// Whether every request has the `hasleader` metadata, instead of a random share of them.
-    requires_leader: bool,
 }
 
 impl Cluster {
@@ -112,7 +110,6 @@ impl Caller {
             scripted: None,
             channels: BTreeMap::new(),
             balancer: Balancer::default(),
-            requires_leader: false,
         }
     }
 
@@ -147,7 +144,8 @@ impl Caller {
     /// A handle for a concurrent request by this client, which fails if `member` has no leader.
     pub(crate) fn requiring_leader(&mut self, member: usize) -> Caller {
         let channels = [(member, self.channel(member))].into();
-        Caller { channels, requires_leader: true, ..Caller::numbered(&self.cluster, self.client) }
+        let scripted = Some(Metadata { requires_leader: true, deadline: None });
+        Caller { channels, scripted, ..Caller::numbered(&self.cluster, self.client) }
     }
 
     pub fn event_log(&self) -> &SharedEventLog {
@@ -313,7 +311,7 @@ impl Caller {
         request: Request,
     ) -> Result<Response, Status> {
         let Metadata { requires_leader, deadline } = self.scripted.unwrap_or_else(|| Metadata {
-            requires_leader: self.requires_leader || self.rng.chance(150),
+            requires_leader: self.rng.chance(150),
             // The deadline is before the client's own timeout, so the member has to enforce it.
             deadline: self.rng.chance(200).then_some(self.timeout / 2),
         });
