@@ -212,7 +212,8 @@ impl Restore {
     fn add_revision(&mut self, id: KeyId, mark: Mark) {
         let store = &mut self.store;
         let newest = store.keys.entry(id).newest();
-        if newest.tombstone && !mark.tombstone {
+        // `mark` may be a tombstone too, if the put between the two was compacted away.
+        if newest.tombstone {
             store.supersede_tombstone(mark.main, newest);
         }
         store.keys.entry_mut(id).push(mark);
@@ -634,5 +635,17 @@ mod tests {
             restore.push(record, None);
             assert!(restore.records() <= KEYS);
         }
+    }
+
+    /// One transaction can delete, recreate and delete a key. A checkpoint keeps both tombstones.
+    #[test]
+    fn only_the_last_tombstone_of_a_key_at_the_compact_revision_counts() {
+        let tombstone = history().find(|record| record.tombstone).unwrap();
+        let at = |sub: &i64| Record { revision: Revision::new(5, *sub), ..tombstone.clone() };
+        let restored = Restored { revision: 5, compact_revision: 5 };
+
+        let both = Store::restore([0, 2].iter().map(at), restored);
+        let last = Store::restore([2].iter().map(at), restored);
+        assert_eq!(both.state_hash(), last.state_hash());
     }
 }
