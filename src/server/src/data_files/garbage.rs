@@ -21,6 +21,8 @@ pub(super) const RECORD_OVERHEAD_BYTES: u64 = 12;
 const SMALL_BYTES: Threshold = Threshold::new("checkpoint/small-bytes", 4 << 20, 256);
 /// The size of a typical tombstone, which converts `SMALL_BYTES` into a number of tombstones.
 const TOMBSTONE_BYTES: u64 = 64;
+/// The most bytes that a rewrite may copy to save one record at startup.
+const COPIED_BYTES_PER_RECORD: u64 = 1 << 10;
 /// The fewest small files that one rewrite merges.
 const MERGED_FILES_MIN: usize = 4;
 /// The most files that one rewrite merges. Its cost per record grows with their number.
@@ -47,8 +49,10 @@ impl Amount {
         }
     }
 
-    fn exceeds_half_of(self, other: Amount) -> bool {
-        self.records > other.records / 2 || self.bytes > other.bytes / 2
+    /// Whether dropping these dead records is worth copying `other`.
+    fn justifies_copying(self, other: Amount) -> bool {
+        let records_max = (other.records / 2).max(other.bytes / COPIED_BYTES_PER_RECORD);
+        self.records > records_max || self.bytes > other.bytes / 2
     }
 }
 
@@ -182,7 +186,7 @@ impl Garbage {
     pub(super) fn next_rewrite(&self) -> Option<Range<usize>> {
         let mostly_dead = self
             .each_droppable()
-            .position(|(file, droppable)| droppable.total().exceeds_half_of(file.size));
+            .position(|(file, droppable)| droppable.total().justifies_copying(file.size));
         if let Some(position) = mostly_dead.or_else(|| self.overdue_blocker()) {
             return Some(position..position + 1);
         }
@@ -206,7 +210,7 @@ impl Garbage {
         let live = self.size().minus(dead.puts).minus(dead.tombstones);
         let bytes = SMALL_BYTES.get() as u64;
         let tolerated = Amount { records: bytes / TOMBSTONE_BYTES, bytes };
-        if !self.blocked().minus(tolerated).exceeds_half_of(live) {
+        if !self.blocked().minus(tolerated).justifies_copying(live) {
             return None;
         }
         self.blockers().into_iter().min_by_key(|at| self.files[*at].dead.first_superseded)
@@ -314,7 +318,7 @@ mod tests {
     }
 
     fn cold() -> Counted {
-        file(10_000, 40 * MIB)
+        file(10_000, 4 * MIB)
     }
 
     fn dead_puts(records: u64, superseded_at: i64) -> Dead {
@@ -392,5 +396,12 @@ mod tests {
         assert_eq!(next(&[small, tiny, tiny, tiny, tiny]), Some(1..5));
         assert_eq!(next(&[small; 9]), Some(0..4));
         assert_eq!(next(&[tiny; 99]), Some(0..MERGED_FILES_MAX.get()));
+    }
+
+    #[test]
+    fn large_values_are_not_copied_to_drop_a_few_small_records() {
+        let large = Counted { dead: dead_puts(2_000, 40), ..file(3_000, 300 * MIB) };
+        assert_eq!(garbage(&[large, tombstones(75_000)]).next_rewrite(), None);
+        assert_eq!(garbage(&[large, tombstones(400_000)]).next_rewrite(), Some(0..1));
     }
 }
