@@ -554,7 +554,8 @@ impl Checkpointer {
         let id = self.next_file();
         let handles = self.handles.clone();
         let dropped = handles.files.droppable(range.clone());
-        let filter = Filter::new(&handles.state.read().store, dropped.includes_tombstones());
+        let filter =
+            Filter { drops_tombstones: dropped.includes_tombstones(), swept: dropped.swept };
         let keep = |record: &stored::Record| filter.keeps(&handles.state.read().store, record);
 
         // If few values are live, the hint file lets the rewrite skip the dead ones unread.
@@ -644,10 +645,6 @@ struct Filter {
 }
 
 impl Filter {
-    fn new(store: &Store, drops_tombstones: bool) -> Filter {
-        Filter { drops_tombstones, swept: store.swept_revision() }
-    }
-
     /// Keeps the records that the store may still read, and the tombstones that are still needed.
     fn keeps(&self, store: &Store, record: &stored::Record) -> bool {
         let Filter { drops_tombstones, swept } = *self;
@@ -711,13 +708,14 @@ mod tests {
         let mut store = Store::restore(records.iter().cloned(), restored);
         let [version, tombstone] = records.map(|record| to_stored(record, bytes::Bytes::new()));
         store.compact(4).expect("it has this revision");
-        let begun = Filter::new(&store, true);
+        let begun = Filter { drops_tombstones: true, swept: store.swept_revision() };
         assert!(begun.keeps(&store, &version));
         while store.compact_step(1) {}
         assert!(begun.keeps(&store, &tombstone), "a start would bring the key back");
         let later = |drops_tombstones| {
-            [&version, &tombstone]
-                .map(|record| Filter::new(&store, drops_tombstones).keeps(&store, record))
+            [&version, &tombstone].map(|record| {
+                Filter { drops_tombstones, swept: store.swept_revision() }.keeps(&store, record)
+            })
         };
         assert_eq!([later(true), later(false)], [[false, false], [false, true]]);
     }

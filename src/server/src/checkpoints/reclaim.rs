@@ -92,7 +92,7 @@ impl Checkpointer {
     fn garbage_bytes(&self, divisor: u64) -> u64 {
         let files = &self.handles.files;
 
-        let (tombstones, _) = files.blockers_of_part(divisor);
+        let (tombstones, _) = files.tombstone_blockers(divisor);
         self.dead_bytes(divisor)
             + tombstones
             + files.dead_in_log()
@@ -142,7 +142,7 @@ impl Checkpointer {
 
         // Dropping dead puts unblocks tombstones in newer files, which the second pass then drops.
         self.rewrite_dead_files(divisor, may_borrow).await?;
-        let (_, blockers) = files.blockers_of_part(divisor);
+        let (_, blockers) = files.tombstone_blockers(divisor);
         self.rewrite_each(blockers, may_borrow).await?;
         self.rewrite_dead_files(divisor, may_borrow).await?;
 

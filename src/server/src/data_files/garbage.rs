@@ -96,10 +96,10 @@ impl Dead {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Droppable {
     puts: Amount,
-    /// Either all dead tombstones or `None`, so that the remainder is known exactly.
+    /// Either all dead tombstones or `None`, because only their total is tracked.
     tombstones: Option<Amount>,
     /// The value of `Garbage::swept` at that time.
-    swept: i64,
+    pub(crate) swept: i64,
 }
 
 impl Droppable {
@@ -114,16 +114,16 @@ impl Droppable {
 
 /// A data file and its dead records.
 #[derive(Clone, Copy)]
-pub(super) struct Counted {
+pub(super) struct FileUsage {
     pub(super) meta: DataFileMeta,
     size: Amount,
     pub(super) dead: Dead,
 }
 
-impl Counted {
-    pub(super) fn new(file: &DataFile) -> Counted {
+impl FileUsage {
+    pub(super) fn new(file: &DataFile) -> FileUsage {
         let size = Amount { records: file.meta().records, bytes: file.plain_bytes() };
-        Counted { meta: *file.meta(), size, dead: Dead::default() }
+        FileUsage { meta: *file.meta(), size, dead: Dead::default() }
     }
 }
 
@@ -134,7 +134,7 @@ impl Counted {
 #[derive(Default)]
 pub(super) struct Garbage {
     /// Oldest first. All revisions of a file precede those of the next.
-    pub(super) files: Vec<Counted>,
+    pub(super) files: Vec<FileUsage>,
     /// The revision of the last compaction whose records are all removed from memory.
     pub(super) swept: i64,
 }
@@ -152,7 +152,7 @@ impl Garbage {
 
     /// The metadata of each file, with an estimate of the bytes that a rewrite would keep.
     pub(super) fn metas(&self) -> Vec<DataFileMeta> {
-        let metas = self.each_droppable().map(|(Counted { meta, size, .. }, droppable)| {
+        let metas = self.each_droppable().map(|(FileUsage { meta, size, .. }, droppable)| {
             // Live and dead records probably compress alike.
             let live = size.minus(droppable.total()).bytes;
             let live_bytes = u128::from(live) * u128::from(meta.bytes) / u128::from(size.bytes);
@@ -171,14 +171,17 @@ impl Garbage {
     pub(super) fn replace(
         &mut self,
         range: Range<usize>,
-        new: Option<Counted>,
+        new: Option<FileUsage>,
         dropped: Droppable,
     ) {
         let mut dead = self.dead(range.clone());
         dead.puts = dead.puts.minus(dropped.puts);
         dead.tombstones = dead.tombstones.minus(dropped.tombstones.unwrap_or_default());
+
+        // Every put superseded up to `dropped.swept` had left memory before the rewrite began, and
+        // was not copied. The remaining dead puts were therefore superseded later.
         dead.first_superseded = (dead.puts.records > 0).then_some(dropped.swept);
-        self.files.splice(range, new.map(|file| Counted { dead, ..file }));
+        self.files.splice(range, new.map(|file| FileUsage { dead, ..file }));
     }
 
     /// The adjacent files to rewrite next: a file that is mostly dead, otherwise one that blocks
@@ -195,7 +198,7 @@ impl Garbage {
 
     /// If blocked tombstones take more than `1 / divisor` of all bytes, returns their size and the
     /// ids of the files that block them. Otherwise returns 0 and no ids.
-    pub(super) fn blockers_of_part(&self, divisor: u64) -> (u64, Vec<u64>) {
+    pub(super) fn tombstone_blockers(&self, divisor: u64) -> (u64, Vec<u64>) {
         let blocked_bytes = self.blocked().bytes;
         if blocked_bytes <= self.size().bytes / divisor {
             return (0, Vec::new());
@@ -231,7 +234,7 @@ impl Garbage {
     fn blockers(&self) -> Vec<usize> {
         let mut blockers = Vec::new();
         let mut newer = Dead::default();
-        for (position, Counted { dead, .. }) in self.files.iter().enumerate().rev() {
+        for (position, FileUsage { dead, .. }) in self.files.iter().enumerate().rev() {
             if dead.blocks(newer) {
                 blockers.push(position);
             }
@@ -266,7 +269,7 @@ impl Garbage {
     }
 
     /// Each file, with what a rewrite of only that file would drop.
-    fn each_droppable(&self) -> impl Iterator<Item = (&Counted, Droppable)> {
+    fn each_droppable(&self) -> impl Iterator<Item = (&FileUsage, Droppable)> {
         let mut older = Dead::default();
         self.files.iter().map(move |file| {
             let droppable = self.droppable_after(older, file.dead);
@@ -302,7 +305,7 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    fn file(records: u64, bytes: u64) -> Counted {
+    fn file(records: u64, bytes: u64) -> FileUsage {
         let first = RecordRevision::default();
         // The policy must ignore the compressed size.
         let meta = DataFileMeta {
@@ -314,10 +317,10 @@ mod tests {
             last: first,
             fingerprint: 0,
         };
-        Counted { meta, size: Amount { records, bytes }, dead: Dead::default() }
+        FileUsage { meta, size: Amount { records, bytes }, dead: Dead::default() }
     }
 
-    fn cold() -> Counted {
+    fn cold() -> FileUsage {
         file(10_000, 4 * MIB)
     }
 
@@ -326,17 +329,17 @@ mod tests {
         Dead { puts, first_superseded: Some(superseded_at), ..Dead::default() }
     }
 
-    fn with_dead_put(superseded_at: i64) -> Counted {
-        Counted { dead: dead_puts(1, superseded_at), ..cold() }
+    fn with_dead_put(superseded_at: i64) -> FileUsage {
+        FileUsage { dead: dead_puts(1, superseded_at), ..cold() }
     }
 
     /// A file of dead tombstones up to revision 50.
-    fn tombstones(records: u64) -> Counted {
+    fn tombstones(records: u64) -> FileUsage {
         let file = file(records, records * 20);
-        Counted { dead: Dead { tombstones: file.size, last_tombstone: 50, ..file.dead }, ..file }
+        FileUsage { dead: Dead { tombstones: file.size, last_tombstone: 50, ..file.dead }, ..file }
     }
 
-    fn garbage(files: &[Counted]) -> Garbage {
+    fn garbage(files: &[FileUsage]) -> Garbage {
         Garbage { files: files.to_vec(), swept: 100 }
     }
 
@@ -379,7 +382,8 @@ mod tests {
 
     #[test]
     fn many_small_dead_puts_trigger_a_rewrite() {
-        let next = |dead| garbage(&[Counted { dead: dead_puts(dead, 9), ..cold() }]).next_rewrite();
+        let next =
+            |dead| garbage(&[FileUsage { dead: dead_puts(dead, 9), ..cold() }]).next_rewrite();
         assert_eq!([5_000, 5_001].map(next), [None, Some(0..1)]);
     }
 
@@ -387,7 +391,7 @@ mod tests {
     fn only_small_files_of_similar_size_are_merged() {
         let tiny = file(1, 1_000);
         let small = file(1, MIB);
-        let next = |files: &[Counted]| garbage(files).next_rewrite();
+        let next = |files: &[FileUsage]| garbage(files).next_rewrite();
 
         assert_eq!(next(&[]), None);
         assert_eq!(next(&[cold(); 9]), None);
@@ -400,7 +404,7 @@ mod tests {
 
     #[test]
     fn large_values_are_not_copied_to_drop_a_few_small_records() {
-        let large = Counted { dead: dead_puts(2_000, 40), ..file(3_000, 300 * MIB) };
+        let large = FileUsage { dead: dead_puts(2_000, 40), ..file(3_000, 300 * MIB) };
         assert_eq!(garbage(&[large, tombstones(75_000)]).next_rewrite(), None);
         assert_eq!(garbage(&[large, tombstones(400_000)]).next_rewrite(), Some(0..1));
     }

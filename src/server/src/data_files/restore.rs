@@ -1,6 +1,6 @@
 //! Fills a store from the data files of a checkpoint.
 
-use super::garbage::{Counted, Garbage};
+use super::garbage::{FileUsage, Garbage};
 use super::hint_file::{self, HintFiles};
 use super::load::{Loaded, parts, to_borrowed};
 use super::table::DataFileTable;
@@ -124,7 +124,7 @@ impl Loader {
         file: &Arc<DataFile>,
         hint_files: Option<&HintFiles>,
     ) -> Result<(), LoadError> {
-        self.garbage.files.push(Counted::new(file));
+        self.garbage.files.push(FileUsage::new(file));
         let is_cold = file.plain_bytes() > self.space_bytes;
         self.space_bytes = self.space_bytes.saturating_sub(file.plain_bytes());
 

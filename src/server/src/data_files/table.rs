@@ -3,7 +3,7 @@
 
 use super::block_reader::{BlockReader, Corrupt, NeededBlocks};
 use super::corruption::Corruption;
-use super::garbage::{Counted, Droppable, Garbage, RECORD_OVERHEAD_BYTES};
+use super::garbage::{Droppable, FileUsage, Garbage, RECORD_OVERHEAD_BYTES};
 use bytes::Bytes;
 use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_env::{Clock, Mono};
@@ -54,7 +54,7 @@ impl DataFileTable {
     pub fn new(files: Vec<DataFile>) -> DataFileTable {
         let mut inner = Inner::default();
         for file in files {
-            inner.current.files.push(Counted::new(&file));
+            inner.current.files.push(FileUsage::new(&file));
             inner.open.insert(file.meta().id, Arc::new(file));
         }
         DataFileTable {
@@ -94,9 +94,9 @@ impl DataFileTable {
         self.lock().current.droppable(range)
     }
 
-    /// See [`Garbage::blockers_of_part`].
-    pub(crate) fn blockers_of_part(&self, divisor: u64) -> (u64, Vec<u64>) {
-        self.lock().current.blockers_of_part(divisor)
+    /// See [`Garbage::tombstone_blockers`].
+    pub(crate) fn tombstone_blockers(&self, divisor: u64) -> (u64, Vec<u64>) {
+        self.lock().current.tombstone_blockers(divisor)
     }
 
     /// Bytes of the dead records that only the log has.
@@ -137,7 +137,7 @@ impl DataFileTable {
     /// Adds an open data file after all others.
     pub fn append(&self, id: u64) {
         let mut inner = self.lock();
-        let mut file = Counted::new(&inner.open[&id]);
+        let mut file = FileUsage::new(&inner.open[&id]);
         if let Some(last) = inner.current.files.last() {
             assert!(file.meta.first > last.meta.last, "file {id} overlaps file {}", last.meta.id);
         }
@@ -176,7 +176,7 @@ impl DataFileTable {
     /// may have been copied, so they count as dead in the new file.
     pub(crate) fn replace(&self, range: Range<usize>, id: Option<u64>, dropped: Droppable) {
         let mut inner = self.lock();
-        let new = id.map(|id| Counted::new(&inner.open[&id]));
+        let new = id.map(|id| FileUsage::new(&inner.open[&id]));
         inner.current.replace(range, new, dropped);
     }
 
@@ -435,12 +435,12 @@ mod tests {
         table.count_swept(swept(5, true), 4);
         open_file(&table, 2, 5).await;
         table.append(2);
-        assert_eq!(table.blockers_of_part(2), (0, vec![]), "its sweep is not complete");
+        assert_eq!(table.tombstone_blockers(2), (0, vec![]), "its sweep is not complete");
         table.count_swept(Vec::new(), 6);
         open_file(&table, 3, 5).await;
         table.replace(1..2, Some(3), table.droppable(1..2));
         assert!(!is_dead(1), "an older data file may have its key");
-        assert_eq!(table.blockers_of_part(2), (912, vec![1]));
+        assert_eq!(table.tombstone_blockers(2), (912, vec![1]));
         table.replace(0..1, None, table.droppable(0..1));
         assert!(is_dead(0));
         // A record is swept while it is being copied.
