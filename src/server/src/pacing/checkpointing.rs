@@ -27,6 +27,9 @@ const BULK_ROOM_BYTES: Threshold = Threshold::new("checkpointing/bulk-room-bytes
 const ROOM_BYTES: Threshold = Threshold::new("checkpointing/room-bytes", usize::MAX, 256);
 /// The most bytes of checkpointed entries that a follower keeps in memory.
 const FOLLOWER_KEEP_BYTES: u64 = 4 << 20;
+/// A checkpoint is due after this many bytes of entries, because until then each value is in memory
+/// twice. A larger `log_bytes` still leaves more room before writes and transfers are throttled.
+const DUE_BYTES_MAX: u64 = 16 << 20;
 
 /// Options for checkpoint frequency, in-memory retention of entries and values, and the scrub rate.
 #[derive(Clone, Copy, Debug)]
@@ -244,7 +247,8 @@ impl Checkpointing {
         let is_wanted = first_wanted.is_some_and(|wanted| progress.applied >= *wanted);
         is_scheduled
             || is_wanted
-            || progress.applied_bytes - progress.newest_bytes >= self.options.log_bytes
+            || progress.applied_bytes - progress.newest_bytes
+                >= self.options.log_bytes.min(DUE_BYTES_MAX)
     }
 
     /// Records that the checkpoint at `index` is durable. `bytes` is the value of `applied_bytes`
@@ -382,5 +386,14 @@ mod tests {
     fn only_the_leader_keeps_the_whole_catch_up_window() {
         let options = CheckpointOptions::default();
         assert_eq!([true, false].map(|is_leader| options.keep_bytes_as(is_leader) / MIB), [32, 4]);
+    }
+
+    #[test]
+    fn checkpoint_is_due_after_16_mib_despite_ample_memory() {
+        let checkpoints = Checkpointing::new(CheckpointOptions::default(), PathBuf::new(), 0);
+        checkpoints.applied(1, 15 * MIB);
+        assert!(!checkpoints.is_due());
+        checkpoints.applied(2, MIB);
+        assert!(checkpoints.is_due());
     }
 }
