@@ -8,7 +8,7 @@ use crate::data_files::block_reader::NeededBlocks;
 use crate::data_files::table::DataFileTable;
 use crate::integrity::policy;
 use crate::integrity::quarantine::Quarantine;
-use crate::lifecycle::{Lifecycle, StopReason};
+use crate::lifecycle::{Calls, Lifecycle, StopReason};
 use crate::pacing::Checkpointing;
 use crate::space::Space;
 use crate::state::{Everything, Removal, State, Watchers, Writer};
@@ -62,9 +62,12 @@ impl Applier {
     /// Runs until the consensus task exits.
     pub(crate) async fn run(self, jobs: mpsc::UnboundedReceiver<ApplyJob>) {
         let mut jobs = Jobs { inbox: jobs, waiting: VecDeque::new() };
+        let mut awaited_compaction = 0;
         while let Some(job) = jobs.next().await {
             let is_running = match job {
-                ApplyJob::Entries(entries) => self.apply_all(&entries, &mut jobs).await,
+                ApplyJob::Entries(entries) => {
+                    self.apply_all(&entries, &mut jobs, &mut awaited_compaction).await
+                }
                 ApplyJob::Install(swap) => {
                     let installed = self.install(*swap);
                     self.inbox.send(Event::Installed(installed)).await.is_ok()
@@ -78,13 +81,20 @@ impl Applier {
 
     /// Applies entries in chunks, and lets other tasks run in between. Returns false if the server
     /// is stopping.
-    async fn apply_all(&self, entries: &[Entry], jobs: &mut Jobs) -> bool {
+    async fn apply_all(
+        &self,
+        entries: &[Entry],
+        jobs: &mut Jobs,
+        awaited_compaction: &mut i64,
+    ) -> bool {
         let mut partly_applied = None;
         let mut needs = NeededBlocks::default();
         let last_index = entries.last().map(|entry| entry.index);
         for chunk in entries.chunks(CHUNK_ENTRIES.get()) {
             let mut remaining = chunk;
             while !remaining.is_empty() {
+                self.throttle_replay(awaited_compaction).await;
+
                 let repair_round = self.files.corruption.round();
                 let ChunkResult { applied_count, conf_changes, lacks_value, value_bytes } = self
                     .files
@@ -137,6 +147,25 @@ impl Applier {
             entries.len()
         );
         true
+    }
+
+    /// Waits for compacted keys to be removed if memory is tight and no clients are served yet.
+    /// Replay is faster than the original writes, so it could otherwise need far more memory.
+    ///
+    /// A reader can block the removal, so this waits only once per compaction, with a timeout.
+    async fn throttle_replay(&self, awaited_compaction: &mut i64) {
+        if self.lifecycle.member_state().rules().calls != Calls::Delayed {
+            return;
+        }
+
+        let Context { clock, settings, .. } = &*self.context;
+        let compacted = self.state.read().store.compact_revision();
+        let key_bytes = self.state.read().key_memory_bytes();
+        let is_tight = key_bytes > settings.limits.memory().key_quota_bytes() / 2;
+        if is_tight && compacted > *awaited_compaction {
+            *awaited_compaction = compacted;
+            clock.within(settings.request_timeout(), self.removal.wait_done(compacted)).await;
+        }
     }
 
     /// Notifies other tasks that entries up to `index` are applied. `bytes` is the memory used by

@@ -59,6 +59,7 @@ pub fn check_aging(seed: u64) -> String {
         check_churn(seed, &mut report).await.expect("churn should succeed");
         check_trickle(seed, &mut report).await.expect("slow writes should succeed");
         restarts::check_compaction(seed).await.expect("compaction should survive restarts");
+        restarts::check_replay(seed).await.expect("replay should succeed");
         restarts::check_scrub(seed).await.expect("the scrub should survive restarts");
     });
 

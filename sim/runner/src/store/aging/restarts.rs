@@ -1,7 +1,9 @@
-//! Checks that frequent restarts do not postpone periodic jobs forever.
+//! Checks that restarts neither postpone periodic jobs forever nor need extra memory.
 
 use super::subject::Subject;
 use detcd_config::settings::AutoCompaction;
+use detcd_proto::etcdserverpb::DeleteRangeRequest;
+use detcd_server::Caller;
 use detcd_storage::data_file::file_name;
 use sim_cluster::event_log::images::AnyError;
 use sim_machine::directories::checkpoint_dir;
@@ -55,4 +57,28 @@ pub(super) async fn check_scrub(seed: u64) -> Result<(), AnyError> {
         }
     }
     Err("the scrub never reached the corrupt block".into())
+}
+
+/// Replaying several compactions from the WAL must not pile up the keys that they removed.
+pub(super) async fn check_replay(seed: u64) -> Result<(), AnyError> {
+    let mut subject = Subject::create(seed, 1_000_000).await?;
+    for round in 0..8 {
+        for group in 0..20 {
+            subject.put_hundred(&format!("{round}/{group}"), 0, 0).await?;
+        }
+        let all = DeleteRangeRequest { key: "0".into(), range_end: "9".into(), prev_kv: false };
+        subject.server().kv.delete_range(&Caller::anonymous(), all).await?;
+        subject.compact().await?;
+    }
+    assert_eq!(subject.server().internals.checkpoints.newest(), 0, "all rounds should be replayed");
+
+    subject.stop().await;
+    subject.config.limits.memory_bytes = 8 << 20;
+    subject.start().await?;
+
+    let key_bytes = subject.server().state.read().key_memory_bytes() as i64;
+    let quota_bytes = subject.server().metrics.key_memory_quota_bytes.get();
+    assert!(key_bytes < quota_bytes, "replay left {key_bytes} bytes of keys, of {quota_bytes}");
+    subject.stop().await;
+    Ok(())
 }
