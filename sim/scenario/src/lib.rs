@@ -11,6 +11,8 @@
 //! All times are simulated. This crate is empty unless it is built with `--cfg madsim`.
 
 #![cfg(madsim)]
+// All requests fail in the same ways, which `Client` and `Watch` document once.
+#![allow(clippy::missing_errors_doc)]
 
 mod auth;
 mod client;
