@@ -142,8 +142,8 @@ fn saved_ttls(history: &History, lease: &Lease) -> Vec<SavedTtl> {
     saved
 }
 
-/// Checks that a checkpointed TTL is never shorter than a renewal promised. This would cause an
-/// early expiry only on an ill-timed leader change, which few runs would hit.
+/// Checks that a checkpointed TTL is never shorter than a renewal promised. A shorter TTL would
+/// cause an early expiry only on an ill-timed leader change, which few runs would hit.
 fn check_saved_ttls(history: &History, lease: &Lease) -> Result<(), Violation> {
     let saved = saved_ttls(history, lease);
 
