@@ -1,4 +1,4 @@
-//! A branch of the index: children in key order, each with the number of its live keys.
+//! Inner nodes of the index, which track the live key count of each child.
 
 use crate::mvcc::leaf::{compare_to_prefix, head, shared_prefix};
 use bytes::Bytes;
@@ -6,7 +6,7 @@ use std::cmp::Ordering;
 
 pub(super) const BRANCH_CHILDREN: usize = 64;
 
-/// The number of a leaf or of a branch. The height in the tree tells which of them it is.
+/// Identifies a leaf or a branch, depending on the node's height in the tree.
 pub(super) type NodeId = u32;
 
 /// An inner node of the B+ tree. The *head* of a key is its first eight bytes after a shared

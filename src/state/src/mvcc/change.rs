@@ -1,4 +1,4 @@
-//! Results of the store: the changes of a write, parts of the history, and the keys of a range.
+//! Result types for writes, history reads and range requests.
 
 use detcd_proto::mvccpb::KeyValue;
 
@@ -9,8 +9,8 @@ pub struct Change {
     pub kv: KeyValue,
     /// The version that this change replaced or deleted, if there was one.
     pub prev: Option<KeyValue>,
-    /// The value of `prev` is not in memory and is empty here. A caller that needs it calls
-    /// `Store::fill_prev`. So a write never reads the disk for a value that may not be needed.
+    /// The value of `prev` is on disk and was left empty, so that writes avoid unnecessary disk
+    /// reads. Call `Store::fill_prev` to load it.
     pub prev_is_cold: bool,
     /// True for a delete.
     pub deleted: bool,
@@ -41,7 +41,7 @@ pub struct HistoryChunk {
 pub struct RangeResult {
     /// In the requested order.
     pub kvs: Vec<KeyValue>,
-    /// The limit cut the result.
+    /// Whether the limit truncated the result.
     pub more: bool,
     /// The number of keys in the range at that revision, before limit and filters.
     pub count: i64,

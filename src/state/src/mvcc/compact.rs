@@ -1,11 +1,12 @@
-//! Compaction: takes effect for readers at once, and frees memory in bounded steps (the sweep).
+//! Compaction takes effect immediately for readers, then frees memory incrementally (the sweep).
 //!
-//! A compaction at C keeps the newest version of each key that is not after C, unless it is a
-//! tombstone before C. (A tombstone exactly at C stays, so that a watch from C sees the delete, as
-//! in etcd since 3.5.16.) Every record that this compaction kills was ended by a change since the
-//! last compaction. So the sweep visits only the revisions between the two, and its cost depends on
-//! how much was changed, not on how much is stored. Before it, the records are hashed for HashKV;
-//! this visits all of them, in steps like the sweep.
+//! A compaction at C keeps each key's newest version at or before C, unless that is a tombstone
+//! before C. A tombstone exactly at C is kept so that a watch from C sees the delete, as in etcd
+//! since 3.5.16.
+//!
+//! Every newly dead record was superseded since the previous compaction. The sweep therefore visits
+//! only the revisions in between, and its cost scales with write volume rather than store size. It
+//! is preceded by an incremental pass that hashes all records for HashKV.
 
 use crate::mvcc::record::Swept;
 use crate::mvcc::revision::{Point, Revision};
@@ -15,6 +16,10 @@ use detcd_proto::{Error, Result};
 impl Store {
     /// Compacts the store: revisions below `revision` can no longer be read. `compact_step` removes
     /// the records afterwards.
+    ///
+    /// # Errors
+    /// Returns `Compacted` if `revision` is at or below the compact revision, or `FutureRevision`
+    /// if it is above the current revision.
     pub fn compact(&mut self, revision: i64) -> Result<()> {
         if revision <= self.compacted {
             return Err(Error::Compacted);
@@ -23,7 +28,7 @@ impl Store {
             return Err(Error::FutureRevision);
         }
 
-        // A sweep that is within the last compact revision has spared its tombstones. They die now.
+        // The sweep skipped the tombstones at the previous compact revision, which are now dead.
         if self.sweep_next.main == self.compacted {
             self.sweep_next.sub = 0;
         }
@@ -38,7 +43,7 @@ impl Store {
     /// hashes them for HashKV, then it removes the dead ones. Returns true if there is more to do,
     /// which may have to wait for a reader (see `is_sweep_held`).
     ///
-    /// Responses, `live_bytes` and `state_hash` do not depend on how far the sweep has come.
+    /// Responses, `live_bytes` and `state_hash` do not depend on the sweep's progress.
     pub fn compact_step(&mut self, max_records: usize) -> bool {
         if self.hash_compaction(max_records) {
             return true;
@@ -67,9 +72,9 @@ impl Store {
         self.swept
     }
 
-    /// Fails with `Compacted` if the sweep may have removed a record that is visible at `point`.
-    /// Readers prevent that with a pin. Each read checks it all the same, because a forgotten pin
-    /// would otherwise make keys disappear from a response.
+    /// Fails with `Compacted` if the sweep may have removed a record visible at `point`. Pins
+    /// prevent this, but every read still checks, because a missing pin would otherwise silently
+    /// drop keys from a response.
     pub(super) fn check_not_swept(&self, point: Point) -> Result<()> {
         if point.main <= self.sweep_next.main { Err(Error::Compacted) } else { Ok(()) }
     }

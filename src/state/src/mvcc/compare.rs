@@ -1,4 +1,4 @@
-//! The compares of a transaction.
+//! Evaluation of transaction compares.
 
 use crate::mvcc::index::Walk;
 use crate::mvcc::log::Version;
@@ -37,8 +37,8 @@ struct RangeSizes {
 }
 
 impl Store {
-    /// Continues the compares of a transaction, with the keys as a reader at `point` sees them.
-    /// Looks at about `budget` keys of ranges. Returns true once all outcomes are known.
+    /// Resumes evaluating a transaction's compares at `point`, visiting about `budget` keys in
+    /// ranges. Returns true once all outcomes are known.
     ///
     /// # Errors
     /// `Unreadable` when a value can't be read now. The next call tries again.
@@ -121,9 +121,9 @@ impl Store {
         Ok(true)
     }
 
-    /// Whether all keys of the range satisfy the compare; None if the budget ended before. If the
-    /// range has no key, the compare sees an absent key, with version, revisions and lease 0. A
-    /// compare of its value is never satisfied, not even by NOT_EQUAL.
+    /// Whether all keys in the range satisfy the compare, or `None` if the budget runs out. An
+    /// empty range is treated as an absent key whose version, revisions and lease are 0. A value
+    /// compare on an absent key always fails, even with NOT_EQUAL.
     fn holds(
         &self,
         compare: &Compare,

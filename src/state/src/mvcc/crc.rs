@@ -1,11 +1,10 @@
-//! The CRC-32C of two pieces together, from the checksum of each.
+//! Combines two CRC-32C checksums into the checksum of the concatenated data.
 //!
-//! A checksum is a polynomial over the field of two elements, modulo a fixed one. To append `n`
-//! bytes means to multiply by x^(8n), and then to add the checksum of these bytes. The crate
-//! `crc32c` can do the same, but computes its tables anew for each call, which takes too long for a
-//! million values.
+//! A checksum is a polynomial over GF(2), modulo the generator polynomial. Appending `n` bytes
+//! multiplies it by x^(8n) and adds their checksum. The `crc32c` crate supports this too, but
+//! rebuilds its tables on every call, which is too slow for a million values.
 
-/// The polynomial of CRC-32C. In it and in all checksums the lowest power is the highest bit.
+/// The CRC-32C polynomial. Like the checksums, it stores the lowest power in the highest bit.
 const POLYNOMIAL: u32 = 0x82F6_3B78;
 /// x^0.
 const ONE: u32 = 1 << 31;

@@ -2,10 +2,10 @@
 
 use crate::mvcc::numbers::Numbers;
 
-/// An odd constant without a pattern: the fraction of the golden ratio.
+/// An odd mixing constant: the fractional part of the golden ratio.
 const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// A record's part of the state hash.
+/// A record's contribution to the state hash.
 pub(super) fn of_record(
     (main, sub): (i64, u32),
     numbers: Numbers,
@@ -24,7 +24,7 @@ pub(super) fn of_record(
     digest.finish()
 }
 
-/// Mixes words and bytes into 64 bits, the same on every machine and in every build.
+/// A 64-bit hasher whose output is stable across machines and builds.
 pub(super) struct Digest(u64);
 
 impl Digest {

@@ -4,8 +4,8 @@
 //! record's key and value as they are in the file. The key is the revision in 17 bytes, or 18 for a
 //! tombstone. The value is the encoded `KeyValue`.
 //!
-//! No value is read from disk for it: a location has the checksum of its value, and two checksums
-//! can be combined.
+//! Hashing never reads values from disk. It combines the checksums stored in their locations
+//! instead.
 
 use crate::mvcc::crc::append_crc;
 use crate::mvcc::hash_cursor::{HashCursor, HashResult};
@@ -25,8 +25,11 @@ const VALUE_FIELD: u32 = 5;
 const LEASE_FIELD: u32 = 6;
 
 impl Store {
-    /// The hash of all that is visible up to `revision` (0: the current one), as
-    /// (hash, compact revision, hash revision).
+    /// Hashes the history up to `revision` (0 for the current one). Returns the hash, the compact
+    /// revision and the hashed revision.
+    ///
+    /// # Errors
+    /// Same as `open_hash`.
     pub fn hash_kv(&self, revision: i64) -> Result<(u32, i64, i64)> {
         let mut cursor = self.open_hash(revision)?;
         loop {
@@ -36,13 +39,16 @@ impl Store {
         }
     }
 
-    /// The hash at the revision of one of the last compactions, from before that compaction.
+    /// Returns the hash computed just before a recent compaction at `revision`.
     pub fn hash_before_compaction(&self, revision: i64) -> Option<HashResult> {
         self.compaction_hashes.at(revision)
     }
 
-    /// Begins a hash that `hash_step` continues. Until it is dropped, no compaction removes what it
-    /// has to read.
+    /// Starts an incremental hash for `hash_step`. The cursor pins its records until dropped.
+    ///
+    /// # Errors
+    /// Returns `Compacted` if a positive `revision` is below the compact revision, or
+    /// `FutureRevision` if it is above the current revision.
     pub fn open_hash(&self, revision: i64) -> Result<HashCursor> {
         if revision > 0 && revision < self.compacted {
             return Err(Error::Compacted);
@@ -94,8 +100,7 @@ impl Store {
         let compacted = cursor.compacted.revision();
         let is_old = record.main <= compacted;
 
-        // Records that compaction has killed must not count, even if the sweep has not removed
-        // them.
+        // Exclude compacted records even if they have not been swept yet.
         if is_old && (record.tombstone() || !self.is_newest_at(record, compacted)) {
             return;
         }
@@ -153,9 +158,9 @@ impl Store {
         crc32c::crc32c_append(crc, buffer)
     }
 
-    /// Schedules the hash for a compaction at `revision`, which must be computed before the sweep.
-    /// As in etcd, it is skipped if the previous sweep is not complete, so that a client which
-    /// compacts without pause can't delay the sweep for ever.
+    /// Schedules the hash for a compaction at `revision`, which must precede the sweep. As in etcd,
+    /// it is skipped if the previous sweep is unfinished, so that back-to-back compactions cannot
+    /// starve the sweep.
     pub(super) fn plan_compaction_hash(&mut self, revision: i64) {
         // A compaction at 0 gets no hash: `open_hash` would take 0 for the current revision.
         if self.swept == self.compacted && revision > 0 {

@@ -1,4 +1,4 @@
-//! History: what changed since a revision, for watchers that catch up.
+//! Reads the changes since a revision, for watchers that are catching up.
 
 use crate::mvcc::change::{Change, HistoryChunk};
 use crate::mvcc::log::Version;
@@ -34,7 +34,7 @@ impl Store {
             let change = match self.change(record) {
                 Ok(change) => change,
                 Err(error) => {
-                    // Never return a part of a revision.
+                    // Never return a partial revision.
                     if !is_new_revision {
                         chunk.revisions.pop();
                     }

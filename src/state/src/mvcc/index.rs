@@ -19,7 +19,7 @@ pub(super) enum Walk {
     Live,
 }
 
-/// A node with at most this many entries is merged with a neighbour, if together they have at most
+/// A node with at most this many entries is merged with a neighbor, if together they have at most
 /// `MERGED_MAX`.
 const SMALL: usize = 16;
 const MERGED_MAX: usize = 48;
@@ -286,7 +286,7 @@ impl Index {
         if height == 0 { self.leaf(node).len() } else { self.branch(node).len() }
     }
 
-    /// Merges child `slot` with a neighbour, if the merged node has space for growth.
+    /// Merges child `slot` with a neighbor, if the merged node has space for growth.
     fn merge_child(&mut self, keys: &Keys, node: NodeId, height: usize, slot: usize) {
         let branch = self.branch(node);
         let below = height - 1;

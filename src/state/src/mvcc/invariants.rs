@@ -1,4 +1,4 @@
-//! Recomputes what the store keeps up to date step by step, and compares the two.
+//! Checks the store's incrementally maintained state by recomputing it from scratch.
 
 use super::revision::Point;
 use super::store::Store;
@@ -44,7 +44,7 @@ impl Store {
         self.log.work.note(work_before as usize);
     }
 
-    /// The lease that a key names now; `None` if the key does not exist.
+    /// The key's current lease, or `None` if the key does not exist.
     fn lease_of(&self, key: &[u8]) -> Option<i64> {
         let id = self.index.get(&self.keys, key)?;
         let record = self.visible_at(id, Point::after(self.revision))?;

@@ -1,9 +1,9 @@
 //! `KeyTable`: finds the id of a key while a store is restored, before its index is built.
 //!
-//! A search in a large index misses the CPU's caches many times, and one in a hash table once.
+//! An index lookup incurs many CPU cache misses in a large store, whereas a hash lookup incurs one.
 //!
-//! The table never grows, and a search tries only a few slots. A key that finds them all taken
-//! must be kept elsewhere. So even keys that were chosen to collide can't make a restore quadratic.
+//! The table has a fixed size and a bounded probe length, so even adversarial collisions cannot
+//! make a restore quadratic. The caller must store keys that do not fit elsewhere.
 
 use crate::mvcc::digest::Digest;
 use crate::mvcc::key_index::{KeyId, Keys};
@@ -43,7 +43,7 @@ pub(super) struct Vacancy {
 }
 
 impl KeyTable {
-    /// A table in which nearly all of `count` keys find space. It takes 12 bytes for each.
+    /// Creates a table that fits nearly all of `count` keys, using 12 bytes per key.
     pub(super) fn with_capacity(count: usize) -> KeyTable {
         KeyTable { slots: vec![EMPTY; count + count / 2] }
     }

@@ -1,4 +1,4 @@
-//! The records in the order of their revisions.
+//! The in-memory log of records, in revision order.
 //!
 //! The records are stored in segments of bounded size, so that no write has to move many of them.
 //! Compaction merges segments that it has thinned out. Their number therefore depends on how many
@@ -85,7 +85,7 @@ impl Segment {
 
     /// Frees the removed records, and appends those of `next`, which may be empty.
     fn rebuild(&mut self, next: Segment) {
-        // Shrinking in place would not do, because the allocator may keep the whole block.
+        // Reallocate, because the allocator may keep the whole block when shrinking in place.
         let records = Vec::with_capacity(self.len() + next.len());
         let empty = Segment { first: self.first, records, ..Segment::default() };
 

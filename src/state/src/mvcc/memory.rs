@@ -1,7 +1,7 @@
-//! How much memory the store takes, and how much a request would. All sizes are in bytes.
+//! Memory estimates for the store and for requests, in bytes.
 //!
-//! These figures differ between members, because each sweeps at its own pace. So they may decide
-//! what a member proposes, but never what an entry does.
+//! Members sweep independently, so their estimates differ. They may influence what a member
+//! proposes, but never how an entry is applied.
 
 use crate::mvcc::change::Change;
 use crate::mvcc::key_index::SHORT_KEY_BYTES;
@@ -11,9 +11,9 @@ use detcd_proto::etcdserverpb::DeleteRangeRequest;
 use detcd_proto::mvccpb::KeyValue;
 use std::ops::AddAssign;
 
-/// The memory of a key apart from its bytes: its entry, its slot in the index, and one version.
+/// Per-key overhead: the entry, the index slot and one version.
 const KEY_BYTES: usize = 168;
-/// The memory of each further version of a key.
+/// The overhead of each additional version.
 const VERSION_BYTES: usize = 112;
 /// The size of a `KeyValue` in a response, apart from its key and its value.
 const ENCODING_BYTES: usize = 32;

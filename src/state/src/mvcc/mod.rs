@@ -1,8 +1,8 @@
-//! The multi-version key-value store, without input or output of its own.
+//! The sans-I/O multi-version (MVCC) key-value store.
 //!
-//! Every write makes a version of a key at a revision. Earlier versions stay until a compaction. So
-//! a reader at a revision sees the same state until that revision is compacted, whatever is written
-//! meanwhile, and a watcher can be told what it missed.
+//! Every write creates a new version of a key at a revision, and older versions are retained until
+//! compaction. Readers therefore get a consistent snapshot despite concurrent writes, and watchers
+//! can replay the changes they missed.
 //!
 //! For example, five writes to two keys. An empty store has revision 1.
 //!
@@ -19,9 +19,9 @@
 //! A read looks down one column: at revision 4 it finds `a=2` and `b=7`, and at 6 only `a=3`. A
 //! watcher goes along the row of writes: from revision 5 on, it gets `delete b` and `put a=3`.
 //!
-//! A compaction at 5 gives up the columns before 5, so the read at 4 now fails. `a=1` and `b=7` are
-//! removed. `a=2` stays, although it is older, because a read at 5 sees it. The tombstone stays for
-//! that watcher, until the next compaction.
+//! A compaction at 5 discards the columns before 5, so the read at 4 now fails. It removes `a=1`
+//! and `b=7`, but keeps `a=2`, which is still visible at 5. The tombstone is kept for the watcher
+//! until the next compaction.
 //!
 //! Some terms are used throughout:
 //! - A *record* is one put or delete (a tombstone). Its revision is `(main, sub)`: the transaction,
@@ -32,12 +32,12 @@
 //! - A value is *resident* if it is in memory, and *cold* if it is on disk only.
 //! - A *budget* is the number of keys that a call may visit before it must let other tasks run.
 //!
-//! Begin with `store`, whose `Store` ties the other files together. It keeps the picture above both
-//! ways: `log` has the records in the order of their revisions, and `index` has the keys in order,
-//! each with its revisions (`key_index`). `txn`, `range`, `history` and `compact` are the main
-//! operations. They work in bounded steps, and `pins` keep the versions that are being read.
+//! Start reading at `store`. Its `Store` indexes the diagram along both axes: `log` holds records
+//! in revision order, and `index` holds sorted keys, each with its revisions (`key_index`). The
+//! main operations are `txn`, `range`, `history` and `compact`. They run in bounded steps, while
+//! `pins` protect the versions being read.
 //!
-//! The semantics are those of etcd 3.5.30, to the revision and to the bit of HashKV.
+//! The semantics match etcd 3.5.30 exactly, including revision numbers and HashKV results.
 
 mod branch;
 pub(crate) mod change;

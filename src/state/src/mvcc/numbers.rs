@@ -8,8 +8,8 @@ pub(super) struct Numbers {
     pub(super) lease: i64,
 }
 
-/// `Numbers` in 8 bytes. If the record has a lease, or a number needs more than 32 bits, they are
-/// stored in a list beside the records instead, and this holds their index.
+/// `Numbers` packed into 8 bytes. If the record has a lease or a number exceeds 32 bits, this holds
+/// an index into an overflow list instead.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Packed {
     /// The revisions since the key was created, or `LISTED`.
@@ -43,7 +43,7 @@ impl Packed {
         Packed { age: LISTED, number }
     }
 
-    /// The reverse of `new`. It asks for the list only if it needs it.
+    /// The inverse of `new`. Calls `list` only if needed.
     pub(super) fn unpack<'a>(self, main: i64, list: impl FnOnce() -> &'a [Numbers]) -> Numbers {
         match self {
             Packed::TOMBSTONE => Numbers::default(),

@@ -1,4 +1,4 @@
-//! Copies keys and values into memory of their own.
+//! Copies keys and values into dedicated allocations.
 //!
 //! Bytes in a request are slices of the buffer in which the request arrived, and would keep that
 //! buffer in memory. A copy made here costs one allocation, which includes the reference count.

@@ -1,5 +1,5 @@
-//! Pins: they protect what a reader at a revision sees from physical removal, even after a
-//! compaction beyond that revision. Readers that read in several steps need them.
+//! Pins keep the records visible at a revision from being swept, even after that revision is
+//! compacted. Multi-step reads depend on them.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

@@ -36,8 +36,8 @@ enum Step {
     Hash(i64),
     Evict(i64, u64, usize),
     Restore,
-    /// Begins a read-only transaction, which goes on beside the following steps. Each range has the
-    /// distance of its revision from the current one.
+    /// Starts a read-only transaction that is interleaved with the following steps. Range revisions
+    /// are relative to the current revision.
     BeginRead(Vec<Compare>, Vec<(RangeRequest, i64)>),
     /// Each unfinished read visits this many keys.
     ReadOutcome(usize),
@@ -287,8 +287,8 @@ impl Harness {
         }
     }
 
-    /// Writes in steps of at most `budget` keys, and checks that readers in between see the state
-    /// before. Then reads the response in such steps while compactions go on.
+    /// Writes in steps of at most `budget` keys, checking that interleaved readers see the old
+    /// state. Then reads the response in steps, interleaved with compactions.
     fn write(
         &mut self,
         transaction: Transaction,
@@ -485,14 +485,14 @@ impl Harness {
         }
     }
 
-    /// What HashKV returned before a compaction at its revision is kept.
+    /// Checks that the HashKV result at a revision is retained after compacting at it.
     fn check_compaction_hashes(&mut self) {
         for (revision, (hash, compact_revision)) in &self.hashes {
             if let Some(kept) = self.store.hash_before_compaction(*revision) {
                 assert_eq!((kept.hash, kept.compact_revision), (*hash, *compact_revision));
             }
         }
-        // Everything is removed that was compacted, so the next compaction has its hash.
+        // The sweep is complete, so the next compaction computes a hash.
         self.step(&Step::Put(PutRequest { key: "last".into(), ..PutRequest::default() }));
         self.step(&Step::Compact(0));
         while self.store.compact_step(1) {}

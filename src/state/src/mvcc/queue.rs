@@ -1,9 +1,9 @@
-//! Queues: some key ranges in the order of creation. Locks and elections ask for the first or the
-//! last created key of a range, once for each waiting client.
+//! Queues cache the creation order of key ranges. Locks and elections query the oldest or newest
+//! key in a range once per waiting client.
 //!
-//! Only ranges that are asked for this way have a queue. The first such request visits the whole
-//! range, like any sorted range. If the range has many keys, the store keeps their order and
-//! updates it when keys are created or deleted. A queue that becomes short is dropped.
+//! Queues are built on demand. The first such query scans the whole range. If the range is large,
+//! the store caches its order and maintains it as keys are created and deleted, until the queue
+//! becomes short.
 //!
 //! Queues are not part of the replicated state: responses do not depend on them.
 
@@ -12,8 +12,8 @@ use crate::mvcc::revision::KeyRange;
 use detcd_env::Threshold;
 use std::collections::BTreeSet;
 
-/// A range with fewer keys gets no queue, because visiting it is cheap. (Small in tests, so that
-/// both ways are taken.)
+/// Smaller ranges are cheap to scan and get no queue. The value is low in tests to cover both
+/// paths.
 pub(super) const QUEUE_KEYS_MIN: Threshold =
     Threshold::new("queue/queue-keys-min", if cfg!(test) { 3 } else { 64 }, 3);
 

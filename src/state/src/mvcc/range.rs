@@ -1,4 +1,4 @@
-//! Range requests: what they find at one point of the history, at once or in bounded chunks.
+//! Range requests, which read one point in history either in a single call or in bounded chunks.
 
 use crate::mvcc::change::RangeResult;
 use crate::mvcc::index::Walk;
@@ -43,9 +43,9 @@ pub struct RangeCursor {
     pub(super) value_bytes: usize,
     /// Keys looked at so far.
     pub(super) visited: usize,
-    /// The number of keys in the range, whatever the limit.
+    /// The number of keys in the range, ignoring the limit.
     pub count: i64,
-    /// The limit has left keys out.
+    /// Whether the limit truncated the result.
     pub more: bool,
 }
 
@@ -116,8 +116,8 @@ const COUNTED_CHANGES_MAX: Threshold =
 /// The maximum bytes of values that a sort by value reads, or fetches from disk, at a time.
 const ASKED_BYTES_MAX: Threshold = Threshold::new("range/asked-bytes-max", 1 << 20, 16);
 
-/// Refuses a sort target that does not exist; etcd crashes on it. A sort order that does not exist
-/// leaves the keys in key order, as in etcd.
+/// Rejects an unknown sort target, which crashes etcd. An unknown sort order falls back to key
+/// order, as in etcd.
 fn check_sort(request: &RangeRequest) -> Result<()> {
     if SortTarget::try_from(request.sort_target).is_err() {
         return Err(Error::InvalidSortOption);
@@ -206,6 +206,9 @@ impl Store {
     }
 
     /// Reads the whole response to a range request.
+    ///
+    /// # Errors
+    /// Fails like `open_range`, or with `Unreadable` if a value on disk is not currently available.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResult> {
         if request.range_end.is_empty() {
             let point = self.point_of(request, self.present())?;
@@ -224,9 +227,8 @@ impl Store {
         Ok(RangeResult { kvs, more: cursor.more, count: cursor.count })
     }
 
-    /// Keeps the order in which the keys of a range were created, so that its first or last key is
-    /// found without visiting all. Changes since the range was read are added; if there are too
-    /// many of them, the order is not kept.
+    /// Caches a range's creation order, so that its oldest or newest key can be found without a
+    /// scan. Replays the changes since the range was read, or caches nothing if there are too many.
     pub fn keep_queue(&mut self, found: Creations) {
         let Creations { range, point, pin, mut keys } = found;
         // The key ids are valid only in the store that was read, and the changes since then must
@@ -292,7 +294,11 @@ impl Store {
         Ok(())
     }
 
-    /// Begins a range that `next_chunk` continues. Validates the request and pins the revision.
+    /// Validates the request, pins its revision and returns a cursor for `next_chunk`.
+    ///
+    /// # Errors
+    /// Returns `InvalidSortOption` for an unknown sort target, and `Compacted` or `FutureRevision`
+    /// if the revision is unavailable.
     pub fn open_range(&self, request: &RangeRequest) -> Result<RangeCursor> {
         let point = self.point_of(request, self.present())?;
         Ok(self.open_range_at(request, point))
@@ -538,7 +544,7 @@ impl Store {
             if is_over_limit || bytes >= max_bytes { Next::Stop } else { Next::Continue }
         });
 
-        // Keys before an unreadable value are returned first. The next call meets it again.
+        // Return the keys read so far. The next call retries the unreadable value.
         if kvs.is_empty()
             && let Some(error) = failure
         {
@@ -649,7 +655,7 @@ impl Store {
                     self.prefetch_picked(picked.as_slice(), max_keys, max_bytes);
                     return Err(error);
                 }
-                // Return what was read. The next call meets this value again.
+                // Return the keys read so far. The next call retries this value.
                 Err(_) => break,
             };
 

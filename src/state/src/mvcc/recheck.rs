@@ -1,4 +1,4 @@
-//! Recheck: compares the records in memory with the state hash, to find corrupt memory.
+//! Detects memory corruption by rehashing records and comparing them with the state hash.
 //!
 //! The state hash contains each record as it was written. If the memory changes later, for example
 //! by a flipped bit, only hashing the record again shows it.
@@ -19,8 +19,7 @@ pub struct Rechecked {
 }
 
 impl Store {
-    /// Hashes up to `max_records` records from `from` on again. Values that are not in memory are
-    /// skipped.
+    /// Rehashes up to `max_records` records starting at `from`, skipping cold values.
     pub fn recheck(&self, from: Revision, max_records: usize) -> Rechecked {
         let mut corruption = 0_u64;
         let next = self.step(from, i64::MAX, max_records, |record| {
@@ -75,9 +74,8 @@ impl Store {
         self.corruption != 0
     }
 
-    /// Flips a bit of a value in memory, as bad memory does. Takes the `nth` value in memory from a
-    /// revision on, modulo their number. Returns the revision of its record. For simulations and
-    /// tests.
+    /// Simulates faulty memory by flipping a bit in the `nth` resident value since revision `from`,
+    /// wrapping around. Returns the affected revision. For simulations and tests.
     pub fn flip_bit(&mut self, from: i64, nth: usize) -> Option<Revision> {
         let count = self.resident_records(from).count();
         let Version { main, sub, .. } =

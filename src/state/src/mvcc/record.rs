@@ -1,4 +1,4 @@
-//! One change as it is stored, and the interface that reads values from disk.
+//! Stored records, and the interface for reading values from disk.
 
 use crate::mvcc::revision::Revision;
 use bytes::Bytes;
@@ -18,8 +18,7 @@ pub struct Location {
     pub crc: u32,
 }
 
-/// The memory that a value takes besides its bytes: the reference count, and what the allocator
-/// rounds up.
+/// Per-value memory overhead: the reference count and allocator padding.
 const ALLOCATION_BYTES: u64 = 32;
 
 /// A value in memory, or its position on disk.

@@ -253,7 +253,7 @@ impl Model {
         let mut errors = (None, None);
         let mut path = path.into_iter();
         let response = copy.ops(request, &mut path, &mut changes, &mut errors, lease_exists);
-        // A refused put is reported before a refused range.
+        // Put errors take precedence over range errors.
         if let Some(error) = errors.0.or(errors.1) {
             return Err(error);
         }

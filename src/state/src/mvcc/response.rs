@@ -1,8 +1,8 @@
 //! The response to a request, read in bounded steps.
 //!
-//! A transaction may read any amount of data between its writes, but applying it must be quick on
-//! every member. So apply only notes the reads and their points in history. Afterwards the member
-//! that the client asked reads each part at its own point.
+//! A transaction may read any amount of data between its writes, but must apply quickly on every
+//! member. Apply therefore only records each read and its point in history. The member serving the
+//! client performs the reads afterward.
 
 use crate::mvcc::change::{Change, RangeResult};
 use crate::mvcc::compare::Compares;
@@ -106,7 +106,7 @@ impl Undecided {
             };
             store.check_range_of_txn(&request)?;
 
-            // The store may have got this revision while the compares were read.
+            // The store may have reached this revision while the compares were evaluated.
             let revision = point.revision();
             if request.revision > revision {
                 return Err(Error::FutureRevision);
@@ -195,14 +195,13 @@ impl PendingResponse {
         response
     }
 
-    /// Continues to read. Subtracts the keys that it looks at from `budget`. Returns true once the
-    /// response is complete. The caller pins the response before it lets other tasks write in
-    /// between.
+    /// Resumes reading, subtracting the visited keys from `budget`. Returns true once the response
+    /// is complete. The caller must pin the response before yielding to writers.
     ///
     /// # Errors
-    /// A refusal of a range in a transaction. `Unreadable` when a value can't be read now; the next
-    /// call tries again. `Compacted` when another store has replaced the one that was read and is
-    /// compacted beyond the revision.
+    /// Fails if a range in the transaction is rejected. Returns `Unreadable` if a value is not
+    /// currently available, in which case the next call retries. Returns `Compacted` if the store
+    /// was replaced by one compacted past the revision.
     pub fn resume_read(&mut self, store: &Store, budget: &mut usize) -> Result<bool> {
         if let Some(pin) = &mut self.pin {
             store.renew_pin(pin)?;

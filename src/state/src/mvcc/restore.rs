@@ -1,5 +1,4 @@
-//! Copies records out of a store and into one: for checkpoints, snapshots and values that move to
-//! disk.
+//! Record export and import, for checkpoints, snapshots and value eviction.
 
 use crate::mvcc::digest::of_record;
 use crate::mvcc::hash_cursor::CompactionHashes;
@@ -31,7 +30,7 @@ pub struct Restored {
     pub compact_revision: i64,
 }
 
-/// A record to restore. It borrows key and value, because most of them are only looked at.
+/// A record to restore. The key and value are borrowed, because most are never copied.
 #[derive(Clone, Copy, Debug)]
 #[allow(missing_docs)] // The fields of `Record`.
 pub struct BorrowedRecord<'a> {
@@ -68,8 +67,8 @@ fn narrow_sub(sub: i64) -> u32 {
 
 /// Builds a store from records in ascending order of revision.
 ///
-/// Keys come in the order in which they were written, and random inserts into an index get slower
-/// as it grows. So keys are collected in a hash table, and the index is built at the end.
+/// Keys arrive in write order, and random inserts slow down as the index grows. Keys are therefore
+/// collected in a hash table, and the index is built at the end.
 ///
 /// Data files may hold far more compacted records than fit into memory. Each is dropped as soon as
 /// the record that supersedes it arrives, so the store never exceeds a size that it once had.
@@ -298,8 +297,8 @@ impl Store {
         alive.map(|record| self.as_record(record))
     }
 
-    /// Reads one chunk of the state at revision `up_to`, so that writes can go on between chunks.
-    /// The caller must hold back the sweep until it has read all chunks.
+    /// Reads one chunk of the state at revision `up_to`, allowing writes between chunks. The caller
+    /// must block the sweep until it has read all chunks.
     ///
     /// Visits up to `max_records` records from `from` on. Returns those that a compaction at
     /// `compacted` keeps, and the revision at which to continue; None at the end.
@@ -471,9 +470,8 @@ impl Store {
         (first, next)
     }
 
-    /// Notes that the value of a record is at `location`, and removes it from memory. Used when
-    /// values leave memory and when a data file is rewritten. Returns false if the record does not
-    /// exist.
+    /// Points a record's value at `location` and drops it from memory, for eviction and data file
+    /// rewrites. Returns false if the record does not exist.
     pub fn relocate(&mut self, revision: Revision, location: Location) -> bool {
         let Ok(sub) = u32::try_from(revision.sub) else { return false };
         let Some(record) = self.log.find_mut(revision.main, sub) else { return false };
@@ -482,8 +480,7 @@ impl Store {
         true
     }
 
-    /// Notes a new location for a value that is not in memory. Returns false if there is no such
-    /// value.
+    /// Updates the location of a cold value. Returns false if there is no such value.
     pub fn moved(&mut self, revision: Revision, location: Location) -> bool {
         let Ok(sub) = u32::try_from(revision.sub) else { return false };
         let Some(record) = self.log.find_mut(revision.main, sub) else { return false };

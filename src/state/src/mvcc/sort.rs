@@ -81,7 +81,7 @@ impl Sorter {
         self.bytes = self.kept.iter().map(Picked::bytes).sum();
     }
 
-    /// The sorted response, and whether the limit cut records off.
+    /// Returns the sorted records, and whether the limit truncated them.
     pub(super) fn finish(mut self) -> (Vec<Picked>, bool) {
         self.drop_rest();
         let descending = self.descending;

@@ -35,7 +35,7 @@ pub(crate) type SharedColdValues = Arc<dyn ColdValues + Send + Sync>;
 ///   each key that `log` holds.
 /// - Responses at a revision not below `compacted` do not depend on how far the physical removal of
 ///   records (`swept`) has come, and neither do `live_bytes` and `state_hash`.
-/// - `revision` never goes back.
+/// - `revision` never decreases.
 /// - While a transaction is under way, its changes have a revision after `revision`: readers at a
 ///   revision, `live_bytes` and `state_hash` do not see them.
 pub struct Store {
@@ -44,11 +44,11 @@ pub struct Store {
     pub(super) index: Index,
     pub(super) queues: Queues,
     pub(super) revision: i64,
-    /// The number of changes that the transaction under way has made so far.
+    /// The number of changes made by the in-progress transaction.
     pub(super) unfinished: u32,
-    /// The value of `live()` before the transaction under way.
+    /// The value of `live()` before the in-progress transaction.
     pub(super) live_before: Sum,
-    /// The transaction under way has attached a key to a lease or detached it from one.
+    /// Whether the in-progress transaction has attached a key to a lease or detached one.
     pub(super) concerns_leases: bool,
     /// Revisions that are being read: physical removal (the sweep) keeps what their readers see.
     pub(super) pins: Pins,
@@ -143,8 +143,8 @@ impl Store {
         self.compacted
     }
 
-    /// The size that the quota is compared with: key, value and overhead of every record that
-    /// compaction has not killed. It depends on the applied state only.
+    /// The size counted against the quota: the key, value and overhead of every uncompacted record.
+    /// It depends only on the applied state.
     pub fn live_bytes(&self) -> u64 {
         self.live().bytes
     }
@@ -160,8 +160,8 @@ impl Store {
         live
     }
 
-    /// A hash of all replicated data in the store: the records that compaction has not killed,
-    /// independent of their order, with the revision and the compact revision.
+    /// A hash of the store's replicated data: the revision, the compact revision, and all
+    /// uncompacted records, regardless of order.
     pub fn state_hash(&self) -> u64 {
         let mut digest = Digest::new();
         digest.word(self.live().hash.wrapping_add(self.corruption));

@@ -32,7 +32,7 @@ fn delete(store: &mut Store, key: &'static str) {
     store.write_whole(Transaction::deletion_of(vec![key.into()]), &|_| false).unwrap();
 }
 
-/// Applies a transaction at once. Returns whether its compares held.
+/// Applies a transaction in one step. Returns whether its compares succeeded.
 fn apply(store: &mut Store, request: &TxnRequest) -> Result<bool> {
     let (_, response) = store.write_whole(Transaction::new(request.clone()), &|_| true)?;
     let Response::ResponseTxn(response) = response else { panic!("unexpected {response:?}") };

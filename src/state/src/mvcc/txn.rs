@@ -1,8 +1,8 @@
-//! Transactions: their compares, the checks of everything that may fail, and the writes.
+//! Transaction execution: compares, validation and writes.
 //!
-//! A transaction may touch a million keys, and other tasks must not wait for as long as that takes.
-//! So it is executed in bounded steps; between them, readers see the revision before it. Its ranges
-//! are read afterwards, and only by the member that the client asked (`response`).
+//! A transaction may touch a million keys, so it runs in bounded steps to avoid blocking other
+//! tasks. Between steps, readers see the previous revision. Its ranges are read afterward, and only
+//! by the member serving the client (see `response`).
 
 use crate::mvcc::change::Change;
 use crate::mvcc::compare::{Compares, chosen_ops};
@@ -39,8 +39,8 @@ pub struct Written {
 
 /// A write that is executed in steps.
 ///
-/// All its changes have one main revision; a write without changes makes no revision. Nothing can
-/// be undone, so everything that may fail is checked before the first change.
+/// All changes share one main revision, and a write without changes creates none. There is no
+/// rollback, so all validation precedes the first change.
 #[derive(Debug)]
 pub struct Transaction {
     stage: Stage,
@@ -86,7 +86,7 @@ impl Transaction {
         Transaction::at(Stage::Write(vec![Step::Delete(request, 0)].into_iter()))
     }
 
-    /// Deletes those of `keys` that exist, in key order. Used when a lease ends.
+    /// Deletes the existing `keys` in key order. Used when a lease expires or is revoked.
     pub(crate) fn deletion_of(mut keys: Vec<Bytes>) -> Transaction {
         // Descending, because the keys are popped from the end.
         keys.sort_unstable_by(|left, right| right.cmp(left));
@@ -100,15 +100,14 @@ impl Transaction {
 }
 
 impl Store {
-    /// Continues a write. Subtracts the keys that it looks at or changes from `budget`. Returns the
-    /// result once the write is complete; the store is then at the revision of the write.
+    /// Resumes a write, subtracting the visited or changed keys from `budget`. On completion,
+    /// advances the store to the write's revision and returns the result.
     ///
-    /// The checks look at the logical state alone, so that members agree even if their physical
-    /// removal after compactions is at different points.
+    /// Validation uses only the logical state, so members agree regardless of sweep progress.
     ///
     /// # Errors
-    /// A refusal. Or `Unreadable`, when the write depends on a value that can't be read now; the
-    /// next call then tries again. In both cases nothing is written.
+    /// Fails if the request is rejected, or with `Unreadable` if it depends on a value that is not
+    /// currently available, in which case the next call retries. Nothing is written on error.
     pub fn resume_write(
         &mut self,
         transaction: &mut Transaction,
@@ -154,7 +153,7 @@ impl Store {
         Ok(Some(written))
     }
 
-    /// Applies one put as a transaction of its own.
+    /// Applies a single put as its own transaction.
     ///
     /// # Errors
     /// As for `resume_write`.
@@ -250,7 +249,7 @@ impl Store {
             true
         });
 
-        // Reserve all space at the start: growing a list of a million changes would take long.
+        // Preallocate, because growing a list of a million changes is slow.
         if has_more && *deleted == 0 {
             let all = self.index.live_within(&self.keys, range.bounds());
             changes.reserve(usize::try_from(all).expect("keys fit into memory"));

@@ -1,15 +1,14 @@
-//! Counts how much the store has worked: the records and keys that it looked at or changed.
+//! Counts the records and keys that the store visits or changes.
 //!
-//! While a task holds the state, other tasks on that member have to wait. The simulator uses this
-//! count to let the matching time pass.
+//! Holding the state lock blocks a member's other tasks. The simulator models that delay from this
+//! count.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Work is measured in visited keys. Reading this many bytes of values counts as one key.
 pub(super) const BYTES_PER_KEY: usize = 2 << 10;
 
-/// A count of records and keys. If two readers update it at once, some of it is lost: it is a cheap
-/// estimate.
+/// A cheap, approximate count of records and keys. Concurrent updates may be lost.
 #[derive(Debug, Default)]
 pub(super) struct Work(AtomicU64);
 

@@ -1,4 +1,4 @@
-//! Builds the index of a restored store at once: sorts the keys, and fills the nodes bottom-up.
+//! Bulk-loads the index of a restored store by sorting the keys and filling nodes bottom-up.
 
 use super::Index;
 use crate::mvcc::branch::{Branch, NodeId};
@@ -6,9 +6,10 @@ use crate::mvcc::key_index::{KeyId, Keys};
 use crate::mvcc::leaf::{Leaf, head, shared_prefix};
 use detcd_env::Threshold;
 
-/// The keys or children of a new node. Some space is left, or the next writes would each split one.
+/// Entries per new node. Nodes are left partly empty so that the next writes do not all cause
+/// splits.
 const NODE_ENTRIES: Threshold = Threshold::new("build/node-entries", 56, 2);
-/// How often keys are sorted by their heads, before those that still tie are compared in full.
+/// Rounds of sorting by head before the remaining ties are compared by full key.
 const HEAD_ROUNDS: Threshold = Threshold::new("build/head-rounds", 4, 1);
 
 /// A key that is being sorted. Packed, because there is one for each key of the store.
@@ -65,8 +66,8 @@ impl Index {
     }
 }
 
-/// Sorts entries by their keys. To read a key is likely a cache miss, so a round reads each key
-/// only to find its head, and sorts by that. Keys with equal heads go into the next round.
+/// Sorts entries by key. Reading a key usually misses the CPU cache, so each round extracts the
+/// heads and sorts by those, leaving ties to the next round.
 fn sort(keys: &Keys, entries: &mut [SortEntry], rounds_left: usize) {
     if entries.len() < 2 {
         return;

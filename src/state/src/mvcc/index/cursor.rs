@@ -1,8 +1,7 @@
-//! `Cursor`: the position in the index where the last search ended. The next search begins there,
-//! and an insertion uses it.
+//! A cursor that caches the last search position for the next search or insertion.
 //!
-//! Records are restored in the order of their revisions, and keys that were written together are
-//! often neighbours. A search that leads outside of the leaf begins again at the root.
+//! Records are restored in revision order, and keys written together are often adjacent. A search
+//! that falls outside the current leaf restarts at the root.
 
 use super::Index;
 use crate::mvcc::branch::NodeId;
@@ -36,7 +35,7 @@ impl Index {
             match leaf.search(keys, key) {
                 Ok(slot) => return Ok(leaf.ids()[slot]),
                 Err(slot) => {
-                    // The key belongs in this leaf unless a neighbouring leaf could hold it.
+                    // The key belongs in this leaf unless a neighboring leaf could hold it.
                     let may_be_in_previous = slot == 0 && !cursor.is_first;
                     let may_be_in_next = slot >= leaf.len() && !cursor.is_last;
                     if !may_be_in_previous && !may_be_in_next {
