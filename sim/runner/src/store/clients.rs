@@ -1,4 +1,4 @@
-//! The clients of the store fuzzer. They call the member's services directly, and end with it.
+//! Store fuzzer clients, which call the member's services directly and crash with it.
 
 use super::copies::{Original, download, read_all};
 use super::member::HistoryRecorder;
@@ -38,7 +38,7 @@ struct Client {
 pub(super) async fn spawn(server: Handle, plan: Arc<Plan>, recorder: Arc<HistoryRecorder>) {
     let workload = &plan.workload;
 
-    // No two clients of a run have the same number, so all values differ.
+    // Client numbers are unique within a run, so all values are distinct.
     let mut number = recorder.event_log.now();
     let mut client = || {
         number += 1;
@@ -67,7 +67,7 @@ pub(super) async fn spawn(server: Handle, plan: Arc<Plan>, recorder: Arc<History
     }
 }
 
-/// Reads all keys, and then takes a backup. The model judges the keys.
+/// Reads all keys for the model to check, then takes a backup.
 pub(super) async fn read_everything(
     server: Handle,
     recorder: Arc<HistoryRecorder>,
@@ -93,7 +93,7 @@ impl Client {
             self.pause(2 * mean_pause_ms).await;
             let request = self.generator.request();
 
-            // A member writes its log anew if it finds damage there. That must lose nothing.
+            // A member rewrites its log when it finds corruption there, which must not lose data.
             if self.rng.chance(2) {
                 self.server.internals.rewrite_log().await;
             }
@@ -113,8 +113,8 @@ impl Client {
         }
     }
 
-    /// Makes a call whose task runs only now and then, as on a connection thread that is starved of
-    /// CPU time. Many writes and compactions then pass between two of its steps.
+    /// Sends a request whose task is rarely polled, as on a CPU-starved connection thread. Many
+    /// writes and compactions can then occur between its steps.
     fn spawn_starved(&mut self, request: Request) {
         let server = self.server.clone();
         let recorder = self.recorder.clone();
@@ -128,7 +128,7 @@ impl Client {
         });
     }
 
-    /// Holds one lease after the other, with a key. It renews each at random, and often too late.
+    /// Repeatedly grants a lease with a key and renews it at random intervals, often too late.
     async fn hold_leases(mut self) {
         loop {
             self.pause(200).await;
@@ -153,7 +153,7 @@ impl Client {
         record(&self.server, &self.recorder, request).await
     }
 
-    /// Now and then takes all memory for a moment. Reads must then let go, wait, and begin again.
+    /// Occasionally exhausts the memory budget, forcing reads to release memory, wait and restart.
     async fn hoard_memory(mut self) {
         loop {
             self.pause(1_000).await;
@@ -184,7 +184,7 @@ impl Client {
         }
     }
 
-    /// Opens one stream after the other, on which watchers come and go. It reads with pauses.
+    /// Repeatedly opens a stream, creates and cancels watches on it, and reads it intermittently.
     async fn watch(mut self) {
         let event_log = self.recorder.event_log.clone();
         while let Ok(mut session) = self.server.watch.open() {
@@ -230,7 +230,7 @@ async fn next_response(session: &mut WatchSession) -> Option<WatchResponse> {
     }
 }
 
-/// Makes a call, and enters it into the history. It stays open there if the future is dropped.
+/// Sends a request and records it in the history, where it stays pending if the future is dropped.
 async fn record(server: &Handle, recorder: &HistoryRecorder, request: Request) -> Option<Response> {
     let event_log = &recorder.event_log;
     let context = recorder.begin();

@@ -1,7 +1,7 @@
 //! Starts members on copies of the fuzzed store: from its backup, and on its damaged disk.
 //!
-//! A lone member can't repair itself. So after damage it may refuse to start or to read, and a
-//! salvage may report losses. But neither may pass off wrong keys as the right ones.
+//! A single member cannot repair itself, so after corruption, startup or reads may fail and salvage
+//! may report losses. Neither may silently return wrong data.
 
 use super::member::Process;
 use crate::faults::bit_rot::damage_file;
@@ -32,7 +32,7 @@ use std::time::Duration;
 /// How long a read may wait for the repair of a value, which never comes.
 const READ_MAX: Duration = Duration::from_millis(500);
 
-/// The store at the end of the member's last life.
+/// The store's contents at the end of the member's last incarnation.
 pub(super) struct Original {
     revision: i64,
     keys: Vec<KeyValue>,
@@ -78,8 +78,7 @@ pub(super) async fn check(
     for _ in 0..rng.between(1, 2) {
         damage(event_log, &damaged, &mut rng);
     }
-    // Nobody can tell such damage from a write that was never acknowledged
-    // (`docs/internals/raft.md`).
+    // This corruption is indistinguishable from an unacknowledged write (`docs/internals/raft.md`).
     if looks_torn(disk, &damaged) {
         return Ok(());
     }
@@ -111,7 +110,7 @@ async fn keys_at(server: Handle, revision: i64) -> Result<Vec<KeyValue>, Error> 
     Ok(read.map_err(|_| Error::Timeout)??.kvs)
 }
 
-/// Checks that a member which is restored from the backup has its keys, and its hash.
+/// Checks that a member restored from the backup has the original keys and hash.
 async fn check_restore(plan: &Plan, original: &Original) -> Result<(), AnyError> {
     let disk = SimDisk::new(plan.seed, "restored", DiskFaults::none());
     let file = images::restore_backup(original.backup.clone(), Arc::new(disk.clone())).await?;
@@ -174,8 +173,8 @@ async fn check_damaged_start(plan: &Plan, disk: &SimDisk, original: &Original) -
     Ok(())
 }
 
-/// Does what `detcdutl salvage --backup` does. Unless that reports lost entries or revisions, it
-/// must have saved the value of each key that it does not name as lost or doubtful.
+/// Runs the equivalent of `detcdutl salvage --backup`. Unless it reports lost entries or revisions,
+/// it must recover every key not listed as lost or doubtful.
 async fn check_salvage(disk: &SimDisk, original: &Original) -> Result<(), AnyError> {
     let dir = DataDir::open_to_read(Arc::new(disk.clone()), Path::new(DATA_DIR)).await?;
     let votes = VoteFiles::open(dir.disk().clone(), &dir.beside_wal()).await?;

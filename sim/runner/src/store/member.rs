@@ -1,4 +1,4 @@
-//! Starts the member of the store fuzzer, and enters its log into the history.
+//! Starts the store fuzzer's member and records its log in the history.
 
 use detcd_env::recorder::{Event, Recorder};
 use detcd_env::{Env, SeededSecrets};
@@ -19,10 +19,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// A member that does not serve after this time never will.
+/// The startup timeout.
 const START_MAX: Duration = Duration::from_secs(30);
 
-/// Why a member that was started does not serve.
+/// Why a member failed to start serving.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum NotServing {
     #[error(transparent)]
@@ -44,7 +44,7 @@ impl Drop for Machine {
     }
 }
 
-/// A member that serves. Dropping it is a crash.
+/// A running member. Dropping it simulates a crash.
 pub(super) struct Process {
     machine: Machine,
     pub(super) server: Server,
@@ -122,7 +122,7 @@ impl Process {
     }
 }
 
-/// Receives the events of the member in all of its lives.
+/// Records the member's events across restarts.
 pub(super) struct HistoryRecorder {
     pub(super) event_log: SharedEventLog,
     /// The hash of the state after each entry, when that was first applied.
@@ -153,7 +153,7 @@ impl HistoryRecorder {
         Context { returned: Some(self.event_log.now()), window, ..begun.clone() }
     }
 
-    /// Checks that a state which is loaded or replayed is the one of the earlier lives.
+    /// Checks that a loaded or replayed state matches the state before the restart.
     fn reached(&self, index: u64, state_hash: u64) {
         self.event_log.lock().members[0].applied = index;
 

@@ -1,12 +1,12 @@
 //! The store fuzzer: drives the state and the storage of one member, without a network.
 //!
-//! A cluster spends most of its time on HTTP and on heartbeats. Here the clients call the services
-//! directly, so a run gets much further in the same time. Steps are short and slow, so reads,
-//! watches and backups are unfinished while entries are applied, compacted and checkpointed.
+//! A simulated cluster spends most of its time on HTTP and heartbeats. Here clients call the
+//! services directly, so a run covers far more operations. Steps are small and slow, so that reads,
+//! watches and backups overlap with apply, compaction and checkpoints.
 //!
-//! The member has several lives, each of which ends in a crash. The checkers of the cluster's
-//! history then judge all that the `clients` have seen. At the end, `copies` restores a backup, and
-//! starts members on damaged copies of the disk.
+//! The member crashes and restarts several times, after which the cluster's history checkers
+//! validate everything the `clients` observed. Finally, `copies` restores a backup and starts
+//! members on corrupted copies of the disk.
 
 pub(crate) mod aging;
 mod clients;
@@ -30,7 +30,7 @@ use sim_plan::Plan;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Carries out a plan with `fuzzes_store`.
+/// Executes a plan with `fuzzes_store`.
 pub(crate) async fn simulate(plan: Plan, keep_trace: bool) -> Outcome {
     let event_log = SharedEventLog::new(Default::default(), 1, keep_trace);
     event_log.lock().history.limits = Limits::of(&plan.options);

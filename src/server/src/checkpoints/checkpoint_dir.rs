@@ -1,7 +1,6 @@
-//! The task that owns the directory of data files. It takes checkpoints when they are due, replaces
-//! corrupt data files, reclaims space, and installs snapshots: those that the leader offers, and
-//! those with which a corrupt state is rebuilt. A single task does all this, so these jobs never
-//! run at the same time.
+//! The task that owns the data file directory. It takes checkpoints, replaces corrupt files,
+//! reclaims space, and installs snapshots for catch-up and rebuilds. Running these jobs in one task
+//! serializes them.
 
 use super::checkpointer::Checkpointer;
 use super::{installer, reclaim};
@@ -12,8 +11,8 @@ use detcd_raft::SnapshotOffer;
 use detcd_storage::StorageError;
 use tokio::sync::mpsc;
 
-/// The pause after a snapshot did not fit on the disk, in election timeouts. Each attempt is work
-/// for its sender.
+/// The backoff after a snapshot did not fit on disk, in election timeouts. It limits the load on
+/// the sender.
 const RETRY_ELECTIONS: u32 = 3;
 /// How long the disk counts as too small for a second copy of the data after the last failed
 /// attempt, in election timeouts.
@@ -75,7 +74,7 @@ pub(crate) async fn run(
             return;
         }
         if failed {
-            // No checkpoint has changed. Later there may be space, or fewer open files.
+            // No checkpoint has changed. Disk space or file descriptors may free up later.
             owner.reclaiming.expect_leftovers();
             handles.context.clock.sleep(handles.context.settings.election_timeout).await;
         }
@@ -94,8 +93,8 @@ fn awaits_space_for_copy(owner: &Checkpointer) -> bool {
         < SHORTAGE_ELECTIONS * owner.handles.context.settings.election_timeout
 }
 
-/// Whether the state may be written to a checkpoint. A corrupt state may not. Neither may an empty
-/// one: a member that fetches a checkpoint takes index 0 to mean that there is none.
+/// Whether the state may be checkpointed. It must be neither corrupt nor empty, because a fetching
+/// peer interprets index 0 as "no checkpoint".
 fn may_checkpoint(owner: &Checkpointer) -> bool {
     !owner.handles.lifecycle.is_quarantined() && owner.handles.status.view().applied > 0
 }
@@ -116,7 +115,7 @@ async fn maintain(owner: &mut Checkpointer, check_garbage: bool) -> Result<(), S
         return result;
     }
 
-    // Checkpoints go on even if the repair must be retried, because they free memory and space.
+    // Keep checkpointing even if the repair must be retried, to free memory and disk space.
     let defragment_request = handles.checkpoints.reclaim_asked();
     let taken = if !may_checkpoint(owner) {
         Ok(false)
@@ -172,8 +171,8 @@ fn is_ok_or_temporary(result: &Result<(), StorageError>) -> bool {
     }
 }
 
-/// Drops the offer that came during a transfer. It was made for the earlier state, and would have
-/// everything fetched once more. If the member still needs a state, the leader offers it again.
+/// Drops any offer received during a transfer, since it is stale and would trigger a redundant
+/// transfer. The leader repeats the offer if a snapshot is still needed.
 fn drop_outdated_offer(offers: &mut mpsc::Receiver<SnapshotOffer>) {
     let _outdated = offers.try_recv();
 }

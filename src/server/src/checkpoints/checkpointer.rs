@@ -1,13 +1,12 @@
 //! Checkpoints: writes the records since the last checkpoint to disk, releases the log that they
 //! cover, evicts values from memory, and rewrites data files that hold mostly dead records.
 //!
-//! A checkpoint is a set of data files, which hold records in revision order, and a manifest. The
-//! records since the last checkpoint become a new data file. The manifest names all data files and
-//! holds the rest of the state. So the cost depends on what changed, not on the size of the
-//! database.
+//! A checkpoint consists of data files, which hold records in revision order, and a manifest, which
+//! lists those files and holds the remaining state. Checkpoints are incremental: each writes only
+//! the new records, so its cost scales with write volume rather than database size.
 //!
-//! One task owns the directory of data files, so that checkpoints, rewrites and installs of a
-//! leader's snapshot never run at the same time.
+//! A single task owns the data file directory, which serializes checkpoints, rewrites and snapshot
+//! installations.
 
 use super::reclaiming::Reclaiming;
 use crate::consensus::{Event, RaftStatus};
@@ -73,7 +72,7 @@ enum Written {
     Corruption,
 }
 
-/// What checkpoints, repairs and installs read and report to.
+/// Shared handles used by checkpoints, repairs and snapshot installations.
 pub(crate) struct CheckpointHandles {
     pub(crate) context: Arc<Context>,
     pub(crate) disk: Arc<dyn Disk>,
@@ -156,9 +155,9 @@ impl Checkpointer {
         !self.handles.lifecycle.is_quarantined() && self.handles.checkpoints.is_due()
     }
 
-    /// Whether applied entries have waited too long for a checkpoint, although they are too few to
-    /// make one due. With few writes, the log could otherwise be their only copy for months, and
-    /// one damaged entry would cut off all later ones.
+    /// Whether a checkpoint is due by age rather than volume. At low write rates, the log could
+    /// otherwise be the only copy of applied entries for months, and one corrupt entry would make
+    /// all later ones unusable.
     pub(super) fn is_outdated(&self) -> bool {
         // Until its checkpoint, a value is in memory twice: in its entry, and in the store.
         let checkpoints = &self.handles.checkpoints;
@@ -199,7 +198,7 @@ impl Checkpointer {
             }
         }
 
-        // The rewritten files count only once a manifest names them.
+        // Rewritten files take effect only once a manifest references them.
         if self.rewritten {
             self.take().await?;
         }
@@ -273,7 +272,7 @@ impl Checkpointer {
             let bytes = self.handles.checkpoints.applied_bytes();
             state.debug_assert_invariants();
 
-            // Members checkpoint at different entries, by their position in the member list.
+            // Stagger checkpoints across members by their position in the member list.
             let me = self.handles.context.settings.member_id;
             if let Some(position) = state.members.iter().position(|member| member.id == me) {
                 self.handles.checkpoints.set_turn(position, state.members.iter().count());
@@ -281,7 +280,7 @@ impl Checkpointer {
             (state.image(), state.state_hash(), self.handles.removal.pin(), bytes)
         };
 
-        // Checkpoints must never go back, because the log before the newest may be deleted.
+        // Checkpoints must never regress, because the log before the newest may be deleted.
         let index = image.applied.index;
         let newest = self.index;
         assert!(index >= newest, "a checkpoint at {index} would follow one at {newest}");
@@ -428,8 +427,8 @@ impl Checkpointer {
         Ok(Written::DataFile(id))
     }
 
-    /// Whether the checkpoint of this image may pause, so that clients are served faster. It may
-    /// not if writes arrive fast: it should end before the next member begins its own checkpoint.
+    /// Whether this checkpoint may be throttled in favor of clients. At high write rates it may
+    /// not, because it should finish before the next member starts its own.
     fn may_pause(&self, image: &Image) -> bool {
         let entries_since = self.handles.status.view().applied.saturating_sub(image.applied.index);
         self.burst == BURST && entries_since < self.handles.checkpoints.options.entries / 4
@@ -484,7 +483,7 @@ impl Checkpointer {
         Ok(())
     }
 
-    /// The data files that must stay, whatever the manifests on the disk say.
+    /// The data files to keep even if no manifest on disk references them.
     pub(super) fn in_use(&self) -> BTreeSet<u64> {
         &self.handles.files.ids() | &self.handles.peers.transfers.files()
     }
@@ -541,7 +540,7 @@ impl Checkpointer {
         None
     }
 
-    /// Merges neighbouring data files into one, and leaves out dead records.
+    /// Merges adjacent data files, dropping dead records.
     pub(super) async fn rewrite(&mut self, range: Range<usize>) -> Result<(), StorageError> {
         let metas: Vec<DataFileMeta> = self.handles.files.metas()[range.clone()].to_vec();
         let old: Vec<Arc<DataFile>> = metas
@@ -588,9 +587,8 @@ impl Checkpointer {
         Ok(())
     }
 
-    /// Tells the store that the values which are not in memory are now in this data file. If the
-    /// data file can't be read to its end, only some values have moved, and the data file is kept
-    /// open for them.
+    /// Points the store's cold values at this data file. If a read fails partway, the file is kept
+    /// open for the values already moved.
     pub(super) async fn point_values_to(&self, id: u64) -> Result<(), StorageError> {
         let moving =
             self.visit_locations(id, Revision::default(), |records, revision, location| {
@@ -649,8 +647,8 @@ impl Filter {
     fn keeps(&self, store: &Store, record: &stored::Record) -> bool {
         let Filter { drops_tombstones, swept } = *self;
 
-        // A tombstone hides the older versions of its key. Those may be in an older data file. Or
-        // this rewrite may have copied them, unless they were swept before it began.
+        // A tombstone hides older versions of its key, which may be in an older data file or,
+        // unless swept beforehand, may have been copied by this rewrite.
         let may_drop_tombstone = drops_tombstones && record.main < swept;
         if record.tombstone && !may_drop_tombstone {
             return true;

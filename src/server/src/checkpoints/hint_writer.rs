@@ -1,5 +1,5 @@
-//! Writes the hint files of new files, and removes those of data files that are gone. No checkpoint
-//! waits for this, and a failure only makes the next start slower.
+//! Writes hint files for new data files and removes obsolete ones. This never blocks a checkpoint,
+//! and a failure only slows the next startup.
 
 use crate::context::Context;
 use crate::data_files::hint_file;
@@ -41,7 +41,7 @@ impl HintWriter {
 
     /// Removes the hint files that are obsolete, and writes those that are missing.
     async fn update(&self) -> Result<(), StorageError> {
-        // If the state is lost, the hint files stay: they tell a salvage which keys are missing.
+        // If the state is lost, keep the hint files so that salvage can identify the missing keys.
         if self.state.read().is_lost() {
             return Ok(());
         }

@@ -12,8 +12,8 @@
 //!
 //! If the old state is quarantined, its files are set aside before step 1.
 //!
-//! Each data file is loaded into the new state as soon as it has arrived. So the sender sees
-//! progress until nearly the end, and it keeps its log only for a receiver that makes progress.
+//! Each data file is loaded as soon as it arrives, so the sender sees progress almost until the
+//! end. This matters because the sender retains its log only while the receiver makes progress.
 
 use super::checkpointer::{CheckpointHandles, Checkpointer};
 use crate::consensus::{Event, Swap};
@@ -40,7 +40,7 @@ use tokio::sync::oneshot;
 
 /// After this many streams in a row without any progress, wait for the leader's next offer.
 const ATTEMPTS_MAX: u32 = 20;
-/// A rebuild is given up sooner, because no entries are applied while it runs.
+/// A rebuild aborts sooner, because it blocks apply.
 const REBUILD_ATTEMPTS_MAX: u32 = 3;
 /// The largest valid manifest. A manifest takes a few kilobytes plus the leases.
 const MANIFEST_BYTES_MAX: u64 = 1 << 30;
@@ -99,8 +99,9 @@ pub(crate) async fn install(
         return Ok(());
     }
 
-    // An offer can wait long, for example while the disk is full. Only the current leader keeps the
-    // log after the state that it sends, so that of an earlier one would need a second transfer.
+    // An offer may be stale, for example after waiting on a full disk. Only the current leader
+    // retains the log after its snapshot, so fetching from a former one would require a second
+    // transfer.
     let SnapshotOffer { from, index, .. } = offer;
     let source = Source { from, index, index_min: 0, is_of_leader: true };
     if source.is_replaced(owner) {
@@ -135,9 +136,9 @@ async fn install_from(owner: &mut Checkpointer, source: Source) -> Result<(), St
 
 /// Replaces this member's corrupt state with that of another member.
 ///
-/// The log and the votes of this member stay. Entries that it had applied after the other member's
-/// checkpoint are applied again from its own log. Meanwhile no entries are applied, but all are
-/// acknowledged. A failed transfer is not an error: the next comparison asks for a rebuild again.
+/// The member keeps its log and votes, and replays any entries that it had applied after the peer's
+/// checkpoint. During the rebuild, entries are acknowledged but not applied. A failed transfer is
+/// not an error, because the next hash comparison requests another rebuild.
 ///
 /// # Errors
 /// When this member's disk fails.
@@ -201,14 +202,14 @@ struct Source {
     index: Index,
     /// The checkpoint must include at least this entry.
     index_min: Index,
-    /// The sender was chosen because it is the leader, so a new leader ends a transfer that has
-    /// stalled. One that flows goes on: if leaders change often, it would otherwise never finish.
+    /// The sender was chosen as the leader, so a leader change aborts a stalled transfer. An active
+    /// transfer continues, or frequent elections could keep it from ever finishing.
     is_of_leader: bool,
 }
 
 impl Source {
-    /// Whether another member leads by now. It will offer its own state, and it may need this
-    /// member for a quorum.
+    /// Whether another member has become leader. The new leader will offer its own snapshot, and
+    /// may need this member for a quorum.
     fn is_replaced(self, owner: &Checkpointer) -> bool {
         self.is_of_leader && has_other_leader(&owner.handles, self.from)
     }

@@ -112,8 +112,8 @@ impl Checkpointer {
         metas
     }
 
-    /// Frees garbage, and remembers how much is left, so that it is not tried again and again. With
-    /// `may_borrow`, it may use the disk reserve.
+    /// Frees garbage and records how much remains, to avoid futile retries. With `may_borrow`, it
+    /// may use the disk reserve.
     async fn reclaim(&mut self, divisor: u64, may_borrow: bool) -> Result<(), StorageError> {
         // On a full disk or for Defragment, work longer between pauses, to finish sooner.
         self.burst = if divisor == USUAL_PART { BURST } else { BUSY_BURST };
@@ -217,7 +217,7 @@ impl Checkpointer {
         }
         let is_rewritten = self.try_rewrite(range).await?;
 
-        // Regular checkpoints must go on during a long series of rewrites.
+        // A long series of rewrites must not starve regular checkpoints.
         if self.is_due() {
             self.checkpoint_with_reserve(may_borrow).await?;
             self.evict().await?;
@@ -290,7 +290,7 @@ impl Checkpointer {
             Ok(free) if free < bytes.saturating_sub(disk.privileged_bytes(&self.dir).await) => {
                 Err(StorageError::NoSpace { path: self.dir.clone() })
             }
-            // If the free space is unknown, the writes will tell.
+            // If the free space is unknown, attempt the writes anyway.
             Ok(_) | Err(_) => Ok(()),
         }
     }
@@ -312,8 +312,8 @@ impl Checkpointer {
         Ok(())
     }
 
-    /// Checks that a snapshot of so many bytes fits beside this member's own data, if need be with
-    /// the reserve. Its own data is never deleted for that.
+    /// Checks that a snapshot of size `bytes` fits alongside this member's data, using the reserve
+    /// if necessary. The member's data is never deleted to make room.
     pub(super) async fn make_space_for(&self, bytes: u64) -> Result<(), StorageError> {
         // An earlier attempt may have left files, and so may this one.
         self.remove_leftovers().await?;

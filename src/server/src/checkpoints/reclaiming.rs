@@ -1,12 +1,12 @@
-//! What is known of the garbage on the disk, and when it is worth reclaiming. This does no I/O.
+//! Decides when garbage on disk is worth reclaiming. Performs no I/O.
 
 use detcd_env::Threshold;
 use detcd_raft::Index;
 use detcd_storage::checkpoint::CleanedUp;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The least garbage that is worth extra checkpoints. Those release the log early, which could
-/// otherwise still restore the newest data file if that is corrupt.
+/// The minimum garbage that justifies extra checkpoints. These release the log early, after which
+/// it can no longer restore a corrupt newest data file.
 const GARBAGE_BYTES_MIN: Threshold = Threshold::new("reclaim/garbage-bytes-min", 4 << 20, 256);
 
 /// How urgent it is to reclaim disk space.
@@ -20,7 +20,7 @@ pub(super) enum Pressure {
     Short,
 }
 
-/// What is known of the garbage on the disk.
+/// Tracks reclaimable disk space.
 pub(super) struct Reclaiming {
     /// The length of the data files that only the older checkpoint names.
     pub(super) superseded_bytes: u64,

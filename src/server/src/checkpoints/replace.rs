@@ -1,7 +1,7 @@
 //! Replaces a corrupt data file, once `integrity/repair` has fetched its lost values into memory.
 //!
-//! The new data file replaces the corrupt one and all older ones. So it is the oldest, and needs no
-//! tombstones that memory has already dropped and that the corrupt block may have held.
+//! The new file replaces the corrupt one and all older ones. As the oldest file, it does not need
+//! any compacted tombstones that were lost with the corrupt block.
 
 use super::checkpointer::Checkpointer;
 use crate::data_files::table::to_position;
@@ -17,7 +17,7 @@ impl Checkpointer {
     /// Replaces corrupt data files whose values are all in memory again.
     ///
     /// # Errors
-    /// When the disk fails for another reason than corruption.
+    /// Fails on any storage error other than corruption.
     pub(crate) async fn repair(&mut self) -> Result<(), StorageError> {
         let handles = self.handles.clone();
         let corruption = &handles.files.corruption;
@@ -26,8 +26,8 @@ impl Checkpointer {
             if let Some(position) = position {
                 if let Err(error) = self.replace_file(id, position).await {
                     self.report_corrupt_file(error)?;
-                    // Another lost value must be fetched first. This data file goes back to the
-                    // fetching task, which pauses, so that the repair is not repeated at once.
+                    // Another lost value must be fetched first. Hand the file back to the fetch
+                    // task, which backs off before the repair is retried.
                     corruption.report(id);
                     return Ok(());
                 }
@@ -70,8 +70,7 @@ impl Checkpointer {
         Err(error)
     }
 
-    /// Replaces this data file and all older ones by a new data file with the records that memory
-    /// knows.
+    /// Replaces this data file and all older ones with a file built from the in-memory records.
     async fn rebuild(&mut self, position: usize) -> Result<(), StorageError> {
         let up_to = self.handles.files.metas()[position].last.main;
         let replaced = &self.handles.files.metas()[..=position];

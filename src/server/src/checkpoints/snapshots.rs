@@ -1,9 +1,9 @@
 //! Sends a checkpoint to a member whose log is too far behind.
 //!
-//! The transfer is one stream of bytes: the length of the manifest, the manifest, and its data
-//! files one after the other. It is cut into chunks with a checksum each. To resume an interrupted
-//! transfer, the receiver names the checkpoint and the number of bytes that it has. While a
-//! checkpoint is being sent, its files and the log after it are kept (`transport/transfers.rs`).
+//! The transfer is a byte stream of the manifest length, the manifest and its data files, split
+//! into checksummed chunks. The receiver resumes an interrupted transfer by sending the checkpoint
+//! and a byte offset. The checkpoint's files and the log after it are retained during the transfer
+//! (`transport/transfers.rs`).
 
 use crate::consensus::Event;
 use crate::context::Context;
@@ -24,7 +24,7 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tonic::Status;
 
-/// The checkpoints of this member, as other members can fetch them.
+/// Serves this member's checkpoints to peers.
 pub(crate) struct Snapshots {
     pub(crate) context: Arc<Context>,
     pub(crate) disk: Arc<dyn Disk>,
@@ -49,8 +49,8 @@ impl Snapshots {
             return Err(Status::unavailable("this member's state is corrupt"));
         }
 
-        // The receiver applies no entries while it waits. So fail fast on a full disk, where the
-        // checkpoint may never come.
+        // The receiver applies no entries while it waits, so fail fast on a full disk, where the
+        // checkpoint may never complete.
         let timeout = if self.space.is_disk_full() {
             self.context.settings.election_timeout / 4
         } else {

@@ -18,7 +18,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The longest interval between compactions, also if the period is longer.
+/// The maximum interval between compactions, even for longer retention periods.
 const INTERVAL_MAX: Duration = Duration::from_secs(3600);
 /// How many times the current revision is sampled between two compactions.
 const NOTES_PER_INTERVAL: u32 = 10;
@@ -98,7 +98,7 @@ pub(crate) struct AutoCompactor {
 }
 
 impl AutoCompactor {
-    /// Compacts as the setting says, while this member leads; runs until the server stops.
+    /// Runs until shutdown, compacting according to `setting` whenever this member is the leader.
     pub(crate) async fn run(self, setting: AutoCompaction) {
         match setting {
             AutoCompaction::Off => {}
@@ -195,7 +195,7 @@ mod tests {
 
     #[test]
     fn a_short_period_is_waited_for_once_and_then_compacted_in_its_own_rhythm() {
-        // Ten looks a period: the first compaction keeps what came in the period.
+        // Ten samples per period. The first compaction retains that period's revisions.
         assert_eq!(compactions(10 * MINUTE, 35), [(10, 1), (20, 10), (30, 20)]);
     }
 

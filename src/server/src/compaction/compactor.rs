@@ -8,11 +8,11 @@ use detcd_env::{Mono, Pace};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The most records removed while the state lock is held once. That takes a few tenths of a
+/// The maximum records removed per acquisition of the state lock, which takes a few tenths of a
 /// millisecond.
 const STEP_RECORDS: Threshold = Threshold::new("compactor/step-records", 250, 1);
-/// How long the steps run, in sum, between two pauses. A compaction hashes every record, and with
-/// ten million of them it must still end well before Kubernetes asks for the next.
+/// The work time between pauses. A compaction hashes every record, and even with ten million it
+/// must finish well before Kubernetes requests the next one.
 const BURST: Duration = Duration::from_millis(1);
 /// How long to wait before the next try while a reader still needs an earlier revision.
 const READER_PAUSE: Duration = Duration::from_millis(10);

@@ -1,6 +1,5 @@
-//! A cache of the blocks of data files that were read last. Neighbouring keys often have their
-//! values in the same block, and a range over values that are not in memory reads them one after
-//! the other.
+//! An LRU cache of data file blocks. Adjacent keys often share a block, and a range over cold
+//! values reads them sequentially.
 
 use bytes::Bytes;
 use detcd_env::Threshold;
@@ -11,7 +10,7 @@ use lru::LruCache;
 /// never reused, so the cache can't be out of date.
 pub(crate) type BlockId = (u64, usize);
 
-/// The most bytes of blocks in the cache.
+/// The cache capacity in bytes.
 const BUDGET_BYTES: Threshold =
     Threshold::new("block-cache/budget-bytes", if cfg!(test) { 1000 } else { 4 << 20 }, 1000);
 

@@ -1,10 +1,9 @@
-//! Reads blocks of data files while the caller holds the state lock, without ever waiting for the
-//! disk.
+//! Non-blocking reads of data file blocks under the state lock.
 //!
-//! The state lock blocks all other tasks. So if a block is not in the page cache, the read fails
-//! and the block is noted. The reader then releases the lock, fetches the noted blocks, and tries
-//! again (`DataFileTable::when_fetched`). The fetched blocks stay while the reader uses them,
-//! however small the cache is, so each attempt gets further than the one before.
+//! The state lock blocks all other tasks, so a page cache miss fails the read and records the
+//! block. The reader then releases the lock, fetches the missing blocks and retries
+//! (`DataFileTable::when_fetched`). Fetched blocks are held while in use, regardless of cache size,
+//! so every attempt makes progress.
 
 use super::block_cache::{BlockCache, BlockId};
 use bytes::Bytes;
@@ -16,15 +15,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::Semaphore;
 
-/// The most blocks fetched at once. Each takes a thread of the blocking pool, which fsyncs need
-/// too.
+/// The maximum concurrent fetches. Each occupies a thread in the blocking pool, which fsyncs share.
 const FETCHES_MAX: Threshold = Threshold::new("block-reader/fetches-max", 64, 1);
 /// A held block is released after this many attempts that did not use it. For example, a
 /// transaction that compares a long range resumes where its last attempt ended, and would otherwise
 /// hold all blocks of the range.
 const UNUSED_ATTEMPTS_MAX: u64 = 3;
 
-/// A block that can't be read, or does not verify.
+/// A block that is unreadable or fails verification.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Corrupt;
 
@@ -94,8 +92,8 @@ impl BlockReader {
         needs.held.retain(|_, held| needs.attempts - held.used_in < UNUSED_ATTEMPTS_MAX);
         needs.attempts += 1;
 
-        // `read` reaches `try_read` through the store, which knows nothing of `needs`. So they are
-        // passed in a thread-local.
+        // Pass `needs` in a thread-local, because `read` reaches `try_read` through the store,
+        // which is unaware of it.
         NEEDS.set(Some(std::mem::take(needs)));
         let response = read();
         *needs = NEEDS.take().expect("a thread makes one attempt at a time");
@@ -153,7 +151,7 @@ impl BlockReader {
         }
     }
 
-    /// Reads a block from the disk into the cache. At most `FETCHES_MAX` such reads run at once.
+    /// Reads a block from disk into the cache. Concurrency is limited to `FETCHES_MAX`.
     async fn fetch_block(&self, file: &DataFile, id: BlockId) -> Result<Bytes, Corrupt> {
         let _permit = self.fetches.acquire().await.expect("semaphore is never closed");
         // Another reader may have fetched the same block meanwhile.

@@ -1,4 +1,4 @@
-//! The known corruption of this member's checkpoints, and the tasks that wait for its repair.
+//! Tracks corruption in this member's checkpoints, and wakes tasks waiting for its repair.
 
 use detcd_env::Signal;
 use detcd_env::locks::{Mutex, MutexGuard};
@@ -40,7 +40,7 @@ impl Corruption {
         self.inner.lock().expect("lock poisoned")
     }
 
-    /// Notes that a part of a data file is corrupt.
+    /// Marks a data file as corrupt.
     pub fn report(&self, file: u64) {
         let mut inner = self.lock();
         if inner.files.insert(file, Stage::Found).is_none() {
@@ -61,7 +61,7 @@ impl Corruption {
         self.lock().blocked_entry
     }
 
-    /// Notes that a manifest is corrupt or lost. Returns whether that was known.
+    /// Marks a manifest as corrupt or lost. Returns whether this was already known.
     pub(crate) fn report_manifest(&self) -> bool {
         std::mem::replace(&mut self.lock().manifest, true)
     }

@@ -1,9 +1,9 @@
-//! Hint files: the records of a data file without their values. With them, a start takes as long as
-//! the keys need, however large the values are, and a rewrite need not read dead values.
+//! Hint files hold a data file's records without their values. They make startup time independent
+//! of value size, and let rewrites skip dead values.
 //!
-//! A hint file is a data file of its own, in the directory `outlines`. In place of a value it has a
-//! `summary`. Hint files only save time: a data file whose hint file is missing or corrupt is read
-//! itself.
+//! A hint file uses the data file format, with a `summary` in place of each value, and is stored in
+//! `outlines`. It is only an optimization: if it is missing or corrupt, the data file is read
+//! instead.
 
 use super::load::{Loaded, parts};
 use super::table::to_position;
@@ -24,7 +24,7 @@ use std::sync::Arc;
 /// The length of a `summary`: three `u32` and two `u64`.
 const SUMMARY_BYTES: usize = 28;
 
-/// The hint files that a start may use.
+/// The hint files that may be used at startup.
 pub(crate) struct HintFiles {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) checkpoint_dir: PathBuf,
@@ -116,8 +116,8 @@ pub(crate) async fn write(
     let mut writer =
         DataFileWriter::new(disk.clone(), &checkpoint_dir.join(HINT_DIR), id, Format::Compressed)
             .await?;
-    // Hint files are not synced, because that would delay the writes of clients. If a power failure
-    // damages one, its checksums show that.
+    // Skip the fsync, which would delay client writes. Checksums detect any damage from a power
+    // failure.
     writer.durable = false;
 
     // Read the whole file, one part at a time.

@@ -52,8 +52,8 @@ pub(crate) fn positions(
     })
 }
 
-/// Reads a data file from a revision on, and perhaps some records before it. `load` runs on other
-/// threads, for up to `ahead` parts of the data file at the same time.
+/// Reads a data file starting at a revision, possibly including some earlier records. `load` runs
+/// on other threads, for up to `ahead` parts concurrently.
 pub(super) fn parts<T: Send + 'static>(
     file: &Arc<DataFile>,
     from: RecordRevision,

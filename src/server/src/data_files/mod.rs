@@ -1,5 +1,4 @@
-//! Reads values that are on the disk and not in memory. They are in data files, which the newest
-//! checkpoint names.
+//! Reads cold values from the data files of the newest checkpoint.
 
 pub(crate) mod block_cache;
 pub(crate) mod block_reader;

@@ -1,4 +1,4 @@
-//! Fills a store from the data files of a checkpoint.
+//! Loads a store from a checkpoint's data files.
 
 use super::garbage::{FileUsage, Garbage};
 use super::hint_file::{self, HintFiles};
@@ -17,20 +17,20 @@ use std::sync::Arc;
 
 /// How many parts (runs of blocks) of a data file are read and decoded at the same time.
 const PARTS_AHEAD: Threshold = Threshold::new("restore/parts-ahead", 4, 1);
-/// A faster load takes up to 12 more bytes for each record. It is used only if the member has this
-/// much memory for each, so that it adds less than 5% of that memory.
+/// The fast load path needs up to 12 extra bytes per record. It is used only if the member has this
+/// much memory per record, which keeps the overhead below 5%.
 const FAST_LOAD_RECORD_BYTES: usize = 256;
-/// The index of this many records is built in a few milliseconds, which other tasks can wait.
+/// Indexing this many records takes a few milliseconds, which is short enough to do inline.
 const INLINE_INDEX_RECORDS_MAX: Threshold =
     Threshold::new("restore/inline-index-records-max", 10_000, 1);
 
-/// The memory for a store that is loaded.
+/// The memory budget for loading a store.
 #[derive(Clone, Copy)]
 pub(crate) struct LoadBudget {
     /// The bytes of values that may be in memory.
     pub(crate) value_bytes: u64,
     pub(crate) limit: MemoryLimit,
-    /// The memory of the keys that the member has already. They stay until the new ones are loaded.
+    /// Memory used by the member's existing keys, which are kept until the new ones are loaded.
     pub(crate) old_key_bytes: usize,
 }
 
@@ -79,7 +79,7 @@ pub(crate) async fn restore(
     Ok(store)
 }
 
-/// Fills a store with one data file after the other.
+/// Loads data files into a store one at a time.
 pub(crate) struct Loader {
     restore: Restore,
     /// The data files so far, with the compacted records that `restore` has dropped.
@@ -115,10 +115,11 @@ impl Loader {
         Loader { restore, garbage, space_bytes, budget, records, read_records: 0 }
     }
 
-    /// Enters the records of the next data file.
+    /// Loads the records of the next data file.
     ///
     /// # Errors
-    /// The loader is useless after any error.
+    /// Fails if the file is corrupt or unreadable, or the keys do not fit in memory. The loader
+    /// must then be discarded.
     pub(crate) async fn add(
         &mut self,
         file: &Arc<DataFile>,
@@ -207,8 +208,7 @@ impl Loader {
         Ok(())
     }
 
-    /// Fails if the keys outgrow the memory limit. Otherwise the kernel would kill the process, and
-    /// the operator would get no explanation.
+    /// Fails if the keys exceed the memory limit, rather than being OOM-killed without explanation.
     fn check_memory(&self) -> Result<(), LoadError> {
         let LoadBudget { limit, old_key_bytes, .. } = self.budget;
         let loaded_bytes = self.restore.key_memory_bytes();
@@ -332,8 +332,8 @@ mod tests {
         let member = Member::new(1).await;
         let from_file = member.start(&[]).await.expect("transfer should be complete");
         assert_eq!(member.start(&[1]).await.expect("transfer should be complete"), from_file);
-        // Of a corrupt hint file, the records before the corruption are used. That of another data
-        // file is not.
+        // A corrupt hint file is used up to the corruption. A hint file for a different data file
+        // is ignored.
         member.corrupt_file(Path::new("outlines"));
         assert_eq!(member.start(&[1]).await.expect("transfer should be complete"), from_file);
         let other = Member::new(2).await;

@@ -1,5 +1,4 @@
-//! The table of the open data files that hold the state on disk, and how much of each data file is
-//! still live.
+//! Tracks the open data files and how much of each is still live.
 
 use super::block_reader::{BlockReader, Corrupt, NeededBlocks};
 use super::corruption::Corruption;
@@ -69,7 +68,7 @@ impl DataFileTable {
         self.inner.lock().expect("lock poisoned")
     }
 
-    /// Keeps at most so many bytes of blocks in memory.
+    /// Limits the block cache to `bytes`.
     pub(crate) fn limit_cache(&self, bytes: usize) {
         self.blocks.cache.limit(bytes);
     }
@@ -121,7 +120,7 @@ impl DataFileTable {
         self.lock().open.get(&id).cloned()
     }
 
-    /// Makes a data file readable that does not belong to the state yet.
+    /// Makes a data file readable before it becomes part of the state.
     pub fn open(&self, file: impl Into<Arc<DataFile>>) {
         let file = file.into();
         self.lock().open.insert(file.meta().id, file);
@@ -277,8 +276,8 @@ impl ColdValues for DataFileTable {
         let Some(number) = file.block_of(position) else { return Ok(Bytes::new()) };
         match self.blocks.try_read(&file, number) {
             Ok(Some(records)) => {
-                // A slice keeps its whole block in memory, which admission control does not count.
-                // So a value that is much shorter than its block is copied.
+                // Copy values that are much smaller than their block. A slice would keep the whole
+                // block in memory, which admission control does not account for.
                 let value = file.value_in(position, number, &records);
                 let is_short = value.len() < records.len() / 4 * 3;
                 Ok(if is_short { Bytes::copy_from_slice(&value) } else { value })

@@ -1,12 +1,12 @@
-//! `Manifest`: names the data files of a checkpoint and its log index, and has the state that is
-//! not in data files.
+//! The checkpoint manifest, which records a checkpoint's log index, its data files, and the state
+//! that is not stored in data files.
 //!
 //! ```text
 //! magic 8 | version u32 | installed u32 | body length u64 | body | crc u32 over all before
 //! ```
 //!
-//! The newest manifest that verifies is the checkpoint. The manifest before it is kept with its
-//! data files, in case the newest gets corrupted.
+//! The newest valid manifest defines the current checkpoint. The previous one is retained, along
+//! with its data files, as a fallback in case of corruption.
 
 use crate::data_file::DataFileMeta;
 use crate::data_file::record::RecordRevision;
@@ -32,7 +32,7 @@ pub const KEPT: usize = 2;
 /// One checkpoint.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Manifest {
-    /// Higher in each new manifest of this member. The highest is the newest.
+    /// Increases with each manifest that this member writes.
     pub sequence: u64,
     /// The cluster that it belongs to.
     pub cluster_id: u64,
@@ -107,20 +107,20 @@ fn read_file(reader: &mut Reader<'_>) -> Option<DataFileMeta> {
 }
 
 impl Manifest {
-    /// The section of this name; None if that part of the state was empty.
+    /// Returns the named section, or `None` if that part of the state was empty.
     pub fn section(&self, name: &str) -> Option<&Bytes> {
         self.sections.iter().find(|(known, _)| known == name).map(|(_, bytes)| bytes)
     }
 
-    /// Whether the data files follow each other in the order of their revisions, and end within
-    /// the checkpoint. It is asserted where a manifest is written, and checked where it is read.
+    /// Whether the data files are in revision order and end within the checkpoint. This is asserted
+    /// on write and validated on read.
     fn has_ordered_files(&self) -> bool {
         self.files.is_sorted_by(|earlier, later| earlier.last < later.first)
             && self.files.iter().all(|file| file.first <= file.last)
             && self.files.last().is_none_or(|file| file.last.main <= self.revision)
     }
 
-    /// Whether a member can go on counting from all its numbers.
+    /// Whether all counters can safely be incremented further.
     fn is_in_range(&self) -> bool {
         let has_file_ids_left = self.next_file.checked_add(1 << 31).is_some();
         [self.sequence, self.applied_index, self.applied_term].into_iter().all(is_counter)
@@ -130,7 +130,7 @@ impl Manifest {
             && self.files.iter().all(DataFileMeta::is_in_range)
     }
 
-    /// The contents of the file. Other members receive the manifest in the same form.
+    /// Encodes the manifest. The same encoding is used on disk and in snapshot transfers.
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         out.put_slice(&MAGIC);
@@ -172,7 +172,11 @@ impl Manifest {
         out.freeze()
     }
 
-    /// Decodes what `encode` wrote. `path` is only used in errors.
+    /// Decodes the output of `encode`. `path` is only used in errors.
+    ///
+    /// # Errors
+    /// Returns `Corrupt` if the checksum or contents are invalid, or `Newer` if the format version
+    /// is unsupported.
     pub fn decode(bytes: &[u8], path: &Path) -> Result<Manifest, StorageError> {
         let mut header = Reader::new(bytes);
         if header.slice(8) != Some(&MAGIC[..]) {
@@ -237,8 +241,11 @@ impl Manifest {
         if reader.is_at_end() { Some(manifest) } else { None }
     }
 
-    /// Makes this the newest checkpoint. When this returns, the file and its name are durable. All
-    /// data files in the manifest must be durable before.
+    /// Durably stores this manifest as the newest checkpoint. All its data files must already be
+    /// durable.
+    ///
+    /// # Errors
+    /// Fails if the disk is full or an I/O operation fails.
     pub async fn store(&self, disk: &dyn Disk, dir: &Path) -> Result<(), StorageError> {
         let path = dir.join(file_name(self.sequence));
         let temporary = temporary_path(disk, dir, &file_name(self.sequence)).await;
@@ -265,7 +272,10 @@ impl Manifest {
         disk.sync_dir(dir).await.context(&path, "writing")
     }
 
-    /// Reads one manifest.
+    /// Reads the manifest with the given sequence number.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be read or decoded, or contains a different sequence number.
     pub async fn load(
         disk: &dyn Disk,
         dir: &Path,
@@ -284,7 +294,10 @@ impl Manifest {
         Ok(manifest)
     }
 
-    /// The sequence numbers of the manifests on disk, newest first.
+    /// Lists the sequence numbers of the manifests on disk, newest first.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be listed.
     pub async fn sequences(disk: &dyn Disk, dir: &Path) -> Result<Vec<u64>, StorageError> {
         let names = disk.list(dir).await.context(dir, "listing")?;
         Ok(names.iter().rev().filter_map(|name| parse_name(name)).collect())

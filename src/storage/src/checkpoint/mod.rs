@@ -1,9 +1,8 @@
-//! Checkpoints: how they are stored and cleaned up, and how a starting member finds the
-//! newest one that its log continues.
+//! Checkpoint storage, cleanup and recovery at startup.
 //!
 //! Invariants:
-//! - A manifest names only durable data files. So the data files are written first, then the
-//!   manifest. Only then may the log be released, and files that no kept manifest names be removed.
+//! - A manifest references only durable data files, so it is written after them. Only then may the
+//!   log be released and unreferenced files be removed.
 //! - The log always continues the newest manifest without a gap. If the newest is corrupted, the
 //!   one before it is used only if the log continues that one too; otherwise the member stops.
 
@@ -32,8 +31,11 @@ pub struct Checkpoint {
 }
 
 impl Checkpoint {
-    /// Reads a manifest and opens its data files. Fails if a data file is not the one that the
-    /// manifest describes.
+    /// Reads a manifest and opens its data files.
+    ///
+    /// # Errors
+    /// Fails if a file is missing, unreadable, corrupt or in a newer format, or if a data file does
+    /// not match the manifest.
     pub async fn open(
         disk: &dyn Disk,
         dir: &Path,
@@ -54,7 +56,7 @@ impl Checkpoint {
     }
 }
 
-/// The data from which a member starts.
+/// The state recovered from disk at startup.
 pub struct Recovery {
     /// None before the first checkpoint.
     pub checkpoint: Option<Checkpoint>,
@@ -62,18 +64,24 @@ pub struct Recovery {
     pub wal: Wal,
     /// The content of the WAL after the checkpoint.
     pub log: WalState,
-    /// The problems that were found and worked around, as texts for the operator.
+    /// Messages for the operator about problems that recovery worked around.
     pub notes: Vec<String>,
 }
 
 /// Finds the newest valid checkpoint, opens the log after it, and removes unfinished files.
+///
+/// # Errors
+/// Fails on an I/O error or a newer file format, or if the log is corrupt, does not continue a
+/// valid checkpoint, or belongs to a different member than the checkpoint.
 pub async fn recover(dir: &DataDir, options: WalOptions) -> Result<Recovery, StorageError> {
     recover_before(dir, options, u64::MAX).await
 }
 
-/// Like `recover`, but only with checkpoints whose sequence number is below `before`. The caller
-/// needs this if it finds a corrupt block later, because blocks of data files are only verified
-/// when they are read.
+/// Like `recover`, but considers only checkpoints with a sequence number below `before`. Data
+/// blocks are verified lazily, so the caller uses this to fall back after finding a corrupt one.
+///
+/// # Errors
+/// Same as `recover`.
 pub async fn recover_before(
     dir: &DataDir,
     options: WalOptions,
@@ -98,8 +106,8 @@ pub async fn recover_before(
                 checkpoint = Some(found);
                 break;
             }
-            // A corrupt checkpoint stays corrupt, so try the one before. After a device error or
-            // with a later format, a restart may succeed, so stop here.
+            // Corruption is permanent, so fall back to the previous checkpoint. A device error or a
+            // newer format is returned instead, because a restart may succeed.
             Err(error) if error.is_damage() => {
                 notes.push(error.to_string());
                 first_damage.get_or_insert(error);
@@ -150,8 +158,8 @@ fn check_owner(
     Err(StorageError::corrupt(&dir.join(manifest::file_name(manifest.sequence)), 0, what))
 }
 
-/// Completes the install of a snapshot, if a crash came between the manifest and the reset of the
-/// log. The log does not continue the checkpoint then, and all of it is void.
+/// Completes a snapshot installation that crashed between storing the manifest and resetting the
+/// log. Such a log does not continue the checkpoint and is discarded.
 ///
 /// Only an installed checkpoint allows this. A checkpoint of the member's own state was made from
 /// its log, so a log that does not continue it has lost data, perhaps including a vote.
@@ -209,9 +217,12 @@ pub struct NextNumbers {
     pub file: u64,
 }
 
-/// Finds the next numbers for member `member_id` after `newest`. Files that a crash left behind
-/// also keep their numbers, so that no number is ever used twice. The id of a data file begins with
-/// the id of its member, because other members store it under the same id.
+/// Returns the next unused numbers for `member_id` after `newest`, skipping those of files left by
+/// a crash so that none is reused. Data file IDs are prefixed with the member ID, because a file
+/// keeps its ID when sent to a peer.
+///
+/// # Errors
+/// Fails if the directory cannot be listed.
 pub async fn next_numbers(
     disk: &dyn Disk,
     dir: &Path,
@@ -259,9 +270,12 @@ pub struct CleanedUp {
     pub superseded_bytes: u64,
 }
 
-/// Removes all manifests except the newest [`KEPT`], and the data files that none of these names.
-/// Must be called after a new manifest is stored. `in_use` are data files that an install or an
-/// unfinished checkpoint needs.
+/// Removes all but the newest [`KEPT`] manifests, and any data files that those do not reference.
+/// Must be called after storing a manifest. `in_use` protects files needed by a snapshot
+/// installation or an unfinished checkpoint.
+///
+/// # Errors
+/// Fails on an I/O error or a manifest in a newer format.
 pub async fn clean_up(
     disk: &dyn Disk,
     dir: &Path,
@@ -272,7 +286,7 @@ pub async fn clean_up(
     for sequence in Manifest::sequences(disk, dir).await? {
         match Manifest::load(disk, dir, sequence).await {
             Ok(manifest) if kept.len() < KEPT => kept.push(manifest),
-            // A corrupt manifest does not count among those to fall back on.
+            // A corrupt manifest cannot serve as a fallback.
             Ok(_) | Err(StorageError::Corrupt { .. }) => {
                 obsolete.push(manifest::file_name(sequence))
             }
@@ -293,7 +307,7 @@ pub async fn clean_up(
     })
 }
 
-/// The size of the data files that only the older of `manifests` name. The newest comes first.
+/// The size of the data files referenced only by older manifests. `manifests` is newest first.
 fn superseded_bytes(manifests: &[Manifest]) -> u64 {
     let Some((newest, older)) = manifests.split_first() else { return 0 };
     let current_ids: BTreeSet<u64> = newest.files.iter().map(|file| file.id).collect();
@@ -301,8 +315,11 @@ fn superseded_bytes(manifests: &[Manifest]) -> u64 {
     older_files.filter(|file| !current_ids.contains(&file.id)).map(|file| file.bytes).sum()
 }
 
-/// Removes the data files that are not `in_use` and that no intact manifest names, such as those of
-/// a transfer that broke off.
+/// Removes data files that are neither `in_use` nor referenced by an intact manifest, such as those
+/// left by an interrupted transfer.
+///
+/// # Errors
+/// Fails on an I/O error or a manifest in a newer format.
 pub async fn remove_leftovers(
     disk: &dyn Disk,
     dir: &Path,
