@@ -1,4 +1,4 @@
-//! The load generator: starts clusters of detcd and etcd, and measures them. `--help` says how.
+//! The load generator, which starts and benchmarks detcd and etcd clusters. See `--help` for usage.
 //!
 //! | module | subject |
 //! |---|---|
@@ -23,7 +23,7 @@ use std::num::NonZeroUsize;
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// The clients share the cores with the servers, so they should take as little time as possible.
+/// The clients share CPU cores with the servers, so their overhead must be minimal.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -70,13 +70,13 @@ impl Benchmark {
 fn main() -> Result<()> {
     let options = Options::parse();
 
-    // The first value takes some 50 ms to make, which must not count as time of the server.
+    // Generating the first value takes about 50 ms, which must not be attributed to the server.
     client::value(0);
 
     runtime(options.threads.get())?.block_on(run_until_signal(&options.benchmark))
 }
 
-/// Drops the run on SIGINT or SIGTERM, which ends its members and removes their data.
+/// Cancels the run on SIGINT or SIGTERM, which stops its members and removes their data.
 async fn run_until_signal(benchmark: &Benchmark) -> Result<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;

@@ -1,4 +1,4 @@
-//! `load size`: the memory, the disk space and the time of a restart that keys take, for
+//! `load size` measures memory, disk usage and restart time by key count, for
 //! `docs/reference/performance.md`.
 
 use crate::DETCD;
@@ -14,11 +14,11 @@ use std::ops::Range;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// A transaction of the fill stays within the server's default limits.
+/// Keeps preload transactions within the server's default limits.
 const TXN_PUTS_MAX: usize = 100;
 const TXN_BYTES_MAX: usize = 1 << 20;
 const TXNS_IN_FLIGHT: usize = 24;
-/// The member gets this long to finish the work that the fill has caused.
+/// Time for the member to finish background work after the preload.
 const PAUSE: Duration = Duration::from_secs(10);
 const RESTART_TIMEOUT: Duration = Duration::from_mins(15);
 
@@ -43,7 +43,7 @@ impl SizeOptions {
     }
 }
 
-/// Fills one member up to each size, and prints what it takes.
+/// Fills one member to each size and prints its resource usage.
 pub(crate) async fn run(options: &SizeOptions) -> Result<()> {
     ensure!(options.keys[0] > 0 && options.keys.is_sorted(), "--keys must be above 0, and ascend");
     let mut cluster = Cluster::start(Path::new(DETCD), 1, &[LARGE_QUOTA])?;

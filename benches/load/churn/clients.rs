@@ -1,4 +1,4 @@
-//! The clients of the churn: writers, lease holders, watchers, a lister and a compactor.
+//! Soak test clients: writers, lease holders, watchers, a lister and a compactor.
 
 use crate::client::objects::{self, PREFIX, PREFIX_END, in_time};
 use crate::client::{connect, connect_all, kv, mix, requests, value};
@@ -20,8 +20,8 @@ use tonic::transport::Channel;
 const WRITERS: usize = 500;
 const LEASE_INTERVAL: Duration = Duration::from_millis(500);
 const LEASE_TTL_SECONDS: u64 = 10;
-/// A new leader gives each lease its full TTL again, plus an election timeout, as in etcd. So an
-/// election just before the expiry makes a lease last for more than twice its TTL.
+/// As in etcd, a new leader resets each lease to its full TTL plus an election timeout, so an
+/// election just before expiry can more than double its lifetime.
 const EXPIRY_WAIT: Duration = Duration::from_secs(2 * LEASE_TTL_SECONDS + 5);
 /// The renewals span more than the TTL, so a lease survives only if they work.
 const RENEWALS: usize = 4;
@@ -31,10 +31,10 @@ const LIST_INTERVAL: Duration = Duration::from_secs(5);
 const LIST_PAGES: usize = 4;
 /// How long each of the watchers keeps a connection.
 const WATCH_SECONDS: [u64; 3] = [3, 11, 47];
-/// A watcher stays away this long, so that it has to catch up from the history.
+/// How long a watcher stays disconnected, which forces it to catch up from history.
 const RECONNECT_DELAY: Duration = Duration::from_millis(500);
 
-/// What has happened since the last sample.
+/// Activity since the last sample.
 #[derive(Default)]
 pub(super) struct Tally {
     pub(super) writes: Sample,
@@ -52,7 +52,7 @@ struct Object {
     revision: i64,
 }
 
-/// What a watcher has concluded from its events: so many keys exist at this revision.
+/// The key count at a revision, as derived from a watcher's events.
 struct Position {
     revision: i64,
     keys: i64,
@@ -64,8 +64,8 @@ pub(super) struct Clients {
     channels: Vec<Channel>,
     initial_keys: u64,
     value_bytes: usize,
-    /// The objects that nobody is writing. A writer takes its object out, so that an update never
-    /// races with a deletion.
+    /// Objects with no write in flight. A writer removes its object from the list, so that an
+    /// update never races with a deletion.
     idle: Mutex<Vec<Object>>,
     tally: Mutex<Tally>,
 }
@@ -104,7 +104,7 @@ impl Clients {
         self.tally.lock().expect("no holder panics")
     }
 
-    /// The connection for the call with this number. The members take turns.
+    /// Picks a connection round-robin by request number.
     pub(super) fn channel(&self, number: u64) -> &Channel {
         &self.channels[number as usize % self.channels.len()]
     }
@@ -166,7 +166,7 @@ impl Clients {
         }
     }
 
-    /// The life of one lease with its keys. Every other lease is revoked, and the rest expire.
+    /// Runs one lease through its lifecycle. Half of the leases are revoked, and the rest expire.
     async fn hold_lease(&self, number: u64) -> Result<()> {
         let mut kv = kv(self.channel(number));
         let mut leases = LeaseClient::new(self.channel(number).clone());
@@ -249,7 +249,7 @@ impl Clients {
         }
     }
 
-    /// Watches all keys on a new connection. Fails if an event is missing or comes twice.
+    /// Watches all keys on a new connection. Fails on a missing or duplicate event.
     async fn watch(&self, url: &str, from: Option<Position>, stay: Duration) -> Result<Position> {
         let channel = connect(url).await?;
         let latest = objects::revision(&channel).await?;
@@ -266,8 +266,8 @@ impl Clients {
         };
         let request = requests::watch(create);
 
-        // The requests end when `sender` is dropped. An endless stream of them would keep the watch
-        // and its connection open for good.
+        // Dropping `sender` ends the request stream. An infinite stream would leak the watch and
+        // its connection.
         let (sender, requests) = futures::channel::mpsc::unbounded();
         sender.unbounded_send(request)?;
         let mut client = WatchClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
@@ -281,8 +281,8 @@ impl Clients {
             self.tally().events += response.events.len() as u64;
         }
 
-        // The end of a lease deletes several keys in one revision. Only the count shows whether
-        // each of these events came once.
+        // Revoking a lease deletes several keys in one revision, so only the key count shows
+        // whether each event arrived exactly once.
         let keys = objects::count(&channel, position.revision).await?;
         ensure!(keys == position.keys, "{keys} keys exist, but the events leave {}", position.keys);
         self.tally().reconnects += 1;
@@ -312,8 +312,8 @@ impl Position {
     }
 }
 
-/// Waits until a call is due, and returns when its latency begins. If the call has waited for a
-/// free writer, that counts. Oversleeping does not.
+/// Waits until a request is due, and returns the start time for its latency. Queuing for a free
+/// writer counts as latency, but timer overshoot does not.
 async fn wait_until(due: Instant) -> Instant {
     let pause = due.saturating_duration_since(Instant::now());
     if pause.is_zero() {

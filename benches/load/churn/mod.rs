@@ -1,5 +1,4 @@
-//! A long, steady churn on three members, which shows whether memory, disk space, open files or
-//! latency creep up.
+//! A three-member soak test that detects growth in memory, disk usage, open files or latency.
 
 mod clients;
 mod samples;
@@ -46,7 +45,7 @@ pub(crate) struct ChurnOptions {
     chart: Option<PathBuf>,
 }
 
-/// Runs the churn, draws the chart and prints the table. Fails if the verdict does.
+/// Runs the soak test, draws the chart and prints the table. Fails if any check fails.
 pub(crate) async fn run(options: &ChurnOptions) -> Result<()> {
     record(options).await?;
 
@@ -104,8 +103,8 @@ async fn record(options: &ChurnOptions) -> Result<()> {
     Ok(())
 }
 
-/// Syncs one block again and again until `end`, and returns the p99 in milliseconds. If it rises
-/// together with that of the writes, then the disk was slow.
+/// Repeatedly fsyncs one block until `end`, and returns the p99 in milliseconds. If it rises along
+/// with write latency, the disk was slow.
 fn probe_disk(file: &File, end: Instant) -> Result<f64> {
     let mut sample = Sample::default();
     while Instant::now() < end {

@@ -1,4 +1,4 @@
-//! The samples of a churn, read from their file: the chart, and the verdict on whether it is flat.
+//! Loads soak test samples, charts them and checks them for growth.
 
 use crate::report::chart::{self, Line, Panel};
 use crate::report::{markdown_table, median};
@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// The names of the members, with which their figures begin: `m0 disk MiB`.
+/// Member names, which prefix their metrics, as in `m0 disk MiB`.
 pub(super) const MEMBERS: [&str; 3] = ["m0", "m1", "m2"];
 /// How much a figure may grow from the third quarter to the fourth. Latency is noisier.
 const RESOURCE_GROWTH_MAX: f64 = 1.10;
@@ -15,7 +15,7 @@ const P99_GROWTH_MAX: f64 = 1.25;
 /// One line of the file, a JSON object. A figure that could not be measured is null.
 type Figures = BTreeMap<String, Option<f64>>;
 
-/// A way to sum up the samples of a quarter.
+/// An aggregate over the samples of one quarter.
 struct Statistic {
     name: &'static str,
     compute: fn(Vec<f64>) -> f64,
@@ -65,8 +65,8 @@ impl Samples {
         chart::lines(&format!("Three members under churn, {rate:.0} writes a second"), &panels)
     }
 
-    /// Prints the third quarter beside the fourth. Fails if a figure has grown too much, if a
-    /// client has seen an error, or if a part of the workload has not run.
+    /// Compares the third and fourth quarters. Fails if a metric grew too much, a client saw an
+    /// error, or part of the workload did not run.
     pub(super) fn judge(&self) -> Result<()> {
         let mut faults = Vec::new();
         let mut table = markdown_table("figure | third quarter | fourth quarter | ratio | verdict");

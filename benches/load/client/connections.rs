@@ -17,7 +17,7 @@ const LEADER_WAIT: Wait = Wait::up_to(Duration::from_secs(60)).pause_ms(10);
 /// The settings for URLs that begin with `https`.
 static TLS: OnceLock<Config> = OnceLock::new();
 
-/// Makes the certificates that all connections with TLS use from now on. A second call fails.
+/// Generates the certificates for all subsequent TLS connections. Fails if called twice.
 pub(crate) fn make_certificates() -> Result<Certificates> {
     let certificates =
         Certificates::new().map_err(|error| anyhow!("cannot make certificates: {error}"))?;
@@ -46,12 +46,12 @@ pub(crate) async fn connect(url: &str) -> Result<Channel> {
     }
 }
 
-/// Opens `count` connections, to each of the URLs in turn.
+/// Opens `count` connections, round-robin across the URLs.
 pub(crate) async fn connect_all(urls: &[String], count: usize) -> Result<Vec<Channel>> {
     try_join_all(urls.iter().cycle().take(count).map(|url| connect(url))).await
 }
 
-/// Opens `count` connections, to each of the members in turn. The first goes to the leader.
+/// Opens `count` connections, round-robin across the members, starting with the leader.
 pub(crate) async fn connect_leader_first(cluster: &Cluster, count: usize) -> Result<Vec<Channel>> {
     connect_all(&urls_leader_first(cluster).await?, count).await
 }
@@ -86,7 +86,7 @@ fn endpoint(url: &str) -> Result<Endpoint> {
     Ok(detcd_net::with_window(endpoint, detcd_net::CLIENT_WINDOW))
 }
 
-/// A client of the KV service that takes responses of any size.
+/// Creates a KV client with no response size limit.
 pub(crate) fn kv(channel: &Channel) -> KvClient<Channel> {
     KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX)
 }

@@ -17,8 +17,8 @@ pub(crate) fn key(number: u64) -> Bytes {
     format!("/load/{number:010}").into()
 }
 
-/// A value that does not compress, and differs from those before. Otherwise detcd's files would be
-/// smaller than those of any real data. It is a slice of one buffer, so nothing is copied.
+/// Returns a distinct, incompressible value, so that detcd's files are not unrealistically small.
+/// It is a zero-copy slice of a shared buffer.
 pub(crate) fn value(size_bytes: usize) -> Bytes {
     assert!(size_bytes < NOISE_BYTES, "values have less than 32 MiB");
     let offset = TAKEN_BYTES.fetch_add(size_bytes, Ordering::Relaxed) % (NOISE_BYTES - size_bytes);
@@ -33,15 +33,15 @@ pub(crate) fn mix(number: u64) -> u64 {
     mixed ^ (mixed >> 31)
 }
 
-/// The number at this position of a fixed random order of `0..count`. Each number comes once.
+/// Returns the element at `position` in a fixed random permutation of `0..count`.
 pub(crate) fn shuffle(position: u64, count: u64) -> u64 {
     const ROUNDS: usize = 3;
     assert!(position < count, "position {position} is not below {count}");
     let bits = count.next_power_of_two().ilog2().max(2);
     let mask = (1 << bits) - 1;
 
-    // Each step can be undone, so it permutes the numbers of this many bits. A result that is too
-    // large is permuted again (cycle walking).
+    // Each step is invertible, so it permutes the integers of this bit width. An out-of-range
+    // result is permuted again (cycle walking).
     let mut number = position;
     loop {
         for _ in 0..ROUNDS {

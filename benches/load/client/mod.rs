@@ -1,4 +1,4 @@
-//! What the clients of all benchmarks share: connections, keys, requests, and when to send them.
+//! Client code shared by all benchmarks: connections, keys, requests and scheduling.
 
 mod connections;
 mod data;
@@ -13,5 +13,5 @@ pub(crate) use connections::{
 pub(crate) use data::{key, mix, shuffle, value};
 pub(crate) use stamps::Stamps;
 
-/// The flag of a member for a quota that no benchmark reaches.
+/// A server flag that sets a quota no benchmark reaches.
 pub(crate) const LARGE_QUOTA: &str = "--quota-backend-bytes=68719476736";

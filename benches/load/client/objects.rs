@@ -21,21 +21,21 @@ pub(crate) const PAGE_KEYS: i64 = 500;
 
 const NAMESPACES: u64 = 1000;
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
-/// A transaction of the fill stays within the server's default limits.
+/// Keeps preload transactions within the server's default limits.
 const FILL_PUTS_MAX: usize = 128;
 const FILL_BYTES_MAX: usize = 1 << 20;
 const FILL_CLIENTS: usize = 24;
 const FILL_RETRY_MAX: Duration = Duration::from_secs(60);
 
-/// The key of an object, 50 bytes long. Consecutive objects belong to different namespaces, so
-/// neighbours in a list are not neighbours on the disk.
+/// An object's 50-byte key. Consecutive objects belong to different namespaces, so keys that are
+/// adjacent in a list are scattered on disk.
 pub(crate) fn key(number: u64) -> Bytes {
     let namespace = number % NAMESPACES;
     let suffix = mix(number) >> 44;
     format!("/registry/pods/namespace-{namespace:04}/pod-{number:010}-{suffix:05x}").into()
 }
 
-/// Fails a call that hangs, so that it is counted and the run goes on.
+/// Applies a timeout, so that a hung request counts as an error instead of blocking the run.
 pub(crate) async fn in_time<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
     let outcome = tokio::time::timeout(CALL_TIMEOUT, call).await;
     outcome.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response in time")))

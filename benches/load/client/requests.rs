@@ -17,7 +17,7 @@ use tonic::transport::Channel;
 /// The number of transactions in flight while a store is filled.
 const FILL_CLIENTS: usize = 200;
 
-/// The grant of a lease that does not expire during a run. The server chooses its id.
+/// Requests a lease that outlasts the run, with a server-assigned ID.
 pub(crate) const LEASE_GRANT: pb::LeaseGrantRequest = pb::LeaseGrantRequest { ttl: 3600, id: 0 };
 
 pub(crate) fn put(key: Bytes, value: Bytes) -> pb::PutRequest {
@@ -30,7 +30,8 @@ pub(crate) fn put_all(keys: impl Iterator<Item = Bytes>, value_bytes: usize) -> 
     pb::TxnRequest { success: puts.map(operation).collect(), ..Default::default() }
 }
 
-/// The transaction of Kubernetes: it puts if the key still has `revision`, and otherwise reads it.
+/// The Kubernetes compare-and-swap: puts the key if it is still at `revision`, and otherwise reads
+/// it.
 pub(super) fn compare_and_put(put: pb::PutRequest, revision: i64) -> pb::TxnRequest {
     let compare = pb::Compare {
         result: CompareResult::Equal.into(),

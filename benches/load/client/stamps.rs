@@ -1,4 +1,4 @@
-//! Values that carry a time, from which a watcher computes the latency of an event.
+//! Timestamped values for measuring watch event latency.
 
 use super::data::value;
 use anyhow::{Context, Result};
@@ -22,7 +22,7 @@ impl Stamps {
         [&stamp[..], &value(size_bytes - stamp.len())].concat().into()
     }
 
-    /// How long ago the time in this value was.
+    /// The time elapsed since the value's timestamp.
     pub(crate) fn age(self, value: &[u8]) -> Result<Duration> {
         let stamp = value.first_chunk().context("an event lacks its value")?;
         let time = self.epoch + Duration::from_micros(u64::from_be_bytes(*stamp));

@@ -1,5 +1,5 @@
-//! A store with millions of keys: the latency of updates during maintenance, compared with that of
-//! a small store at the same rate.
+//! Measures update latency during maintenance of a store with millions of keys, against a small
+//! baseline store at the same rate.
 
 mod store;
 mod updates;
@@ -17,9 +17,9 @@ use tokio::time::timeout;
 use updates::WINDOW_SECONDS;
 
 const SMALL_KEYS: u64 = 10_000;
-/// An estimate of what an object takes on the disk besides its value: its key and its revisions.
+/// The estimated disk overhead per object, for its key and revisions.
 const OVERHEAD_BYTES: u64 = 100;
-/// The goal: the p99 is at most so many times that of the small store.
+/// The target for the maximum p99, as a multiple of the baseline.
 const P99_RATIO_MAX: f64 = 3.0;
 /// A phase that lasts longer than this compacts its history at this interval.
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(120);
@@ -75,14 +75,14 @@ enum Phase {
     Restart,
 }
 
-/// What each running member has used, in MiB.
+/// Resource usage of each running member, in MiB.
 struct Resources {
     peak_rss: String,
     disk: String,
 }
 
 impl Resources {
-    /// Measures and prints them. The peak is that since the last report.
+    /// Measures and prints resource usage. The peak covers the time since the last report.
     fn report(store: &Store) -> Resources {
         let peak_rss = comma_separated(&store.take_peak_rss_mib(), 0);
         let disk = comma_separated(&store.disk_mib(), 0);
@@ -194,7 +194,7 @@ impl Run<'_> {
         self.measure(name, store, async |store| observe(store, time).await.map(drop)).await
     }
 
-    /// Runs an operation beside updates. It gets a row even if it fails.
+    /// Runs an operation under update load, and records a row even if it fails.
     async fn measure(
         &mut self,
         name: &'static str,
@@ -278,7 +278,7 @@ impl Run<'_> {
     }
 }
 
-/// Refuses, before the long fill, a run that could fill the disk.
+/// Fails before the lengthy preload if the run could fill the disk.
 fn check_free_space(options: &LargeOptions) -> Result<()> {
     let dir = harness::scratch_dir("space")?;
     let df = Command::new("df").args(["--output=avail", "--block-size=1"]).arg(&dir).output();
@@ -294,7 +294,7 @@ fn check_free_space(options: &LargeOptions) -> Result<()> {
     Ok(())
 }
 
-/// Measures how many updates a second the store can take.
+/// Measures peak throughput in updates per second.
 async fn highest_rate(store: &Store, duration: Duration) -> Result<u64> {
     flush_disks()?;
     println!("highest rate:");
@@ -305,7 +305,7 @@ async fn highest_rate(store: &Store, duration: Duration) -> Result<u64> {
     Ok(updates.per_second() as u64)
 }
 
-/// Leaves the store alone for a while. Prints and returns the MiB that each member has scrubbed.
+/// Waits for `duration`, then prints and returns the MiB that each member scrubbed.
 async fn observe(store: &Store, duration: Duration) -> Result<Vec<f64>> {
     let scrubbed = store.scrubbed_during(duration).await?;
     let passes = comma_separated(&store.metric("detcd_scrubs_total")?, 0);

@@ -1,4 +1,4 @@
-//! A filled cluster, and what an operator does to it.
+//! A preloaded cluster and its maintenance operations.
 
 use super::updates::Updates;
 use crate::DETCD;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tonic::transport::Channel;
 
-/// A change of membership is refused until the members have been connected for some seconds.
+/// Membership changes are rejected until the members have been connected for a few seconds.
 const RECONFIGURE_MAX: Duration = Duration::from_secs(30);
 /// The scrub starts a pass every minute, unless the last one is still running.
 const SCRUB_WAIT_MAX: Duration = Duration::from_secs(70);
@@ -28,12 +28,12 @@ const LAG_WAIT: Wait = Wait::up_to(LAG_MAX).pause_ms(20);
 const BACKUP_SYNC_BYTES: usize = 8 << 20;
 const MIB: f64 = 1_048_576.0;
 
-/// Dropping it ends the members, and removes their data and the backup.
+/// A running cluster. Dropping it stops the members and removes their data and the backup.
 pub(super) struct Store {
     cluster: Cluster,
     /// The indexes of the members that serve the clients.
     serving: Vec<usize>,
-    /// The follower that the clients have left, because it is going to be replaced.
+    /// The follower that was drained of clients ahead of its replacement.
     drained: Option<usize>,
     keys: u64,
     pub(super) updates: Arc<Updates>,
@@ -102,8 +102,8 @@ impl Store {
         Ok(())
     }
 
-    /// Waits until every member scrubs. At the default speed a large store always does, from one
-    /// minute after its start.
+    /// Waits until every member is scrubbing. At the default rate, a large store scrubs
+    /// continuously from one minute after startup.
     pub(super) async fn wait_for_scrub(&self) -> Result<()> {
         let begin = Instant::now();
         while self.scrubbed_during(Duration::from_millis(1500)).await?.contains(&0.0) {
@@ -129,7 +129,7 @@ impl Store {
         Ok(())
     }
 
-    /// Saves a backup of the leader beside the data, on the same disk.
+    /// Saves a backup of the leader to the same disk as the data.
     pub(super) async fn back_up(&self) -> Result<()> {
         let channel = connect(self.url(self.leader().await?)).await?;
         let response = MaintenanceClient::new(channel).snapshot(pb::SnapshotRequest {}).await?;

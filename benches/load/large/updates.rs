@@ -1,4 +1,4 @@
-//! Updates of random objects: as fast as possible, or at a fixed rate beside an operation.
+//! Updates random objects, either at peak throughput or at a fixed rate during an operation.
 
 use crate::client::objects::{self, in_time};
 use crate::client::{connect_all, mix};
@@ -23,7 +23,7 @@ const DRAIN_MAX: Duration = Duration::from_secs(10);
 /// Latencies are also reported for each period of this length.
 pub(super) const WINDOW_SECONDS: u64 = 2;
 
-/// The clients' knowledge of the objects of one store.
+/// Client-side state for the objects in one store.
 pub(super) struct Updates {
     /// The last known revision of each object.
     revisions: Vec<AtomicI64>,

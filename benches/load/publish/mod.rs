@@ -25,10 +25,10 @@ use std::time::{Duration, Instant};
 const MEMBERS: usize = 3;
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Measures, or reads saved results, and then changes the pages.
+/// Runs the benchmark or loads saved results, then regenerates the pages.
 ///
 /// # Errors
-/// If a call fails, the run ends and changes no page. What was measured until then is saved.
+/// A failed request aborts the run without changing any page. Partial results are saved.
 pub(crate) async fn run(options: &PublishOptions) -> Result<()> {
     let results = match &options.render {
         Some(file) => Results::load(file)?,
@@ -63,7 +63,7 @@ async fn measure(options: &PublishOptions) -> Result<Results> {
     let begin = Instant::now();
     for round in 1..=options.rounds {
         for (index, &part) in parts.iter().enumerate() {
-            // The second server may find the disk still busy, so they take turns to be first.
+            // Alternate the order, because the second server may find the disk still busy.
             let mut order = servers.clone();
             if (round + index).is_multiple_of(2) {
                 order.reverse();

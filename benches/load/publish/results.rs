@@ -26,7 +26,7 @@ pub(super) enum Metric {
     P99,
     Time,
     Size,
-    /// The time that as many bytes take on the same path, without a server or HTTP/2.
+    /// The time to send the same number of bytes over the same path, without a server or HTTP/2.
     BareTcp,
     /// A durable append to a file, without a server.
     BareSync,
@@ -43,13 +43,13 @@ pub(super) enum Metric {
     AnonymousMemory,
     PeakRss,
     GeneratorCores,
-    /// What the rest of the machine used. It shows a disturbed measurement.
+    /// CPU used by other processes, which indicates interference.
     OtherCores,
 }
 
 pub(super) type Figures = BTreeMap<Metric, f64>;
 
-/// Everything that the pages are made from.
+/// The input for the generated pages.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Results {
     /// The servers that were measured, with their versions.
@@ -158,7 +158,7 @@ impl Results {
             .collect()
     }
 
-    /// detcd over etcd in each round that has measured both, from the lowest ratio to the highest.
+    /// The detcd-to-etcd ratio of each round that measured both, in ascending order.
     pub(super) fn ratios(&self, part: Part, row: &str, metric: Metric) -> Vec<f64> {
         let etcd = self.by_round(part, row, metric, Server::Etcd);
         let detcd = self.by_round(part, row, metric, Server::Detcd);

@@ -9,9 +9,9 @@ const LEFT: f64 = 64.0;
 const RIGHT: f64 = 392.0;
 const TOP: f64 = 56.0;
 const BOTTOM: f64 = 240.0;
-/// The colours of the lines of a panel, in order.
+/// Line colors, in order of use within a panel.
 pub(crate) const COLOURS: [&str; 5] = ["#6e7781", "#1f6feb", "#bf5b04", "#1a7f37", "#8250df"];
-/// A line with more points has no dots, which would hide it.
+/// Lines with more points are drawn without markers, which would obscure them.
 const DOTS_MAX: usize = 30;
 
 /// One series. Points that the axes cannot show, such as NaN, are left out.
@@ -132,7 +132,7 @@ fn grid(x_axis: &Axis, y_axis: &Axis) -> String {
     svg
 }
 
-/// Hides errors of rounding: three steps of 0.1 are 0.3.
+/// Formats a tick without floating-point noise, so that 3 * 0.1 prints as 0.3.
 fn tick_label(tick: f64) -> String {
     ((tick * 1e6).round() / 1e6).to_string()
 }
@@ -170,7 +170,7 @@ impl Axis {
         Axis { ticks, is_logarithmic: true }
     }
 
-    /// Where the value lies, if the axis runs from the pixel `start` to the pixel `end`.
+    /// Maps a value to a pixel coordinate between `start` and `end`.
     fn pixel(&self, value: f64, start: f64, end: f64) -> f64 {
         let first = self.ticks[0];
         let last = self.ticks[self.ticks.len() - 1];

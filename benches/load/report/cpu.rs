@@ -1,4 +1,4 @@
-//! Who has kept the machine's cores busy during a measurement.
+//! Attributes CPU usage to the servers, the load generator and other processes.
 
 use anyhow::{Context, Result, ensure};
 use harness::usage;
@@ -7,7 +7,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// A moment, and the CPU time that had been used until then.
+/// A snapshot of cumulative CPU times.
 pub(crate) struct CpuTimes {
     at: Instant,
     machine_seconds: f64,
@@ -15,12 +15,12 @@ pub(crate) struct CpuTimes {
     generator_seconds: f64,
 }
 
-/// The average numbers of busy cores between two moments.
+/// The average number of busy cores between two snapshots.
 pub(crate) struct Cores {
     pub(crate) elapsed: Duration,
     pub(crate) servers: f64,
     pub(crate) generator: f64,
-    /// What the rest of the machine used. It shows a disturbed measurement.
+    /// CPU used by other processes, which indicates interference.
     pub(crate) others: f64,
 }
 

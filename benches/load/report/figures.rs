@@ -1,4 +1,4 @@
-//! Figures as they stand in a table.
+//! Number formatting and statistics for tables.
 
 use comfy_table::{Table, presets};
 use std::time::Duration;
@@ -21,7 +21,7 @@ pub(crate) fn figure(value: f64) -> String {
     format!("{value:.decimals$}")
 }
 
-/// The middle of the finite values, or the mean of the two in the middle. NaN if there is none.
+/// The median of the finite values, or NaN if there are none.
 pub(crate) fn median(mut values: Vec<f64>) -> f64 {
     values.retain(|value| value.is_finite());
     if values.is_empty() {
@@ -37,7 +37,7 @@ pub(crate) fn median(mut values: Vec<f64>) -> f64 {
     }
 }
 
-/// The duration in milliseconds, with their fraction.
+/// The duration in fractional milliseconds.
 pub(crate) fn millis(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1000.0
 }

@@ -1,4 +1,4 @@
-//! What was measured, and how it is shown: latencies, CPU time, tables and charts.
+//! Measurement and reporting: latencies, CPU time, tables and charts.
 
 pub(crate) mod chart;
 mod cpu;

@@ -5,16 +5,16 @@ use std::fmt;
 use std::time::{Duration, Instant};
 use tonic::Status;
 
-/// The outcomes of calls. `collect` joins the samples of several clients.
+/// Request outcomes. Use `collect` to merge the samples of several clients.
 #[derive(Debug, Default)]
 pub(crate) struct Sample {
     latencies_us: Vec<u32>,
-    /// How often each error has occurred, by its text.
+    /// Error counts by message.
     errors: BTreeMap<String, u64>,
 }
 
 impl Sample {
-    /// Adds a call that has just returned, and whose latency counts from `begin`.
+    /// Records a request that just completed, measuring its latency from `begin`.
     pub(crate) fn add(&mut self, begin: Instant, outcome: Result<(), Status>) {
         match outcome {
             Ok(()) => self.add_latency(begin.elapsed()),
@@ -50,7 +50,7 @@ impl Sample {
         }
     }
 
-    /// Sums up calls that were made within `elapsed`.
+    /// Summarizes the requests made within `elapsed`.
     pub(crate) fn summarize(self, elapsed: Duration) -> Summary {
         Summary { count: self.count(), elapsed, latency: self.percentiles(), errors: self.errors }
     }
@@ -69,7 +69,7 @@ impl FromIterator<Sample> for Sample {
     }
 }
 
-/// Percentiles of latencies. They are NaN if no call has succeeded.
+/// Latency percentiles, which are NaN if no request succeeded.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Percentiles {
     pub(crate) p50_ms: f64,
@@ -84,12 +84,12 @@ pub(crate) struct Summary {
     pub(crate) count: u64,
     pub(crate) elapsed: Duration,
     pub(crate) latency: Percentiles,
-    /// How often each error has occurred, by its text.
+    /// Error counts by message.
     pub(crate) errors: BTreeMap<String, u64>,
 }
 
 impl Summary {
-    /// Successful calls a second.
+    /// Successful requests per second.
     pub(crate) fn per_second(&self) -> f64 {
         self.count as f64 / self.elapsed.as_secs_f64()
     }
@@ -112,7 +112,7 @@ impl fmt::Display for Summary {
     }
 }
 
-/// The latency that this share of the calls did not exceed. The share is above 0, and at most 1.
+/// The latency at quantile `share`, which must be above 0 and at most 1.
 fn percentile_ms(sorted_us: &[u32], share: f64) -> f64 {
     if sorted_us.is_empty() {
         return f64::NAN;

@@ -1,4 +1,4 @@
-//! One figure of both servers, as it stands in a table.
+//! A table cell that compares one metric across both servers.
 
 use crate::publish::options::Part;
 use crate::publish::parts::curve;
@@ -19,7 +19,7 @@ pub(super) struct Cell {
     metric: Metric,
     etcd: Value,
     detcd: Value,
-    /// detcd over etcd within each round, from the lowest.
+    /// Per-round detcd-to-etcd ratios, in ascending order.
     round_ratios: Vec<f64>,
 }
 
@@ -42,7 +42,7 @@ impl Cell {
         }
     }
 
-    /// Such as `200 / 100 (0.50, 0.45-0.60)`.
+    /// Formats the cell, for example as `200 / 100 (0.50, 0.45-0.60)`.
     pub(super) fn text(&self) -> String {
         let etcd = self.etcd.text();
         let detcd = self.detcd.text();
@@ -62,7 +62,7 @@ impl Cell {
         format!("| {title} | {} | {} | {ratio} | {spread} |\n", self.etcd.text(), self.detcd.text())
     }
 
-    /// detcd over etcd, if the figures can be compared.
+    /// The detcd-to-etcd ratio, if the figures are comparable.
     fn ratio(&self) -> Option<f64> {
         if WITHOUT_RATIO.contains(&self.metric) {
             return None;

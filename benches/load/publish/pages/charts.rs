@@ -43,7 +43,7 @@ fn bar(x: f64, y: f64, width: f64, colour: &str, label: &str) -> String {
     format!("<rect x='{x}' y='{y}' width='{width:.1}' height='18' fill='{colour}'/>\n{label}")
 }
 
-/// The latency of puts over the offered rate, with a line for each server.
+/// Plots put latency against offered rate, with one line per server.
 pub(super) fn latencies(results: &Results) -> String {
     let panels = [Metric::P50, Metric::P99].map(|metric| Panel {
         title: format!("{} (logarithmic)", metric.title()),

@@ -16,7 +16,7 @@ use std::path::Path;
 const BEGIN: &str = "<!-- `load publish` writes from here -->\n";
 const END: &str = "<!-- to here -->\n";
 
-/// Changes the pages below `root`. It is an error if the results lack a server or a part.
+/// Regenerates the pages under `root`. Fails if the results lack a server or a part.
 pub(super) fn write(root: &Path, results: &Results) -> Result<()> {
     ensure!(results.names.len() == SERVERS.len(), "the pages need results of both servers");
     for part in
@@ -44,7 +44,7 @@ pub(super) fn write(root: &Path, results: &Results) -> Result<()> {
     Ok(())
 }
 
-/// Says what was measured, where, and how often.
+/// Describes the benchmark setup.
 fn setting(results: &Results) -> String {
     let etcd = &results.names[&Server::Etcd];
     let detcd = &results.names[&Server::Detcd];

@@ -1,4 +1,4 @@
-//! The time in which a near and a distant client receive a backup of one member.
+//! Measures the backup download time from one member, for a local and a remote client.
 
 use super::meter;
 use crate::client::{connect, requests};
@@ -14,7 +14,7 @@ use tokio::net::{TcpListener, TcpStream};
 const KEYS: u64 = 25_000;
 const KEYS_PER_TXN: u64 = 10;
 const VALUE_BYTES: usize = 4096;
-/// Each row with its round trip. The near client needs no forwarder.
+/// Row labels and round-trip times. The local client needs no forwarder.
 const CLIENTS: [(&str, Option<Duration>); 2] =
     [("Near client", None), ("Client 2 ms away", Some(Duration::from_millis(2)))];
 const CHUNK_BYTES: usize = 256 << 10;
@@ -47,7 +47,7 @@ fn route(target: &str, round_trip: Option<Duration>) -> Result<(String, Option<F
     Ok((forwarder.url.clone(), Some(forwarder)))
 }
 
-/// Times so many bytes without a server. A backup that takes little longer has measured the path.
+/// Times a raw TCP transfer of `bytes`. A backup time close to this is limited by the network path.
 async fn bare_tcp(bytes: usize, round_trip: Option<Duration>) -> Result<Duration> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let (url, _forwarder) = route(&format!("http://{}", listener.local_addr()?), round_trip)?;

@@ -1,4 +1,4 @@
-//! The highest rate of short calls. Each client sends its next call when the last has returned.
+//! Measures peak throughput of small requests with closed-loop clients.
 
 use super::{lower_bound, meter};
 use crate::client::{connect_leader_first, key, kv, mix, requests, value};
@@ -24,7 +24,7 @@ const CLIENTS: u64 = 1000;
 pub(crate) const DURATION: Duration = Duration::from_millis(2500);
 const WARM_UP: Duration = Duration::from_millis(500);
 
-/// Fills the cluster, and runs one workload after the other on it.
+/// Preloads the cluster and runs the workloads sequentially.
 pub(crate) async fn measure(
     cluster: &Cluster,
     options: &PublishOptions,
@@ -78,7 +78,7 @@ async fn closed_loop(
     Ok(figures)
 }
 
-/// The time in which responses count. All clients are busy from before it until after it.
+/// The measurement window. All clients are active throughout it.
 #[derive(Default)]
 struct Window {
     has_begun: AtomicBool,

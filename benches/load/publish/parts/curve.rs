@@ -1,4 +1,4 @@
-//! The latency of puts at rising rates, in an open loop, until the server is saturated.
+//! Measures open-loop put latency at increasing rates until the server saturates.
 
 use super::calls::{CONNECTIONS, KEYS, VALUE_BYTES};
 use super::meter;
@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-/// The offered rates, in puts a second. Each is also the name of its row.
+/// The offered rates in puts per second, which also label the rows.
 const RATES: [u64; 17] = [
     100, 250, 500, 1000, 2000, 4000, 6000, 8000, 12_000, 16_000, 24_000, 32_000, 48_000, 64_000,
     96_000, 128_000, 192_000,
@@ -51,7 +51,7 @@ pub(crate) async fn measure(
         meter::add_calls(&mut figures, &puts);
         recorder.add(&rate.to_string(), figures);
 
-        // One stall of the disk must not end the curve, so it takes two steps in a row.
+        // Require two consecutive saturated steps, so that one disk stall does not end the curve.
         let is_saturated = achieved < ACHIEVED_PERCENT_MIN;
         if is_saturated && was_saturated {
             break;
@@ -68,7 +68,7 @@ pub(crate) fn is_sustained(results: &Results, row: &str, server: Server) -> bool
     2 * rounds > results.rounds
 }
 
-/// The rates with which the server has kept up, from the lowest.
+/// The rates that the server sustained, in ascending order.
 pub(crate) fn sustained_rates(results: &Results, server: Server) -> Vec<u64> {
     RATES.into_iter().filter(|rate| is_sustained(results, &rate.to_string(), server)).collect()
 }
@@ -99,7 +99,7 @@ async fn offer(channels: &[Channel], rate: u64, duration: Duration) -> Result<Sa
     Ok(sample)
 }
 
-/// An overloaded server may refuse a put or let it time out, which lowers the achieved rate.
+/// An overloaded server may reject or time out a put, which lowers the achieved rate.
 fn record(sample: &mut Sample, outcome: Result<Duration, Status>) -> Result<()> {
     match outcome {
         Ok(latency) => sample.add_latency(latency),

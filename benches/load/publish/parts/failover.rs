@@ -1,4 +1,4 @@
-//! The CPU time of an idle cluster, and the pause of writes when its leader is lost.
+//! Measures idle CPU usage, and write downtime after a leader failure.
 
 use super::calls::{KEYS, KEYS_PER_TXN, VALUE_BYTES};
 use crate::client::{connect_all, find_leader, kv, requests};
@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tonic::transport::Channel;
 
-/// Just after a start, a member has work left and elections differ, so one election timeout passes.
+/// Wait one election timeout after startup, when members still have pending work and elections
+/// behave differently.
 const AFTER_START: Duration = Duration::from_secs(1);
 const IDLE_DURATION: Duration = Duration::from_secs(4);
 /// Each of the other members gets a put this often.
@@ -25,11 +26,11 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 enum Loss {
     /// The process ends, so its machine refuses connections.
     Killed,
-    /// The process stands still, as if its machine were gone.
+    /// The process is suspended, which mimics a machine failure.
     Frozen,
 }
 
-/// Fills the cluster, leaves it alone for a while, and then loses the leader once in each way.
+/// Preloads the cluster, measures it while idle, then injects each kind of leader failure.
 pub(crate) async fn measure(
     cluster: &mut Cluster,
     options: &PublishOptions,
@@ -57,7 +58,7 @@ pub(crate) async fn measure(
     Ok(())
 }
 
-/// Takes the leader away, and times the pause.
+/// Kills or freezes the leader, and measures the write downtime.
 async fn lose_leader(cluster: &mut Cluster, leader: usize, loss: Loss) -> Result<Duration> {
     let mut followers = cluster.endpoints();
     followers.remove(leader);
@@ -70,7 +71,7 @@ async fn lose_leader(cluster: &mut Cluster, leader: usize, loss: Loss) -> Result
     time_until_put_succeeds(&channels).await
 }
 
-/// A put that was forwarded to the lost leader can hang, so none waits for an earlier one.
+/// Sends puts concurrently, because one forwarded to the failed leader can hang.
 async fn time_until_put_succeeds(channels: &[Channel]) -> Result<Duration> {
     let begin = Instant::now();
     let (sender, mut successes) = mpsc::channel(1);

@@ -1,5 +1,5 @@
-//! A steady load shaped like Kubernetes: updates, pages of lists, watches and compactions. Each
-//! member has one connection with one watch, as if from an API server of its own.
+//! A steady Kubernetes-like workload of updates, paginated lists, watches and compactions. Each
+//! member has one connection with one watch, as if it had its own API server.
 
 use super::meter;
 use crate::client::{Stamps, connect_leader_first, key, kv, requests, schedule};
@@ -27,7 +27,7 @@ const UPDATES_PER_SECOND: u64 = 300;
 const PAGES_PER_SECOND: u64 = 4;
 const PAGE_KEYS: u64 = 500;
 const COMPACTIONS: u32 = 2;
-/// Steps of this prime scatter the updates, and reach every object before any comes again.
+/// A prime stride scatters the updates and visits every object before repeating.
 const STRIDE: u64 = 7919;
 const EVENT_TIMEOUT: Duration = Duration::from_secs(30);
 

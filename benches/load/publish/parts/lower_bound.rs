@@ -1,4 +1,4 @@
-//! The time that the disk and the network alone need for a put.
+//! The lower bound that the disk and network impose on put latency.
 //!
 //! A put travels from the client to the leader, on to a follower, and back: two round trips. The
 //! follower syncs its log before it responds. The leader can sync its own meanwhile.
@@ -55,7 +55,7 @@ fn sync_ms(path: &Path) -> io::Result<f64> {
     Ok(sync_ms)
 }
 
-/// The time until another thread has sent a message back, over TCP on loopback.
+/// The round-trip time to another thread over loopback TCP.
 fn round_trip_ms() -> io::Result<f64> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let mut client = TcpStream::connect(listener.local_addr()?)?;

@@ -1,4 +1,4 @@
-//! Takes the figures of one measurement: CPU time, memory and percentiles.
+//! Collects CPU time, memory usage and latency percentiles for one measurement.
 
 use crate::publish::results::{Figures, Metric};
 use crate::report::{CpuTimes, Sample, millis};
@@ -10,7 +10,7 @@ use std::time::Duration;
 /// The kernel keeps no peak of anonymous memory, so it is sampled this often.
 const SAMPLE_PERIOD: Duration = Duration::from_millis(100);
 
-/// Does the work. Returns its outcome, its time, and what the processes have used meanwhile.
+/// Runs the work, and returns its result, its duration and the processes' resource usage.
 pub(super) async fn during<T>(
     cluster: &Cluster,
     work: impl Future<Output = Result<T>>,
