@@ -23,7 +23,7 @@
 //! | `DETCD_CLIENT` | the binary of `go/` |
 //! | `DETCD_H2SPEC`, `DETCD_NGINX` | h2spec, as pinned in `h2spec/go.mod`, and nginx |
 //! | `DETCD_JARS`, `DETCD_NODE_MODULES` | directories with the libraries of `java/` and `node/` |
-//! | `DETCD_PROMETHEUS` | Prometheus, with `promtool` beside it |
+//! | `DETCD_PROMETHEUS` | Prometheus, with `promtool` in the same directory |
 //! | `DETCD_OLD` | a build of the last release |
 //! | `DETCD_CHROMIUM` | Chromium, for the manual's screenshots |
 //! | `DETCD_PROGRAM` | a server to test instead of this build, such as a release build or etcd |

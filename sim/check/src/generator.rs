@@ -436,7 +436,7 @@ impl Generator {
         let id = self.lease();
         match self.rng.below(10) {
             // An ID always gets the same TTL. A response to TimeToLive is put together from two
-            // reads, and the ID may be granted anew between them.
+            // reads, and the ID may be granted again between them.
             0..=2 => Request::LeaseGrant(LeaseGrantRequest { id, ttl: id.abs() - 1 }),
             3 => Request::LeaseGrant(LeaseGrantRequest { id: 0, ttl: 1 }),
             4 => Request::LeaseRevoke(LeaseRevokeRequest { id }),

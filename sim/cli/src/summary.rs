@@ -61,7 +61,7 @@ pub(crate) fn duration(time: Duration) -> String {
     }
 }
 
-/// A heading with its lines beside it; nothing if there are no lines.
+/// Formats a heading with its lines to the right, or nothing if there are no lines.
 fn section(heading: &str, lines: &[String]) -> String {
     let mut text = String::new();
     for (number, line) in lines.iter().enumerate() {

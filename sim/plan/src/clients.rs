@@ -188,7 +188,7 @@ fn draw_many_keys(seed: u64) -> Option<u64> {
     }
 }
 
-/// In a few runs 65 to 100 clients wait for the lock at once.
+/// In a few runs 65 to 100 clients wait for the lock concurrently.
 fn draw_lock_waiters(seed: u64) -> u64 {
     let mut rng = SimRng::new(seed, "workload/crowd");
     if rng.chance(20) { rng.between(65, 100) } else { 0 }

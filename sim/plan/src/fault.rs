@@ -447,7 +447,7 @@ pub enum Fault {
     },
 
     // --- clients ---
-    /// Many requests at once, as after an outage.
+    /// A burst of requests, as after an outage.
     Burst {
         target: Target,
         requests: u64,

@@ -1,7 +1,7 @@
 //! Generates a plan's faults, using a separate random stream for each class.
 //!
 //! No plan destroys more than the protocol promises to survive. A power failure loses only data
-//! that was never reported as durable, so it may hit all members, even at once. Bit rot and
+//! that was never reported as durable, so it may hit all members simultaneously. Bit rot and
 //! misdirected writes destroy durable data. They hit at most a minority of the members, always the
 //! same ones in one run, and never a cluster of one member.
 

@@ -275,7 +275,7 @@ impl HostNames {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Backups {
-    /// The number of records that are read at once. Other tasks run in between.
+    /// The number of records read per step. Other tasks run between steps.
     pub(crate) chunk_records: usize,
     pub(crate) piece_bytes: usize,
 }

@@ -24,7 +24,7 @@ const MEMBER: &str = "member";
 /// <root>/lock                    held by the process that uses the directory
 /// <root>/member/wal/             segments of the log, unless the log has another directory
 /// <root>/member/wal.location     the name of that directory
-/// <root>/member/vote.0, vote.1   term and vote; they are beside the log if it is elsewhere
+/// <root>/member/vote.0, vote.1   term and vote; stored with the log if that is elsewhere
 /// <root>/member/runs/            data files and manifests
 /// <root>/member/halted           why the member may not start, if its log can't be trusted
 /// <root>/flight/                 files of the flight recorder; nothing here depends on them

@@ -13,7 +13,7 @@ pub(super) fn run(site: &mut Site) -> Result<()> {
     join(site, 1)?;
     join(site, 2)?;
 
-    // All nodes reboot at once.
+    // All nodes reboot simultaneously.
     site.kill(&THREE);
     for index in THREE {
         start(site, index, &[])?;

@@ -86,7 +86,7 @@ impl Judge<'_> {
         Ok(())
     }
 
-    /// The key of a leader at a revision, unless it was deleted or created anew.
+    /// The key of a leader at a revision, unless it was deleted or recreated.
     fn leader_kv(&self, leader: &LeaderKey, revision: i64) -> Option<KeyValue> {
         self.get(&leader.key, revision).filter(|kv| kv.create_revision == leader.rev)
     }

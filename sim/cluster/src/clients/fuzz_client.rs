@@ -110,7 +110,7 @@ where
 {
     let messages: Vec<T> = fuzzed.messages.iter().filter_map(typed).collect();
 
-    // Taking one item of `pending` never completes, and taking none ends the stream at once.
+    // Taking one item of `pending` hangs, and taking none ends the stream immediately.
     let end = stream::pending().take(usize::from(fuzzed.open));
     stream::iter(messages).chain(end)
 }

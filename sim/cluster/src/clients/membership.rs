@@ -337,7 +337,7 @@ impl Operator {
         false
     }
 
-    /// Sends a request to a random member, or with `asks_two` to two at once.
+    /// Sends a request to a random member, or with `asks_two` to two concurrently.
     async fn ask(&mut self, request: Request) -> Attempt {
         let mut colleague = self.caller.fork();
         let first = async { self.caller.ask_any(request.clone()).await.map(drop) };

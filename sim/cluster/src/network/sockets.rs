@@ -450,7 +450,7 @@ impl AsyncWrite for SimSocket {
         }
 
         if !part.is_empty() {
-            // madsim's stream takes everything at once, and sends it when it is flushed.
+            // madsim's stream buffers the whole write and sends it on flush.
             ready!(Pin::new(&mut this.tcp).poll_write(cx, part))?;
             ready!(send_packet(&mut this.tcp, cx))?;
             if pipe.unread == 0 {

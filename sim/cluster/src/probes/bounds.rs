@@ -148,7 +148,7 @@ fn limits(cluster: &Cluster) -> Limits {
     let options = &plan.options;
     let workload = &plan.workload;
 
-    // Other callers that may ask at once: probes, operators, and clients that write during a stall.
+    // Other concurrent callers: probes, operators, and clients that write during a stall.
     let others = plan.slots() as u64 + workload.rushing_clients + 8;
     let lock_clients = 2 * workload.lock_clients + workload.lock_waiters;
     // A client has several calls open, and some streams.

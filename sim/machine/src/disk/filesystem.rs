@@ -379,7 +379,7 @@ impl Tree {
         self.change(NameChange::RenameDir(from.to_path_buf(), to.to_path_buf()));
     }
 
-    /// Makes `path` refer to `file`, or removes it, in the cache and the durable image at once.
+    /// Makes `path` refer to `file`, or removes it, in both the cache and the durable image.
     pub(crate) fn set(&mut self, path: &Path, file: Option<&FileRef>) {
         // The old file loses all its names, so that a power cut can't bring it back.
         if let Some(old) = self.cached.files.get(path).cloned() {

@@ -1,6 +1,6 @@
 //! Checks that no task of a member runs for long without yielding (the guarantee Responsive), even
 //! with a large keyspace. 20,000 keys are written, watched from their first revision, read during
-//! compactions, deleted at once, and compacted again. Each read must find all keys.
+//! compactions, deleted in bulk, and compacted again. Each read must find all keys.
 //!
 //! These requests are excluded from the client history and its checks.
 

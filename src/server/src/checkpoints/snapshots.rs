@@ -253,7 +253,7 @@ impl Drop for Outgoing {
             metrics.snapshot_send_failures.with_label_values(&[&to]).inc();
         }
 
-        // If the inbox is full, the core tries again by itself after an election timeout.
+        // If the inbox is full, the core retries after an election timeout.
         let _full = self.source.inbox.try_send(Event::SnapshotSent { peer, ok });
     }
 }

@@ -379,7 +379,7 @@ mod tests {
         let (read, attempts) = read_all(&table, &store, LAST).await;
         assert_eq!(read.as_ref(), Ok(&values));
         assert!(attempts > 1, "the disk was asked under the hold");
-        // A corrupt block must not be fetched again and again.
+        // A corrupt block must not be fetched repeatedly.
         let path = Path::new("/runs").join(file_name(1));
         let mut bytes = disk.contents(&path).expect("it was written");
         bytes[50_000] ^= 1;

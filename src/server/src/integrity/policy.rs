@@ -7,7 +7,7 @@
 //!       ^                               |  a majority disagrees, or memory has changed
 //!       |  another member's state       v
 //!       +------------------------- Quarantined
-//!       |                               |  apply needs a value that nobody has (from any state)
+//!       |                               |  apply needs a value that no member has (from any state)
 //!       +---------------------------- Lost
 //! ```
 //!

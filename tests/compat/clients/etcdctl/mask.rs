@@ -3,7 +3,7 @@
 /// The fields whose numbers depend on elections.
 const RANDOM_FIELDS: [&str; 4] =
     ["\"raft_term\":", "\"RaftTerm\" : ", "\"leader\":", "\"Leader\" : "];
-/// Units and booleans, which change with the numbers beside them.
+/// Units and booleans, which change with the adjacent numbers.
 const VARYING_WORDS: [&str; 7] = ["kB", "MB", "B", "ms", "s", "true", "false"];
 
 /// What is masked in the output of a command that prints sizes, times or random ids.
