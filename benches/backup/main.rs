@@ -104,7 +104,7 @@ fn measure_latency(options: &Options) -> Result<()> {
 
     without.sort_unstable();
     with.sort_unstable();
-    println!("Latency at 1,000 puts a second on three members, without / with the archiver:");
+    println!("Latency at 1,000 puts per second on three members, without / with the archiver:");
     for percent in [50, 90, 99] {
         let rank = with.len() * percent / 100;
         let ratio = with[rank].div_duration_f64(without[rank]);

@@ -30,26 +30,26 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// The server to measure is the one on the `PATH`, so the figures are those of an installed build.
 const DETCD: &str = "detcd";
 
-/// Starts clusters of detcd and etcd, and measures them.
+/// Start and benchmark detcd and etcd clusters.
 #[derive(Parser)]
 #[command(name = "load", bin_name = "cargo run --release -p load --")]
 struct Options {
     #[command(subcommand)]
     benchmark: Benchmark,
-    /// Threads of the load generator.
+    /// Number of load generator threads.
     #[arg(long, global = true, default_value = "1")]
     threads: NonZeroUsize,
 }
 
 #[derive(Subcommand)]
 enum Benchmark {
-    /// Compares with etcd, and writes the result into the README and the manual.
+    /// Compare detcd with etcd, and update the results in the README and the manual.
     Publish(publish::PublishOptions),
-    /// Updates of millions of keys during maintenance, and the time of a restart.
+    /// Measure restart time and update latency during maintenance, with millions of keys.
     Large(large::LargeOptions),
-    /// An hour of writes, leases and watches: do memory, disk, open files and latency stay flat?
+    /// Run a soak test that checks for growth in memory, disk usage, open files and latency.
     Churn(churn::ChurnOptions),
-    /// The memory, the disk space and the time of a restart of one member after a fill.
+    /// Measure one member's memory, disk usage and restart time after loading keys.
     Size(size::SizeOptions),
     /// Measure compaction, backup, restart and join before and after millions of deleted keys.
     Aging(aging::AgingOptions),

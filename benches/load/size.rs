@@ -24,10 +24,10 @@ const RESTART_TIMEOUT: Duration = Duration::from_mins(15);
 
 #[derive(Args)]
 pub(crate) struct SizeOptions {
-    /// Keys in the store. With several sizes, the same member grows to each in turn.
+    /// Number of keys. With several sizes, the same member grows to each in turn.
     #[arg(long, value_delimiter = ',', default_value = "1000000")]
     keys: Vec<u64>,
-    /// Bytes of a value.
+    /// Value size in bytes.
     #[arg(long, default_value_t = 256)]
     val_size: usize,
     /// Write the keys in random order instead of ascending.

@@ -101,7 +101,7 @@ impl Clients {
     }
 
     pub(super) fn tally(&self) -> MutexGuard<'_, Tally> {
-        self.tally.lock().expect("no holder panics")
+        self.tally.lock().expect("lock poisoned")
     }
 
     /// Picks a connection round-robin by request number.
@@ -115,7 +115,7 @@ impl Clients {
         for number in 0.. {
             let offset = Duration::from_secs_f64(number as f64 / rate as f64);
             let due = wait_until(begin + offset).await;
-            let writer = writers.clone().acquire_owned().await.expect("it is never closed");
+            let writer = writers.clone().acquire_owned().await.expect("semaphore is never closed");
             let clients = self.clone();
             tokio::spawn(async move {
                 let outcome = clients.write(number).await;
@@ -144,12 +144,12 @@ impl Clients {
             object.revision = revision;
         }
 
-        self.idle.lock().expect("no holder panics").push(object);
+        self.idle.lock().expect("lock poisoned").push(object);
         outcome.map(drop)
     }
 
     fn take_random(&self, number: u64) -> Object {
-        let mut idle = self.idle.lock().expect("no holder panics");
+        let mut idle = self.idle.lock().expect("lock poisoned");
         let index = mix(number) as usize % idle.len();
         idle.swap_remove(index)
     }
@@ -183,7 +183,7 @@ impl Clients {
             sleep(RENEWAL_INTERVAL).await;
             let requests = stream::iter([pb::LeaseKeepAliveRequest { id }]);
             let mut responses = in_time(leases.lease_keep_alive(requests)).await?.into_inner();
-            let renewed = in_time(responses.message()).await?.context("no renewal came")?;
+            let renewed = in_time(responses.message()).await?.context("keepalive stream closed")?;
             ensure!(renewed.ttl > 0, "lease {id:x} has expired despite its renewals");
         }
 

@@ -25,22 +25,22 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct ChurnOptions {
-    /// How long it runs. With a multiple of 20, each quarter has the same number of compactions.
+    /// Run time in minutes. With a multiple of 20, each quarter has the same number of compactions.
     #[arg(long, default_value_t = 60.0)]
     minutes: f64,
-    /// Writes a second.
+    /// Writes per second.
     #[arg(long, default_value_t = 500, value_parser = clap::value_parser!(u64).range(1..))]
     rate: u64,
-    /// Keys that exist at any time.
+    /// Number of live keys.
     #[arg(long, default_value_t = 50_000)]
     keys: u64,
-    /// Bytes of a value.
+    /// Value size in bytes.
     #[arg(long, default_value_t = 2048)]
     val_size: usize,
-    /// A new file, which gets one line of JSON for each sample.
+    /// Output file for samples, as JSON Lines. Must not already exist.
     #[arg(long, value_name = "FILE")]
     samples: PathBuf,
-    /// Where to write the chart, as SVG.
+    /// Output file for the SVG chart.
     #[arg(long, value_name = "FILE")]
     chart: Option<PathBuf>,
 }

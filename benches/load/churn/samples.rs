@@ -62,7 +62,7 @@ impl Samples {
         ];
 
         let rate = mean(self.series("writes/s"));
-        chart::lines(&format!("Three members under churn, {rate:.0} writes a second"), &panels)
+        chart::lines(&format!("Three members under churn, {rate:.0} writes per second"), &panels)
     }
 
     /// Compares the third and fourth quarters. Fails if a metric grew too much, a client saw an

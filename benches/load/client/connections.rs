@@ -31,7 +31,7 @@ pub(crate) fn make_certificates() -> Result<Certificates> {
         keepalive_time: Duration::from_hours(24),
         ..Config::default()
     };
-    ensure!(TLS.set(config).is_ok(), "there are certificates already");
+    ensure!(TLS.set(config).is_ok(), "certificates were already generated");
     Ok(certificates)
 }
 

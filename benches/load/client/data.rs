@@ -20,7 +20,7 @@ pub(crate) fn key(number: u64) -> Bytes {
 /// Returns a distinct, incompressible value, so that detcd's files are not unrealistically small.
 /// It is a zero-copy slice of a shared buffer.
 pub(crate) fn value(size_bytes: usize) -> Bytes {
-    assert!(size_bytes < NOISE_BYTES, "values have less than 32 MiB");
+    assert!(size_bytes < NOISE_BYTES, "values must be smaller than 32 MiB");
     let offset = TAKEN_BYTES.fetch_add(size_bytes, Ordering::Relaxed) % (NOISE_BYTES - size_bytes);
     NOISE.slice(offset..offset + size_bytes)
 }

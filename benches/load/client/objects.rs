@@ -38,7 +38,7 @@ pub(crate) fn key(number: u64) -> Bytes {
 /// Applies a timeout, so that a hung request counts as an error instead of blocking the run.
 pub(crate) async fn in_time<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
     let outcome = tokio::time::timeout(CALL_TIMEOUT, call).await;
-    outcome.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response in time")))
+    outcome.unwrap_or_else(|_| Err(Status::deadline_exceeded("request timed out")))
 }
 
 /// Creates the objects `0..count`, and returns the revision of each.
@@ -136,7 +136,7 @@ async fn put_all(channel: &Channel, numbers: Range<u64>, value_bytes: usize) -> 
         match in_time(kv(channel).txn(txn)).await {
             Ok(response) => return Ok(response.into_inner().header.unwrap_or_default().revision),
             Err(status) if begin.elapsed() > FILL_RETRY_MAX => return Err(status).context("fill"),
-            Err(status) => println!("  the fill retries {numbers:?}: {}", status.message()),
+            Err(status) => println!("  retrying preload of {numbers:?}: {}", status.message()),
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
     }

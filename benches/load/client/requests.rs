@@ -87,7 +87,7 @@ pub(crate) async fn read(
 ) -> Result<()> {
     let request = pb::RangeRequest { key, serializable, ..Default::default() };
     let response = client.range(request).await?.into_inner();
-    ensure!(response.kvs.len() == 1, "a read has not found its key");
+    ensure!(response.kvs.len() == 1, "key not found");
     Ok(())
 }
 
@@ -115,7 +115,7 @@ pub(crate) async fn receive_backup(channel: Channel) -> Result<usize> {
 
 async fn commit(client: &mut KvClient<Channel>, txn: pb::TxnRequest) -> Result<i64> {
     let response = client.txn(txn).await?.into_inner();
-    ensure!(response.succeeded, "the comparison of a transaction has failed");
+    ensure!(response.succeeded, "transaction compare failed");
     Ok(response.header.context("a response has no header")?.revision)
 }
 

@@ -35,16 +35,16 @@ const PHASES: [Phase; 7] = [
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct LargeOptions {
-    /// Members of the cluster.
+    /// Number of cluster members.
     #[arg(long, default_value_t = 3)]
     members: usize,
-    /// Keys in the store.
+    /// Number of keys.
     #[arg(long, default_value_t = 10_000_000)]
     keys: u64,
-    /// Bytes of a value.
+    /// Value size in bytes.
     #[arg(long, default_value_t = 256)]
     val_size: usize,
-    /// A phase fails after this time.
+    /// Timeout for each phase, in seconds.
     #[arg(long, default_value_t = 300)]
     limit_seconds: u64,
 }
@@ -107,7 +107,7 @@ pub(crate) async fn run(options: &LargeOptions) -> Result<()> {
 
     let rate = highest_rate(&store, Duration::from_secs(10)).await? / 2;
     ensure!(rate > 0, "the rate of updates is 0");
-    println!("offering {rate} compare-and-put transactions a second, on random keys");
+    println!("offering {rate} compare-and-put transactions per second, on random keys");
 
     let mut run = Run { options, rate, rows: Vec::new() };
     let mut failed = Vec::new();
@@ -126,7 +126,7 @@ pub(crate) async fn run(options: &LargeOptions) -> Result<()> {
     run.print_table(*baseline.as_ref().unwrap_or(&f64::NAN));
 
     baseline.context("the small store")?;
-    ensure!(failed.is_empty(), "these phases have failed: {failed:?}");
+    ensure!(failed.is_empty(), "failed phases: {failed:?}");
     ensure!(run.rows.iter().all(|row| row.updates.errors.is_empty()), "some updates have failed");
     Ok(())
 }
@@ -274,7 +274,7 @@ impl Run<'_> {
 
         let LargeOptions { members, keys, val_size, .. } = self.options;
         println!("\nMembers: {members}. Keys: {keys}, with values of {val_size} bytes.");
-        println!("Offered: {} compare-and-put transactions a second.\n\n{table}", self.rate);
+        println!("Offered: {} compare-and-put transactions per second.\n\n{table}", self.rate);
     }
 }
 
@@ -285,7 +285,7 @@ fn check_free_space(options: &LargeOptions) -> Result<()> {
     std::fs::remove_dir(dir)?;
 
     let df = String::from_utf8(df?.stdout)?;
-    let free: u64 = df.split_whitespace().last().context("df has printed nothing")?.parse()?;
+    let free: u64 = df.split_whitespace().last().context("df produced no output")?.parse()?;
 
     let copy = options.keys * (options.val_size as u64 + OVERHEAD_BYTES);
     let needed = copy * (options.members as u64 + 1);

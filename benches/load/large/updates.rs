@@ -88,7 +88,7 @@ impl Updates {
 
         tokio::time::sleep(WARM_UP).await;
         let outcome = operation.await;
-        schedule.end.set(Instant::now()).expect("it is set only here");
+        schedule.end.set(Instant::now()).expect("end time is set only once");
         Ok((latencies.await.context("the clients have panicked")??, outcome))
     }
 
@@ -163,7 +163,7 @@ impl Windows {
         let Some(offset) = due.checked_duration_since(self.begin) else { return };
         let index = (offset.as_secs() / WINDOW_SECONDS) as usize;
 
-        let mut samples = self.samples.lock().expect("no holder panics");
+        let mut samples = self.samples.lock().expect("lock poisoned");
         if samples.len() <= index {
             samples.resize_with(index + 1, Sample::default);
         }
@@ -172,7 +172,7 @@ impl Windows {
 
     fn summarize(&self) -> Latencies {
         let elapsed = self.begin.elapsed();
-        let samples = std::mem::take(&mut *self.samples.lock().expect("no holder panics"));
+        let samples = std::mem::take(&mut *self.samples.lock().expect("lock poisoned"));
         let window_p99s_ms = samples.iter().map(|sample| sample.percentiles().p99_ms).collect();
         Latencies { total: Sample::from_iter(samples).summarize(elapsed), window_p99s_ms }
     }

@@ -56,7 +56,7 @@ async fn measure(options: &PublishOptions) -> Result<Results> {
 
     let default_file = std::env::temp_dir().join(format!("detcd-load-{}.json", std::process::id()));
     let file = options.results.as_ref().unwrap_or(&default_file);
-    println!("the results go to {}", file.display());
+    println!("saving results to {}", file.display());
 
     let certificates = make_certificates()?;
     let parts = if options.parts.is_empty() { Part::value_variants() } else { &options.parts };
@@ -81,7 +81,7 @@ async fn measure(options: &PublishOptions) -> Result<Results> {
                     && part == Part::Kubernetes
                     && server == Server::Etcd
                 {
-                    println!("  FAILED, and tried once more: {error:#}");
+                    println!("  FAILED, retrying once: {error:#}");
                     outcome = measure_part(binary, &certificates, options, &mut recorder).await;
                 }
                 outcome.context(step)?;
@@ -143,6 +143,6 @@ fn version(binary: &Path, name: &str) -> Result<String> {
     let text = String::from_utf8_lossy(&output.stdout);
     let label = format!("{name} Version: ");
     let version = text.lines().find_map(|line| line.strip_prefix(&label));
-    let version = version.with_context(|| format!("{} is no {name}", binary.display()))?;
+    let version = version.with_context(|| format!("{} is not {name}", binary.display()))?;
     Ok(format!("{name} {version}"))
 }

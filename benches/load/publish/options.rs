@@ -7,13 +7,13 @@ use std::time::Duration;
 
 #[derive(Clone, Debug, Args)]
 pub(crate) struct PublishOptions {
-    /// The etcd to compare with.
+    /// Path to the etcd binary to compare with.
     #[arg(long, required_unless_present_any = ["parts", "render"])]
     pub(super) etcd: Option<PathBuf>,
-    /// How often everything is measured.
+    /// Number of measurement rounds.
     #[arg(long, default_value_t = 5)]
     pub(super) rounds: usize,
-    /// Measure only these parts, and change no page.
+    /// Measure only these parts, without updating the pages.
     #[arg(long, value_delimiter = ',')]
     pub(super) parts: Vec<Part>,
     /// Multiply the duration of each measurement by this number.
@@ -22,7 +22,7 @@ pub(crate) struct PublishOptions {
     /// Save the figures of all rounds here, as JSON. The default is in the temporary directory.
     #[arg(long, value_name = "FILE")]
     pub(super) results: Option<PathBuf>,
-    /// Measure nothing, and write the pages from these saved results.
+    /// Regenerate the pages from saved results, without running the benchmark.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["etcd", "results", "parts"])]
     pub(super) render: Option<PathBuf>,
 }
@@ -38,7 +38,7 @@ pub(super) enum Part {
     Failover,
 }
 
-/// What the clients of a closed loop do. Reads run first, while both servers have the same data.
+/// A closed-loop workload. Reads run first, while both servers have the same data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Workload {
     Linearizable,
@@ -63,7 +63,7 @@ impl Workload {
         match self {
             Workload::Linearizable => "Linearizable reads, 1,000 clients",
             Workload::Serializable => "Serializable reads, 1,000 clients",
-            Workload::Mixed => "Nine reads to one put, 1,000 clients",
+            Workload::Mixed => "90% reads, 10% puts, 1,000 clients",
             Workload::SinglePut => "Puts, 1 client",
             Workload::Put => "Puts, 1,000 clients",
             Workload::Txn => "Transactions, 1,000 clients",

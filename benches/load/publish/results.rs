@@ -81,19 +81,19 @@ pub(crate) struct Recorder<'a> {
 impl Metric {
     pub(super) fn title(self) -> &'static str {
         match self {
-            Metric::Rate => "calls/s",
+            Metric::Rate => "requests/s",
             Metric::Achieved => "% achieved",
             Metric::P50 => "p50 ms",
             Metric::P99 => "p99 ms",
             Metric::Time => "ms",
             Metric::Size => "MB",
             Metric::BareTcp => "bare TCP ms",
-            Metric::BareSync => "bare sync ms",
+            Metric::BareSync => "bare fsync ms",
             Metric::BareRoundTrip => "bare round trip ms",
             Metric::LowerBound => "lower bound ms",
-            Metric::OverLowerBound => "p50 over lower bound",
+            Metric::OverLowerBound => "p50 / lower bound",
             Metric::IdleCpu => "CPU ms/s",
-            Metric::CpuPerCall => "CPU us/call",
+            Metric::CpuPerCall => "CPU us/req",
             Metric::ServerCores => "server cores",
             Metric::AnonymousMemory => "anonymous MiB",
             Metric::PeakRss => "peak RSS MiB",

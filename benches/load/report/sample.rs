@@ -102,7 +102,7 @@ impl Summary {
 impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Percentiles { p50_ms, p99_ms, max_ms } = self.latency;
-        write!(f, "{:.0} a second", self.per_second())?;
+        write!(f, "{:.0} per second", self.per_second())?;
         write!(f, ", p50 {p50_ms:.2}, p99 {p99_ms:.2}, max {max_ms:.1} ms")?;
 
         for (text, count) in &self.errors {

@@ -34,7 +34,7 @@ pub(super) fn rates(results: &Results) -> String {
         }
     }
 
-    let title = "Calls a second, with values of 256 bytes and without TLS (more is better)";
+    let title = "Requests per second, 256-byte values, no TLS (higher is better)";
     chart::document(title, TOP + rows.len() * ROW_HEIGHT, &svg)
 }
 
@@ -47,11 +47,11 @@ fn bar(x: f64, y: f64, width: f64, colour: &str, label: &str) -> String {
 pub(super) fn latencies(results: &Results) -> String {
     let panels = [Metric::P50, Metric::P99].map(|metric| Panel {
         title: format!("{} (logarithmic)", metric.title()),
-        x_label: "Offered puts a second".to_string(),
+        x_label: "Offered puts per second".to_string(),
         is_logarithmic: true,
         lines: SERVERS.map(|server| latency_line(results, metric, server)).into(),
     });
-    chart::lines("Latency of puts, up to the last rate before each server is saturated", &panels)
+    chart::lines("Put latency by offered rate, up to saturation", &panels)
 }
 
 fn latency_line(results: &Results, metric: Metric, server: Server) -> Line {

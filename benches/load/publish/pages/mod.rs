@@ -27,12 +27,12 @@ pub(super) fn write(root: &Path, results: &Results) -> Result<()> {
 
     let setting = setting(results);
     let readme = format!(
-        "![Calls a second of etcd and detcd, for each workload](docs/images/benchmark.svg)\n\n\
+        "![Throughput of etcd and detcd by workload](docs/images/benchmark.svg)\n\n\
          {}\n{setting}",
         tables::short(results)
     );
     let performance = format!(
-        "{setting}{}\n![The latency of puts over the offered rate](../images/latency.svg)\n\n{}",
+        "{setting}{}\n![Put latency by offered rate](../images/latency.svg)\n\n{}",
         durations(results),
         tables::all(results)
     );
@@ -54,8 +54,8 @@ fn setting(results: &Results) -> String {
     };
 
     format!(
-        "Three members each of {etcd} and {detcd}, in turn, on one machine with\n\
-         {} cores that the load generator shares. Figures are {rounds}.\n",
+        "Three-member clusters of {etcd} and {detcd}, run in turn on one machine with\n\
+         {} cores shared with the load generator. Figures are {rounds}.\n",
         results.cores
     )
 }

@@ -15,20 +15,24 @@ const TABLES: [(&str, Part, &[Metric]); 9] = [
     ("Without TLS", Part::Plain, CALLS),
     ("With mutual TLS", Part::Tls, CALLS),
     (
-        "A single put and its lower bound",
+        "Put latency and its lower bound",
         Part::Plain,
         &[BareSync, BareRoundTrip, LowerBound, P50, OverLowerBound],
     ),
-    ("Latency by offered puts a second", Part::Curve, &[P50, P99, CpuPerCall, GeneratorCores]),
-    ("Latency of the Kubernetes load", Part::Kubernetes, &[P50, P99]),
     (
-        "Cost of the Kubernetes load",
+        "Latency by offered rate (puts per second)",
+        Part::Curve,
+        &[P50, P99, CpuPerCall, GeneratorCores],
+    ),
+    ("Kubernetes workload latency", Part::Kubernetes, &[P50, P99]),
+    (
+        "Kubernetes workload resource usage",
         Part::Kubernetes,
         &[ServerCores, AnonymousMemory, PeakRss, GeneratorCores],
     ),
     ("Backup", Part::Backup, &[Time, Size, BareTcp, GeneratorCores]),
-    ("Cost of an idle cluster", Part::Failover, &[IdleCpu]),
-    ("Pause of writes", Part::Failover, &[Time]),
+    ("Idle CPU usage", Part::Failover, &[IdleCpu]),
+    ("Failover time", Part::Failover, &[Time]),
 ];
 
 /// The list of losses, and the table of each part that was measured.
@@ -62,40 +66,40 @@ pub(crate) fn all(results: &Results) -> String {
         return tables;
     }
     if losses.is_empty() {
-        losses += "In no cell of this run.\n";
+        losses += "Nowhere in this run.\n";
     }
     format!("### Where detcd is worse\n\n{losses}{tables}")
 }
 
 /// The few figures that the README shows.
 pub(super) fn short(results: &Results) -> String {
-    let mut text = "| | etcd | detcd | detcd over etcd | in single rounds |\n".to_string();
+    let mut text = "| | etcd | detcd | detcd / etcd | Per-round range |\n".to_string();
     text += "|---|--:|--:|--:|--:|\n";
 
     let puts = Workload::Put.title();
-    let title = "Puts a second, 1,000 clients";
+    let title = "Puts per second, 1,000 clients";
     text += &Cell::new(results, Part::Plain, puts, Rate).as_row(title);
 
     // Under more load, a latency mostly shows how long the members wait for the shared cores.
     for metric in [P50, P99] {
-        let title = format!("Latency of one client's puts, {}", metric.title());
+        let title = format!("Single-client put latency, {}", metric.title());
         text +=
             &Cell::new(results, Part::Plain, Workload::SinglePut.title(), metric).as_row(&title);
     }
 
     for metric in [ServerCores, AnonymousMemory, PeakRss] {
-        let title = format!("A load like that of Kubernetes, {}", metric.title());
+        let title = format!("Kubernetes-like workload, {}", metric.title());
         text +=
             &Cell::new(results, Part::Kubernetes, kubernetes::WHOLE_LOAD, metric).as_row(&title);
     }
 
     for row in results.rows(Part::Backup, Time) {
-        let title = format!("{row}: time of a backup, ms");
+        let title = format!("{row}: backup time, ms");
         text += &Cell::new(results, Part::Backup, row, Time).as_row(&title);
     }
 
     for row in results.rows(Part::Failover, Time) {
-        let title = format!("{row}: ms until another member writes");
+        let title = format!("{row}: failover time, ms");
         text += &Cell::new(results, Part::Failover, row, Time).as_row(&title);
     }
     text

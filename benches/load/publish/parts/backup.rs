@@ -16,7 +16,7 @@ const KEYS_PER_TXN: u64 = 10;
 const VALUE_BYTES: usize = 4096;
 /// Row labels and round-trip times. The local client needs no forwarder.
 const CLIENTS: [(&str, Option<Duration>); 2] =
-    [("Near client", None), ("Client 2 ms away", Some(Duration::from_millis(2)))];
+    [("Local client", None), ("Remote client (2 ms RTT)", Some(Duration::from_millis(2)))];
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// Fills the member, and records one backup by each client.

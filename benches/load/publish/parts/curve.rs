@@ -105,7 +105,7 @@ fn record(sample: &mut Sample, outcome: Result<Duration, Status>) -> Result<()> 
         Ok(latency) => sample.add_latency(latency),
         Err(status) if matches!(status.code(), Code::ResourceExhausted | Code::Unavailable) => {
             if !sample.has_errors() {
-                println!("  puts of the next row fail: {}", status.message());
+                println!("  put errors in the next row: {}", status.message());
             }
             sample.add_error(&status);
         }

@@ -19,7 +19,7 @@ use tonic::transport::Channel;
 
 pub(crate) const DURATION: Duration = Duration::from_secs(24);
 /// The row with the CPU time and the memory.
-pub(crate) const WHOLE_LOAD: &str = "The whole load";
+pub(crate) const WHOLE_LOAD: &str = "Total";
 const WARM_UP: Duration = Duration::from_secs(2);
 const OBJECTS: u64 = 50_000;
 const OBJECT_BYTES: usize = 4096;
@@ -91,7 +91,7 @@ impl Load {
         )?;
 
         let events = Sample::from_iter(watched);
-        Ok([("Update", updates), ("Page of a list", pages), ("Event at a watcher", events)])
+        Ok([("Update", updates), ("List page", pages), ("Watch event", events)])
     }
 
     async fn update(&self, number: u64, due: Instant) -> Result<Duration> {
