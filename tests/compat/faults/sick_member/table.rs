@@ -5,8 +5,8 @@ use super::{Measurement, Measurements, Row, Server};
 use std::{fs, io};
 
 const PAGE: &str = "docs/reference/single-member-failures.md";
-const HEADER: &str = "| sick member | failed puts, % | failed reads, % | lost leases, of 6 \
-                      | longest silence of a watch, s | elections |\n|---|---|---|---|---|---|\n";
+const HEADER: &str = "| faulty member | failed puts, % | failed reads, % | lost leases, of 6 \
+                      | longest watch stall, s | elections |\n|---|---|---|---|---|---|\n";
 
 /// Each cell is `etcd / detcd`.
 pub(super) fn render(rows: &[Row], measurements: &Measurements) -> String {
