@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn unrepaired_corruption_is_detected() {
-        told(5, 1, true).expect("it is being repaired");
+        told(5, 1, true).unwrap();
         let broken = told(5, 1, false).expect_err("nobody knows of it");
         assert_eq!(broken.guarantee, Guarantee::CorruptionContained);
     }

@@ -15,8 +15,8 @@ fn done<T>(future: impl Future<Output = T>) -> T {
 
 fn disk(seed: u64) -> SimDisk {
     let disk = SimDisk::new(seed, "test", DiskFaults::none());
-    done(disk.create_dir_all(Path::new("/d"))).expect("it is healthy");
-    done(disk.sync_dir(Path::new("/"))).expect("it is healthy");
+    done(disk.create_dir_all(Path::new("/d"))).unwrap();
+    done(disk.sync_dir(Path::new("/"))).unwrap();
     disk
 }
 
@@ -26,16 +26,16 @@ fn path(name: &str) -> PathBuf {
 
 /// A file of `len` bytes of 1 that is durable with its name.
 fn durable_file(disk: &SimDisk, name: &str, len: usize) -> Arc<dyn File> {
-    let file = done(disk.create(&path(name))).expect("it is healthy");
-    done(file.write_and_sync(0, Bytes::from(vec![1; len]))).expect("it is healthy");
-    done(disk.sync_dir(Path::new("/d"))).expect("it is healthy");
+    let file = done(disk.create(&path(name))).unwrap();
+    done(file.write_and_sync(0, Bytes::from(vec![1; len]))).unwrap();
+    done(disk.sync_dir(Path::new("/d"))).unwrap();
     file
 }
 
 fn contents(disk: &SimDisk, name: &str) -> Vec<u8> {
-    let file = done(disk.open(&path(name))).expect("it is there");
-    let mut bytes = vec![0; done(file.len()).expect("it is healthy") as usize];
-    done(file.read_at(0, &mut bytes)).expect("it is healthy");
+    let file = done(disk.open(&path(name))).unwrap();
+    let mut bytes = vec![0; done(file.len()).unwrap() as usize];
+    done(file.read_at(0, &mut bytes)).unwrap();
     bytes
 }
 
@@ -47,9 +47,9 @@ fn a_power_cut_keeps_what_was_synced_and_any_sectors_of_the_rest() {
     for seed in 0..200 {
         let disk = disk(seed);
         let file = durable_file(&disk, "a", 4096);
-        done(file.write_at(1024, &[2; 2048])).expect("it is healthy");
+        done(file.write_at(1024, &[2; 2048])).unwrap();
         assert_eq!(contents(&disk, "a")[1024..3072], [2; 2048], "a reader sees the cache");
-        assert_eq!(disk.durable_bytes(&path("a")).expect("it is there"), vec![1; 4096]);
+        assert_eq!(disk.durable_bytes(&path("a")).unwrap(), vec![1; 4096]);
         disk.power_cut();
         let bytes = contents(&disk, "a");
         assert_eq!(bytes[..1024], [1; 1024]);
@@ -73,7 +73,7 @@ fn kill_keeps_the_page_cache_and_invalidates_handles() {
     let file = durable_file(&disk, "a", 10);
     let lock = done(disk.lock(&path("lock"))).expect("nobody has it");
     assert!(done(disk.lock(&path("lock"))).is_err());
-    done(file.write_at(0, &[2; 10])).expect("it is healthy");
+    done(file.write_at(0, &[2; 10])).unwrap();
     disk.kill();
     assert_eq!(contents(&disk, "a"), [2; 10]);
     assert!(done(file.write_at(0, &[3; 10])).is_err(), "a dead process can't write");
@@ -91,18 +91,18 @@ fn names_are_durable_once_the_directory_is_synced() {
     for seed in 0..100 {
         let disk = disk(seed);
         durable_file(&disk, "a.tmp", 10);
-        done(disk.rename(&path("a.tmp"), &path("a"))).expect("it is healthy");
+        done(disk.rename(&path("a.tmp"), &path("a"))).unwrap();
         disk.power_cut();
-        match done(disk.list(Path::new("/d"))).expect("it is there").as_slice() {
+        match done(disk.list(Path::new("/d"))).unwrap().as_slice() {
             [name] if name == "a" => new += 1,
             [name] if name == "a.tmp" => old += 1,
             names => panic!("{names:?}"),
         }
-        let name = done(disk.list(Path::new("/d"))).expect("it is there").remove(0);
-        done(disk.rename(&path(&name), &path("b"))).expect("it is healthy");
-        done(disk.sync_dir(Path::new("/d"))).expect("it is healthy");
+        let name = done(disk.list(Path::new("/d"))).unwrap().remove(0);
+        done(disk.rename(&path(&name), &path("b"))).unwrap();
+        done(disk.sync_dir(Path::new("/d"))).unwrap();
         disk.power_cut();
-        assert_eq!(done(disk.list(Path::new("/d"))).expect("it is there"), ["b"]);
+        assert_eq!(done(disk.list(Path::new("/d"))).unwrap(), ["b"]);
     }
     assert!(old > 20 && new > 20, "{old} lost, {new} kept");
 }
@@ -112,13 +112,13 @@ fn unsynced_directory_may_be_lost_with_its_contents() {
     let mut gone = 0;
     for seed in 0..50 {
         let disk = disk(seed);
-        done(disk.create_dir_all(&path("sub"))).expect("it is healthy");
-        let file = done(disk.create(&path("sub/a"))).expect("it is healthy");
-        done(file.sync()).expect("it is healthy");
-        done(disk.sync_dir(&path("sub"))).expect("it is healthy");
+        done(disk.create_dir_all(&path("sub"))).unwrap();
+        let file = done(disk.create(&path("sub/a"))).unwrap();
+        done(file.sync()).unwrap();
+        done(disk.sync_dir(&path("sub"))).unwrap();
         disk.power_cut();
-        let there = done(disk.exists(&path("sub"))).expect("it is healthy");
-        assert_eq!(done(disk.exists(&path("sub/a"))).expect("it is healthy"), there);
+        let there = done(disk.exists(&path("sub"))).unwrap();
+        assert_eq!(done(disk.exists(&path("sub/a"))).unwrap(), there);
         gone += u64::from(!there);
     }
     assert!(gone > 5 && gone < 45, "{gone} of 50 lost");
@@ -131,7 +131,7 @@ fn fsync_retry_succeeds_without_persisting_lost_data() {
         let disk = disk(seed);
         let file = durable_file(&disk, "a", 2048);
         disk.set_faults(|faults| faults.sync_error_per_mille = 1000);
-        done(file.write_at(0, &[2; 2048])).expect("it is healthy");
+        done(file.write_at(0, &[2; 2048])).unwrap();
         assert!(done(file.sync()).is_err());
         disk.set_faults(|faults| faults.sync_error_per_mille = 0);
         done(file.sync()).expect("the pages count as clean");
@@ -162,12 +162,12 @@ fn a_crash_comes_at_the_operation_it_was_armed_for() {
     disk.kill();
     assert_eq!(contents(&disk, "a"), [3; 512]);
     disk.arm_crash_on(Operation::SyncEnd, "/d/a", 0);
-    let file = done(disk.open(&path("a"))).expect("it is there");
-    let other = done(disk.create(&path("b"))).expect("it is healthy");
+    let file = done(disk.open(&path("a"))).unwrap();
+    let other = done(disk.create(&path("b"))).unwrap();
     done(other.sync()).expect("another file");
     assert!(done(file.write_and_sync(0, Bytes::from_static(b"x"))).is_err());
     assert!(disk.has_crashed());
-    assert_eq!(disk.durable_bytes(&path("a")).expect("it is there")[0], b'x', "it came that far");
+    assert_eq!(disk.durable_bytes(&path("a")).unwrap()[0], b'x', "it came that far");
 }
 
 #[test]
@@ -175,19 +175,15 @@ fn full_disk_rejects_only_growth() {
     let disk = disk(1);
     disk.set_faults(|faults| faults.capacity_bytes = 1000);
     let file = durable_file(&disk, "a", 900);
-    assert_eq!(done(disk.free_bytes(Path::new("/d"))).expect("it is healthy"), 100);
+    assert_eq!(done(disk.free_bytes(Path::new("/d"))).unwrap(), 100);
     let full = done(file.write_at(850, &[2; 200])).expect_err("it does not fit");
     assert_eq!(full.kind(), io::ErrorKind::StorageFull);
     assert_eq!(done(file.allocate(1001)).expect_err("nor this").kind(), io::ErrorKind::StorageFull);
     done(file.write_at(850, &[2; 150])).expect("this fits");
-    done(disk.remove(&path("a"))).expect("it is healthy");
-    assert_eq!(
-        done(disk.free_bytes(Path::new("/d"))).expect("it is healthy"),
-        0,
-        "it is still open"
-    );
+    done(disk.remove(&path("a"))).unwrap();
+    assert_eq!(done(disk.free_bytes(Path::new("/d"))).unwrap(), 0, "it is still open");
     drop(file);
-    assert_eq!(done(disk.free_bytes(Path::new("/d"))).expect("it is healthy"), 1000);
+    assert_eq!(done(disk.free_bytes(Path::new("/d"))).unwrap(), 1000);
     assert_eq!(disk.counters().full, 2);
 }
 
@@ -200,7 +196,7 @@ fn bit_rot_and_misdirected_writes_are_durable() {
     assert!(!disk.rot(&path("a"), 8192, 0), "behind the end there is nothing");
     disk.set_faults(|faults| faults.misdirect_per_mille = 1000);
     done(file.write_and_sync(512, Bytes::from(vec![9; 512]))).expect("nobody notices");
-    let durable = disk.durable_bytes(&path("a")).expect("it is there");
+    let durable = disk.durable_bytes(&path("a")).unwrap();
     assert_eq!(durable.iter().filter(|byte| **byte == 9).count(), 512);
     assert_eq!(durable.len(), 8192);
     let DiskCounters { flipped_bits, misdirected, .. } = disk.counters();
@@ -212,10 +208,10 @@ fn a_misdirected_write_leaves_zeros_where_it_belongs() {
     let disk = disk(3);
     let file = durable_file(&disk, "a", 2048);
     durable_file(&disk, "b", 2048);
-    done(file.write_at(512, &[9; 512])).expect("it is healthy");
-    done(file.sync()).expect("it is healthy");
+    done(file.write_at(512, &[9; 512])).unwrap();
+    done(file.sync()).unwrap();
     assert!(disk.misdirect((&path("a"), 512), (&path("b"), 1024), 512));
-    assert_eq!(disk.durable_bytes(&path("a")).expect("it is there")[512..1024], [0; 512]);
+    assert_eq!(disk.durable_bytes(&path("a")).unwrap()[512..1024], [0; 512]);
     assert_eq!(contents(&disk, "b")[1024..1536], [9; 512]);
     disk.power_cut();
     assert_eq!(contents(&disk, "b")[1024..1536], [9; 512], "it is durable");
@@ -241,12 +237,12 @@ fn failed_writes_and_reads_have_no_effect() {
 fn a_durable_image_holds_synced_data_and_is_independent() {
     let disk = disk(3);
     let file = durable_file(&disk, "a", 100);
-    done(file.write_at(0, &[2; 100])).expect("it is healthy");
-    done(disk.create(&path("b"))).expect("it is healthy");
+    done(file.write_at(0, &[2; 100])).unwrap();
+    done(disk.create(&path("b"))).unwrap();
     let image = disk.durable_image();
-    assert_eq!(done(image.list(Path::new("/d"))).expect("it is there"), ["a"]);
+    assert_eq!(done(image.list(Path::new("/d"))).unwrap(), ["a"]);
     assert_eq!(contents(&image, "a"), [1; 100]);
-    done(image.remove(&path("a"))).expect("it is healthy");
+    done(image.remove(&path("a"))).unwrap();
     assert_eq!(contents(&disk, "a"), [2; 100]);
 }
 
@@ -255,9 +251,9 @@ fn disk_is_deterministic_for_a_seed() {
     let history = |seed| {
         let disk = disk(seed);
         let file = durable_file(&disk, "a", 20_000);
-        done(file.write_at(100, &[2; 15_000])).expect("it is healthy");
-        done(file.set_len(18_000)).expect("it is healthy");
-        done(file.write_at(9_000, &[3; 12_000])).expect("it is healthy");
+        done(file.write_at(100, &[2; 15_000])).unwrap();
+        done(file.set_len(18_000)).unwrap();
+        done(file.write_at(9_000, &[3; 12_000])).unwrap();
         disk.power_cut();
         (contents(&disk, "a"), disk.counters())
     };
@@ -272,10 +268,10 @@ async fn a_sync_takes_its_time_and_waits_for_a_stall() {
     let latency = Duration::from_millis(5);
     disk.set_faults(|faults| faults.sync_latency = latency..latency);
     let start = Instant::now();
-    file.sync().await.expect("it is healthy");
+    file.sync().await.unwrap();
     assert!(start.elapsed() >= latency);
     disk.stall(4 * latency);
-    file.sync().await.expect("it is healthy");
+    file.sync().await.unwrap();
     assert!(start.elapsed() >= 5 * latency);
     // Crash during an fsync, which must then never succeed. Its latency is high enough that it
     // cannot finish first, even on a busy host.
@@ -297,7 +293,7 @@ fn a_bad_sector_fails_its_reads_until_it_is_written() {
     durable_file(&disk, "a", 3 * 4096);
     assert!(disk.make_unreadable(&path("a"), 5000) && !disk.make_unreadable(&path("a"), 3 * 4096));
     disk.power_cut();
-    let file = done(disk.durable_image().open(&path("a"))).expect("it is there");
+    let file = done(disk.durable_image().open(&path("a"))).unwrap();
     let fails = |offset, bytes| done(file.read_at(offset, &mut vec![0; bytes])).is_err();
     assert_eq!([fails(0, 4096), fails(4095, 2), fails(8191, 1)], [false, true, true]);
     done(file.write_at(4097, &[2; 4095])).expect("writes work");
@@ -312,9 +308,9 @@ fn truncation_zeroing_deletion_and_replacement_are_durable() {
     let files = ["a", "b", "c"].map(|name| durable_file(&disk, name, 4));
     assert!(disk.cut(&path("a"), 3) && disk.zero(&path("a"), 1, 9) && disk.vanish(&path("b")));
     disk.replace(&path("c"), &[7]);
-    assert_eq!(files.map(|file| done(file.len()).expect("it is open")), [3, 4, 4]);
+    assert_eq!(files.map(|file| done(file.len()).unwrap()), [3, 4, 4]);
     disk.power_cut();
-    assert_eq!(done(disk.list(Path::new("/d"))).expect("it is healthy"), ["a", "c"]);
+    assert_eq!(done(disk.list(Path::new("/d"))).unwrap(), ["a", "c"]);
     assert_eq!([contents(&disk, "a"), contents(&disk, "c")], [vec![1, 0, 0], vec![7]]);
 }
 
@@ -336,7 +332,7 @@ fn a_log_is_written_in_whole_blocks_with_zeros_ahead() {
     let disk = disk(1);
     let file = durable_file(&disk, "a", 8192);
     disk.set_faults(|faults| faults.writes_whole_blocks = true);
-    done(file.write_and_sync(2, Bytes::from_static(&[2]))).expect("it is healthy");
+    done(file.write_and_sync(2, Bytes::from_static(&[2]))).unwrap();
     assert_eq!(contents(&disk, "a"), [&[1, 1, 2], &[0; 8189][..]].concat());
 }
 
@@ -345,11 +341,11 @@ async fn a_removed_file_takes_space_while_it_is_open_or_being_freed() {
     let disk = disk(1);
     let open = durable_file(&disk, "a", 100);
     durable_file(&disk, "b", 10);
-    disk.remove(&path("a")).await.expect("it is there");
+    disk.remove(&path("a")).await.unwrap();
     assert_eq!(disk.used_bytes(), 110);
     drop(open);
     disk.set_faults(|faults| faults.freeing = Duration::from_secs(3600));
-    disk.remove_long(&path("b")).await.expect("it is there");
+    disk.remove_long(&path("b")).await.unwrap();
     assert_eq!(disk.used_bytes(), 10);
     disk.kill();
     assert_eq!(disk.used_bytes(), 0);
@@ -378,10 +374,10 @@ fn only_a_caller_that_blocks_is_reported() {
     let (report, reports) = std::sync::mpsc::channel();
     disk.on_blocked(move || report.send(()).expect("the test listens"));
 
-    done(disk.create(&path("a"))).expect("it is healthy");
+    done(disk.create(&path("a"))).unwrap();
     assert_eq!(reports.try_iter().count(), 0);
 
-    futures::executor::block_on(disk.create(&path("b"))).expect("it is healthy");
+    futures::executor::block_on(disk.create(&path("b"))).unwrap();
     assert_eq!(reports.try_iter().count(), 1);
 }
 
@@ -391,7 +387,7 @@ fn a_power_cut_leaves_a_renamed_directory_whole_in_one_place() {
     for seed in 0..20 {
         let disk = disk(seed);
         durable_file(&disk, "a", 10);
-        done(disk.rename(Path::new("/d"), Path::new("/e"))).expect("it is healthy");
+        done(disk.rename(Path::new("/d"), Path::new("/e"))).unwrap();
         assert!(done(disk.open(&path("a"))).is_err(), "a reader sees the new name");
 
         disk.power_cut();

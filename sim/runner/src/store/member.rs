@@ -90,7 +90,8 @@ impl Process {
         };
 
         let machine = Machine(madsim::runtime::Handle::current().create_node().build());
-        let started = machine.0.spawn(Server::start(config, env)).await.expect("it is not killed");
+        let started =
+            machine.0.spawn(Server::start(config, env)).await.expect("machine should be running");
         let server = started?;
         tokio::select! {
             biased;
@@ -118,7 +119,7 @@ impl Process {
     where
         F: Future<Output: Send> + Send + 'static,
     {
-        self.machine.0.spawn(work(self.server.handle())).await.expect("it is not killed")
+        self.machine.0.spawn(work(self.server.handle())).await.expect("machine should be running")
     }
 }
 
@@ -197,7 +198,7 @@ impl Recorder for HistoryRecorder {
 
     fn applying(&self, index: u64, data: &[u8]) {
         let history = &mut self.event_log.lock().history;
-        let entry = history.entries.get_mut(&index).expect("it was reported as committed");
+        let entry = history.entries.get_mut(&index).expect("entry should be committed");
         if entry.request.is_none() {
             entry.request = raftpb::Request::decode(data).ok();
         }

@@ -83,7 +83,7 @@ mod tests {
     const MUCH: u64 = 8 << 20;
 
     #[test]
-    fn with_space_only_much_garbage_in_a_quiet_store_is_reclaimed() {
+    fn without_disk_pressure_reclaim_needs_an_idle_store_and_enough_garbage() {
         let mut reclaiming = Reclaiming::new();
         assert!(!reclaiming.is_due(Pressure::Busy, MUCH));
         assert!(!reclaiming.is_due(Pressure::Quiet, 1000));

@@ -194,18 +194,18 @@ mod tests {
     }
 
     #[test]
-    fn a_short_period_is_waited_for_once_and_then_compacted_in_its_own_rhythm() {
+    fn short_retention_compacts_once_per_period() {
         // Ten samples per period. The first compaction retains that period's revisions.
         assert_eq!(compactions(10 * MINUTE, 35), [(10, 1), (20, 10), (30, 20)]);
     }
 
     #[test]
-    fn a_long_period_is_waited_for_once_and_then_compacted_every_hour() {
+    fn long_retention_compacts_hourly_after_the_first_period() {
         assert_eq!(compactions(120 * MINUTE, 45), [(120, 1), (180, 10), (240, 20)]);
     }
 
     #[test]
-    fn nothing_is_compacted_twice_and_a_failure_is_tried_again_at_the_next_look() {
+    fn only_failed_compactions_are_retried() {
         let mut periodic = Periodic::new(10 * MINUTE, Duration::ZERO);
         for look in 1..=10 {
             periodic.sample(7);

@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_larger_than_the_budget_is_not_kept() {
+    fn oversized_blocks_are_not_cached() {
         let cache = BlockCache::default();
         assert!(!is_kept(&cache, (1, 0), 400));
         assert!(!is_kept(&cache, (1, 1), 2000));

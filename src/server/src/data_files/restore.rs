@@ -265,21 +265,21 @@ mod tests {
             let memory = MemDisk::new();
             let dir = PathBuf::from("/runs");
             let disk: Arc<dyn Disk> = Arc::new(memory.clone());
-            disk.create_dir_all(&dir).await.expect("in memory");
+            disk.create_dir_all(&dir).await.unwrap();
             let written = write_file(&disk, &dir, (id, Format::Plain), records(), |_, _| {}).await;
-            written.expect("in memory").expect("there are records");
-            let file = Arc::new(DataFile::open(&*disk, &dir, id).await.expect("it was written"));
-            assert_eq!(hint_file::list(&*disk, &dir).await.expect("in memory"), BTreeSet::new());
+            written.unwrap().expect("there are records");
+            let file = Arc::new(DataFile::open(&*disk, &dir, id).await.unwrap());
+            assert_eq!(hint_file::list(&*disk, &dir).await.unwrap(), BTreeSet::new());
             let mut pace = Pace::new(Arc::new(ManualClock::new()));
-            hint_file::write(&disk, &dir, &file, &mut pace).await.expect("in memory");
-            assert_eq!(hint_file::list(&*disk, &dir).await.expect("in memory"), [id].into());
+            hint_file::write(&disk, &dir, &file, &mut pace).await.unwrap();
+            assert_eq!(hint_file::list(&*disk, &dir).await.unwrap(), [id].into());
             Member { disk: memory, dir, file }
         }
 
         /// Changes a byte in the middle of a file.
         fn corrupt_file(&self, path: &Path) {
             let path = self.dir.join(path).join(file_name(self.file.meta().id));
-            let mut bytes = self.disk.contents(&path).expect("it was written");
+            let mut bytes = self.disk.contents(&path).unwrap();
             let middle = bytes.len() / 2;
             bytes[middle] ^= 1;
             self.disk.set_contents(&path, bytes);
@@ -287,7 +287,7 @@ mod tests {
 
         /// Rewrites the data file by its hint file, and checks that the wanted records are left.
         async fn rewrite(&self, keep: fn(&Record) -> bool) -> Result<(), StorageError> {
-            let hints = hint_file::open(&self.disk, &self.dir, &self.file).await.expect("it fits");
+            let hints = hint_file::open(&self.disk, &self.dir, &self.file).await.unwrap();
             let writer =
                 DataFileWriter::new(Arc::new(self.disk.clone()), &self.dir, 9, Format::Plain)
                     .await?;
@@ -320,7 +320,7 @@ mod tests {
             .await?;
             assert_eq!(store.resident_bytes(), 0);
             for record in records().filter(|record| !record.tombstone) {
-                let found = store.value_at(&record.key, record.main).expect("it was put");
+                let found = store.value_at(&record.key, record.main).unwrap();
                 assert_eq!((found.value, found.lease), (record.value, record.lease));
             }
             Ok(store.state_hash())
@@ -330,20 +330,20 @@ mod tests {
     #[tokio::test]
     async fn a_hint_file_gives_the_same_state_as_its_data_file() {
         let member = Member::new(1).await;
-        let from_file = member.start(&[]).await.expect("transfer should be complete");
-        assert_eq!(member.start(&[1]).await.expect("transfer should be complete"), from_file);
+        let from_file = member.start(&[]).await.unwrap();
+        assert_eq!(member.start(&[1]).await.unwrap(), from_file);
         // A corrupt hint file is used up to the corruption. A hint file for a different data file
         // is ignored.
         member.corrupt_file(Path::new("outlines"));
-        assert_eq!(member.start(&[1]).await.expect("transfer should be complete"), from_file);
+        assert_eq!(member.start(&[1]).await.unwrap(), from_file);
         let other = Member::new(2).await;
         let path = |id| Path::new("/runs/outlines").join(file_name(id));
-        member.disk.set_contents(&path(1), other.disk.contents(&path(2)).expect("it was written"));
-        assert_eq!(member.start(&[1]).await.expect("transfer should be complete"), from_file);
+        member.disk.set_contents(&path(1), other.disk.contents(&path(2)).unwrap());
+        assert_eq!(member.start(&[1]).await.unwrap(), from_file);
     }
 
     #[tokio::test]
-    async fn a_data_file_that_holds_more_than_was_known_stays_within_the_budget() {
+    async fn underestimated_data_file_stays_within_the_budget() {
         let member = Member::new(1).await;
         let table = Arc::new(DataFileTable::new(Vec::new()));
         table.open(member.file.clone());
@@ -361,18 +361,15 @@ mod tests {
     async fn a_rewrite_reads_only_the_values_that_it_keeps() {
         let member = Member::new(1).await;
         member.corrupt_file(Path::new(""));
-        member
-            .rewrite(|record| record.tombstone || record.main < 20)
-            .await
-            .expect("these are whole");
+        member.rewrite(|record| record.tombstone || record.main < 20).await.unwrap();
         member.rewrite(|_| true).await.expect_err("a value is corrupt");
     }
 
     #[tokio::test]
-    async fn a_rewrite_goes_on_with_the_data_file_where_the_hint_file_is_corrupt() {
+    async fn rewrite_falls_back_to_the_data_file_on_hint_corruption() {
         let member = Member::new(1).await;
         member.corrupt_file(Path::new("outlines"));
-        member.rewrite(|record| record.main % 3 != 0).await.expect("the data file is whole");
+        member.rewrite(|record| record.main % 3 != 0).await.unwrap();
     }
 
     #[tokio::test]
@@ -383,7 +380,7 @@ mod tests {
         let checkpoint_dir = member.dir.clone();
         let hint_files = HintFiles { disk, checkpoint_dir, files: [1].into() };
         let table = Arc::new(DataFileTable::new(vec![
-            DataFile::open(&member.disk, &member.dir, 1).await.expect("it was written"),
+            DataFile::open(&member.disk, &member.dir, 1).await.unwrap(),
         ]));
         member.corrupt_file(Path::new(""));
         let restored = Restored { revision: LAST, compact_revision: -1 };

@@ -316,11 +316,11 @@ mod tests {
     async fn table_of(disk: &MemDisk, records: Vec<stored::Record>) -> Arc<DataFileTable> {
         let dir = Path::new("/runs");
         let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-        disk.create_dir_all(dir).await.expect("in memory");
+        disk.create_dir_all(dir).await.unwrap();
         let written =
             write_file(&disk, dir, (1, Format::Plain), records.into_iter(), |_, _| {}).await;
-        written.expect("in memory").expect("there are records");
-        let file = DataFile::open(&*disk, dir, 1).await.expect("it was written");
+        written.unwrap().expect("there are records");
+        let file = DataFile::open(&*disk, dir, 1).await.unwrap();
         Arc::new(DataFileTable::new(vec![file]))
     }
 
@@ -352,7 +352,7 @@ mod tests {
         let mut needs = NeededBlocks::default();
         let mut attempts = 0;
         loop {
-            let value = |main| store.value_of(Revision::new(main, 0)).expect("it is there");
+            let value = |main| store.value_of(Revision::new(main, 0)).unwrap();
             let values = table.attempt(&mut needs, || (2..=last).map(value).collect());
             attempts += 1;
             assert!(attempts < 100, "it never ends");
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_was_fetched_stays_until_all_is_there() {
+    async fn fetched_blocks_are_held_until_the_read_completes() {
         // Each value fills a block, and a block is larger than the cache.
         const LAST: i64 = 21;
         let disk = MemDisk::new();
@@ -381,7 +381,7 @@ mod tests {
         assert!(attempts > 1, "the disk was asked under the hold");
         // A corrupt block must not be fetched repeatedly.
         let path = Path::new("/runs").join(file_name(1));
-        let mut bytes = disk.contents(&path).expect("it was written");
+        let mut bytes = disk.contents(&path).unwrap();
         bytes[50_000] ^= 1;
         disk.set_contents(&path, bytes);
         let (read, _) = read_all(&table, &store, LAST).await;
@@ -396,7 +396,7 @@ mod tests {
         let store = restore(&table, &table.metas(), restored, LoadBudget::for_values(0), None)
             .await
             .expect("an intact file");
-        let value = |key: &str| store.value_at(key.as_bytes(), 3).expect("it is there").value;
+        let value = |key: &str| store.value_at(key.as_bytes(), 3).unwrap().value;
         assert_eq!(store.resident_bytes(), 0);
         assert_eq!((value("key 2"), value("key 3")), (Bytes::new(), Bytes::from("some")));
         // A rewrite replaces the data file, and moves only values that are on disk, so no empty
@@ -410,10 +410,10 @@ mod tests {
     async fn open_file(table: &DataFileTable, id: u64, main: i64) {
         let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
         let dir = Path::new("/runs");
-        disk.create_dir_all(dir).await.expect("in memory");
+        disk.create_dir_all(dir).await.unwrap();
         let records = [record(main, vec![0; 1000])].into_iter();
-        write_file(&disk, dir, (id, Format::Plain), records, |_, _| {}).await.expect("in memory");
-        table.open(DataFile::open(&*disk, dir, id).await.expect("it was written"));
+        write_file(&disk, dir, (id, Format::Plain), records, |_, _| {}).await.unwrap();
+        table.open(DataFile::open(&*disk, dir, id).await.unwrap());
     }
 
     #[tokio::test]
@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn a_data_file_that_is_held_stays_open_until_another_state_comes() {
+    fn held_data_file_stays_open_until_the_state_is_replaced() {
         let table = block_on(table_of_one());
         let is_open = || table.get(1).is_some();
         table.hold(1);

@@ -62,7 +62,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_the_checksum_of_both_pieces(first: Vec<u8>, next: Vec<u8>) {
+        fn combined_crc_equals_crc_of_concatenation(first: Vec<u8>, next: Vec<u8>) {
             let both = crc32c::crc32c(&[&first[..], &next].concat());
             let first = crc32c::crc32c(&first);
             let crc = crc32c::crc32c(&next);
@@ -70,7 +70,7 @@ mod tests {
         }
 
         #[test]
-        fn it_agrees_with_the_crate_for_any_length(first: u32, next: u32, len: u32) {
+        fn matches_the_crc32c_crate_for_any_length(first: u32, next: u32, len: u32) {
             let expected = crc32c::crc32c_combine(first, next, len as usize);
             prop_assert_eq!(append_crc(first, next, len), expected);
         }

@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_numbers_come_back_and_only_unusual_ones_are_listed() {
+    fn numbers_round_trip_and_only_unusual_ones_overflow() {
         let main = 1 << 40;
         let most = i64::from(u32::MAX);
         let mut list = Vec::new();

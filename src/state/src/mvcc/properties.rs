@@ -308,11 +308,11 @@ impl Harness {
             assert_eq!(self.store.live_bytes(), self.lazy.live_bytes(), "between two steps");
             assert_eq!(self.store.hash_kv(0), self.lazy.hash_kv(0), "between two steps");
             let since = self.store.revision() + 1;
-            let history = self.store.history(since, 1, 1).expect("it can be read");
+            let history = self.store.history(since, 1, 1).unwrap();
             assert_eq!((history.revisions.len(), history.done), (0, true), "between two steps");
         };
         let mut response = written.response;
-        while !response.resume_read(&self.store, &mut budget.clone()).expect("it can be read") {
+        while !response.resume_read(&self.store, &mut budget.clone()).unwrap() {
             response.pin(&self.store);
             self.store.compact_step(1);
         }
@@ -322,7 +322,7 @@ impl Harness {
 
     fn filled(&self, mut changes: Vec<Change>) -> Vec<Change> {
         let filled = changes.iter_mut().try_for_each(|change| self.store.fill_prev(change));
-        filled.expect("the shelf can be read");
+        filled.unwrap();
         changes
     }
 
@@ -370,7 +370,7 @@ impl Harness {
                 let found = self.write(Transaction::deletion(request.clone()), *budget);
                 assert_eq!(found, Ok((changes, expected)));
                 let whole = Transaction::deletion(request.clone());
-                self.lazy.write_whole(whole, &lease_exists).expect("it is never refused");
+                self.lazy.write_whole(whole, &lease_exists).unwrap();
             }
             Step::DeleteKeys(keys, budget) => {
                 let mut sorted = keys.clone();
@@ -382,9 +382,9 @@ impl Harness {
                 }
                 self.model.end(&changes);
                 let found = self.write(Transaction::deletion_of(keys.clone()), *budget);
-                assert_eq!(found.expect("it is never refused").0, changes);
+                assert_eq!(found.unwrap().0, changes);
                 let whole = Transaction::deletion_of(keys.clone());
-                self.lazy.write_whole(whole, &lease_exists).expect("it is never refused");
+                self.lazy.write_whole(whole, &lease_exists).unwrap();
             }
             Step::Txn(request, budget) => {
                 let expected = self.model.txn(request, &lease_exists);
@@ -461,7 +461,7 @@ impl Harness {
             let mut revisions = Vec::new();
             let mut next = from;
             loop {
-                let chunk = store.history(next, max, 500).expect("it can be read");
+                let chunk = store.history(next, max, 500).unwrap();
                 revisions.extend(chunk.revisions);
                 next = chunk.next;
                 if chunk.done {
@@ -497,7 +497,7 @@ impl Harness {
         self.step(&Step::Compact(0));
         while self.store.compact_step(1) {}
         let last = self.model.revision;
-        let kept = self.store.hash_before_compaction(last).expect("it is kept");
+        let kept = self.store.hash_before_compaction(last).unwrap();
         assert_eq!((kept.hash, kept.compact_revision), self.hashes[&last]);
     }
 

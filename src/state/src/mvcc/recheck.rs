@@ -130,7 +130,7 @@ mod tests {
         assert_eq!(corruption(&store), 0);
         let at = store.flip_bit(0, 7).expect("there are values");
         assert_eq!(at, Revision::new(4, 0));
-        assert_eq!(store.value_at(b"c", 4).expect("it is there").value, "rome value");
+        assert_eq!(store.value_at(b"c", 4).unwrap().value, "rome value");
         assert_eq!(store.state_hash(), before);
         let found = corruption(&store);
         assert_ne!(found, 0);
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn the_corruption_is_what_a_restored_store_differs_by() {
+    fn corruption_equals_the_hash_difference_after_restore() {
         let mut store = Store::new();
         ["a", "b", "c"].into_iter().for_each(|key| put(&mut store, key, "some value"));
         store.flip_bit(0, 1);

@@ -98,7 +98,7 @@ struct Words<'a>(std::iter::Peekable<std::str::SplitWhitespace<'a>>);
 
 impl<'a> Words<'a> {
     fn next(&mut self) -> &'a str {
-        self.0.next().expect("the command goes on")
+        self.0.next().expect("command should have more words")
     }
 
     /// The words up to the end of an operation.

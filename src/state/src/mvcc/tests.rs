@@ -49,8 +49,8 @@ fn a_delete_and_a_compaction_leave_nothing() {
     store.compact(3).unwrap();
     while store.compact_step(1) {}
     assert_eq!(store.record_count(), 2);
-    assert_eq!(store.history(3, 10, 1000).expect("in memory").revisions[0].1[0].prev, None);
-    assert!(store.history(3, 10, 1000).expect("in memory").revisions[0].1[0].deleted);
+    assert_eq!(store.history(3, 10, 1000).unwrap().revisions[0].1[0].prev, None);
+    assert!(store.history(3, 10, 1000).unwrap().revisions[0].1[0].deleted);
     store.compact(4).unwrap();
     while store.compact_step(1) {}
     assert_eq!((store.record_count(), store.key_count()), (1, 1));
@@ -72,7 +72,7 @@ fn in_steps(store: &mut Store, request: &RangeRequest) -> (Vec<Bytes>, bool, usi
 }
 
 #[test]
-fn the_ends_of_a_queue_are_found_without_a_visit_to_all_of_it() {
+fn queue_ends_are_found_without_a_full_scan() {
     let mut store = Store::new();
     // The keys are not created in key order: 7 and 100 have no common divisor.
     for n in 0..100 {
@@ -164,7 +164,7 @@ fn op(request: Request) -> RequestOp {
 
 /// A value that one member can't read does not change what that member writes.
 #[test]
-fn a_corrupt_value_decides_nothing_and_only_the_response_waits() {
+fn corrupt_value_blocks_the_response_but_not_the_write() {
     let (mut whole, _) = store_with_a_cold_value();
     let (mut corrupt, disk) = store_with_a_cold_value();
     disk.corrupt.store(true, Ordering::Relaxed);
@@ -182,7 +182,7 @@ fn a_corrupt_value_decides_nothing_and_only_the_response_waits() {
         responses.push(store.put(&with_prev, &|_| false).unwrap().response);
         let mut txn = Transaction::new(txn.clone());
         let written = store.resume_write(&mut txn, &|_| false, &mut 10).unwrap();
-        responses.push(written.expect("it is short").response);
+        responses.push(written.unwrap().response);
     }
     assert_eq!(whole.revision(), corrupt.revision());
     assert_eq!(whole.state_hash(), corrupt.state_hash());
@@ -201,7 +201,7 @@ fn a_corrupt_value_decides_nothing_and_only_the_response_waits() {
 }
 
 #[test]
-fn what_depends_on_a_corrupt_value_waits_and_writes_nothing() {
+fn write_depending_on_a_corrupt_value_waits_without_side_effects() {
     let (mut store, disk) = store_with_a_cold_value();
     disk.corrupt.store(true, Ordering::Relaxed);
     let hash = store.state_hash();
@@ -294,7 +294,7 @@ fn a_range_outlives_its_store() {
     before.next_chunk(&mut cursor, 50, usize::MAX).unwrap();
     let mut whole = before.open_range(&first).unwrap();
     while before.next_chunk(&mut whole, 50, usize::MAX).unwrap().is_some() {}
-    behind.keep_queue(whole.take_creations().expect("all was visited"));
+    behind.keep_queue(whole.take_creations().unwrap());
     while behind.next_chunk(&mut cursor, 50, usize::MAX).unwrap().is_some() {}
     assert!(cursor.take_creations().is_none());
     let (keys, ..) = in_steps(&mut behind, &first);

@@ -340,21 +340,21 @@ mod tests {
     }
 
     #[test]
-    fn what_is_stored_is_loaded() {
+    fn manifest_round_trips() {
         let disk = MemDisk::new();
         let dir = Path::new("/runs");
-        block_on(disk.create_dir_all(dir)).expect("in memory");
+        block_on(disk.create_dir_all(dir)).unwrap();
         let manifest = example();
-        block_on(manifest.store(&disk, dir)).expect("in memory");
-        assert_eq!(block_on(Manifest::sequences(&disk, dir)).expect("in memory"), vec![3]);
-        let loaded = block_on(Manifest::load(&disk, dir, 3)).expect("it was stored");
+        block_on(manifest.store(&disk, dir)).unwrap();
+        assert_eq!(block_on(Manifest::sequences(&disk, dir)).unwrap(), vec![3]);
+        let loaded = block_on(Manifest::load(&disk, dir, 3)).unwrap();
         assert_eq!(loaded, manifest);
         assert_eq!(loaded.section("auth"), Some(&Bytes::new()));
         assert_eq!(loaded.section("alarms"), None);
     }
 
     #[test]
-    fn impossible_numbers_are_refused_although_the_checksum_matches() {
+    fn out_of_range_numbers_are_rejected_despite_a_valid_checksum() {
         let edits: [fn(&mut Manifest); 12] = [
             |manifest| manifest.sequence = u64::MAX,
             |manifest| manifest.applied_index = u64::MAX,
@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn any_changed_or_missing_byte_is_refused() {
+    fn any_changed_or_missing_byte_is_rejected() {
         let bytes = example().encode();
         let path = Path::new("x.manifest");
         for at in 0..bytes.len() {
@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_version_is_refused_as_such() {
+    fn newer_format_version_is_reported() {
         let mut bytes = example().encode().to_vec();
         bytes[8] = 7;
         let rotten = Manifest::decode(&bytes, Path::new("x.manifest")).expect_err("its checksum");

@@ -171,7 +171,7 @@ proptest! {
 }
 
 #[test]
-fn keys_that_ascend_are_told_apart_by_their_heads() {
+fn ascending_keys_have_distinct_heads() {
     let mut keys = Keys::default();
     let mut index = Index::default();
     for number in 0..300 {
@@ -189,7 +189,7 @@ proptest! {
         cases: 64, failure_persistence: None, ..ProptestConfig::default()
     })]
     #[test]
-    fn a_finger_finds_and_adds_what_a_descent_would(
+    fn cursor_operations_match_searches_from_the_root(
         stretches in prop::collection::vec((0_u32..900, 1_u32..150, any::<bool>()), 1..30),
     ) {
         let mut keys = Keys::default();
@@ -240,7 +240,7 @@ fn scattered_keys(count: u32) -> Harness {
 }
 
 #[test]
-fn an_index_that_is_built_at_once_is_a_sorted_map_and_can_be_changed() {
+fn bulk_loaded_index_is_a_mutable_sorted_map() {
     // These include a last leaf with one key, and a last branch with one child.
     for count in [0, 1, 2, 56, 57, 900, 56 * 56, 56 * 56 + 1, 5000] {
         let mut harness = scattered_keys(count);
