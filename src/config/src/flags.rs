@@ -371,7 +371,7 @@ flags! {
     pub(crate) client_cert_allowed_cn: Vec<String> = on(
         "client-cert-allowed-cn",
         "",
-        "Accept only clients whose certificate has one of these common names (not a flag in etcd).",
+        "Accept only clients whose certificate has one of these common names (detcd only).",
     );
     pub(crate) trusted_ca_file: String = on(
         "trusted-ca-file",
@@ -497,7 +497,8 @@ flags! {
         "wait-cluster-ready-timeout",
         "5s",
         "Maximum time that clients wait for a starting member to become ready after it loads its \
-         data. Their connections are then closed.",
+         data. If the member is still not ready after this time, it closes the waiting \
+         connections so that clients can try another endpoint.",
     );
 
     @topic Logs;
@@ -798,7 +799,8 @@ pub fn help() -> String {
     let mut text = String::from(
         "Usage:
   detcd [flags]                    start a member
-  detcd --config-file FILE         start a member; flags and environment are ignored
+  detcd --config-file FILE         start a member using only the settings in FILE, ignoring
+                                   other flags and their ETCD_* environment variables
   detcd local-cluster [flags]      start a local multi-member cluster for evaluation
   detcd help | version
 

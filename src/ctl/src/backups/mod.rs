@@ -101,8 +101,9 @@ pub(crate) struct Restore {
     /// Increase the revision by this amount, so that clients never see it go backward.
     #[arg(long, value_name = "COUNT", default_value_t = 0)]
     bump_revision: u64,
-    /// Increase the revision to this value. Requires --bump-revision, which applies instead if the
-    /// snapshot has already reached it.
+    /// Start the restored cluster at this revision. If the snapshot's revision is already at least
+    /// this high, increase it by --bump-revision instead. Requires --bump-revision and
+    /// --mark-compacted.
     #[arg(long, value_name = "REVISION")]
     bump_revision_to: Option<i64>,
     /// Mark the bumped revision as compacted (required with --bump-revision).

@@ -32,13 +32,16 @@ Verifies that each backup is restorable and that its hash matches the member's. 
 concurrent compaction prevents the comparison, and warns that the backup may be stale if the
 member has no quorum. --keep never deletes the latest backup that passed both checks.
 
+Each backup is an ordinary snapshot file, like those that `detcdctl snapshot save` writes.
+Restore it with `detcdutl snapshot restore`.
+
 For continuous backup and point-in-time recovery, see `detcdctl archive run`.
 
 Examples:
   detcdctl backup /var/backups/detcd
   detcdctl backup /var/backups/detcd --keep 28 --every 6h";
 
-/// Take and verify a backup, and prune old ones.
+/// Save a snapshot to a backup directory, verify it, and prune old backups.
 #[derive(Args)]
 #[command(help_template = positionals(&[("<DIR>", "Directory to store backups in")]))]
 #[command(after_help = AFTER_HELP, mut_args(hide_archiver_flag))]

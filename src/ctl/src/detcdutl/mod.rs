@@ -63,7 +63,13 @@ enum Command {
         #[arg(long, value_name = "DIR")]
         data_dir: PathBuf,
     },
-    /// Restart a running --statefulset member once with --force-new-cluster.
+    /// Recover a Kubernetes StatefulSet from permanent quorum loss (may lose data).
+    ///
+    /// Restarts this member as a single-member cluster, which the other pods then join. The member
+    /// must be running with --statefulset, and no other pod may still have data.
+    ///
+    /// Warning: all other members are removed, and any writes that this member does not have are
+    /// lost. Run `detcdutl triage` first to find the member with the most complete data.
     ForceNewCluster {
         /// Path to the member's data directory.
         #[arg(long, value_name = "DIR")]
@@ -76,7 +82,7 @@ enum Command {
     /// Inspect a member's write-ahead log (WAL).
     #[command(subcommand)]
     Wal(wal_dump::Wal),
-    /// Manage set-aside copies of a member's data.
+    /// Move a member's data out of the way, or list or delete old data kept by moves and repairs.
     #[command(subcommand)]
     SetAside(set_aside::SetAside),
 }

@@ -38,7 +38,7 @@ pub(crate) enum Members {
     Add {
         #[arg(hide = true)]
         words: Vec<String>,
-        /// Comma-separated peer URLs of the new member.
+        /// Comma-separated peer URLs of the new member (required).
         #[arg(long, value_name = "URLS", default_value = "")]
         peer_urls: String,
         /// Add the member as a learner, which replicates data but does not vote until promoted.
@@ -57,7 +57,7 @@ pub(crate) enum Members {
     Update {
         #[arg(hide = true)]
         words: Vec<String>,
-        /// New peer URLs, separated by commas.
+        /// New peer URLs, separated by commas (required).
         #[arg(long, value_name = "URLS", default_value = "")]
         peer_urls: String,
     },

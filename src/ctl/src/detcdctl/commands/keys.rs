@@ -47,7 +47,7 @@ pub(crate) struct Get {
     /// Revision to read at, or 0 for the latest.
     #[arg(long, value_name = "REVISION", default_value_t = 0)]
     rev: i64,
-    /// Sort order: ASCEND or DESCEND.
+    /// Sort order: ASCEND or DESCEND. Defaults to ascending order.
     #[arg(long, default_value = "")]
     order: String,
     /// Field to sort by: CREATE, KEY, MODIFY, VALUE or VERSION.
@@ -65,16 +65,16 @@ pub(crate) struct Get {
     /// Print only the values.
     #[arg(long)]
     print_value_only: bool,
-    /// Minimum creation revision.
+    /// Return only keys created at or after this revision. 0 means no lower bound.
     #[arg(long, value_name = "REVISION", default_value_t = 0)]
     min_create_rev: i64,
-    /// Maximum creation revision.
+    /// Return only keys created at or before this revision. 0 means no upper bound.
     #[arg(long, value_name = "REVISION", default_value_t = 0)]
     max_create_rev: i64,
-    /// Minimum modification revision.
+    /// Return only keys last modified at or after this revision. 0 means no lower bound.
     #[arg(long, value_name = "REVISION", default_value_t = 0)]
     min_mod_rev: i64,
-    /// Maximum modification revision.
+    /// Return only keys last modified at or before this revision. 0 means no upper bound.
     #[arg(long, value_name = "REVISION", default_value_t = 0)]
     max_mod_rev: i64,
     /// Stream the response in chunks (RangeStream).

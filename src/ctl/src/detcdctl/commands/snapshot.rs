@@ -18,7 +18,7 @@ use std::path::Path;
 const CHECKSUM_BYTES: u64 = 32;
 const SECTOR_BYTES: u64 = 512;
 
-/// Save, inspect and restore snapshots.
+/// Save, inspect or restore a single snapshot file (for routine backups, see `backup`).
 #[derive(Subcommand)]
 pub(crate) enum Snapshot {
     /// Save a snapshot from one member to a file.
