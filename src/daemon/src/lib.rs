@@ -103,7 +103,7 @@ impl Exit {
     }
 }
 
-/// Sets up signals and logs, and then serves.
+/// Installs the signal handlers, opens the logs and runs the server.
 async fn run_logged(config: &Config, logs: &Logs, host: &dyn Host) -> Result<(), DaemonError> {
     let source = host
         .signals()
@@ -168,7 +168,8 @@ async fn serve(
 
     let server_config = prepare(config, &env, disk_monitor, host).await?;
 
-    // A port that is in use must be noticed before the data directory is touched.
+    // Bind the ports first, so that a port conflict is detected before the data directory is
+    // modified.
     let ports = host.open_ports(config).await.map_err(DaemonError::fatal)?;
     let audit = match &logs.audit {
         Some(file) => {
@@ -256,9 +257,9 @@ async fn prepare(
     Ok(server_config)
 }
 
-/// Starts the server. With `--auto-join`, a member without data first looks for a cluster.
-/// Meanwhile `say_empty` tells its peers that it has no data, and `waits` holds the reason for
-/// waiting, which the probes show.
+/// Starts the server. With `--auto-join`, a member without data first searches for a cluster to
+/// join. During the search, `say_empty` tells peers that this member has no data, and `waits` holds
+/// the status message that the health probes report.
 async fn start(
     mut config: ServerConfig,
     env: Env,
@@ -394,7 +395,8 @@ async fn run_until_signal(
     server.stop();
     ports.close().await;
 
-    // If a removed member's pod is still desired, it rejoins without its data after restarting.
+    // If the StatefulSet still includes a removed member's pod, the pod restarts without its data
+    // and rejoins the cluster.
     if reason == Some(StopReason::Removed)
         && let Some(scaling) = &scaling
         && scaling.is_wanted().await
@@ -427,7 +429,7 @@ fn record_flight(config: &Config, env: &mut Env, monitor: &Arc<DiskMonitor>) -> 
     Some(flight)
 }
 
-/// Lets the flight recorder sample the server, until the result is dropped.
+/// Lets the flight recorder sample the server's status until the returned guard is dropped.
 fn observe(flight: &Recording, server: &Server) -> Arc<dyn Observe> {
     let observer: Arc<dyn Observe> = Arc::new(vitals::ServerObserver(server.handle()));
     flight.recorder.observe(&observer);

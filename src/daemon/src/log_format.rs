@@ -25,14 +25,14 @@ impl Format {
         self.text(&metadata.level().as_str().to_lowercase(), &caller, line)
     }
 
-    /// The line that says how many lines were lost.
+    /// Formats a log line that reports the number of dropped lines.
     pub(super) fn lost(&self, count: u64) -> String {
         let message = "log lines were lost".to_string();
         let fields = format!(",\"lost\":{count}");
         self.text("warn", &caller(file!(), line!()), Line { message, fields })
     }
 
-    /// The line that says why the process is exiting.
+    /// Formats the final log line, which reports why the process is exiting.
     pub(super) fn last_line(&self, level: &str, reason: &str, at: &Location<'_>) -> String {
         let fields = format!(",\"error\":{}", Value::from(reason));
         let line = Line { message: "member exiting".to_string(), fields };

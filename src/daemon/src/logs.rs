@@ -23,7 +23,7 @@ pub(super) enum OpenError {
     AuditLog { path: String, error: io::Error },
 }
 
-/// The queues in front of all outputs.
+/// The queues that buffer log lines for each output.
 #[derive(Clone)]
 pub struct Logs {
     format: Format,
@@ -73,7 +73,7 @@ impl Logs {
         }
     }
 
-    /// Opens all outputs with these functions.
+    /// Opens all log outputs using the given callbacks.
     pub(super) fn open(
         &self,
         config: &Config,

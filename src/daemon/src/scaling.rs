@@ -1,8 +1,9 @@
 //! Keeps the membership consistent with the replica count of the StatefulSet (`--statefulset`).
 //!
-//! After a scale-down, the leader removes the surplus members whether or not they are running.
-//! Running ones delay their shutdown until then, because the rest may have no quorum without them.
-//! Scaling to zero only pauses the cluster and removes no members.
+//! After a scale-down, the leader removes the surplus members whether or not they are running. A
+//! running surplus member delays its shutdown until it has been removed, because the remaining
+//! members may need it for a quorum. Scaling to zero only pauses the cluster and removes no
+//! members.
 
 use detcd_env::{Env, RateLimiter};
 use detcd_server::{
@@ -75,8 +76,8 @@ impl Scaling {
 
     /// Removes the members whose pod ordinal is outside the replica count, this member last.
     async fn remove_surplus(&self, handle: &Handle) -> Result<(), ScalingError> {
-        // Read the members before the replicas. Otherwise a member that has just joined could be
-        // judged by an outdated count, and be removed.
+        // Read the member list before the replica count. Otherwise, a member that has just joined
+        // could be checked against a stale count and wrongly removed.
         let mut members: Vec<_> = handle.state.read().members.iter().cloned().collect();
         members.sort_by_key(|member| member.id == handle.settings.member_id);
         let replicas = self.set.replicas().await?;
@@ -87,8 +88,8 @@ impl Scaling {
         });
 
         let mut outcome = Ok(());
-        // Continue after a failure, because the quorum may need a running member until one that is
-        // down has been removed.
+        // If a removal fails, continue with the next member: a running member may be needed for a
+        // quorum until a member that is down has been removed.
         for member in members {
             let name = handle.state.named(member.id);
             match handle.cluster.remove(&Caller::server(), member.id).await {
@@ -99,8 +100,9 @@ impl Scaling {
         outcome
     }
 
-    /// Asks the other pods whether this member was removed, and stops it if so. After a long
-    /// absence it may know none of the current members, so none would tell it.
+    /// Asks the other pods whether this member was removed from the cluster, and stops the member
+    /// if so. After a long outage, its member list may contain none of the current members, so it
+    /// would not otherwise learn of the removal.
     async fn stop_if_removed(&self, handle: &Handle) -> Result<(), ScalingError> {
         let urls = self.set.members().await?.into_iter().map(|(_, urls)| urls).collect();
         let timeout = handle.settings.election_timeout;
@@ -145,8 +147,9 @@ impl Scaling {
         Ok(is_scaled_away(self.set.ordinal, self.set.replicas().await?))
     }
 
-    /// Makes room for a new member after this one was removed and has stopped. Its data is kept: if
-    /// the removal was forced, no other member may have its last writes.
+    /// Moves a removed, stopped member's data aside so that a new member can start in this pod. The
+    /// data is preserved because, after a forced removal, it may be the only copy of the latest
+    /// writes.
     pub(super) async fn move_data_aside(&self) -> Result<(), StorageError> {
         let moved = move_aside(&*self.env.disk, &self.config.data_dir, None).await?;
         tracing::warn!(
@@ -162,7 +165,8 @@ impl Scaling {
     }
 }
 
-/// Whether a scale-down has dropped this pod. Zero replicas only pause the cluster, and drop none.
+/// Whether a scale-down has made this pod surplus. Scaling to zero replicas does not count, because
+/// it only pauses the cluster.
 fn is_scaled_away(ordinal: usize, replicas: usize) -> bool {
     replicas > 0 && ordinal >= replicas
 }

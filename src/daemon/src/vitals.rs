@@ -19,7 +19,7 @@ pub(crate) async fn log_disk_stalls(disk: &DiskMonitor, clock: &dyn Clock) -> In
         let due = clock.now() + CHECK_INTERVAL;
         clock.sleep_until(due).await;
 
-        // After a pause of the whole process, every operation looks old.
+        // If the whole process was paused, every in-flight disk operation appears to have stalled.
         let now = clock.now();
         if now - due > CHECK_INTERVAL / 2 {
             continue;

@@ -57,7 +57,8 @@ impl State {
         };
         self.leave_role();
 
-        // A pre-vote changes neither term nor vote, so our own counts without an fsync.
+        // A pre-vote changes no persistent state, so this member can count its own pre-vote without
+        // an fsync.
         let votes = BTreeMap::from([(self.id(), true)]);
         self.role = Role::PreCandidate { votes, real_votes };
         self.reset_election_timer();
@@ -238,8 +239,8 @@ impl State {
 
     /// Handles a vote request for the current term from a candidate whose log ends with `last`.
     pub(super) fn handle_vote(&mut self, from: NodeId, last: EntryId) {
-        // A learner responds too: it may have been promoted without knowing yet. If not, the
-        // candidate does not count its vote.
+        // Learners also respond, because a learner may not yet know that it has been promoted. If
+        // it is still a learner, the candidate ignores its vote.
         if self.is_up_to_date(last) && self.could_vote_for(from) {
             self.vote = from;
             // The candidate resends its request while this vote is being fsynced.

@@ -54,7 +54,8 @@ impl RaftCore {
             return state.violated(Violation::Malformed { from: message.from });
         }
 
-        // A halted member no longer participates. It only notifies the leader, which reports it.
+        // A halted member no longer participates in Raft. It only tells the leader that it has
+        // halted, so that the leader can report the problem.
         if state.halted {
             if matches!(message.payload, Payload::Heartbeat { .. }) {
                 state.send(message.from, Payload::Halted { last_index: state.log.last_index() });

@@ -8,7 +8,7 @@ use crate::ready::{ReadState, SnapshotOffer};
 use crate::state::{ForwardedRead, Role, State};
 use crate::violation::Violation;
 
-/// Limits how much longer a member with a long election timeout waits for another to win.
+/// Caps the factor by which a long election timeout increases a member's campaign delay.
 const STAGGER_FACTOR_MAX: u64 = 10;
 
 impl State {
@@ -115,7 +115,8 @@ impl State {
         if acknowledged > self.log.last_index() || is_replaced {
             self.handle_lost_entry(from, acknowledged, matched.term);
         } else if self.loss == Loss::None || is_term_known {
-            // After a loss, only a matching term shows that these are the leader's entries.
+            // After data loss, the local entries are known to match the leader's only if the terms
+            // match.
             self.log.commit_to(commit);
         }
 
@@ -202,7 +203,8 @@ impl State {
         self.election_timeout =
             self.election_elapsed + self.campaign_delay(self.leader(), stagger_ticks);
 
-        // Another member may have noticed first. Its pre-vote request was ignored, so respond now.
+        // Another member may have detected the leader's failure first. We ignored its pre-vote
+        // request at the time, so respond to it now.
         if let Some(request) = self.ignored_pre_vote.take()
             && request.term == self.term + 1
         {

@@ -187,7 +187,8 @@ impl State {
         }
         log.commit_to(index);
 
-        // Make room for new proposals. Entries of earlier terms were never counted by `admit`.
+        // Subtract the newly committed entries from the uncommitted size. Skip entries from earlier
+        // terms, which `admit` never counted.
         for committed in (before + 1).max(leader.first_of_term)..=index {
             let bytes = log.entry(committed).map_or(0, |entry| entry.data.len());
             leader.uncommitted_bytes = leader.uncommitted_bytes.saturating_sub(bytes);
@@ -573,7 +574,7 @@ impl State {
         }
         leader.dirty = true;
 
-        // A smaller quorum may have been reached already.
+        // If the quorum has shrunk, the existing acknowledgments may now be sufficient.
         self.advance_commit();
         self.confirm_reads();
         if removed {
@@ -704,8 +705,9 @@ fn offer_snapshot(progress: &mut Progress, log: &Log, conf: &ConfState) -> Optio
         return None;
     }
 
-    // Require only the compaction point. Offers are repeated, so one may arrive just after a slow
-    // install, and a more recent index would make the follower fetch the whole state again.
+    // Offer the compaction point as the minimum snapshot index. Offers are resent, so one may
+    // arrive just after a slow installation, and a later index would make the follower fetch the
+    // whole state again.
     let index = log.snapshot_index();
     let term = log.term(index).expect("the log keeps the term of its compaction point");
     progress.become_snapshot(index);

@@ -128,12 +128,12 @@ impl Progress {
         self.inflights.clear();
         self.state = state;
         self.send_empty = false;
-        // Messages in flight may be lost, and the commit indexes in them too.
+        // In-flight messages may have been lost, along with the commit indexes that they carried.
         self.sent_commit = self.sent_commit.min(self.matched);
     }
 
-    /// Goes back to one append at a time, starting after the last entry that the follower should
-    /// have.
+    /// Returns to probe mode, which sends one append at a time, starting after the last entry that
+    /// the follower is expected to have.
     pub(crate) fn become_probe(&mut self) {
         // The follower may have the snapshot even if the driver did not report so.
         let after_snapshot = match self.state {

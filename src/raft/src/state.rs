@@ -393,7 +393,8 @@ impl State {
         self.conf.voters.contains(&self.id())
     }
 
-    /// Whether this member is the only voter. After a loss, it may have forgotten the others.
+    /// Whether this member is known to be the only voter. A member that has lost data cannot be
+    /// sure, because its configuration may be missing other voters.
     pub(super) fn is_alone(&self) -> bool {
         self.conf.voters.iter().eq([&self.id()]) && self.loss == Loss::None
     }

@@ -195,11 +195,11 @@ family! {
         ),
         /// By port.
         failed_handshakes_total: counters("Failed TLS handshakes, by port.", &["port"]),
-        /// By the flag that names its file.
+        /// Labeled by the flag that specifies the certificate file.
         certificate_end_timestamp_seconds: gauges(
             "Certificate expiry as Unix time, by file.", &["file"]
         ),
-        /// By the flag that names the file.
+        /// Labeled by the flag that specifies the TLS file.
         tls_reload_failed: gauges(
             "1 while a TLS file is unusable, and its previous contents stay in use.", &["file"]
         ),

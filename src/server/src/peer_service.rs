@@ -318,7 +318,8 @@ impl Peer for PeerService {
         Ok(Response::new(pb::FetchValuesResponse { values }))
     }
 
-    /// The state hash after the requested entry. The response has index 0 if that is not known.
+    /// Returns the state hash at the requested log index. If the hash is unavailable, the
+    /// response's index is 0.
     async fn state_hash(
         &self,
         request: Request<pb::StateHashRequest>,

@@ -458,7 +458,8 @@ impl Lessor {
             self.checkpoints.remove(&(old, id));
         }
 
-        // A new leader's extension can push `left` above the TTL, but does not make a lease long.
+        // A new leader's extension can push `left` above the TTL, but must not cause a short lease
+        // to be checkpointed.
         let interval = self.checkpoint_interval;
         let is_long = lease.ttl.cast_unsigned() > interval.as_secs();
         if is_long && left > interval {
@@ -493,8 +494,8 @@ impl Lessor {
         ids
     }
 
-    /// All leases in order: ID, granted TTL, and the remaining time at the last checkpoint (0: full
-    /// TTL).
+    /// Iterates over all leases in order, yielding the ID, the granted TTL and the last
+    /// checkpointed remaining TTL (where 0 means the full TTL).
     pub fn grants(&self) -> impl Iterator<Item = (i64, i64, i64)> + '_ {
         self.leases.iter().map(|(id, lease)| (*id, lease.ttl, lease.remaining_ttl))
     }

@@ -57,14 +57,14 @@ impl Directories {
         })
     }
 
-    /// Checks the directories until one is lost, and then stops the member.
+    /// Polls the directories, and stops the member if one is removed or replaced.
     pub(super) async fn watch(self, handle: Handle) {
         let mut was_lost = false;
         loop {
             handle.clock.sleep(INTERVAL).await;
             match self.check_and_repair(&handle).await {
-                // Two checks in a row must fail: one listing may find no segment while the log is
-                // being replaced.
+                // Require two consecutive failures, because a single directory listing may find no
+                // WAL segments while the WAL is being replaced.
                 Some(dir) if was_lost => {
                     return handle.lifecycle.stop(StopReason::Disk(format!(
                         "{} was removed, emptied or replaced while this member was running, so \
@@ -93,7 +93,7 @@ impl Directories {
         if is_wal_gone {
             return Some(self.wal.path());
         }
-        // An error, such as too many open files, does not count as a loss.
+        // An I/O error, such as too many open files, does not mean that the segments were deleted.
         if has_segments.unwrap_or(true) {
             return None;
         }

@@ -1,5 +1,5 @@
-//! Reads a StatefulSet's replica count and claims from the API server, using the pod's service
-//! account.
+//! Reads a StatefulSet's replica count and persistent volume claims from the Kubernetes API server,
+//! using the pod's service account.
 
 use detcd_client::{Config, Connector};
 use detcd_env::Clock;
@@ -50,7 +50,8 @@ impl ApiServer {
         Ok(ApiServer { url, clock })
     }
 
-    /// The object at `path` in the namespace of this pod, or the `Status` of a failure.
+    /// Fetches the object at `path` in this pod's namespace. If Kubernetes rejects the request,
+    /// returns its `Status` object instead.
     async fn get(&self, group: &str, path: &str) -> Result<Value, KubernetesError> {
         let read = self.clock.within(TIMEOUT, self.request(group, path)).await;
         let read = read.unwrap_or(Err(RequestError::Timeout));
@@ -118,7 +119,7 @@ fn is_claim(object: &Value, name: &str) -> Result<bool, KubernetesError> {
     Err(refusal(object, "Kubernetes API response is not a PersistentVolumeClaim"))
 }
 
-/// The error with the message of a `Status` object, or with `fallback` if it has none.
+/// Builds an error from a `Status` object's message, or from `fallback` if there is no message.
 fn refusal(object: &Value, fallback: &str) -> KubernetesError {
     KubernetesError::Refused(object["message"].as_str().unwrap_or(fallback).to_string())
 }

@@ -81,17 +81,17 @@ pub(crate) fn fit_to_limit(limit_bytes: usize) {
     const PURGE_DELAY: mi_option_t = 15;
 
     if limit_bytes <= SMALL_LIMIT_BYTES {
-        // SAFETY: the call takes only numbers, and no other thread changes options.
+        // SAFETY: the function takes no pointers, and no other thread modifies mimalloc's options.
         unsafe { mi_option_set_default(PURGE_DELAY, 0) };
     }
 }
 
-/// Regularly releases freed memory to the operating system. mimalloc does so only during
-/// allocations, so a member that becomes idle would otherwise stay at its peak.
+/// Periodically returns freed memory to the operating system. mimalloc does this only while
+/// allocating, so an idle member would otherwise remain at its peak memory usage.
 pub(crate) async fn release_freed_memory(clock: Arc<dyn Clock>) {
     loop {
         clock.sleep(INTERVAL).await;
-        // SAFETY: the allocator allows this at any time, from any thread.
+        // SAFETY: `mi_collect` may be called at any time and from any thread.
         unsafe { mi_collect(false) };
     }
 }

@@ -306,8 +306,8 @@ fn connection_threads(config: &Config, clock: &Arc<dyn Clock>) -> Option<Arc<Thr
         Ok(threads) => {
             // This thread also needs the task that passes batched wake-ups between threads.
             tokio::spawn(wakes::relay());
-            // The allocator caches memory for each thread, so each needs this task. `run` picks the
-            // threads round-robin.
+            // The allocator has per-thread caches, so every thread needs its own task to release
+            // memory. `run` assigns tasks to the threads round-robin.
             for _ in 0..count {
                 let clock = clock.clone();
                 threads.run(move || drop(tokio::spawn(memory::release_freed_memory(clock))));

@@ -25,7 +25,7 @@ use tokio::sync::oneshot;
 const SHORT_BYTES: Threshold = Threshold::new("budget/short-bytes", 64 << 10, 1 << 10);
 /// A client holds "far less" than another if the other holds this many times as much.
 const FAR_FACTOR: usize = 4;
-/// How long a client may stall, or an RPC may wait, before eviction starts.
+/// How long a client may stall, or an RPC may wait for memory, before eviction starts.
 const PATIENCE_SECS: u32 = 3;
 /// The maximum number of entries in `Budget::limited`.
 const LIMITED_MAX: usize = 16;
@@ -135,7 +135,8 @@ impl Budget {
         self.serve_waiters();
     }
 
-    /// Records an amount that a slot already holds, and evicts clients if the budget overflows.
+    /// Records resources that a slot is already using, and evicts clients if this exceeds the
+    /// budget.
     pub(super) fn set(&mut self, id: SlotId, charge: Charge, amount: usize) {
         let before = self.ledger.slot(id).held.of(charge);
         self.ledger.set(id, charge, amount);
@@ -207,8 +208,8 @@ impl Budget {
         let fits = match slot.flow.client {
             ClientId::Member => true,
             ClientId::Evicted => return false,
-            // Unauthenticated RPCs start waiting at an eighth of the budget, well below the half at
-            // which they would evict each other.
+            // Unauthenticated RPCs must wait once they hold an eighth of the budget. This keeps
+            // them well below half of the budget, where they would start to evict each other.
             ClientId::Unauthenticated(_) => {
                 let data_bytes = self.ledger.totals.unauthenticated.of(Charge::Data);
                 let may_begin = data_bytes == 0 || data_bytes + more <= self.bytes / 8;
@@ -283,13 +284,14 @@ impl Budget {
     /// connections to make room.
     pub(super) fn make_room_on_port(&mut self, port: Port, limit: usize) -> bool {
         if let Some(excess) = self.ledger.connections[port as usize].checked_sub(limit) {
-            // Evicting sorts all slots, so free an extra 1/32 of the limit for the next
-            // connections.
+            // Eviction has to sort all slots, so amortize its cost by freeing an extra 1/32 of the
+            // limit.
             let wanted = excess + 1 + limit / 32;
             let spared_per_client = 0;
             self.evict_largest(wanted, spared_per_client, |slot| {
                 let is_on_port = slot.kind == SlotKind::Connection(port);
-                // The unit is connections. A slot that counts as 0 is never evicted.
+                // Measure slots in connections rather than bytes. Returning 0 exempts a slot from
+                // eviction.
                 if is_on_port && slot.flow.client.is_unauthenticated() { 1 } else { 0 }
             });
         }
@@ -445,7 +447,8 @@ impl Budget {
         let bound = bound.max(self.unauthenticated_bytes_min);
         let held = self.ledger.totals.unauthenticated.bytes();
         if held > bound {
-            // Evicting sorts all slots, so free an extra eighth of the bound for the next clients.
+            // Eviction has to sort all slots, so amortize its cost by freeing an extra eighth of
+            // `bound`.
             self.evict_largest(held - bound + bound / 8, 0, |slot| {
                 if slot.flow.client.is_unauthenticated() { slot.held.bytes() } else { 0 }
             });
@@ -461,8 +464,9 @@ impl Budget {
                 if is_in_the_way { stalled_bytes(slot) } else { 0 }
             });
 
-            // The first RPC on each connection counts as unauthenticated. It must not evict other
-            // clients' RPCs, but an unread socket must not lock out all new clients either.
+            // The first RPC on each connection counts as unauthenticated, so it must not evict
+            // other clients' RPCs. However, a client that has stopped reading from its socket must
+            // not be able to lock out all new clients.
             let wanted = self.excess(self.bytes / 10, Level::Plentiful);
             self.evict_largest(wanted, 0, |slot| {
                 if slot.held.of(Charge::Unsent) > 0 { stalled_bytes(slot) } else { 0 }
@@ -478,8 +482,9 @@ impl Budget {
         }
     }
 
-    /// Makes room for a long-waiting RPC at the expense of clients that hold more than twice as
-    /// much as its own client would. Clients of similar size wait for each other.
+    /// Frees memory for an RPC that has waited too long, by evicting from clients that hold more
+    /// than twice what the RPC's client would hold. Clients with similar memory usage never evict
+    /// each other, and wait instead.
     fn evict_largest_for(&mut self, id: SlotId) {
         let flow = self.ledger.slot(id).flow.clone();
         let more = self.missing_bytes(id);
@@ -543,8 +548,9 @@ impl Budget {
             (size, Reverse(slot.number))
         });
 
-        // In this order, a flow's running sum is what it still holds when that slot is next to go.
-        // Sorting by the sum therefore always picks from the largest flow.
+        // In this order, the running sum at each slot is the amount that its flow will still hold
+        // just before the slot is evicted. Sorting by that sum therefore always evicts from the
+        // largest remaining flow.
         let mut sums = BTreeMap::<&Flow, usize>::new();
         let mut victims = Vec::new();
         for (id, slot) in slots {

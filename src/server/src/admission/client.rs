@@ -100,7 +100,8 @@ impl Flow {
 pub struct Kind {
     /// Whether the RPC renews leases, checks health or repairs the cluster.
     pub is_urgent: bool,
-    /// Whether the RPC may stay open for hours, so that others can't wait for its memory.
+    /// Whether the RPC may stay open for hours, in which case other RPCs cannot expect it to free
+    /// its memory.
     pub is_long: bool,
     /// Whether the RPC came through the JSON gateway.
     pub is_json: bool,

@@ -39,7 +39,8 @@ impl Held {
         self.of(Charge::Fixed) + self.of(Charge::Data) + self.buffer_bytes()
     }
 
-    /// The bytes that were charged only once they were in memory.
+    /// The total size of buffers, which are charged after allocation rather than reserved in
+    /// advance.
     pub(super) fn buffer_bytes(&self) -> usize {
         self.of(Charge::Buffered) + self.of(Charge::Unsent)
     }
@@ -186,7 +187,7 @@ impl Ledger {
         self.add_to_account(id);
     }
 
-    /// Records what a slot holds.
+    /// Sets a slot's usage of one resource.
     pub(super) fn set(&mut self, id: SlotId, charge: Charge, amount: usize) {
         let slot = self.slot_mut(id);
         if charge == Charge::Data {

@@ -228,7 +228,8 @@ impl AdmissionState {
         }
         newly_limited.sort_by_key(|new| Reverse((new.action, new.times)));
 
-        // The metrics keep the most severe actions, and among those the newest.
+        // Retain the most severe actions for the metrics, breaking ties in favor of the most
+        // recent.
         self.limited.retain(|old| {
             let is_repeated = newly_limited
                 .iter()

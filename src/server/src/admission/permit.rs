@@ -270,8 +270,8 @@ impl Permit {
         }
     }
 
-    /// Records an amount that this RPC or connection already holds. This can't fail, but evicts
-    /// RPCs or connections if the budget overflows.
+    /// Records resources that this RPC or connection is already using. This never fails, but it
+    /// evicts RPCs or connections if the budget is exceeded.
     pub fn set(&self, charge: Charge, amount: usize) {
         self.with(|state, slot| state.budget.set(slot, charge, amount));
     }
@@ -511,7 +511,8 @@ impl Permit {
         Box::pin(async { task.await.unwrap_or_default() })
     }
 
-    /// Waits in the fair queue until work of cost 1 may begin. Drop the result when it is done.
+    /// Waits in the fair queue until a work item of cost 1 may begin. Drop the returned `Turn` when
+    /// the work is done.
     pub async fn turn(&self, work: Work) -> Turn {
         let mut turn = self.queue(work, 1);
         turn.begun().await;

@@ -17,13 +17,14 @@ use tokio::sync::oneshot;
 
 /// The minimum cost of a write in the fair queue. A larger write costs its size in bytes.
 pub(crate) const WRITE_COST_MIN: usize = 1 << 10;
-/// The maximum bytes of writes in flight. More would only make a client with few writes wait longer
-/// behind one with many.
+/// The maximum total size of in-flight writes. A higher limit would only make light writers wait
+/// longer behind heavy writers.
 const WRITE_BYTES_MAX: Threshold = Threshold::new("turns/write-bytes-max", 8 << 20, 2 << 10);
 /// The maximum number of concurrent lease renewals.
 const RENEWALS_MAX: Threshold = Threshold::new("turns/renewals-max", 1 << 16, 1);
-/// The length of the series of turns that follows a canceled login. The last turn goes to the
-/// client's oldest login, to prevent starvation, and the others go to its newest logins.
+/// The number of turns for which adaptive LIFO stays active after a login is canceled. The last
+/// turn goes to the client's oldest login to prevent starvation, and the others go to its newest
+/// logins.
 const SERIES_TURNS: u32 = 16;
 
 /// A kind of work with its own queue.
@@ -71,7 +72,7 @@ struct Usage {
     finish: u64,
     /// The position of each queued ticket, by ticket number.
     places: BTreeMap<u64, Place>,
-    /// The turns remaining out of `SERIES_TURNS`, or 0 outside a series.
+    /// The remaining turns of adaptive LIFO (see `SERIES_TURNS`), or 0 in FIFO mode.
     series_turns: u32,
 }
 

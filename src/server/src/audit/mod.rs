@@ -142,8 +142,8 @@ impl Record {
             return;
         }
 
-        // Catch up, because keys may have been attached through another member. Errors can be
-        // ignored, because the request itself would then fail too.
+        // Catch up with the leader first, because keys may have been attached to the lease through
+        // another member. Errors can be ignored, because the request itself would then fail too.
         drop(self.audit.consensus.linearizable_barrier().await);
         for key in state.read().lessor.keys(id) {
             self.subject.keys.push(Keys { key: key.clone(), range_end: Bytes::new(), written });
@@ -179,8 +179,9 @@ impl Drop for Record {
         let mut seen = BTreeSet::new();
         keys.retain(|keys| seen.insert(keys.clone()));
 
-        // A line shows only its first keys, so a client could hide an audited key behind many
-        // others. Therefore the keys that match a rule come first, on as many lines as they need.
+        // Each log line lists a limited number of keys, so a client could hide an audited key
+        // behind many others. To prevent that, log the keys that match a rule first, using as many
+        // lines as necessary.
         let (matching, others): (Vec<Keys>, _) =
             keys.into_iter().partition(|keys| self.audit.rules.matches_keys(keys));
         let mut lines = matching.chunks(SHOWN_KEYS_MAX);

@@ -66,7 +66,7 @@ impl Subject {
         Subject { area, keys: Vec::new(), names: names.collect(), lease: None }
     }
 
-    /// A request that changes nothing and names nothing.
+    /// The subject of a read-only request that refers to no keys or names.
     pub fn empty() -> Subject {
         Subject::of(Area::Inspection, [])
     }

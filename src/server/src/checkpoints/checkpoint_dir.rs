@@ -74,7 +74,8 @@ pub(crate) async fn run(
             return;
         }
         if failed {
-            // No checkpoint has changed. Disk space or file descriptors may free up later.
+            // The existing checkpoints are unaffected, and a retry may succeed once disk space or
+            // file descriptors are available.
             owner.reclaiming.expect_leftovers();
             handles.context.clock.sleep(handles.context.settings.election_timeout).await;
         }
@@ -99,7 +100,8 @@ fn may_checkpoint(owner: &Checkpointer) -> bool {
     !owner.handles.lifecycle.is_quarantined() && owner.handles.status.view().applied > 0
 }
 
-/// Does each job that is due once: the removal of leftover files, a repair, and a checkpoint.
+/// Runs one round of maintenance: removes leftover files, repairs corruption and takes a
+/// checkpoint, each only if due.
 async fn maintain(owner: &mut Checkpointer, check_garbage: bool) -> Result<(), StorageError> {
     let handles = owner.handles.clone();
     let mut result = if check_garbage { owner.remove_leftovers().await } else { Ok(()) };
@@ -132,7 +134,8 @@ async fn maintain(owner: &mut Checkpointer, check_garbage: bool) -> Result<(), S
         handles.space.set(Shortage::Checkpoint, false);
     }
 
-    // Defragment gets its response after a success or a full disk. Other errors are retried.
+    // Respond to the Defragment request if it succeeded or the disk is full. Retry on any other
+    // error.
     if let Some(number) = defragment_request
         && (taken.is_ok() || !had_space)
     {
@@ -143,13 +146,14 @@ async fn maintain(owner: &mut Checkpointer, check_garbage: bool) -> Result<(), S
     taken.and(result)
 }
 
-/// Reclaims space or takes a regular checkpoint, if either is due. Returns whether one was.
+/// Reclaims space or takes a regular checkpoint if either is due. Returns `false` if neither was
+/// due.
 async fn take_if_due(owner: &mut Checkpointer, check_garbage: bool) -> Result<bool, StorageError> {
     if check_garbage && owner.reclaim_if_due().await? {
         return Ok(true);
     }
 
-    // A checkpoint that did not fit is retried at each check for garbage.
+    // If a checkpoint failed for lack of disk space, retry it at every garbage check.
     let is_due = owner.is_due()
         || owner.is_outdated()
         || (check_garbage && owner.handles.space.has(Shortage::Checkpoint));
@@ -177,7 +181,7 @@ fn drop_outdated_offer(offers: &mut mpsc::Receiver<SnapshotOffer>) {
     let _outdated = offers.try_recv();
 }
 
-/// Whether to continue. A permanent failure stops the server.
+/// Stops the server on a permanent failure. Returns whether the task should keep running.
 fn continue_or_stop(lifecycle: &Lifecycle, result: Result<(), StorageError>) -> bool {
     match result {
         Ok(()) => true,

@@ -40,16 +40,17 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// The maximum number of records handled under one lock of the state.
+/// The maximum number of records processed per acquisition of the state lock.
 const CHUNK_RECORDS: Threshold = Threshold::new("checkpointer/chunk-records", 256, 1);
-/// The maximum number of records scanned under one lock, in the search for the oldest value in
-/// memory.
+/// The maximum number of records scanned per acquisition of the state lock when searching for the
+/// oldest resident value.
 const LOOK_RECORDS: Threshold = Threshold::new("checkpointer/look-records", 4096, 1);
 /// The write rate counts as high if `CheckpointOptions::log_bytes` are written within this time.
 /// Eviction and rewrites then pause less often, so that they keep up.
 const SOON: Duration = Duration::from_secs(4);
-/// After this many rewrites, a checkpoint that is due comes first. A compaction can leave hundreds
-/// of data files to rewrite, and no value leaves memory without a checkpoint.
+/// The maximum number of consecutive rewrites before a due checkpoint takes priority. A compaction
+/// can leave hundreds of data files to rewrite, and values cannot be evicted from memory until they
+/// are checkpointed.
 pub(super) const REWRITES_IN_A_ROW: Threshold =
     Threshold::new("checkpointer/rewrites-in-a-row", 8, 1);
 /// A rewrite reads only the live values if they are less than `1 / SPARSE` of the data file.
@@ -57,9 +58,10 @@ const SPARSE: u64 = 8;
 /// How long background work runs between two pauses when the write rate is high.
 pub(super) const BUSY_BURST: Duration = Duration::from_millis(2);
 
-/// With few writes, a checkpoint is due this long after the last one.
+/// The interval between checkpoints when the write rate is low.
 const AGE_MAX: Duration = Duration::from_secs(30);
-/// Once this many bytes of entries wait for a checkpoint, it is already due at `EARLY_AGE`.
+/// Once this many bytes of entries have accumulated since the last checkpoint, the next one is due
+/// after `EARLY_AGE` instead of `AGE_MAX`.
 const EARLY_BYTES: Threshold = Threshold::new("checkpointer/early-bytes", 6 << 20, 4096);
 const EARLY_AGE: Duration = Duration::from_secs(4);
 
@@ -106,21 +108,23 @@ pub(crate) struct Checkpointer {
     pub(super) index: Index,
     /// The data files hold all records up to this revision.
     pub(super) revision: i64,
-    /// Data files were rewritten since the newest manifest, which does not name the new ones yet.
+    /// Whether rewrites have produced data files that the newest manifest does not reference yet.
     pub(super) rewritten: bool,
     /// Where the next eviction begins its search. No value before this revision is in memory.
     pub(super) evicted: Revision,
-    /// When the last checkpoint was started. At first, when this `Checkpointer` was created.
+    /// When the last checkpoint started, or when this `Checkpointer` was created if there has been
+    /// none.
     pub(super) last_started_at: Mono,
-    /// The bytes of all applied entries at that time.
+    /// The total size of all entries applied as of `last_started_at`.
     applied_bytes_at_start: u64,
     /// How long background work runs between two pauses.
     pub(super) burst: Duration,
     /// The revision of the compaction that rewrites are waiting for.
     awaited: Option<i64>,
-    /// The last entry of the snapshot that was installed last. The log may not be reset to it yet.
+    /// The index of the most recently installed snapshot. The WAL may not have been reset to this
+    /// index yet.
     pub(super) installed: Option<Index>,
-    /// When a snapshot or a repaired file last did not fit on the disk; `None` if one has since.
+    /// When a snapshot or repaired file last failed to fit on disk. Cleared once a later one fits.
     pub(super) copy_refused_at: Option<Mono>,
     pub(super) reclaiming: Reclaiming,
 }
@@ -150,7 +154,7 @@ impl Checkpointer {
         }
     }
 
-    /// Whether to take a checkpoint now. A state that is known to be corrupt gets none.
+    /// Whether a checkpoint is due. A state that is known to be corrupt is never checkpointed.
     pub(crate) fn is_due(&self) -> bool {
         !self.handles.lifecycle.is_quarantined() && self.handles.checkpoints.is_due()
     }
@@ -159,18 +163,21 @@ impl Checkpointer {
     /// otherwise be the only copy of applied entries for months, and one corrupt entry would make
     /// all later ones unusable.
     pub(super) fn is_outdated(&self) -> bool {
-        // Until its checkpoint, a value is in memory twice: in its entry, and in the store.
+        // Until a value is checkpointed, memory holds two copies of it: one in its log entry and
+        // one in the store.
         let checkpoints = &self.handles.checkpoints;
         let takes_much_memory = checkpoints.unwritten_bytes() >= EARLY_BYTES.get() as u64;
         let age_max = if takes_much_memory { EARLY_AGE } else { AGE_MAX };
 
-        // A sweep may end after the last write's checkpoint, and leave files to rewrite.
+        // Compaction may finish removing records after the last write was checkpointed, leaving
+        // data files that still need a rewrite.
         self.handles.context.clock.now() - self.last_started_at >= age_max
             && (self.handles.status.view().applied > self.index || self.next_rewrite().is_some())
             && !self.handles.space.is_disk_full()
     }
 
-    /// Takes a checkpoint, evicts values, and rewrites the data files that are worth it.
+    /// Takes a checkpoint, evicts values from memory, and rewrites the data files selected by the
+    /// garbage policy.
     pub(crate) async fn checkpoint(&mut self) -> Result<(), StorageError> {
         let is_frequent = self.handles.context.clock.now() - self.last_started_at < SOON;
         self.adapt_pace_to_write_rate();
@@ -186,7 +193,8 @@ impl Checkpointer {
         for rewrites in 0.. {
             let Some(range) = self.next_rewrite() else { break };
 
-            // If client writes wait for the next checkpoint, only one rewrite may delay it.
+            // If client writes are blocked until the next checkpoint, delay that checkpoint by at
+            // most one rewrite.
             let memory = self.handles.context.settings.limits.memory();
             let writes_may_wait = self.handles.checkpoints.is_late_for(usize::MAX, 0, memory);
             let rewrites_max = if writes_may_wait { 1 } else { REWRITES_IN_A_ROW.get() };
@@ -205,8 +213,9 @@ impl Checkpointer {
         Ok(())
     }
 
-    /// Rewrites some data files. Returns false if one is corrupt, which is reported for repair, or
-    /// if the new file does not fit, which `reclaim` deals with.
+    /// Rewrites the data files in `range`. Returns `false` if an input file is corrupt or the
+    /// output does not fit on disk. Corrupt files are reported for repair, and `reclaim` handles a
+    /// lack of space.
     pub(super) async fn try_rewrite(&mut self, range: Range<usize>) -> Result<bool, StorageError> {
         match self.rewrite(range).await {
             Ok(()) => Ok(true),
@@ -235,8 +244,9 @@ impl Checkpointer {
         self.burst = if is_rate_high { BUSY_BURST } else { BURST };
     }
 
-    /// Whether rewrites should wait until the compacted records are removed. Otherwise they copy
-    /// records that are about to die. They never wait beyond the next compaction.
+    /// Whether to defer rewrites until compaction has removed its records from memory, to avoid
+    /// copying records that are about to become garbage. Rewrites are never deferred past the next
+    /// compaction.
     fn awaits_removal(&mut self) -> bool {
         let compacted = self.handles.state.read().store.compact_revision();
         if self.handles.removal.is_done(compacted) {
@@ -261,8 +271,8 @@ impl Checkpointer {
         Some(range)
     }
 
-    /// Writes one checkpoint: a data file with the new records, and then a manifest. If a record in
-    /// memory is corrupt, it writes none, and the member is quarantined.
+    /// Writes a checkpoint: first a data file with the new records, then a manifest. If an
+    /// in-memory record is corrupt, the checkpoint is aborted and the member is quarantined.
     pub(super) async fn take(&mut self) -> Result<(), StorageError> {
         let started = self.handles.context.clock.now();
 
@@ -280,7 +290,8 @@ impl Checkpointer {
             (state.image(), state.state_hash(), self.handles.removal.pin(), bytes)
         };
 
-        // Checkpoints must never regress, because the log before the newest may be deleted.
+        // Checkpoints must never regress, because log entries before the newest checkpoint may
+        // already have been deleted.
         let index = image.applied.index;
         let newest = self.index;
         assert!(index >= newest, "a checkpoint at {index} would follow one at {newest}");
@@ -298,16 +309,16 @@ impl Checkpointer {
                 Written::Corruption => {
                     drop(pin);
 
-                    // The full check quarantines this member. The unfinished file has a temporary
-                    // name and does no harm.
+                    // Rechecking all records will detect the corruption and quarantine this member.
+                    // The partial data file is harmless because it still has a temporary name.
                     self.handles.quarantine.recheck_once().await;
                     return Ok(());
                 }
             }
         }
 
-        // This is set even if storing the manifest fails: the next manifest names the new data
-        // file.
+        // Advance the revision even if writing the manifest fails, because the next manifest will
+        // reference the new data file.
         self.revision = image.revision;
         self.handles.files.checkpointed();
         drop(pin);
@@ -337,7 +348,7 @@ impl Checkpointer {
         Ok(writer)
     }
 
-    /// A throttle that makes background work pause each time that it has run for `burst`.
+    /// Returns a throttle that pauses background work after every `burst` of running time.
     fn pace(&self) -> Pace {
         Pace::with_bursts(self.handles.context.clock.clone(), self.burst)
     }
@@ -451,8 +462,8 @@ impl Checkpointer {
         state.store.is_intact(from, last).then_some((records, next))
     }
 
-    /// Notes that a manifest is durable, and deletes the files that it replaces. `bytes` is the
-    /// value of `applied_bytes` when its image was taken.
+    /// Records that a manifest is durable, and deletes the files that it supersedes. `bytes` is the
+    /// value of `applied_bytes` when the checkpoint's image was captured.
     pub(super) async fn stored(
         &mut self,
         manifest: &Manifest,
@@ -488,8 +499,8 @@ impl Checkpointer {
         &self.handles.files.ids() | &self.handles.peers.transfers.files()
     }
 
-    /// Evicts the oldest values from memory until the rest fits the budget. It ends early at a
-    /// corrupt data file, which is reported for repair.
+    /// Evicts the oldest values from memory until the remaining values fit the budget. If a data
+    /// file is corrupt, reports it for repair and stops early.
     pub(super) async fn evict(&mut self) -> Result<(), StorageError> {
         self.evict_oldest().await.or_else(|error| self.report_corrupt_file(error))
     }
@@ -506,7 +517,8 @@ impl Checkpointer {
 
             debug_assert!(meta.last.main <= self.revision, "{meta:?} is not in any checkpoint");
 
-            // Replace its values in memory by their locations, until the budget is met.
+            // Replace that file's resident values with their on-disk locations until memory usage
+            // is within the budget.
             self.evicted = to_revision(meta.last);
             let mut last = from;
             let eviction = self.visit_locations(meta.id, from, |records, revision, location| {
@@ -557,7 +569,7 @@ impl Checkpointer {
             Filter { drops_tombstones: dropped.includes_tombstones(), swept: dropped.swept };
         let keep = |record: &stored::Record| filter.keeps(&handles.state.read().store, record);
 
-        // If few values are live, the hint file lets the rewrite skip the dead ones unread.
+        // If few values are live, use the hint file to avoid reading the dead ones.
         let hints = match metas[..] {
             [only] if only.live_bytes < only.bytes / SPARSE => {
                 hint_file::open(&*self.disk(), &self.dir, old[0]).await
@@ -602,8 +614,9 @@ impl Checkpointer {
         Ok(())
     }
 
-    /// Reads a data file in steps, from a revision on, and passes the location of each value to
-    /// `visit` until that returns `Break`. Returns what it returned last.
+    /// Scans a data file in chunks, starting at the given revision, and calls `visit` with each
+    /// value's location. Stops early if `visit` returns `Break`, and returns the result of the last
+    /// call.
     async fn visit_locations(
         &self,
         id: u64,
@@ -637,8 +650,8 @@ impl Checkpointer {
 struct Filter {
     /// No older data file needs the tombstones that were dead when the rewrite began.
     drops_tombstones: bool,
-    /// The revision of the last compaction whose records had all left memory when the rewrite
-    /// began.
+    /// The revision of the latest compaction that had finished removing records from memory when
+    /// the rewrite began.
     swept: i64,
 }
 
@@ -647,8 +660,9 @@ impl Filter {
     fn keeps(&self, store: &Store, record: &stored::Record) -> bool {
         let Filter { drops_tombstones, swept } = *self;
 
-        // A tombstone hides older versions of its key, which may be in an older data file or,
-        // unless swept beforehand, may have been copied by this rewrite.
+        // A tombstone must be kept while older versions of its key may remain on disk. Such
+        // versions may be in an older data file, or this rewrite may have copied them if compaction
+        // had not removed them before it began.
         let may_drop_tombstone = drops_tombstones && record.main < swept;
         if record.tombstone && !may_drop_tombstone {
             return true;
@@ -657,7 +671,7 @@ impl Filter {
     }
 }
 
-/// Whether a data file may have been made by leaving out records of the `old` ones.
+/// Whether the metadata of `new` is consistent with it holding a subset of the records in `old`.
 fn is_part_of(new: &DataFileMeta, old: &[DataFileMeta]) -> bool {
     old.first().is_some_and(|oldest| oldest.first <= new.first)
         && old.last().is_some_and(|newest| new.last <= newest.last)

@@ -33,7 +33,8 @@ impl HintWriter {
             tokio::select! {
                 biased;
                 _ = self.checkpoints.manifests.wait_for(|current| *current != manifests) => {}
-                // A hint file may have been lost, or the disk may have space again.
+                // Also check periodically, in case a hint file was lost or disk space has become
+                // available.
                 () = self.context.clock.sleep(self.checkpoints.options.scrub_interval) => {}
             }
         }
@@ -60,7 +61,7 @@ impl HintWriter {
             if present.contains(&meta.id) || meta.bytes < meta.records * record_bytes_min {
                 continue;
             }
-            // A data file that is missing was rewritten meanwhile.
+            // If the data file is no longer open, a rewrite has replaced it in the meantime.
             let Some(file) = self.files.get(meta.id) else { continue };
             if self.files.corruption.is_corrupt(meta.id) || self.space.is_disk_full() {
                 continue;

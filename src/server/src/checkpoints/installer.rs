@@ -7,8 +7,8 @@
 //! 3. The state machine is replaced between two entries.
 //! 4. The log starts over.
 //!
-//! After a crash before step 2 the old state remains. After a later crash the next start completes
-//! the install (`storage/checkpoint/mod.rs`, `finish_install`).
+//! A crash before step 2 leaves the old state intact. After a later crash, startup completes the
+//! installation (`finish_install` in `storage/checkpoint/mod.rs`).
 //!
 //! If the old state is quarantined, its files are set aside before step 1.
 //!
@@ -38,9 +38,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// After this many streams in a row without any progress, wait for the leader's next offer.
+/// The maximum number of consecutive transfer attempts without progress. The member then waits for
+/// the leader's next snapshot offer.
 const ATTEMPTS_MAX: u32 = 20;
-/// A rebuild aborts sooner, because it blocks apply.
+/// A rebuild gets fewer attempts, because no entries can be applied while it runs.
 const REBUILD_ATTEMPTS_MAX: u32 = 3;
 /// The largest valid manifest. A manifest takes a few kilobytes plus the leases.
 const MANIFEST_BYTES_MAX: u64 = 1 << 30;
@@ -49,11 +50,11 @@ const MANIFEST_BYTES_MAX: u64 = 1 << 30;
 enum FetchError {
     /// The connection failed, or the received data was wrong. Another attempt may succeed.
     Transfer(String),
-    /// The sender's copy is corrupt. It will offer another one.
+    /// The sender's checkpoint is corrupt. The sender will offer a new one.
     Sender(String),
     /// This member's own disk failed.
     Storage(StorageError),
-    /// This member can't hold the state.
+    /// The state does not fit in this member's memory.
     Memory(KeysDoNotFit),
 }
 
@@ -89,7 +90,7 @@ impl From<tonic::Status> for FetchError {
 /// not an error, because the leader repeats its offer.
 ///
 /// # Errors
-/// When this member's disk fails.
+/// Returns an error if the local disk fails.
 pub(crate) async fn install(
     owner: &mut Checkpointer,
     offer: SnapshotOffer,
@@ -128,7 +129,8 @@ async fn install_from(owner: &mut Checkpointer, source: Source) -> Result<(), St
     let (reply, allowed) = oneshot::channel();
     let asked = owner.handles.inbox.send(Event::PrepareInstall { index, reply }).await.is_ok();
     if !asked || allowed.await != Ok(true) {
-        // The log caught up first, or the server is stopping. The data files are leftovers now.
+        // The log caught up first or the server is stopping, so the received data files are no
+        // longer needed.
         return Ok(());
     }
     swap(owner, received, metas).await
@@ -141,7 +143,7 @@ async fn install_from(owner: &mut Checkpointer, source: Source) -> Result<(), St
 /// not an error, because the next hash comparison requests another rebuild.
 ///
 /// # Errors
-/// When this member's disk fails.
+/// Returns an error if the local disk fails.
 pub(crate) async fn rebuild(
     owner: &mut Checkpointer,
     request: Rebuild,
@@ -164,7 +166,7 @@ pub(crate) async fn rebuild(
     let done = rebuild_from(owner, source).await;
     handles.context.recorder.record(&recorder::Event::Transfer(Step::Ended));
 
-    // Without a new state, apply resumes on the old one.
+    // If no new state was installed, resume applying entries to the old state.
     if !matches!(done, Ok(true)) {
         let _stopping = handles.inbox.send(Event::AbortInstall).await;
     }
@@ -184,7 +186,8 @@ async fn rebuild_from(owner: &mut Checkpointer, source: Source) -> Result<bool, 
     swap(owner, received, metas).await.map(|()| true)
 }
 
-/// Saves a copy of the files of a quarantined state, in case its replacement is the wrong one.
+/// Preserves a copy of a quarantined state's files, in case the state that replaces it turns out to
+/// be incorrect.
 async fn set_aside_if_distrusted(handles: &CheckpointHandles) -> Result<(), StorageError> {
     if let Some(reason) = handles.quarantine.reason_to_set_aside() {
         let copy = handles.set_aside.save(reason).await?;
@@ -202,8 +205,9 @@ struct Source {
     index: Index,
     /// The checkpoint must include at least this entry.
     index_min: Index,
-    /// The sender was chosen as the leader, so a leader change aborts a stalled transfer. An active
-    /// transfer continues, or frequent elections could keep it from ever finishing.
+    /// Whether the sender was selected because it is the leader. If so, a leader change aborts a
+    /// stalled transfer. An active transfer continues, because frequent elections could otherwise
+    /// keep it from ever finishing.
     is_of_leader: bool,
 }
 
@@ -238,8 +242,8 @@ fn has_other_leader(handles: &CheckpointHandles, member: NodeId) -> bool {
     leader != 0 && leader != member
 }
 
-/// Receives a whole checkpoint and opens its data files. `None` after `attempts` tries without
-/// progress, or if its state is wrong.
+/// Receives a complete checkpoint and opens its data files. Returns `None` after `attempts`
+/// attempts without progress, or if the received state fails verification.
 async fn receive(
     owner: &Checkpointer,
     source: Source,
@@ -311,8 +315,8 @@ async fn receive(
 struct Transfer {
     /// The number of bytes, which is also the offset of the next chunk.
     received: u64,
-    /// Collects the start of the stream until it is complete: the length of the manifest (8 bytes),
-    /// and the manifest.
+    /// Buffers the stream header, which consists of the manifest's length (8 bytes) and the
+    /// manifest itself.
     head: BytesMut,
     manifest: Option<Manifest>,
     /// Builds the new store from `files`. It is created once the manifest is complete.
@@ -335,7 +339,7 @@ impl Transfer {
                 continue;
             }
 
-            // The chunk may reach into the next data file.
+            // A chunk may span more than one data file.
             let receiver = match &mut self.receiver {
                 Some(receiver) => receiver,
                 None => self.begin_file(owner).await?,
@@ -502,7 +506,8 @@ async fn fetch(
 async fn into_state(transfer: Transfer, handles: &CheckpointHandles) -> Option<StateMachine> {
     let received = transfer.manifest.expect("transfer should be complete");
     if let Err(followed) = followed::check_sections(&received.sections) {
-        // Every further snapshot would have that section too.
+        // Retrying is pointless, because every later snapshot would contain the same unsupported
+        // section.
         handles.lifecycle.stop(StopReason::Failed(followed.to_string()));
         return None;
     }
@@ -588,8 +593,9 @@ async fn put_in_place(
         let _stopping = handles.inbox.send(Event::Checkpointed { index, releasable: index }).await;
     }
 
-    // The older of the two kept checkpoints is useless now: it is corrupt, or the log does not
-    // continue it. Reporting it gets it replaced.
+    // The older of the two retained checkpoints is now unusable, because it is corrupt or there is
+    // a gap between it and the log. Report its manifest as corrupt so that a new checkpoint
+    // replaces it.
     handles.files.corruption.report_manifest();
     Ok(())
 }

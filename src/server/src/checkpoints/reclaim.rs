@@ -1,8 +1,9 @@
-//! Frees disk space without waiting for writes to make a checkpoint due.
+//! Reclaims disk space even when there are too few writes to trigger a checkpoint.
 //!
-//! Compacted records take space in the log, in data files, and in the data files that only the
-//! older checkpoint names. To reclaim it, the member takes a checkpoint, rewrites data files, and
-//! takes checkpoints until both kept ones name only the new files. It does that when
+//! Compacted records occupy space in the WAL, in current data files, and in data files that only
+//! the older checkpoint references. To reclaim this space, the member takes a checkpoint, rewrites
+//! data files, and takes further checkpoints until both retained checkpoints reference only the new
+//! files. This happens when:
 //!
 //! - an operator calls Defragment,
 //! - the disk becomes full, or has garbage while it is full, or
@@ -24,7 +25,7 @@ use std::time::Duration;
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
 /// Normally a data file is rewritten if more than `1 / USUAL_PART` of it is compacted records.
 const USUAL_PART: u64 = 2;
-/// The divisor instead of `USUAL_PART` if space is short, or an operator calls Defragment.
+/// Replaces `USUAL_PART` when disk space is low or an operator calls Defragment.
 const THOROUGH_PART: u64 = 32;
 
 impl Checkpointer {
@@ -129,7 +130,8 @@ impl Checkpointer {
         result
     }
 
-    /// Takes a checkpoint, rewrites the data files with garbage, and deletes what they replace.
+    /// Takes a checkpoint, rewrites the data files that contain garbage, and deletes the superseded
+    /// files.
     async fn rewrite_garbage(
         &mut self,
         divisor: u64,
@@ -192,8 +194,8 @@ impl Checkpointer {
         }
     }
 
-    /// Rewrites some data files, and makes space for that if necessary. Returns false if they are
-    /// left as they are.
+    /// Rewrites the given data files, first freeing disk space if necessary. Returns `false` if the
+    /// files were not rewritten.
     async fn rewrite_with_reserve(
         &mut self,
         range: Range<usize>,
@@ -225,8 +227,8 @@ impl Checkpointer {
         Ok(is_rewritten)
     }
 
-    /// Takes checkpoints until no kept one needs a replaced data file or the log up to `index`, and
-    /// waits until their space is free.
+    /// Takes checkpoints until no retained checkpoint depends on a superseded data file or on the
+    /// WAL up to `index`, then waits for that disk space to be freed.
     async fn free_replaced(&mut self, index: Index, may_borrow: bool) -> Result<(), StorageError> {
         // Two checkpoints are kept, so it can take two new ones to free a file.
         if self.rewritten {
@@ -253,7 +255,7 @@ impl Checkpointer {
         tokio::select! {
             biased;
             _ = handles.space.log_released.wait_for(|released| *released >= up_to) => {}
-            // The disk of the log may stall.
+            // Time out in case the WAL's disk has stalled.
             () = handles.context.clock.sleep(handles.context.settings.election_timeout) => {}
         }
         self.await_freed().await
@@ -273,7 +275,7 @@ impl Checkpointer {
         self.await_freed().await
     }
 
-    /// Borrows the reserve if `bytes` fit only with it.
+    /// Releases the disk reserve if doing so is both necessary and sufficient to fit `bytes`.
     async fn borrow_for(&self, bytes: u64) -> Result<(), StorageError> {
         let rest = bytes.saturating_sub(self.handles.space.lendable_bytes().await);
         if self.check_space(bytes).await.is_err() && self.check_space(rest).await.is_ok() {
@@ -315,7 +317,7 @@ impl Checkpointer {
     /// Checks that a snapshot of size `bytes` fits alongside this member's data, using the reserve
     /// if necessary. The member's data is never deleted to make room.
     pub(super) async fn make_space_for(&self, bytes: u64) -> Result<(), StorageError> {
-        // An earlier attempt may have left files, and so may this one.
+        // Remove files left by an earlier attempt, and record that this attempt may leave some too.
         self.remove_leftovers().await?;
         self.reclaiming.expect_leftovers();
 
@@ -326,7 +328,8 @@ impl Checkpointer {
         self.check_second_copy(bytes).await
     }
 
-    /// Like `check_space`, for a snapshot or a repaired file. Tells the operator how much it needs.
+    /// Like `check_space`, but for a snapshot or repaired file. On failure, reports the required
+    /// space to the operator.
     pub(super) async fn check_second_copy(&self, needed_bytes: u64) -> Result<(), StorageError> {
         let checked = self.check_space(needed_bytes).await;
         if checked.is_err() {

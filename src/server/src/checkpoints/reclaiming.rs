@@ -14,22 +14,22 @@ const GARBAGE_BYTES_MIN: Threshold = Threshold::new("reclaim/garbage-bytes-min",
 pub(super) enum Pressure {
     /// Checkpoints are frequent, and free the garbage anyway.
     Busy,
-    /// There is space, and no checkpoint was due for a while.
+    /// There is enough disk space, and no checkpoint has been due recently.
     Quiet,
-    /// Space is short.
+    /// Disk space is low.
     Short,
 }
 
 /// Tracks reclaimable disk space.
 pub(super) struct Reclaiming {
-    /// The length of the data files that only the older checkpoint names.
+    /// The total size of the data files that only the older checkpoint references.
     pub(super) superseded_bytes: u64,
     /// The log may be released up to this index.
     pub(super) releasable: Index,
     /// The garbage that the last attempt could not free.
     pub(super) left_bytes: u64,
     last_pressure: Pressure,
-    /// There may be data files that no manifest names.
+    /// Whether there may be orphaned data files, which no manifest references.
     pub(super) has_leftovers: AtomicBool,
 }
 
@@ -52,7 +52,8 @@ impl Reclaiming {
 
         match pressure {
             Pressure::Busy => false,
-            // With the new space, a rewrite may fit that did not before.
+            // Disk space has become available, so a rewrite that previously did not fit may now
+            // succeed.
             Pressure::Quiet if was_short => garbage_bytes >= worthwhile_bytes,
             Pressure::Quiet => untried_bytes >= worthwhile_bytes,
             Pressure::Short if was_short => untried_bytes > 0,
@@ -61,8 +62,8 @@ impl Reclaiming {
         }
     }
 
-    /// Records the cleanup after a checkpoint. If a checkpoint `is_sending` to another member, its
-    /// files were kept, and must be removed later.
+    /// Records the result of the cleanup after a checkpoint. `is_sending` means that a checkpoint
+    /// is being sent to a peer, so its files were retained and must be removed later.
     pub(super) fn cleaned(&mut self, cleaned: &CleanedUp, is_sending: bool) {
         self.superseded_bytes = cleaned.superseded_bytes;
         self.releasable = cleaned.releasable;
@@ -70,7 +71,7 @@ impl Reclaiming {
         self.has_leftovers = AtomicBool::new(is_sending);
     }
 
-    /// Records that a job may leave a data file that no manifest names.
+    /// Records that a job may leave an orphaned data file behind.
     pub(super) fn expect_leftovers(&self) {
         self.has_leftovers.store(true, Ordering::Relaxed);
     }

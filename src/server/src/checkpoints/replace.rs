@@ -37,14 +37,15 @@ impl Checkpointer {
             corruption.forget(id);
         }
 
-        // Two checkpoints are kept, and neither may name a corrupt file.
+        // Two checkpoints are retained, and neither may reference a corrupt file.
         self.take().await?;
         self.take().await
     }
 
     /// Replaces the corrupt or deleted data file `id`, which is at `position` in the table.
     async fn replace_file(&mut self, id: u64, position: usize) -> Result<(), StorageError> {
-        // A deleted file is still open. Copying it takes less space than a rebuild.
+        // A deleted file can still be read through its open descriptor, and copying it needs less
+        // disk space than rebuilding it.
         let path = self.dir.join(data_file::file_name(id));
         let is_deleted = matches!(self.disk().exists(&path).await, Ok(false));
         if is_deleted {

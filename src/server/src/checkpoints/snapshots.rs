@@ -41,8 +41,8 @@ impl Snapshots {
     /// Waits for a checkpoint that includes the entry `index`; one is taken if necessary.
     ///
     /// # Errors
-    /// When this member's state is known to be corrupt, or has not reached `index` within the
-    /// request timeout. With a full disk it fails sooner.
+    /// Fails if this member's state is known to be corrupt, or has not reached `index` within the
+    /// request timeout. The timeout is shorter if the disk is full.
     #[allow(clippy::result_large_err, reason = "the transport requires a Status")]
     pub(crate) async fn await_checkpoint(&self, index: Index) -> Result<(), Status> {
         if self.lifecycle.is_quarantined() {
@@ -125,7 +125,8 @@ pub(crate) struct Outgoing {
 }
 
 impl Outgoing {
-    /// Opens the newest checkpoint, or the one that the receiver has already begun.
+    /// Opens the newest checkpoint or, when resuming a transfer, the checkpoint that the receiver
+    /// has partially fetched.
     ///
     /// # Errors
     /// `NotFound` before the first checkpoint, `DataLoss` when all checkpoints are corrupt,
@@ -214,8 +215,8 @@ impl Outgoing {
         Some(Ok(SnapshotChunk { offset, data, crc32c, total_bytes: self.total }))
     }
 
-    /// The bytes of the stream at `self.offset`: a piece of the head or of one data file. They are
-    /// empty at the end.
+    /// Reads the next bytes of the stream at `self.offset`, from either the header or a single data
+    /// file. Returns an empty buffer at the end of the stream.
     async fn read(&self, checkpoint: &Checkpoint) -> Result<Bytes, StorageError> {
         let head_bytes = self.head.len() as u64;
         let piece_bytes = self.source.checkpoints.options.piece_bytes;
@@ -258,7 +259,8 @@ impl Drop for Outgoing {
     }
 }
 
-/// The error for the receiver. After `DataLoss` it starts the transfer again from the beginning.
+/// Converts a storage error to the status sent to the receiver. `DataLoss` makes the receiver
+/// restart the transfer from the beginning.
 fn refusal(error: &StorageError) -> Status {
     match error {
         StorageError::Corrupt { .. } => Status::data_loss(error.to_string()),

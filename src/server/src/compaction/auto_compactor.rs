@@ -1,8 +1,8 @@
 //! Automatic compaction, by time or by number of revisions, with the same rules as in etcd
 //! (`etcdserver/api/v3compactor`).
 //!
-//! Every member records revisions, so that a new leader knows the past ones. Only the leader
-//! compacts.
+//! Only the leader compacts, but every member samples the revision so that it has the earlier
+//! samples if it becomes leader.
 
 use super::sample_file::SampleFile;
 use crate::consensus::RaftStatus;
@@ -32,7 +32,8 @@ struct Periodic {
     samples_max: usize,
     /// The time between two recorded revisions.
     pause: Duration,
-    /// The time between two compactions. Before the first one it is the whole period.
+    /// The interval between compactions. Until the first compaction, this is the full retention
+    /// period.
     interval: Duration,
     /// The value of `interval` after the first compaction.
     later_interval: Duration,
@@ -56,8 +57,8 @@ impl Periodic {
         }
     }
 
-    /// Continues with the samples of earlier runs. Each was followed by a whole `pause` of uptime,
-    /// which counts toward the first period.
+    /// Restores the samples saved before a restart. Each sample represents one full `pause` of
+    /// uptime, which counts toward the first retention period.
     fn resume(&mut self, samples: impl Iterator<Item = i64>) {
         for revision in samples {
             self.sample(revision);
@@ -111,8 +112,9 @@ impl AutoCompactor {
     async fn by_period(&self, period: Duration) {
         let mut periodic = Periodic::new(period, self.context.clock.now().since_start());
 
-        // Only long periods are at risk from restarts. They all sample at the same rate, so their
-        // samples stay valid if the setting changes.
+        // Persist samples only for long retention periods, which restarts could keep from ever
+        // elapsing. All long periods use the same sampling rate, so the samples remain valid if the
+        // setting changes.
         let saves_samples = period >= INTERVAL_MAX;
         if saves_samples && let Some(saved) = self.sample_file.load().await {
             // Disaster recovery may have discarded the latest revisions.

@@ -20,7 +20,7 @@ const READER_PAUSE: Duration = Duration::from_millis(10);
 /// The result of removing one batch of compacted records.
 struct SweptBatch {
     has_more: bool,
-    /// A reader still needs the records that are next.
+    /// Whether a reader has pinned the next records to be removed.
     is_blocked: bool,
     compact_revision: i64,
 }

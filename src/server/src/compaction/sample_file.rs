@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 /// The name of the file in the member directory.
 pub(crate) const NAME: &str = "compaction-samples";
-/// A longer file is corrupt: this is enough for over a century of samples.
+/// The maximum valid file size, which is enough for over a century of samples.
 const BYTES_MAX: u64 = 128 << 20;
 
 /// The file with one member's samples.
@@ -25,7 +25,8 @@ pub(crate) struct SampleFile {
 }
 
 impl SampleFile {
-    /// The saved revisions, oldest first; `None` unless the file is intact and of this cluster.
+    /// Loads the saved revisions, oldest first. Returns `None` unless the file is intact and
+    /// belongs to this cluster.
     pub(super) async fn load(&self) -> Option<VecDeque<i64>> {
         let file = self.disk.open_to_read(&self.path).await.ok()?;
         let length = file.len().await.ok()?.min(BYTES_MAX);

@@ -68,7 +68,7 @@ impl BlockCache {
 mod tests {
     use super::*;
 
-    /// Whether a block is in the cache. If it is not, this adds it.
+    /// Returns whether the block was cached, and inserts it on a miss.
     fn is_kept(cache: &BlockCache, id: BlockId, length: usize) -> bool {
         let block = Bytes::from(vec![7; length]);
         match cache.get(id) {

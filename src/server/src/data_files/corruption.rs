@@ -50,8 +50,8 @@ impl Corruption {
         self.found.notify_one();
     }
 
-    /// Notes the entry that can't be applied because a value is missing; `None` once apply
-    /// continues.
+    /// Records the index of the entry that cannot be applied because a value is unreadable. Pass
+    /// `None` once the applier resumes.
     pub(crate) fn set_blocked_entry(&self, index: Option<u64>) {
         self.lock().blocked_entry = index;
     }
@@ -80,7 +80,8 @@ impl Corruption {
         std::mem::take(&mut self.lock().unreported)
     }
 
-    /// The data files with unreadable values. Waits until there are some.
+    /// Waits until at least one data file has unreadable values, and returns the IDs of those
+    /// files.
     pub async fn wait(&self) -> Vec<u64> {
         loop {
             let found = self.in_stage(Stage::Found);
@@ -113,8 +114,8 @@ impl Corruption {
         self.rounds.update(|rounds| *rounds += 1);
     }
 
-    /// The number of repair rounds so far. Call this before a read, to wait for a later round if it
-    /// fails.
+    /// Returns the number of completed repair rounds. Call this before a read so that, if the read
+    /// fails, the result can be passed to `repaired_since`.
     pub fn round(&self) -> u64 {
         self.rounds.get()
     }
@@ -129,7 +130,7 @@ impl Corruption {
         self.in_stage(Stage::Healed).first().copied()
     }
 
-    /// Whether a checkpoint would repair something.
+    /// Whether a checkpoint is needed to complete a repair.
     pub fn wants_checkpoint(&self) -> bool {
         let manifest = self.lock().manifest;
         manifest || self.next_healed().is_some()

@@ -1,7 +1,7 @@
 //! Tracks the dead records in each data file, and decides which files to rewrite. It does no I/O.
 //!
-//! A record is *dead* once compaction has removed it from memory. Dead records cost disk space by
-//! their size and startup time by their number, so the policy bounds both.
+//! A record is *dead* once compaction has removed it from memory. The total size of dead records
+//! wastes disk space, and their count slows down startup, so the policy bounds both.
 //!
 //! A rewrite can always drop a dead put. A dead tombstone must stay while an older file may hold a
 //! put of its key, or the key would reappear at the next startup. Such a put is itself dead, and
@@ -16,16 +16,18 @@ use std::ops::Range;
 
 /// The approximate size of a record in a data file, without its key and its value.
 pub(super) const RECORD_OVERHEAD_BYTES: u64 = 12;
-/// A smaller data file may be merged with its neighbors. Sizes are uncompressed, because they
-/// determine the cost of a merge. This many bytes of blocked tombstones are always tolerated.
+/// Data files below this size may be merged with their neighbors. Sizes are measured before
+/// compression, which reflects the cost of a merge. This is also the amount of blocked tombstones
+/// that is always tolerated.
 const SMALL_BYTES: Threshold = Threshold::new("checkpoint/small-bytes", 4 << 20, 256);
 /// The size of a typical tombstone, which converts `SMALL_BYTES` into a number of tombstones.
 const TOMBSTONE_BYTES: u64 = 64;
-/// The most bytes that a rewrite may copy to save one record at startup.
+/// The maximum number of bytes that a rewrite may copy per dead record dropped, in order to speed
+/// up startup.
 const COPIED_BYTES_PER_RECORD: u64 = 1 << 10;
-/// The fewest small files that one rewrite merges.
+/// The minimum number of small files in a merge.
 const MERGED_FILES_MIN: usize = 4;
-/// The most files that one rewrite merges. Its cost per record grows with their number.
+/// The maximum number of files in a merge. The cost per record grows with the number of files.
 const MERGED_FILES_MAX: Threshold = Threshold::new("checkpoint/merged-files-max", 32, 4);
 
 /// A number of records and their uncompressed size.
@@ -40,8 +42,8 @@ impl Amount {
         Amount { records: self.records + other.records, bytes: self.bytes + other.bytes }
     }
 
-    /// Saturates, because a record that died before its checkpoint may be counted for a file that
-    /// does not hold it.
+    /// Subtracts `other`, saturating at zero. A record that was compacted before it was
+    /// checkpointed may be counted against a file that does not contain it.
     fn minus(self, other: Amount) -> Amount {
         Amount {
             records: self.records.saturating_sub(other.records),
@@ -86,7 +88,7 @@ impl Dead {
         }
     }
 
-    /// Whether one of these puts may need a tombstone of the `newer` files.
+    /// Whether a tombstone in the `newer` files may still be needed to mask one of these dead puts.
     fn blocks(self, newer: Dead) -> bool {
         self.first_superseded.is_some_and(|revision| revision <= newer.last_tombstone)
     }
@@ -98,7 +100,7 @@ pub(crate) struct Droppable {
     puts: Amount,
     /// Either all dead tombstones or `None`, because only their total is tracked.
     tombstones: Option<Amount>,
-    /// The value of `Garbage::swept` at that time.
+    /// The value of `Garbage::swept` when the rewrite began.
     pub(crate) swept: i64,
 }
 
@@ -153,7 +155,7 @@ impl Garbage {
     /// The metadata of each file, with an estimate of the bytes that a rewrite would keep.
     pub(super) fn metas(&self) -> Vec<DataFileMeta> {
         let metas = self.each_droppable().map(|(FileUsage { meta, size, .. }, droppable)| {
-            // Live and dead records probably compress alike.
+            // Assume that live and dead records have the same compression ratio.
             let live = size.minus(droppable.total()).bytes;
             let live_bytes = u128::from(live) * u128::from(meta.bytes) / u128::from(size.bytes);
             DataFileMeta { live_bytes: live_bytes as u64, ..*meta }
@@ -161,7 +163,7 @@ impl Garbage {
         metas.collect()
     }
 
-    /// What a rewrite of these files drops if it begins now.
+    /// The dead records that a rewrite of these files would drop if it started now.
     pub(super) fn droppable(&self, range: Range<usize>) -> Droppable {
         self.droppable_after(self.dead(0..range.start), self.dead(range))
     }
@@ -206,8 +208,9 @@ impl Garbage {
         (blocked_bytes, self.blockers().into_iter().map(|at| self.files[at].meta.id).collect())
     }
 
-    /// The file that has blocked tombstones for longest, if there are too many. Unblocking them may
-    /// rewrite all data, so the limit grows with the data, which bounds write amplification.
+    /// If too many tombstones are blocked, returns the file that has blocked them the longest.
+    /// Unblocking them may require rewriting all data, so the limit scales with the data size to
+    /// bound write amplification.
     fn overdue_blocker(&self) -> Option<usize> {
         let dead = self.dead(0..self.files.len());
         let live = self.size().minus(dead.puts).minus(dead.tombstones);
@@ -219,7 +222,7 @@ impl Garbage {
         self.blockers().into_iter().min_by_key(|at| self.files[*at].dead.first_superseded)
     }
 
-    /// The tombstones that only older files keep from being dropped.
+    /// The dead tombstones that could be dropped if older files did not block them.
     fn blocked(&self) -> Amount {
         let mut blocked = Amount::default();
         for (file, droppable) in self.each_droppable() {
@@ -230,7 +233,7 @@ impl Garbage {
         blocked
     }
 
-    /// The positions of the files that block those tombstones.
+    /// The positions of the files that block tombstones from being dropped.
     fn blockers(&self) -> Vec<usize> {
         let mut blockers = Vec::new();
         let mut newer = Dead::default();
@@ -245,8 +248,9 @@ impl Garbage {
         blockers
     }
 
-    /// The longest group of small files from `start` on that is worth merging. No file may be more
-    /// than half of the group, so a record's file doubles in size each time that it is copied.
+    /// Returns the longest sequence of small files beginning at `start` that is worth merging. No
+    /// file may exceed half of the total size, so each merge at least doubles the size of the file
+    /// that holds a given record.
     fn small_files_from(&self, start: usize) -> Option<Range<usize>> {
         let small_bytes = SMALL_BYTES.get() as u64;
         let sizes = self.files[start..].iter().map(|file| file.size.bytes);
@@ -268,7 +272,8 @@ impl Garbage {
         group
     }
 
-    /// Each file, with what a rewrite of only that file would drop.
+    /// Iterates over the files, pairing each with the dead records that rewriting it alone would
+    /// drop.
     fn each_droppable(&self) -> impl Iterator<Item = (&FileUsage, Droppable)> {
         let mut older = Dead::default();
         self.files.iter().map(move |file| {

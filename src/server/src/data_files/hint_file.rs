@@ -59,7 +59,7 @@ pub(crate) async fn open(
     Some(Arc::new(hints))
 }
 
-/// The bytes that stand for a value in a hint file.
+/// Encodes the summary that a hint file stores in place of a value.
 fn summary(file: &DataFile, location: Location, digest: u64) -> Bytes {
     let mut out = BytesMut::with_capacity(SUMMARY_BYTES);
     out.put_u32_le(file.meta().fingerprint);
@@ -155,7 +155,7 @@ pub(crate) async fn rewrite(
             if let Some(location) = location {
                 record.value =
                     file.value_in_sequence(to_position(location), &mut read_ahead).await?;
-                // Each value may have needed a block of its own.
+                // In the worst case, each value required reading a separate block.
                 cost += file.format().block_bytes();
             }
             writer.push(&record).await?;

@@ -14,11 +14,11 @@ type Result<T> = std::result::Result<T, StorageError>;
 
 /// A record of a data file, with the location of its value and its digest.
 pub(crate) struct Loaded {
-    /// Without its value, if it comes from a hint file.
+    /// The record. Its value is omitted if it was loaded from a hint file.
     pub(crate) record: Record,
     /// `None` for an empty value, which is never evicted.
     pub(crate) location: Option<Location>,
-    /// The record's part of the state hash.
+    /// The record's contribution to the state hash.
     pub(crate) digest: u64,
 }
 

@@ -55,8 +55,8 @@ impl From<StorageError> for LoadError {
     }
 }
 
-/// Fills a store from open data files. If these together exceed the budget, the values stay on
-/// disk. A data file with a hint file is then not read at all.
+/// Loads a store from open data files. If their total size exceeds the memory budget, values are
+/// left on disk, and hint files are read instead of data files where available.
 pub(crate) async fn restore(
     table: &Arc<DataFileTable>,
     metas: &[DataFileMeta],
@@ -82,9 +82,10 @@ pub(crate) async fn restore(
 /// Loads data files into a store one at a time.
 pub(crate) struct Loader {
     restore: Restore,
-    /// The data files so far, with the compacted records that `restore` has dropped.
+    /// The data files loaded so far, and the compacted records that `restore` has dropped from
+    /// them.
     garbage: Garbage,
-    /// How many more bytes of data files may have their values in memory.
+    /// The remaining memory budget for resident values, in bytes of data files.
     space_bytes: u64,
     budget: LoadBudget,
     /// The number of records in all data files.
@@ -105,7 +106,7 @@ impl Loader {
     ) -> Loader {
         let space_bytes = if least_bytes > budget.value_bytes { 0 } else { budget.value_bytes };
 
-        // The number of keys is not known yet, but there are no more than records.
+        // The number of keys is not known yet, so use the record count as an upper bound.
         let free_bytes = budget.limit.loadable_bytes().saturating_sub(budget.old_key_bytes);
         let keys_max = usize::try_from(records).unwrap_or(usize::MAX);
         let capacity = if keys_max <= free_bytes / FAST_LOAD_RECORD_BYTES { keys_max } else { 0 };
@@ -160,8 +161,8 @@ impl Loader {
         Ok(())
     }
 
-    /// Sorts the keys, once all data files are added. Otherwise `finish` does it, while all other
-    /// tasks wait.
+    /// Sorts the keys to build the index. Call this after adding all data files; otherwise,
+    /// `finish` builds the index and blocks all other tasks while doing so.
     pub(crate) async fn build_index(mut self) -> Loader {
         if self.restore.records() <= INLINE_INDEX_RECORDS_MAX.get() {
             self.restore.build_index();
@@ -285,7 +286,8 @@ mod tests {
             self.disk.set_contents(&path, bytes);
         }
 
-        /// Rewrites the data file by its hint file, and checks that the wanted records are left.
+        /// Rewrites the data file using its hint file, and checks that the records selected by
+        /// `keep` remain.
         async fn rewrite(&self, keep: fn(&Record) -> bool) -> Result<(), StorageError> {
             let hints = hint_file::open(&self.disk, &self.dir, &self.file).await.unwrap();
             let writer =
@@ -301,7 +303,8 @@ mod tests {
             Ok(())
         }
 
-        /// The state hash after a start that may use the hint files of these data files.
+        /// Simulates a startup that may use the hint files of `files`, and returns the resulting
+        /// state hash.
         async fn start(&self, files: &[u64]) -> Result<u64, LoadError> {
             let disk = Arc::new(self.disk.clone());
             let checkpoint_dir = self.dir.clone();

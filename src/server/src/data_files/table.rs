@@ -37,10 +37,11 @@ struct Inner {
     current: Garbage,
     /// The data files of the store that was loaded last, until `set_current` adopts them.
     loaded: Garbage,
-    /// Data files that do not belong to the state, although some of its values can be read only
-    /// there.
+    /// Data files that are not part of the state, but stay open because the store still reads some
+    /// values from them.
     held: BTreeSet<u64>,
-    /// Tombstones that memory has dropped, and that are newer than the last data file.
+    /// Tombstones that compaction has removed from memory and that are newer than the last data
+    /// file.
     dropped_tombstones: Vec<Swept>,
     /// Bytes of the dead records that are newer than the last checkpoint. Only the log has them.
     dead_in_log: u64,
@@ -98,13 +99,13 @@ impl DataFileTable {
         self.lock().current.tombstone_blockers(divisor)
     }
 
-    /// Bytes of the dead records that only the log has.
+    /// The total size of the dead records that exist only in the WAL.
     pub(crate) fn dead_in_log(&self) -> u64 {
         let inner = self.lock();
         inner.dead_in_log + inner.dead_in_older_log
     }
 
-    /// Notes that a checkpoint has all records so far, without the dead ones.
+    /// Records that all live records so far have been checkpointed.
     pub(crate) fn checkpointed(&self) {
         let mut inner = self.lock();
         inner.dead_in_older_log = std::mem::take(&mut inner.dead_in_log);
@@ -141,7 +142,8 @@ impl DataFileTable {
             assert!(file.meta.first > last.meta.last, "file {id} overlaps file {}", last.meta.id);
         }
 
-        // The file includes the tombstones that memory had dropped. They are dead from the start.
+        // The new file includes tombstones that compaction had already removed from memory, so
+        // count them as dead immediately.
         let last = to_revision(file.meta.last);
         for tombstone in inner.dropped_tombstones.extract_if(.., |swept| swept.revision <= last) {
             file.dead.add(&tombstone);
@@ -205,8 +207,9 @@ impl DataFileTable {
         self.blocks.fetch(needs, |id| self.get(id)).await;
     }
 
-    /// Repeats `read` while it fails for a value that has to be fetched from the disk. It may
-    /// still fail because of corruption. A success is never repeated: it may have moved a cursor.
+    /// Runs `read`, fetching any missing blocks from disk and retrying as needed. The read can
+    /// still fail because of corruption. A successful read is never repeated, because it may have
+    /// advanced a cursor.
     pub(crate) async fn when_fetched<T>(&self, mut read: impl FnMut() -> Result<T>) -> Result<T> {
         let mut needs = NeededBlocks::default();
         loop {
@@ -218,7 +221,7 @@ impl DataFileTable {
         }
     }
 
-    /// Waits until a repair round after `round` has brought back corrupt values, or until `until`.
+    /// Waits for a repair round later than `round` to finish, or for the deadline `until`.
     pub(crate) async fn repaired_since(&self, round: u64, clock: &dyn Clock, until: Mono) {
         tokio::select! {
             biased;
@@ -399,8 +402,8 @@ mod tests {
         let value = |key: &str| store.value_at(key.as_bytes(), 3).unwrap().value;
         assert_eq!(store.resident_bytes(), 0);
         assert_eq!((value("key 2"), value("key 3")), (Bytes::new(), Bytes::from("some")));
-        // A rewrite replaces the data file, and moves only values that are on disk, so no empty
-        // ones.
+        // Simulate a rewrite, which replaces the data file and relocates only on-disk values. Empty
+        // values are never among them.
         table.set_current(&[]);
         table.close_others();
         assert_eq!(value("key 2"), Bytes::new());

@@ -131,8 +131,8 @@ impl StateChecker {
         let verdict =
             verdict_of(voters, self.context.settings.member_id, own, &comparison.responses);
 
-        // An untrusted member needs a result soon. It moves on to a newer index, because the others
-        // may have forgotten their hash for this one.
+        // A member with untrusted state needs a verdict quickly, so it moves on to a newer index:
+        // its peers may have discarded their hashes for the current one.
         comparison.rounds += 1;
         let may_wait = comparison.rounds < ROUNDS_MAX && self.lifecycle.is_trusted();
         if verdict == Verdict::Open && may_wait {

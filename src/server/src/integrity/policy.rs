@@ -41,7 +41,7 @@ pub(crate) enum Event {
     NothingToCompare(Vec<NodeId>, Situation),
     /// A value in memory does not match its digest.
     MemoryCorrupt,
-    /// Apply needs a value that is corrupt here, and compacted on all other members.
+    /// The applier needs a value that is corrupt locally and that all peers have compacted.
     ValueLost,
     FilesSetAside,
     /// A peer's state has replaced the local state.
@@ -147,7 +147,8 @@ impl Policy {
         }
     }
 
-    /// The reason to set the files aside before replacing any, or `None` if there is no need.
+    /// Returns the reason why the current files must be set aside before they are replaced, or
+    /// `None` if they need not be.
     pub(crate) fn reason_to_set_aside(&self) -> Option<&'static str> {
         match self.state {
             DataState::Unverified | DataState::Trusted => None,

@@ -60,8 +60,8 @@ impl Repairer {
     pub(crate) async fn run(self) {
         let corruption = &self.files.corruption;
         let mut pause = self.context.settings.election_timeout;
-        // The entry at which apply was blocked in the last round, if that round found a value that
-        // all other members have compacted.
+        // The index at which the applier was blocked in the previous round. Set only if that round
+        // found a missing value that all peers have compacted.
         let mut blocked_at = None;
         loop {
             let corrupt = corruption.wait().await;

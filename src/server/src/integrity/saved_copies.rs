@@ -1,4 +1,4 @@
-//! Reports the copies that repairs have set aside to the operator.
+//! Logs and measures the set-aside copies that repairs create.
 
 use crate::metrics::Metrics;
 use detcd_env::Clock;

@@ -54,8 +54,8 @@ impl Scrubber {
         loop {
             self.context.clock.sleep(LISTING_INTERVAL).await;
 
-            // Checkpoints add and remove files during the listing. Only a file that was needed both
-            // before and after it must be listed.
+            // Checkpoints may add and remove files while the directory is being listed, so a file
+            // counts as missing only if it was needed both before and after the listing.
             let needed_before = self.needed_names();
             let Ok(present) = self.disk.list(dir).await else { continue };
             let mut missing = &needed_before & &self.needed_names();

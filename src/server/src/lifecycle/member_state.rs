@@ -40,8 +40,8 @@ pub enum Calls {
     Delayed,
     /// Requests are served.
     Served,
-    /// Requests on open connections finish, their clients are told to go away, and no more are
-    /// accepted.
+    /// Requests on open connections are allowed to finish, clients are asked to disconnect, and no
+    /// new connections are accepted.
     Drained,
     /// Requests are rejected and their connections closed.
     Refused,
@@ -58,7 +58,8 @@ pub struct Rules {
     pub calls: Calls,
     /// Whether the member may raise an alarm, which stops writes on all members.
     pub(crate) raises_alarms: bool,
-    /// Whether `/livez` passes. It does while a member waits, because a restart would not help.
+    /// Whether `/livez` succeeds. A member that is only waiting counts as live, because a restart
+    /// would not help.
     pub is_live: bool,
 }
 
@@ -190,7 +191,7 @@ impl Findings {
         })
     }
 
-    /// Whether the data is trusted. This matters to checkpoints in every state.
+    /// Whether the data is trusted. Checkpointing depends on this regardless of the member state.
     pub(crate) fn data(&self) -> Integrity {
         self.data
     }

@@ -69,7 +69,7 @@ impl VersionMonitor {
                 upgraded_since = Some(now);
             }
             if upgraded_since.is_some_and(|since| now - since >= rollback_time) {
-                // The next check tries again.
+                // On failure, the next periodic check retries the proposal.
                 let _again = self
                     .proposer
                     .await_feature_version(self.context.settings.feature_version)
@@ -97,7 +97,7 @@ impl VersionMonitor {
 
         tracing::info!(%current, %wanted, "changing the cluster version");
         let version = ClusterVersion { version: format!("{wanted}.0"), feature_version: 0 };
-        // The next check tries again.
+        // On failure, the next periodic check retries the proposal.
         let _again = self.proposer.propose(&Caller::server(), Op::ClusterVersion(version)).await;
     }
 

@@ -113,7 +113,8 @@ impl Applier {
                     }
                 }
 
-                // If the next entry lacks a value, read it from the disk or wait for its repair.
+                // If the next entry needs a value that is not in memory, read the value from disk
+                // or wait for it to be repaired.
                 let has_snapshot_arrived = if !lacks_value {
                     needs.release();
                     false
@@ -133,7 +134,8 @@ impl Applier {
                     return false;
                 }
 
-                // After the last entry this task waits anyway, and a yield costs a system call.
+                // Skip the yield after the last entry: it costs a system call, and this task is
+                // about to wait for its next job anyway.
                 let is_last = applied.last().map(|entry| entry.index) == last_index;
                 if !is_last || !jobs.is_empty() {
                     yield_now().await;
@@ -222,8 +224,8 @@ impl Applier {
     /// Replaces the state machine with a snapshot. Watchers resume from the snapshot's history.
     fn install(&self, swap: Swap) -> Installed {
         let Swap { state: new, files, done } = swap;
-        // The store counts its work, which the simulated clock turns into time under the lock.
-        // Loading the snapshot held no lock, so that count is discarded.
+        // The simulator converts the store's work counter into time spent holding the state lock.
+        // The snapshot was loaded without the lock, so discard that work.
         new.store.take_work();
         let applied = new.applied();
         let members = new.members.iter().cloned().collect();
@@ -262,8 +264,8 @@ impl Applier {
             if self.lifecycle.is_trusted() {
                 hub.snapshot_installed(state.store.revision());
             } else {
-                // The watchers can't continue. A corrupt state may have been at a later revision
-                // than the snapshot.
+                // Cancel all watchers. They cannot resume, because the corrupt state may have been
+                // at a later revision than the snapshot.
                 hub.end_all(state.store.revision());
             }
             hub.authorize_all(&state.auth);
@@ -566,8 +568,8 @@ fn members_changed(state: &StateMachine) -> recorder::Event {
     }
 }
 
-/// Frees many changes in steps, unless watchers still use them. Freeing a million at once would
-/// take a tenth of a second.
+/// Frees a large list of changes incrementally, unless watchers still reference it. Freeing a
+/// million changes in one step would take about 100 ms.
 async fn drop_in_steps(changes: Arc<Vec<Change>>, step: usize) {
     let mut changes = Arc::into_inner(changes).unwrap_or_default();
     while !changes.is_empty() {

@@ -6,7 +6,8 @@ use std::time::Duration;
 /// A disk is considered hung once an operation has taken this many election timeouts, and at least
 /// `HANG_MIN`.
 const HANG_ELECTIONS: u32 = 3;
-/// Client timeouts, typically five seconds, do not shrink with the election timeout.
+/// A lower bound on the hang threshold, because client timeouts (typically five seconds) do not
+/// shrink with the election timeout.
 const HANG_MIN: Duration = Duration::from_secs(3);
 /// A long wait is remembered for one to two periods of this many election timeouts.
 const PERIOD_ELECTIONS: u32 = 5;
@@ -15,10 +16,11 @@ const PERIOD_ELECTIONS: u32 = 5;
 pub(super) struct HangDetector {
     election_timeout: Duration,
     observed_at: Mono,
-    /// When the process started or last resumed from a pause, which makes every operation look old.
+    /// When the process started or last resumed from a pause. Time spent paused must not be counted
+    /// as disk latency.
     running_since: Mono,
     period_began_at: Mono,
-    /// The longest wait in this period, and in the one before.
+    /// The longest disk waits in the current and previous periods.
     longest_wait: Duration,
     previous_longest_wait: Duration,
 }

@@ -60,7 +60,7 @@ pub(crate) struct HealthMonitor {
     disk_probe: Option<DiskProbe>,
 }
 
-/// An empty entry that makes the other members use their disks.
+/// An empty entry that forces the followers to fsync, which reveals their disk latency.
 struct DiskProbe {
     index: Index,
     /// When the probe was last seen in flight.
@@ -123,8 +123,8 @@ impl HealthMonitor {
         if self.last_transfer.is_some() {
             self.continue_transfer(core);
         } else if is_log_stalled || is_report_due {
-            // Everything except a WAL stall is known from reports, so it changes no faster than
-            // they do.
+            // All conditions except a WAL stall come from health reports, so they only need to be
+            // checked once per report interval.
             self.consider_transfer(core, now, is_log_stalled);
         }
     }
@@ -149,7 +149,8 @@ impl HealthMonitor {
             self.applied_at = now;
         }
 
-        // Writes wait for the log, for a value that apply needs, or for a checkpoint.
+        // Writes can be blocked on the WAL, on a value that the applier must read, or on a
+        // checkpoint.
         let settings = &self.handles.context.settings;
         let are_writes_held_up = self.unsynced.sync_time(now) >= settings.election_timeout
             || now - self.applied_at >= settings.election_timeout

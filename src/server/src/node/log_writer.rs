@@ -62,7 +62,7 @@ pub(crate) struct LogWriter {
     pub(crate) context: Arc<Context>,
     pub(crate) wal: Wal,
     pub(crate) votes: VoteFiles,
-    /// What the vote files must hold after the next write.
+    /// The contents to store in the vote files on the next write.
     pub(crate) vote: Vote,
     /// The directories in which startup recovery may have left corrupt files.
     pub(crate) damaged_dirs: Vec<PathBuf>,
@@ -200,8 +200,8 @@ impl LogWriter {
             });
         }
 
-        // On a nearly full disk, one large append may never fit. Small ones let a checkpoint
-        // release finished segments in between.
+        // On a nearly full disk, a single large append may never fit. Splitting it lets a
+        // checkpoint release completed WAL segments between the smaller appends.
         if self.has_backlog || self.space.is_disk_full() {
             let part_bytes = BACKLOG_BYTES.get().min(self.wal.next_segment_bytes() as usize / 4);
             for part in split(&records, part_bytes) {
@@ -270,11 +270,12 @@ impl LogWriter {
             let log_error = temporary_error(log_result)?;
             let vote_error = temporary_error(vote_result)?;
             if log_error.is_none() {
-                // A further pass must not append the records again.
+                // Avoid appending the same records again on the next iteration.
                 records = &[];
             }
 
-            // The vote files name the last segment, so a new segment needs one more pass.
+            // The vote files record the last WAL segment, so starting a new segment requires
+            // another iteration to update them.
             let (segment_before, _) = self.vote.end;
             self.vote.end = self.wal.end();
             let (segment, _) = self.vote.end;

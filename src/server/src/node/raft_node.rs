@@ -295,8 +295,8 @@ impl Node {
         }
 
         match message.payload {
-            // This member's log knows no other member, so the candidate has a different history. A
-            // vote could make it the leader.
+            // The local log has never contained another member, so the candidate must have a
+            // different history. Voting for it could make it the leader.
             Payload::PreVote { .. } | Payload::Vote { .. } if self.was_always_alone() => {}
             // Entries are dropped while there is no memory for them, which Raft treats as message
             // loss. The member still follows heartbeats, and votes.
@@ -324,8 +324,9 @@ impl Node {
                 self.core.is_only_voter()
                     && !self.handles.state.read().members.is_removed(message.from)
             }
-            // After a restore or a forced start, former members may still campaign. That must not
-            // stop the history that the operator has chosen.
+            // After a restore or `--force-new-cluster`, former members may still campaign. Their
+            // vote requests must not halt this member, whose history the operator has declared
+            // authoritative.
             Payload::PreVote { .. } | Payload::Vote { .. } => {
                 self.handles.context.settings.is_sole_founder && self.was_always_alone()
             }
@@ -462,8 +463,8 @@ impl Node {
         self.core.applied(index);
         self.resend_lost_proposals(index);
 
-        // Leases get their deadlines before reads are released, because a renewal waits for a read
-        // index and then uses the deadline.
+        // Initialize lease deadlines before releasing reads, because a lease renewal waits for a
+        // read index and then accesses the deadline.
         self.start_lease_expiry();
         self.reads.applied(index);
     }
@@ -508,8 +509,8 @@ impl Node {
         self.release_log();
     }
 
-    /// Deletes checkpointed log entries from disk and memory, but keeps those that slow followers
-    /// are likely to need in memory.
+    /// Deletes checkpointed log entries from disk and memory. Entries that slow followers are
+    /// likely to need are retained in memory.
     fn release_log(&mut self) {
         let point = self.compaction_point();
         let needed = self.outputs.peers.transfers.oldest_index().unwrap_or(Index::MAX);

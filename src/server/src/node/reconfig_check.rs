@@ -136,8 +136,8 @@ impl Cluster<'_> {
         let remaining = if self.is_connected(id) {
             self.healthy_voters() - usize::from(self.is_healthy(id))
         } else {
-            // Even a member that is down needs this check. It could come back, help to commit its
-            // own removal, and leave the others without a quorum.
+            // This check is needed even if the member being removed is down. It could restart, help
+            // commit its own removal, and leave the remaining voters without a quorum.
             self.voters.iter().filter(|voter| self.is_connected(**voter)).count()
         };
         if remaining < quorum(self.voters.len() - 1) {

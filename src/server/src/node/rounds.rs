@@ -17,8 +17,8 @@ const FULL_PROPOSALS: Threshold = Threshold::new("rounds/full-proposals", 64, 1)
 
 /// Times replication rounds.
 ///
-/// It needs no timer: the end of a round is an event for the consensus task. If a round never
-/// ends, the next tick ends the wait.
+/// No timer is needed, because the consensus task receives an event when a round completes. If a
+/// round never completes, the next tick releases the waiting proposals.
 #[derive(Default)]
 pub(crate) struct Rounds {
     running: Option<Round>,

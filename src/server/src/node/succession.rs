@@ -9,12 +9,13 @@
 //! 2. then one with a fast disk,
 //! 3. then the one that reaches the most voters.
 //!
-//! Every transfer moves up in this order, so leadership converges. A fault that affects all members
-//! equally causes no transfer.
+//! Each transfer picks a leader that ranks higher in this order, so leadership converges. A fault
+//! that affects all members equally causes no transfer.
 //!
-//! A disk with intermittent stalls looks fast in between, so a member that recently stepped down
-//! because of its disk takes over only from a leader that is hung or unable to commit. Such a
-//! leader must always step down, so leadership keeps moving if each successive leader's disk hangs.
+//! A disk that stalls intermittently appears healthy between stalls. A member that recently stepped
+//! down because of its disk therefore takes over only from a leader that is hung or unable to
+//! commit. Such a leader must always step down, so leadership keeps moving if each successive
+//! leader's disk hangs.
 
 use detcd_proto::raftpb::{HealthReport, ReachedMember};
 use detcd_raft::{NodeId, majority};
@@ -140,8 +141,8 @@ impl Situation {
         let faster = self.reached_by(voter).filter(|member| {
             let other = self.others.iter().find(|other| other.id == member.id);
             let health = other.and_then(|other| other.health.as_ref());
-            // A member without a report is reachable only by `voter`, which has not seen its disk
-            // hang.
+            // If the leader has no health report from a member, rely on `voter`, which can reach
+            // that member and has not seen its disk hang.
             member.id != self.leader && health.is_none_or(|health| is_much_faster(health, hang))
         });
         self.is_quorum(faster.count())

@@ -17,13 +17,14 @@ const WANTED_MAX: usize = 16;
 /// Writes up to this size, including lock and election writes, are the last to be delayed by a
 /// checkpoint.
 const SHORT_WRITE_BYTES: Threshold = Threshold::new("checkpointing/short-write-bytes", 1024, 64);
-/// How far the largest writes may run ahead of a checkpoint, unless the memory limit is low.
+/// The headroom for the largest writes: how many bytes they may add while a checkpoint is pending.
+/// A low memory limit reduces this.
 ///
 /// A bulk load leaves little CPU time for the checkpoint. With more headroom, each checkpoint would
 /// be larger than the last, until the memory limit blocked all writes for many seconds.
 const BULK_ROOM_BYTES: Threshold = Threshold::new("checkpointing/bulk-room-bytes", 128 << 20, 64);
-/// How far any write may run ahead of a due checkpoint. In the daemon, only the memory limit lowers
-/// this.
+/// The maximum number of bytes that writes of any size may add after a checkpoint becomes due. In
+/// the daemon, only the memory limit reduces this.
 const ROOM_BYTES: Threshold = Threshold::new("checkpointing/room-bytes", usize::MAX, 256);
 /// The most bytes of checkpointed entries that a follower keeps in memory.
 const FOLLOWER_KEEP_BYTES: u64 = 4 << 20;
@@ -299,7 +300,8 @@ impl Checkpointing {
         {
             let newest = self.newest();
             let mut progress = self.progress();
-            // Each request is kept, not just the highest: that entry may never be applied.
+            // Keep every requested index rather than only the highest, because the highest may
+            // never be applied.
             progress.wanted.retain(|wanted| *wanted > newest);
             progress.wanted.insert(index);
             if progress.wanted.len() > WANTED_MAX {
@@ -375,7 +377,8 @@ mod tests {
                 checkpoints.applied(*index, 0);
                 checkpoints.is_due()
             };
-            // Each checkpoint begins a little late, which must not move the next one.
+            // Start each checkpoint slightly late, which must not shift the schedule of later
+            // checkpoints.
             let due = (0..280).step_by(7).filter(is_due);
             due.inspect(|index| checkpoints.taken(*index, 0)).collect::<Vec<_>>()
         };

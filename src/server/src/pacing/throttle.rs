@@ -1,7 +1,8 @@
 //! Throttles backups and checkpoint transfers in favor of client writes.
 //!
-//! A write is scheduled on the thread several times and would wait for a transfer step each time,
-//! so the transfer pauses while a write is in flight. Without writes it runs at full speed.
+//! Processing a write takes several task switches on the server thread, and a transfer step could
+//! delay each of them. Transfers therefore pause while a write is in flight, and otherwise run at
+//! full speed.
 
 use super::checkpointing::Checkpointing;
 use crate::consensus::RaftStatus;

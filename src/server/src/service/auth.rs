@@ -70,8 +70,8 @@ impl AuthService {
         let is_awaited =
             is_ahead && (self.status.has_leader() || self.state.read().auth.is_enabled());
 
-        // A forged token can claim any number, so wait for the commit index rather than that
-        // number.
+        // A forged token can claim an arbitrary index or revision, so wait only until the current
+        // commit index is applied.
         if is_awaited && self.consensus.linearizable_barrier().await.is_ok() {
             tracing::debug!("waited for a token's log entry to be applied");
         }
@@ -258,9 +258,9 @@ impl AuthService {
     }
 }
 
-/// Adds the fingerprint of the password that a signed token was issued for to its user. Returns
-/// `None` if the token's auth revision is in the future, meaning that it comes from another cluster
-/// or predates a restore.
+/// Attaches to `user` the fingerprint of the password for which its signed token was issued.
+/// Returns `None` if the token's auth revision is in the future, meaning that the token comes from
+/// another cluster or predates a restore.
 fn with_password(user: User, auth: &AuthStore) -> Option<User> {
     if user.revision > auth.revision() {
         return None;

@@ -1,9 +1,9 @@
 //! Authorizes membership changes that a server requests without user credentials (`--auto-promote`,
 //! `--auto-join`).
 //!
-//! Neither the server's own claims nor a member's silence prove anything, so the leader dials the
-//! peer URLs of the member to be added or removed. The requesting process must respond at each URL
-//! and report that it has no data.
+//! The leader cannot trust the requester's claims, or assume that an unresponsive member is gone.
+//! It therefore dials the peer URLs of the member to be added or removed, and requires the
+//! requesting process to respond at each URL and report that it has no data.
 
 use crate::consensus::Consensus;
 use crate::settings::Settings;
@@ -23,7 +23,7 @@ pub(crate) struct Sender {
     pub(crate) joiner: Option<Joiner>,
 }
 
-/// The parts of the leader that the check uses.
+/// The leader's handles that are needed to authorize a change.
 pub(crate) struct Leader<'a> {
     pub(crate) clock: &'a dyn Clock,
     pub(crate) settings: &'a Settings,

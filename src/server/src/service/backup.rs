@@ -376,8 +376,8 @@ impl<'a> Walk<'a> {
         Ok(self.advance(last, next, |key| take(&key, 0)))
     }
 
-    /// Moves past the record `last`, to `next`. At the end it passes the key of the revision marker
-    /// to `end`, if there is one, and returns false.
+    /// Advances the cursor from record `last` to `next`. If no records remain, calls `end` with the
+    /// revision marker's key, if there is one, and returns `false`.
     fn advance(
         &mut self,
         last: Option<Revision>,

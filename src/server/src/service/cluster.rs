@@ -1,6 +1,6 @@
-//! Membership changes, which a client may request from any member. Any member but the leader
-//! forwards the request to the leader, with its caller. The leader authorizes the caller, checks
-//! the change and proposes it (`node/conf_changes.rs`).
+//! Membership changes, which a client may request from any member. Non-leaders forward the request
+//! and the caller's identity to the leader, which authorizes the caller, validates the change and
+//! proposes it (`node/conf_changes.rs`).
 
 use super::automatic_changes::{self, Leader, Sender};
 use super::permissions::{Caller, Permissions};
@@ -240,9 +240,9 @@ impl ClusterService {
         who: &Identity,
         deadline: Mono,
     ) -> Result<Vec<Member>> {
-        // If the response to a change is lost, the change may have been made, so it is never sent
-        // twice. A harmless request goes first, so that most connection failures happen before the
-        // change is sent.
+        // A membership change is never resent, because it may have been applied even if the
+        // response was lost. Send a side-effect-free request first, so that most connection
+        // failures surface before the change is sent.
         let leader = self.status.view().leader;
         let info = self
             .context
@@ -324,7 +324,8 @@ fn forwarded_caller(who: &Identity) -> raftpb::Caller {
     }
 }
 
-/// Whether an error reveals the membership, in which case it must not be stale, like a read.
+/// Whether an error reveals information about the membership. Like a linearizable read, such an
+/// error must not be based on stale state.
 fn reveals_membership(error: &Error) -> bool {
     matches!(
         error,

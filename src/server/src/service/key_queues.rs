@@ -180,9 +180,8 @@ impl KeyQueues {
         let queue = prefix.clone();
         let who = caller.clone();
 
-        // This runs in its own task, so that the key does not stay behind if the caller disconnects
-        // while it is being written. The guard either comes back with the response, or is dropped
-        // here.
+        // Write the key in a separate task, so that it is not leaked if the caller disconnects
+        // during the write. The guard is either returned with the response or dropped here.
         tokio::spawn(async move {
             let entered = queues.join_queue(&who, &queue, lease, value).await;
             let guarded = entered.map(|entered| {
@@ -265,7 +264,7 @@ impl KeyQueues {
             let response = response?;
             let is_deleted =
                 response.events.iter().any(|event| event.r#type() == EventType::Delete);
-            // If a compaction has overtaken the watch, the keys must be read again too.
+            // Also reread the keys if the watch was canceled by a compaction.
             if response.canceled || is_deleted {
                 return Ok(());
             }
@@ -291,7 +290,7 @@ impl KeyQueues {
         self.delete_if(&Caller::server(), written).await
     }
 
-    /// Deletes the key of a comparison, if the comparison holds.
+    /// Deletes the compared key if the comparison succeeds.
     async fn delete_if(&self, caller: &Caller, compare: Compare) -> Result<ResponseHeader> {
         let delete = DeleteRangeRequest { key: compare.key.clone(), ..Default::default() };
         let request = TxnRequest {
@@ -403,7 +402,7 @@ fn created_at(key: &Bytes, revision: i64) -> Compare {
     }
 }
 
-/// A range for the oldest key of a queue.
+/// Builds a range request for the oldest key in a queue.
 fn first_of(prefix: &Bytes) -> RangeRequest {
     RangeRequest {
         key: prefix.clone(),
@@ -415,7 +414,7 @@ fn first_of(prefix: &Bytes) -> RangeRequest {
     }
 }
 
-/// A range for the newest key of a queue that was created before `revision`.
+/// Builds a range request for the newest key in a queue that was created before `revision`.
 fn last_before(prefix: &Bytes, revision: i64) -> RangeRequest {
     RangeRequest {
         sort_order: SortOrder::Descend as i32,

@@ -186,8 +186,9 @@ impl KvService {
             };
 
             match waited {
-                // A compaction or snapshot has overtaken the read. The error may be wrong for both
-                // the old state and the new one, in which a transaction may take its other branch.
+                // A compaction or snapshot installation has invalidated the read. `Compacted` may
+                // not be the correct result in either the old state or the new one, where a
+                // transaction may take its other branch.
                 Err(Error::Compacted)
                     if self.trusted.read()?.store.compact_revision() != compacted => {}
                 waited => waited?,
@@ -218,8 +219,8 @@ impl KvService {
             self.step(&mut measured, reader).await?;
         }
 
-        // A sorted range needs more memory than its response, and that cannot be measured. If the
-        // failed attempt needed more than was measured, ask for a quarter more than that.
+        // Sorting a range needs extra memory that cannot be measured in advance. If the failed
+        // attempt needed more than the measured size, reserve 25% more than that attempt needed.
         let whole_bytes = reader.bytes_with(&measured);
         let bytes = if whole_bytes >= reached_bytes { whole_bytes } else { reached_bytes / 4 * 5 };
 
@@ -371,8 +372,8 @@ impl KvService {
         }
     }
 
-    /// Checks that this member may serve a read. For a linearizable read, it then waits until the
-    /// state has every write that was acknowledged before.
+    /// Checks that this member may serve a read. For a linearizable read, also waits until all
+    /// previously acknowledged writes are applied locally.
     async fn admit_read(&self, caller: &Caller, serializable: bool) -> Result<()> {
         self.lifecycle.check_running()?;
         let view = self.status.view();

@@ -193,7 +193,8 @@ impl LeaseService {
         }
 
         if request.keys && response.granted_ttl > 0 {
-            // The attachments are replicated, so this member knows them all once it has caught up.
+            // A lease's attached keys are replicated, so this member can list them once it has
+            // caught up.
             let caller = &self.permissions.catch_up(caller).await?;
             match caller.permit.make(|| self.attached_keys(caller, request.id)).await? {
                 Some(keys) => response.keys = keys,

@@ -61,8 +61,9 @@ impl LeaseDriver {
         loop {
             let pause = match self.leader_term() {
                 Some(term) => {
-                    // Stop when the term ends. A proposal that is lost then would block this task
-                    // until its timeout, even if this member leads again sooner.
+                    // Cancel the work when the term ends. A proposal lost in the leader change
+                    // would otherwise block this task until it timed out, even if this member were
+                    // reelected in the meantime.
                     tokio::select! {
                         biased;
                         () = self.propose_due(term) => {}
@@ -164,8 +165,9 @@ impl LeaseDriver {
             return;
         }
         while self.has_due_work(now) {
-            // Checkpointing many leases takes many proposals. Neither an expiry nor a renewal that
-            // is too late to prevent it should wait for all of them.
+            // Checkpointing many leases takes many proposals, so process expiries between them.
+            // Otherwise, expiries and renewals of already expired leases would have to wait for all
+            // of those proposals.
             self.expire(term).await;
 
             let _saving = self.saving_ttls.lock().await;
@@ -255,9 +257,9 @@ impl LeaseDriver {
             return Ok(ttls);
         }
 
-        // If the log holds a shortened TTL for a lease, its renewal takes effect only once that is
-        // cleared. A slow disk or link can delay this, and the other leases must not expire in the
-        // meantime.
+        // If a lease checkpoint has recorded a reduced TTL, a renewal takes effect only once that
+        // TTL is reset in the log. A slow disk or network can delay the reset, so limit the wait to
+        // keep the other leases from expiring.
         let limit = self.context.settings.election_timeout / 4;
         match self.context.clock.within(limit, self.reset_remaining_ttls(term, resets)).await {
             Some(outcome) => outcome?,
@@ -276,8 +278,8 @@ impl LeaseDriver {
         drop(self.saving_ttls.lock().await);
         self.proposer.propose_own(Op::LeaseCheckpoint(LeaseCheckpoint { term, leases })).await?;
 
-        // In another term the reset had no effect, and the next leader knows only the old
-        // remaining TTL.
+        // If the term has changed, the reset may have had no effect, leaving the next leader with
+        // the old remaining TTL.
         if self.leader_term() != Some(term) {
             return Err(Error::LeaderChanged);
         }

@@ -87,7 +87,8 @@ impl Permissions {
         let needs = operations::of(op).needs;
         self.check(&caller, |authorizer| {
             authorizer.check(&needs)?;
-            // Otherwise an anonymous caller could log a transaction that names no key.
+            // Require a user. Otherwise, an anonymous caller could append a transaction to the Raft
+            // log as long as it touched no keys.
             if writes_keys { authorizer.check(&Needs::User) } else { Ok(()) }
         })
         .await?;

@@ -68,7 +68,7 @@ impl Proposer {
     /// never sent to a leader, `Timeout` if its outcome is unknown, or the error from a preliminary
     /// check or the state machine.
     pub async fn propose(&self, caller: &Caller, op: Op) -> Result<Response> {
-        // This comes first, as in etcd, so that a malformed request always gets the same error.
+        // Validate first, as etcd does, so that a malformed request always gets the same error.
         validation::validate(&op, self.context.settings.flags.max_txn_ops)?;
         self.check_accepts_writes(caller)?;
 
@@ -79,7 +79,8 @@ impl Proposer {
 
         let turn = self.admission.admit(&caller.permit, &op).await?;
 
-        // The state may have changed during the waits, so its trust and quota are checked last.
+        // The state may have changed while this request was waiting, so check its integrity and the
+        // quota last.
         next_step(&caller.who).await;
         self.check_against_state(&op)?;
 
@@ -207,7 +208,7 @@ impl Proposer {
         // Shutdown fails all pending requests only once, and a request added later would wait
         // forever, so check under the lock.
         self.lifecycle.check_running()?;
-        // Read under the lock, so that a later request never has an earlier deadline.
+        // Read the clock under the lock, so that a later request never has an earlier deadline.
         let deadline = self.context.clock.now() + self.context.settings.request_timeout();
         pending.enter(bytes, deadline, turn.map(|turn| Box::new(turn) as _))
     }

@@ -144,7 +144,7 @@ impl SpaceAlarm {
                 }
                 self.context.recorder.record(&recorder::Event::OwnAlarm { raised });
             }
-            // The next check tries again.
+            // The next periodic check retries the proposal.
             Err(error) => {
                 tracing::warn!(%error, ?action, "failed to update NOSPACE alarm; retrying")
             }
@@ -179,7 +179,7 @@ impl SpaceAlarm {
                         "cleared a removed member's NOSPACE alarm"
                     )
                 }
-                // The next check tries again.
+                // The next periodic check retries the proposal.
                 Err(error) => {
                     let text = "failed to clear a removed member's NOSPACE alarm; retrying";
                     tracing::warn!(%error, member = self.state.named(member_id), "{text}");

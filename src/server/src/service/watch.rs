@@ -79,8 +79,8 @@ impl WatchService {
     /// Sends events to lagging watchers, and progress notifications, until the server stops. Yields
     /// between steps, with writers going first.
     pub async fn catch_up(self: Arc<Self>) {
-        // The first notification of a new watcher is due after a whole interval, so this pause is
-        // short enough.
+        // A new watcher's first progress notification is not due for a full interval, so sleeping
+        // this long cannot delay it.
         let pause = self.watchers.hub().progress_interval().clamp(CHECK_MIN, CHECK_MAX);
         let mut check_at: Mono = self.context.clock.now() + pause;
         let mut events = 0;
@@ -127,8 +127,8 @@ impl WatchService {
         }
     }
 
-    /// Pauses while many events that were already read wait for memory to be sent. The pause is
-    /// bounded, because other clients may have caused the shortage.
+    /// Pauses catch-up while there is a backlog of events that cannot be sent for lack of memory.
+    /// The pause is bounded, because other clients may be causing the memory pressure.
     async fn await_memory(&self) {
         let until = self.context.clock.now() + CHECK_MAX;
         while self.admission.is_backed_up() && self.context.clock.now() < until {

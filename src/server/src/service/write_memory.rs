@@ -128,7 +128,7 @@ async fn of_range(trusted: &TrustedState, range: &RangeRequest) -> Result<Demand
         // second time just to learn the size of one value.
         ResponseSize::default()
     } else {
-        // An invalid range counts as empty here. Apply reports its error.
+        // Treat an invalid range as empty. The error is reported when the request is applied.
         Box::pin(measure(trusted, range)).await.unwrap_or_default()
     };
     Ok(Demand { response, apply_bytes: 0 })

@@ -90,7 +90,8 @@ pub struct KeysDoNotFit {
 }
 
 impl KeysDoNotFit {
-    /// A limit under which these keys raise no alarm.
+    /// Returns a memory limit that is high enough to hold these keys without raising the NOSPACE
+    /// alarm.
     fn needed_limit(self) -> MemoryLimit {
         // Keys may take half of the usable memory, which is a bit more than a third of the limit.
         MemoryLimit((3 * self.key_bytes + 2 * PROGRAM_BYTES).next_multiple_of(MIB))

@@ -51,7 +51,7 @@ impl SpaceDriver {
                 self.execute(action).await;
             }
 
-            // This comes after the actions, because it waits for the disk.
+            // Log after executing the actions, because building the log message waits for disk I/O.
             if policy.state() != state_before {
                 self.log(policy.state()).await;
             }
@@ -69,7 +69,8 @@ impl SpaceDriver {
         }
         let survey = self.survey(applied).await;
 
-        // A voter that is down delays the survey, and there may be space again by now.
+        // Measure again, because an unresponsive voter delays the survey and disk space may have
+        // been freed in the meantime.
         self.space.measure().await;
         if self.space.lacks_space() { Event::Full(survey) } else { Event::HasSpace }
     }

@@ -180,9 +180,9 @@ impl Space {
         !blockers.into_iter().any(|shortage| self.has(shortage))
     }
 
-    /// Records the size of the live data after some entries, and whether this member's alarm is
-    /// raised. Growing beyond the quota makes an alarm due. Staying beyond it does not, so that an
-    /// operator can disarm the alarm.
+    /// Records the live data size after applying entries, and whether this member's alarm is
+    /// raised. An alarm is triggered when the data grows beyond the quota, but not when it merely
+    /// remains there, so that an operator can disarm the alarm.
     pub(crate) fn applied(&self, live_bytes: u64, is_raised: bool) {
         let quota = self.quota();
         let mut usage = self.lock();

@@ -221,7 +221,8 @@ async fn make_staging(
     log: FreshLog,
     data_dir: PathBuf,
 ) -> Result<(), StartError> {
-    // `true` skips the checksum, which the database in a data directory does not have.
+    // Pass `true` to skip checksum verification, because a database in a data directory has no
+    // checksum.
     let backup = BackupFile::open(&**disk, database, true).await.map_err(refuse)?;
     let decoded = backup.decode().await.map_err(refuse)?;
     // A restore leaves one log entry for each member. Any other index means that etcd has run.
@@ -248,8 +249,8 @@ async fn make_staging(
     };
 
     let members = Members::of(initial_members);
-    // etcd computes the cluster ID from the members alone, so it shows whether they are all there.
-    // The converted cluster gets another ID.
+    // etcd derives the cluster ID solely from the member IDs, so a matching cluster ID shows that
+    // the member list is complete. The converted cluster gets a different ID.
     let of_members = cluster_id(members.iter().map(|member| member.id));
     if of_members != log.cluster_id {
         return Err(refuse(format!(
@@ -278,7 +279,7 @@ async fn has_run_text(disk: &dyn Disk, config: &ServerConfig, database: &Path) -
     )
 }
 
-/// The error for a directory without its log.
+/// Builds the error for an etcd data directory that does not contain its WAL.
 async fn log_is_elsewhere(
     disk: &dyn Disk,
     config: &ServerConfig,
@@ -294,7 +295,7 @@ async fn log_is_elsewhere(
     )
 }
 
-/// The error for a log whose database is not in the data directory.
+/// Builds the error for an etcd WAL whose database is missing from the data directory.
 async fn etcd_wal_error(disk: &dyn Disk, config: &ServerConfig, dir: &Path) -> String {
     if is_detcd_dir(disk, &config.data_dir).await {
         return format!(

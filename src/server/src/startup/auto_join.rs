@@ -73,8 +73,8 @@ pub fn find_cluster<'a>(
         let data_dir = DataDir::open_with_wal(env.disk.clone(), &config.data_dir, wal_dir).await?;
         let is_forced = take_force_file(&config, env).await?;
 
-        // Any remains of a member count as data, even a vote file alone. Recovery then repairs
-        // them, or refuses to start.
+        // Any leftover member files count as data, even a lone vote file. Recovery then either
+        // repairs the member or refuses to start.
         let votes = VoteFiles::open(env.disk.clone(), &data_dir.beside_wal()).await?;
         let has_data = match data_dir.check_log(&votes).await {
             Err(error) if error.is_damage() => true,
@@ -209,8 +209,8 @@ enum Found {
 struct Search<'a> {
     config: &'a ServerConfig,
     env: &'a Env,
-    /// The ID under which this member last asked to be added. That may have worked, although no
-    /// response arrived.
+    /// The member ID used in the last add request, which may have succeeded even if no response
+    /// arrived.
     added: Option<u64>,
     /// The timeout for a member's status response.
     timeout: AdaptiveTimeout,
@@ -257,7 +257,8 @@ impl Search<'_> {
                 Ok(Found::AllEmpty)
             }
             Some(_) => {
-                // A rollout reaches the pods with lower ordinals only once this one is ready.
+                // A rolling update proceeds to pods with lower ordinals only after this pod is
+                // ready.
                 let earlier: Vec<&str> =
                     listed[..position].iter().map(|(name, _)| name.as_str()).collect();
                 Err(WaitReason::NoPodRuns { failures, earlier_pods: earlier.join(" ") })
@@ -337,7 +338,8 @@ impl Search<'_> {
         }
 
         let id = member_id(&own, "", Some(self.env.clock.wall().as_secs()));
-        // The ID depends on the time. If the clock was set back, it may be the one just removed.
+        // Member IDs are derived from the current time, so if the clock was set back, the new ID
+        // may equal the one just removed.
         if leader.members.iter().any(|member| member.id == id) {
             return Err(WaitReason::SameId);
         }
@@ -349,8 +351,8 @@ impl Search<'_> {
         Ok(WalMetadata { cluster_id, member_id: id })
     }
 
-    /// Asks the leader for a change, at each of its addresses until it responds. The change names
-    /// an ID, so it takes effect at most once.
+    /// Sends a membership change to the leader, trying each of its addresses until one responds.
+    /// The change specifies a member ID, so it takes effect at most once.
     async fn change(
         &self,
         url: &str,

@@ -31,7 +31,8 @@ pub(super) async fn resolve(
     database: &Path,
 ) -> Result<Owner, StartError> {
     let member = config.data_dir.join("member");
-    // `true` skips the checksum, which the database in a data directory does not have.
+    // Pass `true` to skip checksum verification, because a database in a data directory has no
+    // checksum.
     let file = BackupFile::open(disk, database, true).await;
     let has_keys = match file {
         Ok(file) => file.records().next().await.is_some(),

@@ -24,7 +24,7 @@ pub fn check_never_followed<'a>(
         if let Some(manifest) = newest_manifest(disk, &root.join("member/runs")).await {
             followed::check_sections(&manifest.sections)?;
 
-            // Only an empty store, which is at revision 1, could begin to follow.
+            // `--follow` could only be enabled on an empty store, which is at revision 1.
             if manifest.revision > 1 {
                 return Ok(());
             }

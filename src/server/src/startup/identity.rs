@@ -23,8 +23,8 @@ pub(crate) fn check(config: &ServerConfig, me: u64, members: &Members) -> Result
     };
     let Some(owner) = owner else { return Ok(()) };
 
-    // If the settings list both names, this is a mix-up of directories and not a rename, unless the
-    // data has the URLs that are listed for the new name.
+    // If the configuration lists both names, assume that the data directories were mixed up. Treat
+    // it as a rename only if the stored peer URLs match those configured for the new name.
     if let Some(theirs) = listed_urls(config, owner)
         && let Some(own) = listed_urls(config, &config.name)
         && recorded.is_none_or(|member| member.peer_urls != own)

@@ -11,13 +11,15 @@ use detcd_storage::etcd_wal::InitialMember;
 use detcd_storage::{BackupFile, initial_cluster};
 use std::path::Path;
 
-/// The steps for this machine. `database` is etcd's file, which may be missing or corrupt.
+/// Returns the import instructions for this machine. `database` is etcd's database file, which may
+/// be missing or corrupt.
 pub(crate) async fn import_advice(
     disk: &dyn Disk,
     config: &ServerConfig,
     database: &Path,
 ) -> String {
-    // `true` skips the checksum, which the database in a data directory does not have.
+    // Pass `true` to skip checksum verification, because a database in a data directory has no
+    // checksum.
     let voters = match BackupFile::open(disk, database, true).await {
         Ok(file) => file.voters().await.unwrap_or_default(),
         Err(_) => Vec::new(),
@@ -42,7 +44,8 @@ fn advice(config: &ServerConfig, database: &Path, voters: &[InitialMember]) -> S
         None => (&config.name, &config.advertise_peer_urls, "ALL_MEMBERS".to_string()),
     };
 
-    // A single member can import its own database. Several must all import the same file.
+    // A single-member cluster can import its own database. In a larger cluster, all members must
+    // import the same file.
     let (file, steps) = match (own, voters.len()) {
         (Some(_), 1) => {
             let steps = "If etcd crashed, its database lacks the latest writes, so start and stop \

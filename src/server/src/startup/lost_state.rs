@@ -41,7 +41,8 @@ pub(crate) async fn open(
     let (wal, log, base) = opened?;
     let readable = readable_manifests(data_dir).await?;
 
-    // An installed checkpoint came from elsewhere. The others were made from this member's log.
+    // Exclude checkpoints that were installed from a snapshot, because they were not derived from
+    // this member's log.
     let own: Vec<Position> =
         readable.iter().filter(|found| !found.installed).map(applied_position).collect();
     check_end(&wal, &own, data_dir)?;
@@ -93,10 +94,12 @@ fn check_end(wal: &Wal, own: &[Position], data_dir: &DataDir) -> Result<(), Stor
     Err(StorageError::missing(&data_dir.wal_dir(), what))
 }
 
-/// Finds the entry after which the empty state is placed. It must be committed, and its term known.
-/// The first choice is `base`, the entry before the log, which a checkpoint has replaced. Its term
-/// comes from the log or from one of this member's `own` checkpoints. The second choice is the
-/// first entry of the log.
+/// Chooses the log position of the empty placeholder state, which must be a committed entry with a
+/// known term.
+///
+/// Prefers `base`, the checkpointed entry just before the start of the log, taking its term from
+/// the log or from one of this member's `own` checkpoints. Falls back to the first entry in the
+/// log.
 fn position(base: Base, log: &WalState, own: &[Position]) -> Option<Position> {
     if let Some(term) = base.term {
         return Some(Position { index: base.index, term });
@@ -110,9 +113,9 @@ fn position(base: Base, log: &WalState, own: &[Position]) -> Option<Position> {
     Some(Position { index: first.index, term: first.term })
 }
 
-/// The members, as far as they can be known without a state: from a manifest, or from the other
-/// members, or from the settings that bootstrapped the cluster. The changes in the log are then
-/// applied. The list only serves to find the other members. It is empty if no source fits.
+/// Reconstructs the member list when no state is available. Starts from a manifest, a peer's
+/// response or the bootstrap configuration, and then applies the membership changes in the log. The
+/// result is used only to contact peers, and is empty if none of these sources is usable.
 async fn members(
     readable: &[Manifest],
     log: &WalState,

@@ -32,7 +32,7 @@ pub struct Neighbors {
     pub members: Vec<(String, InfoResponse)>,
     /// The servers that are etcd and not detcd, with their versions.
     etcds: Vec<(String, String)>,
-    /// Why the others have not responded, for the operator.
+    /// Operator-facing explanations of why the remaining members did not respond.
     pub(crate) failures: Vec<String>,
     /// Whether any probe timed out, and so might succeed given more time.
     pub(crate) has_timed_out: bool,
@@ -184,8 +184,8 @@ impl Neighbors {
         me: WalMetadata,
         own_urls: &[String],
     ) -> Result<(), StartError> {
-        // A conflicting member without data was only bootstrapped with other settings. It has
-        // nothing to lose, so it must not prevent this start.
+        // If the conflicting member has no data, it was merely bootstrapped with different
+        // settings. No data is at risk, so it must not block startup.
         let Some((url, info)) = self.conflicts(me, own_urls).find(|(_, info)| has_data(info))
         else {
             return Ok(());
@@ -228,7 +228,8 @@ pub(crate) async fn check_restored(
     let neighbors = Neighbors::ask(config, env, Some(me), urls, timeout).await;
     neighbors.check_no_etcd()?;
 
-    // This directory is unused, so if its member ID has run, the same backup was restored before.
+    // This data directory has never been used. If a member with its ID has already run, the same
+    // backup must have been restored before.
     let mut ours = neighbors.members.iter().filter(|(_, info)| info.cluster_id == me.cluster_id);
     if let Some((url, _)) = ours.find(|(_, info)| has_run(&info.members, me.member_id)) {
         return Err(StartError::Config(format!(
@@ -281,7 +282,8 @@ pub(crate) async fn check_forced(
     running_ids.push(me.member_id);
     let running_voters = voters.iter().filter(|id| running_ids.contains(id)).count();
     let has_leader = running.iter().any(|(_, info)| ![0, me.member_id].contains(&info.leader));
-    // A sole voter is a quorum but may still be forced, as its learners can't continue without it.
+    // Allow `--force-new-cluster` on a sole voter even though it forms a quorum, because its
+    // learners cannot continue without it.
     let is_alone = voters == [me.member_id];
     if !has_leader && (is_alone || running_voters < majority(voters.len())) {
         return Ok(());

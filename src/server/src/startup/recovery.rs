@@ -105,7 +105,7 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
     let sequence_after_loaded = manifest.as_ref().map_or(0, |loaded| loaded.sequence + 1);
     let has_fallen_back = sequence_after_loaded != next.manifest;
     if has_fallen_back {
-        // The corrupt checkpoint must not count among the two that are kept.
+        // The corrupt checkpoint must not count as one of the two retained checkpoints.
         files.corruption.report_manifest();
     }
 
@@ -162,8 +162,8 @@ pub(crate) async fn recover(config: &ServerConfig, env: &Env) -> Result<Recovery
 
 /// The log for the Raft core. It begins up to `keep_entries` before the checkpoint at `applied`.
 ///
-/// Each member takes a checkpoint when it stops. Without those entries, the member that had stopped
-/// first would need a whole snapshot after a restart of the cluster.
+/// Each member takes a checkpoint at shutdown. Without these earlier entries, the first member to
+/// stop would need a full snapshot after a cluster restart.
 fn raft_log(log: WalState, applied: Position, keep_entries: u64) -> Recovered {
     let mut entries = log.covered;
     if entries.last().is_none_or(|last| last.index != applied.index || last.term != applied.term) {
@@ -237,7 +237,7 @@ async fn open_or_create(
 async fn open(data_dir: &DataDir, config: &ServerConfig, env: &Env) -> Result<Found, StartError> {
     let options = config.wal_options();
     match newest_state(data_dir, options, config, env).await {
-        // A member can be forced into a new cluster only with its own state.
+        // `--force-new-cluster` requires an intact local state.
         Err(StartError::Storage(corruption @ StorageError::Corrupt { .. }))
             if !config.force_new_cluster =>
         {
@@ -386,7 +386,8 @@ async fn newest_state(
         if matches!(found, Err(StorageError::Missing { .. }))
             && let Some(corruption) = corrupt
         {
-            // The log does not reach back to the older checkpoint. Report why that one was needed.
+            // There is a gap between the older checkpoint and the log, so report the corruption
+            // that caused the fallback.
             return Err(corruption.into());
         }
         let checkpoint::Recovery { checkpoint, wal, log, notes } = found?;
@@ -466,9 +467,9 @@ async fn load(
     Ok(state)
 }
 
-/// Whether the loaded state differs from the one that was written. The checksums of all blocks were
-/// correct, so wrong data was written: by a bug, or by another program. The other members may have
-/// the right state.
+/// Whether the loaded state differs from the state that was checkpointed. All block checksums have
+/// passed at this point, so a mismatch means that a bug or another program wrote incorrect data.
+/// Peers may still have the correct state.
 ///
 /// # Errors
 /// Fails if the state differs and there are no other voters.
@@ -528,7 +529,7 @@ fn bootstrap(config: &ServerConfig) -> Result<(WalMetadata, WalBatch), StartErro
     Ok((metadata, WalBatch { hard_state: Some(hard_state), entries, ..WalBatch::default() }))
 }
 
-/// The members after all entries of the log.
+/// Returns the membership that results from applying the entire log.
 fn last_members(state: &StateMachine, log: &WalState) -> Members {
     let mut members = state.members.clone();
     for entry in log.entries.iter().filter(|entry| entry.kind == EntryKind::ConfChange) {

@@ -49,8 +49,9 @@ impl HashHistory {
         })
     }
 
-    /// The index for the next comparison, after one at `compared`. Every member that is not far
-    /// behind will know its hash at this index for some seconds.
+    /// Chooses the index for the next hash comparison, given that the previous one was at
+    /// `compared`. Every member that is not far behind will retain its hash for the chosen index
+    /// for several seconds.
     pub(crate) fn agreed_index(&self, compared: Index) -> Option<Index> {
         let (newest, _) = *self.recent.back()?;
         let multiple = newest - newest % STRIDE.get() as Index;

@@ -46,7 +46,8 @@ mod tests {
         let renamed = Member { name: "db2".into(), peer_urls: url(9), ..unnamed.clone() };
         let expected = format!("db2 http://10.0.0.9:2380 ({id:x})");
         assert_eq!(describe(id, Some(&renamed), &configured), expected);
-        // After a restore under another token, only the URLs are as configured.
+        // After a restore with a different cluster token, the URLs match the configuration but the
+        // member ID does not.
         let restored = Member { id: 0xabc, ..unnamed };
         let expected = "m2 http://10.0.0.2:2380 (abc)";
         assert_eq!(describe(0xabc, Some(&restored), &configured), expected);

@@ -1,7 +1,8 @@
 //! The state machine's lock and write capabilities.
 //!
-//! Any task may read through a [`State`]. A change needs a [`Writer`], whose type says which part
-//! it may change. Only the applier has the writer for the replicated part.
+//! Any task may read the state through a [`State`]. Modifying it requires a [`Writer`], whose type
+//! parameter determines which part may be modified. Only the applier holds the writer for the
+//! replicated part.
 
 use super::hash_history::HashHistory;
 use super::naming::describe;
@@ -24,7 +25,7 @@ pub struct State {
     machine: RwLock<StateMachine>,
     hashes: Mutex<HashHistory>,
     swaps: Signal<u64>,
-    /// The applier notifies it after it has completed entries, or installed a snapshot.
+    /// Notified by the applier after it finishes applying entries or installs a snapshot.
     pub(crate) entry_ended: tokio::sync::Notify,
     clock: Arc<dyn Clock>,
     settings: Arc<Settings>,
@@ -69,7 +70,8 @@ impl State {
         self.read().members.is_removed(self.settings.member_id)
     }
 
-    /// The data of this member; `None` if it is lost, or does not list this member.
+    /// Locks the state for reading. Returns `None` if the state is lost or its membership does not
+    /// include this member.
     pub fn known(&self) -> Option<Known<'_>> {
         let state = self.read();
         let is_known = !state.is_lost() && state.members.get(self.settings.member_id).is_some();
@@ -168,7 +170,8 @@ impl<P> Writer<P> {
     }
 }
 
-/// All of the state. It is not `Clone`, so a member has one such writer.
+/// The capability to modify the entire state. It is not `Clone`, so each member has only one such
+/// writer.
 pub struct Everything;
 
 impl Writer<Everything> {

@@ -53,7 +53,7 @@ impl BatchReader {
         if more_bytes > (MESSAGE_BYTES_MAX - self.unfinished.len()) as u64 {
             return Err(DamagedBatch);
         }
-        // The entries keep this buffer alive, so it must not be larger than they are.
+        // The decoded entries keep this buffer alive, so avoid allocating excess capacity.
         self.unfinished.reserve_exact(more_bytes as usize);
         self.unfinished.extend_from_slice(&batch.fragment);
 

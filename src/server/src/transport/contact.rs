@@ -312,7 +312,8 @@ fn cause_of(status: &Status) -> Cause {
     }
 }
 
-/// The error of a search that has reached a server, if either side has rejected the other.
+/// Returns the error message if a connection attempt reached a server, but either side rejected the
+/// other.
 fn rejection(result: &SearchResult) -> Option<String> {
     let mut failures = result.as_ref().err()?.iter();
     let rejected = failures.find(|one| matches!(one.cause, Cause::Refusal | Cause::Handshake))?;

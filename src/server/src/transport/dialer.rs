@@ -100,8 +100,9 @@ impl Dialer {
         Some(version.escape_default().take(32).collect())
     }
 
-    /// The servers at the addresses of this URL that have no data, and look for a cluster
-    /// (`startup/auto_join.rs`). `timeout` limits the lookup, and then the requests.
+    /// Queries the addresses of this URL, and returns the servers that have no data and are
+    /// searching for a cluster (`startup/auto_join.rs`). `timeout` applies separately to the DNS
+    /// lookup and the requests.
     pub(crate) async fn empty_members(
         &self,
         url: &str,

@@ -52,7 +52,7 @@ impl Incoming {
         }
 
         if self.opened.is_none() {
-            // A peer that sends in lanes also understands fragments.
+            // A peer that uses separate lanes also supports fragmented messages.
             peer.outbox.allow_fragments(lane != Lane::All);
             if lane == Lane::Bulk {
                 peer.bulk_timeout.reset();

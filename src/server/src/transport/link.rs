@@ -135,8 +135,8 @@ impl Link {
         result
     }
 
-    /// Sends messages through the peer's `PullMessages` calls, one call after the other. Messages
-    /// that no call takes within an election timeout are dropped.
+    /// Sends messages over the peer's successive `PullMessages` RPCs. Queued messages are dropped
+    /// if no such RPC is available within an election timeout.
     async fn serve_pulls(&self) -> Infallible {
         loop {
             self.clock.within(self.election_timeout, self.peer.pull_waiting()).await;
@@ -210,7 +210,8 @@ impl Link {
             better = self.find_better(&route) => better,
         };
 
-        // The peer responds once it has read the whole stream, so the change loses no message.
+        // The peer responds only after reading the whole stream, so no messages are lost when
+        // switching connections.
         drop((control, bulk));
         let pushes = try_join(control_push, bulk_push);
         if !matches!(self.clock.within(self.retry_pause, pushes).await, Some(Ok(_))) {
@@ -259,7 +260,8 @@ impl Link {
         }
     }
 
-    /// Pulls the control lane, and once the peer uses it, the bulk lane too. Ends when either does.
+    /// Opens a pull stream for the control lane and, once the peer starts using it, another for the
+    /// bulk lane. Returns when either stream ends.
     async fn pull(
         &self,
         control: &mut PeerClient<Channel>,
@@ -303,8 +305,9 @@ impl Link {
         Ok(())
     }
 
-    /// Completes with a connection on another route. It searches only if `route` is no longer among
-    /// the peer's URLs, or is in doubt, for example after a call has timed out.
+    /// Searches for an alternative route and returns a connection on it. The search runs only if
+    /// `route` is no longer among the peer's URLs or is suspected to have failed, for example after
+    /// an RPC timeout.
     async fn find_better(&self, route: &Route) -> Connection {
         let contact = &self.peer.contact;
         loop {

@@ -64,7 +64,8 @@ struct Queue {
     transport: Option<Waker>,
 }
 
-/// Keeps a stream open. Dropping it ends the stream, and leaves the queue to the next one.
+/// A guard that keeps a stream open. Dropping it closes the stream, and any queued messages remain
+/// for the next stream.
 pub(super) struct OpenStream {
     queue: SharedQueue,
     /// Nothing is sent on this channel. It closes when the transport drops the `Batches`.
@@ -77,7 +78,7 @@ pub(super) struct Batches {
     lane: Lane,
     generation: u64,
     sent_bytes: IntCounter,
-    /// 0 once it has been sent.
+    /// The election timeout to announce to the peer. Reset to 0 once it has been sent.
     election_timeout_ms: u64,
     /// The rest of a message that is being sent in fragments.
     unsent: Bytes,
@@ -184,8 +185,9 @@ impl Drop for OpenStream {
 }
 
 impl Batches {
-    /// Takes the contents of the next batch from the queue; nothing for a ping. A long message goes
-    /// to `unsent`, and follows the others. Returns `None` once the stream is closed.
+    /// Dequeues the contents of the next batch, which are empty for a ping. A large message is
+    /// moved to `unsent` and sent in fragments after the other messages. Returns `None` once the
+    /// stream is closed.
     fn poll_contents(&mut self, cx: &Context<'_>) -> Poll<Option<PeerBatch>> {
         assert!(self.unsent.is_empty(), "{} bytes would be overtaken", self.unsent.len());
 

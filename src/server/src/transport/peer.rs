@@ -67,7 +67,8 @@ pub(crate) struct Peer {
     pub(super) connection: Signal<Option<PeerClient<Channel>>>,
     /// Notified when another route may be better than the current one.
     pub(super) route_in_doubt: Notify,
-    /// Notified when the member list gives this member a URL that is not in its flag.
+    /// Notified when this member gains a peer URL in the member list that is not in its
+    /// `--initial-advertise-peer-urls`.
     pub(super) own_url_added: Notify,
     /// Notified when the peer reports how long it has received nothing from this member.
     pub(super) silence_reported: Notify,
@@ -228,11 +229,12 @@ impl Peer {
         }
     }
 
-    /// A client for entries, snapshots or values. It has a connection of its own, so that
-    /// heartbeats do not wait behind them. A response is overdue after `transfer_timed_out`.
+    /// Returns a client for transferring entries, snapshots or values. It uses a dedicated
+    /// connection, so that transfers do not delay heartbeats. Use `transfer_timed_out` as the
+    /// response timeout.
     pub(crate) fn transfer_client(&self) -> Option<PeerClient<Channel>> {
         if self.connection.get().is_some() {
-            // The route works, however long a handshake takes.
+            // The route is known to work, so allow the maximum time for the handshake.
             self.contact.dial(self.transfer_timeout.cap())
         } else {
             self.contact.dial(self.call_timeout.initial())
@@ -248,9 +250,9 @@ impl Peer {
         self.transfer_timeout.reset();
     }
 
-    /// Completes when an attempt has timed out. If the peer is connected, it is only slow, so the
-    /// timeout doubles for the next attempt. If it is not, this completes after the initial
-    /// timeout, however far that has grown.
+    /// Completes when an attempt times out. A connected peer is assumed to be slow, so the timeout
+    /// doubles for the next attempt. For a disconnected peer, the initial timeout applies
+    /// regardless of any earlier doubling.
     async fn timed_out(&self, timeout: &AdaptiveTimeout) {
         let clock = &self.handles.context.clock;
         let extension = timeout.get() - timeout.initial();
@@ -424,7 +426,8 @@ impl Peer {
         let _full = self.handles.inbox.try_send(Event::Removed);
     }
 
-    /// Reports a lost message to Raft. If the inbox is full, only the next failure is reported.
+    /// Reports a lost message to Raft. If the inbox is full, the report is dropped and Raft is
+    /// notified at the next failure.
     fn report_unreachable(&self) {
         self.handles
             .context

@@ -65,8 +65,8 @@ impl Peers {
         self.lock().get(&id).map(|linked| linked.peer.clone())
     }
 
-    /// Adds a member, or replaces its addresses. A connection that works is kept until one to the
-    /// new addresses works.
+    /// Adds a peer or updates its addresses. An existing connection stays in use until a connection
+    /// to a new address succeeds.
     pub(crate) fn set(&self, id: NodeId, urls: &[String]) {
         if id == self.handles.context.settings.member_id {
             return self.announce_own_urls(urls);

@@ -38,7 +38,7 @@ pub(crate) struct Transfers {
     holds: Mutex<Vec<Index>>,
 }
 
-/// Keeps the log after an index for a transfer that is about to begin, until this is dropped.
+/// A guard that retains the log after a given index while a transfer is being set up.
 pub(crate) struct LogHold<'a> {
     transfers: &'a Transfers,
     index: Index,
@@ -53,7 +53,8 @@ impl Drop for LogHold<'_> {
 }
 
 struct Transfer {
-    /// The number of the receiver's current stream. Its earlier streams get nothing more.
+    /// The sequence number of the receiver's current stream. Earlier streams receive no further
+    /// chunks.
     stream: u64,
     checkpoint: Arc<Checkpoint>,
     taken_bytes: u64,

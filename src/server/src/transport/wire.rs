@@ -22,8 +22,9 @@ pub(crate) fn size_bytes(message: &Message) -> usize {
 /// Whether a message uses the bulk lane. See `docs/internals/raft.md` for ordering requirements.
 pub(super) fn is_bulk(payload: &Payload) -> bool {
     match payload {
-        // Even an empty append must follow the entries before it, or it would be rejected. A commit
-        // notice would be ignored, and an offer would start a needless transfer.
+        // These messages must not overtake earlier entries. If they did, an append (even an empty
+        // one) would be rejected, a commit notice would be ignored, and a snapshot offer would
+        // start an unnecessary transfer.
         Payload::Append { .. }
         | Payload::Committed { .. }
         | Payload::Snapshot { .. }
@@ -158,7 +159,8 @@ fn decode_payload(from: NodeId, payload: Wire) -> Option<Payload> {
         Wire::Halted(wire) => Payload::Halted { last_index: wire.last_index },
         Wire::HeartbeatResponse(wire) => Payload::HeartbeatResponse { read_seq: wire.read_seq },
         Wire::Propose(wire) => {
-            // An entry that no member can apply would stop all of them.
+            // Validate proposals here, because committing an entry that cannot be applied would
+            // stop every member.
             let is_valid =
                 |data| validation::check_forwarded(data).is_some_and(|id| is_id_of(from, id));
             if !wire.entries.iter().all(is_valid) {

@@ -13,7 +13,7 @@ use detcd_env::RateLimiter;
 use std::sync::Arc;
 
 impl Handles {
-    /// The services for clients, and the one for the other members.
+    /// Builds the client-facing services and the peer service.
     pub(super) fn services(&self, shared: &ServiceHandles) -> (Handle, PeerService) {
         let kv = Arc::new(self.kv_service(shared));
         let lease = Arc::new(self.lease_service(shared));

@@ -131,8 +131,8 @@ pub struct StateMachine {
 }
 
 impl StateMachine {
-    /// The bytes that must stay in memory: keys, versions and leases, but no values. The figure is
-    /// local to this member, so apply never reads it.
+    /// The memory used by keys, versions and leases, which unlike values cannot be evicted. This
+    /// figure differs between members, so applying an entry must never depend on it.
     pub fn key_memory_bytes(&self) -> usize {
         self.store.key_memory_bytes() + self.lessor.memory_bytes()
     }

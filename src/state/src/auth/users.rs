@@ -36,8 +36,9 @@ pub struct AuthStore {
     users: BTreeMap<String, User>,
     roles: BTreeMap<String, Role>,
     allowed: BTreeMap<String, Allowed>,
-    /// For each user, an auth revision since which the password has not been set. This invalidates
-    /// older tokens even when the same hash is set again, which leaves the fingerprint unchanged.
+    /// For each user, an auth revision at or after the most recent password change. This
+    /// invalidates older tokens even if the same hash is set again, which leaves the fingerprint
+    /// unchanged.
     ///
     /// Not persisted: loading resets it to the loaded revision. It therefore differs between
     /// members, and apply must not depend on it.

@@ -25,7 +25,7 @@ pub(super) struct Branch {
 }
 
 impl Branch {
-    /// A branch over two nodes, each given with its number of live keys.
+    /// Creates a branch with two children, each given with its live key count.
     pub(super) fn new(left: (NodeId, u64), separator: Bytes, right: (NodeId, u64)) -> Branch {
         Branch::from_children(vec![separator], vec![left.0, right.0], vec![left.1, right.1])
     }
@@ -96,7 +96,8 @@ impl Branch {
         self.heads = self.separators.iter().map(|separator| head(separator, prefix)).collect();
     }
 
-    /// Inserts a node after child `slot`. The node has taken that child's keys from `separator` on.
+    /// Inserts a node that was split off from child `slot`. The new node follows that child and
+    /// holds the keys at or above `separator`.
     pub(super) fn insert(&mut self, slot: usize, separator: Bytes, node: NodeId, live: u64) {
         self.live[slot] -= live;
         self.separators.insert(slot, separator);

@@ -2,7 +2,7 @@
 
 use detcd_proto::mvccpb::KeyValue;
 
-/// One put or delete, as watchers and leases need it.
+/// A single put or delete, with the details needed to notify watchers and update leases.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Change {
     /// The version that was written; a delete has only `key` and `mod_revision`.
@@ -25,7 +25,7 @@ impl Change {
     }
 }
 
-/// A part of the history: complete revisions, oldest first.
+/// A chunk of history, consisting of complete revisions in ascending order.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct HistoryChunk {
     /// Each revision with all its changes in `sub` order.

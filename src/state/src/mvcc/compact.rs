@@ -39,9 +39,9 @@ impl Store {
         Ok(())
     }
 
-    /// Does one step of the work after a compaction, on about `max_records` records: first it
-    /// hashes them for HashKV, then it removes the dead ones. Returns true if there is more to do,
-    /// which may have to wait for a reader (see `is_sweep_held`).
+    /// Performs one step of background compaction, processing about `max_records` records. Records
+    /// are first hashed for HashKV, and the dead ones are then removed. Returns `true` if work
+    /// remains, even if a reader is currently blocking it (see `is_sweep_held`).
     ///
     /// Responses, `live_bytes` and `state_hash` do not depend on the sweep's progress.
     pub fn compact_step(&mut self, max_records: usize) -> bool {
@@ -66,8 +66,8 @@ impl Store {
         self.swept < self.compacted
     }
 
-    /// The last compact revision whose obsolete records are all removed from memory. No tombstone
-    /// before it is left.
+    /// The revision of the latest compaction whose obsolete records have all been removed from
+    /// memory. No tombstones before this revision remain.
     pub fn swept_revision(&self) -> i64 {
         self.swept
     }
@@ -82,7 +82,7 @@ impl Store {
     /// Whether the sweep must wait, because a reader has pinned a revision at which the next
     /// records to remove are still visible.
     pub fn is_sweep_held(&self) -> bool {
-        // The hash comes before the sweep, and never has to wait.
+        // Hashing precedes the sweep and is never blocked by readers.
         if self.compaction_hashes.pending.is_some() {
             return false;
         }
@@ -128,7 +128,7 @@ impl Store {
                 work += 1;
             }
 
-            // If the tombstone was the key's last record, the key goes with it.
+            // If the tombstone is the key's only remaining record, remove the key too.
             if tombstone && main < self.compacted {
                 self.remove_record(main, sub, main);
                 if !self.keys.entry_mut(id).pop_oldest() {

@@ -23,7 +23,7 @@ pub(super) struct Compares {
     pub(super) count: u64,
     /// The index of the next compare in the first transaction that is not decided yet.
     next: usize,
-    /// If the current compare has a range: the last key that it looked at.
+    /// The last key visited by the current compare, if it is a range compare.
     after: Option<Bytes>,
     /// The range has at least one live key.
     found: bool,
@@ -197,7 +197,7 @@ impl Store {
     }
 }
 
-/// The operations that the outcome of the compares selects.
+/// Returns the transaction's `success` or `failure` operations, depending on `succeeded`.
 pub(super) fn chosen_ops(request: &TxnRequest, succeeded: bool) -> &[RequestOp] {
     if succeeded { &request.success } else { &request.failure }
 }

@@ -162,7 +162,8 @@ impl Store {
     /// it is skipped if the previous sweep is unfinished, so that back-to-back compactions cannot
     /// starve the sweep.
     pub(super) fn plan_compaction_hash(&mut self, revision: i64) {
-        // A compaction at 0 gets no hash: `open_hash` would take 0 for the current revision.
+        // Skip the hash for a compaction at revision 0, because `open_hash` interprets 0 as the
+        // current revision.
         if self.swept == self.compacted && revision > 0 {
             self.compaction_hashes.pending = self.open_hash(revision).ok();
         }
@@ -189,7 +190,7 @@ fn encode_number(field: u32, number: i64, out: &mut Vec<u8>) {
     }
 }
 
-/// Encodes what precedes the bytes of a field. Protobuf omits it if there are none.
+/// Encodes the tag and length prefix of a bytes field. Protobuf omits empty fields.
 fn encode_length(field: u32, length: usize, out: &mut Vec<u8>) {
     if length != 0 {
         encode_key(field, WireType::LengthDelimited, out);

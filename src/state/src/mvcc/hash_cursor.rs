@@ -1,4 +1,4 @@
-//! The state of HashKV: a hash in progress, and the hashes from before the last compactions.
+//! HashKV state: in-progress hash computations and the hashes saved for recent compactions.
 
 use crate::mvcc::pins::Pin;
 use std::collections::VecDeque;
@@ -10,14 +10,14 @@ const KEPT_HASHES: usize = 10;
 #[derive(Debug)]
 pub struct HashCursor {
     pub(super) revision: i64,
-    /// The compact revision. The pin keeps all records that were there at the start.
+    /// Pins the compact revision, which retains all records that existed when hashing started.
     pub(super) compacted: Pin,
     /// The (main, sub) revision of the next record to hash.
     pub(super) next: (i64, u32),
     /// The hash so far, for the usual case that some key is live at `revision`.
     pub(super) crc: u32,
-    /// The hash so far, in case no key is live at `revision`: etcd then skips no records. None once
-    /// a live key was found.
+    /// An alternative running hash, used if no key is live at `revision`, in which case etcd skips
+    /// no records. Set to `None` once a live key is found.
     pub(super) crc_without_live: Option<u32>,
 }
 
@@ -30,8 +30,8 @@ pub struct HashResult {
     pub hash_revision: i64,
 }
 
-/// Hashes at the revisions of the last compactions, from before each compaction, as etcd keeps
-/// them. They are lost when the member stops.
+/// The hashes for recent compactions. As in etcd, each is computed at the compaction's revision
+/// before any records are removed. They are not persisted across restarts.
 #[derive(Default, Debug)]
 pub(super) struct CompactionHashes {
     kept: VecDeque<HashResult>,

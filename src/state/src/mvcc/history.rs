@@ -7,12 +7,12 @@ use detcd_proto::Result;
 use detcd_proto::mvccpb::KeyValue;
 
 impl Store {
-    /// The changes from revision `from` on. Returns complete revisions, at least one, until about
-    /// `max_records` or `max_bytes` are reached.
+    /// Returns the changes starting at revision `from`, up to about `max_records` or `max_bytes`.
+    /// Only complete revisions are returned, and the first one may exceed the limits.
     ///
-    /// History begins at the compact revision, with all changes of that revision, tombstones too.
-    /// Older records that compaction has kept are not part of it. Values of `prev` that are not in
-    /// memory are left out, as in a new change.
+    /// History begins at the compact revision and includes all of that revision's changes,
+    /// including tombstones. It excludes older records that survived compaction. As with newly
+    /// applied changes, `prev` values that are not in memory are omitted.
     ///
     /// # Errors
     /// `Unreadable` when a value of the first revision can't be read. If a value of a later

@@ -24,8 +24,8 @@ pub(super) enum Walk {
 const SMALL: usize = 16;
 const MERGED_MAX: usize = 48;
 
-/// Maps keys to their ids, in key order. Counts the live keys of a range with one descent for
-/// each end.
+/// An ordered map from keys to key IDs. Counting the live keys in a range takes one tree descent
+/// per bound.
 ///
 /// Invariants: all leaves are at the same depth; no node but the root is empty; a key is in the
 /// index exactly once. The keys themselves are in `Keys`, which the caller passes to every call.

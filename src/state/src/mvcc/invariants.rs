@@ -39,7 +39,8 @@ impl Store {
             assert_eq!(self.lease_of(key), Some(lease), "lease mismatch for {key:?}");
         }
 
-        // The simulator must not charge a member for work that the daemon does not do.
+        // Discard the work counted by this check, so that the simulator does not charge for work
+        // that is not done in production.
         self.take_work();
         self.log.work.note(work_before as usize);
     }

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use detcd_env::Threshold;
 use std::collections::{BTreeSet, VecDeque};
 
-/// The index of a key in `Keys`. After the key's last record is removed, another key may get it.
+/// The index of a key in `Keys`. IDs may be reused once a key's last record has been removed.
 pub(super) type KeyId = u32;
 
 /// One revision of a key, in 16 bytes.
@@ -25,8 +25,8 @@ pub(super) struct Mark {
     pub(super) tombstone: bool,
 }
 
-/// The revisions before the newest one. A single one needs no list, and between two compactions
-/// most keys are written once or twice.
+/// A key's revisions other than the newest. A single older revision is stored inline, because most
+/// keys are written only once or twice between compactions.
 #[derive(Debug)]
 enum Older {
     One(Mark),
@@ -37,8 +37,8 @@ enum Older {
 /// Keys up to this length are copied into responses and events. Longer ones are shared.
 pub(super) const SHORT_KEY_BYTES: Threshold = Threshold::new("key-index/short-key-bytes", 256, 2);
 
-/// The bytes of a key. A short key has no reference count, which saves memory. A long key is shared
-/// with its readers, so that no step has to copy much.
+/// A key's bytes. Short keys are stored without a reference count to save memory. Long keys are
+/// reference-counted, so that readers can share them instead of copying them.
 #[derive(Debug)]
 enum Key {
     Short(Box<[u8]>),
@@ -154,7 +154,8 @@ struct Piece {
 #[derive(Default, Debug)]
 pub(super) struct Keys {
     pieces: Vec<Piece>,
-    /// The pieces that are not full. New keys go into the first, so that later ones can drain.
+    /// The chunks that have free entries. New keys go into the first of them, so that later chunks
+    /// can become empty and be freed.
     with_space: BTreeSet<usize>,
     len: usize,
     name_bytes: usize,
@@ -245,7 +246,7 @@ impl Keys {
         }
     }
 
-    /// The key, for a reader that keeps it after the state is unlocked.
+    /// Returns the key as owned bytes, which remain valid after the state lock is released.
     pub(super) fn bytes(&self, id: KeyId) -> Bytes {
         match &self.entry(id).key {
             Key::Short(key) => owned(key),

@@ -9,10 +9,10 @@ use crate::mvcc::digest::Digest;
 use crate::mvcc::key_index::{KeyId, Keys};
 use detcd_env::Threshold;
 
-/// The most slots that a search tries.
+/// The maximum number of slots probed per lookup.
 const PROBES_MAX: Threshold = Threshold::new("key-table/probes-max", 32, 1);
 
-/// The hash of a key in the high half, which is never 0, and its id in the low half.
+/// Packs a key's nonzero hash into the high 32 bits and its ID into the low 32 bits.
 type Slot = u64;
 const EMPTY: Slot = 0;
 /// The slot of a removed key. It matches no hash and is never reused, so searches continue past it.
@@ -30,13 +30,14 @@ pub(super) enum Search {
         id: KeyId,
         position: usize,
     },
-    /// The key is new: every earlier search for it would have found space too.
+    /// The key is new. It cannot be stored outside the table, because any earlier lookup would also
+    /// have found a free slot.
     Vacant(Vacancy),
     /// The key is not in the table, and there is no space for it.
     Full,
 }
 
-/// The place for a new key.
+/// A free slot in which a new key can be inserted.
 pub(super) struct Vacancy {
     position: usize,
     hash: u32,

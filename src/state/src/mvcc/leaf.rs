@@ -48,7 +48,8 @@ impl Leaf {
         Box::new(Leaf { len: 0, prefix: 0, live: 0, heads: [0; LEAF_KEYS], ids: [0; LEAF_KEYS] })
     }
 
-    /// A leaf of these keys, which must ascend and fit. Their newest records say which are live.
+    /// Builds a leaf from keys that are in ascending order and fit in one leaf. Each key's newest
+    /// record determines whether it is live.
     pub(super) fn from_sorted(keys: &Keys, ids: impl Iterator<Item = KeyId>) -> Box<Leaf> {
         let mut leaf = Leaf::new();
         for (slot, id) in ids.enumerate() {
@@ -117,8 +118,8 @@ impl Leaf {
         }
     }
 
-    /// Recomputes the prefix that all keys share. In a sorted leaf, the first and the last key
-    /// decide it.
+    /// Recomputes the common prefix and the heads. The keys are sorted, so the prefix depends only
+    /// on the first and last key.
     fn rebuild_heads(&mut self, keys: &Keys) {
         let Some((first, last)) = self.ids().first().zip(self.ids().last()) else { return };
         self.prefix = shared_prefix(keys.key(*first), keys.key(*last));
@@ -139,8 +140,8 @@ impl Leaf {
         self.ids[slot] = id;
         self.len += 1;
 
-        // The new key may shorten the shared prefix. A single key is its own prefix: the prefix
-        // only shrinks from there, so it must not begin empty.
+        // The new key may shorten the common prefix. Insertions only ever shrink the prefix, so the
+        // first key must initialize it to that key's full length.
         let key = keys.key(id);
         let other_slot = if slot == 0 && self.len > 1 { 1 } else { 0 };
         let other = keys.key(self.ids[other_slot]);

@@ -1,8 +1,8 @@
 //! The in-memory log of records, in revision order.
 //!
-//! The records are stored in segments of bounded size, so that no write has to move many of them.
-//! Compaction merges segments that it has thinned out. Their number therefore depends on how many
-//! records are left, not on how far apart their revisions are.
+//! Records are stored in bounded segments, so that a write never has to move many records.
+//! Compaction merges sparse segments, so the segment count depends on the number of remaining
+//! records rather than on the range of revisions that they span.
 
 use crate::mvcc::key_index::KeyId;
 use crate::mvcc::numbers::{Numbers, Packed};
@@ -27,8 +27,8 @@ pub(super) struct Version {
     pub(super) main: i64,
     /// The create revision, the version and the lease. `RevisionLog::numbers` unpacks them.
     numbers: Packed,
-    /// This record's part of the state hash. It is kept because the value may not be in memory when
-    /// a compaction kills the record.
+    /// This record's contribution to the state hash. It is cached because the value may no longer
+    /// be in memory when the record is compacted.
     pub(super) digest: u64,
     pub(super) value: Value,
     pub(super) sub: u32,
@@ -98,7 +98,8 @@ impl Segment {
     }
 
     fn position(&self, main: i64, sub: u32) -> Option<usize> {
-        // If every revision has one record and none is removed, the position is known.
+        // Fast path: if each revision has exactly one record and none has been removed, the
+        // position can be computed directly.
         let guess = (main - self.first.0) as usize;
         if self.records.get(guess).is_some_and(|record| record.order() == (main, sub)) {
             return Some(guess);
@@ -229,7 +230,7 @@ impl RevisionLog {
         }
     }
 
-    /// Removes a segment from the list, which shifts those between it and the nearer end.
+    /// Removes a segment from the deque, shifting the segments between it and the nearer end.
     fn take_segment(&mut self, index: usize) -> Segment {
         let shifted = index.min(self.segments.len() - index);
         self.work.note(shifted * size_of::<Segment>() / BYTES_PER_KEY);

@@ -43,7 +43,8 @@ impl AddAssign for ResponseSize {
 }
 
 impl Store {
-    /// The memory of all keys and their versions, without the values. Only a compaction frees any.
+    /// The memory used by all keys and their versions, excluding values. Only compaction frees this
+    /// memory.
     pub fn key_memory_bytes(&self) -> usize {
         let keys = self.keys.len();
         let older_versions = self.log.len().saturating_sub(keys);
@@ -52,8 +53,8 @@ impl Store {
         keys * KEY_BYTES + names + older_versions * VERSION_BYTES + self.garbage_totals.bytes()
     }
 
-    /// A lower bound for the memory that the next compaction frees: that of the keys which were
-    /// deleted exactly at the compact revision, and whose tombstones are still kept.
+    /// A lower bound on the memory that the next compaction will free. It counts the keys deleted
+    /// exactly at the compact revision, whose tombstones are still retained.
     pub fn lingering_bytes(&self) -> usize {
         usize::try_from(self.garbage_totals.spared().bytes).unwrap_or(usize::MAX)
     }
@@ -64,7 +65,7 @@ impl Store {
         let keys = self.index.live_within(&self.keys, range.bounds());
         let keys = usize::try_from(keys).expect("keys fit into memory");
 
-        // A change has a copy of a short key, and shares a long one.
+        // Each `Change` copies its key if the key is short, and shares it otherwise.
         let name_bytes =
             (self.keys.name_bytes() / self.keys.len().max(1)).min(SHORT_KEY_BYTES.get());
         keys * (VERSION_BYTES + size_of::<Change>() + name_bytes)

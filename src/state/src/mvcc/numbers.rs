@@ -1,4 +1,4 @@
-//! The create revision, the version and the lease of a record, in 8 bytes instead of 24.
+//! Packs a record's create revision, version and lease into 8 bytes instead of 24.
 
 /// The metadata of a record besides its own revision. All fields are 0 in a tombstone.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -18,7 +18,8 @@ pub(super) struct Packed {
     number: u32,
 }
 
-/// The value of `Packed::age` which says that `Packed::number` is an index into the separate list.
+/// A sentinel for `Packed::age`, indicating that `Packed::number` is an index into the overflow
+/// list.
 const LISTED: u32 = u32::MAX;
 
 impl Packed {

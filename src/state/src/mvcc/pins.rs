@@ -11,7 +11,8 @@ const EXPECTATION: &str = "lock poisoned";
 pub(super) struct Pins(Arc<Mutex<BTreeMap<i64, usize>>>);
 
 impl Pins {
-    /// Protects what a reader at `revision` sees until the pin is dropped.
+    /// Prevents the records visible at `revision` from being removed until the returned pin is
+    /// dropped.
     pub(super) fn pin(&self, revision: i64) -> Pin {
         *self.0.lock().expect(EXPECTATION).entry(revision).or_default() += 1;
         Pin { pins: self.clone(), revision }
@@ -22,14 +23,13 @@ impl Pins {
         self.0.lock().expect(EXPECTATION).first_key_value().map(|(revision, _)| *revision)
     }
 
-    /// Whether a pin belongs to this store. It does not if this store has replaced the one that was
-    /// pinned.
+    /// Whether `pin` was created by this store, as opposed to a store that this one has replaced.
     pub(super) fn owns(&self, pin: &Pin) -> bool {
         Arc::ptr_eq(&self.0, &pin.pins.0)
     }
 }
 
-/// Protects one revision of one store for a reader.
+/// A guard that keeps the records visible at one revision from being removed.
 #[derive(Debug)]
 pub(crate) struct Pin {
     pins: Pins,

@@ -46,7 +46,7 @@ enum Step {
 /// A read-only transaction that has begun.
 struct UnfinishedRead {
     response: PendingResponse,
-    /// The model's response at its beginning.
+    /// The reference model's response at the time the read began.
     expected: Result<OpResult>,
     oldest_revision: i64,
 }
@@ -227,9 +227,10 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Steps among which long reads are often overtaken by writes and compactions.
+/// Generates steps in which long reads are frequently interleaved with writes and compactions.
 fn step_beside_reads() -> impl Strategy<Value = Step> {
-    // A random compare mostly fails at its first key. This one visits all keys, and holds.
+    // A random compare usually fails on its first key, so use one that visits every key and
+    // succeeds.
     let mut all_exist = Compare { key: "a".into(), range_end: "z".into(), ..Compare::default() };
     all_exist.set_result(detcd_proto::etcdserverpb::compare::CompareResult::Greater);
     let compares = prop::collection::vec(prop_oneof![Just(all_exist), compare()], 0..3);
@@ -444,8 +445,8 @@ impl Harness {
         }
     }
 
-    /// Continues a read, and returns it if it is not finished. It must end with the model's
-    /// response, or say that one of its revisions has been compacted meanwhile.
+    /// Resumes a read, and returns it if it is still unfinished. A finished read must either match
+    /// the model's response or report that one of its revisions has since been compacted.
     fn resume_read(&self, mut read: UnfinishedRead, mut budget: usize) -> Option<UnfinishedRead> {
         match read.response.resume_read(&self.store, &mut budget) {
             Ok(false) => return Some(read),

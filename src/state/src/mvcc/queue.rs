@@ -17,7 +17,8 @@ use std::collections::BTreeSet;
 pub(super) const QUEUE_KEYS_MIN: Threshold =
     Threshold::new("queue/queue-keys-min", if cfg!(test) { 3 } else { 64 }, 3);
 
-/// Limit for the number of queues, because every created or deleted key is compared with each.
+/// The maximum number of queues. It is limited because every key creation or deletion is checked
+/// against each queue.
 const QUEUES_MAX: Threshold =
     Threshold::new("queue/queues-max", if cfg!(test) { 3 } else { 64 }, 3);
 
@@ -54,8 +55,8 @@ impl Queues {
         self.queues.iter().find(|queue| queue.range == *range)
     }
 
-    /// Adds a queue that is correct at this moment. If there are too many, the oldest queues are
-    /// dropped.
+    /// Adds a queue, which must reflect the current state. Evicts the oldest queues if a limit is
+    /// exceeded.
     pub(super) fn keep(&mut self, queue: Queue) {
         if queue.keys.len() > KEYS_MAX.get() || self.find(&queue.range).is_some() {
             return;
@@ -96,9 +97,8 @@ impl Queues {
 }
 
 impl Queue {
-    /// The key at one end of the queue, and whether there are more keys within the bounds. If
-    /// several keys were created in one transaction, it is the first of them in key order, at
-    /// either end.
+    /// Returns the oldest or newest key in the queue, and whether more keys are within the bounds.
+    /// In both cases, ties between keys created in the same transaction go to the lowest key.
     pub(super) fn end(&self, keys: &Keys, end: End) -> (Option<KeyId>, bool) {
         let low = (end.min_create, KeyId::MIN);
         let high = (if end.max_create == 0 { i64::MAX } else { end.max_create }, KeyId::MAX);

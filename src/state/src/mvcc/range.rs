@@ -26,8 +26,7 @@ pub struct RangeCursor {
     request: RangeRequest,
     range: KeyRange,
     point: Point,
-    /// Keeps the versions that are visible at the point. Without a pin, a compaction may end the
-    /// range.
+    /// Pins the versions visible to this read. Without a pin, a compaction may abort the read.
     pin: Option<Pin>,
     order: Order,
     /// The last key that was visited.
@@ -35,7 +34,8 @@ pub struct RangeCursor {
     phase: Phase,
     /// `count` is known from the index, without visiting every key.
     counted: bool,
-    /// The create revision of each visited key, if the store may keep the order of the range.
+    /// The create revision of each visited key. Collected only if the store may cache the range's
+    /// creation order.
     queue: Option<Vec<(i64, KeyId)>>,
     /// Keys returned so far.
     returned: i64,
@@ -60,13 +60,13 @@ pub struct Creations {
 }
 
 impl RangeCursor {
-    /// Removes the pin, so that a compaction can end this range. A client that reads slowly must
-    /// not hold back compactions.
+    /// Releases the pin, so that a slow client cannot block compaction. A later compaction may then
+    /// abort this read.
     pub fn unpin(&mut self) {
         self.pin = None;
     }
 
-    /// The memory of the keys that wait to be sorted.
+    /// The memory used by keys buffered for sorting.
     pub(super) fn unsorted_bytes(&self) -> usize {
         if let Phase::Gather(sorter) = &self.phase { sorter.bytes() } else { 0 }
     }
@@ -140,7 +140,7 @@ fn order(request: &RangeRequest) -> Order {
     }
 }
 
-/// Whether a record passes the request's filters by revision. A filter of 0 is off.
+/// Whether a record passes the request's revision filters. A value of 0 disables a filter.
 fn passes_filters(store: &Store, request: &RangeRequest, record: &Version) -> bool {
     let created = store.log.numbers(record).create_revision;
     let modified = record.main;
@@ -150,8 +150,8 @@ fn passes_filters(store: &Store, request: &RangeRequest, record: &Version) -> bo
         && (request.min_create_revision == 0 || created >= request.min_create_revision)
 }
 
-/// The most keys that take part in the sort. Normally all do. But if a request has a limit and
-/// neither a sort order nor a filter, etcd sorts only the first `limit + 1` keys of the range
+/// The maximum number of keys to sort, which is normally unlimited. However, if a request has a
+/// limit but no sort order or filter, etcd sorts only the first `limit + 1` keys in the range
 /// (`executeRange`, txn/range.go).
 fn sorted_keys_max(request: &RangeRequest) -> u64 {
     let unordered = request.sort_order == SortOrder::None as i32;
@@ -352,8 +352,8 @@ impl Store {
         }
     }
 
-    /// The exact count of a range, if it can be found cheaply: the number of keys that exist now,
-    /// corrected by the changes since the point. Otherwise None.
+    /// Computes the exact number of keys in a range at a given point, by adjusting the current
+    /// count for later changes. Returns `None` if this cannot be done cheaply.
     fn count_from_index(&self, range: &KeyRange, point: Point) -> Option<i64> {
         if matches!(range, KeyRange::One(_)) {
             return None;
@@ -364,7 +364,7 @@ impl Store {
             return Some(count);
         }
 
-        // Correct the count once for each key that has changed since, at its first change.
+        // Adjust the count once per key modified after `point`, at that key's first change.
         for (seen, record) in self.log.from(point.main, point.sub).enumerate() {
             if seen == COUNTED_CHANGES_MAX.get() {
                 return None;
@@ -389,8 +389,8 @@ impl Store {
     /// the error instead, and the next call tries again.
     ///
     /// # Errors
-    /// `Compacted` when a compaction has overtaken a cursor without a pin, or when this store has
-    /// replaced the one that was read and is compacted beyond the revision.
+    /// Returns `Compacted` if the cursor's revision has been compacted and either the cursor is
+    /// unpinned or this store has replaced the one that it was opened on.
     pub fn next_chunk(
         &self,
         cursor: &mut RangeCursor,
@@ -421,8 +421,8 @@ impl Store {
         }
     }
 
-    /// Moves a pin to this store if a snapshot has replaced the store that it was taken in. Returns
-    /// whether it has. Fails with `Compacted` if this store no longer has the pinned revision.
+    /// Moves a pin to this store if a snapshot has replaced the store that created the pin. Returns
+    /// whether the pin was moved, or `Compacted` if this store no longer has the pinned revision.
     pub(super) fn renew_pin(&self, pin: &mut Pin) -> Result<bool> {
         if self.pins.owns(pin) {
             return Ok(false);
@@ -559,7 +559,8 @@ impl Store {
         Ok(kvs)
     }
 
-    /// A record as the response shows it: with its value, unless the request is for keys only.
+    /// Converts a record to a `KeyValue` for the response, omitting the value for a keys-only
+    /// request.
     fn response_kv(&self, request: &RangeRequest, record: &Version) -> Result<KeyValue> {
         if request.keys_only { Ok(self.without_value(record)) } else { self.key_value(record) }
     }

@@ -1,7 +1,7 @@
 //! Detects memory corruption by rehashing records and comparing them with the state hash.
 //!
-//! The state hash contains each record as it was written. If the memory changes later, for example
-//! by a flipped bit, only hashing the record again shows it.
+//! The state hash reflects each record as it was originally written. Later memory corruption, such
+//! as a bit flip, can be detected only by rehashing the record.
 
 use crate::mvcc::log::Version;
 use crate::mvcc::record::Value;
@@ -28,7 +28,7 @@ impl Store {
         Rechecked { next, corruption }
     }
 
-    /// Whether the records from `from` to `last` are as they were written.
+    /// Whether the records from `from` to `last` still match their original digests.
     pub fn is_intact(&self, from: Revision, last: Revision) -> bool {
         self.log
             .from(from.main, from.clamped_sub())
@@ -46,9 +46,9 @@ impl Store {
         }
     }
 
-    /// The first value on disk that differs from the value that was written, although its block
-    /// verifies: it was already corrupt when the data file was written. Reads all values on disk;
-    /// for simulations and tests.
+    /// Finds the first on-disk value that passes its block checksum but differs from the original
+    /// value, meaning that it was corrupted before the data file was written. Reads every on-disk
+    /// value, so it is intended only for simulations and tests.
     pub fn corrupt_on_disk(&self) -> Option<Revision> {
         let cold = self.cold.as_ref();
         for record in self.log.from(0, 0) {

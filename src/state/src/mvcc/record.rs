@@ -13,8 +13,8 @@ pub struct Location {
     pub offset: u64,
     /// In bytes.
     pub len: u32,
-    /// The CRC-32C of the value as it is on disk, so that HashKV need not read it. (The copy in
-    /// memory may have been corrupt since it was written.)
+    /// The CRC-32C of the on-disk value, which lets HashKV avoid reading it. (The in-memory copy
+    /// may have been corrupted after the value was written.)
     pub crc: u32,
 }
 
@@ -67,9 +67,8 @@ pub trait ColdValues {
     /// Reads the value at a location.
     ///
     /// # Errors
-    /// `Unreadable` when the value can't be read now: it must be fetched from disk first, or its
-    /// part of the disk is corrupt. The caller of the read takes care of both, and then reads
-    /// again.
+    /// Returns `Unreadable` if the value must first be fetched from disk or is corrupt on disk. The
+    /// caller is responsible for fetching or repairing the value and then retrying.
     fn read(&self, location: Location) -> Result<Bytes>;
 }
 
@@ -93,14 +92,14 @@ pub struct Swept {
     pub revision: Revision,
     /// The main revision that overwrote or deleted the record. For a tombstone it has no meaning.
     pub superseded_at: i64,
-    /// The key, if the record is a tombstone: data files need it while they still hold the versions
-    /// before it.
+    /// The key, if the record is a tombstone. The tombstone must still be written to disk while
+    /// data files hold older versions of the key.
     pub tombstone: Option<Bytes>,
     /// The length of the key and the value together.
     pub bytes: u32,
 }
 
-/// One change, as checkpoints store it and as a store is restored from it.
+/// A single change, in the form used to write checkpoints and restore a store.
 ///
 /// Invariant: a tombstone has only its revision and its key; everything else is zero or empty.
 #[derive(Clone, PartialEq, Eq, Debug)]

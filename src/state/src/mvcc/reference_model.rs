@@ -342,8 +342,8 @@ impl Model {
         self.entries.iter().map(size).sum()
     }
 
-    /// HashKV, written directly after etcd's description: a set of revisions to keep, and three
-    /// rules.
+    /// Computes HashKV by following etcd's description literally, using a set of revisions to keep
+    /// and three rules.
     pub(super) fn hash(&self, revision: i64) -> u32 {
         let keep: Vec<i64> =
             self.live(b"", b"\0", revision).iter().map(|kv| kv.mod_revision).collect();
@@ -372,7 +372,8 @@ impl Model {
         crc32c::crc32c(&bytes)
     }
 
-    /// All changes from `from` on, with the versions that they ended, if a reader may see them.
+    /// Returns all changes starting at revision `from`, each with the version that it superseded if
+    /// that version is still readable.
     pub(super) fn history(&self, from: i64) -> Vec<(i64, Vec<Change>)> {
         let mut revisions: Vec<(i64, Vec<Change>)> = Vec::new();
         for entry in &self.entries {

@@ -259,8 +259,8 @@ impl PendingResponse {
         self.pin = oldest.map(|revision| store.pins.pin(revision));
     }
 
-    /// Makes `resume_read` find only the `size` of the ranges. It then reads none of their values
-    /// and keeps none of their keys, so the response must not be sent.
+    /// Makes `resume_read` compute only the `size` of each range, without reading values or
+    /// retaining keys. The resulting response must not be sent.
     pub fn measure_only(&mut self) {
         self.is_measuring = true;
     }
@@ -399,7 +399,8 @@ impl PendingResponse {
         }
 
         let reading = self.reading.get_or_insert_with(|| {
-            // A range at an earlier point corrects its count by the changes since then.
+            // Reading at an earlier point has an extra cost, because the key count must be adjusted
+            // for later changes.
             let cost = if *point == store.tip() { 0 } else { OPEN_KEYS.get() };
             *budget = budget.saturating_sub(cost).max(1);
             Box::new(OpenRange { cursor: store.open_range_at(request, *point), kvs: Vec::new() })
@@ -418,7 +419,8 @@ impl PendingResponse {
                 return Ok(Some(Response::ResponseRange(response)));
             };
 
-            // The chunk costs its visited keys, its returned keys, and the bytes held for sorting.
+            // Charge the budget for the keys visited, the keys returned and the bytes buffered for
+            // sorting.
             let sorting = cursor.unsorted_bytes().saturating_sub(unsorted_bytes) / BYTES_PER_KEY;
             *budget = budget.saturating_sub(cursor.visited - visited + chunk.len() + sorting);
             charge(&mut self.size, &chunk, budget);
@@ -460,7 +462,8 @@ impl PendingResponse {
     }
 }
 
-/// Requests the next previous values, so that those on disk are fetched together.
+/// Prefetches the previous values of the upcoming changes, so that on-disk values are fetched in
+/// one batch.
 fn prefetch_previous(store: &Store, changes: &[Change]) {
     let mut bytes = 0;
     for change in changes.iter().take(OPEN_KEYS.get()) {
@@ -476,8 +479,8 @@ fn header(revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision, ..ResponseHeader::default() })
 }
 
-/// Adds `kvs` to the size of a response. Their bytes beyond `BYTES_PER_KEY` for each key are
-/// subtracted from `budget`.
+/// Adds `kvs` to the response size, and charges `budget` for any bytes in excess of `BYTES_PER_KEY`
+/// per key.
 fn charge(size: &mut ResponseSize, kvs: &[KeyValue], budget: &mut usize) {
     let more = ResponseSize::of(kvs);
     *size += more;

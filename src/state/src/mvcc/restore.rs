@@ -22,8 +22,8 @@ const STEP_BYTES: Threshold = Threshold::new("restore/step-bytes", 256 << 10, 64
 /// The revisions of a restored store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Restored {
-    /// The current revision, as it was stored. The restored store is never below its newest record
-    /// or its compact revision, even if this number is.
+    /// The saved current revision. If it is below the newest record's revision or the compact
+    /// revision, the restored store uses the highest of these.
     pub revision: i64,
     /// The compact revision, or -1. For an etcd snapshot taken during a compaction, it is the
     /// revision of that compaction.
@@ -70,8 +70,8 @@ fn narrow_sub(sub: i64) -> u32 {
 /// Keys arrive in write order, and random inserts slow down as the index grows. Keys are therefore
 /// collected in a hash table, and the index is built at the end.
 ///
-/// Data files may hold far more compacted records than fit into memory. Each is dropped as soon as
-/// the record that supersedes it arrives, so the store never exceeds a size that it once had.
+/// Data files may hold far more compacted records than fit in memory. Each one is dropped as soon
+/// as its superseding record is loaded, so the store never exceeds its previous peak size.
 ///
 /// Invariant: each key is either in `table` or in the store's index.
 pub struct Restore {
@@ -188,7 +188,7 @@ impl Restore {
         store.remove_record(mark.main, mark.sub, superseded_at);
     }
 
-    /// Adds a revision of a key for which the table has no space.
+    /// Adds a revision for a key that does not fit in the hash table, using the index instead.
     fn add_to_index(&mut self, key: &[u8], mark: Mark) -> KeyId {
         let Store { index, keys, .. } = &mut self.store;
         match index.find_near(&mut self.cursor, keys, key) {
@@ -287,7 +287,7 @@ impl Store {
         restore.finish()
     }
 
-    /// The records from `from` on, oldest first, without those that compaction has killed.
+    /// Iterates over the uncompacted records in revision order, starting at `from`.
     pub fn records(&self, from: Revision) -> impl Iterator<Item = Record> + '_ {
         let sub = from.clamped_sub();
         // A write that is under way has records of the next revision.
@@ -355,9 +355,8 @@ impl Store {
         })
     }
 
-    /// Like `records_at`, but includes the tombstones that the compaction kills. Records of earlier
-    /// revisions that are already on disk may contain the deleted versions; without the tombstones,
-    /// a restore would bring them back.
+    /// Like `records_at`, but also includes compacted tombstones. Older data files may still
+    /// contain the deleted versions, which a restore would resurrect without these tombstones.
     pub fn records_behind(
         &self,
         from: Revision,
@@ -509,8 +508,8 @@ impl Store {
         true
     }
 
-    /// The records that were physically removed since the last call. The owner of the data files
-    /// that contain them needs the list.
+    /// Takes the records that were removed from memory since the last call, so that the caller can
+    /// count them as garbage in their data files.
     pub fn take_swept(&mut self) -> Vec<Swept> {
         std::mem::take(&mut self.swept_out)
     }

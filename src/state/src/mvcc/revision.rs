@@ -38,7 +38,7 @@ impl Point {
         Point { main: revision.saturating_add(1), sub: 0 }
     }
 
-    /// The latest revision of which a reader at this point sees a change.
+    /// The latest revision with at least one change visible at this point.
     pub(super) fn revision(self) -> i64 {
         if self.sub == 0 { self.main - 1 } else { self.main }
     }
@@ -57,8 +57,9 @@ pub fn stored_key(main: i64, sub: u64, tombstone: bool) -> ([u8; 18], usize) {
 
 /// The keys that `key` and `range_end` in a request stand for.
 ///
-/// Without a `range_end`, it is the key alone. A `range_end` of one zero byte means every key from
-/// `key` on. Any other means the half-open interval, which is empty if it ends before it begins.
+/// An empty `range_end` selects only `key`, and a single zero byte selects all keys at or after
+/// `key`. Any other value selects the half-open interval, which is empty if its end precedes its
+/// start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum KeyRange {
     One(Bytes),

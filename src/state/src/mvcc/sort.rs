@@ -26,7 +26,7 @@ impl Picked {
         }
     }
 
-    /// A record that is the whole response.
+    /// Creates the entry for a response that consists of a single record.
     pub(super) fn alone(revision: (i64, u32)) -> Picked {
         Picked { key: SortKey::Number(0), position: 0, revision }
     }
@@ -39,7 +39,7 @@ pub(super) struct Sorter {
     descending: bool,
     offered: u64,
     kept: Vec<Picked>,
-    /// The memory of `kept`.
+    /// The memory used by `kept`, in bytes.
     bytes: usize,
 }
 

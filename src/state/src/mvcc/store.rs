@@ -50,7 +50,8 @@ pub struct Store {
     pub(super) live_before: Sum,
     /// Whether the in-progress transaction has attached a key to a lease or detached one.
     pub(super) concerns_leases: bool,
-    /// Revisions that are being read: physical removal (the sweep) keeps what their readers see.
+    /// The revisions pinned by readers. The sweep does not remove records that are visible at these
+    /// revisions.
     pub(super) pins: Pins,
     pub(super) compacted: i64,
     /// Physical removal is complete for a compaction at this revision.
@@ -175,8 +176,8 @@ impl Store {
         self.index.live()
     }
 
-    /// The number of records in the log, including those that compaction has killed and the sweep
-    /// has not yet removed.
+    /// The number of records in the log, including compacted records that the sweep has not removed
+    /// yet.
     pub(crate) fn record_count(&self) -> usize {
         self.log.len()
     }
@@ -247,7 +248,7 @@ impl Store {
         self.log.find(mark.main, mark.sub).expect("every revision of a key has its record")
     }
 
-    /// The record as the API shows it, but without its value.
+    /// Converts a record to an API `KeyValue`, omitting the value.
     pub(super) fn without_value(&self, record: &Version) -> KeyValue {
         let Numbers { create_revision, version, lease } = self.log.numbers(record);
         KeyValue {
@@ -279,8 +280,8 @@ impl Store {
         }
     }
 
-    /// A record as the fields `(prev, prev_is_cold)` of the change that replaces it. This never
-    /// reads the disk: a cold value is left empty.
+    /// Converts a record to the `(prev, prev_is_cold)` fields of the change that supersedes it.
+    /// Never reads from disk, so a cold value is left empty.
     pub(super) fn as_prev(&self, record: &Version) -> (Option<KeyValue>, bool) {
         if record.tombstone() {
             return (None, false);
@@ -382,13 +383,13 @@ impl Store {
         self.log.push(record, numbers);
     }
 
-    /// A record's digest: the record's part of the state hash, if its value is `value`.
+    /// Computes a record's digest (its contribution to the state hash), using `value` as its value.
     pub(super) fn digest(&self, record: &Version, value: &[u8]) -> u64 {
         let key = self.keys.key(record.key);
         of_record((record.main, record.sub), self.log.numbers(record), key, value)
     }
 
-    /// A record's part of `live_bytes` and of the state hash.
+    /// A record's contribution to `live_bytes` and the state hash.
     pub(super) fn sum(&self, record: &Version) -> Sum {
         let payload = self.keys.key(record.key).len() + record.value.len();
         Sum { bytes: payload as u64 + RECORD_OVERHEAD_BYTES, hash: record.digest }

@@ -1,4 +1,5 @@
-//! The total size and hash of records, and how much of it a compaction at each revision discards.
+//! Tracks the total size and hash of records, and the portion that a compaction at each revision
+//! would discard.
 
 use detcd_env::Threshold;
 use std::collections::VecDeque;
@@ -46,7 +47,7 @@ pub(super) struct GarbageTotals {
     pieces: VecDeque<Vec<GarbageTotal>>,
     /// The sum before the first total.
     before: Sum,
-    /// The tombstones that the last compaction has spared.
+    /// The total for the tombstones that the last compaction retained.
     spared: Sum,
 }
 
@@ -55,7 +56,7 @@ impl GarbageTotals {
         self.spared
     }
 
-    /// The memory of the totals.
+    /// The memory used by the totals, in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.pieces.len() * PIECE_TOTALS.get() * size_of::<GarbageTotal>()
     }

@@ -116,7 +116,8 @@ fn a_limit_without_an_order_cuts_by_key_before_the_sort() {
         sort_target: SortTarget::Create as i32,
         ..RangeRequest::default()
     };
-    // The limit leaves the first two by key, a and b. Of these, b is older; d is older than both.
+    // The limit selects the first two keys in key order, a and b. Of these, b is older, although d
+    // is older than both.
     let found = store.range(&unordered).unwrap();
     assert_eq!((found.kvs[0].key.as_ref(), found.more, found.count), (&b"b"[..], true, 4));
     let filtered = RangeRequest { min_create_revision: 1, ..unordered.clone() };
@@ -162,7 +163,7 @@ fn op(request: Request) -> RequestOp {
     RequestOp { request: Some(request) }
 }
 
-/// A value that one member can't read does not change what that member writes.
+/// An unreadable value on one member must not change the result of applying a write.
 #[test]
 fn corrupt_value_blocks_the_response_but_not_the_write() {
     let (mut whole, _) = store_with_a_cold_value();
@@ -272,7 +273,8 @@ fn a_range_outlives_a_compaction() {
     assert_eq!(store.record_count(), 3);
 }
 
-/// A range whose store was replaced continues in the new store, and leaves no key number there.
+/// If the store is replaced, a range read continues in the new store without carrying over key IDs
+/// from the old one.
 #[test]
 fn a_range_outlives_its_store() {
     let mut before = Store::new();

@@ -66,11 +66,11 @@ enum Step {
         succeeded: bool,
         operations: usize,
     },
-    /// A put. With `ignore_value`, it comes with the value before the transaction.
+    /// A put and, if `ignore_value` is set, the key's value from before the transaction.
     Put(PutRequest, Option<Bytes>),
     /// A deletion, with the number of keys deleted so far.
     Delete(DeleteRangeRequest, usize),
-    /// Deletes those of the given keys that exist, beginning with the last of the list.
+    /// Deletes the given keys in reverse list order, skipping any that do not exist.
     DeleteKeys(Vec<Bytes>),
     Range(RangeRequest),
 }
@@ -369,8 +369,8 @@ impl Store {
     }
 }
 
-/// Lists the operations that the compares chose. `kept` has the values for the puts with
-/// `ignore_value`, in order.
+/// Flattens the branches selected by the compares into a list of steps. `kept` holds the existing
+/// values for puts with `ignore_value`, in order.
 fn plan_steps(
     request: TxnRequest,
     path: &mut Iter<'_, bool>,
@@ -440,8 +440,8 @@ impl PutChecker<'_> {
         Ok(())
     }
 
-    /// Checks that a put's lease exists, and its key too if it keeps the current value or lease.
-    /// Reads the current value for `ignore_value`.
+    /// Checks that a put's lease exists and, with `ignore_value` or `ignore_lease`, that its key
+    /// exists. Reads the current value for `ignore_value`.
     fn check_put(&mut self, request: &PutRequest) -> Result<()> {
         if (request.ignore_value || request.ignore_lease) && !self.will_exist(&request.key) {
             return Err(Error::KeyNotFound);

@@ -298,8 +298,8 @@ impl Hub {
         let Some(&slot) = self.stream(id.0).ids.get(&watch_id) else { return };
         self.remove_watcher(slot);
 
-        // Dropping its events may have made space for parked watchers. Check that now: if the
-        // outbox is empty, nothing else would.
+        // Dropping the watcher's events may have freed queue space, so resume parked watchers now.
+        // If the outbox is empty, nothing else would resume them.
         self.unpark(id);
 
         let mut reply = self.response(watch_id, self.revision);
@@ -356,7 +356,7 @@ impl Hub {
             });
         }
 
-        // Queue them, except for watchers that want previous values which are on disk.
+        // Queue the matching changes, except for watchers that need previous values from disk.
         let has_cold_prev = !touched.is_empty() && changes.iter().any(|change| change.prev_is_cold);
         for slot in touched.drain(..) {
             if has_cold_prev && self.watcher(slot).prev_kv {

@@ -53,7 +53,7 @@ pub(crate) struct Stream {
     pub(crate) progress_in_outbox: usize,
     /// Watchers waiting for queue space.
     pub(crate) parked: Vec<Slot>,
-    /// Wakes the reader when there is something to send. Set by a reader that found nothing.
+    /// Wakes the reader when a response is ready. Registered when the reader polls an empty stream.
     pub(crate) waker: Option<Waker>,
     pub(crate) progress_watchers: usize,
     /// When the progress timer fires; `None` while no watcher wants progress notifications.

@@ -169,7 +169,7 @@ impl Watcher {
             _ => Hits::Some(self.hits.as_slice().into()),
         };
         self.hits.clear();
-        // Keep a small buffer for reuse, but not the memory that a large revision needed.
+        // Keep a small buffer for reuse, but release any extra capacity left by a large revision.
         self.hits.shrink_to(8);
 
         let mut item = Item {

@@ -13,10 +13,10 @@ use crate::mvcc::leaf::LEAF_KEYS;
 #[derive(Default, Debug)]
 pub(in crate::mvcc) struct Cursor {
     is_set: bool,
-    /// The branches on the way, each with the position of the child that leads to the leaf.
+    /// The branches from the root to the leaf, each with the index of the child that was followed.
     path: Vec<(NodeId, usize)>,
     leaf: NodeId,
-    /// The leaf is the first of the index, or the last.
+    /// Whether the current leaf is the first or last leaf in the index, respectively.
     is_first: bool,
     is_last: bool,
 }
