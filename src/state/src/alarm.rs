@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_are_sorted_and_survive_a_checkpoint() {
+    fn alarms_are_sorted_and_survive_a_checkpoint() {
         let mut alarms = Alarms::default();
         alarms.activate(9, AlarmType::Corrupt);
         alarms.activate(9, AlarmType::Nospace);

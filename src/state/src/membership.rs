@@ -426,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn an_update_changes_urls_and_nothing_else() {
+    fn member_update_changes_only_peer_urls() {
         let mut members = three();
         let id = members.by_name("m1").unwrap().id;
         let own = change(ConfChangeKind::Update, id, &["http://10.0.0.1:2380", "http://z:1"]);
@@ -442,7 +442,7 @@ mod tests {
     }
 
     #[test]
-    fn strict_changes_keep_a_quorum_of_started_voters() {
+    fn strict_reconfig_check_requires_a_quorum_of_started_voters() {
         let one = Members::bootstrap(&[("a".into(), urls(&["http://a:1"]))], "t");
         assert!(one.may_add_voter());
         let mut members = three();

@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_that_cannot_be_read_is_not_absent() {
+    fn unreadable_volume_claim_is_not_treated_as_absent() {
         let status = |reason| json!({"kind":"Status","reason":reason,"details":{"name":"a"}});
         assert_eq!(is_claim(&json!({"kind":"PersistentVolumeClaim"}), "a"), Ok(true));
         assert_eq!(is_claim(&status("NotFound"), "a"), Ok(false));

@@ -705,7 +705,7 @@ mod tests {
     use detcd_state::mvcc::Restored;
 
     #[test]
-    fn a_rewrite_that_has_copied_a_version_keeps_its_tombstone() {
+    fn rewrite_keeps_tombstone_of_a_copied_version() {
         let record = |main, tombstone: bool| Record {
             revision: Revision::new(main, 0),
             tombstone,

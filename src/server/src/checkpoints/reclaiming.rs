@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn garbage_that_could_not_be_freed_is_tried_again_only_after_a_change() {
+    fn failed_reclaim_is_retried_only_after_conditions_change() {
         let mut reclaiming = Reclaiming::new();
         assert!(reclaiming.is_due(Pressure::Short, 0), "the disk has just become full");
 

@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_is_lost_once_a_later_term_has_an_entry() {
+    fn pending_request_is_lost_once_a_later_term_is_applied() {
         let mut pending = Pending::new(1, 10, 1000);
         let request = || Some(Bytes::from_static(b"request"));
         let enter = |pending: &mut Pending| pending.enter(1, at(5), None).unwrap();

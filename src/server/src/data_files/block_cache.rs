@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn the_blocks_used_last_are_kept() {
+    fn cache_retains_most_recently_used_blocks() {
         let cache = BlockCache::default();
         assert!(!is_kept(&cache, (1, 0), 400));
         assert!(!is_kept(&cache, (1, 1), 400));

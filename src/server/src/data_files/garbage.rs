@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn a_put_that_dies_during_a_rewrite_still_blocks_its_tombstone() {
+    fn put_compacted_during_rewrite_blocks_tombstone_removal() {
         let mut garbage = Garbage { swept: 40, ..garbage(&[with_dead_put(30)]) };
         let dropped = garbage.droppable(0..1);
 

@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_rewrite_reads_only_the_values_that_it_keeps() {
+    async fn rewrite_reads_only_retained_values() {
         let member = Member::new(1).await;
         member.corrupt_file(Path::new(""));
         member.rewrite(|record| record.tombstone || record.main < 20).await.unwrap();
@@ -376,7 +376,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_data_file_with_a_hint_file_is_not_read() {
+    async fn startup_reads_hint_file_instead_of_data_file() {
         let member = Member::new(1).await;
         let file = member.file.clone();
         let disk = Arc::new(member.disk.clone());

@@ -420,7 +420,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn dead_records_that_a_new_data_file_has_copied_still_count() {
+    async fn dead_records_copied_by_a_rewrite_count_as_garbage() {
         let table = table_of_one().await;
         let swept = |main, is_tombstone: bool| {
             let tombstone = is_tombstone.then(|| Bytes::from(vec![0; 900]));

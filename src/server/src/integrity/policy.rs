@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_agreeing_majority_of_the_voters_decides() {
+    fn verdict_requires_matching_hashes_from_a_voter_majority() {
         let good = Some(7);
         assert_eq!(verdict(1, good, &[]), Verdict::Consistent);
         assert_eq!(verdict(3, good, &[]), Verdict::Open);
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_is_checked_and_does_not_vote() {
+    fn learner_hash_is_verified_but_excluded_from_the_majority() {
         let voters = [2, 3, 4];
         let verdict = |own, hash| {
             let responses = BTreeMap::from([(2, hash), (3, hash)]);

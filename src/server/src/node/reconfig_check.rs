@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_is_promoted_once_it_has_nine_tenths_of_the_log() {
+    fn learner_promotion_requires_90_percent_of_the_log() {
         let promote = ConfChangeKind::Promote;
         let mut members = started(3);
         members.apply(&change(ConfChangeKind::AddLearner, 9));

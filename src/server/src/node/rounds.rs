@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn a_few_proposals_wait_while_a_short_round_runs() {
+    fn proposals_are_batched_during_a_fast_replication_round() {
         let mut rounds = Rounds::default();
         assert!(!rounds.should_wait(at(0), 1));
         rounds.update(at(0), 4, 5);

@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stalled_leader_chooses_a_member_that_can_lead() {
+    fn stalled_leader_chooses_an_eligible_successor() {
         let mut situation = cluster(3);
         assert_eq!(choose(&situation), None);
 
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_whose_disk_hangs_stays_if_the_others_are_not_much_faster() {
+    fn hung_leader_keeps_leadership_unless_peer_disks_are_much_faster() {
         let mut situation = cluster(3);
         situation.disk_hang = Some(Duration::from_secs(5));
         situation.health(2).disk_wait_ms = 1500;
@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_can_commit_nothing_accepts_a_slow_successor() {
+    fn leader_unable_to_commit_accepts_a_slow_successor() {
         let mut situation = cluster(5);
         situation.cut_from_leader(4);
         situation.cut_from_leader(5);

@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_checksum_does_not_depend_on_where_batches_end() {
+    async fn checksum_is_independent_of_batch_boundaries() {
         let batch_bytes = BATCH_BYTES.get();
         for length in [0, 1, batch_bytes, 3 * batch_bytes + 5] {
             let file: Bytes = (0..length).map(|offset| (offset % 251) as u8).collect();

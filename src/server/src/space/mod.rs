@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn the_reserve_grows_with_the_log_and_with_the_data() {
+    fn disk_reserve_scales_with_wal_segment_and_data_size() {
         let space = space(-1);
         // A single batch can be larger than a segment.
         for (next_segment_bytes, live_bytes, expected) in
@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reserve_is_not_restored_while_it_is_lent() {
+    fn disk_reserve_is_not_restored_while_a_checkpoint_uses_it() {
         let space = space(-1);
         block_on(space.measure());
         assert!(block_on(space.lend_reserve()));

@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_members_are_not_taken_from_the_settings() {
+    fn import_advice_does_not_infer_membership_from_config() {
         for voters in [&[][..], &["b"]] {
             let advice = advice_for("a", voters);
             assert!(advice.contains("--initial-cluster ALL_MEMBERS "), "{advice}");

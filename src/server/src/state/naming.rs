@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_has_its_published_name_or_else_the_configured_one() {
+    fn member_name_falls_back_from_published_to_configured() {
         let url = |n: u64| vec![format!("http://10.0.0.{n}:2380")];
         let configured = Members::bootstrap(&[("m1".into(), url(1)), ("m2".into(), url(2))], "t");
         let id = configured.by_name("m2").unwrap().id;

@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_of_older_and_newer_versions_pass() {
+    fn accepts_batches_from_older_and_newer_versions() {
         let expected = Ok(two_messages().messages);
         assert_eq!(BatchReader::default().read(two_messages()), expected);
 

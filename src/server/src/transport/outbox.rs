@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_stream_leaves_the_messages_to_its_successor() {
+    fn queued_messages_move_to_the_next_stream_after_close() {
         let outbox = outbox();
         let (old_stream, mut old_batches) = outbox.open(Lane::Bulk);
         outbox.push(commit_notice());

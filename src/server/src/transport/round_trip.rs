@@ -37,7 +37,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_trip_begins_with_the_oldest_heartbeat_of_its_own_term() {
+    fn round_trip_is_measured_from_oldest_heartbeat_in_same_term() {
         let mut timer = RoundTripTimer::default();
         timer.heartbeat_sent(2, at(0));
         timer.heartbeat_sent(4, at(20_000));

@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_state_gets_more_time_after_its_last_chunk() {
+    fn timeout_after_last_chunk_scales_with_state_size() {
         let (first, last) = Default::default();
         let records = 10_000_000;
         let file =
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn a_receiver_gets_time_to_write_one_window() {
+    fn transfer_timeout_allows_for_writing_one_http2_window() {
         let transfers = Transfers::default();
         transfers.take(1, transfers.enter(1, checkpoint(7), at(0), 0), 1 << 30, at(0));
         for (secs, left) in [(15 + 31, 1), (15 + 32, 0)] {

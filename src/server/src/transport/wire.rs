@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_forwarded_request_is_checked_for_its_shape_and_not_for_its_size() {
+    fn forwarded_request_is_validated_without_size_limits() {
         let without_key = PutRequest::default();
         assert!(!is_accepted(Op::Put(without_key)));
 

@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_needs_a_key_and_known_enums() {
+    fn range_requires_a_key_and_valid_sort_options() {
         let mut range = RangeRequest::default();
         assert_eq!(check_range(&range), Err(Error::EmptyKey));
         range.key = key("a");

@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_single_key_covers_no_range() {
+    fn single_key_permission_does_not_cover_a_range() {
         let mut ranges = Ranges::default();
         ranges.insert(&bytes("a"), &Bytes::new());
         assert!(ranges.covers(b"a", b""));
@@ -168,7 +168,7 @@ mod tests {
         }
 
         #[test]
-        fn a_set_is_contained_if_each_of_its_keys_is(
+        fn contains_all_matches_per_key_checks(
             granted in prop::collection::vec(("[a-c]{1,2}", "[a-d]{0,2}|\0"), 0..6),
             keys in prop::collection::vec("[a-c]{1,2}\0?", 0..5),
         ) {

@@ -131,7 +131,7 @@ fn remaining_ttl_survives_leader_change() {
 }
 
 #[test]
-fn a_new_leader_logs_nothing_for_a_lease_of_up_to_five_minutes() {
+fn new_leader_does_not_checkpoint_short_leases() {
     let mut lessor = Lessor::new(MIN);
     lessor.grant(nth(1), 300, secs(0)).unwrap();
     lessor.promote(secs(0), extended(5));

@@ -203,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_compaction_at_zero_keeps_no_hash_for_the_current_revision() {
+    fn compaction_at_revision_zero_saves_no_hash() {
         let mut store = Store::new();
         store.compact(0).expect("nothing is compacted yet");
         while store.compact_step(1) {}

@@ -265,7 +265,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scattered_survivors_share_segments() {
+    fn sparse_segments_are_merged_after_record_removal() {
         let numbers = |main| Numbers { create_revision: main, version: 1, lease: main };
         let mut log = RevisionLog::default();
         for main in 1..=30_000 {

@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_round_trip_and_only_unusual_ones_overflow() {
+    fn packed_metadata_round_trips_and_uses_overflow_list_only_if_needed() {
         let main = 1 << 40;
         let most = i64::from(u32::MAX);
         let mut list = Vec::new();

@@ -565,7 +565,7 @@ proptest! {
         cases: 256, failure_persistence: None, ..ProptestConfig::default()
     })]
     #[test]
-    fn reads_in_steps_agree_with_the_model_whatever_happens_meanwhile(
+    fn chunked_reads_match_model_despite_writes_and_compactions(
         steps in prop::collection::vec(step_beside_reads(), 100..200),
     ) {
         let mut harness = Harness::new();

@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flipped_bit_shows_when_the_record_is_hashed_again() {
+    fn recheck_detects_a_bit_flip() {
         let mut store = Store::new();
         assert_eq!(store.flip_bit(0, 3), None);
         ["a", "b", "c", "d", "e"].into_iter().for_each(|key| put(&mut store, key, "some value"));
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_leaves_corrupt_memory_is_hashed_as_it_was_written() {
+    fn evicting_a_corrupt_value_restores_its_original_hash() {
         let mut store = Store::new();
         put(&mut store, "a", "some value");
         let before = store.hash_kv(0);

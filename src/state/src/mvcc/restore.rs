@@ -556,7 +556,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restore_gives_the_same_store_whether_no_some_or_all_keys_fit_into_its_table() {
+    fn restored_store_is_independent_of_key_table_capacity() {
         for compact_revision in [-1, LAST / 2, LAST] {
             for capacity in [1, KEYS / 3, KEYS, 10 * KEYS] {
                 let expected = restore_with_capacity(0, compact_revision);
@@ -575,7 +575,7 @@ mod tests {
     }
 
     #[test]
-    fn a_step_ends_even_if_a_compaction_keeps_none_of_its_records() {
+    fn scan_step_is_bounded_even_if_all_records_are_compacted() {
         let mut store = Store::new();
         let mut put = |value: &[u8]| {
             let value = Bytes::copy_from_slice(value);

@@ -40,7 +40,7 @@ fn apply(store: &mut Store, request: &TxnRequest) -> Result<bool> {
 }
 
 #[test]
-fn a_delete_and_a_compaction_leave_nothing() {
+fn compaction_removes_all_records_of_a_deleted_key() {
     let mut store = Store::new();
     let request = PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() };
     store.put(&request, &|_| false).unwrap();
@@ -102,7 +102,7 @@ fn queue_ends_are_found_without_a_full_scan() {
 }
 
 #[test]
-fn a_limit_without_an_order_cuts_by_key_before_the_sort() {
+fn limit_without_sort_order_truncates_before_sorting() {
     let mut store = Store::new();
     for key in ["d", "c", "b", "a"] {
         let put = PutRequest { key: key.into(), ..PutRequest::default() };
@@ -237,7 +237,7 @@ fn write_depending_on_a_corrupt_value_waits_without_side_effects() {
 
 /// A reader can finish its range after a compaction.
 #[test]
-fn a_range_outlives_a_compaction() {
+fn range_cursor_survives_compaction() {
     let mut store = Store::new();
     for round in ["old", "new"] {
         for key in ["a", "b", "c"] {
@@ -276,7 +276,7 @@ fn a_range_outlives_a_compaction() {
 /// If the store is replaced, a range read continues in the new store without carrying over key IDs
 /// from the old one.
 #[test]
-fn a_range_outlives_its_store() {
+fn range_cursor_survives_store_replacement() {
     let mut before = Store::new();
     let mut behind = Store::new();
     for n in 0..100 {
@@ -340,7 +340,7 @@ fn begin_long_txn(store: &Store, revision: i64) -> PendingResponse {
 }
 
 #[test]
-fn a_transaction_keeps_the_older_revision_that_it_will_read() {
+fn txn_pins_the_oldest_revision_that_it_reads() {
     let mut store = store_with_two_versions();
     let mut response = begin_long_txn(&store, 4);
     while response.reads() == (0, 0) {
@@ -355,7 +355,7 @@ fn a_transaction_keeps_the_older_revision_that_it_will_read() {
 }
 
 #[test]
-fn a_transaction_reads_no_revision_after_its_own() {
+fn txn_cannot_read_revisions_written_after_it_began() {
     let mut store = store_with_two_versions();
     let mut response = begin_long_txn(&store, 8);
 
@@ -364,7 +364,7 @@ fn a_transaction_reads_no_revision_after_its_own() {
 }
 
 #[test]
-fn a_reader_that_forgets_its_pin_gets_an_error() {
+fn unpinned_read_fails_after_compaction() {
     let one_key = RangeRequest { range_end: Bytes::new(), ..all_keys_at(4) };
     let count = RangeRequest { count_only: true, ..all_keys_at(4) };
     for request in [all_keys_at(4), one_key, count] {
@@ -378,7 +378,7 @@ fn a_reader_that_forgets_its_pin_gets_an_error() {
 }
 
 #[test]
-fn a_compaction_during_the_sweep_of_the_last_one_leaves_no_tombstone_behind() {
+fn overlapping_compactions_do_not_leak_tombstones() {
     for steps in 0..10 {
         let mut store = Store::new();
         let put = |key: &'static str| PutRequest { key: key.into(), ..PutRequest::default() };

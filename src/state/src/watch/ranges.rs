@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn ten_thousand_prefixes_make_a_shallow_tree() {
+    fn interval_tree_stays_balanced_with_many_prefixes() {
         let mut tree = IntervalTree::default();
         for n in 0..10_000u32 {
             let key = Bytes::from(format!("/registry/{n:05}/"));

@@ -322,7 +322,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 1500, ..ProptestConfig::default() })]
 
     #[test]
-    fn every_guarantee_holds(steps in prop::collection::vec(step(), 1..120)) {
+    fn watch_guarantees_hold_on_random_histories(steps in prop::collection::vec(step(), 1..120)) {
         let mut world = World::new();
         world.run(Step::Open);
         for step in steps {

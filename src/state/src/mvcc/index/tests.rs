@@ -148,7 +148,7 @@ proptest! {
         cases: 64, failure_persistence: None, ..ProptestConfig::default()
     })]
     #[test]
-    fn the_index_is_a_sorted_map(steps in prop::collection::vec(step(), 1..300)) {
+    fn index_matches_sorted_map_model(steps in prop::collection::vec(step(), 1..300)) {
         let keys = Keys::default();
         let index = Index::default();
         let mut harness = Harness { keys, index, model: BTreeMap::new() };
