@@ -22,8 +22,8 @@ pub struct Archive {
     /// A trial restore writes from synchronous code, so every call must complete immediately. Use
     /// `RealDisk::blocking` or a `MemDisk`.
     pub disk: Arc<dyn Disk>,
-    /// An existing directory with space for one snapshot. Taking a base or verifying needs space
-    /// for more than two.
+    /// An existing directory for temporary files, with space for one snapshot. Taking a base
+    /// snapshot or verifying the archive requires more than twice the snapshot size.
     pub scratch_dir: PathBuf,
     /// A callback that receives events. It must not block.
     pub observer: Arc<dyn Fn(Event<'_>) + Send + Sync>,
@@ -52,9 +52,10 @@ pub enum Event<'a> {
     },
     /// The generation can't be continued because of this error, so a new one starts.
     GenerationEnded(&'a Error),
-    /// A base is complete.
+    /// A base snapshot has been fully written.
     BaseWritten(&'a BaseName),
-    /// A base is damaged, so another one is used. Its users may differ.
+    /// A base snapshot is damaged, so another one is used, which may have different users and
+    /// roles.
     BaseSkipped(&'a Error),
     /// `latest` resolved to this generation, although older generations exist.
     NewestGenerationChosen(i64),
@@ -79,9 +80,9 @@ impl Archive {
             return Ok(first);
         }
 
-        // Listings are not atomic, so one may include a new head but miss the segment written just
-        // before it. A second listing fills such holes. It must not extend the generations, which
-        // could introduce new holes.
+        // Listings are not atomic, so one may include a new head file but miss the segment written
+        // just before it. List again to find such segments. Ignore files past the end of each
+        // generation, because the second listing may have missed their predecessors too.
         for name in self.list().await? {
             let Some(generation) = name.generation().and_then(|id| first.generation(id)) else {
                 continue;
@@ -123,7 +124,8 @@ impl Archive {
         Err(Error::Damaged(Name::Segment(name).to_string()))
     }
 
-    /// Reads a segment or, if it was merged since the listing, the longer one that has replaced it.
+    /// Reads a segment. If it has been merged since the archive was listed, reads the merged
+    /// segment instead.
     pub(crate) async fn read_covering(
         &self,
         mut name: SegmentName,
@@ -211,8 +213,9 @@ impl Archive {
         }
     }
 
-    /// Checks that a base or a verification won't fill the scratch directory, which is often also
-    /// the target. Both make two copies of a snapshot, and segments need space in the meantime.
+    /// Checks that the scratch directory has room to take a base snapshot or run a verification.
+    /// Both make two copies of a snapshot. The directory is often also the archive target, so space
+    /// must remain for new segments.
     pub(crate) async fn check_room(&self, snapshot_bytes: u64) -> Result<()> {
         let needed = 2 * snapshot_bytes + snapshot_bytes / 4;
         let free = self.disk.free_bytes(&self.scratch_dir).await;

@@ -42,7 +42,7 @@ impl Catalog {
     }
 }
 
-/// An unbroken history of one cluster, unless files were lost.
+/// A sequence of consecutive revisions from one cluster. It has gaps only if files were lost.
 #[derive(Clone, Debug)]
 pub struct Generation {
     /// The generation's ID.
@@ -67,8 +67,9 @@ impl Generation {
                 Name::Base(base) => {
                     bases.push(base);
 
-                    // A base proves that its writer got this far, even if all its segments are
-                    // lost. Sequence 0 lets any segment or head from that writer take precedence.
+                    // A base snapshot proves that the generation reached its revision, even if all
+                    // of that writer's segments are lost. Use sequence number 0 so that any segment
+                    // or head file from the same writer takes precedence.
                     end = end.max(Position {
                         writer: base.id.writer,
                         sequence: 0,

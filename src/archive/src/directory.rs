@@ -102,8 +102,9 @@ impl Store for Directory {
 
     fn create<'a>(&'a self, name: &'a str, contents: Bytes) -> BoxFuture<'a, io::Result<()>> {
         Box::pin(async move {
-            // The lock keeps other processes from creating the file between this check and the
-            // rename. A hard link would need no lock, but some network file systems have none.
+            // The directory lock keeps other processes from creating the file between this check
+            // and the rename. Using a hard link would avoid the need for a lock, but some network
+            // file systems do not support them.
             self.check_writable()?;
             let target = self.path.join(name);
             if self.disk.exists(&target).await? {

@@ -105,9 +105,9 @@ pub enum Error {
         .before.0, .before.1, .after.0, .after.1
     )]
     TimeUnknown {
-        /// The last known time before, and its revision.
+        /// The last recorded timestamp before the requested time, and its revision.
         before: (Timestamp, i64),
-        /// The first known time after, and its revision.
+        /// The first recorded timestamp after the requested time, and its revision.
         after: (Timestamp, i64),
     },
     /// The requested time occurred more than once, at these revisions.
@@ -127,7 +127,7 @@ pub enum Error {
         /// The generation that contains the revision.
         generation: i64,
     },
-    /// A trial restore differs from what the cluster had.
+    /// The hash of a trial restore differs from the hash that the cluster reported.
     #[error(
         "test restore of revision {revision} has hash {restored}, but the cluster reported \
          {recorded}: the archive or a member is corrupt"

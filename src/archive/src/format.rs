@@ -77,13 +77,14 @@ pub(crate) struct Segment {
     /// One encoded [`Changes`] for each revision.
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub(crate) revisions: Vec<Bytes>,
-    /// Never empty, because the first mark repeats the previous segment's last. No mark is ahead of
-    /// the segment's revisions.
+    /// Timestamped revisions. The list is never empty, because it starts with the last entry from
+    /// the previous segment. No entry refers to a revision beyond the end of this segment.
     #[prost(message, repeated, tag = "2")]
     pub(crate) marks: Vec<Mark>,
     #[prost(message, repeated, tag = "3")]
     pub(crate) leases: Vec<LeaseUse>,
-    /// The leases whose TTL was not known yet. A later segment has them in `leases`.
+    /// The leases whose TTL had not been looked up yet. Their TTLs are recorded in the `leases` of
+    /// a later segment.
     #[prost(message, repeated, tag = "4")]
     pub(crate) pending_leases: Vec<LeaseUse>,
     #[prost(message, repeated, tag = "5")]
@@ -91,7 +92,7 @@ pub(crate) struct Segment {
     /// The CRC-32C of the generation's last revision so far, unless its events were never seen.
     #[prost(fixed32, optional, tag = "6")]
     pub(crate) last_digest: Option<u32>,
-    /// The first mark repeats the previous segment's last.
+    /// The observed auth versions, starting with the last one from the previous segment.
     #[prost(message, repeated, tag = "7")]
     pub(crate) auth_marks: Vec<AuthMark>,
     /// An index up to which the cluster's Raft log was committed.

@@ -35,7 +35,7 @@ pub struct Span {
 }
 
 impl Span {
-    /// The time just before the revision, if that is known to a few seconds.
+    /// Returns the last timestamp before the revision, if it is accurate to within a few seconds.
     pub fn time(&self) -> Option<Timestamp> {
         let length_ms = self.before?.0 - self.after?.0;
         if (0..=MARK_AGE_MS_MAX).contains(&length_ms) { self.after } else { None }
@@ -133,8 +133,8 @@ struct Scanner<'a> {
     keys: Keys,
     /// The number of the generation whose base was read last.
     generation: Option<i64>,
-    /// Changes up to this revision were already visited before that base, which repeats some of
-    /// them.
+    /// The last revision visited before the current base snapshot was read. The snapshot repeats
+    /// some of those changes, which must not be visited twice.
     listed: i64,
     /// The highest revision that was read.
     reached: i64,

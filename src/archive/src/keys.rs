@@ -108,7 +108,7 @@ impl Visitor for Collector<'_> {
 }
 
 pub(crate) fn to_key_value(record: &Record) -> KeyValue {
-    // Without copies, each key would keep its whole segment in memory.
+    // Copy the bytes, because slices would keep the whole segment in memory.
     KeyValue {
         key: Bytes::copy_from_slice(&record.key),
         value: Bytes::copy_from_slice(value_of(record)),

@@ -9,7 +9,8 @@ use crate::timestamp::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// How long after its timestamp a mark remains usable. Marks are normally a second apart.
+/// The maximum age of a timestamped revision (`Mark`) that may be used to resolve a point in time.
+/// They are normally recorded once per second.
 pub(crate) const MARK_AGE_MS_MAX: i64 = 3000;
 
 /// A point in a cluster's history.
@@ -122,7 +123,8 @@ impl Archive {
     }
 }
 
-/// The revision of the last mark before `time`, or of the oldest base if that was taken in between.
+/// Returns the last revision recorded before `time`. If the oldest base snapshot was taken between
+/// that record and `time`, returns the snapshot's revision instead.
 fn restorable_revision(generation: &Generation, mark: Mark, time: Timestamp) -> Option<i64> {
     let oldest = generation.bases.first()?;
     if oldest.revision <= mark.revision {
@@ -134,7 +136,8 @@ fn restorable_revision(generation: &Generation, mark: Mark, time: Timestamp) -> 
     }
 }
 
-/// [`Generation::restorable_gap`] for each generation. One without a base is part of a gap.
+/// Returns [`Generation::restorable_gap`] for each generation. A generation without a base snapshot
+/// counts as part of a gap.
 fn restorable_gaps(generations: &[Generation]) -> BTreeMap<GenerationId, Range<i64>> {
     let usable: Vec<&Generation> =
         generations.iter().filter(|generation| !generation.bases.is_empty()).collect();
@@ -161,8 +164,9 @@ fn locate_revision(
     Ok(Located { generation, revision, point: Point::Revision(revision) })
 }
 
-/// Fails if the operator has to choose. During a takeover, both archivers may begin a generation
-/// with the same number. `--generation` can't tell those apart, so they count as one.
+/// Fails if several generations match, so that the operator has to choose one. During a takeover,
+/// both archivers may start a generation with the same number. `--generation` cannot distinguish
+/// those, so they count as one.
 fn check_unambiguous<'a>(candidates: impl Iterator<Item = &'a Generation>) -> Result<()> {
     let numbers: BTreeSet<i64> = candidates.map(|generation| generation.id.number).collect();
     if numbers.len() > 1 {

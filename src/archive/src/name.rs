@@ -164,7 +164,8 @@ impl Fields<'_> {
         self.counter().filter(|number| *number <= NUMBER_MAX)
     }
 
-    /// A revision, which a restore may have raised far above any other number.
+    /// Parses a revision. Revisions have a higher limit than other fields, because a restore may
+    /// bump them by a large amount.
     fn counter(&mut self) -> Option<i64> {
         self.0.next()?.parse().ok().filter(|number: &i64| is_counter(*number))
     }

@@ -19,7 +19,7 @@ const READ_AHEAD: usize = 4;
 /// Progress is reported after this many records of a base.
 const PROGRESS_RECORDS: usize = 4096;
 
-/// Receives a history.
+/// Receives the records and segments of a replay.
 pub(crate) trait Visitor: Send {
     /// Called for each record, in revision order.
     fn record(&mut self, record: Record) -> Result<()>;
@@ -70,7 +70,8 @@ impl<'a> Replay<'a> {
             archive.progress("base snapshot bytes fetched", offset as i64, base.size_bytes);
         }
 
-        // The archiver has checked the SHA-256, and each part has a checksum of its own.
+        // Skip the SHA-256 check: the archiver verified it before uploading, and each part has its
+        // own checksum.
         let name = Name::Base(base).to_string();
         let snapshot = BackupFile::from_file(file, Path::new(&name), true).await?;
         Ok(Replay { archive, target, base, snapshot, segments })
@@ -115,14 +116,16 @@ impl<'a> Replay<'a> {
     }
 }
 
-/// The bases from which `target` can be reached, the best one last.
+/// Returns the base snapshots from which `target` can be restored, ordered from least to most
+/// preferred.
 ///
 /// Auth changes create no revision, so several bases may share a revision. Bases taken after the
 /// requested point may lack a user who was deleted in between.
 fn candidate_bases(target: &Located) -> Vec<BaseName> {
     let mut bases = target.generation.bases.clone();
     if bases.first().is_some_and(|oldest| oldest.revision > target.revision) {
-        // The revision is in the gap before the generation, so only a base's own history has it.
+        // The revision falls in the gap before this generation, so it can only be restored from a
+        // base snapshot in which it is not yet compacted.
         bases.retain(|base| base.compact_revision <= target.revision);
         bases.reverse();
         return bases;
@@ -132,12 +135,14 @@ fn candidate_bases(target: &Located) -> Vec<BaseName> {
     match target.point {
         Point::Latest => {}
         Point::Revision(revision) => {
-            // Of the bases with exactly this revision, the oldest is nearest to its write.
+            // Among the base snapshots at exactly this revision, prefer the oldest, which was taken
+            // soonest after the revision was written.
             let earlier_count = bases.partition_point(|base| base.revision < revision);
             bases[earlier_count..].sort_by_key(|base| Reverse(base.id));
         }
         Point::Time(time) => {
-            // If all are too new, the oldest still has the right keys.
+            // Always keep the oldest candidate. Even if it was taken after the requested point, it
+            // still yields the correct keys.
             while bases.len() > 1 && bases.last().is_some_and(|base| base.id.time > time) {
                 bases.pop();
             }

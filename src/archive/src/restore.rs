@@ -1,7 +1,8 @@
 //! Writes an ordinary snapshot of any archived revision.
 //!
-//! The history is read twice. The first pass finds the records to keep and their sizes, which the
-//! first pages of the file depend on. The second copies them. Memory holds keys, but no values.
+//! The history is read twice. The first pass finds the records to keep and their sizes, which are
+//! needed to write the file's first pages. The second pass copies the records. Keys are held in
+//! memory, but values are not.
 
 use crate::archive::Archive;
 use crate::error::{Error, Result};
@@ -125,7 +126,7 @@ async fn has_stale_users(replay: &Replay<'_>) -> Result<bool> {
     let Some(name) = name else { return Ok(false) };
     let marks = match archive.read_covering(*name).await {
         Ok((_, segment)) => segment.auth_marks,
-        // The keys do not need this segment, so its loss must not prevent the restore.
+        // This segment is not needed to restore the keys, so its loss must not fail the restore.
         Err(error) if error.is_damage() => return Ok(false),
         Err(error) => return Err(error),
     };
@@ -142,7 +143,7 @@ struct Slot {
     encoded_bytes: usize,
 }
 
-/// The first pass.
+/// The first pass, which determines the records to keep and their sizes.
 #[derive(Default)]
 struct Index {
     compact_revision: i64,
@@ -190,7 +191,8 @@ impl Visitor for Index {
             self.history.push(slot);
         } else if tombstone {
             self.live.remove(&record.key[..]);
-            // etcd keeps these too: its tools take a snapshot's revision from the last record.
+            // Keep tombstones at the compact revision, as etcd does, because its tools derive a
+            // snapshot's revision from the last record.
             if revision.main == self.compact_revision {
                 self.history.push(slot);
             }
@@ -211,7 +213,7 @@ impl Visitor for Index {
     }
 }
 
-/// The second pass.
+/// The second pass, which copies the selected records into the snapshot.
 struct Copier<'a> {
     remaining: &'a [Slot],
     writer: Writer,

@@ -39,7 +39,8 @@ pub enum Source {
 pub struct UndoOptions {
     /// The keys to revert, in selector order.
     pub keys: KeySet,
-    /// The state to return to. A time needs an archive, and `Latest` an archive or a backup.
+    /// The point in time to revert to. A timestamp requires an archive, and `Latest` requires an
+    /// archive or a backup.
     pub point: Point,
     /// Reads that state from this archive generation, even if it belongs to a different cluster.
     pub generation: Option<i64>,
@@ -56,7 +57,8 @@ pub struct UndoOptions {
 pub struct Undo {
     /// The revision that the keys are reverted to.
     pub revision: i64,
-    /// The generation from which they were read; `None` for a backup, or the cluster's own history.
+    /// The archive generation from which the old values were read, or `None` if they came from a
+    /// backup or from the cluster's own history.
     pub generation: Option<i64>,
     /// Whether the cluster's history conflicts with the source. If so, the cluster was restored or
     /// emptied, or the source belongs to a different cluster.
@@ -76,8 +78,8 @@ pub enum LeaseState {
     /// The earlier lease still exists. The key may be a released lock that would block other
     /// clients if restored.
     Alive,
-    /// The earlier lease is gone. Restored without it, the key would indicate forever that its
-    /// owner is alive.
+    /// The key's earlier lease has expired or been revoked. If restored without a lease, the key
+    /// would never expire and would wrongly signal that its owner is alive.
     Ended,
     /// The key has a lease that it did not have before. It may be a lock that is currently held.
     New,
@@ -157,7 +159,7 @@ impl Undo {
         if state == LeaseState::Ended
             && let Some(wanted) = &mut change.after
         {
-            // An earlier run may have detached it.
+            // An earlier undo may already have restored this key without its lease.
             if change.before.as_ref().is_some_and(|now| now.lease == 0 && now.value == wanted.value)
             {
                 return;
@@ -255,7 +257,8 @@ async fn has_other_members(client: &mut Client, backup: &BackupFile) -> Result<b
     Ok(!voters.is_empty() && !has_common_member)
 }
 
-/// Prefers the archive: if the cluster was wiped or restored, its revisions mean something else.
+/// Reads the earlier state, preferring the archive over the cluster's own history. If the cluster
+/// was wiped or restored, the same revision number refers to different data there.
 async fn read_archive(
     client: &mut Client,
     archive: &Archive,
@@ -290,7 +293,8 @@ async fn read_archive(
 
     past.is_of_other_history = match read_history(client, set, revision).await {
         Ok(own) if own.keys == past.keys => false,
-        // The operator may have taken the number from the cluster or from the archive.
+        // The revision number is ambiguous, because it could refer to the cluster's history or to
+        // the archive's.
         Ok(_) if matches!(options.point, Point::Revision(_)) => {
             return Err(Error::AmbiguousRevision { revision, generation: id.number });
         }
@@ -307,7 +311,8 @@ async fn read_history(client: &mut Client, set: &KeySet, revision: i64) -> Resul
     Ok(Past { revision, generation: None, is_of_other_history: false, keys })
 }
 
-/// Reads all keys of a set at `revision` (0: the current one). Returns that revision too.
+/// Reads the keys in `set` at `revision`, where 0 means the current revision. Also returns the
+/// revision that was read.
 async fn read_cluster(client: &mut Client, set: &KeySet, mut revision: i64) -> Result<(i64, Keys)> {
     let mut keys = Keys::new();
     for range in set.ranges() {
@@ -344,7 +349,7 @@ async fn read_pages(
             request.key = [&last.key[..], b"\0"].concat().into();
         }
         for mut kv in page.kvs.into_iter().filter(|kv| set.contains(&kv.key)) {
-            // Without copies, each key would keep its whole page in memory.
+            // Copy the bytes, because slices would keep the whole range response in memory.
             kv.key = Bytes::copy_from_slice(&kv.key);
             kv.value = Bytes::copy_from_slice(&kv.value);
             keys.insert(kv.key.clone(), kv);

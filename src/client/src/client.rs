@@ -166,9 +166,9 @@ impl Client {
             };
     }
 
-    /// If `error` is a rejection from a learner, switches to a serving endpoint that has not
-    /// returned one yet. Returns whether to retry the request. Retrying is safe even for a write,
-    /// because the learner did not execute it.
+    /// If `error` shows that the current member is a learner, switches to a serving endpoint that
+    /// is not known to be a learner. Returns whether to retry the request. Retrying is safe even
+    /// for a write, because the learner did not execute it.
     pub async fn leave_learner(&mut self, error: &Error) -> bool {
         if !error.is(NotSupportedForLearner) {
             return false;
@@ -178,7 +178,7 @@ impl Client {
         // Boxed so that this rare path does not inflate every request's future.
         let dialing = dial_once(&self.connectors, &self.learners, &self.config).boxed();
         let Ok(dialed) = dialing.await else {
-            // Some of these learners may have been promoted by the next request.
+            // Forget the known learners, because they may be promoted before the next request.
             self.learners.clear();
             return false;
         };
@@ -311,7 +311,8 @@ impl Client {
 
     /// Sends a request, switching to another member if a learner rejects it.
     async fn send_to_voter(&mut self, Encoded { path, message }: &Encoded) -> Result<Bytes> {
-        // The configured limits are for keys and values. A low one must not block other commands.
+        // Apply the configured size limits only to KV requests, so that a low limit does not break
+        // other commands.
         let limits = if path.starts_with("/etcdserverpb.KV/") {
             SizeLimits {
                 request_bytes: self.config.max_request_bytes,

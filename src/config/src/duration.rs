@@ -36,7 +36,8 @@ pub fn parse(text: &str) -> Option<Duration> {
         rest = &rest[digits + unit.len()..];
     }
 
-    // etcd's own type can't hold a longer duration (some centuries), so it must be a mistake.
+    // Reject durations that overflow Go's `time.Duration` (about 292 years), which etcd cannot
+    // represent either.
     if nanos < i64::MAX as f64 { Some(Duration::from_nanos(nanos as u64)) } else { None }
 }
 

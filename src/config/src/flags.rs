@@ -720,7 +720,8 @@ pub fn find(name: &str) -> Option<&'static Flag> {
     FLAGS.iter().find(|flag| flag.name == name)
 }
 
-/// Finds a flag by its current name or an older one. A flag that has become a gate is a boolean.
+/// Finds a flag by its current or deprecated name. A flag that was replaced by a feature gate is
+/// returned as a boolean flag.
 pub(crate) fn find_any(name: &str) -> Option<Flag> {
     if let Some((old, _)) = GATES.iter().find(|(old, _)| *old == name) {
         return Some(on(old, Kind::Bool, "false", ""));

@@ -52,15 +52,15 @@ pub enum LogOutput {
 /// `--log-rotation-config-json`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogRotation {
-    /// `maxsize`, which is given in MiB.
+    /// The file size in bytes that triggers rotation. Set by `maxsize`, in MiB.
     pub size_bytes_max: u64,
-    /// `maxage`, which is given in days; `None` for no limit.
+    /// The maximum age of a rotated file, or `None` for no limit. Set by `maxage`, in days.
     pub age_max: Option<Duration>,
-    /// `maxbackups`; `None` for no limit.
+    /// The maximum number of rotated files to keep (`maxbackups`), or `None` for no limit.
     pub backups_max: Option<usize>,
-    /// `localtime`.
+    /// Whether rotated files are named in local time instead of UTC (`localtime`).
     pub is_local_time: bool,
-    /// `compress`.
+    /// Whether rotated files are compressed with gzip (`compress`).
     pub compresses: bool,
 }
 

@@ -82,7 +82,7 @@ pub struct Config {
     pub flags: Arc<Flags>,
     pub name: String,
     pub data_dir: String,
-    /// Empty if the log is in the data directory.
+    /// The dedicated WAL directory, or empty if the WAL is in the data directory.
     pub wal_dir: String,
     pub listen_peer_urls: Vec<Url>,
     pub listen_client_urls: Vec<Url>,

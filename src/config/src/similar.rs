@@ -10,7 +10,7 @@ const PART_LETTERS_MIN: usize = 4;
 pub(crate) fn similar<'a>(word: &str, names: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
     let names: Vec<&str> = names.collect();
     let nearest = names.iter().map(|name| (strsim::levenshtein(word, name), *name)).min();
-    // Tolerate one wrong letter in four.
+    // Allow an edit distance of one for every four characters.
     match nearest {
         Some((letters, name)) if letters <= word.len().div_ceil(4) => vec![name],
         _ if word.len() < PART_LETTERS_MIN => Vec::new(),

@@ -96,7 +96,8 @@ fn missing_value(name: &str) -> ConfigError {
     ConfigError::Usage(format!("flag needs an argument: -{name}"))
 }
 
-/// The error for an argument without a dash. `bare_flag` is a boolean flag just before it.
+/// Builds the error for an unexpected positional argument. `bare_flag` is the boolean flag that
+/// directly precedes it, if any.
 fn not_a_flag(arg: &str, bare_flag: Option<&str>) -> String {
     let advice = match bare_flag {
         Some("config") => format!("write --config-file={arg}"),

@@ -159,7 +159,7 @@ fn is_host_char(char: char) -> bool {
 }
 
 fn parse_port(text: &str) -> Option<u16> {
-    // The number parser alone would accept a sign.
+    // Require digits only, because `str::parse` would also accept a sign.
     if !text.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
     }

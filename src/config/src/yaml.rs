@@ -133,7 +133,8 @@ fn set(given: &mut Given, name: &str, key: &str, value: &Node) -> Result<(), Yam
 
     let text = text(&flag, value).ok_or_else(|| YamlError::WrongType(key.to_string()))?;
     let is_unset = match name {
-        // As in etcd, an empty token does not mean the default. IDs are computed from it.
+        // As in etcd, an empty cluster token is kept rather than replaced by the default. This
+        // matters because member and cluster IDs are derived from it.
         "initial-cluster-token" => false,
         "self-signed-cert-validity" => text.is_empty() || text == "0",
         _ => text.is_empty(),

@@ -106,7 +106,8 @@ impl Appender {
     pub(crate) fn new(file: Arc<File>) -> Appender {
         let direct = platform::current().reopen_direct(&file, OpenOptions::new().write(true)).ok();
 
-        // If the length is unknown, no append fits, and so all go through the page cache.
+        // If the file's length is unknown, treat it as 0, which makes every append fall back to
+        // buffered I/O.
         let file_bytes = file.metadata().map_or(0, |metadata| metadata.len());
         Appender { file, direct, blocks: WholeBlocks::new(file_bytes) }
     }

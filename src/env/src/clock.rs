@@ -100,8 +100,8 @@ impl dyn Clock + '_ {
 
 /// Real timers of at least this duration may fire up to [`TIMER_SLACK`] late.
 const LONG_TIMER: Duration = Duration::from_millis(250);
-/// Long timers fire at a multiple of this. It equals the default Raft tick, on which a member wakes
-/// up anyway.
+/// The deadlines of long timers are rounded up to a multiple of this interval. It equals the
+/// default Raft tick interval, at which a member wakes up anyway.
 const TIMER_SLACK: Duration = Duration::from_millis(25);
 
 /// The system clock, backed by the runtime's timers.

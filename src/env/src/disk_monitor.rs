@@ -19,7 +19,8 @@ use std::time::Duration;
 /// Tracks the pending operations of the disks it wraps.
 pub struct DiskMonitor {
     clock: Arc<dyn Clock>,
-    /// Oldest first. Each is owned by its future.
+    /// The pending operations, oldest first. The references are weak because each operation is
+    /// owned by its future.
     operations: Mutex<Vec<Weak<Operation>>>,
 }
 
@@ -133,7 +134,8 @@ impl MonitoredDisk {
     }
 }
 
-// A default method would bypass the wrapped disk's override.
+// Every method must be forwarded explicitly, because a default trait method would bypass the
+// wrapped disk's implementation.
 #[deny(clippy::missing_trait_methods)]
 impl Disk for MonitoredDisk {
     fn create<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, Arc<dyn File>> {
@@ -204,7 +206,8 @@ impl Disk for MonitoredDisk {
         self.disk.remove_later(path);
     }
 
-    /// Not tracked: space is freed slowly on purpose.
+    /// This wait is not tracked, because freeing space is deliberately throttled and does not
+    /// indicate a slow disk.
     fn await_freed<'a>(&'a self, dir: &'a Path) -> DiskFuture<'a, ()> {
         self.disk.await_freed(dir)
     }

@@ -19,7 +19,8 @@ const STEP_BYTES: u64 = 1 << 20;
 /// The step size doubles each time a file has waited this long, so that slow devices keep up.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const DOUBLINGS_MAX: u64 = 10;
-/// The cap on the pause after each step, which otherwise lasts as long as the step took.
+/// The maximum pause between truncation steps. Below this limit, each pause is as long as the
+/// preceding step.
 const PAUSE_MAX: Duration = Duration::from_millis(10);
 /// The maximum number of files queued for truncation. Each holds a file descriptor.
 const WAITING_MAX: usize = 64;
@@ -41,7 +42,8 @@ pub(crate) struct Remover {
 }
 
 impl Remover {
-    /// Removes a file. Returns whether its space is freed later. Waits while the queue is full.
+    /// Removes a file, and returns whether its space will be freed in the background. Blocks while
+    /// the truncation queue is full.
     pub(crate) fn remove(&self, path: &Path) -> io::Result<bool> {
         let file = File::options().write(true).open(path);
         fs::remove_file(path)?;

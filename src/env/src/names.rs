@@ -49,7 +49,7 @@ impl Names for SystemNames {
         self.on_thread(move || {
             let mut names = crate::ptr::names_of(address);
             if names.is_empty() {
-                // The C library returns only one name, but consults more sources.
+                // Also query the C library, which returns only one name but consults more sources.
                 names.push(name_of(address)?);
             }
             Ok(names)
@@ -68,7 +68,7 @@ impl SystemNames {
             let permit = threads.acquire_owned().await.expect("semaphore should be open");
             let (sender, result) = oneshot::channel();
             std::thread::Builder::new().name("lookup".to_string()).spawn(move || {
-                // The caller may be gone.
+                // Sending fails if the caller was canceled, which is harmless.
                 drop(sender.send(call()));
                 drop(permit);
             })?;

@@ -7,12 +7,14 @@ use std::time::Duration;
 
 /// How long background work may run, summed over its steps, before it must pause.
 ///
-/// The pause is a real sleep, not a yield. The kernel often puts a thread that this one has woken,
-/// such as the fsync thread, on the same core, where it can't run until this thread sleeps.
+/// The pause must be a sleep rather than a yield. When this thread wakes another, such as the fsync
+/// thread, the kernel often schedules both on the same core, so the woken thread cannot run until
+/// this one sleeps.
 pub const BURST: Duration = Duration::from_micros(300);
 /// The minimum pause, limited by timer resolution.
 const REST_MIN: Duration = Duration::from_millis(1);
-/// The maximum pause. A disk stall counts as work, but must not cause a long pause.
+/// The maximum pause. Time spent on a stalled disk is measured as work, and would otherwise cause
+/// an equally long pause.
 const REST_MAX: Duration = Duration::from_millis(50);
 
 /// Pauses for as long as the preceding work took, within fixed bounds, so that background work uses

@@ -81,7 +81,8 @@ impl Disk for RealDisk {
         let remover = self.remover.clone();
         let path = path.to_path_buf();
         Box::pin(async move {
-            // A file that is still open can't be freed in steps.
+            // Wait for pending closes first, because a file that is still open cannot be truncated
+            // incrementally.
             self.threads.await_clean_up().await;
             self.threads.write(move || remover.remove(&path).map(drop)).await
         })
@@ -229,8 +230,8 @@ impl RealDisk {
 fn list(dir: &Path) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(dir)? {
-        // A name that is not UTF-8 is not one of our files, and its lossy form matches none of
-        // them.
+        // Lossy conversion is safe here: all our file names are UTF-8, and a converted non-UTF-8
+        // name cannot match any of them.
         names.push(entry?.file_name().to_string_lossy().into_owned());
     }
     names.sort();

@@ -152,7 +152,7 @@ impl Resolver {
     ) -> Result<(), ()> {
         let Query { entry, ended_before } = query;
 
-        // The name may have moved, so prefer a fresh result if it comes quickly.
+        // The name may now resolve to a different address, so wait briefly for a fresh result.
         let refreshed = entry.lookups.wait_for(|lookups| lookups.is_fresh(ended_before));
         self.clock.within(CONFIRMATION, refreshed).await;
 
@@ -204,8 +204,8 @@ impl Default for Resolver {
 }
 
 impl<T> Lookups<T> {
-    /// Whether a caller has nothing newer to wait for: no lookup is running, or one has ended since
-    /// the caller saw the count `ended_before`.
+    /// Whether the result is fresh enough for the caller to stop waiting. This is the case if no
+    /// lookup is running, or if the number of finished lookups has grown past `ended_before`.
     fn is_fresh(&self, ended_before: u64) -> bool {
         self.running == 0 || self.ended > ended_before
     }

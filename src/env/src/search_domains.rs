@@ -6,7 +6,8 @@
 
 /// The names to try if musl has not found `host`, in order. `conf` is the text of `resolv.conf`.
 ///
-/// There are none if `host` ends with a dot, or has so few dots that musl has tried them already.
+/// The result is empty if `host` ends with a dot, or if it has fewer than `ndots` dots, in which
+/// case musl has already tried the search domains.
 pub(crate) fn fallback_names(host: &str, conf: &str) -> Vec<String> {
     let mut domains = Vec::new();
     let mut dots_min = 1;

@@ -85,7 +85,7 @@ impl Queue {
         self.changed.notify_one();
     }
 
-    /// The next job; `None` after the file was closed.
+    /// Waits for the next job. Returns `None` once the file has been closed.
     fn next(&self) -> Option<Job> {
         let jobs = self.jobs.lock().expect("lock poisoned");
         let woken =

@@ -18,16 +18,18 @@ const PAGE_BYTES_MAX: u64 = 64 << 10;
 /// The distance to the second page that `seems_cached` probes. It exceeds the usual read-ahead.
 const FAR_BYTES: u64 = 16 << 20;
 
-/// Guesses whether the page cache has the file from `offset` on. A wrong guess only costs time.
+/// Estimates whether the file's contents from `offset` onward are in the page cache. A wrong result
+/// affects only performance.
 ///
-/// It also checks a distant page, because read-ahead may have cached just the next few.
+/// A distant page is probed too, because read-ahead may have cached only the pages right after
+/// `offset`.
 pub(crate) fn seems_cached(file: &File, offset: u64) -> bool {
     let left = file.metadata().map_or(0, |metadata| metadata.len().saturating_sub(offset));
     has_page(file, offset) && has_page(file, offset + FAR_BYTES.min(left / 2))
 }
 
-/// Whether the page cache has the file at `offset`. It uses `mincore`, because even a non-blocking
-/// read would make the kernel fetch the page.
+/// Whether the page at `offset` is in the page cache. Uses `mincore`, because even a non-blocking
+/// read would make the kernel load the page.
 fn has_page(file: &File, offset: u64) -> bool {
     let Ok(start) = libc::off_t::try_from(offset - offset % PAGE_BYTES_MAX) else { return false };
     let anywhere = std::ptr::null_mut();

@@ -5,7 +5,8 @@
 //! The consensus thread is thus woken once for many requests, and a connection thread once for many
 //! responses.
 //!
-//! Only threads that run `relay` take part. With a single thread, nothing here has any effect.
+//! Wakeups are batched only between threads that run `relay`. In a single-threaded process, this
+//! module has no effect.
 //!
 //! Invariant: if either list in a `Mailbox` is non-empty, its `relay` is running or has been woken.
 
@@ -31,7 +32,7 @@ struct Lists {
     leaving: Vec<Arc<Sleeper>>,
     /// Incoming wakeups, for tasks on this thread.
     arrived: Vec<Arc<Sleeper>>,
-    /// `None` once the relay has been woken.
+    /// The waker of this thread's `relay` task, or `None` if that task has already been woken.
     relay: Option<Waker>,
 }
 
@@ -64,7 +65,10 @@ pub async fn relay() {
     .await
 }
 
-/// Makes other threads wake `work` in batches. The result must be polled by one task only.
+/// Wraps the future `work` so that its wakeups from other threads are delivered in batches.
+///
+/// The returned future caches the waker of the task that polls it, so it must always be polled by
+/// the same task.
 pub fn batched<F: Future + Unpin>(mut work: F) -> impl Future<Output = F::Output> {
     let mut waker = None;
     poll_fn(move |cx| {
@@ -85,7 +89,7 @@ impl Mailbox {
         self.0.lock().expect("lock poisoned")
     }
 
-    /// Adds to the lists, and wakes the relay after unlocking.
+    /// Calls `add` with the lists locked, then releases the lock and wakes the `relay` task.
     fn add(&self, add: impl FnOnce(&mut Lists)) {
         let relay = {
             let mut lists = self.lock();

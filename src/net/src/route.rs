@@ -218,7 +218,7 @@ mod tests {
     use std::net::IpAddr;
     use std::sync::Arc;
 
-    /// Every name has the same two addresses.
+    /// A fake resolver that returns the same two addresses for every name.
     struct Two;
 
     impl Names for Two {

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-/// Formats a lease ID in hexadecimal as etcd does: -26 is `-1a`. An `i64` would give its two's
-/// complement, which no tool accepts as an ID.
+/// Formats a lease ID in signed hexadecimal as etcd does, so -26 becomes `-1a`. Formatting the
+/// `i64` directly would print its two's complement, which no tool accepts as an ID.
 pub struct LeaseId(pub i64);
 
 impl fmt::LowerHex for LeaseId {

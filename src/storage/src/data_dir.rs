@@ -143,7 +143,7 @@ impl DataDir {
             return Ok(true);
         }
 
-        // The vote files of another member say nothing about this log.
+        // Ignore vote files that belong to a different member than the WAL.
         let owners = segment::owners(&*self.disk, &dir, &names).await?;
         if owners.iter().any(|owner| *owner != vote.metadata) {
             return Ok(true);

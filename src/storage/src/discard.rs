@@ -5,7 +5,8 @@ use crate::error::{StorageError, is_gone};
 use detcd_env::Disk;
 use std::path::Path;
 
-/// Why a file may be deleted. No reason relies on another member having a copy of its data.
+/// The justification for deleting a file. None of these relies on another member having a copy of
+/// the data.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Expendable {
     /// The file was never renamed to its final name, so nothing depends on it.

@@ -36,7 +36,8 @@ pub async fn move_aside(
     root: &Path,
     wal_dir: Option<&Path>,
 ) -> Result<MovedAside, StorageError> {
-    // This comes first, because a full disk may have no room for the new directories.
+    // Release the disk reserves first, because a full disk may have no room for the new
+    // directories.
     let member = root.join("member");
     for dir in wal_dir.into_iter().chain([member.as_path()]) {
         remove_unneeded(disk, &dir.join(reserve::FILE_NAME)).await?;
@@ -56,10 +57,11 @@ pub async fn move_aside(
         move_all(disk, from, to, &names).await?;
     }
 
-    // Without `member`, etcd's old files would look like an import that was interrupted.
+    // Move etcd's old files too. If they were left behind without `member`, they would be mistaken
+    // for an interrupted import.
     move_all(disk, root, &target.data_dir, &["member.etcd", "member"]).await?;
 
-    // The old location will hold the log of the next member.
+    // Record the moved WAL's new path, because the replacement member will reuse the old one.
     if let Some(moved) = &target.wal_dir {
         location::write(disk, &target.data_dir.join("member"), moved).await?;
     }

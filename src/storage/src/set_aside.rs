@@ -72,8 +72,8 @@ impl SetAside {
         let wal_dir = member_dir.join("wal");
         let checkpoint_dir = member_dir.join("runs");
 
-        // Copy the votes first. They record how far the log reaches, so with newer votes the copy
-        // of the log would look truncated.
+        // Copy the vote files first. They record the WAL's end position, so if they were newer than
+        // the copied WAL, it would appear truncated.
         for name in ["vote.0", "vote.1"] {
             self.copy(&self.votes_dir.join(name), &member_dir.join(name)).await?;
         }

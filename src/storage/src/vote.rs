@@ -20,7 +20,7 @@ use std::sync::Arc;
 const NAMES: [&str; 2] = ["vote.0", "vote.1"];
 const MAGIC: [u8; 8] = *b"detcdVOT";
 const VERSION: u64 = 1;
-/// The magic, twelve numbers and the checksum.
+/// The size of a vote file: the magic number, twelve integer fields and the checksum.
 const FILE_BYTES: usize = 108;
 const CRC_AT: usize = FILE_BYTES - 4;
 
@@ -179,7 +179,7 @@ impl VoteFiles {
         self.newest.map(|stored| stored.vote)
     }
 
-    /// Checks that `wal` reaches as far as it did when the files were written.
+    /// Checks that `wal` extends at least to the end position recorded in the vote files.
     ///
     /// # Errors
     ///
@@ -368,7 +368,7 @@ mod tests {
     #[test]
     fn out_of_range_counter_is_corrupt_despite_valid_checksum() {
         let highest = COUNTER_MAX.unsigned_abs();
-        // IDs are hashes, so they have no bound.
+        // IDs are hashes, so any value is valid.
         let valid = Vote {
             metadata: WalMetadata { cluster_id: u64::MAX, member_id: u64::MAX },
             term: highest,

@@ -13,7 +13,8 @@ use std::time::Duration;
 
 /// Clock skew below this threshold is not corrected.
 const CLOCK_TOLERANCE_US: u64 = 250_000;
-/// Lines may begin this long after the start of a window, and still cover it.
+/// A recording is considered to cover the requested window if it starts at most this long after the
+/// window does.
 const WINDOW_SLACK_US: u64 = 2_000_000;
 /// Maximum number of addresses to query, regardless of the member lists.
 const ADDRESSES_MAX: usize = 256;
@@ -59,12 +60,12 @@ pub enum FetchError {
     Other(String),
 }
 
-/// Where the lines may come from.
+/// Which parts of a member's recording to fetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Depth {
     /// Only the last few minutes, from memory. Takes one request per member.
     Memory,
-    /// Also their files, if the window begins earlier.
+    /// Also read the recording files if the window starts before the in-memory history.
     Files,
 }
 
@@ -75,7 +76,7 @@ pub struct Fetched {
     pub observations: Observations,
     /// The responding address of each member, keyed by name.
     pub addresses: BTreeMap<String, String>,
-    /// The addresses that gave no recording.
+    /// The error for each address from which no recording could be fetched.
     pub failures: BTreeMap<String, FetchError>,
     /// Notes about incomplete recordings and corrected timestamps.
     pub notes: Vec<String>,
@@ -171,8 +172,8 @@ async fn ask_all(
     accepted
 }
 
-/// The members of the first cluster that some response lists, and that have not responded
-/// themselves.
+/// Returns the members that appear in a fetched member list but have not responded. Only the first
+/// cluster in `responses` is considered.
 fn missing_members(responses: &[Response]) -> impl Iterator<Item = &ListedMember> {
     let own = responses.iter().filter(|response| !is_of_other_cluster(response, responses));
     let lists = own.clone().filter_map(|response| response.recording.membership.as_ref());
@@ -181,7 +182,7 @@ fn missing_members(responses: &[Response]) -> impl Iterator<Item = &ListedMember
         .filter(move |member| !own.clone().any(|response| response.recording.is_of(member)))
 }
 
-/// Whether `response` names another cluster than the first of `responses` that names one.
+/// Whether the cluster ID of `response` differs from the first known cluster ID in `responses`.
 fn is_of_other_cluster(response: &Response, responses: &[Response]) -> bool {
     let first = responses.iter().find_map(cluster_id);
     first.zip(cluster_id(response)).is_some_and(|(first, own)| first != own)
@@ -204,8 +205,8 @@ fn accept(responses: &mut Vec<Response>, new: Response) -> Result<(), FetchError
     Ok(())
 }
 
-/// Whether two endpoints or URLs mean the same port. Either may lack the scheme, or have a wrong
-/// one.
+/// Whether two endpoints or URLs refer to the same host and port. The scheme is ignored, because it
+/// may be missing or wrong.
 pub fn is_same_port(one: &str, other: &str) -> bool {
     without_scheme(one) == without_scheme(other)
 }
@@ -231,7 +232,7 @@ async fn ask(
     Ok(Response { address: address.to_string(), recording, ahead_us, took_us })
 }
 
-/// `None` if the first line is torn.
+/// Parses a fetched recording. Returns `None` if its first line is incomplete.
 fn parse(address: &str, text: &str) -> Result<Option<Recording>, FetchError> {
     let mut parsed = Observations::default();
     parsed
@@ -288,7 +289,8 @@ async fn read_files(
         older.append(std::mem::take(recording));
         *recording = older;
 
-        // The newest file has grown meanwhile, but all recordings should end together.
+        // Drop the lines written to the newest file since the initial request, so that all members'
+        // recordings end at about the same time.
         if let Some(last) = recording.incarnations.last_mut() {
             last.lines.retain(|line| line.at <= present);
         }
@@ -327,7 +329,7 @@ fn align_clocks(responses: &mut [Response]) -> Vec<String> {
     notes
 }
 
-/// The listed members that have served no recording.
+/// Returns the known members whose recordings could not be fetched.
 fn unreached(fetched: &Fetched) -> Vec<Unreached> {
     let Fetched { observations, failures, .. } = fetched;
     let mut unreached = Vec::new();
@@ -356,8 +358,9 @@ mod tests {
     use futures::executor::block_on;
     use std::task::Poll;
 
-    /// Members that all have the same name. An address is `CLUSTER-ID-DELAY`, with the delay in
-    /// polls. Any other is refused.
+    /// A fake network whose members all have the same name. Addresses have the form
+    /// `CLUSTER-ID-DELAY`, where `DELAY` is the number of polls before the response. Connections to
+    /// any other address are refused.
     struct Namesakes;
 
     impl Network for Namesakes {

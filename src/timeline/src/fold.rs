@@ -1,5 +1,5 @@
-//! Turns a list of events into a timeline: the state of each member over time, and marks for what
-//! happened.
+//! Converts a list of events into a timeline, which holds each member's state over time and
+//! annotations for notable events.
 
 use crate::outage::outages;
 use crate::record::{Call, CallOutcome, Loss, Lost, Nanos, Record, TimedEvent, Watch, What};
@@ -189,7 +189,7 @@ impl OpenLane {
         self.plot_indexes(at);
     }
 
-    /// Handles a finished sync. If it was `slow` or longer, records a stall and returns its
+    /// Handles a completed fsync. If it took at least `slow`, records a stall and returns its
     /// annotation.
     fn synced(&mut self, at: Micros, took: Duration, slow: Micros) -> Option<(Kind, String)> {
         let took = whole_micros(took);
@@ -301,13 +301,13 @@ impl Fold<'_> {
                 lane.end_process(at, LaneState::Out);
                 self.mark(at, Some(member), Kind::Crash, format!("fails to start: {reason}"));
             }
-            // The member has refused to start, so its lane keeps showing that.
+            // Keep showing the startup failure in the member's lane after its process exits.
             What::Ended(_) if lane.open.state == LaneState::Out => {}
             What::Ended(loss) => {
                 let durable = lane.durable();
                 lane.end_process(at, LaneState::Down);
                 let words = match loss {
-                    // The fault that goes with this event already has a mark.
+                    // The corresponding fault is already annotated.
                     Loss::Gone => return,
                     Loss::Killed => format!("is killed; its log is durable to entry {durable}"),
                     Loss::PowerCut(lost) => {
@@ -513,7 +513,8 @@ fn losses(lost: &Lost) -> String {
     if texts.is_empty() { String::new() } else { format!(" ({})", texts.join(", ")) }
 }
 
-/// `, revision N`, or nothing for 0, which stands for a revision that a flight recording lacks.
+/// Returns `, revision N`, or an empty string if `revision` is 0, which means that it was not
+/// recorded.
 fn revision_suffix(revision: i64) -> String {
     if revision == 0 { String::new() } else { format!(", revision {revision}") }
 }

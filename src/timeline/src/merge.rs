@@ -15,7 +15,8 @@ use std::time::Duration;
 
 /// Syncs that take longer than this are shown as stalls.
 const SLOW_SYNC: Duration = Duration::from_millis(100);
-/// A member that serves no clients for less than this is only starting or stopping.
+/// A member that rejects clients for less than this long is assumed to be starting up or shutting
+/// down.
 const NOT_SERVING_MIN_US: u64 = 3 * SECOND;
 
 /// Builds a record from the recordings and their diagnosed faults.
@@ -189,7 +190,8 @@ impl Merge<'_> {
         }
     }
 
-    /// The event that a member is the leader with this ID, or follows it.
+    /// Builds a role change event for `member`, which is the leader if it has the leader's ID and a
+    /// follower otherwise.
     fn role(&self, member: usize, term: u64, leader: u64) -> What {
         let leads = self.diagnosis.roster.ids.get(&leader) == Some(&member);
         let role = if leads { RoleName::Leader } else { RoleName::Follower };
@@ -273,8 +275,9 @@ impl Merge<'_> {
         self.push(at, Some(member), What::Reported(applied));
     }
 
-    /// Infers the roles of members without a recording. Whenever a recording names a new leader,
-    /// each of them that is not down is either that leader or taken to follow it.
+    /// Infers the roles of the members that have no recording. Whenever another recording reports a
+    /// new leader, each such member is assumed to be a follower, unless it is down or is the new
+    /// leader itself.
     fn seen_by_others(&mut self) {
         let mut leaders = Vec::new();
         for event in &self.events {
@@ -308,7 +311,8 @@ impl Merge<'_> {
             self.push(cause.from, member, What::Paused);
             self.push(cause.to, member, What::Resumed);
         } else if cause.kind.is_absence() {
-            // The fault may begin at the member's last line, which must come first.
+            // The fault may have the same timestamp as the member's last line, and must be ordered
+            // after that line.
             let what =
                 if cause.kind == Kind::Down { What::Ended(Loss::Gone) } else { What::Unseen };
             self.push((cause.from + 1).min(cause.to), member, what);

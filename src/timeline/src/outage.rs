@@ -59,7 +59,7 @@ struct Signs<'a> {
     leaderless: Periods,
     /// Each pause of a leader, with its name.
     paused_leaders: Vec<(Period, &'a str)>,
-    /// When the writes of simulated clients hung or failed, and none succeeded.
+    /// Periods when simulated clients' writes hung or failed and no write succeeded.
     unserved: Periods,
 }
 
@@ -99,7 +99,7 @@ impl Signs<'_> {
         Outage { from: period.start, to: period.end, what, why, is_partial }
     }
 
-    /// Describes a time in which members saw writes fail, although the cluster could commit.
+    /// Describes a period when writes failed on some members even though the cluster could commit.
     fn of_members(&self, period: Period) -> Outage {
         let failed = self.record.failed_writes.iter().filter(|one| overlap(&one.period, &period));
         let names = self.names(failed.map(|failed| failed.member).collect());
@@ -172,7 +172,7 @@ fn paused_leaders(timeline: &Timeline) -> Vec<(Period, &str)> {
     pauses
 }
 
-/// The times after the first election in which writes hung or failed, and none succeeded.
+/// Returns the periods after the first election when writes hung or failed and no write succeeded.
 fn unserved(record: &Record, timeline: &Timeline) -> Periods {
     let mut successes = Vec::new();
     let mut failures = Vec::new();
@@ -194,7 +194,7 @@ fn unserved(record: &Record, timeline: &Timeline) -> Periods {
     }
     let failures = Periods::of(failures);
 
-    // The successes divide the time from the first election to the last failure into gaps.
+    // Find the gaps between successful writes, from the first election to the last failed write.
     let first_leadership = timeline.leaderships.iter().find(|period| period.member.is_some());
     let mut borders = successes;
     borders.push(first_leadership.map_or(0, |leadership| leadership.from));
@@ -229,7 +229,8 @@ mod tests {
 
     const NANOS: Nanos = 1_000_000_000;
 
-    /// The outages, in seconds, of a run of a minute in which m0 leads from 2 s on.
+    /// Returns the outages, in seconds, of a one-minute run in which m0 becomes leader after two
+    /// seconds.
     fn outages_with(events: &[(u64, What)], writes: &[(Period, CallOutcome)]) -> Vec<String> {
         let leads = Event::RoleChanged { role: RoleName::Leader, term: 2, leader: 7 };
         let mut record = Record { names: vec!["m0".into()], end: 60 * NANOS, ..Record::default() };

@@ -25,7 +25,7 @@ pub fn live_page(timeline: &Timeline) -> String {
 
 fn draw(timeline: &Timeline, script: &str) -> String {
     let data = serde_json::to_string(timeline).expect("timeline should serialize to JSON");
-    // The data must not end the HTML element that contains it.
+    // Escape `<` so that the data cannot close the enclosing HTML element.
     let data = data.replace('<', "\\u003c");
     // Member names in the title must not be interpreted as placeholders either.
     let title = timeline.title.replace('&', "&amp;").replace('<', "&lt;").replace('{', "&#123;");

@@ -28,7 +28,7 @@ impl Periods {
         self.0.iter().cloned()
     }
 
-    /// Closes the gaps of at most `gap_us`.
+    /// Merges periods that are at most `gap_us` apart.
     pub(crate) fn bridged(&self, gap_us: u64) -> Periods {
         let mut joined: Vec<Period> = Vec::new();
         for period in self.iter() {

@@ -25,7 +25,7 @@ pub struct TimedEvent {
 pub enum What {
     /// The member's process started.
     Started,
-    /// A process starts that is not a Raft member, and so reports no role.
+    /// A process that is not a Raft member started. It never reports a role.
     Runs,
     /// The process failed to start for the given reason.
     Refused(String),
@@ -133,7 +133,8 @@ pub struct Watch {
 /// A period when a real cluster could not commit writes in time, or at all.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stoppage {
-    /// In microseconds: wall times in a diagnosis, and times since the start in a record.
+    /// The period in microseconds. A diagnosis uses wall-clock time, while a `Record` uses offsets
+    /// from its start.
     pub period: Range<u64>,
     /// What prevented progress.
     pub obstacle: Obstacle,
@@ -158,7 +159,7 @@ pub enum Obstacle {
 /// succeeded in between.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FailedWrites {
-    /// As in a [`Stoppage`].
+    /// The period, in the same units as in [`Stoppage`].
     pub period: Range<u64>,
     /// A position in the list of names.
     pub member: usize,
@@ -193,18 +194,19 @@ pub struct Record {
     pub events: Vec<TimedEvent>,
     /// The calls of all clients.
     pub calls: Vec<Call>,
-    /// For a real cluster, whose calls are not recorded: when it could not commit.
+    /// Periods when the cluster could not commit. Used only for real clusters, where client
+    /// requests are not recorded.
     pub stoppages: Vec<Stoppage>,
-    /// For a real cluster: when writes failed.
+    /// Periods when writes failed. Used only for real clusters.
     pub failed_writes: Vec<FailedWrites>,
     /// The streams of all watchers.
     pub watches: Vec<Watch>,
     /// The first violation.
     pub broken: Option<Broken>,
-    /// A sync that takes longer than this is worth showing.
+    /// The latency above which an fsync is shown as a stall.
     pub slow_sync: Nanos,
     /// End time.
     pub end: Nanos,
-    /// For a real cluster: the wall clock at moment 0, in microseconds since the Unix epoch.
+    /// The wall-clock start time, in microseconds since the Unix epoch. Set only for real clusters.
     pub wall_us: Option<u64>,
 }

@@ -5,9 +5,9 @@ use crate::utc::utc;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// How often a repeated message about a member is printed before it is only counted.
+/// How many times a repeated message about a member is printed. Further repeats are only counted.
 const REPEATS_MAX: usize = 3;
-/// The narrowest column for the names of members.
+/// The minimum width of the member name column.
 const NAME_COLUMNS: usize = 6;
 /// The width at which a `name: text` line of the heading wraps.
 const FACT_COLUMNS: usize = 100;
@@ -32,7 +32,8 @@ pub fn story(timeline: &Timeline) -> String {
     errors(&mut out, timeline);
     match &timeline.violation {
         Some(flag) => verdict(&mut out, timeline, flag),
-        // Nothing checks the guarantees of a real cluster.
+        // Guarantees are checked only in simulation, so there is no result to print for a real
+        // cluster.
         None if timeline.wall_us.is_some() => {}
         None => line(&mut out, format_args!("no guarantee was broken")),
     }
@@ -99,8 +100,9 @@ fn events(out: &mut String, timeline: &Timeline) {
     }
 }
 
-/// If a simulated cluster had a leader at its first fault, adds one line in place of all earlier
-/// events, and returns the time of that fault. Otherwise the start matters, and it returns 0.
+/// Summarizes a simulated cluster's startup in a single line, and returns the time of the first
+/// fault, where the detailed events begin. If the cluster had no leader at that time, the startup
+/// events are relevant, so this returns 0 instead.
 fn skip_start(out: &mut String, timeline: &Timeline) -> Micros {
     let Some(begin) = timeline.faults.iter().map(|fault| fault.from).min() else { return 0 };
     let is_broken_before = timeline.violation.as_ref().is_some_and(|flag| flag.at <= begin);
@@ -121,7 +123,7 @@ fn event_line(out: &mut String, timeline: &Timeline, at: Micros, who: &str, word
     let longest_name = timeline.members.iter().map(|lane| lane.name.len()).max().unwrap_or(0);
     let width = longest_name.max(NAME_COLUMNS);
     let at = moment(timeline, at);
-    // A recording from elsewhere must not control the terminal.
+    // Recordings are untrusted, so replace control characters to prevent terminal escape injection.
     let words = words.replace(char::is_control, " ");
     line(out, format_args!("{at:>11}  {who:width$} {words}"));
 }
@@ -165,7 +167,7 @@ fn leaders(out: &mut String, timeline: &Timeline) {
     }
 }
 
-/// Adds the times in which writes failed or could not commit, each with its reason.
+/// Prints the periods when writes failed or could not commit, each with its reason.
 fn outages(out: &mut String, timeline: &Timeline) {
     if timeline.outages.is_empty() {
         line(out, format_args!("no outage was seen"));
@@ -237,7 +239,8 @@ fn errors(out: &mut String, timeline: &Timeline) {
     }
 }
 
-/// Adds the broken guarantee. If it is about the members' logs, adds how far each was durable.
+/// Prints the violated guarantee. If it concerns the Raft logs, also prints each member's durable
+/// index.
 fn verdict(out: &mut String, timeline: &Timeline, flag: &Flag) {
     let at = moment(timeline, flag.at);
     line(out, format_args!("BROKEN at {at}: {}: {}", flag.guarantee, flag.words));

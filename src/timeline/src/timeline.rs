@@ -15,13 +15,13 @@ pub struct Timeline {
     pub(crate) title: String,
     pub(crate) facts: Vec<(String, String)>,
     pub(crate) end: Micros,
-    /// For a real cluster: the wall clock at moment 0, in microseconds since the Unix epoch.
+    /// The wall-clock start time, in microseconds since the Unix epoch. Set only for real clusters.
     pub wall_us: Option<u64>,
     pub(crate) members: Vec<Lane>,
     /// Consecutive periods that cover the whole timeline, each with one leader or with none.
     #[serde(rename = "reigns")]
     pub leaderships: Vec<Leadership>,
-    /// The times in which writes failed or could not commit, sorted and without overlaps.
+    /// Sorted, disjoint periods when writes failed or could not commit.
     pub outages: Vec<Outage>,
     pub(crate) faults: Vec<Band>,
     pub(crate) clients: Vec<String>,
@@ -52,7 +52,7 @@ pub struct Arrow {
     pub text: String,
 }
 
-/// The state of a member during some time.
+/// A member's state during one span of the timeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum LaneState {
@@ -89,7 +89,7 @@ pub(crate) struct Lane {
     pub(crate) index: Vec<(Micros, u64, u64)>,
     /// The member's reported durable index over time. Empty unless a log guarantee was violated.
     pub(crate) durable: Vec<(Micros, u64)>,
-    /// Slow syncs: from, to.
+    /// The start and end time of each slow fsync.
     pub(crate) stalls: Vec<(Micros, Micros)>,
     pub(crate) pauses: Vec<(Micros, Micros)>,
 }
@@ -116,9 +116,10 @@ pub struct Outage {
     pub to: Micros,
     /// What was seen, such as `writes failed` or `some writes to m3 timed out`.
     pub(crate) what: String,
-    /// The rest of that sentence, such as `, because there was no leader`. It may be empty.
+    /// The explanation to append to `what`, such as `, because there was no leader`. May be empty.
     pub(crate) why: String,
-    /// Whether it was seen only from a minority, so that the other members may have served.
+    /// Whether only a minority of members observed the outage, in which case the others may still
+    /// have been serving clients.
     pub(crate) is_partial: bool,
 }
 
@@ -219,7 +220,8 @@ impl Timeline {
         self.leaderless(HANDOVER_MAX).into_iter().max_by_key(|(from, to)| to - from)
     }
 
-    /// Whether only a minority was seen at this time, so that the others may have had a leader.
+    /// Whether the observations at time `at` cover only a minority of members, in which case the
+    /// others may have had a leader.
     pub(crate) fn is_partial_at(&self, at: Micros) -> bool {
         self.outages.iter().any(|one| one.is_partial && (one.from..one.to).contains(&at))
     }
@@ -229,7 +231,7 @@ impl Timeline {
         self.outages.iter().max_by_key(|outage| outage.to - outage.from)
     }
 
-    /// The time in which writes failed or could not commit: the sum of all `outages`.
+    /// Returns the total duration of all `outages`.
     pub fn outage_time(&self) -> Micros {
         self.outages.iter().map(|outage| outage.to - outage.from).sum()
     }

@@ -119,8 +119,9 @@ async fn inspect(file: Arc<dyn File>) -> Result<(i64, i64)> {
     Ok((revision, compact_revision))
 }
 
-/// Waits until the generation extends past the current time. It then spans the whole download,
-/// which shows that the snapshot did not come from a cluster restored in the meantime.
+/// Waits until the generation has been archived past the current time. The generation then covers
+/// the whole download, which proves that the snapshot did not come from a cluster that was restored
+/// in the meantime.
 async fn await_recorder(context: &Context, generation: GenerationId, revision: i64) -> Result<()> {
     let downloaded_at = context.clock.now();
 

@@ -69,7 +69,7 @@ impl<'a> Cleanup<'a> {
         Ok(())
     }
 
-    /// Deletes old heads and the leftovers of interrupted merges and uploads.
+    /// Deletes obsolete head files, and files left by interrupted merges and uploads.
     pub(crate) async fn sweep(&mut self, generation: &Generation) -> Result<()> {
         let mut unneeded = Vec::new();
         let mut heads = Vec::new();
@@ -85,7 +85,8 @@ impl<'a> Cleanup<'a> {
                     }
                 }
                 Name::Part(id, _) => {
-                    // Only a later base shows that this upload will never be completed.
+                    // An incomplete upload is known to be abandoned only once a later base snapshot
+                    // exists.
                     let next = generation.bases.iter().find(|base| base.id >= *id);
                     if next.is_some_and(|base| base.id != *id) {
                         unneeded.push(*name);
@@ -135,7 +136,8 @@ impl<'a> Cleanup<'a> {
         let checked = self.archive.check_base(base).await;
         self.record_damage(Name::Base(*base), checked)?;
 
-        // Bases sort first, so an interruption never leaves a base without its parts or segments.
+        // Base files sort first and are deleted first, so an interruption never leaves a base
+        // snapshot without its parts or segments.
         let count = expired.len();
         self.delete(expired).await?;
         self.archive.report(Event::Expired(count));
@@ -172,7 +174,7 @@ impl<'a> Cleanup<'a> {
 fn precedes(name: &Name, base: &BaseName, generation: &Generation) -> bool {
     match name {
         Name::Base(BaseName { id, .. }) | Name::Part(id, _) => *id < base.id,
-        // The next archiver resumes from the last segment.
+        // Keep the last segment, because the next archiver resumes from it.
         Name::Segment(segment) if segment.to == generation.end => false,
         // On an idle cluster, later segments share the base's revision and hold the timestamps. The
         // wall clock may have been set back, so the segment must be older by both clocks.
@@ -208,7 +210,8 @@ fn merge_runs<'a>(generation: &'a Generation, settings: &Settings) -> Vec<&'a [S
     runs
 }
 
-/// How many of the first `segments` fill an aligned block, within the limits and without a hole.
+/// Returns how many leading `segments` are contiguous and fill an aligned block of sequence
+/// numbers, without exceeding the merge limits.
 fn longest_block(segments: &[SegmentName], span_max: i64, size_bytes_max: usize) -> usize {
     let mut position = segments[0].from;
     let start = position.sequence;

@@ -69,7 +69,8 @@ impl Compactions {
             }
             // Later compactions have evicted the hash from the cache.
             Err(error) if error.is(detcd_proto::Error::Compacted) => Ok(None),
-            // A large store is still being hashed, so keep the connection.
+            // A timeout only means that the member is still hashing a large store, so keep the
+            // connection.
             Err(detcd_client::Error::Timeout) => Ok(None),
             Err(error) => Err(error.into()),
         }

@@ -20,7 +20,7 @@ pub struct Status {
     pub archived_revision: i64,
     /// The revision of the cluster when it last responded.
     pub cluster_revision: i64,
-    /// All writes that were acknowledged before this moment are in the store.
+    /// All writes acknowledged before this time have been archived.
     pub complete_at: Option<Mono>,
     /// The base from which the end of the generation can be restored. `None` while there is none.
     pub base: Option<BaseName>,
@@ -52,15 +52,17 @@ pub(super) struct Shared {
     /// A connection to the member that is being followed.
     pub(super) client: Option<Client>,
     pub(super) is_stopping: bool,
-    /// Asks for a segment even if the cluster is idle, so that the time of a new base is covered.
+    /// Requests a segment flush even if the cluster is idle, so that the generation covers the time
+    /// at which a new base snapshot was taken.
     pub(super) wants_flush: bool,
     /// The number of watch stalls since the watch last caught up.
     pub(super) stall_count: u32,
     /// Whether any write has failed for lack of space since startup.
     pub(super) was_full: bool,
-    /// The last verification has found damage, so older files may be the only good ones.
+    /// Whether retention is paused because the last verification found damage, in which case older
+    /// files may be the only intact ones.
     pub(super) is_retention_paused: bool,
-    /// This base, or a segment after it, is damaged.
+    /// A base snapshot that cannot be used because it or a later segment is damaged.
     pub(super) unusable_base: Option<BaseName>,
 }
 

@@ -1,4 +1,4 @@
-//! The maintenance loop, which takes bases and cleans up, one task at a time.
+//! The maintenance loop, which takes base snapshots and cleans up old files, one task at a time.
 
 use super::base;
 use super::cleanup::Cleanup;
@@ -101,7 +101,8 @@ impl<'a> Maintenance<'a> {
             return Err(Error::NoGeneration(id.number));
         };
 
-        // A failed base must not prevent the cleanup, which may make room for it.
+        // Run the cleanup even if taking a base snapshot fails, because it may free the space that
+        // the snapshot needs.
         let base = self.usable_base(generation);
         self.publish(id, base);
         if clock.now() >= self.next_base_attempt
@@ -113,7 +114,8 @@ impl<'a> Maintenance<'a> {
             self.base_backoff = backoff_max.min(self.base_backoff * 2);
         }
 
-        // Merging fails on a full store, which is when retention is needed most.
+        // Apply retention even if merging fails. Merging fails when the store is full, which is
+        // when retention is needed most.
         let merged = self.merge(&catalog).await;
         self.expire(&catalog).await?;
         merged
@@ -133,7 +135,8 @@ impl<'a> Maintenance<'a> {
         self.context.shared().status.defect_count = defects.len();
     }
 
-    /// The newest base, if the end of the generation can be restored from it as far as is known.
+    /// Returns the newest base snapshot, unless known damage prevents restoring the end of the
+    /// generation from it.
     fn usable_base(&self, generation: &Generation) -> Option<BaseName> {
         let base = *generation.bases.last()?;
         let segments =
@@ -146,7 +149,8 @@ impl<'a> Maintenance<'a> {
         if is_damaged { None } else { Some(base) }
     }
 
-    /// Takes a base if there is none, if it is old, or if users have changed.
+    /// Takes a base snapshot if there is none, if the latest one is too old, or if users or roles
+    /// have changed.
     async fn renew_base(
         &mut self,
         generation: &Generation,

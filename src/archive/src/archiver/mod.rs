@@ -121,8 +121,8 @@ impl Archiver {
     async fn claim(&self, endpoint: &str, started_at: Mono) -> Result<(Claim, Catalog)> {
         let Context { archive, clock, settings, .. } = &*self.context;
 
-        // A misconfigured archiver must fail before it displaces one that works. Listing the roles
-        // needs the same permission as a snapshot.
+        // Check permissions first, so that a misconfigured archiver fails before it supersedes a
+        // working one. Listing roles requires the same permission as taking a snapshot.
         let mut client = self.context.connect(endpoint).await?;
         let header = cluster::current(&mut client).await?;
         client.call_without_failover(AuthRoleListRequest {}).await?;
@@ -158,7 +158,8 @@ impl Archiver {
     /// cluster ID is not enough, because a staging cluster with the same peer URLs and token has
     /// the same ID.
     async fn check_history(&self, generation: &Generation, mut client: Client) -> Result<()> {
-        // This read follows the listing, because another archiver may be extending the generation.
+        // Read the cluster's revision after listing the archive, because another archiver may still
+        // be extending the generation.
         if cluster::current(&mut client).await?.revision < generation.last_revision() {
             return Err(Error::Diverged(generation.last_revision()));
         }

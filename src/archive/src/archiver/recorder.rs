@@ -18,7 +18,7 @@ pub(super) struct Recorder<'a> {
     claim: Claim,
     /// The newest generation at startup, kept until its last segment has been read.
     inherited: Option<Generation>,
-    /// `None` between two generations.
+    /// The end of the current generation, or `None` if the next generation has not started yet.
     tail: Option<Tail>,
     /// The cluster of the newest generation.
     cluster_id: Option<u64>,
@@ -88,8 +88,9 @@ impl<'a> Recorder<'a> {
     /// Records that an endpoint reached a different cluster. Returns whether the archived cluster
     /// should be considered replaced.
     ///
-    /// One wrong endpoint must not stop the backup, so all endpoints must agree. If the operator
-    /// expects a new cluster, which may have fewer members, it is enough to have tried the others.
+    /// A single misconfigured endpoint must not stop the backup, so every endpoint must report a
+    /// different cluster. If the operator expects a new cluster, which may have fewer members, the
+    /// other endpoints only need to have been tried.
     fn record_foreign(&mut self, attempt: usize) -> bool {
         let endpoint_count = self.context.config.endpoints.len();
         let endpoint = attempt % endpoint_count;
@@ -120,7 +121,8 @@ impl<'a> Recorder<'a> {
             return Err(Error::Diverged(revision));
         }
 
-        // The new generation may start at the revision that was too large, which its base covers.
+        // The new generation may start at the revision whose watch response was too large. Skip
+        // that revision, since the new base snapshot includes it.
         let skips_overlap = self.was_too_large && tail.stored.sequence == 0;
         let generation = tail.generation.number;
         let session = Session::open(self.context, tail, client, skips_overlap).await?;

@@ -13,7 +13,8 @@ use detcd_env::Mono;
 use detcd_proto::etcdserverpb::StatusRequest;
 use std::collections::VecDeque;
 
-/// The maximum number of marks queued for a lagging watch. Further marks are dropped.
+/// The maximum number of timestamped revisions (`Mark`s) to queue while the watch is lagging.
+/// Further ones are dropped.
 const WAITING_MARKS_MAX: usize = 100_000;
 /// The number of poll intervals between auth checks. In etcd, each check is a Raft entry.
 const AUTH_POLL_INTERVALS: u32 = 5;
@@ -23,7 +24,8 @@ pub(super) struct Session<'a> {
     tail: &'a mut Tail,
     client: Client,
     feed: Feed,
-    /// The last revision of the generation when the watch was opened. The watch repeats it.
+    /// The generation's last revision when the watch was opened. The watch delivers this revision
+    /// again, so that it can be compared with the archive.
     overlap: i64,
     compactions: Compactions,
     next_auth_poll: Mono,
@@ -74,8 +76,8 @@ impl<'a> Session<'a> {
 
     /// Checks that the cluster's Raft log has not become shorter, and records its length.
     ///
-    /// A restored or emptied cluster starts a new log. This detects it even if its revision was
-    /// bumped or happens to have the same events as the archive's.
+    /// A cluster that was restored or wiped starts a new Raft log. This check detects such a
+    /// cluster even if its revision was bumped, or if its events happen to match the archived ones.
     async fn check_raft_index(&mut self) -> Result<()> {
         let header = cluster::current(&mut self.client).await?;
         cluster::check_id(self.tail.generation.cluster_id, header.cluster_id)?;
@@ -94,8 +96,8 @@ impl<'a> Session<'a> {
 
     /// Verifies that the member has the generation's last revision, with identical events.
     ///
-    /// The number alone proves nothing: two restores of different snapshots can be bumped to the
-    /// same revision, and etcd keeps its cluster ID.
+    /// Comparing revision numbers is not enough: clusters restored from different snapshots can be
+    /// bumped to the same revision, and etcd keeps its cluster ID across a restore.
     async fn check_overlap(&mut self) -> Result<()> {
         let revision = self.overlap;
         if cluster::is_compacted(&mut self.client, revision).await? {
@@ -127,11 +129,11 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Records the digest for the next session, since a new generation has nothing to compare it
-    /// with.
+    /// Records the digest of the watch's first revision for the next session to verify. Used for a
+    /// new generation, which has no digest to compare against yet.
     async fn adopt_overlap(&mut self) -> Result<()> {
-        // In that case the watch may send nothing. If it does send the revision, `receive` records
-        // the digest.
+        // If compaction removed the revision's events, the watch may send nothing, so do not wait.
+        // If the revision does arrive, `receive` records its digest.
         if self.may_lack_overlap().await? {
             return Ok(());
         }
@@ -141,12 +143,14 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    /// A compaction at a revision may remove some or all of its events.
+    /// Whether the member may lack events of the `overlap` revision. Compacting at a revision can
+    /// remove some or all of that revision's events.
     async fn may_lack_overlap(&mut self) -> Result<bool> {
         cluster::is_compacted(&mut self.client, self.overlap - 1).await
     }
 
-    /// The digest of the watch's first revision, or `None` if it stays silent.
+    /// Returns the digest of the first revision that the watch delivers, or `None` if it delivers
+    /// nothing in time.
     async fn first_digest(&mut self) -> Result<Option<u32>> {
         let received =
             self.context.clock.within(self.context.watch_timeout(), self.feed.next()).await;

@@ -5,7 +5,7 @@ use std::time::Duration;
 /// Archiver settings. Durations and sizes must be nonzero.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// How often the time is recorded.
+    /// How often the cluster's current revision is read and recorded with a timestamp.
     pub poll_interval: Duration,
     /// How often new revisions are written. It is rounded to a multiple of `poll_interval`.
     pub flush_interval: Duration,

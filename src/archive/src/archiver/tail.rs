@@ -142,7 +142,8 @@ impl Tail {
         context.archive.write(Name::Segment(name), self.segment.encode_to_vec()).await?;
         context.archive.write(Name::Head(self.generation, to), Vec::new()).await?;
 
-        // If there is no successor yet, any future one will see this segment and continue after it.
+        // Check that no other archiver has taken over. Any that starts after this check will see
+        // this segment and resume after it.
         context.archive.check_claim(to.writer).await
     }
 }

@@ -251,7 +251,7 @@ async fn delete_old(dir: &Path, keep: usize, newest: &Path, revision: i64) -> Re
             Ok(old_revision) if old_revision > revision => {}
             Ok(_) => {
                 fs::remove_file(path)?;
-                // Most backups have no marker.
+                // Ignore the error, because only unverified backups have a marker file.
                 fs::remove_file(marker_of(path)).ok();
             }
             Err(error) => eprintln!(

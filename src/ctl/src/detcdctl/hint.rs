@@ -17,7 +17,8 @@ use futures::future::{join, join_all};
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
 
-/// The timeout for probing the endpoints after an error. A shorter command timeout replaces it.
+/// The timeout for probing the endpoints after an error. The command timeout is used instead if it
+/// is shorter.
 const EXAMINATION_MAX: Duration = Duration::from_secs(1);
 const PAGE_BYTES_MAX: usize = 1 << 16;
 const NO_LEADER: &str =

@@ -138,7 +138,8 @@ impl Options {
 
     /// Parses the options from the command line and the environment. May ask for a password.
     pub(crate) fn read(matches: &ArgMatches) -> Result<Options> {
-        // This comes before parsing, to help find an invalid value in a forgotten variable.
+        // Print the raw values before parsing them, so that the user can trace a parse error to a
+        // forgotten environment variable.
         if parse_bool(&last_text(matches, "debug")) == Some(true) {
             print_values(matches);
         }

@@ -70,7 +70,7 @@ impl PartialFile {
 
 impl Drop for PartialFile {
     fn drop(&mut self) {
-        // After `publish` there is no such file.
+        // Ignore the error: after `publish`, the temporary path no longer exists.
         fs::remove_file(&self.path).ok();
     }
 }

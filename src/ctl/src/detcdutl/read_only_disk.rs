@@ -32,7 +32,8 @@ impl Disk for ReadOnlyDisk {
         self.0.exists(path)
     }
 
-    /// Does not create the file: if it is missing, no member holds it.
+    /// Locks a file without creating it. If the lock file is missing, no member can be holding the
+    /// lock.
     fn lock<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, Box<dyn Send + Sync>> {
         Box::pin(async move {
             if !self.0.exists(path).await? {

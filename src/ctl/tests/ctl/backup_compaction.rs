@@ -25,8 +25,8 @@ fn a_backup_is_kept_although_its_revision_is_compacted_before_the_check() {
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut backup = command.spawn().unwrap();
 
-        // The member caches hashes at compact revisions, so make sure that most revisions aren't
-        // one.
+        // The member caches the hash at each compact revision, so make sure that most revisions are
+        // not compact revisions.
         while backup.try_wait().unwrap().is_none() {
             printed(&endpoint, &format!("compaction {}", revision - 1), "");
             for _ in 0..2 {

@@ -7,7 +7,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-/// The size of all values. A whole process, with its code and buffers, must stay below it.
+/// The total size of the values. A command's peak memory usage, including its code and buffers,
+/// must stay below this.
 const VALUES_MIB: u64 = 96;
 
 /// Runs the client in `dir`, and returns its peak resident memory in MiB.

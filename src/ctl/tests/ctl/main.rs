@@ -1,5 +1,5 @@
-//! Tests `detcdctl` against real processes, covering its output, the commands in the guide familiar
-//! to etcd users, and `doctor` findings.
+//! Tests `detcdctl` against real server processes. Covers its output, the guide's commands for etcd
+//! users, and the findings of `doctor`.
 //!
 //! `testdata/commands.txt` lists commands and their expected output in the `harness::transcript`
 //! format. Apart from the hints, the output matches etcdctl 3.7.1. Set `REWRITE=1` to regenerate

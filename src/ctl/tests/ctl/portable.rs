@@ -7,7 +7,8 @@ use std::process::Command;
 use std::time::Duration;
 use std::{fs, io};
 
-/// With these, old values must be read from data files, while the newest are only in the log.
+/// These flags force old values to be read from data files, while the newest values exist only in
+/// the WAL.
 const FLAGS: [&str; 2] = ["--snapshot-count=20", "--resident-bytes=1000"];
 
 fn spawn_portable(cluster: &mut Cluster) -> io::Result<()> {

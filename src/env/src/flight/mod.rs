@@ -360,7 +360,8 @@ impl Output {
         loop {
             recorder.queued.notified().await;
 
-            // Read the flag first, so that the last write has all lines queued before `finish`.
+            // Read the flag before draining the queue, so that the final write includes every line
+            // queued before `finish` was called.
             let is_last = recorder.state().finishing;
             self.write(recorder).await;
             if is_last {

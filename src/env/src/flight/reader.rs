@@ -18,7 +18,7 @@ use tokio::sync::Mutex;
 
 /// A file is served in pieces of about this size.
 const PIECE_BYTES: u64 = 256 << 10;
-/// A longer line may be missing if it crosses the end of a piece.
+/// The maximum length of a line that spans two pieces. Longer lines that do so may be omitted.
 const LINE_BYTES_MAX: u64 = 16 << 10;
 /// How long a request may wait for other requests and for the disk.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -75,7 +75,7 @@ impl FlightReader {
             let start = u64::from(piece) * PIECE_BYTES;
             let end = start + PIECE_BYTES;
 
-            // The byte before the piece shows whether a line begins at its start.
+            // Start one byte early to determine whether the piece begins at a line boundary.
             let mut offset = start.saturating_sub(1);
             let length = file.len().await?.min(end + LINE_BYTES_MAX).saturating_sub(offset);
             if length == 0 {

@@ -96,7 +96,7 @@ fn is_at(file: &File, path: &Path) -> bool {
     }
 }
 
-/// Whether the file still has a name in some directory.
+/// Whether the file still has a directory entry, that is, has not been deleted.
 fn is_linked(file: &File) -> bool {
     file.metadata().is_ok_and(|metadata| metadata.nlink() > 0)
 }

@@ -40,7 +40,7 @@ struct Queue {
     must_reopen: bool,
 }
 
-/// Lines for one write.
+/// A batch of lines that is written with a single call.
 struct Batch {
     /// The newline-terminated lines.
     text: String,
@@ -108,8 +108,8 @@ impl Lines {
                 text.insert_str(0, &notice);
             }
 
-            // Log only the first consecutive error, since that line may go to the failing output
-            // too.
+            // Log only the first in a series of errors, because the error message may itself be
+            // sent to the failing output.
             let written = output.write(&text).await;
             match &written {
                 Ok(()) => lost_reported = lost,

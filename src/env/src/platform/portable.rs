@@ -109,7 +109,7 @@ impl Platform for Portable {
 
 /// Returns a sysconf(3) value, if available.
 fn system_value(name: c_int) -> Option<usize> {
-    // SAFETY: the call takes only an integer.
+    // SAFETY: `sysconf` takes no pointers and accepts any value for `name`.
     usize::try_from(unsafe { libc::sysconf(name) }).ok()
 }
 

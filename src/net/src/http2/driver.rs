@@ -25,8 +25,9 @@ const TURN_BYTES: Threshold = Threshold::new("driver/turn-bytes", 32 << 10, 256)
 /// A connection is busy if one round of I/O reads this many bytes or starts `BUSY_CALLS` requests.
 /// The server may then delay its next read.
 ///
-/// This also limits reads on a connection that is not yet busy. Those reads are never delayed, so
-/// if hundreds of connections start flooding simultaneously, other tasks wait for all of them.
+/// This is also the read limit for a connection that is not yet busy. It must be small because
+/// those reads are never delayed: if hundreds of connections start flooding at once, other tasks
+/// have to wait for one read on each.
 const BUSY_BYTES: Threshold = Threshold::new("driver/busy-bytes", 8 << 10, 128);
 const BUSY_CALLS: Threshold = Threshold::new("driver/busy-calls", 32, 1);
 

@@ -268,7 +268,7 @@ mod tests {
             }
         }
 
-        /// Long codes and the padding consist mostly of ones.
+        /// The input favors 1 bits, because long Huffman codes and padding consist mostly of them.
         #[test]
         fn huffman_decoding_matches_reference_decoder(
             texts in vec(vec(prop_oneof![any::<u8>(), 0xf0..=0xff_u8, Just(0xff)], 0..9), 20),

@@ -243,7 +243,8 @@ impl Session {
         self.is_narrow = true;
         self.announce(&[(frame::INITIAL_WINDOW_SIZE, NARROW_WINDOW)]);
 
-        // Windows stop growing after this, and a handler that asks for more must get a full one.
+        // Grow the stream window to its full size now, because windows no longer grow once the
+        // connection is throttled. A handler that asks for more data must still get a full window.
         while self.settings.stream_window < self.full_stream_window && self.can_double_windows() {
             self.double_windows();
         }
@@ -707,7 +708,8 @@ impl Session {
         Ok(())
     }
 
-    /// Sets the initial send window of all streams, even open ones. `review_windows` must follow.
+    /// Sets the initial send window of all streams, including open ones. The caller must call
+    /// `review_windows` afterward.
     pub(super) fn set_stream_window(&mut self, bytes: u32) {
         self.stream_send_window = bytes.into();
     }

@@ -98,7 +98,7 @@ proptest! {
                 assert_eq!(response.headers()["any"], value);
                 assert!(response.collect().await.unwrap().to_bytes() == body);
             };
-            // The second time, the headers may come from the table.
+            // Send each request twice, so that the second can use the HPACK dynamic table.
             futures::future::join_all(calls.iter().flat_map(|one| [call(one), call(one)])).await;
         });
     }
@@ -256,7 +256,8 @@ async fn stream_error_resets_only_that_stream() {
         (Code::Protocol, vec![with("name", b"two\nlines")]),
         (Code::Protocol, vec![with("connection", b"close")]),
         (Code::Protocol, vec![with("te", b"gzip")]),
-        // A header before the path, and then two different lengths.
+        // Malformed requests: a regular header before `:path`, and conflicting `content-length`
+        // values.
         (Code::Protocol, vec![frame(HEADERS, WHOLE, 1, b"\x82\x86\x90\x84")]),
         (Code::Protocol, vec![frame(HEADERS, WHOLE, 1, &[GET, b"\x5c\x011\x5c\x010"].concat())]),
         (Code::Protocol, vec![with("content-length", b"-1")]),

@@ -186,7 +186,8 @@ impl<'a> Search<'a> {
                 return Err(Refusal::UnknownIssuer);
             }
 
-            // Check this before the next signature. Any client can sign a long chain with its key.
+            // Check that the issuer is a valid CA before verifying the next signature, because any
+            // client can use its own key to sign a long chain.
             let is_root = i == chain.len() - 1;
             self.check_issuer(chain[i], is_root, &chain[..i]).map_err(Refusal::Invalid)?;
         }
@@ -311,8 +312,8 @@ fn is_valid_alternative_name(name: &GeneralName<'_>) -> bool {
     }
 }
 
-/// Whether an extension is either enforced here, or safe to ignore. An extension that restricts
-/// the certificate and can't be parsed is neither, even if it is not marked as critical.
+/// Whether an extension is either enforced here or safe to ignore. Returns false for a malformed
+/// extension that would restrict the certificate, even if it is not marked as critical.
 fn is_understood(extension: &X509Extension<'_>) -> bool {
     match extension.parsed_extension() {
         ParsedExtension::SubjectAlternativeName(names) => {

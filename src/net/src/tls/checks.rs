@@ -186,8 +186,8 @@ impl Checks {
         }
     }
 
-    /// The currently trusted CAs; `None` with `--peer-auto-tls`. The system's are loaded at first
-    /// use, unless a `Reloader` has done that.
+    /// Returns the currently trusted CAs, or `None` with `--peer-auto-tls`. The system CAs are
+    /// loaded on first use, unless a `Reloader` has already loaded them.
     fn trusted(&self) -> Result<Option<Arc<Trusted>>, Error> {
         match &self.cas {
             CaSource::None => Ok(None),
@@ -241,8 +241,8 @@ impl Checks {
         if !names.is_empty() {
             let SubjectNames { common_name, uris } = leaf.name();
 
-            // A CA may control one kind of name while letting its clients choose the other, so an
-            // entry never matches both.
+            // Each entry matches either common names or URIs, never both, because a CA may validate
+            // one kind of name while letting its clients choose the other freely.
             let is_allowed = names.iter().any(|name| {
                 if name.contains("://") { uris.contains(name) } else { *name == common_name }
             });

@@ -332,7 +332,7 @@ impl AsyncRead for MemberConnection {
                     _ => connector.record_failure("the server does not speak HTTP/2".to_string()),
                 }
             }
-            // Nothing was read although there was room, so the stream has ended.
+            // A zero-byte read into a buffer with free space means EOF.
             Ok(()) if uses_tls && buffer.remaining() > 0 => {
                 connector.record_failure(CLOSED_AFTER_HANDSHAKE.to_string());
             }

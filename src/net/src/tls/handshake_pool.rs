@@ -10,7 +10,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use tokio::sync::{Notify, Semaphore};
 
-/// The number of lanes. Addresses that share a lane queue behind each other.
+/// The number of queues ("lanes") across which client addresses are distributed. Handshakes from
+/// addresses in the same lane wait for each other.
 const LANES: usize = 64;
 
 /// Runs the handshakes for one kind of port, so that a flood on another port does not delay them.

@@ -23,7 +23,7 @@ pub struct Reloaded<T> {
     /// The files' stamps, taken before the last read so that the next check detects any change made
     /// during the read.
     seen: Mutex<Vec<Option<Stamp>>>,
-    /// Never held while reading a file.
+    /// The most recently loaded value. This lock is never held during file I/O.
     current: Mutex<Current<T>>,
 }
 

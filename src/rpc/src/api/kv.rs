@@ -114,8 +114,9 @@ struct Chunks {
     cursor: RangeCursor,
     /// The header of the whole response.
     header: ResponseHeader,
-    /// The chunk that was read but not sent yet. Only the last chunk has a header, and a chunk is
-    /// known to be the last one only when no other follows.
+    /// The chunk that has been read but not yet sent. It is held back because only the last chunk
+    /// carries a header, and we must try to read another chunk to know whether this one is the
+    /// last.
     waiting: Option<Vec<KeyValue>>,
     /// The key limit for the next chunk, which doubles with each chunk.
     keys_max: usize,

@@ -126,8 +126,8 @@ async fn renew(
     request: Result<LeaseKeepAliveRequest, Status>,
 ) -> Result<LeaseKeepAliveResponse, Status> {
     let request = request?;
-    // Each renewal in progress holds a reference to the stream, so the reference count says how
-    // many must be charged.
+    // Each in-flight renewal holds a reference to the stream, so the reference count gives the
+    // number of renewals to charge memory for.
     stream.caller.permit.keep(Arc::strong_count(&stream) * ALIVE_BYTES).map_err(to_status)?;
 
     let id = request.id;

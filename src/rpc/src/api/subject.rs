@@ -30,7 +30,7 @@ fn write(key: &Bytes, range_end: &Bytes) -> Keys {
     Keys { written: true, ..read(key, range_end) }
 }
 
-/// A write, which is also a read if it returns the previous values.
+/// The audit subject of a write. It also counts as a read if it returns the previous values.
 fn change(key: &Bytes, range_end: &Bytes, prev_kv: bool) -> Vec<Keys> {
     let mut keys = vec![write(key, range_end)];
     if prev_kv {
@@ -45,8 +45,9 @@ fn queue(name: &Bytes) -> Keys {
     read(&prefix, &prefix_end(&prefix))
 }
 
-/// The audit subject of Lock and Campaign. They read the keys of all waiters for `name`, and add
-/// one. Its name depends on the lease, so the whole prefix is recorded as written.
+/// The audit subject of Lock and Campaign, which read the keys of all waiters for `name` and create
+/// a key for the caller. That key depends on the lease ID, so the whole prefix is recorded as
+/// written.
 fn enter_queue(name: &Bytes, lease: i64) -> Subject {
     of_session(vec![Keys { written: true, ..queue(name) }, queue(name)], lease)
 }

@@ -480,8 +480,8 @@ mod tests {
     use super::*;
     use prost_reflect::DescriptorPool;
 
-    /// The compiler checks that a handler matches its request type, but not that both match their
-    /// row.
+    /// The compiler checks that each handler matches its request type, but not that they belong to
+    /// the RPC named in their row.
     #[test]
     fn rpc_table_matches_proto_files() {
         let pool = DescriptorPool::decode(detcd_proto::DESCRIPTORS).unwrap();

@@ -128,7 +128,8 @@ impl WatchStream {
                 self.reservation = None;
             }
 
-            // The hub offers its next events, and hands them over only if their memory is reserved.
+            // Take the next batch of events from the watch hub only if memory has been reserved for
+            // it.
             let mut next = None;
             let polled = self.session.poll_next(cx, &mut |batch| {
                 next = Some(batch);
@@ -158,7 +159,8 @@ impl WatchStream {
         }
     }
 
-    /// Charges the client for events queued in the hub. Small amounts are free.
+    /// Charges the client's memory budget for events queued in the watch hub. Small amounts are not
+    /// charged.
     fn charge_buffered(&mut self, bytes: usize) {
         let bytes = if bytes > FREE_BYTES.get() { bytes } else { 0 };
         if bytes != self.buffered_bytes {

@@ -139,7 +139,7 @@ impl ClientCalls {
         let output_bytes = output - output % BUFFER_STEP_BYTES.get();
 
         if unread_bytes != self.unread_bytes || output_bytes != self.output_bytes {
-            // The output buffer grows by doubling.
+            // Allow for unused capacity in the output buffer, which grows by doubling.
             permit.set(Charge::Buffered, unread_bytes + 2 * output_bytes);
         }
 
@@ -269,7 +269,8 @@ impl Started {
                 if !self.is_grpc {
                     *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
                 }
-                // After `CANCEL`, etcd's client would not resume its watches.
+                // Reset with `INTERNAL_ERROR`, because etcd's client does not resume its watches
+                // after `CANCEL`.
                 self.call.abort(response, Code::Internal);
             }
             () = deadline::passed(&*self.client.listener.clock, self.deadline) => {

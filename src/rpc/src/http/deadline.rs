@@ -44,7 +44,7 @@ fn duration(value: &[u8]) -> Option<Duration> {
         _ => return None,
     };
 
-    // `parse` would accept a sign.
+    // Require a leading digit, because `str::parse` would also accept a sign.
     if !digits.first()?.is_ascii_digit() {
         return None;
     }

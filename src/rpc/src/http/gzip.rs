@@ -157,7 +157,8 @@ impl Expanding {
             return Err(io::Error::other("gzip: invalid checksum"));
         }
 
-        // Hold back the last bytes until the checksum is verified, or the request would be served.
+        // Withhold the last bytes until the checksum is verified, so that a corrupt request never
+        // reaches its handler.
         if is_whole && !is_last {
             return Ok(Bytes::new());
         }

@@ -13,7 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// `/health` fails once the WAL has been stalled for this long, or for the request timeout if that
-/// is longer. etcd's fails after the request timeout, because its reads wait for its WAL.
+/// is longer. In etcd, the check fails after the request timeout, because reads there block on the
+/// WAL.
 const WAL_STALL_MAX: Duration = Duration::from_secs(10);
 
 /// The server state used by probes and other plain HTTP endpoints.
@@ -61,7 +62,8 @@ impl Check {
                 if corrupt { Some("alarm activated: CORRUPT".to_string()) } else { None }
             }
             Check::SerializableRead | Check::LinearizableRead => match not_serving(state) {
-                // A failed liveness probe causes a restart, so some states pass without serving.
+                // A failed liveness probe causes a restart, so in some member states the probe
+                // passes even though the member is not serving clients.
                 Some(_) if kind == "livez" && state.rules().is_live => None,
                 Some(reason) => Some(reason),
                 None => read(pages, self == Check::SerializableRead).await,

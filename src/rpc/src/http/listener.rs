@@ -208,8 +208,9 @@ impl HttpListener {
         }
     }
 
-    /// Admits a new connection. Returns its permit, and whether the port was full. A full port
-    /// evicts an unauthenticated connection; if it has none, there is no permit.
+    /// Admits a new connection. Returns its permit and whether the port was at its connection
+    /// limit. At the limit, an unauthenticated connection is evicted to make room. If there is none
+    /// to evict, no permit is returned.
     pub(crate) fn permit(&self, from: Option<IpAddr>) -> (Option<Permit>, bool) {
         let port = self.role.port();
         let limit =

@@ -58,7 +58,8 @@ pub fn serve(
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let stopped = Arc::new(Signal::new(false));
-        // Nothing is sent. Each connection holds a sender, so the channel closes when all are gone.
+        // This channel carries no messages. Each connection holds a sender, so the channel closes
+        // once all connections have closed.
         let (open, mut all_closed) = mpsc::channel::<()>(1);
         let failures = detcd_env::RateLimiter::default();
 

@@ -53,7 +53,8 @@ pub(crate) async fn respond(pages: &Pages, port: Port, request: &Request<()>) ->
         Page::Welcome if is_from_browser(request) => {
             get(request, || reply(StatusCode::OK, TEXT, WELCOME))
         }
-        // The listener serves a recording itself, if there is one.
+        // Flight recording requests get here only if there is no recording. Otherwise the listener
+        // serves them.
         Page::Welcome | Page::Flight(_) => not_found(),
         Page::Version => get(request, || reply(StatusCode::OK, JSON, version(pages))),
         Page::Metrics => {
@@ -115,7 +116,8 @@ pub(crate) fn recent_flight<B>(flight: &FlightReader, request: &Request<B>) -> R
     let period = seconds.map_or(Duration::MAX, Duration::from_secs);
 
     get(request, || {
-        // Joining the parts would copy the lines that all responses share.
+        // Send the parts separately, because concatenating them would copy the buffer that all
+        // responses share.
         let parts = flight.recent(period);
         let length: usize = parts.iter().map(Bytes::len).sum();
         let frames = parts.into_iter().filter(|part| !part.is_empty()).map(Frame::data);

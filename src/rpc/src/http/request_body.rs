@@ -128,7 +128,8 @@ pub(crate) async fn hold(permit: &Permit, bytes: usize) -> Result<(), Status> {
 /// two bytes on the wire, and hundreds in memory.
 pub(crate) fn operations(mut txn: &[u8]) -> usize {
     let mut count = 0;
-    // In a malformed message the decoder stops at the same place, so the count so far is enough.
+    // Ignore malformed input: the protobuf decoder fails at the same point, so the count so far is
+    // still an upper bound.
     let _malformed = walk(&mut txn, 0, 0, &mut count);
     count
 }

@@ -65,8 +65,8 @@ pub(crate) fn http2_session(listener: &HttpListener) -> Session {
         ..CLIENTS
     };
 
-    // The initial windows of all connections must also fit in total. Beyond that, connections start
-    // with windows as small as etcd's.
+    // The initial windows of all connections combined must also fit in memory. Once that limit is
+    // reached, new connections start with small windows, as in etcd.
     let full_windows_max = queue_bytes / CLIENTS.connection_window as usize;
     if listener.has_more_connections_than(full_windows_max) {
         return Session::with_small_windows(settings);

@@ -90,8 +90,9 @@ pub(crate) async fn respond(
     Rest::Nothing
 }
 
-/// Decodes the request if the first frame of the body is exactly one message. It does not wait for
-/// the end of the body. Otherwise it returns the body, with that frame put back.
+/// Decodes the request if the body's first frame holds exactly one message, without waiting for the
+/// end of the body. If the frame holds anything else, returns the complete body, including that
+/// frame.
 async fn first_message<T>(
     mut body: impl HttpBody<Data = Bytes, Error = Status> + Unpin + Send + 'static,
     is_txn: bool,

@@ -158,7 +158,8 @@ fn frame(bytes: &[u8]) -> Option<(Record, &[u8])> {
     Some((record, rest.get(length + padding..)?))
 }
 
-/// Decodes a segment. `None` unless its only entries add the initial members, and are committed.
+/// Decodes a WAL segment. Returns `None` unless all its entries are committed and only add the
+/// initial members.
 fn parse(mut bytes: &[u8]) -> Option<FreshLog> {
     let mut log = FreshLog::default();
     let mut commit = None;

@@ -55,7 +55,8 @@ impl BackupFile {
         up_to: i64,
     ) -> Result<Vec<bool>, BackupError> {
         let live = self.live_records(compacted, up_to).await?;
-        // Normally an old record counts only if it is still its key's value at `up_to`.
+        // A record at or before the compact revision is normally hashed only if it is still its
+        // key's current value at `up_to`.
         if live.is_empty() || live.contains(&true) {
             return Ok(live);
         }
@@ -142,7 +143,8 @@ pub(crate) mod tests {
     /// A key length and a new value length. `None` deletes the key.
     type Change = (usize, Option<usize>);
 
-    /// A backup with two changes in each revision. Its compaction has removed nothing yet.
+    /// Builds a backup with two changes per revision, in which the compacted records have not been
+    /// removed yet.
     pub(crate) fn backup_of(changes: &[Change], compacted: Option<i64>) -> BackupFile {
         let mut planner = Writer::planning();
         push_buckets(&mut planner, changes, compacted);

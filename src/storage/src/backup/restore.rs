@@ -52,8 +52,8 @@ const FILE_BYTES: Threshold = Threshold::new("restore/file-bytes", 64 << 20, 102
 /// restore. A fresh volume has `lost+found`, and the others remain after `member` is moved aside.
 const NO_DATA: [&str; 8] =
     ["lost+found", "lock", "flight", "fixtures", "set-aside", "from-etcd", "import", "import.db"];
-/// The highest initial revision of a cluster, which leaves room for later files to stay below
-/// `COUNTER_MAX`.
+/// The highest revision that a restored cluster may start at. It leaves enough headroom for later
+/// revisions to stay below `COUNTER_MAX`.
 const FIRST_REVISION_MAX: i64 = COUNTER_MAX - (1 << 60);
 /// The term of a cluster that has had no election yet.
 pub const FIRST_TERM: u64 = 1;

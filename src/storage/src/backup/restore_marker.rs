@@ -35,7 +35,8 @@ async fn has_only(disk: &dyn Disk, dir: &Path, allowed: &[&str]) -> bool {
         .is_ok_and(|names| names.iter().all(|name| allowed.contains(&name.as_str())))
 }
 
-/// Marks the directory. If an interrupted restore has marked it already, removes its files.
+/// Creates the restore marker. If an interrupted restore left a marker behind, removes the files
+/// that it wrote.
 ///
 /// # Errors
 ///
@@ -50,7 +51,8 @@ pub(crate) async fn begin(data_dir: &DataDir) -> Result<(), StorageError> {
                 discard(disk, &dir.join(name), Expendable::UnfinishedRestore).await?;
             }
         }
-        // The disk may have room for only one copy.
+        // Wait until the removed files' space is free, because the disk may not have room for two
+        // copies of the data.
         disk.await_freed(&dir).await.context(&dir, "beginning a restore")?;
     } else if data_dir.is_initialized().await? {
         // Another restore finished after the caller's check but before it took the lock.
@@ -80,7 +82,7 @@ mod tests {
 
     const OLD_FILE: &str = "/data/member/runs/0000000000000007.run";
 
-    /// Begins a restore, which is interrupted when the result is dropped.
+    /// Starts a restore. Dropping the returned value simulates an interruption.
     fn begin_restore(disk: &MemDisk, wal_dir: Option<&Path>) -> DataDir {
         let opening = DataDir::open_with_wal(Arc::new(disk.clone()), Path::new("/data"), wal_dir);
         let data_dir = block_on(opening).unwrap();

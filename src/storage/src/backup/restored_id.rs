@@ -23,7 +23,7 @@ pub(crate) struct RestoredId {
     compact_revision: i64,
     /// For each key that exists at that revision, the digests of the key and of its record.
     compacted: BTreeMap<u128, u128>,
-    /// The later records, in order.
+    /// A running hash of the records after the compact revision, in order.
     history: Sha256,
 }
 

@@ -38,8 +38,9 @@ pub struct Manifest {
     pub cluster_id: u64,
     /// The member that wrote it.
     pub member_id: u64,
-    /// The checkpoint came from another member or from a backup. Only then may the log end before
-    /// it: the process crashed before the log was reset to the checkpoint.
+    /// Whether the checkpoint was installed from another member or from a backup. Only such a
+    /// checkpoint may be ahead of the WAL, which happens if the process crashes before resetting
+    /// the WAL.
     pub installed: bool,
     /// The index of the last entry that the state includes.
     pub applied_index: u64,
@@ -186,8 +187,8 @@ impl Manifest {
         let version =
             header.u32().ok_or_else(|| StorageError::corrupt(path, 0, "manifest is too short"))?;
 
-        // Check the checksum first: a corrupted version number does not mean a later version. Later
-        // versions keep the checksum in this place.
+        // Verify the checksum first, so that a corrupt version field is not mistaken for a newer
+        // format. Future formats keep the checksum in the same position.
         let (covered, crc) = bytes.split_at(bytes.len() - 4);
         if crc != crc32c::crc32c(covered).to_le_bytes() {
             return Err(StorageError::corrupt(path, 0, "manifest checksum does not match"));
@@ -265,7 +266,8 @@ impl Manifest {
             Err(error) => Err(StorageError::io(&path, "writing", error)),
         };
         if stored.is_err() {
-            // Best effort: on a full disk, other writes need the space.
+            // Try to remove the temporary file, because other writes need its space if the disk is
+            // full.
             disk.remove(&temporary).await.ok();
         }
         stored?;

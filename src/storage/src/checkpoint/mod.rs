@@ -26,7 +26,7 @@ use std::path::Path;
 pub struct Checkpoint {
     /// Names the data files, and holds the rest of the state.
     pub manifest: Manifest,
-    /// In the order of the manifest.
+    /// The open data files, in the order that the manifest lists them.
     pub files: Vec<DataFile>,
 }
 
@@ -60,7 +60,7 @@ impl Checkpoint {
 pub struct Recovery {
     /// None before the first checkpoint.
     pub checkpoint: Option<Checkpoint>,
-    /// Ready for appending.
+    /// The WAL, open for appending.
     pub wal: Wal,
     /// The content of the WAL after the checkpoint.
     pub log: WalState,
@@ -90,12 +90,13 @@ pub async fn recover_before(
     let disk = dir.disk();
     let checkpoint_dir = dir.checkpoint_dir();
 
-    // Make the names of the manifests durable before relying on them. Otherwise a power cut could
-    // remove a manifest, but keep what depends on it, such as a reset of the log.
+    // Fsync the directory before relying on the manifests in it. Otherwise a power failure could
+    // lose a manifest but preserve a change that depends on it, such as a WAL reset.
     disk.sync_dir(&checkpoint_dir).await.context(&checkpoint_dir, "syncing")?;
     remove_unfinished(&**disk, &checkpoint_dir).await?;
 
-    // Find the newest checkpoint that opens. A corrupt one stays until a newer one replaces it.
+    // Find the newest checkpoint that can be opened. Corrupt checkpoints remain on disk until a
+    // newer one replaces them.
     let mut notes = Vec::new();
     let mut first_damage = None;
     let mut checkpoint = None;
@@ -119,7 +120,7 @@ pub async fn recover_before(
     let after = checkpoint.as_ref().map_or(0, |found| found.manifest.applied_index);
     let opened = Wal::open(disk.clone(), &dir.wal_dir(), after, options).await;
     let (mut wal, mut log) = match (opened, first_damage) {
-        // The log does not continue the older checkpoint, so the corrupt one was needed.
+        // Falling back failed, because the WAL lacks the entries that follow the older checkpoint.
         (Err(StorageError::Missing { .. }), Some(first_damage)) => return Err(first_damage),
         // The log is intact, but begins after the newest checkpoint that is left.
         (Err(StorageError::Missing { what, .. }), None)
@@ -261,8 +262,9 @@ async fn remove_unfinished(disk: &dyn Disk, dir: &Path) -> Result<(), StorageErr
 pub struct CleanedUp {
     /// The number of removed files.
     pub removed: usize,
-    /// The log may be released up to this index: it still continues every kept manifest. 0 while
-    /// there is no older manifest to fall back on, because then the whole log is needed.
+    /// The index up to which WAL entries may be deleted without leaving a gap after any retained
+    /// checkpoint. It is 0 until there is an older checkpoint to fall back on, because the whole
+    /// WAL is needed until then.
     pub releasable: u64,
     /// The sequence numbers of the manifests that are kept, newest first.
     pub manifests: Vec<u64>,

@@ -464,7 +464,8 @@ impl DataFile {
 
         let records = match cached {
             Some(records) if is_same_file && previous == number => records,
-            // A short step forward: the caller reads sequentially, so reading ahead pays off.
+            // The requested block is only slightly ahead, which suggests sequential access, so read
+            // ahead.
             Some(_)
                 if is_same_file && previous < number && number <= self.end_of_read(previous) =>
             {
@@ -494,8 +495,8 @@ impl DataFile {
         Ok(records)
     }
 
-    /// The number of the block that contains a value. `None` for an empty value, which needs no
-    /// block: at the end of a block, its offset is that of the next block.
+    /// Returns the number of the block that contains a value, or `None` if the value is empty. An
+    /// empty value requires no read, and its offset may point just past the end of its block.
     pub fn block_of(&self, position: ValuePosition) -> Option<usize> {
         assert_eq!(position.file, self.meta.id, "value belongs to data file {}", position.file);
         if position.length == 0 {
@@ -728,7 +729,8 @@ impl DataFile {
     /// always includes at least one block.
     fn end_of_read(&self, first: usize) -> usize {
         let end_max = self.index[first].offset + SCAN_BYTES.get() as u64;
-        // A part is decompressed as a whole, and a block may grow to 250 times its length.
+        // Limit the uncompressed size too, because the whole range is decompressed at once and a
+        // block can expand 250-fold.
         let plain_end_max = self.index[first].plain_offset + 4 * SCAN_BYTES.get() as u64;
 
         let within = self.index[first..]
@@ -831,7 +833,8 @@ impl Scan<'_> {
             return Ok(Some((record, position)));
         }
 
-        // This repeats `end`, which can't be called because the block is borrowed for the result.
+        // This duplicates `end`, which cannot be called here because the return value borrows the
+        // block.
         let error = self.no_record();
         self.next_block = self.file.index.len();
         self.records_left = 0;

@@ -178,7 +178,8 @@ impl DataFileWriter {
             self.synced = self.offset;
         }
 
-        // Let other tasks run. With the pool, they already ran while `seal` waited for it.
+        // Yield to other tasks. This is unnecessary when compressing on the blocking pool, because
+        // `seal` has already yielded.
         if !self.compresses_in_pool {
             yield_now().await;
         }
@@ -356,7 +357,8 @@ pub async fn rewrite(
             writer.push(&record).await?;
         }
         if read >= CHUNK_BYTES.get() {
-            // Pause by bytes read, not written: a rewrite that drops all records must yield too.
+            // Throttle on bytes read rather than bytes written, so that a rewrite yields even if it
+            // drops every record.
             read = 0;
             pace.rest().await;
         }

@@ -92,8 +92,8 @@ struct EncodedRecord {
 }
 
 impl Salvage {
-    /// Switches to a checkpoint with corrupt data files if it and the log after it reach further.
-    /// The result may only be used with `write_backup`.
+    /// Switches to a checkpoint with corrupt data files if that checkpoint, together with the log
+    /// after it, recovers a later state. The returned value may only be used with `write_backup`.
     ///
     /// # Errors
     ///

@@ -202,7 +202,8 @@ impl Salvage {
         let is_alone = self.is_alone == Some(true);
         votes.store(Vote { metadata, term, vote, loss, is_alone, end }).await?;
 
-        // Retire the damaged manifests first, because the new log would not continue them.
+        // Rename the damaged manifests first, because the new WAL would not be contiguous with
+        // their checkpoints.
         let disk = dir.disk();
         let wal_dir = dir.wal_dir();
         let (segments, manifests): (Vec<_>, Vec<_>) =
@@ -249,7 +250,7 @@ async fn mark_damaged(disk: &dyn Disk, dir: &Path, paths: &[PathBuf]) -> Result<
     disk.sync_dir(dir).await.context(dir, "syncing")
 }
 
-/// The checkpoints, down to the newest intact one.
+/// The result of verifying checkpoints from newest to oldest until an intact one is found.
 #[derive(Default)]
 struct Checkpoints {
     intact: Option<Manifest>,
@@ -363,7 +364,8 @@ impl Log {
         }
     }
 
-    /// The last entry that continues the checkpoint, or else the checkpoint itself.
+    /// Returns the last entry that is contiguous with the checkpoint, or the checkpoint's own last
+    /// entry if there is none.
     fn end(&self) -> EntryId {
         self.entries.last().map_or(self.base, EntryId::of)
     }
@@ -393,7 +395,7 @@ impl Log {
                 }
             }
             Part::Record(Record::Reset { index, term }) if index > self.base.index => {
-                // The log continues a later checkpoint, which is lost.
+                // The log resumes from a later checkpoint, which has been lost.
                 self.link = Link::Broken;
                 self.last = Some(EntryId { term, index });
             }
@@ -444,7 +446,7 @@ impl Log {
 
     /// The part of the member's former log that lies beyond the retained entries.
     fn loss(&self) -> Loss {
-        // If the log ends in a gap, anything may have been there.
+        // If the end of the log is unreadable, there is no way to tell how many entries were lost.
         let Some(last) = self.last else { return Loss::Unknown };
         if last == self.end() {
             return Loss::None;

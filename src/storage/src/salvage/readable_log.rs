@@ -96,7 +96,8 @@ impl ReadableLog {
         self.entries.truncate(kept);
     }
 
-    /// Appends the later entries of replaced logs, beginning with the newest log.
+    /// Extends this log with later entries from the WALs that earlier repairs replaced, starting
+    /// with the newest WAL.
     fn continue_with_replaced(&mut self, mut parts: Vec<Part>) {
         while !parts.is_empty() {
             // There may have been several repairs. Each began its log with a reset.

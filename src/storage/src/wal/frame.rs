@@ -254,8 +254,8 @@ impl Found {
         Found::Corruption(Corruption { offset, what, can_be_torn: false })
     }
 
-    /// The bytes in `range` of `batch` do not verify. That may be a torn write, if one of their
-    /// sectors was never written.
+    /// Reports a verification failure in `range` of `batch`. It may be a torn write if one of the
+    /// affected sectors was never written.
     fn mismatch(
         segment: &[u8],
         range: Range<usize>,
@@ -416,7 +416,7 @@ pub(crate) fn is_zero(bytes: &[u8]) -> bool {
 
 /// The position of a batch with a sequence number above `sequence`, at or after `from`.
 ///
-/// If there is one, all batches before it were synced.
+/// Finding such a batch proves that all earlier batches were fsynced.
 pub(crate) fn later_batch(
     segment: &[u8],
     position: BatchPosition,

@@ -174,8 +174,8 @@ fn is_same(one: &Path, other: &Path) -> bool {
     }
 }
 
-/// Like `read`, but ignores a corrupt file if `asked` holds a WAL, which is then recorded in its
-/// place.
+/// Like `read`, but ignores a corrupt `wal.location` if the directory `asked` holds a WAL. That
+/// directory is then recorded as the WAL's location.
 async fn read_unless_replaced(
     disk: &dyn Disk,
     member_dir: &Path,

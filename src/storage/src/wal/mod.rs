@@ -63,7 +63,7 @@ pub const FIRST_SEGMENT_BYTES: u64 = 2 << 20;
 /// Segment sizes. A batch too large for a segment gets one sized to fit.
 #[derive(Clone, Copy, Debug)]
 pub struct WalOptions {
-    /// The length at which new segments stop doubling.
+    /// The maximum size to which segments grow by doubling.
     pub segment_bytes: u64,
     /// The size of the first segment. Each subsequent segment doubles in size, up to
     /// `segment_bytes`, so that a short log uses little disk space.
@@ -250,7 +250,7 @@ pub struct Wal {
     chain: u32,
     hard_state: HardState,
     last_index: u64,
-    /// The encoded batch; kept between appends for its capacity.
+    /// The buffer for the encoded batch, which is reused across appends to avoid reallocating.
     buffer: BytesMut,
     /// Batch bytes written since the WAL was opened.
     written: u64,
@@ -494,7 +494,8 @@ impl Wal {
     }
 
     /// Replaces all segments with a new one holding `entries`, which follow the checkpoint at
-    /// `base` (index, term). This repairs any damage in the old segments, which are returned.
+    /// `base` (index, term). This repairs any damage in the old segments. Returns the old segments
+    /// so that the caller can delete them.
     ///
     /// # Errors
     ///
@@ -539,8 +540,8 @@ impl Wal {
     /// Removes the segments that have no entries above `up_to`, except the one in use. Returns how
     /// many were removed.
     ///
-    /// The remaining log starts at or before its own commit index, so it shows which index a new
-    /// state must reach even if no checkpoint is readable.
+    /// The remaining log always starts at or before its commit index. Even if no checkpoint is
+    /// readable, the log therefore shows which index a rebuilt state must reach.
     ///
     /// # Errors
     ///
@@ -553,7 +554,7 @@ impl Wal {
     pub fn detach(&mut self, up_to: u64) -> Detached {
         self.released = self.released.max(up_to);
 
-        // The oldest segment can go if the log still begins early enough without it.
+        // The oldest segment can be removed if the next one starts at or before this index.
         let first_index_max = up_to.saturating_add(1).min(self.hard_state.commit);
         let mut segments = Vec::new();
         while let [(oldest, _), (next, _), ..] = self.segments.make_contiguous()
@@ -619,7 +620,8 @@ impl Wal {
     /// Begins a new segment if a batch of `size` bytes does not fit into this one.
     async fn make_space(&mut self, size: usize) -> Result<(), StorageError> {
         let size = size as u64;
-        // A batch that failed on a full disk may be partly written, so only its retry may follow.
+        // A batch that failed on a full disk may be partially written, so the only valid next write
+        // to this segment is a retry of that batch.
         let abandons_batch = self.unfinished.is_some_and(|batch| batch.size != size);
         if self.in_doubt || abandons_batch {
             return Err(StorageError::Poisoned { path: self.path.clone() });
@@ -671,7 +673,8 @@ impl Wal {
         let data = self.buffer.split().freeze();
 
         self.in_doubt = true;
-        // If the last write failed on a full disk, only the same batch may overwrite its remains.
+        // If the last write failed on a full disk, its partial data may be overwritten only by the
+        // same batch.
         let this_batch = UnfinishedBatch { size, chain };
         if self.unfinished.take().is_some_and(|batch| batch != this_batch) {
             return Err(StorageError::Poisoned { path: self.path.clone() });

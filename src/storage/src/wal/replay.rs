@@ -92,7 +92,8 @@ async fn read(
 ) -> Result<Replayed, StorageError> {
     let (names, mut leftovers) = find_segments(disk, dir, checkpoint.unwrap_or(u64::MAX)).await?;
     if checkpoint.is_none() {
-        // Without a checkpoint, the segments before a gap may be all that is left of their entries.
+        // Without a checkpoint, keep the segments before a gap, because they may hold the only copy
+        // of their entries.
         leftovers.retain(|path| is_unfinished(path));
     }
 
@@ -177,7 +178,7 @@ impl Covered {
             self.bytes -= removed.size_bytes();
         }
 
-        // A slice would keep the whole segment in memory.
+        // Copy the data, because a slice would keep the whole segment in memory.
         let entry = Entry { data: entry.data.to_vec().into(), ..entry };
         self.bytes += entry.size_bytes();
         self.entries.push_back(entry);
@@ -423,8 +424,9 @@ impl Reader {
     }
 }
 
-/// Classifies the data after the last valid batch. Returns `None` for a clean end, or a description
-/// of a torn write. Fails if corruption only makes the log appear to end here.
+/// Classifies the data after the last valid batch. Returns `None` if the log ends cleanly, or a
+/// description if it ends with a torn write. Fails if the data is corrupt, since the log may really
+/// extend further.
 pub(crate) fn classify_end(
     path: &Path,
     bytes: &[u8],
@@ -474,8 +476,9 @@ pub(crate) async fn repair(
         discard(disk, path, reason).await?;
     }
 
-    // If the process died between the rename of the last segment and the sync of the directory, the
-    // segment's name may only be in the page cache. New batches must not vanish with it.
+    // If the process crashed after renaming the last segment but before fsyncing the directory, the
+    // directory entry may not be durable. Fsync it now, or a power failure could lose the segment
+    // along with any new batches.
     disk.sync_dir(dir).await.context(dir, "syncing")?;
 
     let Tail { path, file, offset, last_batch, .. } = &replayed.tail;
@@ -508,7 +511,8 @@ async fn clear_from(
     file.set_len(unused.start).await?;
     match file.allocate(unused.end).await {
         Ok(()) => Ok(unused.end),
-        // The next batch then begins a new segment, once there is space.
+        // The segment could not be extended again. The next batch will start a new segment once
+        // there is space.
         Err(error) if is_full(&error) => Ok(unused.start),
         Err(error) => Err(error),
     }

@@ -73,7 +73,7 @@ pub struct WalMetadata {
 /// released.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentHeader {
-    /// Must equal the file's name.
+    /// The segment name, which must match the file name.
     pub name: SegmentName,
     /// The member that the log belongs to.
     pub metadata: WalMetadata,

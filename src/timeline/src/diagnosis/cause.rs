@@ -85,12 +85,12 @@ impl Kind {
         )
     }
 
-    /// Whether no message crossed the links.
+    /// Whether this kind of fault blocks all messages on the affected links.
     pub fn is_cut(self) -> bool {
         matches!(self, Kind::Partition | Kind::Rejected)
     }
 
-    /// Whether messages or syncs got through, but late.
+    /// Whether this kind of fault delays messages or fsyncs without blocking them.
     pub fn is_slowness(self) -> bool {
         matches!(self, Kind::SlowLinks { .. } | Kind::UnreliableLinks | Kind::DiskSlow { .. })
     }
@@ -106,7 +106,8 @@ impl Kind {
 pub struct Cause {
     /// What went wrong.
     pub kind: Kind,
-    /// The member, or all ends of the links, as positions in `Roster::names`. Never empty.
+    /// The faulty member, or the endpoints of all faulty links, as indexes into `Roster::names`.
+    /// Never empty.
     pub members: Vec<usize>,
     /// The endpoints of each link, lower index first. Empty for a member fault.
     pub links: Vec<(usize, usize)>,
@@ -180,8 +181,10 @@ fn ends(links: &[(usize, usize)]) -> BTreeSet<usize> {
     links.iter().flat_map(|&(one, other)| [one, other]).collect()
 }
 
-/// Lists the sides of a partition: `into {m0, m1}, {m2, m3} and {m4}`. `None` unless the links
-/// divide all voters into sides, or if they only isolate one member, which `describe_links` says.
+/// Describes the sides of a partition, such as `into {m0, m1}, {m2, m3} and {m4}`.
+///
+/// Returns `None` if the failed links do not split the voters into disjoint groups. Also returns
+/// `None` if they isolate just one member, because `describe_links` covers that case.
 fn describe_sides(links: &[(usize, usize)], roster: &Roster) -> Option<String> {
     let members = ends(links);
     let mut sides = BTreeSet::new();
@@ -203,7 +206,8 @@ fn describe_sides(links: &[(usize, usize)], roster: &Roster) -> Option<String> {
     Some(format!("into {} and {last}", texts.join(", ")))
 }
 
-/// Lists links, beginning with the member that has the most: `between m2 and each of m0, m1`.
+/// Describes links grouped by member, starting with the member that has the most links. For
+/// example: `between m2 and each of m0, m1`.
 fn describe_links(links: &[(usize, usize)], roster: &Roster) -> String {
     let members = ends(links);
     if members.len() > 2 && 2 * links.len() == members.len() * (members.len() - 1) {
@@ -223,7 +227,7 @@ fn describe_links(links: &[(usize, usize)], roster: &Roster) -> String {
     parts.join(", and ")
 }
 
-/// The other ends of the links of `member`.
+/// Returns the members that share one of `links` with `member`.
 pub(super) fn neighbours(links: &[(usize, usize)], member: usize) -> BTreeSet<usize> {
     let own = links.iter().filter(|&&(one, other)| one == member || other == member);
     own.map(|&(one, other)| if one == member { other } else { one }).collect()

@@ -7,7 +7,7 @@ use crate::recording::Incarnation;
 use crate::timeline::{counted, length};
 use detcd_env::flight::line::What;
 
-/// Slow syncs that are closer to each other than this belong to one fault.
+/// Slow fsyncs separated by less than this interval are treated as a single fault.
 const SLOW_GAP_US: u64 = 3 * SECOND;
 /// Minimum total duration of slow fsyncs to report.
 const SLOW_TOTAL_US: u64 = SECOND / 2;
@@ -66,7 +66,8 @@ pub(super) fn stuck_log(evidence: &Evidence, member: usize) -> Periods {
         let waiting = with_adjacent(&periods(long), &waits);
         let waiting = waiting.iter().map(|period| evidence.held_open(member, period, SECOND));
 
-        // If the log is synced meanwhile, the wait is for another file or disk.
+        // Exclude the seconds in which WAL fsyncs completed in time. The stalled operation must
+        // then have been on a different file or disk, so it did not block WAL writes.
         let mut synced = Vec::new();
         for line in &incarnation.lines {
             if let What::Summary(summary) = &line.what
@@ -82,7 +83,8 @@ pub(super) fn stuck_log(evidence: &Evidence, member: usize) -> Periods {
     Periods::of(stuck)
 }
 
-/// Returns a process's slow operations, sorted by end time. Only time after a pause counts.
+/// Returns a process's slow disk operations, sorted by end time. If the process was paused during
+/// an operation, only the time after it resumed is counted.
 fn waits<'a>(incarnation: &'a Incarnation, paused: &Periods) -> Vec<Wait<'a>> {
     let full = full_periods(incarnation);
     let mut waits = Vec::new();
@@ -108,7 +110,8 @@ fn waits<'a>(incarnation: &'a Incarnation, paused: &Periods) -> Vec<Wait<'a>> {
             _ => continue,
         };
 
-        // The time of a sync includes any wait for space.
+        // Skip fsyncs that overlap a full-disk period, because their duration includes the time
+        // spent waiting for free space.
         if wait.is_finished && full.overlaps(&wait.period) {
             continue;
         }
@@ -123,7 +126,7 @@ fn waits<'a>(incarnation: &'a Incarnation, paused: &Periods) -> Vec<Wait<'a>> {
     waits
 }
 
-/// The waits that end in a period.
+/// Returns the operations in `waits` that end within `period`.
 fn during<'a>(waits: &'a [Wait<'a>], period: &Period) -> &'a [Wait<'a>] {
     let later = &waits[waits.partition_point(|wait| wait.period.end <= period.start)..];
     &later[..later.partition_point(|wait| wait.period.end <= period.end)]
@@ -149,7 +152,8 @@ fn sync_times_us(waits: &[Wait]) -> Vec<u64> {
     times
 }
 
-/// Returns the periods when the disk was unresponsive. Steady two-second fsyncs only count as slow.
+/// Returns the periods when the disk was unresponsive. A disk whose fsyncs consistently take two
+/// seconds is considered slow, not stalled.
 fn stalls(waits: &[Wait]) -> Periods {
     let mut long = Vec::new();
     for episode in periods(waits).bridged(SLOW_GAP_US).iter() {
@@ -175,7 +179,8 @@ fn stall_cause(evidence: &Evidence, member: usize, stall: Period, waits: &[Wait]
 
 /// Derives faults from the `waits` that are not part of a stall.
 fn slow_syncs(evidence: &Evidence, member: usize, waits: &[Wait]) -> Vec<Cause> {
-    // A sync that has not returned yet keeps the fault open. Short waits may be for any file.
+    // The fault continues while a slow fsync is still pending. Ignore short pending operations,
+    // because they may be on files other than the WAL.
     let slow = waits.iter().filter(|wait| wait.is_finished || length_us(&wait.period) >= SECOND);
 
     let mut causes = Vec::new();

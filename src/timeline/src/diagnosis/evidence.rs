@@ -28,9 +28,10 @@ pub(super) struct Member<'a> {
     pub(super) is_current: bool,
     /// Uptime according to the member's own recording.
     pub(super) running: Periods,
-    /// When it may have been paused. Each period begins at the earliest possible time.
+    /// Periods when the member may have been paused. Each starts at the earliest time that the
+    /// pause could have begun.
     pub(super) paused: Periods,
-    /// When at least one other member was in contact with it.
+    /// Periods when at least one peer was in contact with the member.
     pub(super) heard: Periods,
     /// Periods when a peer received nothing from this member.
     pub(super) silences: Vec<Silence>,
@@ -41,7 +42,7 @@ pub(super) struct Silence {
     pub(super) observer: usize,
     pub(super) period: Period,
     pub(super) is_refused: bool,
-    /// Whether it lasted until the last line of that process.
+    /// Whether the silence was still ongoing when the observing process's recording ended.
     is_open: bool,
 }
 
@@ -50,7 +51,7 @@ pub(super) struct Silence {
 struct Contact {
     observer: usize,
     silences: Vec<Silence>,
-    /// From the first summary that lists the peer to its last message.
+    /// The period from the first summary that lists the peer until the peer's last message.
     known: Option<Period>,
 }
 
@@ -117,7 +118,8 @@ impl<'a> Evidence<'a> {
         }
     }
 
-    /// Extends a member's last state to the end, unless the member appears to have exited.
+    /// Extends a member's last known state to the end of the recordings, unless the member appears
+    /// to have exited.
     fn extend_to_end(&mut self, position: usize) {
         let member = &mut self.members[position];
         let Some(incarnation) = member.incarnations().last() else { return };
@@ -160,7 +162,8 @@ impl<'a> Evidence<'a> {
         Periods::one(&silence.period).intersection(&self.members[silence.observer].running)
     }
 
-    /// Extends a period to the end if it stops within `slack_us` of the member's latest time.
+    /// Treats `period` as ongoing if it ends within `slack_us` of the member's last observation, by
+    /// extending it to the end of the recordings.
     pub(super) fn held_open(&self, member: usize, period: Period, slack_us: u64) -> Period {
         let member = &self.members[member];
         let Some(last) = member.incarnations().last() else { return period };
@@ -203,7 +206,7 @@ impl Contact {
         self.silences.last_mut().filter(|silence| silence.is_open)
     }
 
-    /// Extends the open silence, or begins one.
+    /// Extends the ongoing period of silence, or starts a new one.
     fn extend(&mut self, period: Period, is_refused: bool) {
         if let Some(open) = self.open() {
             open.period.end = period.end;
@@ -222,7 +225,8 @@ impl Contact {
     }
 }
 
-/// The periods in which lines follow each other closely, once the member has loaded its data.
+/// Returns the periods when the member was running, that is, when it had loaded its data and was
+/// recording lines without long gaps.
 fn running(recording: &Recording) -> Periods {
     let mut periods = Vec::new();
     for incarnation in &recording.incarnations {

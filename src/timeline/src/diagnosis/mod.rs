@@ -69,8 +69,8 @@ pub fn diagnose(observations: &Observations) -> Diagnosis {
     }
 }
 
-/// Applies the rules, each to what the earlier ones leave unexplained. No fault begins before
-/// `start`.
+/// Runs the diagnosis rules in order. Each rule considers only the symptoms that earlier rules have
+/// not explained. No returned fault begins before `start`.
 fn causes(evidence: &Evidence, start: WallMicros) -> Vec<Cause> {
     let mut causes = Vec::new();
     for member in 0..evidence.members.len() {
@@ -98,17 +98,18 @@ impl Diagnosis {
             return listed.len();
         }
 
-        // Recordings of detcd 0.4 do not list the members, and may not mention all.
+        // Recordings from detcd 0.4 have no member list, so some members may not appear in them at
+        // all.
         let configured = observations.recordings.iter().map(|one| one.writer.members);
         configured.fold(self.roster.names.len(), usize::max)
     }
 
-    /// Whether a fault lasts until the recordings end.
+    /// Whether a fault is still ongoing at the end of the recordings.
     pub fn is_open(&self, cause: &Cause) -> bool {
         cause.to >= self.end
     }
 
-    /// The faults that last until the recordings end.
+    /// Returns the faults that are still ongoing at the end of the recordings.
     pub fn open(&self) -> impl Iterator<Item = &Cause> {
         self.causes.iter().filter(|cause| self.is_open(cause))
     }

@@ -12,8 +12,8 @@ use std::collections::BTreeSet;
 
 /// Threshold for a slow round trip, matching etcd's alert.
 const SLOW_ROUND_TRIP_US: u64 = 150_000;
-/// Slow round trips that are closer to each other than this belong to one fault. Followers measure
-/// one only every few seconds.
+/// Slow round trips separated by less than this interval are treated as a single fault. Followers
+/// measure the round-trip time only every few seconds.
 const SLOW_GAP_US: u64 = 4 * SECOND;
 /// Links that fail and heal within this time of each other belong to one fault.
 const SAME_FAULT_US: u64 = 3 * SECOND;
@@ -23,7 +23,7 @@ const PARTITION_MIN_US: u64 = 4 * SECOND;
 /// the longest quiet interval within one such fault.
 const LOSS_GAP_US: u64 = 15 * SECOND;
 
-/// `others` are the faults of the members.
+/// Returns the network faults. `others` holds the member faults that were already diagnosed.
 pub(super) fn causes(evidence: &Evidence, others: &[Cause]) -> Vec<Cause> {
     let count = evidence.members.len();
     let alive: Vec<Periods> = (0..count).map(|member| alive(evidence, member, others)).collect();
@@ -74,7 +74,8 @@ fn take_unreliable_links(
         let is_within = |cause: &Cause| overlap(&(cause.from..cause.to), &episode);
         let is_part = |cut: &Cause| is_short(cut) && is_within(cut);
 
-        // One partition cuts its links at the same time. Here, a cut begins after another ended.
+        // In a partition, all affected links fail at the same time. Check whether a link instead
+        // failed after another had recovered.
         let first_end = cuts.iter().filter(|cut| is_part(cut)).map(|cut| cut.to).min();
         let last_start = cuts.iter().filter(|cut| is_part(cut)).map(|cut| cut.from).max();
         if first_end >= last_start || !delays.iter().any(is_within) {
@@ -109,7 +110,8 @@ fn delays(links: &[Link], evidence: &Evidence) -> Vec<Cause> {
             if !own.is_empty() {
                 ends.push(link.ends);
             }
-            // One hiccup can delay a round trip from each end.
+            // A single latency spike can produce two slow samples, one at each end of the link, so
+            // require more than two.
             is_repeated |= own.len() > 2;
             lengths.extend(own);
         }
@@ -172,7 +174,8 @@ impl<'a> Link<'a> {
 
     fn cuts(&self) -> Vec<Cause> {
         let election_us = self.evidence.election_us;
-        // Longer than both a reconnect and an undetectable process pause.
+        // A silence of this length cannot be explained by a reconnect, or by a process pause that
+        // was too short to detect.
         let certain_us = election_us + election_us.max(LINE_GAP_US);
 
         let mut causes: Vec<Cause> = Vec::new();
@@ -185,7 +188,8 @@ impl<'a> Link<'a> {
                 && last.kind == Kind::Partition
                 && self.is_absence(&(last.to..period.start))
             {
-                // A restart or a pause of one end does not divide a partition in two.
+                // Treat this as the same partition, even though one endpoint restarted or was
+                // paused partway through.
                 last.to = period.end;
             } else if length_us(&period) >= certain_us {
                 let why = "these members are running but cannot reach each other".to_string();
@@ -198,7 +202,7 @@ impl<'a> Link<'a> {
         causes
     }
 
-    /// Whether one end or the other did not run for nearly all of this period.
+    /// Whether, for nearly all of `period`, at least one of the link's endpoints was not running.
     fn is_absence(&self, period: &Period) -> bool {
         let alive_us = Periods::one(period).intersection(&self.alive).total_us();
         alive_us < self.evidence.election_us && !self.alive.covers(period)
@@ -210,7 +214,8 @@ impl<'a> Link<'a> {
         self.alive.covers(&(period.start.saturating_sub(SECOND / 2)..end))
     }
 
-    /// The slow round trips that no other fault explains. Each is placed at the end of its second.
+    /// Returns the slow round trips that no other fault explains. Each is assumed to end at the
+    /// time of the one-second summary that reports it.
     fn slow_round_trips(&self) -> Vec<Period> {
         let working = self.alive.without(&self.silent);
         let mut slow = Vec::new();
@@ -224,7 +229,8 @@ impl<'a> Link<'a> {
 
                 let What::Summary(summary) = &line.what else { continue };
                 for (id, trips) in &summary.round_trips {
-                    // detcd 0.5 records the time since a leader's last term as a round trip.
+                    // When a member becomes leader again, detcd 0.5 wrongly records the time since
+                    // its previous term as a round-trip time.
                     let spans_election = line.at.saturating_sub(trips.max_us) < elected_at;
                     if trips.max_us >= SLOW_ROUND_TRIP_US
                         && !spans_election

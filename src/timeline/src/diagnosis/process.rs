@@ -58,7 +58,7 @@ fn recorded_absences(evidence: &Evidence, position: usize) -> Vec<Cause> {
 /// Estimates when a member stopped, given a gap in its recording. A power failure can lose the last
 /// 30 seconds of the recording, during which peers were still in contact.
 fn last_heard(evidence: &Evidence, member: usize, gap: &Period) -> WallMicros {
-    // The others do not notice an absence that is shorter than an election timeout.
+    // Peers do not detect downtime that is shorter than an election timeout.
     let latest = gap.end.saturating_sub(evidence.election_us);
     let heard =
         evidence.members[member].heard.iter().take_while(|heard| heard.start < latest).last();

@@ -13,7 +13,8 @@ use detcd_env::flight::line::What;
 
 /// By default, a write times out within this time after its start.
 const WRITE_US: u64 = 10 * SECOND;
-/// Maximum gap within a burst while the member applies no entries, to allow for infrequent writers.
+/// The maximum gap between two failures of one burst if the member applies no entries in between.
+/// It is long enough to cover clients that write infrequently.
 const STANDSTILL_US: u64 = 30 * SECOND;
 
 /// A series of closely spaced write failures in one process.
@@ -21,7 +22,7 @@ struct Burst {
     /// From the first to the last second with a failure.
     period: Period,
     count: u64,
-    /// Whether the process has applied an entry in that last second, or later.
+    /// Whether the process applied an entry during or after the last second of the burst.
     has_applied_since: bool,
 }
 
@@ -74,8 +75,8 @@ pub(super) fn failing_members(evidence: &Evidence, causes: &[Cause]) -> Vec<usiz
 }
 
 impl Burst {
-    /// Whether these faults last about as long as the burst. A short one does not explain writes
-    /// that fail long before or after it.
+    /// Whether `faults` last about as long as this burst. A brief fault cannot explain writes that
+    /// fail long before or after it.
     fn is_explained_by(&self, faults: &[Cause]) -> bool {
         let since_called = self.period.start.saturating_sub(WRITE_US)..self.period.end;
         let concurrent = faults.iter().filter(|one| overlap(&(one.from..one.to), &since_called));
@@ -83,13 +84,15 @@ impl Burst {
         Periods::of(widened).covers(&self.period)
     }
 
-    /// Returns the burst's period, extended to the end if more writes may be about to time out.
+    /// Returns the burst's period. If more writes may be about to time out, the period is extended
+    /// to the end of the recordings.
     fn held_open(&self, evidence: &Evidence, member: usize, causes: &[Cause]) -> Period {
         // An applied entry indicates recovery, except with a slow disk or link, where writes commit
         // only after their clients time out.
         let is_slow = causes.iter().any(|one| one.kind.is_slowness() && one.to >= evidence.end);
 
-        // After a known fault has ended, an idle member need not apply anything.
+        // Once a known fault has ended, do not require an applied entry as proof of recovery,
+        // because the member may simply be idle.
         let known =
             Vec::from_iter(causes.iter().filter(|one| one.kind != Kind::NoProgress).cloned());
         let calm_us = if self.has_applied_since && !is_slow {

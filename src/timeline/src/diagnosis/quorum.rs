@@ -70,7 +70,7 @@ impl<'a> Quorums<'a> {
     }
 }
 
-/// The voters at one time, and the blockers that affect them.
+/// The voters at a point in time, and the faults that exclude any of them from replication.
 #[derive(Clone)]
 struct Moment<'a> {
     voters: Vec<usize>,
@@ -94,7 +94,8 @@ impl Moment<'_> {
         count > self.voters.len() / 2
     }
 
-    /// How the faults stop the writes; `None` if they leave a quorum.
+    /// Returns the reason that writes cannot commit, or `None` if a quorum remains despite the
+    /// faults.
     fn obstacle(&self, roster: &Roster) -> Option<Obstacle> {
         if self.faults.is_empty() || self.is_majority(self.working_voters()) {
             return None;

@@ -7,7 +7,7 @@ use super::cause::{Cause, Kind};
 use super::evidence::Evidence;
 use detcd_env::flight::line::What;
 
-/// Turns a silence on one link into a rejection, if one of its ends has recorded that.
+/// Reclassifies a silent link as a rejected connection if either endpoint recorded a rejection.
 pub(super) fn explain_cut(evidence: &Evidence, cut: &mut Cause) {
     let (one, other) = cut.links[0];
     let why = error(evidence, one, other, cut).or_else(|| error(evidence, other, one, cut));

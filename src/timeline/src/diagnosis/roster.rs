@@ -4,7 +4,7 @@ use crate::recording::{Observations, WallMicros};
 use detcd_env::flight::line::{What, id_of};
 use std::collections::BTreeMap;
 
-/// All known members, sorted by name. Elsewhere, a member is its position in `names`.
+/// All known members, sorted by name. Other types identify a member by its index in `names`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Roster {
     /// Member names without control characters. Unknown names are replaced by six digits of the ID.
@@ -15,7 +15,7 @@ pub struct Roster {
     pub recordings: Vec<Option<usize>>,
     /// The voters in the newest list of members.
     pub voters: Vec<usize>,
-    /// The members that are not in that list.
+    /// The members that are absent from the newest member list.
     pub removed: Vec<usize>,
 }
 
@@ -45,7 +45,8 @@ impl Roster {
         roster
     }
 
-    /// The voters at a time, in ascending order. At the end of the recordings, they are `voters`.
+    /// Returns the voters at the given time, in ascending order. At the end of the recordings, the
+    /// result equals `voters`.
     pub fn voters_at(&self, observations: &Observations, at: WallMicros) -> Vec<usize> {
         let listed = observations.members_at(at);
         if listed.is_empty() || at >= observations.end() {

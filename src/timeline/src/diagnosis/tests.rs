@@ -1,4 +1,5 @@
-//! Tests the rules on small recordings. All times are seconds, and the election timeout is one.
+//! Tests the diagnosis rules on small recordings. Times are in seconds, and the election timeout is
+//! one second.
 
 use super::{Cause, Kind, Roster, diagnose};
 use crate::recording::{Observations, Unreached};
@@ -19,7 +20,7 @@ fn id(member: usize) -> String {
 /// The recording of one process in a cluster of three, which m0 leads.
 struct Process {
     lines: Vec<(u64, What)>,
-    /// Further lines, whose times are microseconds.
+    /// Additional lines, with timestamps in microseconds.
     exact_lines: Vec<(u64, What)>,
 }
 
@@ -76,7 +77,7 @@ impl Process {
         })
     }
 
-    /// One write fails in each second of this time.
+    /// Records one failed write per second during `time`.
     fn fails_writes(self, time: RangeInclusive<u64>) -> Process {
         self.during(time, |summary, _| summary.failed_writes = 1)
     }
@@ -301,7 +302,7 @@ fn story_of(observations: &Observations) -> String {
     story(&fold(&merge(observations, &diagnose(observations))))
 }
 
-/// The lines of the story about outages, with only the minutes and seconds of each time of day.
+/// Returns the outage lines of the text timeline, with timestamps shortened to minutes and seconds.
 fn outages(observations: &Observations) -> String {
     let text = story_of(observations);
     let lines: Vec<&str> = text.lines().filter(|line| line.contains("outage")).collect();
@@ -469,11 +470,12 @@ fn a_split_is_printed_as_its_sides() {
 
     let links = [(0, 2), (0, 3), (1, 2), (1, 3), (0, 4), (1, 4), (2, 4), (3, 4)];
     assert_eq!(title(&links), "the network is partitioned into {m0, m1}, {m2, m3} and {m4}");
-    // If m0 still reaches m2, there are no sides.
+    // If m0 can still reach m2, the members do not form disjoint groups.
     assert!(title(&links[1..]).contains(" between "));
 }
 
-/// The recording of a member up to `end`, whose syncs take `sync_us` each from the 10th second on.
+/// Builds a recording that lasts until `end`, in which every fsync from second 10 onward takes
+/// `sync_us`.
 fn steadily_slow(member: usize, sync_us: u64, end: u64) -> Process {
     let mut process = Process::new(member, 0..=end).during(11..=end, |summary, seconds| {
         let for_us = (seconds + 1) * SECOND % sync_us;

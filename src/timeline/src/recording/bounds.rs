@@ -77,7 +77,7 @@ mod tests {
     use serde_json::{Value, json};
     use std::path::Path;
 
-    /// A few seconds of one member, with each kind of line that has numbers.
+    /// Returns a short recording that includes every kind of line with numeric fields.
     fn lines() -> Vec<Value> {
         let mut lines = vec![
             json!({"kind": "segment", "format": 1, "name": "m", "members": 3,
@@ -121,7 +121,8 @@ mod tests {
         }
     }
 
-    /// Returns the number of lines that were accepted. An overflow panics, as in any test.
+    /// Renders `lines` and returns how many were accepted. Arithmetic overflow panics in test
+    /// builds.
     fn show(lines: &[Value]) -> usize {
         let text: String = lines.iter().map(|line| format!("{line}\n")).collect();
         let mut observations = Observations::default();

@@ -176,24 +176,25 @@ impl Incarnation {
         self.started_us == 0
     }
 
-    /// Whether the process recorded its shutdown, which a crashed one can't.
+    /// Whether the process recorded a shutdown, which shows that it did not crash.
     pub(crate) fn stopped_cleanly(&self) -> bool {
         self.lines.iter().any(|line| matches!(line.what, What::Stop { .. }))
     }
 
-    /// Whether the lines reach back to the start of the server.
+    /// Whether the recorded lines include the server's startup.
     pub(crate) fn has_start(&self) -> bool {
         self.lines.iter().any(|line| matches!(line.what, What::Start { .. }))
     }
 
-    /// For files of detcd 0.4, which do not identify their process. A restart shows as a monotonic
-    /// clock that goes back, or as a second `Start` line.
+    /// Whether `next` was written by the same process. This is needed for files from detcd 0.4,
+    /// which do not identify their process. A restart is detected by the monotonic clock going
+    /// backward or by a second `Start` line.
     fn is_continued_by(&self, next: &Incarnation) -> bool {
         let clock_went_back = next.to() - next.origin < self.to() - self.origin;
         self.is_from_v0_4() && !clock_went_back && !next.has_start()
     }
 
-    /// Adds the lines of a later part of this process, except those that it has already.
+    /// Appends a later part of this process's recording, skipping duplicate lines.
     fn merge(&mut self, part: Incarnation) {
         self.rebase(part.origin);
         let mut all = std::mem::take(&mut self.lines);

@@ -12,9 +12,10 @@ use std::path::Path;
 /// The recordings of a cluster, and the members whose recordings could not be fetched.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Observations {
-    /// One for each member, sorted by name.
+    /// One recording per member, sorted by member name.
     pub recordings: Vec<Recording>,
-    /// Empty if the recordings were copied as files.
+    /// The members whose recordings could not be fetched. Empty if the recordings were copied as
+    /// files.
     pub unreached: Vec<Unreached>,
 }
 
@@ -49,8 +50,8 @@ impl Observations {
         lists.max_by_key(|(rank, _)| *rank).map_or(&[], |(_, members)| members)
     }
 
-    /// Like [`members`](Self::members), for an earlier time. If no list is that old, the oldest one
-    /// stands in.
+    /// Like [`members`](Self::members), but as of time `at`. Falls back to the oldest member list
+    /// if all lists were recorded after `at`.
     pub fn members_at(&self, at: WallMicros) -> &[ListedMember] {
         let lists = self.recordings.iter().filter_map(|recording| {
             let (listed_at, members) = recording.lists().rfind(|(time, _)| *time <= at)?;
@@ -80,7 +81,8 @@ impl Observations {
 
     /// Drops the lines outside a window.
     pub fn keep(&mut self, window: RangeInclusive<WallMicros>) {
-        // A port that is closed now says nothing about the past.
+        // Fetch failures describe only the end of the recordings, so they do not apply to an
+        // earlier window.
         if *window.end() < self.end() {
             self.unreached.clear();
         }
@@ -112,8 +114,8 @@ impl Observations {
         text
     }
 
-    /// Adds the contents of a file, which `path` names in errors. Returns false if its first line
-    /// is torn.
+    /// Parses and adds the contents of a file. `path` is used in error messages. Returns false if
+    /// the file's first line is incomplete.
     pub(crate) fn add_text(&mut self, path: &Path, text: &str) -> Result<bool, ReadError> {
         let mut lines = Vec::new();
         for text in text.lines() {
@@ -123,7 +125,8 @@ impl Observations {
             }
         }
 
-        // Binary garbage, or not even one whole line, comes from a full disk or a power cut.
+        // A full disk or power failure can leave a file with binary garbage or without a complete
+        // line.
         if lines.is_empty()
             && text.contains('\n')
             && !text.contains(['\0', char::REPLACEMENT_CHARACTER])

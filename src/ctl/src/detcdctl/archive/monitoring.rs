@@ -39,7 +39,7 @@ struct Verification {
 }
 
 impl Monitoring {
-    /// `clock` must be the archiver's.
+    /// Creates the monitoring state. `clock` must be the same clock that the archiver uses.
     pub(super) fn new(
         archiver: Archiver,
         clock: Arc<dyn Clock>,

@@ -10,7 +10,8 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
 use std::io::{self, ErrorKind};
 
-/// Kept low so that outages are reported quickly. The archiver then retries on its own.
+/// The maximum number of retries per S3 request. It is low so that outages are reported quickly,
+/// after which the archiver's own retry loop takes over.
 const RETRIES_MAX: usize = 4;
 /// The credential sources that `object_store` checks. It uses only the first configured one.
 const CREDENTIAL_SOURCES: &str = "AWS_ACCESS_KEY_ID with AWS_SECRET_ACCESS_KEY, \
@@ -22,7 +23,7 @@ const CREDENTIAL_SOURCES: &str = "AWS_ACCESS_KEY_ID with AWS_SECRET_ACCESS_KEY, 
 pub(super) struct S3 {
     bucket: AmazonS3,
     prefix: Path,
-    /// `AWS_SKIP_SIGNATURE` is not set.
+    /// Whether requests must be signed, which is the case unless `AWS_SKIP_SIGNATURE` is set.
     needs_credentials: bool,
 }
 

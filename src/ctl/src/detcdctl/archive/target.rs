@@ -12,7 +12,8 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Disk-backed even on systems that keep `/tmp` in memory.
+/// The directory for large temporary files. It is backed by disk even on systems that keep `/tmp`
+/// in memory.
 const LARGE_TEMPORARY_DIR: &str = "/var/tmp";
 
 /// The flag for temporary files.

@@ -224,7 +224,8 @@ fn print_preview(undo: &Undo, args: &Flags) {
     }
 }
 
-/// Reports each of several key arguments that matches no change, since it may be a typo.
+/// If several key arguments were given, reports those that match no change, since they may be
+/// typos.
 fn report_unmatched_arguments(undo: &Undo, args: &Flags) -> Result<()> {
     if undo.changes.is_empty() {
         return Ok(());

@@ -34,7 +34,7 @@ impl Decoder {
             return Ok(());
         }
 
-        // The container image has no shell to split the line.
+        // Split the command line here, because the container image has no shell.
         let mut words = line.split_whitespace();
         let mut command = Command::new(words.next().unwrap_or_default());
         command.args(words).stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -42,7 +42,8 @@ impl Decoder {
             Failure::of(format!("cannot run --decoder {line:?}: {error}")).explained()
         })?;
 
-        // The program may print before it has read everything, and need not read to the end.
+        // Write stdin and read stdout concurrently, because the decoder may produce output before
+        // it has read all its input. It may also exit without reading the rest.
         let mut input = child.stdin.take().expect("stdin is piped");
         let value = kv.value.clone();
         tokio::spawn(async move { input.write_all(&value).await });

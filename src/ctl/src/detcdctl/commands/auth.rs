@@ -460,8 +460,8 @@ async fn grant(args: Keys, options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// etcd returns the same error for removing root and for an invalid range. For a grant, it means
-/// the latter.
+/// Attributes a failed permission grant to its key range. etcd returns the same error for an
+/// invalid range as for removing root's access, but a grant can only cause the former.
 fn blame_range(failure: Failure) -> Failure {
     if matches!(failure.cause, Cause::Server(WireError::Api(Error::InvalidAuthManagement))) {
         failure.blaming(BadArgument::KeyRange)

@@ -21,7 +21,8 @@ use tokio::sync::mpsc;
 const VALUE_BYTES: usize = 1024;
 const KEY_BYTES: usize = 256;
 const TEST_SECONDS: u64 = 60;
-/// etcdctl opens a connection for each client. That would make this process the bottleneck.
+/// The number of clients that share a connection. Opening one connection per client, as etcdctl
+/// does, would make this process the bottleneck.
 const CLIENTS_PER_CONNECTION: usize = 10;
 
 /// Test the cluster's throughput or memory usage under load.

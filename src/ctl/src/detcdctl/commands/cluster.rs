@@ -202,7 +202,7 @@ fn hex_json(header: Option<ResponseHeader>, added: Option<&Member>, members: &[M
 }
 
 fn member_hex_json(member: &Member) -> String {
-    // An ID of 0 is omitted, so the hexadecimal one can be put in front of the other fields.
+    // Set the ID to 0 so that the JSON encoder omits it, then prepend it in hexadecimal.
     let rest = json::message("Member", &Member { id: 0, ..member.clone() });
     let separator = if rest == "{}" { "" } else { "," };
     format!("{{\"ID\":\"{:x}\"{separator}{}", member.id, &rest[1..])

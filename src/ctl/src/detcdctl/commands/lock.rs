@@ -23,8 +23,8 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-/// The lease TTL in seconds for a candidate, or for a lock with `--ttl=0`. This is how long either
-/// can outlive the process.
+/// The lease TTL in seconds for an election candidate, or for a lock with `--ttl=0`. If this
+/// process dies, its leadership or lock persists for up to this long.
 const DEFAULT_TTL: i64 = 60;
 /// The exit code of `lock` if its child is killed by a signal, as in etcdctl.
 const PROGRAM_KILLED: u8 = 255;

@@ -255,7 +255,7 @@ mod tests {
         let Some(Request::RequestPut(put)) = &plain.success[0].request else { panic!("a put") };
         assert_eq!(put.value, "a b");
         assert_eq!(parsed("\n\nput k\n\n").unwrap_err().code, 128);
-        // The end of the input is missing, so a part may be missing too.
+        // Input that ends early is rejected, because it may have been truncated.
         assert_eq!(parsed("\n\nput k v\n").unwrap_err().text, "EOF");
     }
 

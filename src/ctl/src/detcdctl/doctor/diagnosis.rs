@@ -27,7 +27,8 @@ const USERS: &str = "docs/reference/users.md";
 const FEWER_KEYS: &str = "Delete keys if necessary and compact (detcdctl compaction REVISION), or \
     give all members more memory.";
 
-/// The thresholds at which `doctor` reports a problem. A share is a fraction from 0 to 1.
+/// The thresholds at which `doctor` reports a problem. The `SHARE` constants are fractions from 0
+/// to 1.
 pub(crate) const SYNC_SECONDS_MAX: f64 = 0.01;
 pub(crate) const ROUND_TRIP_SECONDS_MAX: f64 = 0.15;
 pub(crate) const QUOTA_SHARE_MAX: f64 = 0.8;
@@ -302,8 +303,8 @@ fn p99_seconds(metrics: &Metrics, name: &str) -> f64 {
 
 /// Reports slow fsyncs and frequent leader changes. `now` is in Unix seconds.
 ///
-/// The histograms cover the whole process lifetime. If `is_diagnosed` is set, only the flight
-/// recording diagnosis reports what is currently slow.
+/// The histograms cover the whole process lifetime, so they may reflect past problems. If
+/// `is_diagnosed` is set, reporting current slowness is left to the flight recording diagnosis.
 fn check_speed(name: &str, metrics: &Metrics, is_diagnosed: bool, now: f64, report: &mut Report) {
     let sync = p99_seconds(metrics, "etcd_disk_wal_fsync_duration_seconds");
     if sync > SYNC_SECONDS_MAX {

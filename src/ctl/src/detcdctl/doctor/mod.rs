@@ -98,8 +98,8 @@ async fn examine(options: &Options) -> Result<(Vec<Probe>, Option<Diagnosis>)> {
         return Ok(first);
     }
 
-    // Unresponsive members used up the whole timeout. If they had only just failed, the others
-    // responded before detecting it, so probe again.
+    // Waiting for unresponsive members took the whole timeout, so the other members' responses may
+    // be stale: they may predate the detection of a recent failure. Probe again.
     ask_all().await
 }
 

@@ -55,7 +55,8 @@ pub(crate) fn list(elements: impl Iterator<Item = String>) -> String {
 }
 
 fn write_message(text: &mut String, message: &DynamicMessage) {
-    // Go wraps a `oneof` in an object of its own. `ResponseOp` has the only one that is printed.
+    // Go wraps each `oneof` field in a separate JSON object. Of the messages that we print, only
+    // `ResponseOp` has such a field.
     let is_operation = message.descriptor().name() == "ResponseOp";
     text.push_str(if is_operation { "{\"Response\":{" } else { "{" });
     let mut fields: Vec<_> = message.fields().collect();

@@ -1,7 +1,7 @@
 //! Go-style string quoting, and splitting lines into words.
 
-/// Replaces control characters, so that text from a server, such as its name, can't control the
-/// terminal.
+/// Replaces control characters, so that text from a server, such as its name, cannot inject
+/// terminal escape sequences.
 pub(crate) fn printable(text: &str) -> String {
     text.replace(char::is_control, "?")
 }

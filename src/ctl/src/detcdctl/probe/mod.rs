@@ -19,7 +19,8 @@ use std::pin::pin;
 use std::time::{Duration, SystemTime};
 use tokio::time::timeout;
 
-/// A response that takes longer is too imprecise for estimating the member's clock offset.
+/// The maximum response time for estimating a member's clock offset. A slower response would make
+/// the estimate too imprecise.
 const CLOCK_RESPONSE_MAX: Duration = Duration::from_secs(1);
 /// The read limit for `/version`. Real responses are much shorter.
 const VERSION_BYTES_MAX: usize = 1 << 12;
@@ -27,7 +28,8 @@ const VERSION_BYTES_MAX: usize = 1 << 12;
 /// The result of probing a member, or an endpoint at which no member was found.
 pub(crate) struct Probe {
     pub(crate) address: String,
-    /// Its entry in the member list; `None` if it has none, or if no list could be read.
+    /// The member's entry in the member list, or `None` if it is not listed or the list could not
+    /// be read.
     pub(crate) member: Option<Member>,
     /// The gRPC responses, or the reason there are none.
     pub(crate) responses: std::result::Result<Responses, Unreached>,
@@ -129,7 +131,8 @@ impl Probe {
         self.page.as_ref().map(|page| page.state.as_str())
     }
 
-    /// Whether its metrics or its status say that its disk is full. It may still serve reads.
+    /// Whether the member's metrics or status report a full disk. Such a member may still serve
+    /// reads.
     pub(crate) fn has_full_disk(&self) -> bool {
         let gauge = self.metrics.as_ref().and_then(|metrics| metrics.value("detcd_disk_full"));
         gauge == Some(1.0) || self.reports(MemberProblem::DiskFull)
@@ -205,7 +208,8 @@ pub(crate) async fn probe_cluster(options: &Options) -> Result<Vec<Probe>> {
 fn newest_member_list(probes: &[Probe]) -> Vec<Member> {
     let responses = probes.iter().filter_map(|probe| probe.responses.as_ref().ok());
     let responses = responses.filter(|responses| !responses.members.is_empty());
-    // With `rev`, the first endpoint wins a tie.
+    // Iterate in reverse so that ties go to the first endpoint, since `max_by_key` returns the last
+    // maximum.
     let newest = responses.rev().max_by_key(|responses| responses.status.raft_applied_index);
     newest.map(|responses| responses.members.clone()).unwrap_or_default()
 }

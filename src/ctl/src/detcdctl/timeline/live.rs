@@ -29,7 +29,8 @@ use tokio::time::{sleep, timeout};
 const UPDATE_PAUSE: Duration = Duration::from_secs(1);
 /// The timeout for a connection, which serves a single request.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
-/// The page may load nothing but its data, and no other page may embed it.
+/// The Content Security Policy, which lets the page load only its own data and prevents other pages
+/// from embedding it.
 const POLICY: &str = "default-src 'none'; script-src 'unsafe-inline'; style-src 'unsafe-inline'; \
                       connect-src 'self'; frame-ancestors 'none'";
 
@@ -39,7 +40,8 @@ struct Content {
     data: Bytes,
 }
 
-/// Serves the last `window` until the process ends. Port 0 is any free port.
+/// Serves a live timeline of the most recent `window` until the process exits. If `port` is 0, a
+/// free port is chosen.
 pub(super) async fn serve(config: &Config, port: u16, window: Duration) -> Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await;
     let listener = listener

@@ -18,7 +18,8 @@ use std::time::{Duration, Instant};
 
 /// The window for computing percentiles and counting leader changes.
 const METRICS_WINDOW: Duration = Duration::from_mins(1);
-/// A latency without a measurement for this long is shown with its age, and never as healthy.
+/// If a latency has had no new samples for this long, it is shown with its age and is no longer
+/// marked as healthy.
 const STALE_AFTER: Duration = Duration::from_secs(5);
 const COMMIT_SECONDS_MAX: f64 = 0.025;
 const LEADER_CHANGES_MAX: f64 = 2.0;

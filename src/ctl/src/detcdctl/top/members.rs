@@ -187,7 +187,7 @@ impl Members {
         addresses
     }
 
-    /// Whether each address has failed, or has the two samples that rates need.
+    /// Whether every address has either failed or produced the two samples needed to compute rates.
     pub(super) fn are_sampled(&self) -> bool {
         self.addresses().iter().all(|address| match self.endpoints.get(address) {
             Some(endpoint) => endpoint.sample_count > 1 || endpoint.probe.responses.is_err(),
@@ -216,7 +216,8 @@ impl Members {
         let leader_id =
             with_leader.max_by_key(|status| status.raft_term).map(|status| status.leader);
 
-        // A probe whose requests time out is always overdue, but its status page still counts.
+        // Use the status page even from an overdue probe, because a probe whose gRPC requests time
+        // out is always overdue.
         let lacks_leader = self.endpoints.values().any(|endpoint| {
             let is_current = endpoint.probe.responses.is_err() || !self.is_overdue(endpoint, now);
             is_current && endpoint.probe.has_leader() == Some(false)
@@ -265,7 +266,8 @@ impl Members {
         now - endpoint.at > self.pause + OVERDUE
     }
 
-    /// The endpoint's last sample, or the reason to show if that has failed or is too old.
+    /// Returns the endpoint's last sample, or the reason to display instead if the probe failed or
+    /// the sample is too old.
     fn sample<'a>(&self, endpoint: &'a Endpoint, now: Instant) -> Result<Sample<'a>, NoSample> {
         let Endpoint { ref probe, rates, lag, responded_at, .. } = *endpoint;
         let silence = responded_at.map_or("no response".to_string(), |at| {

@@ -188,7 +188,8 @@ async fn sample(address: String, options: Options, pause: Duration, samples: mps
     }
 }
 
-/// Fails if a member rejects the user, so that it is not shown as being down.
+/// Fails if a member rejects the user's credentials, so that the member is not mistakenly shown as
+/// down.
 fn check_login(probe: &Probe) -> Result<()> {
     if let Err(unreached) = &probe.responses
         && matches!(unreached.failure, ConnectFailure::Login | ConnectFailure::Permission)

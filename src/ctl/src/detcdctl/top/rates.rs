@@ -31,7 +31,7 @@ pub(crate) struct Rates {
     pub(crate) sync: Option<f64>,
     pub(crate) trip: Option<f64>,
     pub(crate) commit: Option<f64>,
-    /// A count, not a rate.
+    /// The number of leader changes between the two samples. This is not a per-second rate.
     pub(crate) leader_changes: f64,
 }
 

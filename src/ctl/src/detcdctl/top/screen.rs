@@ -158,7 +158,8 @@ impl Screen {
         Line::from(span.dim()).right_aligned().render(head, buffer);
         Line::from(vec![format!("{title} ").into(), now.bold()]).render(head, buffer);
 
-        // A character can show eight heights. Rounding up keeps small values visible.
+        // Each character cell can show eight bar heights. Round up so that small values stay
+        // visible.
         let steps = u64::from(bars.height) * 8;
         let heights = values.iter().map(|value| match value {
             Some(value) => (value / peak.unwrap_or(1.0) * steps as f64).ceil() as u64,

@@ -64,7 +64,8 @@ fn load(path: &Path) -> io::Result<Vec<Report>> {
     Ok(reports)
 }
 
-/// Why there is no verdict. No path is skipped, because it might have the most data.
+/// An error that prevents triage from recommending a procedure. An unreadable path is an error
+/// rather than being skipped, because it might hold the most complete data.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TriageError {
     #[error(transparent)]
@@ -79,7 +80,8 @@ pub(crate) enum TriageError {
 mod tests {
     use super::*;
 
-    /// The advice subtracts the count from the index, to tell how many entries are missing.
+    /// Triage computes the number of missing entries as the last index minus the entry count, which
+    /// must not underflow.
     #[test]
     fn rejects_saved_report_with_more_entries_than_indexes() {
         let dir = harness::scratch_dir("triage").unwrap();

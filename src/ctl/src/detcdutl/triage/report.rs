@@ -24,14 +24,15 @@ pub(super) struct Report {
     pub(super) intact: Position,
     /// The last entry that a salvaged backup would have.
     pub(super) readable: Position,
-    /// The number of entries up to `readable`, without the holes.
+    /// The number of readable entries up to `readable`, excluding any gaps in the log.
     pub(super) readable_count: u64,
     /// The highest index that is known to be committed, up to `intact`.
     pub(super) commit: Index,
     /// The highest index that the member is known to have had.
     pub(super) last_index: Index,
     pub(super) condition: Condition,
-    /// `readable` depends on a checkpoint that has lost some keys.
+    /// Whether `readable` relies on a checkpoint with corrupt data files, so that some keys are
+    /// lost.
     pub(super) has_corrupt_data_files: bool,
     /// Whether the member halted because it detected a conflicting history.
     pub(super) has_halted: bool,
@@ -57,8 +58,8 @@ pub(super) enum Condition {
 }
 
 impl Report {
-    /// Examines the data directory `root` without changing it: first the part before any damage,
-    /// then all that a salvage could still read.
+    /// Examines the data directory `root` without modifying it. Determines both the intact prefix
+    /// of the log and everything that a salvage could recover beyond it.
     pub(super) async fn read(root: &Path) -> Result<Report, OpenError> {
         let StoppedMember { dir, votes, found } = StoppedMember::open(root, Access::Read).await?;
         let intact = found.kept();

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 #[derive(Debug, PartialEq)]
 pub(super) enum Verdict<'a> {
-    /// No directory has an entry.
+    /// No directory contains any log entries.
     NothingLeft,
     /// Each directory may have writes that the others lack. Only the operator can choose.
     SeveralHistories,
@@ -17,7 +17,8 @@ pub(super) enum Verdict<'a> {
     CorruptData,
     /// Force a new cluster from this member, with the intact part of its log.
     ForceNewCluster(&'a Report),
-    /// This directory has the most entries, but only a salvaged backup can hold them.
+    /// This directory has the most entries, but they can only be recovered by salvaging it into a
+    /// backup.
     Salvage(&'a Report),
 }
 

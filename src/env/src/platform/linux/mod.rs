@@ -25,7 +25,8 @@ impl Platform for Linux {
     fn allocate(&self, file: &File, mut len: u64) -> io::Result<()> {
         if len > 0 && is_on(file, BTRFS) && file.metadata()?.len() == 0 {
             overwrite_in_place(file);
-            // A shorter file may become an inline extent, whose overwrite needs free space.
+            // btrfs may store a smaller file as an inline extent, which cannot be overwritten on a
+            // full disk.
             len = len.max(4096);
         }
         let length = libc::off_t::try_from(len)
@@ -45,8 +46,8 @@ impl Platform for Linux {
             let error = io::Error::last_os_error();
             match error.raw_os_error() {
                 Some(libc::EINTR) => {}
-                // The file system can't reserve space. Setting the length still helps, because
-                // later fsyncs need not write it.
+                // The file system does not support preallocation. Setting the length still helps,
+                // because later fsyncs then do not have to persist a new file size.
                 Some(libc::EOPNOTSUPP) | Some(libc::ENOSYS) => return file.set_len(len),
                 _ => return Err(error),
             }
@@ -123,7 +124,8 @@ impl Platform for Linux {
     fn use_small_pages(&self) {
         let disable: libc::c_ulong = 1;
         let unused: libc::c_ulong = 0;
-        // SAFETY: the call takes only integers. If the kernel rejects it, nothing changes.
+        // SAFETY: no pointers are passed, so the call cannot access our memory. If the kernel
+        // rejects it, nothing changes.
         unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, disable, unused, unused, unused) };
     }
 

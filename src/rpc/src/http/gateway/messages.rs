@@ -106,7 +106,8 @@ fn frame(descriptor: &MessageDescriptor, json: &[u8]) -> Result<Bytes, Status> {
 /// Converts a message to JSON: protobuf field names, no zero values, 64-bit numbers as strings,
 /// bytes as base64.
 fn json(descriptor: &MessageDescriptor, message: Bytes) -> Result<Vec<u8>, Status> {
-    // Base64 adds a third. Preallocate, because growing the buffer would hold two copies in memory.
+    // Base64 encoding increases the size by a third. Preallocate, because growing the buffer would
+    // temporarily hold two copies in memory.
     let mut text = Vec::with_capacity(message.len() + message.len() / 2);
     let message = DynamicMessage::decode(descriptor.clone(), message);
     let message = message.map_err(|error| Status::internal(error.to_string()))?;
@@ -319,7 +320,8 @@ impl Responses {
         self.bytes.advance(PREFIX_BYTES);
         let message = self.bytes.split_to(length).freeze();
         if self.bytes.is_empty() {
-            // Otherwise an idle stream would retain a buffer sized for its largest message.
+            // Free the buffer, or an idle stream would retain enough capacity for its largest
+            // message.
             self.bytes = BytesMut::new();
         }
         Some(message)

@@ -171,7 +171,7 @@ impl Gateway {
             return Ok(lines(responses, output).await);
         }
         let message = responses.next().await?.unwrap_or_default();
-        // The status follows the message.
+        // Read to the end of the response to get the gRPC status, which follows the message.
         while responses.next().await?.is_some() {}
         let text = output.to_json(message).await?;
         Ok(respond(StatusCode::OK, Body::new(Full::new(text.into()))))

@@ -27,7 +27,8 @@ impl Plan {
     }
 }
 
-/// A value in parts, or only its length during planning.
+/// An item's value. The planning pass needs only its length, while the writing pass needs its
+/// bytes.
 #[derive(Clone, Copy, Debug)]
 pub enum Payload<'a> {
     /// The length of the value in bytes.
@@ -88,8 +89,8 @@ impl Leaf {
         }
     }
 
-    /// Whether to close this leaf before an item of `next_bytes`: the item does not fit, and little
-    /// of the leaf's last page would be wasted.
+    /// Whether an item of `next_bytes` should start a new leaf. This is the case if the item does
+    /// not fit in this leaf and little space remains unused in the leaf's last page.
     ///
     /// Otherwise the leaf grows by overflow pages, at most to 128 KiB plus one item. If each value
     /// of 4 KiB had its own leaf, it would take two pages, and the file would be twice as large.
@@ -118,7 +119,7 @@ struct Branch {
 #[derive(Default)]
 struct Tree {
     leaf: Leaf,
-    /// From the lowest level to the highest.
+    /// The branch being filled at each level of the tree, from the lowest level to the highest.
     branches: Vec<Branch>,
 }
 

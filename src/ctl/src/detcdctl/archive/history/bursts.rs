@@ -69,7 +69,8 @@ impl Burst {
     }
 }
 
-/// One burst for each revision with deletions. They are joined once their times are known.
+/// Collects one burst per revision that deletes keys. Adjacent bursts are merged once their
+/// timestamps are known.
 #[derive(Default)]
 pub(super) struct Deletions(Vec<Burst>);
 
