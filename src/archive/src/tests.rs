@@ -211,7 +211,7 @@ fn every_revision_is_restored_before_and_after_merging() {
 }
 
 #[test]
-fn the_loss_of_any_file_with_data_is_noticed() {
+fn loss_of_any_file_with_data_is_detected() {
     for name in Fixture::up_to(5).generation().files {
         let fixture = Fixture::up_to(5);
         let is_needed = !matches!(name, Name::Head(..));
@@ -374,7 +374,7 @@ fn unknown_or_ambiguous_time_is_an_error() {
 }
 
 #[test]
-fn a_lease_gets_its_ttl_even_from_a_later_segment() {
+fn restore_finds_lease_ttl_in_later_segment() {
     let mut fixture = Fixture::up_to(2);
     let lease = LeaseUse { id: LEASE, revision: 3, ttl_secs: 0 };
     fixture.next.pending_leases.push(lease);
@@ -413,7 +413,7 @@ fn verify_compares_recorded_hash_if_available() {
 }
 
 #[test]
-fn a_directory_has_one_writer_and_overwrites_nothing() {
+fn directory_store_rejects_second_writer_and_overwrites() {
     let fixture = Fixture::up_to(1);
     let second = block_on(Directory::writable(Arc::new(fixture.disk.clone()), Path::new(DIR)));
     assert_eq!(second.err().map(|error| error.kind()), Some(ErrorKind::WouldBlock));
@@ -503,7 +503,7 @@ fn history_lists_timestamped_changes_once_and_skips_damage() {
 }
 
 #[test]
-fn an_undo_fits_the_limits_and_gives_each_kubernetes_object_a_revision() {
+fn undo_respects_txn_limits_and_writes_kubernetes_objects_separately() {
     let cases = [
         ("a", 1, 130, vec![128, 2]),
         ("a", 400_000, 3, vec![2, 1]),

@@ -485,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn given_files_win_over_generated_ones() {
+    fn configured_certificates_take_precedence_over_auto_tls() {
         let config = config(&[&SECURE[..], &FILES, &["--auto-tls"]].concat()).unwrap();
         assert!(!config.tls.clients.auto);
         assert_eq!(config.warnings, ["ignoring client auto TLS since certs given"]);

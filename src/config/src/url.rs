@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_are_host_and_port() {
+    fn urls_parse_into_host_and_port() {
         let url = Url::parse(" http://10.0.0.1:2380").unwrap();
         assert_eq!((url.host.as_str(), url.port, url.is_secure()), ("10.0.0.1", 2380, false));
         assert_eq!(url.text, "http://10.0.0.1:2380");
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn sockets_have_a_path() {
+    fn unix_urls_parse_into_socket_paths() {
         let path = |text: &str| {
             let url = Url::parse(text).unwrap();
             (url.socket_path().unwrap().to_string(), url.is_secure(), url.ip())

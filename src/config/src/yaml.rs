@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_read_as_etcd_reads_them() {
+    fn config_file_parsing_matches_etcd() {
         let given = parse(
             "name: m1\n\
              election-timeout: 2000\n\

@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn short_work_adds_up_to_a_burst() {
+    fn short_steps_accumulate_until_a_pause_is_due() {
         let clock = ManualClock::new();
         let mut pace = Pace::new(Arc::new(clock.clone()));
         clock.advance(BURST / 2);

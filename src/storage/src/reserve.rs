@@ -106,7 +106,7 @@ mod tests {
     use std::path::Path;
 
     #[test]
-    fn a_reserve_is_held_spent_and_restored() {
+    fn reserve_can_be_allocated_released_and_reallocated() {
         let disk: Arc<dyn Disk> = Arc::new(MemDisk::new());
         block_on(disk.create_dir_all(Path::new("/m"))).unwrap();
         let reserve = Reserve::new(disk.clone(), PathBuf::from("/m/reserve"));

@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_has_the_hint_files() {
+    fn set_aside_copy_includes_hint_files() {
         let disk = MemDisk::new();
         let dir = block_on(DataDir::open(Arc::new(disk.clone()), Path::new("/data"))).unwrap();
         let name = format!("member/runs/outlines/{}", data_file::file_name(7));

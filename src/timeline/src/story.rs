@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn a_real_cluster_has_times_of_day_and_a_simulated_one_has_seconds() {
+    fn timestamps_are_wall_clock_for_real_clusters_and_relative_in_simulation() {
         let simulated = story(&fold(&record()));
         assert!(simulated.contains("\n    1.000 s  m0     leads term 2\n"), "{simulated}");
         assert!(simulated.contains("\n    5.000 s  m0     steps down\n"), "{simulated}");

@@ -98,7 +98,7 @@ fn conflicts_are_rejected_with_etcd_messages() {
 }
 
 #[test]
-fn retention_is_hours_a_duration_or_revisions() {
+fn retention_accepts_hours_durations_and_revision_counts() {
     let read = |mode: &str, retention: &str| {
         let mode = format!("--auto-compaction-mode={mode}");
         config(&[&mode, &format!("--auto-compaction-retention={retention}")]).auto_compaction
@@ -213,14 +213,14 @@ proptest! {
 }
 
 #[test]
-fn a_wrong_choice_is_quoted_once() {
+fn invalid_choice_error_quotes_value_once() {
     let error = start(&["--initial-cluster-state=x"], &[], "").unwrap_err();
     let expected = "invalid value \"x\" for flag -initial-cluster-state: choose from new, existing";
     assert_eq!(error.to_string(), expected);
 }
 
 #[test]
-fn an_error_in_a_file_names_the_file() {
+fn config_file_errors_include_the_path() {
     for file in ["a: [", "name: {a: 1}", "heartbeat-interval: x"] {
         let error = start(&["--config-file=a.yml"], &[], file).unwrap_err();
         assert!(error.to_string().starts_with("a.yml: "), "{error}");

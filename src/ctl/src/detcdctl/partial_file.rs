@@ -162,7 +162,7 @@ mod tests {
     use harness::scratch_dir;
 
     #[test]
-    fn a_running_download_keeps_its_file() {
+    fn cleanup_keeps_file_of_running_download() {
         let dir = scratch_dir("partial").unwrap();
         let target = dir.join("a.db");
         let mut first = PartialFile::create(&target).unwrap();

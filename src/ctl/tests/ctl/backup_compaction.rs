@@ -6,7 +6,7 @@ use std::fs;
 use std::process::{Command, Stdio};
 
 #[test]
-fn a_backup_is_kept_although_its_revision_is_compacted_before_the_check() {
+fn backup_is_kept_if_compaction_prevents_hash_comparison() {
     let cluster = start(1, &[]);
     let endpoint = cluster.endpoints().remove(0);
     let dir = scratch_dir("backup-compaction").unwrap();

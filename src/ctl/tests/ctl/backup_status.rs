@@ -6,7 +6,7 @@ use std::fs;
 
 /// The expected counts match etcdutl 3.7.5's output for the same files.
 #[test]
-fn only_the_keys_that_exist_are_counted() {
+fn status_counts_only_live_keys() {
     let cluster = start(1, &[]);
     let endpoint = cluster.endpoints().remove(0);
     let dir = scratch_dir("backup-status").unwrap();

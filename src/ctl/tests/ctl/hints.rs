@@ -25,7 +25,7 @@ fn hints(endpoints: &str, line: &str, advice: &str) -> String {
 }
 
 #[test]
-fn hints_name_a_lost_quorum() {
+fn hint_identifies_quorum_loss() {
     let mut cluster = start(3, &[]);
     let endpoints = cluster.endpoints();
     for index in 1..3 {
@@ -40,7 +40,7 @@ fn hints_name_a_lost_quorum() {
 }
 
 #[test]
-fn hints_name_a_wrong_scheme_or_certificate() {
+fn hint_identifies_wrong_scheme_or_certificate() {
     let ours = Certificates::new().unwrap();
     let others = Certificates::new().unwrap();
     let secure = ours.start(Path::new(harness::binary("detcd")), 1, true).unwrap();
@@ -52,7 +52,7 @@ fn hints_name_a_wrong_scheme_or_certificate() {
 }
 
 #[test]
-fn hints_name_an_invalid_token() {
+fn hint_identifies_invalid_token() {
     let cluster = start(1, &[]);
     let url = cluster.endpoints().remove(0);
 
@@ -65,7 +65,7 @@ fn hints_name_an_invalid_token() {
 }
 
 #[test]
-fn hints_name_a_wrong_port_or_user() {
+fn hint_identifies_wrong_port_or_user() {
     let port = harness::free_ports(1).unwrap()[0];
     let metrics = format!("http://127.0.0.1:{port}");
     let cluster = start(1, &[&format!("--listen-metrics-urls={metrics}")]);
@@ -104,7 +104,7 @@ fn argument_text_does_not_affect_hint() {
 }
 
 #[test]
-fn hints_name_wrong_options() {
+fn hint_identifies_invalid_options() {
     hints("nowhere", "get a", "HOST:PORT");
     hints("127.0.0.1:1", "get a --cacert=Cargo.toml", "a PEM file");
     hints("127.0.0.1:1", "get a --cert=Cargo.toml", "--cert and --key together");
@@ -113,7 +113,7 @@ fn hints_name_wrong_options() {
 }
 
 #[test]
-fn hints_name_wrong_files() {
+fn hint_identifies_file_errors() {
     for (line, advice) in [
         ("snapshot status Cargo.toml", "detcdctl snapshot save"),
         ("verify --data-dir src", "contains a directory called"),
@@ -127,7 +127,7 @@ fn hints_name_wrong_files() {
 }
 
 #[test]
-fn hints_name_the_request_limit_of_the_client() {
+fn hint_identifies_client_request_size_limit() {
     let cluster = start(1, &[]);
     let url = cluster.endpoints().remove(0);
 

@@ -103,7 +103,7 @@ fn masked_line(line: &str) -> String {
 }
 
 #[test]
-fn an_id_that_begins_with_zeros_is_masked_too() {
+fn ids_with_leading_zeros_are_masked() {
     let line = format!(r#""cluster_id":"{:x}","revision":2"#, 0x00ab_cdef_0123_4567_u64);
     assert_eq!(masked(&line), r#""cluster_id":"_","revision":2"#);
 }
@@ -114,7 +114,7 @@ fn masked_lines(printed: &str) -> String {
 }
 
 #[test]
-fn commands_print_what_etcdctl_prints() {
+fn command_output_matches_etcdctl() {
     let cluster = start(1, &[]);
     let endpoint = cluster.endpoints().remove(0);
     let address = endpoint.rsplit('/').next().unwrap();
@@ -142,7 +142,7 @@ fn commands_print_what_etcdctl_prints() {
 }
 
 #[test]
-fn a_closed_pipe_ends_the_tools_quietly() {
+fn tools_exit_silently_on_broken_pipe() {
     let cluster = start(1, &[]);
     let ctl = env!("CARGO_BIN_EXE_detcdctl");
     let utl = env!("CARGO_BIN_EXE_detcdutl");
@@ -188,7 +188,7 @@ fn the_example_with_users_works_as_it_is_written() {
 
 /// Runs the guide's commands verbatim.
 #[test]
-fn the_guide_works_as_it_is_written() {
+fn guide_commands_run_successfully() {
     let cluster = start(3, &[]);
     let endpoint = cluster.endpoints().remove(0);
     let ctl = |line: &str| printed(&endpoint, line, "");

@@ -6,7 +6,7 @@ use std::fs;
 use std::process::Command;
 
 #[test]
-fn an_empty_backup_after_a_loss_is_not_chosen() {
+fn restore_does_not_select_empty_backup_taken_after_data_loss() {
     let cluster = start(1, &[]);
     let endpoint = cluster.endpoints().remove(0);
     let dir = scratch_dir("restore-newest").unwrap();

@@ -143,7 +143,7 @@ fn only_the_client_port_serves_the_recording_and_under_its_tls_rules() {
 }
 
 #[test]
-fn a_peer_certificate_from_another_ca_is_named_with_its_error() {
+fn untrusted_peer_certificate_is_reported_with_tls_error() {
     let ours = Certificates::new().unwrap();
     let others = Certificates::new().unwrap();
     let mut cluster = ours.start(Path::new(harness::binary("detcd")), 3, false).unwrap();

@@ -96,7 +96,7 @@ fn process_resource_usage_is_plausible() {
 }
 
 #[test]
-fn the_fallback_asks_for_a_finite_number_of_descriptors() {
+fn fallback_caps_the_file_descriptor_limit() {
     assert_eq!(Portable::new().descriptors_max(libc::RLIM_INFINITY), 10_240);
     assert_eq!(Portable::new().descriptors_max(500), 500);
 }

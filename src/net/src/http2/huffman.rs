@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_byte_has_one_code_and_only_eos_is_left() {
+    fn code_table_covers_every_symbol_except_eos() {
         let mut all: Vec<u8> = CODES.iter().flat_map(|(_, bytes)| *bytes).copied().collect();
         all.sort_unstable();
         assert!(all.into_iter().eq(0..=255));

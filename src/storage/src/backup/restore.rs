@@ -623,7 +623,7 @@ mod tests {
     use futures::executor::block_on;
 
     #[test]
-    fn a_restore_leaves_revisions_for_new_writes() {
+    fn restore_requires_revision_headroom() {
         let restore_at = |revision, bump_revision| {
             let backup = backup_of(&[], Some(revision));
             let options = RestoreOptions { bump_revision, ..restore_options() };

@@ -166,7 +166,7 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn every_record_is_read_or_in_a_gap_whatever_is_damaged() {
+    fn every_record_is_recovered_or_reported_as_lost() {
         let record = |number: i64| Record {
             main: 2 + number / 3,
             sub: number % 3,

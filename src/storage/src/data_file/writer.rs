@@ -573,7 +573,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rewrite_merges_and_drops() {
+    fn rewrite_merges_files_and_drops_filtered_records() {
         let (_, disk) = disk();
         let (odd, even): (Vec<_>, Vec<_>) =
             records(1..500, 100).into_iter().partition(|record| record.main % 2 == 1);
@@ -685,7 +685,7 @@ mod tests {
     }
 
     #[test]
-    fn only_positions_within_a_block_are_contained() {
+    fn contains_rejects_positions_outside_a_block() {
         let (_, disk) = disk();
         let written = records(1..4, 30).into_iter();
         block_on(write_file(&disk, dir(), (1, Format::Compressed), written, |_, _| {})).unwrap();

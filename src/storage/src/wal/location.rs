@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_on_a_full_disk_leaves_the_reserve_of_the_original() {
+    fn copied_data_dir_does_not_release_the_original_disk_reserve() {
         let disk = disk_with(OF_ANOTHER);
         let reserve = Path::new("/original/reserve");
         block_on(disk.create(reserve)).unwrap();

@@ -153,7 +153,7 @@ fn partition_is_ongoing_in_recordings_copied_during_it() {
 }
 
 #[test]
-fn a_restart_neither_hides_nor_divides_a_partition() {
+fn partition_spanning_a_restart_is_reported_once() {
     let processes =
         (0..3).flat_map(|member| [isolated(member, 0..=20, 10), isolated(member, 22..=41, 22)]);
     let causes = causes(&observe(processes));
@@ -186,7 +186,7 @@ fn member_with_peer_contact_is_not_unreachable() {
 }
 
 #[test]
-fn peer_recordings_date_a_power_loss() {
+fn power_loss_time_is_inferred_from_peer_recordings() {
     let survivor = Process::new(0, 6..=50).misses(1, 30..=40);
     let observations = observe([survivor, Process::new(1, 0..=5), Process::new(1, 40..=50)]);
     assert_eq!(causes(&observations), ["m1 is down for 10.00 s"]);
@@ -374,7 +374,7 @@ fn rare_writes_that_all_fail_are_an_outage() {
 }
 
 #[test]
-fn a_short_fault_does_not_explain_writes_that_fail_for_long() {
+fn brief_fault_does_not_explain_prolonged_write_failures() {
     let has_unknown_cause = |stall| {
         let m0 = Process::new(0, 0..=60).fails_writes(20..=60).stalls(stall);
         causes(&observe([m0])).iter().any(|cause| cause.contains("the cause is unknown"))
@@ -414,7 +414,7 @@ fn a_raised_alarm_is_an_outage() {
 }
 
 #[test]
-fn short_cuts_amid_slow_round_trips_are_one_fault() {
+fn brief_link_failures_and_slow_round_trips_merge_into_one_fault() {
     let m0 = || Process::new(0, 0..=40).misses(1, 10..=14).misses(2, 18..=21).misses(1, 30..=33);
     assert_eq!(causes_with(m0()).len(), 3);
 
@@ -461,7 +461,7 @@ fn gap_between_terms_in_old_recordings_is_not_a_round_trip() {
 }
 
 #[test]
-fn a_split_is_printed_as_its_sides() {
+fn partition_title_lists_member_groups() {
     let names = (0..5).map(|member| format!("m{member}")).collect();
     let roster = Roster { names, voters: (0..5).collect(), ..Roster::default() };
     let title = |links: &[(usize, usize)]| {
@@ -494,7 +494,7 @@ fn steadily_slow(member: usize, sync_us: u64, end: u64) -> Process {
 }
 
 #[test]
-fn a_steadily_slow_disk_is_one_fault_with_all_its_syncs() {
+fn consistently_slow_fsyncs_are_reported_as_one_fault() {
     for (sync_ms, count) in [(1_500, 21), (3_000, 10), (5_000, 6)] {
         let diagnosis = diagnose(&observe([steadily_slow(0, sync_ms * 1_000, 42)]));
         let [cause] = &diagnosis.causes[..] else { panic!("{:?}", diagnosis.causes) };
@@ -505,7 +505,7 @@ fn a_steadily_slow_disk_is_one_fault_with_all_its_syncs() {
 }
 
 #[test]
-fn a_slow_disk_can_stall_too() {
+fn stall_is_detected_on_an_already_slow_disk() {
     let mut process = steadily_slow(0, SECOND / 2, 30);
     process.lines.extend(Process::new(0, 31..=40).stalls(31..=40).lines.split_off(2));
 

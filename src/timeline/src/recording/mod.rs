@@ -129,7 +129,7 @@ mod reading {
     }
 
     #[test]
-    fn segments_of_one_process_are_one_incarnation_and_a_restart_is_another() {
+    fn segments_are_grouped_into_one_incarnation_per_process() {
         let segments = [
             segment("m1", 1_000, 100, &[start()]),
             // The wall clock has jumped by then.

@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_change_shows_the_lines_that_differ() {
+    fn value_diff_shows_changed_lines() {
         let diff = |old: &'static str, new: &str| {
             value_diff(Some(&KeyValue { value: old.into(), ..KeyValue::default() }), new.as_bytes())
         };

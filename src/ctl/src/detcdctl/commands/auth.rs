@@ -553,7 +553,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn removing_root_and_granting_a_bad_range_have_their_own_hints() {
+    fn root_removal_and_invalid_range_get_different_hints() {
         let failure = Failure::from(detcd_proto::to_status(Error::InvalidAuthManagement));
         let hint = failure.cause.fixed_hint().unwrap();
         assert!(hint.contains("auth disable") && !hint.contains("range"), "{hint}");

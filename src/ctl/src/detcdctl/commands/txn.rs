@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn sections_end_with_an_empty_line_or_begin_with_their_name() {
+    fn sections_are_delimited_by_blank_lines_or_headings() {
         let plain = parsed("value(\"k\") = \"\"\n\nput k \"a b\"\n\nget k\n\n").unwrap();
         let named = "compares:\nvalue(\"k\") = \"\"\nsuccess:\nput k \"a b\"\nfailure:\nget k\n";
         assert_eq!(parsed(named).unwrap(), plain);

@@ -85,7 +85,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn a_restart_gives_no_negative_rate() {
+    fn member_restart_does_not_produce_negative_rates() {
         let begin = Instant::now();
         let after = |seconds, puts| {
             let metrics = Metrics::parse(&format!("etcd_mvcc_put_total {puts}\n"));

@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_term_beats_a_longer_log_that_is_not_committed() {
+    fn higher_term_is_preferred_over_longer_uncommitted_log() {
         let deposed = Report { commit: 50, condition: Condition::Recovering, ..member(1, 2, 200) };
         let reports = [member(2, 3, 60), deposed];
         assert_eq!(Verdict::of(&reports), Verdict::ForceNewCluster(&reports[0]));
@@ -134,19 +134,19 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_member_is_salvaged_because_it_cannot_be_forced() {
+    fn removed_member_requires_salvage() {
         let reports = [member(1, 2, 50), member(4, 2, 200)];
         assert_eq!(Verdict::of(&reports), Verdict::Salvage(&reports[1]));
     }
 
     #[test]
-    fn a_copy_that_is_set_aside_is_salvaged_because_no_member_starts_from_it() {
+    fn set_aside_copy_requires_salvage() {
         let reports = [Report { data_dir: "/m1/set-aside/member-1".into(), ..member(1, 2, 50) }];
         assert_eq!(Verdict::of(&reports), Verdict::Salvage(&reports[0]));
     }
 
     #[test]
-    fn two_members_that_have_halted_in_one_history_are_ranked() {
+    fn halted_members_with_the_same_history_are_ranked() {
         let halted = |id, index| Report { has_halted: true, ..member(id, 2, index) };
         let reports = [halted(1, 50), halted(2, 51)];
         assert_eq!(Verdict::of(&reports), Verdict::ForceNewCluster(&reports[1]));
