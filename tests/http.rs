@@ -272,7 +272,7 @@ async fn check_long_json_messages(address: &str) {
     let (_, range) = post(address, "/v3/kv/range", r#"{"key":"bG9uZw=="}"#).await;
     assert_eq!(range["kvs"][0]["value"], value);
 
-    // The first is too long for a gRPC message, the second is too long to be read at all.
+    // The first body exceeds the gRPC message limit, and the second exceeds the HTTP body limit.
     for (bytes, limit) in [(3_000_000, "vs. 2097152"), (5_000_000, "vs. 4194304")] {
         let long = format!(r#"{{"key":"Zm9v","value":"{}"}}"#, "AAAA".repeat(bytes / 4));
         let response = ask_with(address, "POST", "/v3/kv/put", &long).await;
@@ -490,7 +490,7 @@ async fn first_data(stream: &mut TcpStream) -> Vec<u8> {
     data.unwrap().expect("connection should stay open")
 }
 
-/// etcdctl 3.4 does this for the endpoints of a member list.
+/// etcdctl 3.4 sends a full URL as `:authority` for endpoints taken from the member list.
 #[tokio::test]
 async fn authority_header_may_be_a_full_url() {
     let member = start().await;
@@ -506,7 +506,7 @@ async fn authority_header_may_be_a_full_url() {
     member.stop();
 }
 
-/// Alerts count the calls that end with `Unavailable`.
+/// A client disconnect must not be recorded as `Unavailable`, because alerts count those calls.
 #[tokio::test]
 async fn a_watch_whose_client_goes_away_counts_as_cancelled() {
     let member = start().await;

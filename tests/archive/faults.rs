@@ -232,7 +232,8 @@ fn cluster_with_the_same_id_is_rejected_before_claiming_the_archive() -> Result<
     bed.replace_cluster(&[])?;
     bed.spawn_archiver(&[])?.expect_exit(CONFLICT, "history differs")?;
 
-    // With a higher revision and a longer log, only the events differ.
+    // Give this cluster a higher revision and a longer log, so that only comparing events can
+    // reveal the mismatch.
     for _ in 0..50 {
         bed.client.put("owner", "staging")?;
     }

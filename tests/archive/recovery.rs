@@ -96,7 +96,7 @@ fn undo_rejects_an_ambiguous_revision_after_a_wipe() -> Result<()> {
 /// archives again.
 #[test]
 fn shorter_retention_frees_space_on_a_full_target() -> Result<()> {
-    // With one free page, the claim fits but the first segment does not.
+    // With one free page, the archiver's claim file fits but the first archive segment does not.
     for free_bytes in [0, 4096] {
         let mut bed = Testbed::start(1)?;
         let Some(_mount) = Mount::tmpfs(&bed.target, "1m")? else { return Ok(()) };

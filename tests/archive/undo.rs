@@ -141,7 +141,8 @@ fn preview_warns_if_the_backup_is_from_another_cluster() -> Result<()> {
     bed.run("snapshot save TARGET")?;
     bed.replace_cluster(&["--initial-cluster-token=other"])?;
 
-    // In turn, the revision is in the cluster's future, holds different data, and is compacted.
+    // Test three cases in turn: the cluster has not reached the backup's revision, has different
+    // data at that revision, or has compacted it.
     for line in ["get key", "put key ours", "put key ours", "compact 3"] {
         bed.run(line)?;
         check_contains(&bed.run("undo key --archive TARGET --dry-run")?, "another cluster")?;
@@ -214,7 +215,8 @@ fn an_interrupted_undo_can_be_repeated() -> Result<()> {
     let undo = format!("undo app/ --prefix --yes --to {}", bed.client.state()?.revision);
     bed.run("del app/ --prefix")?;
 
-    // Unlike a kill, a missing permission always interrupts it after the same transaction.
+    // Interrupt the undo with a missing permission. Unlike a kill, this always stops it after the
+    // same transaction.
     for line in [
         "user add root:secret",
         "user add app:secret",

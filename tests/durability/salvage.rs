@@ -106,7 +106,8 @@ fn once_had(entries: &[Entry]) -> bool {
     false
 }
 
-/// Checks that the member once had this log, and that the recorded loss covers all that it lacks.
+/// Checks that the salvaged log matches an earlier state of the member's log, and that the recorded
+/// loss covers everything that is missing.
 fn check_salvaged(log: &WalState, vote: &Vote) {
     assert!(once_had(&log.entries), "the log never contained {:?}", log.entries);
 
@@ -148,8 +149,8 @@ fn log_offsets(step: usize) -> impl Iterator<Item = (PathBuf, u64)> {
     })
 }
 
-/// Before the checkpoint, a flipped bit loses nothing. After it, entries are lost. Only in the last
-/// batch does it make the end of the log and the vote uncertain.
+/// A bit flip in entries covered by the checkpoint loses no data, while a later flip loses entries.
+/// Only a flip in the last batch also makes the end of the log and the vote uncertain.
 #[test]
 fn the_loss_from_a_flipped_bit_depends_on_its_place_in_the_log() {
     let found = losses(log_offsets(11), |disk, path, offset| disk.rot(path, offset, 1));

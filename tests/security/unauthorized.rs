@@ -50,7 +50,8 @@ impl Generator {
     pub(crate) fn message(&mut self, kind: &MessageDescriptor) -> DynamicMessage {
         let mut message = DynamicMessage::new(kind.clone());
         for field in kind.fields() {
-            // A stream sends nothing else, and an empty transaction needs no permission.
+            // Skip cancel and progress requests, which would be a stream's only message, and avoid
+            // empty transactions, which need no permission.
             let skipped = ["cancel_request", "progress_request", "request_txn"];
             if skipped.contains(&field.name()) {
                 continue;

@@ -223,7 +223,7 @@ fn below(name: &'static str, verdict: Verdict, intermediate: Subject, leaf: Subj
     case(name, verdict, &[ca(), intermediate, leaf])
 }
 
-/// Constraints and names that a careless comparison lets through.
+/// Name constraints and names that a naive comparison would wrongly accept.
 fn odd_names() -> Vec<Case> {
     let prefix = [&[0; 10][..], &[255; 2]].concat();
     let mapped_address = [&prefix[..], &[10, 0, 0, 1]].concat();

@@ -66,8 +66,8 @@ impl Members {
         Ok(figures)
     }
 
-    /// Kills and restarts each member in turn. Returns the medians of the seconds, the CPU seconds
-    /// and the peak RSS in MiB until it serves all keys.
+    /// Kills and restarts each member in turn, measuring until it serves all keys. Returns the
+    /// median elapsed seconds, CPU seconds and peak RSS in MiB.
     async fn restart_all(&mut self, keys: u64) -> Result<[f64; 3]> {
         let mut seconds = Vec::new();
         let mut cpu_seconds = Vec::new();

@@ -103,8 +103,8 @@ async fn age(channel: &Channel, options: &AgingOptions, round: u64) -> Result<()
     maintenance::compact(channel).await
 }
 
-/// Writes the permanent keys at these positions of a fixed random order. Puts of a hot key keep
-/// their revisions `spacing` apart.
+/// Updates the permanent keys at these positions in a fixed random permutation. Interleaved puts to
+/// a hot key keep the updates `spacing` revisions apart.
 async fn update(
     channel: &Channel,
     options: &AgingOptions,

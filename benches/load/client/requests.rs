@@ -72,7 +72,7 @@ pub(crate) async fn fill(
     });
     let revisions = stream::iter(transactions).buffered(FILL_CLIENTS).try_collect().await?;
 
-    // A linearizable read returns once its member has applied all of this.
+    // Wait for each member to apply all the writes by sending it a linearizable read.
     for channel in &channels {
         read(&mut kv(channel), key(0), false).await?;
     }

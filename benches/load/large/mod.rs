@@ -119,8 +119,8 @@ pub(crate) async fn run(options: &LargeOptions) -> Result<()> {
         }
     }
 
-    // The large store is deleted only afterwards. Deleting keeps the disk busy, and a slow baseline
-    // would flatter all ratios.
+    // Delete the large store only after measuring the baseline. Deletion keeps the disk busy, and a
+    // slow baseline would make all ratios look better than they are.
     store.stop()?;
     let baseline = run.small_store().await;
     run.print_table(*baseline.as_ref().unwrap_or(&f64::NAN));
@@ -180,8 +180,8 @@ impl Run<'_> {
         flush_disks()?;
         let mut store = self.options.start(SMALL_KEYS).await?;
 
-        // The first seconds are slow, while the new members grow and the machine takes back the
-        // memory of the large ones. They would flatter all ratios.
+        // Exclude the first few seconds, which are slow while the new members grow and the OS
+        // reclaims the large cluster's memory. Including them would inflate the baseline.
         self.calm("warm-up", &mut store, Duration::from_secs(20)).await?;
         self.rows.pop();
 

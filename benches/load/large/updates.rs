@@ -28,7 +28,8 @@ pub(super) struct Updates {
     /// The last known revision of each object.
     revisions: Vec<AtomicI64>,
     value_bytes: usize,
-    /// Counts across phases, so that none repeats the keys of another and finds them cached.
+    /// The number of updates sent. It is not reset between phases, so that a phase does not reuse
+    /// keys cached by an earlier one.
     sent: AtomicU64,
 }
 

@@ -111,7 +111,8 @@ impl Judge<'_> {
         Ok(vec![Tenure { leader: first, time: settled..self.end }])
     }
 
-    /// The member that was elected last before `at`. Checks that it is one of those that may lead.
+    /// Returns the last leader elected before `at`, checking that it is an acceptable leader for
+    /// this period.
     fn good_leader(&self, at: Nanos) -> Result<usize, Violation> {
         let leaders = &self.period.leaders;
         match self.elections(0..at).last() {
@@ -185,8 +186,8 @@ impl Judge<'_> {
         Err(call.breaks(Guarantee::Available, &why))
     }
 
-    /// Checks that a stream of all keys stays open at a member that must serve, and has the event
-    /// of each put in time.
+    /// Checks that a watch on all keys stays open and delivers each put's event in time, if its
+    /// member is required to be available.
     fn check_stream(&self, tenure: &Tenure, stream: &Stream) -> Result<(), Violation> {
         let member = stream.context.member;
         let open = stream.context.time();
@@ -223,7 +224,7 @@ impl Judge<'_> {
     }
 }
 
-/// The revision of the last event that a stream has delivered until `at`; 0 if there is none.
+/// The revision of the last event that a stream delivered by time `at`, or 0 if there is none.
 fn revision_seen(stream: &Stream, at: Nanos) -> i64 {
     let count = stream.responses.partition_point(|(arrived, _)| *arrived <= at);
     let mut responses = stream.responses[..count].iter().rev();

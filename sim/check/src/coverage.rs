@@ -349,7 +349,7 @@ impl Coverage {
         }
     }
 
-    /// Those of `wanted` that were not reached.
+    /// Returns the coverage points in `wanted` that were not reached.
     pub fn missing<'a>(&self, wanted: &[&'a str]) -> Vec<&'a str> {
         wanted.iter().copied().filter(|point| self.count(point) == 0).collect()
     }

@@ -14,7 +14,7 @@ const LATE_MS: u64 = 4_000;
 
 /// The result of running an `Outage`.
 pub struct Examined {
-    /// What was fetched during the faults, and after them.
+    /// The observations collected from the members during the faults and after them.
     pub observations: [Observations; 2],
     /// For each sample and member: how many syncs its simulated disk has begun.
     pub syncs: Vec<Vec<u64>>,
@@ -82,7 +82,8 @@ impl Comparison<'_> {
         verdict
     }
 
-    /// Decided from the simulated disks and the plan, never from what the members report.
+    /// Whether a fault had an observable effect. This is decided from the simulated disks and the
+    /// plan, never from what the members report.
     fn has_effect(&self, fault: &Injected) -> bool {
         let start_ms = fault.time_ms.start;
         let end_ms = fault.time_ms.end.min(self.at_ms);
@@ -126,7 +127,8 @@ impl Comparison<'_> {
 
             missing_links.retain(|link| !has_link(&cause.links, *link));
             let has_its_links = match fault.cause {
-                // These do not show on every link, because an idle one is rarely measured.
+                // These faults are not detected on every link, because idle links are rarely
+                // measured.
                 TrueCause::PacketLoss | TrueCause::Overload => true,
                 _ => missing_links.is_empty(),
             };
@@ -137,7 +139,8 @@ impl Comparison<'_> {
         None
     }
 
-    /// Whether injected faults account for the member or each link of a cause, and for its time.
+    /// Whether injected faults explain a diagnosed cause: its member or all of its links, and its
+    /// time range.
     fn is_true(&self, cause: &Cause) -> bool {
         let mut faults: Vec<&Injected> =
             self.faults.iter().filter(|fault| fits(cause.kind, fault.cause)).collect();
@@ -157,7 +160,7 @@ impl Comparison<'_> {
     }
 }
 
-/// Whether `named` is a true statement about a fault.
+/// Whether the diagnosis `named` correctly describes the injected fault `truth`.
 fn fits(named: Kind, truth: TrueCause) -> bool {
     use TrueCause::*;
     let causes: &[TrueCause] = match named {

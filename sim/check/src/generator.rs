@@ -38,7 +38,7 @@ pub struct Generator {
     habits: Habits,
     /// The newest revision that this client has seen.
     pub revision: i64,
-    /// Whether it uses a negative lease ID, which an old build does not know.
+    /// Whether to use a negative lease ID, which old builds do not support.
     pub has_negative_leases: bool,
 }
 
@@ -58,7 +58,8 @@ struct KindWeights {
 }
 
 impl KindWeights {
-    /// Each seed turns some kinds off and doubles others, the same for all its clients.
+    /// Disables some request kinds and doubles the weight of others. All clients in a run get the
+    /// same weights.
     fn draw(seed: u64, has_users: bool) -> KindWeights {
         let mut rng = SimRng::new(seed, "api/mix");
         KindWeights {
@@ -138,7 +139,8 @@ pub fn set_up_users() -> Vec<Request> {
 /// A revocation of a user's access, and the requests that restore it.
 pub struct Revocation {
     pub user: &'static str,
-    /// After these, the user has the first of `PASSWORDS`, and all that `revoke` takes.
+    /// Requests that set the user's password to the first of `PASSWORDS` and grant everything that
+    /// `revoke` removes.
     pub grants: Vec<Request>,
     pub revoke: Request,
 }
@@ -168,7 +170,8 @@ impl Generator {
         }
     }
 
-    /// The next request, by the workload's weights: a common one, or any request of the API.
+    /// Generates the next request according to the workload's weights: either a common KV request
+    /// or an arbitrary API request.
     pub fn request(&mut self) -> Request {
         let Weights { put, get, range, delete, transaction, compact, any } = self.mix;
         match self.rng.weighted(&[put, get, range, delete, transaction, compact, any]) {

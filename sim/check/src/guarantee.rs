@@ -37,7 +37,7 @@ pub enum Guarantee {
     BackupIsExact,
     /// A restore from a continuous backup has the state at its revision or time, or fails.
     ArchiveIsExact,
-    /// What an archiver has reported as stored can be restored until it expires.
+    /// Every revision that an archiver has reported as stored can be restored until it expires.
     ArchiveIsComplete,
     /// A checkpoint holds the state at its revision, whenever the power fails.
     CheckpointIsExact,
@@ -88,8 +88,8 @@ pub enum Guarantee {
     LostLogRecovers,
     /// Even if a majority has lost data, no repair deletes what is still readable.
     RepairKeepsData,
-    /// A daemon exits with 0 after a signal, and in time. After a failure it exits with 1 and a
-    /// reason.
+    /// A daemon exits promptly with status 0 after a shutdown signal. After a failure, it prints
+    /// the reason and exits with status 1.
     OrderlyExit,
     /// No assertion fails, and no other panic occurs. This is not a promise to clients.
     NoPanic,

@@ -112,7 +112,8 @@ fn build() -> Result<PathBuf> {
     });
     command.args(["--no-run", "--message-format=json-render-diagnostics"]);
 
-    // Build scripts watch the variables that the outer cargo has set, and would run again.
+    // Build scripts depend on the environment variables set by the outer cargo, so inheriting them
+    // would trigger a rebuild.
     for (name, _) in env::vars_os() {
         let prefixes = ["CARGO_PKG", "CARGO_MANIFEST", "OUT_DIR", "LD_LIBRARY_PATH"];
         if prefixes.iter().any(|prefix| name.to_string_lossy().starts_with(prefix)) {
@@ -163,7 +164,7 @@ pub fn run_test(plan: &Plan, simulate: &(dyn Fn(&Plan, bool) -> Outcome + Sync))
             }
         }
 
-        // A trace is expensive, so it is recorded only in a repetition of the failed run.
+        // Tracing is expensive, so a failed run is repeated with tracing enabled.
         let Some(violation) = &outcome.violation else { continue };
         let traced = if args.prints_trace() {
             outcome.clone()

@@ -15,7 +15,8 @@ const MOMENTS: [&str; 2] = ["during", "after"];
 /// Prints the score as Markdown, and each wrong diagnosis to stderr.
 ///
 /// # Errors
-/// If too few are right, a wrong cause was stated as certain, or a run has panicked.
+/// Returns an error if too few diagnoses are correct, a wrong cause was reported as certain, or a
+/// run panicked.
 pub(crate) fn run(seeds: Range<u64>, jobs: usize) -> Result<()> {
     let all: Vec<u64> = seeds.clone().collect();
     let queue = WorkQueue::new(&all);
@@ -63,7 +64,7 @@ struct Score {
     uncertain: usize,
     without_effect: usize,
     wrong_and_certain: usize,
-    /// How often each true cause got each name.
+    /// The confusion matrix: how often each injected cause received each diagnosis.
     names: BTreeMap<TrueCause, BTreeMap<&'static str, usize>>,
 }
 

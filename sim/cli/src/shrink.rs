@@ -145,7 +145,8 @@ impl Search<'_> {
             return;
         }
 
-        // A wrong response is dated by its request, so faults may matter until that times out.
+        // A wrong response is timestamped with the start of its request, so any fault before the
+        // request's timeout may be relevant.
         let timeout_at_ms = at_ms + self.best.workload.timeout_ms;
         for (cutoff_ms, keeps_setup) in [(at_ms, false), (at_ms, true), (timeout_at_ms, true)] {
             let mut plan = self.best.clone();

@@ -24,7 +24,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 const BEYOND_RAFT_PER_MILLE: u64 = 50;
 /// The share of the remaining seeds whose members are the pods of a StatefulSet.
 const STATEFULSET_PER_MILLE: u64 = 40;
-/// The share of the seeds after that which get a dense plan.
+/// The share of dense plans among the seeds not selected for either mode above.
 const DENSE_PER_MILLE: u64 = 680;
 
 /// Which seeds to run, and how.
@@ -242,8 +242,8 @@ impl Report {
         Ok(())
     }
 
-    /// Checks that the default sweep did enough to be able to find failures: its seeds disturb a
-    /// cluster that works, and reach all required coverage points.
+    /// Checks that the default sweep was thorough enough to find bugs: its runs must inject faults
+    /// into a working cluster and reach all required coverage points.
     pub(crate) fn check_coverage(&self) -> Result<()> {
         let Totals { runs, silent_runs, full_runs, .. } = self.totals;
         // At most 5% of the runs may have no successful call after their first fault.

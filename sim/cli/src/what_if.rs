@@ -128,8 +128,8 @@ pub(crate) fn compare(incident: &Incident, changes: &[Change], seeds: u64) -> Re
         bail!("{} lists no faults, so there is nothing to compare", incident.name);
     }
 
-    // With a longer timeout, the first election and the last one take longer. Both plans get that
-    // time, so that they have the same number of calls to serve.
+    // A longer timeout slows the first and last elections. Extend both plans by the same margin so
+    // that they serve the same number of calls.
     let options = changed_options(&original, changes)?;
     let longer_by_ms = options.election_ms.saturating_sub(original.options.election_ms);
     add_margins(&mut original, 2 * longer_by_ms);
@@ -205,7 +205,8 @@ fn only_faults(plan: &Plan) -> Plan {
     }
 }
 
-/// When the first fault begins. A transfer before it only chooses the leader.
+/// The start time of the first fault. An earlier leadership transfer does not count, since it only
+/// selects the initial leader.
 fn first_fault_ms(plan: &Plan) -> Option<u64> {
     let actions = plan.actions.iter();
     let faults = actions.filter(|action| !matches!(action.fault, Fault::TransferLeader { .. }));

@@ -32,7 +32,7 @@ impl Plan {
         options.checkpoints.keep_entries = rng.log_between(1, 60) - 1;
         options.thresholds = low_thresholds(seed, &mut rng);
         if options.thresholds.may_throttle {
-            // Writes wait only once a checkpoint is due because of their bytes.
+            // Backpressure applies to writes only when the byte threshold triggers a checkpoint.
             options.checkpoints.log_bytes = rng.log_between(256, 4 << 10);
         }
         // Encoding peer messages is expensive, and ordinary plans already cover it.

@@ -206,7 +206,7 @@ pub enum Fault {
         value_bytes: usize,
         for_ms: u64,
     },
-    /// A bit flips in the next entries that travel between two members.
+    /// Flips a bit in the next peer message that carries log entries.
     FlipInTransit {
         /// Counts from the end of the message, and wraps around.
         bit: usize,
@@ -237,7 +237,7 @@ pub enum Fault {
         signals: u64,
         down_ms: u64,
     },
-    /// The outputs of the target's logs fail or block. Then it gets SIGHUP.
+    /// Writes to the target's log outputs fail or block. The target then receives SIGHUP.
     LogOutage {
         target: Target,
         blocks: bool,
@@ -312,8 +312,8 @@ pub enum Fault {
         target: Target,
         for_ms: u64,
     },
-    /// The syncs of the data directory stall, while a log elsewhere works. A client writes
-    /// `written_bytes` meanwhile, so that the target needs a checkpoint.
+    /// Fsyncs in the data directory stall, but a WAL in a separate directory is unaffected. A
+    /// client writes `written_bytes` during the stall to force a checkpoint on the target.
     DataStall {
         target: Target,
         written_bytes: usize,
@@ -332,8 +332,8 @@ pub enum Fault {
         target: Target,
         down_ms: u64,
     },
-    /// A sync of the target fails and ends its process. The next process finds the page cache
-    /// unchanged and works with it for `worked_ms`. Then the power fails.
+    /// An fsync fails and the target's process exits. It restarts with the page cache intact and
+    /// runs for `worked_ms`, after which the power fails.
     LostSync {
         target: Target,
         worked_ms: u64,
@@ -351,24 +351,23 @@ pub enum Fault {
         target: Target,
         down_ms: u64,
     },
-    /// A segment of the log or a vote file gets a flipped bit, a bad sector or a block of zeros, or
-    /// is cut or deleted. Without `down_ms` the target keeps running.
+    /// Corrupts a WAL segment or vote file with a bit flip, a bad sector or a zeroed block, or
+    /// truncates or deletes it. Without `down_ms`, the target keeps running.
     LogDamage {
         target: Target,
         #[serde(default)]
         down_ms: Option<u64>,
     },
 
-    /// A write to the log or to a checkpoint of the target went to the wrong place: its data is at
-    /// another place of the same file, or in another file. This takes effect when the target
-    /// starts.
+    /// A write to the target's WAL or checkpoint lands at the wrong offset or in the wrong file.
+    /// The target encounters the corruption when it starts.
     MisdirectedWrite {
         target: Target,
         down_ms: u64,
     },
 
-    /// The disk of the target is copied, as by a snapshot of its virtual machine. At the end of the
-    /// run it goes back to that copy (`runner/post_heal/rollback.rs`).
+    /// Copies the target's disk, like a VM snapshot. At the end of the run, the disk is rolled back
+    /// to that copy (`runner/post_heal/rollback.rs`).
     Rollback {
         target: Target,
     },
@@ -387,7 +386,7 @@ pub enum Fault {
         #[serde(default)]
         unwritten: bool,
     },
-    /// A data file or a manifest of the target is damaged, mostly while the target works.
+    /// Corrupts one of the target's data files or manifests, usually while the target is running.
     DataFileRot {
         target: Target,
         #[serde(default)]
@@ -408,8 +407,8 @@ pub enum Fault {
         within_ms: u64,
         down_ms: Option<u64>,
     },
-    /// A bit flips at the end of a data file of the target, when the target leads and another
-    /// member asks for its state. Nothing happens if none asks within `within_ms`.
+    /// Flips a bit at the end of a data file when the target is the leader and a peer requests a
+    /// snapshot from it. Does nothing if no peer does so within `within_ms`.
     OfferRot {
         target: Target,
         within_ms: u64,
@@ -466,7 +465,8 @@ pub enum Fault {
         learner: bool,
         promote: bool,
     },
-    /// An operator gives the target a second address. If it `moves`, it leaves its first one.
+    /// An operator gives the target a second peer URL. With `moves`, the new URL replaces the
+    /// original one.
     UpdateMember {
         target: Target,
         #[serde(default)]

@@ -97,7 +97,7 @@ const MEMBERS: [Class; 4] = [
     Class { name: "replace-member", draw: replace_member, per_ten_seconds: 1 },
 ];
 
-/// The chance that a dense plan has a fault after an event of its subject.
+/// The probability that a dense plan triggers a fault on an event related to its `Subject`.
 const SUBJECT_EVENT_PER_MILLE: u64 = 600;
 
 /// Maximum number of members that a plan adds.
@@ -367,7 +367,7 @@ fn share_per_mille(frame: &Frame, class: &Class) -> u64 {
         "log-damage" => 300,
         "checkpoint-rot" | "released-rot" | "misdirected-write" => 150,
         "freeze" => 150,
-        // Few of its flips hit a value just before a checkpoint writes it.
+        // Only a few of these bit flips hit a value just before it is checkpointed.
         "corrupt" if frame.size == Size::Small && frame.mode != Mode::Lite => 600,
         "corrupt" => 150,
         "log-outage" | "accept-error" | "address-passes" | "wrong-token" => 150,
@@ -377,7 +377,8 @@ fn share_per_mille(frame: &Frame, class: &Class) -> u64 {
         return usual;
     }
 
-    // With half of all classes, a cluster would hardly work during the few seconds of a small plan.
+    // If half of all fault classes were enabled, the cluster would make little progress during a
+    // small plan's few seconds.
     if COMMON.contains(&class.name) { 400 } else { (usual / 4).max(60) }
 }
 

@@ -312,7 +312,7 @@ pub struct Checkpoints {
     /// `keep_bytes` limits their total size.
     pub keep_entries: u64,
     pub(crate) keep_bytes: u64,
-    /// The size of the values that may stay in memory although they are on disk.
+    /// The memory limit for resident values that are also stored on disk.
     pub resident_bytes: u64,
     /// The size of one piece when a checkpoint is sent to another member.
     pub(crate) piece_bytes: usize,
@@ -373,7 +373,7 @@ impl Options {
         self.flags.get(flag).and_then(|text| text.parse().ok()).unwrap_or(default)
     }
 
-    /// The rate of a member's clock in thousandths. A member that is added later has a true clock.
+    /// A member's clock rate, in thousandths of the true rate. Members added later have no drift.
     pub fn clock_rate(&self, member: usize) -> u64 {
         self.clock_rates.get(member).copied().unwrap_or(1000)
     }
@@ -583,8 +583,8 @@ fn draw_auto_compaction(seed: u64) -> u64 {
     if rng.chance(250) { rng.log_between(500, 8_000) } else { 0 }
 }
 
-/// In most runs the interval of lease checkpoints is short enough for the leases of a run to get
-/// one.
+/// Picks the lease checkpoint interval. In most runs, it is short enough for the workload's leases
+/// to be checkpointed.
 fn draw_lease_checkpoints(seed: u64) -> u64 {
     let mut rng = SimRng::new(seed, "options/lease-checkpoints");
     if rng.chance(700) { rng.log_between(100, 2_000) } else { default_lease_checkpoints() }

@@ -93,7 +93,7 @@ impl Outage {
         let mut faults: Vec<Injected> = Vec::new();
         for start_ms in starts_ms {
             let cause = *rng.pick(&CAUSES);
-            // The network has only one latency.
+            // The network has a single latency setting, so only one fault can change it at a time.
             let is_delayed = faults.iter().any(|other| other.cause.delays_all_links());
             if cause.delays_all_links() && is_delayed {
                 continue;

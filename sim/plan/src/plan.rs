@@ -118,7 +118,7 @@ pub enum InvalidPlan {
     /// The checkers' time limits would not hold.
     #[error("`clock_rates` must be within {USUAL_CLOCK_RATES:?}; use the fault `clock-rate`")]
     UnusualClockRate,
-    /// The checkers would not know of a setting that is given as a flag.
+    /// A setting was given as a flag instead of an option, so the checkers would not see it.
     #[error("use `{option}` instead of the flag `{flag}`")]
     OptionAsFlag {
         /// The flag of the server.
@@ -166,8 +166,7 @@ pub struct Disaster {
     pub learner: bool,
     /// A voter was added while one of five members was down, and never started.
     pub grows: bool,
-    /// An operator asks to remove a healthy member while as many others are down as the cluster can
-    /// spare.
+    /// An operator tries to remove a healthy member while only a bare quorum is running.
     #[serde(default)]
     pub shrinks: bool,
     /// How many other members come back with their old disks; never a majority.
@@ -191,7 +190,8 @@ impl Disaster {
             return None;
         }
 
-        // Most large safety plans change members, so the few that get here need a high share.
+        // Most large safety plans change the membership and are excluded above, so use a high
+        // probability for the rest.
         let per_mille = if plan.mode == Mode::Safety && size == Size::Large { 600 } else { 120 };
         let mut rng = SimRng::new(plan.seed, "disaster");
         if !rng.chance(per_mille) {
@@ -312,8 +312,8 @@ impl Plan {
         checks
     }
 
-    /// Whether the check is worth drawing for this plan. It may still find that the run has left
-    /// nothing for it to do, for example because a member's disk was corrupted.
+    /// Whether this plan is eligible for the check. The check may still be skipped at run time, for
+    /// example because a member's disk was corrupted.
     pub fn suits(&self, check: PostHealCheck) -> bool {
         use PostHealCheck::*;
 
@@ -356,7 +356,8 @@ impl Plan {
         let mut rng = SimRng::new(seed, "statefulset");
         let mut plan = Plan::without_faults(seed, Mode::Safety, Size::Small);
         plan.statefulset = true;
-        // A pod tries to join once a second, and a leader looks at the replicas every three.
+        // A pod tries to join once per second, and the leader polls the replica count every three
+        // seconds.
         plan.duration_ms = 20_000;
 
         let drawn = plan.options;
@@ -375,8 +376,8 @@ impl Plan {
         plan
     }
 
-    /// Whether the faults of the run are the plan's actions. Otherwise it can't be shrunk, and has
-    /// no timeline.
+    /// Whether the plan's actions list the run's faults. If not, the plan cannot be shrunk and the
+    /// run has no timeline.
     pub fn lists_faults(&self) -> bool {
         !self.beyond_raft && !self.statefulset && !self.fuzzes_store
     }
@@ -701,7 +702,7 @@ mod tests {
         for seed in 0..400 {
             let lite = Plan::draw(seed, Some(Mode::Lite));
             assert_eq!((lite.options.members, lite.duration_ms), (3, 5_000));
-            // What is left after the first fault is enough for an election and for work.
+            // Enough time remains after the first fault to elect a leader and serve requests.
             assert!(lite.options.election_ms <= 600, "{lite:?}");
             for action in &lite.actions {
                 if let Fault::Kill { down_ms, .. } | Fault::PowerCutAll { down_ms } = &action.fault

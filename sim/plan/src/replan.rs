@@ -171,8 +171,8 @@ fn among_voters(cause: &Cause, voters: &[usize]) -> Option<Cause> {
     Some(Cause { members, links, ..cause.clone() })
 }
 
-/// Gives the plan the seed whose longest outage is closest to `recorded`, and returns its
-/// length. It stops early at one that is within half an election timeout.
+/// Sets the plan's seed to the one whose longest outage is closest to `recorded`, and returns that
+/// outage's duration. The search stops early if the difference is within half an election timeout.
 fn choose_seed(
     plan: &mut Plan,
     recorded: Micros,
@@ -355,7 +355,7 @@ mod tests {
         }
     }
 
-    /// Plans the outage of `timeline`, if each simulated run looks like `replayed`.
+    /// Builds a replay plan, using `replayed` as the result of every simulated run.
     fn replan_outage(replayed: &Timeline) -> Replan {
         let recordings = ["m0", "m1", "m2"].map(|name| {
             let writer = Writer {
@@ -370,7 +370,7 @@ mod tests {
         replan_kills(&observations, replayed)
     }
 
-    /// Plans the deaths of m2 at 9 s and of m1 at 10 s.
+    /// Builds a replay plan for an outage in which m2 is killed at 9 s and m1 at 10 s.
     fn replan_kills(observations: &Observations, replayed: &Timeline) -> Replan {
         let causes = [(2, 9), (1, 10)].map(|(member, from)| Cause {
             kind: Kind::Down,

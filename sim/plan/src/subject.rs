@@ -83,7 +83,8 @@ impl Subject {
             Subject::Limits => {
                 workload.operations /= 4;
                 workload.backups *= 10;
-                // Its snapshots are not in the history, which must explain each rejected backup.
+                // The archiver's snapshot requests are not recorded in the history, so the checker
+                // could not explain the backup rejections that they cause.
                 workload.archiver = false;
             }
         }
@@ -105,7 +106,8 @@ impl Subject {
             Subject::Leases => options.lease_checkpoint_ms = rng.log_between(100, 1_500),
             Subject::Users => {
                 options.flags.insert("auth-token-ttl".into(), "2".into());
-                // A member that misses a change of users mostly gets it in a snapshot.
+                // With frequent checkpoints, a member that misses an auth change usually receives
+                // it in a snapshot.
                 options.checkpoint_entries = rng.between(8, 40);
                 options.checkpoints.keep_entries = rng.below(5);
             }

@@ -240,8 +240,9 @@ impl World {
         }
     }
 
-    /// The puts that a member has, and knows to be committed. Raft may overwrite the last two in
-    /// its log: one may be torn, and only its batch says that the other is committed.
+    /// The puts that a member stores and knows to be committed. Raft may overwrite the last two
+    /// puts in its WAL: the final batch may be torn, and only that batch records that the previous
+    /// put is committed.
     fn committed_puts(&self, member: usize) -> BTreeSet<usize> {
         let mut puts = self.puts_in(member, ".wal");
         puts.pop_last();

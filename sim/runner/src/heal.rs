@@ -1,5 +1,5 @@
-//! Ends the faults of all members or of a quorum, depending on the plan's mode, and checks that
-//! these healed members work. The event log keeps them in its field `core`.
+//! Ends the faults on all members or on a quorum, depending on the plan's mode, and checks that the
+//! healed members recover. They are listed in `EventLog::core`.
 
 use crate::faults::corruption;
 use crate::faults::tasks::restore_latency;
@@ -71,8 +71,8 @@ pub(super) async fn heal(cluster: &Cluster) {
     event_log.judge(Guarantee::Liveness);
 }
 
-/// Writes and reads through each healed member, and compares their hashes. A late membership change
-/// may add one meanwhile, which must serve too.
+/// Writes and reads through each healed member, and compares their hashes. If a delayed membership
+/// change adds a member during the check, that member must also serve requests.
 async fn check_that_all_serve(cluster: &Cluster) {
     let mut probed = Vec::new();
     loop {
@@ -241,8 +241,8 @@ fn choose_members_to_heal(cluster: &Cluster) -> Vec<usize> {
         Mode::Safety | Mode::Availability | Mode::Lite => alive,
         Mode::Liveness => {
             let mut healed = alive;
-            // Prefer intact members. One that has lost its state can't lead, and if it has the
-            // longest log of a bare quorum, no other member can be elected either.
+            // Prefer intact members. A member that has lost its state cannot lead, and if it has
+            // the longest log in a bare quorum, no other member can be elected either.
             let intact = healed.iter().filter(|member| !cluster.is_corrupt(**member)).count();
             if intact >= quorum {
                 healed.retain(|member| !cluster.is_corrupt(*member));

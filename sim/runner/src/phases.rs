@@ -331,7 +331,8 @@ fn outcome(cluster: &Cluster) -> Outcome {
     let calls = &event_log.history.calls;
     let acknowledged = calls.iter().filter(|call| call.response().is_some());
 
-    // A run is silent if its faults lasted for over a second, and no call of that time succeeded.
+    // A run counts as silent if its faults lasted over a second and no call succeeded during that
+    // time.
     let is_silent = event_log.first_fault.is_some_and(|first_fault| {
         let disturbed = first_fault..plan.duration_ms * MILLISECOND;
         first_fault + SECOND < disturbed.end

@@ -154,7 +154,8 @@ async fn miss_the_move_of_the_leader(changes_initial_flags: bool) {
     wait_logged(&cluster, 2, &["snapshot installed"]);
 }
 
-/// The update is in the log, but the member can't follow the log without its snapshot.
+/// The URL update is in the Raft log, but the member cannot receive log entries until it has
+/// installed a snapshot.
 #[tokio::test]
 async fn member_awaiting_a_snapshot_learns_the_new_leader_url() {
     let flags = ["--snapshot-count=10", "--snapshot-catchup-entries=1"];

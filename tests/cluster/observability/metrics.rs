@@ -154,7 +154,7 @@ async fn watch(url: &str) -> tonic::Streaming<pb::WatchResponse> {
 
 #[tokio::test]
 async fn every_declared_metric_is_updated_unless_exempt() {
-    // Any gate will do.
+    // Any feature gate works here.
     let flags = ["--feature-gates=PriorityRequest=true"];
     let mut cluster = Cluster::start(&binary(), 3, &flags).unwrap();
     let urls = cluster.endpoints();

@@ -85,7 +85,7 @@ async fn hung_log_recording_or_metrics_io_does_not_stall_the_member() {
             prepare_script(&format!(r#"exec {} "$@" {flags}"#, launcher("flight/")));
         let url = start_script(&mut cluster).await;
 
-        // The library prints each path that hangs.
+        // The fault injection library prints each path whose `open` call hangs.
         for file in ["flight/log\n", "flight/audit\n", ".jsonl\n"] {
             cluster.wait_for_log(0, file, WAIT).await;
         }

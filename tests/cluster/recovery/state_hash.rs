@@ -102,8 +102,9 @@ async fn hash_kv(url: &str, revision: i64) -> Result<u32, Status> {
     Ok(bounded(client.hash_kv(pb::HashKvRequest { revision })).await?.hash)
 }
 
-/// Writes through the healthy members until the corrupt one reports that its state is trusted
-/// again. All writes must succeed. Returns the responses of the corrupt member until then.
+/// Writes through the healthy members until the corrupt member reports that its state is trusted
+/// again. All writes must succeed. Returns the responses that the corrupt member gave in the
+/// meantime.
 async fn heal(cluster: &Cluster, corrupt: usize) -> Vec<Result<Bytes, Status>> {
     let urls = cluster.endpoints();
     let others: Vec<&String> = (0..3).filter(|m| *m != corrupt).map(|m| &urls[m]).collect();

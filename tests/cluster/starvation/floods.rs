@@ -34,7 +34,7 @@ async fn send_unfinished_json(url: &str) -> TcpStream {
     let head = "POST /v3/kv/put HTTP/1.1\r\nhost: x\r\ncontent-length: 4000001\r\n\r\n";
     let request = [head.as_bytes(), &vec![b' '; 4_000_000]].concat();
 
-    // The server does not read most of them.
+    // The write may time out, because the server does not read most of these requests.
     let _unread = timeout(Duration::from_secs(2), stream.write_all(&request)).await;
     stream
 }

@@ -90,7 +90,8 @@ async fn stalled_watchers_are_evicted_and_leave_nothing_in_the_kernel() {
         watchers.push(stalled_watcher(&url).await);
     }
 
-    // These events are so short that only the charge for a full socket can cause an eviction.
+    // These events are so small that only the memory charged for a full socket buffer can cause an
+    // eviction.
     let value = "v".repeat(6000);
     eventually_async(LONG_TIMEOUT, "a third of the watchers are evicted", async || {
         for _ in 0..5 {
@@ -112,7 +113,8 @@ async fn stalled_watchers_are_evicted_and_leave_nothing_in_the_kernel() {
 async fn stalled_watchers_make_room_for_the_first_call_of_a_new_connection() {
     let (_cluster, url) = start();
 
-    // With full buffers, they take more than 70 % of the budget, but not all of it.
+    // With full socket buffers, these watchers use more than 70% of the memory budget, but not all
+    // of it.
     let mut watchers = Vec::new();
     for _ in 0..165 {
         watchers.push(stalled_watcher(&url).await);

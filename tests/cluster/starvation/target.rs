@@ -14,7 +14,8 @@ use tonic::Request;
 
 /// How long a test waits for an effect of a flood.
 pub(super) const WAIT: Wait = Wait::up_to(TIMEOUT).pause_ms(100);
-/// A longer flood would end only when the quiet client has filled the quota.
+/// The time limit for a flood. Without it, a stuck flood would run until the quiet client filled
+/// the storage quota.
 const FLOOD_MAX: Duration = Duration::from_secs(300);
 /// The memory limit of each member.
 const MEMORY_MIB: usize = 256;

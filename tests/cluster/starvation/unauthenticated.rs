@@ -156,7 +156,8 @@ async fn some_logins_succeed_under_overload() {
     };
     let successes = join_all((0..600).map(login)).await;
 
-    // The last ones would succeed in any order, because no others follow them.
+    // Ignore the final logins. No more arrive after them, so they would succeed with any queue
+    // order.
     let in_overload = successes[200..400].iter().filter(|is_success| **is_success).count();
     assert!(in_overload >= 2, "{in_overload}");
 }

@@ -89,7 +89,8 @@ pub(crate) fn wait_logged(cluster: &Cluster, index: usize, words: &[&str]) -> St
 
 /// Starts a member and asserts that it fails with `words` in its log.
 pub(crate) fn assert_start_fails(cluster: &mut Cluster, index: usize, flags: &[&str], words: &str) {
-    // A member that responds too late counts as absent, and the machine may be busy.
+    // Use a long election timeout, because a peer that responds slowly on a busy machine would be
+    // treated as down.
     let flags = [flags, &["--election-timeout=20000"]].concat();
     cluster.spawn_with(index, &flags).unwrap();
 

@@ -25,8 +25,8 @@ pub(super) enum Call {
     LeaseTimeToLive(LeaseTimeToLiveRequest),
 }
 
-/// The keys in use. There are at most twelve: etcd's sort keeps the order of equal elements only up
-/// to that length, so with more keys the order of ties would be undefined.
+/// The keys in use. There are at most twelve, because etcd's sort is stable only up to that length.
+/// With more keys, the order of ties would be undefined.
 const KEYS: [&[u8]; 12] = [
     b"\0",
     b"a",

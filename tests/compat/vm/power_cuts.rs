@@ -29,7 +29,7 @@ const WRITING_MS: Range<u64> = 1500..4000;
 /// Before every tenth round there is an additional cut, this long after the members were started.
 const STARTING_MS: Range<u64> = 0..500;
 
-/// No write is lost in 20 cuts.
+/// Checks that no acknowledged write is lost across 20 power cuts.
 pub(crate) fn with_syncs() -> Result<()> {
     let cuts = settings::value("DETCD_CUTS", 20);
     let mut testbed = Testbed::new(BUSY_FILES)?;

@@ -313,7 +313,8 @@ impl<'a> Replay<'a> {
             };
             let Err(violation) = step else { continue };
 
-            // If no order fits, the one that got furthest shows the violation best.
+            // If no ordering is valid, report the violation from the attempt that reached the
+            // highest revision.
             if furthest_failure.as_ref().is_none_or(|(revision, _)| *revision < next) {
                 furthest_failure = Some((next, violation));
             }

@@ -84,7 +84,8 @@ impl History {
 
         let deliveries = self.streams.iter().flat_map(|stream| &stream.deliveries);
         let seen = deliveries.flat_map(|delivery| &delivery.events).map(|event| event.revision);
-        // Each one needs a write with an unknown outcome, so the operation count is an upper bound.
+        // Each unexplained revision requires a write with an unknown outcome, so the operation
+        // count is an upper bound.
         let most = highest + self.operations.len() as i64;
         highest = seen.filter(|revision| *revision <= most).fold(highest, i64::max);
 

@@ -35,7 +35,8 @@ const TABLES: [(&str, Part, &[Metric]); 9] = [
     ("Failover time", Part::Failover, &[Time]),
 ];
 
-/// The list of losses, and the table of each part that was measured.
+/// Renders the list of results in which detcd is worse than etcd, and a table for each benchmark
+/// part that was run.
 pub(crate) fn all(results: &Results) -> String {
     let mut tables = String::new();
     let mut losses = String::new();

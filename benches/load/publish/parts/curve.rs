@@ -19,11 +19,11 @@ const RATES: [u64; 17] = [
     100, 250, 500, 1000, 2000, 4000, 6000, 8000, 12_000, 16_000, 24_000, 32_000, 48_000, 64_000,
     96_000, 128_000, 192_000,
 ];
-/// The curve shows no memory, so its fill may use large transactions.
+/// This benchmark does not report memory usage, so the preload can use large transactions.
 const KEYS_PER_TXN: u64 = 100;
 const WARM_UP_RATE: u64 = 500;
 pub(crate) const DURATION: Duration = Duration::from_secs(2);
-/// A server that achieves less of the offered rate is saturated.
+/// A server is saturated if its throughput falls below this percentage of the offered rate.
 const ACHIEVED_PERCENT_MIN: f64 = 95.0;
 
 /// Fills the cluster, and records a row for each offered rate.
@@ -73,8 +73,8 @@ pub(crate) fn sustained_rates(results: &Results, server: Server) -> Vec<u64> {
     RATES.into_iter().filter(|rate| is_sustained(results, &rate.to_string(), server)).collect()
 }
 
-/// Sends each put when it is due, and waits for all responses. Stops sending once the puts of half
-/// a second are outstanding.
+/// Sends each put at its scheduled time, and waits for all responses. Stops sending once half a
+/// second's worth of puts is outstanding.
 async fn offer(channels: &[Channel], rate: u64, duration: Duration) -> Result<Sample> {
     let mut sample = Sample::default();
     let mut outstanding = JoinSet::new();

@@ -36,8 +36,9 @@ pub(super) fn add(figures: &mut Figures, cluster: &Cluster) -> Result<()> {
 
 /// The time of a write and its `fdatasync`, in a new file at `path`.
 fn sync_ms(path: &Path) -> io::Result<f64> {
-    // In a file that is full of zeros, an append changes no metadata. One large write could make
-    // the kernel cache the file in larger units than pages, and write a whole unit for each sync.
+    // Fill the file with zeros first, so that the measured writes change no metadata. Use small
+    // writes: one large write could make the kernel cache the file in multi-page units and flush a
+    // whole unit on each sync.
     let mut file = File::create(path)?;
     for _ in 0..FILE_BYTES / PAGE_BYTES {
         file.write_all(&[0; PAGE_BYTES])?;

@@ -329,8 +329,8 @@ impl Judge<'_> {
         Ok(())
     }
 
-    /// The model states that a read may return. A linearizable read must see all that was committed
-    /// when it began. A local read may be as stale as the called member.
+    /// The model states that a read may observe. A linearizable read must see every entry that was
+    /// committed before it began. A local read may be as stale as the member that serves it.
     fn readable_states(&self, call: &Call) -> &[State] {
         let window = call.context.window;
         let first = if is_local(&call.request) { window.local } else { window.first };
@@ -350,8 +350,8 @@ impl Judge<'_> {
         }
     }
 
-    /// Checks that some state during the call gives this response, and that the caller was
-    /// permitted to read it. `first_expected` is only used in the text of a failure.
+    /// Checks that the response matches a model state that existed during the call, and that the
+    /// caller was authorized to read it. `first_expected` is only used in the failure message.
     fn check_read(
         &self,
         call: &Call,
@@ -362,7 +362,8 @@ impl Judge<'_> {
         let Call { context, request, .. } = call;
         let model = self.model;
 
-        // Only a KV response has the exact revision that it read. Others get their header later.
+        // Only KV response headers carry the exact revision that was read. The headers of other
+        // responses are filled in later.
         let is_kv_request = as_op(request).is_some();
         let states = self.readable_states(call);
         let gives_response = |state: &&State| {
@@ -562,7 +563,8 @@ impl Judge<'_> {
             .any(|who| matches!(who, Who::User(name) if name == logged.username))
     }
 
-    /// Checks that a rejection has the right gRPC code, and was justified at some time of the call.
+    /// Checks that a rejection has the right gRPC code and was justified at some point during the
+    /// call.
     fn check_refusal(&self, call: &Call, code: Code, error: &Error) -> Verdict {
         if code != to_status(error.clone()).code() {
             return fail(Guarantee::ApiModel, "wrong error code");

@@ -64,7 +64,8 @@ impl Judge<'_> {
         // The part of the call's duration in which no fault affected its member.
         let calm_time = self.conditions.calm_time(member, time.clone());
 
-        // A call that a fault may have lost only has to time out once the fault is over.
+        // If a fault may have dropped the request, the call only needs to time out after the fault
+        // ends.
         if self.conditions.during(time.clone()).any(|condition| may_be_lost(call, condition)) {
             if calm_time > self.conditions.timing.request_timeout && !may_wait(&call.request) {
                 return Err(call.breaks(
@@ -132,8 +133,8 @@ impl Judge<'_> {
         })
     }
 
-    /// The calls that overlap this one, and itself. A request with an unknown outcome counts until
-    /// its member would time it out.
+    /// The calls that overlap `call`, including `call` itself. A request with an unknown outcome
+    /// counts as in flight until the server-side timeout.
     fn in_flight_with(&self, call: &Call) -> impl Iterator<Item = &Call> {
         let time = call.context.time();
         self.history.calls.iter().filter(move |other| {
@@ -169,8 +170,8 @@ impl Judge<'_> {
             }
         }
 
-        // Half of the pending requests may be writes of clients. Lowered thresholds may leave room
-        // for only one write.
+        // Client writes may use half of the pending request slots. Lowered thresholds may leave
+        // room for only one write.
         let mut capacity = self.options.pending_max * WRITE_BYTES_MIN / 2;
         if self.options.thresholds.may_throttle {
             capacity = WRITE_BYTES_MIN;
@@ -203,7 +204,8 @@ impl Judge<'_> {
     fn time_limit(&self, call: &Call) -> Nanos {
         let timing = &self.conditions.timing;
         let work = match call.request {
-            // It waits until the disk has freed the space, perhaps behind another reclaim.
+            // Defragment waits for the disk to free the space, and may queue behind another
+            // reclaim.
             Request::Defragment(_) => SECOND + 2 * self.options.disks.freeing_ms * MILLISECOND,
             Request::Compact(compact) if compact.physical => SECOND / 2,
             // The server delays the response to a wrong password. Its clock may run 10% slow.
@@ -254,7 +256,8 @@ fn may_be_lost(call: &Call, condition: &Condition) -> bool {
     let members_that_may_fail =
         if is_sent_by_balancer { condition.unreliable } else { condition.disturbed };
 
-    // The first use of a new operation asks every member whether it knows that operation.
+    // Before a new operation is first used, every member must confirm that it supports the
+    // operation.
     let needs_all_members = call.request.is_of_members()
         || (condition.has_old_build
             && call.error().is_some_and(|it| is_error(it, Error::NotCapable)));

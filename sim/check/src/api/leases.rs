@@ -31,8 +31,8 @@ struct Lease {
 }
 
 impl Lease {
-    /// Whether leaders save its remaining TTL in the log. As in etcd, they do so only for a lease
-    /// that is longer than the interval of these checkpoints.
+    /// Whether leaders checkpoint this lease's remaining TTL in the log. As in etcd, they do so
+    /// only if the TTL exceeds the lease checkpoint interval.
     fn is_long(&self, history: &History) -> bool {
         self.ttl > history.limits.lease_checkpoint_interval
     }
@@ -147,7 +147,8 @@ fn saved_ttls(history: &History, lease: &Lease) -> Vec<SavedTtl> {
 fn check_saved_ttls(history: &History, lease: &Lease) -> Result<(), Violation> {
     let saved = saved_ttls(history, lease);
 
-    // With a saved TTL, the next renewal needs a commit, which a short lease can't wait for.
+    // Once a TTL is checkpointed, the next renewal must be committed to the log, which would take
+    // too long for a short lease.
     if !lease.is_long(history)
         && let Some(SavedTtl { index, at, .. }) = saved.first()
     {

@@ -1,6 +1,7 @@
 //! Checks Lock and Election requests.
 //!
-//! Both keep a queue: a key `NAME/LEASE` for each caller. The oldest key holds the lock, or leads.
+//! Both services queue their callers by creating a key `NAME/LEASE` for each one. The caller with
+//! the oldest key holds the lock or leads the election.
 
 use crate::causes::conditions::Conditions;
 use crate::coverage::Coverage;

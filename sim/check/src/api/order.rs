@@ -12,8 +12,8 @@ use crate::model::validation::as_op;
 use detcd_proto::etcdserverpb::{TxnResponse, response_op};
 use std::collections::BTreeSet;
 
-/// Checks that revisions respect the real-time order of calls, and that no two writes have the
-/// same. `calls` must be in the order in which they began.
+/// Checks that revisions respect the real-time order of calls, and that no two writes share a
+/// revision. `calls` must be sorted by start time.
 pub(super) fn check(calls: &[Call], coverage: &mut Coverage) -> Result<(), Violation> {
     let succeeded: Vec<(&Call, &Response)> =
         calls.iter().filter_map(|call| Some((call, call.response()?))).collect();

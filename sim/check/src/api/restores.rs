@@ -59,7 +59,8 @@ fn check_restore(history: &History, model: &Model, restore: &Restore) -> Verdict
         "the wrong keys are attached to a lease",
     )?;
     for (id, ttl_secs) in &image.leases {
-        // The archiver asks for a TTL after the event. The ID may belong to a new lease by then.
+        // The archiver queries a lease's TTL after it receives the watch event. By then, the ID may
+        // have been reused for a new lease.
         let mut grants = model.states.iter().filter_map(|state| state.leases.get(id));
         let is_granted = grants.any(|lease| lease.ttl_secs == *ttl_secs);
         let is_reported = restore.leases_without_ttl.contains(id);

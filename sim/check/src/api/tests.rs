@@ -102,7 +102,8 @@ fn log() -> Vec<Entry> {
     ]
 }
 
-/// A call between two entries. From entry 12 on it is Alice's.
+/// The context of a call made between log entries `first` and `last`. From entry 12 on, the caller
+/// is Alice.
 fn context(first: u64, last: u64) -> Context {
     let (token, window) =
         ((first >= 12).then(|| TOKEN.into()), Window { local: first, first, last });

@@ -212,10 +212,12 @@ impl<'a> Judge<'a> {
         Ok(())
     }
 
-    /// The time of the last progress request before `due`, if a calm member may not ignore it.
+    /// The time of the last progress request before `due`, if a healthy member is required to
+    /// answer it.
     ///
-    /// As in etcd, a member ignores one unless the stream has watchers and all of them have caught
-    /// up. A client can be sure of that if they start at the current revision and get no event.
+    /// As in etcd, a member ignores progress requests unless the stream has watchers and all of
+    /// them have caught up. A client can be sure of that if the watchers start at the current
+    /// revision and receive no events.
     fn binding_progress_request(&self, due: Nanos) -> Option<Nanos> {
         let Stream { requests, responses, .. } = self.stream;
         let has_events = responses.iter().any(|(_, response)| !response.events.is_empty());
@@ -376,8 +378,9 @@ impl<'a> Judge<'a> {
         Ok(())
     }
 
-    /// Whether a compaction at an event's own revision may have removed it. As in etcd, that keeps
-    /// only the last change of each key, even if the revision has changed the key twice.
+    /// Whether a compaction at an event's own revision may have removed the event. As in etcd,
+    /// compaction keeps only the last change to each key, even if one revision changed the key
+    /// twice.
     fn may_be_compacted(&self, event: &Event) -> bool {
         let kv = event.kv.as_ref().expect("event should have a key");
         let mut versions = self.model.keys.versions[&kv.key].iter();

@@ -33,7 +33,7 @@ pub struct Condition {
     pub damaged: MemberSet,
     /// Members that may reject writes for lack of space.
     pub full: MemberSet,
-    /// Some voter, or some link between two, is disturbed.
+    /// Whether a fault affects any voter, or any link between two voters.
     pub(crate) is_degraded: bool,
     /// Some member may run an old build. Newer operations may then be rejected.
     pub has_old_build: bool,

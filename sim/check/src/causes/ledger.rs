@@ -63,7 +63,8 @@ pub struct Ledger {
     /// The member that was elected last, and whether it still leads.
     leader: usize,
     leads: bool,
-    /// Since when the leader has been unable to lead, with the others able to replace it.
+    /// The time at which the leader became unable to lead while the other voters were able to
+    /// replace it.
     failover_since: Option<Nanos>,
     /// The highest limit that has applied to this failover so far.
     failover_limit_max: Nanos,
@@ -166,9 +167,9 @@ impl Ledger {
         self.update();
     }
 
-    /// Whether the leader may have lost a voter that this member still reaches, in which case it
-    /// may transfer leadership to this member. The `availability` mode checks when it must, and
-    /// must not.
+    /// Whether the leader may have lost contact with a voter that `member` can still reach, which
+    /// permits a leadership transfer to `member`. The `availability` mode checks when such a
+    /// transfer is required or forbidden.
     pub fn may_reach_more(&self, member: usize) -> bool {
         let lost = self.cut_from(self.leader)
             | self.excused_by(Cause::BrokenConnections)
@@ -354,8 +355,9 @@ impl Ledger {
 
     /// Starts timing a failover if it is new, and records a violation once it exceeds `limit`.
     fn check_failover_time(&mut self, limit: Nanos) {
-        // A second fault may silence a leader that has sent heartbeats until now. The shorter limit
-        // for that must not count from the first fault.
+        // A second fault may silence a leader that was still sending heartbeats. A silent leader
+        // must be replaced sooner, but that shorter limit must not be measured from the first
+        // fault.
         let earlier_limit = if self.failover_since.is_some() { self.failover_limit_max } else { 0 };
         self.failover_limit_max = limit.max(earlier_limit);
         let mut limit = self.failover_limit_max;

@@ -162,8 +162,9 @@ impl Timing {
         let lookup =
             options.host_names.map_or(0, |names| 2 * names.lookup_ms * MILLISECOND + 2 * election);
 
-        // With kubeadm's `InitialCorruptCheck`, a member compares every 250 ms until it succeeds.
-        // The first attempt may come before the others have caught up.
+        // With kubeadm's `InitialCorruptCheck`, a member compares its state hash with its peers
+        // every 250 ms until the comparison succeeds. The first attempt may happen before the peers
+        // have caught up.
         let comparison = if options.kubeadm { 2 * 250 * MILLISECOND * 10 / 9 } else { 0 };
 
         Timing {

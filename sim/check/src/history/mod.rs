@@ -44,7 +44,7 @@ pub struct History {
     pub restores: Vec<Restore>,
     /// The member that led each term.
     pub leaders: BTreeMap<u64, usize>,
-    /// The time at which each of them was elected, and the member, in order.
+    /// The time and winner of each election, in chronological order.
     pub elections: Vec<(Nanos, usize)>,
     /// The membership after each entry that has changed it, by log index.
     pub configurations: BTreeMap<u64, Configuration>,
@@ -261,7 +261,7 @@ pub struct Restore {
     pub base_revision: i64,
     /// Leases whose TTL the restore reported as unknown.
     pub leases_without_ttl: Vec<i64>,
-    /// The state of a member that was made from the restored snapshot.
+    /// The state of a member initialized from the restored snapshot.
     pub image: Image,
 }
 

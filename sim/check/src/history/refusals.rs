@@ -53,8 +53,8 @@ const REFUSALS: &[Error] = {
     ]
 };
 
-/// The error that a member has sent as this status; `None` if it is not one of the server's table,
-/// like that of a broken connection.
+/// Converts a gRPC status to the server error that it represents. Returns `None` for other
+/// statuses, such as transport errors.
 pub fn error_of(status: &Status) -> Option<Error> {
     from_message(status.message())
 }

@@ -137,7 +137,7 @@ mod tests {
         Limits { busy, busy_tasks: 200, idle, idle_tasks: 40 }
     }
 
-    /// Each way in which a load can be too large by one.
+    /// Returns loads that each exceed `limit` by one in a single gauge.
     fn one_too_many(limit: &Load) -> Vec<Load> {
         let l = *limit;
         vec![

@@ -17,8 +17,8 @@ pub struct Corruption {
     pub since: Option<Nanos>,
     /// The time at which its state was intact again.
     pub until: Nanos,
-    /// Since when the member is quarantined: it knows that its state is corrupt, or has yet to
-    /// compare it with the others.
+    /// When the member entered quarantine, either because it detected corruption or because it has
+    /// yet to compare its state with its peers.
     pub distrusted: Option<Nanos>,
 }
 

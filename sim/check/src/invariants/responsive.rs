@@ -8,7 +8,7 @@ use sim_machine::time::Nanos;
 pub struct Step {
     pub at: Nanos,
     pub member: usize,
-    /// Records and keys that it looked at or changed.
+    /// The number of records and keys that the task read or modified.
     pub records: u64,
 }
 

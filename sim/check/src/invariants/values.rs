@@ -1,5 +1,5 @@
-//! Values: each value that a member does not hold in memory is in a data file that it can read,
-//! even if no client asks for it.
+//! Checks that every non-resident value is in a data file that the member can read, even if no
+//! client requests the value.
 
 use crate::guarantee::{Guarantee, Violation};
 use sim_machine::time::Nanos;

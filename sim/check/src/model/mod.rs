@@ -23,7 +23,7 @@ use std::rc::Rc;
 
 const LEASE_TTL_SECS_MAX: i64 = 9_000_000_000;
 
-/// A response without its header, or all errors that may be given in its place.
+/// The expected response without its header, or the list of acceptable errors.
 pub(crate) type Expected = Result<Response, Vec<Error>>;
 
 /// The state after one log entry. Its keys are those of `Model::keys` at `revisions.newest`.

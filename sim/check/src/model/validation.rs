@@ -152,7 +152,8 @@ impl Validator {
         writes
     }
 
-    /// Adds a put to `writes`. It is an error if they already put or delete that key.
+    /// Adds a put to `writes`, recording an error if `writes` already contains a put or delete of
+    /// that key.
     fn add_put(&mut self, writes: &mut Writes, key: &Bytes) {
         let is_deleted = writes.deletes.iter().any(|(start, end)| contains(start, end, key));
         let is_first_put = writes.puts.insert(key.clone());

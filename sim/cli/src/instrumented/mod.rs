@@ -20,7 +20,8 @@ use std::time::Duration;
 /// A run that takes longer than this, in real time, is considered to hang.
 const RUN_MAX: Duration = Duration::from_secs(600);
 
-/// The mark of a comparison whose operands were equal, as in `sim/instrument/src/switches.rs`.
+/// The mark bit set when a comparison's operands are equal. Must match
+/// `sim/instrument/src/switches.rs`.
 const MARK_EQUAL: u8 = 4;
 
 /// The result of a run in the instrumented build.

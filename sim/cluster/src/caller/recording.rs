@@ -111,8 +111,8 @@ impl Caller {
     }
 }
 
-/// Completes the context of a call or stream that ends now: its end time, the log indices that it
-/// may have seen, and what the member must know of its token.
+/// Completes the context of a call or stream that has just ended. Records the end time, the log
+/// indexes that it may have observed, and whether the member had to accept its token.
 pub(super) fn complete(cluster: &Cluster, context: &mut Context) {
     let options = cluster.options(context.member);
     let now = cluster.event_log().now();
@@ -134,8 +134,8 @@ pub(super) fn complete(cluster: &Cluster, context: &mut Context) {
         return;
     }
 
-    // A token's age includes the difference between the wall clocks of two members. Their rates
-    // may be from a half to twice the true one.
+    // A token's apparent age includes the skew between two members' wall clocks, each of which may
+    // run at half to twice the true rate.
     let wall_times =
         (0..cluster.members()).map(|member| cluster.clock(member).wall().as_nanos() as Nanos);
     let skew = wall_times.clone().max().unwrap_or(0) - wall_times.min().unwrap_or(0);

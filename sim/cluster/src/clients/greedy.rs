@@ -38,7 +38,7 @@ pub async fn run(mut caller: Caller, member: usize, for_ms: u64) {
     }
 }
 
-/// Completes one request, and then begins more than the member has memory for.
+/// Completes one request, then starts more requests than the member's memory budget allows.
 async fn take_all(member: usize, budget_bytes: usize) {
     let Ok(socket) = SimSocket::connect(client_address(member)).await else { return };
     let (mut reading, mut writing) = tokio::io::split(socket);

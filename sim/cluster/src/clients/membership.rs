@@ -71,8 +71,8 @@ pub fn is_gone(cluster: &Cluster, stop: &Stop) -> bool {
     stop.kind == StopKind::Removed && cluster.event_log().lock().is_removed(stop.member)
 }
 
-/// Whether an added member stopped because no other member could tell it the list of members. Then
-/// it is started again.
+/// Whether an added member exited because it could not get the member list from any peer. Such a
+/// member is restarted.
 pub fn may_join_later(cluster: &Cluster, stop: &Stop) -> bool {
     // If a process with a wrong cluster token responds too, the new member can't tell which cluster
     // to join.
@@ -219,8 +219,9 @@ impl Operator {
         !is_doubtful
     }
 
-    /// Whether this member may be destroyed before its removal. One removed by an earlier change
-    /// may not, because peers that have not applied that change may still need its vote.
+    /// Whether this member may be destroyed before its removal. A member removed by an earlier
+    /// change must be kept, because peers that have not applied that change may still need its
+    /// vote.
     fn may_lose(&self, lost: usize) -> bool {
         self.has_quorum_without(lost) && !self.event_log.lock().is_removed(lost)
     }
@@ -362,7 +363,7 @@ impl Operator {
     }
 }
 
-/// Whether a response says for certain if the request took effect. A timeout does not.
+/// Whether a response shows for certain whether the request took effect. A timeout is inconclusive.
 fn is_conclusive(response: &Result<(), Status>) -> bool {
     let Err(status) = response else { return true };
     !matches!(

@@ -28,9 +28,9 @@ pub async fn run(mut caller: Caller) {
     }
 }
 
-/// Deletes all keys and compacts, if the plan has quotas. Then clears the NOSPACE alarms that would
-/// otherwise remain: a working member must clear its own, and a removal clears that of the removed
-/// member.
+/// Deletes all keys and compacts, if the plan has quotas. Then clears the NOSPACE alarms that will
+/// not clear automatically. A healthy member must clear its own alarm, and removing a member must
+/// clear that member's alarm.
 pub async fn free_space(caller: &mut Caller, member: usize) {
     if !caller.cluster.plan().options.quotas.is_empty()
         && let Ok(deleted) = caller.ask(member, requests::delete_all()).await
@@ -65,8 +65,8 @@ pub async fn move_leader(mut caller: Caller, to: usize) {
         return;
     }
 
-    // Tell the checkers to expect a leader change. That holds only for a limited time, and the call
-    // may be slow, so it is repeated after the call.
+    // Tell the checkers to expect a leader change. This tolerance expires and the call may be slow,
+    // so it is recorded again after the call.
     caller.event_log().add_cause(Cause::Transfer, ALL);
     let terms_before = caller.event_log().lock().history.leaders.len();
     let moved = caller.ask(leader, Request::MoveLeader(MoveLeaderRequest { target_id })).await;

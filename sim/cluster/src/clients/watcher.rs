@@ -85,7 +85,8 @@ async fn listen(
         if response.watch_id == MAIN_WATCH_ID && !response.canceled {
             let last_event = response.events.last().and_then(|event| event.kv.as_ref());
             let revision = response.header.map_or(0, |header| header.revision);
-            // The response to a creation says nothing about past events that are still to come.
+            // The revision in a create response is not a safe resume point if historical events are
+            // still to come.
             if !response.created || request.start_revision == 0 {
                 request.start_revision = last_event.map_or(revision, |kv| kv.mod_revision) + 1;
             }

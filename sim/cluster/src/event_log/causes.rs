@@ -79,8 +79,9 @@ impl SharedEventLog {
 
         let (guarantee, is_excused) = match event {
             Event::RoleChanged { role: RoleName::Candidate, .. } => {
-                // A member that an operator has removed gets no heartbeat, and may not have heard
-                // of the commit. If it deposes the leader, the next candidacy has no cause.
+                // A removed member receives no heartbeats, and may not know that its removal was
+                // committed. If it deposes the leader, the next candidacy is reported as
+                // unexplained.
                 let is_removed = !event_log.current().contains(&member);
                 (Guarantee::StableLeadership, !is_steady || is_removed)
             }
@@ -104,12 +105,14 @@ impl SharedEventLog {
             | Event::FileRepaired { .. } => {
                 (Guarantee::NoNeedlessRepair, has(condition.damaged, member))
             }
-            // Without a new fault, one snapshot is enough: the leader keeps the log after it.
+            // Without a new fault, one snapshot must be enough, because the leader retains the log
+            // entries that follow it.
             Event::Installed { .. } => {
                 let has_new_fault = event_log.ledger.last_fault_at >= view.install_began_at;
 
-                // Connections are replaced for a while after a fault. A member that has followed
-                // the log since its snapshot can miss entries then, and the leader may keep none.
+                // Peers keep reconnecting for a while after a fault. A member that resumed log
+                // replication after its snapshot can miss entries during that time, and the leader
+                // may not retain them.
                 let has_followed_log = view.applied > view.installed;
                 let fell_behind_again = has_followed_log && !condition.is_calm(member);
                 (Guarantee::NoNeedlessTransfer, has_new_fault || fell_behind_again)

@@ -122,8 +122,8 @@ struct Inner {
 pub(crate) struct Changes {
     /// Some membership change is not known to have succeeded, and may still take effect.
     pub(crate) uncertain: bool,
-    /// Slots whose addition got no response and may still be made. A member that is removed there
-    /// may have to be added again, under another ID.
+    /// Slots with an unanswered MemberAdd request that may still take effect. A member removed from
+    /// such a slot could be added again under another ID.
     pub(crate) doubtful: BTreeSet<usize>,
 }
 
@@ -688,8 +688,8 @@ fn new_clock(plan: &Plan, member: usize) -> SimClock {
     clock
 }
 
-/// The number of disk faults that may stop a member. A full disk may keep a member from starting,
-/// but does not stop a running one. Neither does a failed read.
+/// The number of disk faults that may cause a member to exit. A full disk may prevent startup, but
+/// neither a full disk nor a failed read stops a running member.
 fn fatal_faults(counters: DiskCounters, at_start: bool) -> u64 {
     let full = if at_start { counters.full } else { 0 };
     counters.failed_writes + counters.failed_syncs + full + counters.misdirected

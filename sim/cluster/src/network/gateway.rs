@@ -33,7 +33,8 @@ pub(crate) fn prepare() {
     LazyLock::force(&POOL);
 }
 
-/// Sends JSON over `json`. Calls that the gateway lacks go over `grpc`.
+/// A channel that sends requests as gateway JSON over `json`. RPCs that the gateway does not
+/// support are sent over `grpc`.
 pub(crate) fn channel(json: Wire, grpc: Wire) -> Channel {
     Channel::Wire(Arc::new(move |request| {
         let (service, name) = request.uri().path()[1..].split_once('/').expect("a gRPC path");

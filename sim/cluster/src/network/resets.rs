@@ -43,9 +43,9 @@ pub struct Breaks(Arc<Mutex<Waiting>>);
 
 #[derive(Default)]
 struct Waiting {
-    /// Each snapshot transfer that begins takes the next one.
+    /// Queued snapshot transfer faults. Each new transfer consumes one.
     transfers: VecDeque<Break>,
-    /// The bit to flip in the next entries.
+    /// The bit to flip in the next message that carries log entries.
     flip: Option<usize>,
 }
 
@@ -63,7 +63,8 @@ impl Breaks {
         self.lock().transfers.extend((0..times).map(|_| Break { after_chunks, stall }));
     }
 
-    /// Flips a bit, counted from the end, of the next entries that are pushed to a member.
+    /// Queues a bit flip for the next message that carries log entries. `bit` counts from the end
+    /// of the message.
     pub fn add_flip(&self, bit: usize) {
         self.lock().flip = Some(bit);
     }
@@ -120,8 +121,7 @@ impl ResettablePeer {
         ResettablePeer { silent_at: Some(Duration::from_millis(ms)), ..self }
     }
 
-    /// Wraps an incoming stream, so that its messages are seen, and may be damaged, as they are
-    /// read.
+    /// Wraps an incoming stream to inspect, and possibly corrupt, each message as it is read.
     fn observed(&self, batches: Streaming<pb::PeerBatch>) -> Streaming<pb::PeerBatch> {
         let port = self.clone();
         let mut reader = BatchReader::default();
@@ -135,7 +135,8 @@ impl ResettablePeer {
         Streaming::from_stream(observed.boxed())
     }
 
-    /// Damages the last message of a batch, if it is long enough for an entry and a fault waits.
+    /// Corrupts the last message of a batch if a bit flip is queued and the message is long enough
+    /// to contain an entry.
     fn flip_if_due(&self, batch: &mut pb::PeerBatch) {
         let message = batch.messages.last_mut().unwrap_or(&mut batch.fragment);
         if message.len() < ENTRY_BYTES_MIN {

@@ -50,7 +50,7 @@ struct Sockets {
     failing_accepts: Vec<IpAddr>,
     /// Outbound peer bandwidth limit per member.
     bytes_per_second: Option<u64>,
-    /// When the link of each machine will have sent the packets that wait for it.
+    /// The time at which each machine's link will finish sending its queued packets.
     link_free_at: BTreeMap<NodeId, Instant>,
     impaired: Vec<Arc<ImpairedLinks>>,
 }
@@ -226,7 +226,7 @@ pub fn impair(links: Vec<(IpAddr, IpAddr)>, impairment: Impairment) -> Undo {
     }))
 }
 
-/// Sends what was written to a stream of madsim.
+/// Flushes the data buffered in a madsim stream as one packet.
 fn send_packet(tcp: &mut TcpStream, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
     let link = (tcp.local_addr()?.ip(), tcp.peer_addr()?.ip());
     let Some(latency) = with_sockets(|sockets| sockets.draw_latency(link)) else {
@@ -242,8 +242,8 @@ fn send_packet(tcp: &mut TcpStream, cx: &mut Context<'_>) -> Poll<io::Result<()>
     sent
 }
 
-/// Redirects new connections from one address to another. Dropping the result ends that, and resets
-/// the connections to the other host.
+/// Redirects new connections from one address to another. Dropping the returned guard removes the
+/// redirect and resets the connections to the destination host.
 pub fn redirect(from: SocketAddr, to: SocketAddr) -> Undo {
     NetSim::current().global_ipvs().add_service(tonic_service(from), Scheduler::RoundRobin);
     NetSim::current().global_ipvs().add_server(tonic_service(from), &to.to_string());
@@ -322,7 +322,8 @@ pub(crate) struct SimSocket {
     stall: Option<Timer>,
     /// The next packet waits for a link with a limited rate.
     sending: Option<Timer>,
-    /// Notified when this end has first read all that was sent, in however many short reads.
+    /// Notified the first time this end has drained its inbound pipe, which may take several short
+    /// reads.
     pub(crate) on_first_read: Option<oneshot::Sender<()>>,
 }
 

@@ -9,7 +9,7 @@ use sim_check::guarantee::Guarantee;
 use sim_check::invariants::raft::has;
 use sim_machine::time::Nanos;
 
-/// A member that was too far ahead of its checkpoint at one moment.
+/// A sample of a member whose uncheckpointed data exceeded the backpressure limit.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Backlog {
     member: usize,
@@ -43,7 +43,8 @@ impl Backlog {
         })
     }
 
-    /// Checks a put that began at this backlog, and has just succeeded.
+    /// Checks that a successful put, which began when this sample was taken, did not bypass
+    /// backpressure.
     pub(crate) fn check_put(&self, cluster: &Cluster) {
         cluster.event_log().reach("put waited for a checkpoint");
         if self.without_checkpoint(cluster).is_some() {
@@ -52,7 +53,8 @@ impl Backlog {
         }
     }
 
-    /// Checks that the log of a follower has not grown since this backlog, if that was overdue.
+    /// Checks that a follower's log has not grown since this sample, if its checkpoint was already
+    /// overdue then.
     pub(crate) fn check_log(&self, cluster: &Cluster) {
         let view = cluster.event_log().lock().members[self.member].clone();
         let has_followed = !view.leads && view.role_since < self.at;
@@ -67,8 +69,9 @@ impl Backlog {
         }
     }
 
-    /// The backlog now, if the same process has taken no checkpoint since this one, although it
-    /// could. With a full disk or a corrupt state it can't, and so does not wait for one.
+    /// Returns a new sample if the same process could have written a checkpoint since this sample
+    /// but has not. A member with a full disk or corrupt state cannot write checkpoints, so it does
+    /// not wait for one.
     fn without_checkpoint(&self, cluster: &Cluster) -> Option<Backlog> {
         let now = Backlog::of(cluster, self.member)?;
 

@@ -1,5 +1,4 @@
-//! Checks the values that a member does not hold in memory: whenever data files were replaced by
-//! others, all of these values must still be readable.
+//! Checks that all non-resident values are still readable whenever a member replaces data files.
 
 use crate::members::cluster::Cluster;
 use detcd_state::mvcc::{Location, Revision, Value};

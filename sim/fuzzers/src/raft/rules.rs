@@ -86,8 +86,9 @@ impl Rules {
         }
     }
 
-    /// Counts the confirmations of a leader's voters. Call it after each input, since the voters
-    /// may change. A removed leader may confirm reads and step down in one input.
+    /// Updates the newest read that a quorum has confirmed to this leader. Must be called after
+    /// each input, since the voters may change. A removed leader may confirm reads and step down
+    /// while handling a single input.
     pub(crate) fn count_confirmations(&mut self, core: &RaftCore) {
         if core.is_leader() {
             self.led.insert(core.id(), core.term());

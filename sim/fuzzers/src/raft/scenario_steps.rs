@@ -305,8 +305,9 @@ impl Group {
         others.extend([leader, partner]);
         let Some(third) = self.elect_among(&others, term + 1)? else { return Ok(()) };
 
-        // As soon as the third commits something, the second may campaign again. If the commit
-        // came too early, the second can win, and the checker finds a committed entry missing.
+        // Once the third leader commits an entry, let the second leader campaign again. If the
+        // commit was premature, the second leader can win, and the checker reports a missing
+        // committed entry.
         let commit = self.core(third).map_or(0, |core| core.commit_index());
         for _ in 0..CALM_TICKS {
             self.pass_time(third, 1)?;

@@ -64,7 +64,7 @@ impl FileRef {
 enum PowerCutEffect {
     Lost,
     Kept,
-    /// Each sector keeps its own number of changes.
+    /// A different number of changes may survive in each sector.
     Mixed,
 }
 
@@ -370,8 +370,8 @@ impl Tree {
         self.pending.push((self.last_change, change));
     }
 
-    /// Renames a directory. The changes within it become durable first, because they have its old
-    /// path. A real disk may still lose them.
+    /// Renames a directory. Pending changes inside it are persisted first, because they refer to
+    /// its old path. A real disk could still lose those changes.
     pub(crate) fn rename_dir(&mut self, from: &Path, to: &Path) {
         for dir in self.cached.dirs.clone().iter().filter(|dir| dir.starts_with(from)) {
             self.persist(dir, self.last_change);

@@ -58,8 +58,9 @@ impl SimDisk {
         self.slow_call(Duration::ZERO, work)
     }
 
-    /// Makes a call that takes `latency`. A real one runs on another thread, so other tasks may run
-    /// both before it takes effect, and before its caller learns the result.
+    /// Performs a disk operation that takes `latency`. In production it would run on another
+    /// thread, so other tasks may run both before it takes effect and before the caller receives
+    /// the result.
     fn slow_call<'a, T: Send>(
         &'a self,
         latency: Duration,

@@ -83,7 +83,8 @@ struct RemovedFile {
 
 struct DiskState {
     rng: SimRng,
-    /// Decides which reads miss the page cache. It is separate, so that reads do not shift `rng`.
+    /// Decides which reads miss the page cache. Using a separate RNG keeps reads from changing the
+    /// sequence of `rng`.
     reads: SimRng,
     faults: DiskFaults,
     counters: DiskCounters,
@@ -324,8 +325,8 @@ impl SimDisk {
         self.state().on_blocked = Some(Arc::new(hook));
     }
 
-    /// Lets `operations` more changes happen and stops the machine at the next one. That change and
-    /// all later ones fail without effect, until a kill or a power cut.
+    /// Schedules a crash after `operations` more modifying operations. All subsequent modifications
+    /// fail without effect, until `kill` or `power_cut` is called.
     pub fn arm_crash(&self, operations: u64) {
         self.state().armed = Some(ArmedCrash { left: operations, only: None });
     }

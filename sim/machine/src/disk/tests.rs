@@ -1,4 +1,4 @@
-//! Tests that every fault does what it says, and that synced data is lost only by faults that may
+//! Tests that each fault behaves as documented, and that only faults meant to destroy synced data
 //! do so.
 
 use super::faults::{DiskCounters, DiskFaults, Operation};
@@ -24,7 +24,7 @@ fn path(name: &str) -> PathBuf {
     Path::new("/d").join(name)
 }
 
-/// A file of `len` bytes of 1 that is durable with its name.
+/// Creates a file of `len` bytes, each set to 1, and syncs both the file and its directory.
 fn durable_file(disk: &SimDisk, name: &str, len: usize) -> Arc<dyn File> {
     let file = done(disk.create(&path(name))).unwrap();
     done(file.write_and_sync(0, Bytes::from(vec![1; len]))).unwrap();

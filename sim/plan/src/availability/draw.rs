@@ -43,7 +43,8 @@ impl Plan {
             balanced_clients: 1,
             operations: CLIENTS * duration_ms / plan.options.election_ms,
             keys: 5,
-            // Some calls get half of this as their deadline, by a clock that may be fast.
+            // Some calls use half of this timeout as their gRPC deadline, which the member measures
+            // on a clock that may run fast.
             timeout_ms: 3 * Bounds::of(&condition, &plan.options).call_ms,
             weights: Weights { put: 4, get: 3, transaction: 1, ..Weights::default() },
             ..Workload::default()
@@ -59,7 +60,8 @@ fn ordinary_options(rng: &mut SimRng, drawn: &Options) -> Options {
     Options {
         heartbeat_ms,
         election_ms: 10 * heartbeat_ms,
-        // Only TCP connections can be delayed one by one, and hang when their link is cut.
+        // TCP is required to delay individual links, and for connections to hang when their link is
+        // cut.
         wire: Some(Wire::default()),
         wal_elsewhere: drawn.wal_elsewhere,
         checkpoint_entries: drawn.checkpoint_entries.max(50),

@@ -25,21 +25,22 @@ pub struct Bounds {
     /// - 2T + 4S + 4D for a random timeout and a second campaign, if the vote is split.
     /// - 2S + 2D for the first commit.
     pub election_ms: u64,
-    /// From a reason for a transfer to the first commit of the successor: `8T + 18S + 18D`.
+    /// The time from the onset of a problem that requires a leadership transfer to the successor's
+    /// first commit: `8T + 18S + 18D`.
     ///
-    /// - 8T to be sure of a lost link. The successor must have heard the lost voter for 6T, and
-    ///   the leader must have learned of that.
-    /// - 10S + 10D to be sure of a slow disk. It must take five times as long as a commit of the
-    ///   others.
+    /// - 8T to confirm a failed link. The successor must have been in contact with the unreachable
+    ///   voter for 6T, and the leader must have learned of that.
+    /// - 10S + 10D to confirm a slow disk. The leader's sync must take five times as long as the
+    ///   other voters need to commit.
     /// - 2S + 2D to bring the successor up to date, 4S + 4D for its campaign, and 2S + 2D for its
     ///   first commit.
     pub transfer_ms: u64,
-    /// One call under a steady leader: `T + 3S + 10D`.
+    /// The time limit for one call under a stable leader: `T + 3S + 10D`.
     ///
-    /// A write needs one durable write and 4D. A read at a follower needs 4D, may wait for the
-    /// rounds before it there and at the leader, and then until what is committed is durable. T
-    /// covers the client's own link, and the pauses between attempts. The third S is for the
-    /// release of the log after a checkpoint, which splits the waiting writes into two syncs.
+    /// A write needs one durable write plus 4D. A read on a follower needs 4D. It may also wait for
+    /// earlier ReadIndex rounds on the follower and the leader, and then for the committed entries
+    /// to become durable. T covers the client's own link and the retry delays. The third S covers
+    /// releasing the WAL after a checkpoint, which splits the pending writes across two syncs.
     pub call_ms: u64,
 }
 
@@ -71,8 +72,8 @@ impl Bounds {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Period {
     pub begin_ms: u64,
-    /// Maximum number of leader changes that this event may cause: one election, one transfer for a
-    /// disk and one for a link.
+    /// Maximum number of leader changes that this event may cause: one election, one transfer
+    /// because of a degraded disk, and one because of a failed link.
     pub changes_max: u64,
     /// Whether one of these changes may be a transfer. If the leader is only a little worse than
     /// another member, that transfer may come at any time.
@@ -183,8 +184,9 @@ impl Cluster<'_> {
         blocks_others || self.may_step_aside(leader)
     }
 
-    /// Whether leadership may move once for a disk and again for a link. A stalled leader steps
-    /// down after T, before it learns of links that failed at the same time.
+    /// Whether leadership may be transferred twice: first because of a degraded disk, then because
+    /// of a failed link. A stalled leader steps down after one election timeout, before it detects
+    /// links that failed at the same time.
     fn allows_second_transfer(&self) -> bool {
         let leader = self.condition.leader;
         if self.is_leader_lost() || !self.is_slower_than_majority(leader) {
@@ -210,7 +212,7 @@ impl Cluster<'_> {
         self.works(member) && self.is_majority(&self.working(self.reach(member)))
     }
 
-    /// Whether others are better than this leader in some way.
+    /// Whether this leader may transfer leadership because another member is healthier.
     fn may_step_aside(&self, leader: usize) -> bool {
         self.is_slower_than_majority(leader) || self.is_outreached(leader)
     }
@@ -223,7 +225,7 @@ impl Cluster<'_> {
 
     /// Whether a member with a working disk reaches more voters than this leader.
     fn is_outreached(&self, leader: usize) -> bool {
-        // For its first seconds, a disk that hangs looks like one that works.
+        // For the first few seconds, a hung disk is indistinguishable from a healthy one.
         let own = self.reach(leader);
         self.other_working(leader).any(|member| {
             let other = self.reach_at_best(member);
@@ -231,9 +233,10 @@ impl Cluster<'_> {
         })
     }
 
-    /// Whether a member that reaches all working voters is clearly healthier than this leader. If
-    /// the leader has lost such a voter, that member needs a fast disk. If the leader is far slower
-    /// than a majority, it must be one of that majority.
+    /// Whether this leader must transfer leadership because a clearly healthier member can reach
+    /// all working voters. If the leader cannot reach one of those voters, the successor needs a
+    /// fast disk. If the leader is far slower than a majority, the successor must belong to that
+    /// majority.
     fn must_step_aside(&self, leader: usize) -> bool {
         let voters = self.working(self.running.clone());
         let has_lost_voter = self.working(self.reach_at_best(leader)) != voters;

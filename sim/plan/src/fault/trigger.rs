@@ -1,4 +1,5 @@
-//! Faults that follow events. Many bugs need a second fault right after something rare.
+//! Event-triggered faults. Many bugs appear only if a second fault immediately follows a rare
+//! event.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +12,8 @@ pub struct Trigger {
     pub nth: u64,
 }
 
-/// The kinds of events. `cluster/event_log/triggers.rs` gives each event of a member its kind.
+/// The kinds of events that can trigger a fault. `cluster/event_log/triggers.rs` maps member events
+/// to these kinds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Moment {

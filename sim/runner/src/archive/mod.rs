@@ -38,7 +38,7 @@ const CATCH_UP_MAX: Nanos = 30 * SECOND;
 /// An archiver's report that a revision can be restored.
 #[derive(Clone, Copy, Debug)]
 struct Promise {
-    /// The number of the generation. Others may have the revision too.
+    /// The archive generation. Other generations may also contain the revision.
     generation: i64,
     revision: i64,
     /// Until this time, retention must keep the revision.
@@ -175,7 +175,7 @@ impl Backup {
             ..Config::default()
         };
 
-        // Its wall clock shows the time of the run.
+        // The archiver's wall clock shows the simulated time since the run began.
         let clock = Arc::new(SimClock::new(Duration::from_nanos(event_log.now())));
         let archive = self.archive(self.store.clone());
         let archiver = Archiver::new(archive, config, clock, self.settings.clone());

@@ -81,8 +81,8 @@ pub(crate) fn rot_hint_files(cluster: &Cluster, member: usize, rng: &mut SimRng)
     }
 }
 
-/// Damages a data file or a manifest of a member. Returns the place, or nothing if there is
-/// none.
+/// Corrupts one of a member's data files or manifests. Returns the corrupted location, or `None` if
+/// there is no such file.
 pub(crate) fn rot_checkpoint(
     cluster: &Cluster,
     member: usize,
@@ -99,7 +99,7 @@ pub(crate) fn rot_checkpoint(
     Some(place)
 }
 
-/// Flips a bit anywhere in this file of a member. Returns the place.
+/// Flips a random bit in the given file, and returns its location.
 fn rot_anywhere(
     cluster: &Cluster,
     member: usize,
@@ -111,7 +111,7 @@ fn rot_anywhere(
     rot_at(cluster, member, path, offset, rng)
 }
 
-/// Flips a random bit of the byte at `offset` in a checkpoint file. Returns the place.
+/// Flips a random bit of the byte at `offset` in a checkpoint file, and returns its location.
 fn rot_at(
     cluster: &Cluster,
     member: usize,
@@ -126,8 +126,8 @@ fn rot_at(
     Some(Place { path, offset })
 }
 
-/// Flips a bit in a value in a data file of a member. Returns the place, if the data file
-/// exists.
+/// Flips a bit of a value stored in a data file. Returns the corrupted location, or `None` if the
+/// file does not exist.
 pub(crate) fn rot_value(
     cluster: &Cluster,
     member: usize,
@@ -139,8 +139,8 @@ pub(crate) fn rot_value(
     rot_at(cluster, member, path, offset, rng)
 }
 
-/// Waits until a member receives a data file from another member, and flips a bit in it.
-/// Returns the place, or nothing if no data file arrives in time.
+/// Waits until a member receives a data file from a peer, and flips a bit in the file. Returns the
+/// corrupted location, or `None` on timeout.
 pub(crate) async fn rot_received(
     cluster: &Cluster,
     member: usize,
@@ -168,9 +168,9 @@ pub(crate) async fn rot_received(
     None
 }
 
-/// Waits until a leader is asked for its state, and flips a bit at the end of one of its data
-/// files, so that the data file can't be opened. Returns the place, or nothing if no member
-/// asks in time.
+/// Waits until a peer requests a snapshot from the leader, then corrupts the footer of one of the
+/// leader's data files so that it cannot be opened. Returns the corrupted location, or `None` on
+/// timeout.
 pub(crate) async fn rot_offered(
     cluster: &Cluster,
     member: usize,
@@ -205,7 +205,8 @@ fn durable_data_files(cluster: &Cluster, member: usize) -> Vec<PathBuf> {
     files
 }
 
-/// Damages every manifest or every data file of a member. Returns the places.
+/// Corrupts all of a member's manifests or all of its data files, and returns the corrupted
+/// locations.
 pub(crate) fn rot_checkpoints(
     cluster: &Cluster,
     member: usize,
@@ -259,8 +260,8 @@ pub(crate) async fn wait_for_log_release(
     false
 }
 
-/// Moves sectors of the log or of a checkpoint of a member that is down to another place of the
-/// same file, or to another file. Returns both places.
+/// Simulates a misdirected write on a stopped member by moving WAL or checkpoint sectors to another
+/// offset or file. Returns the source and destination.
 pub(crate) fn misdirect(
     cluster: &Cluster,
     member: usize,

@@ -160,8 +160,8 @@ impl Recovery {
         Duration::from_millis(self.cluster.plan().options.election_ms * times)
     }
 
-    /// Asks to remove a healthy member while as many others are down as the cluster can spare. The
-    /// remaining running members would not be a quorum, so this must be rejected.
+    /// Tries to remove a healthy member while only a bare quorum is running. The removal would lose
+    /// quorum, so it must be rejected.
     async fn shrink(&self, others: &[usize]) -> Checked<()> {
         let spared = others.len() / 2;
         let (down, up) = others.split_at(spared);
@@ -242,8 +242,8 @@ impl Recovery {
         self.cluster.event_log().line(format_args!("m{} was left behind", self.survivor));
     }
 
-    /// Checks that the survivor accepts a write and serves its old data. Returns false if that is
-    /// compacted.
+    /// Checks that the survivor accepts a write and serves its old data. Returns false if the old
+    /// revision has been compacted.
     async fn check_serves(&self, before: &Keyspace, when: &str) -> Checked<bool> {
         let write = format!("a write, {when}");
         self.retry(&write, || self.put(self.survivor, when)).await?;
@@ -317,7 +317,8 @@ impl Recovery {
         Ok(())
     }
 
-    /// The survivor's data at a revision, or now for 0. Returns `None` if that is compacted.
+    /// Reads the survivor's data at `revision`, where 0 means the latest. Returns `None` if the
+    /// revision has been compacted.
     async fn read_keyspace(&self, revision: i64) -> Result<Option<Keyspace>, Status> {
         let mut client = KvClient::new(channel(self.survivor));
         let request = pb::RangeRequest {

@@ -130,7 +130,7 @@ pub(crate) fn damage_detectably<T>(
     None
 }
 
-/// Flips a bit in the log or a vote file. Returns the place.
+/// Flips a bit in the WAL or a vote file, and returns its location.
 pub(crate) fn rot_log(cluster: &Cluster, member: usize, rng: &mut SimRng) -> Option<Place> {
     let place = draw_place_in_log(cluster, member, rng)?;
     let bit = rng.below(8) as u8;

@@ -51,7 +51,7 @@ pub(crate) async fn check(cluster: &Cluster) {
     let follower = all.iter().find(|member| has_copy(cluster, **member) && **member != leader);
     let Some(&follower) = follower else { return };
 
-    // Stop as many others as the cluster can spare, so that every write needs the follower.
+    // Stop members until only a bare quorum remains, so that every write needs the follower.
     let mut down = all.clone();
     down.retain(|member| ![leader, follower].contains(member));
     down.truncate((all.len() - 1) / 2);
@@ -119,7 +119,8 @@ async fn play(
         if heard_term == term {
             return Err(RecoveryError::LossNotNoticed(follower));
         }
-        // The leader stepped down first. No later one knows what the follower had acknowledged.
+        // The leader stepped down first, and later leaders cannot know which entries the follower
+        // acknowledged.
         return Ok(());
     }
     if caller.put(leader, KEY).await.is_ok() {

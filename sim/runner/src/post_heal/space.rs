@@ -22,8 +22,8 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::Duration;
 
-/// The sizes of log segments with which disks are filled. With smaller segments, a member's
-/// reserved space may be too small for a manifest. Larger ones take too long to fill.
+/// The WAL segment sizes for which this check fills disks. With smaller segments, the disk reserve
+/// may be too small for a manifest. With larger segments, filling the disk takes too long.
 const SEGMENT_BYTES: RangeInclusive<u64> = (32 << 10)..=(256 << 10);
 /// How much data is written, in log segments. Deleting it must free the four segments' worth of
 /// space that a member needs.
@@ -60,7 +60,7 @@ pub(crate) async fn check(cluster: &Cluster) {
     }
 
     event_log.judge(Guarantee::SpaceComesBack);
-    // Any other violation cuts the waits short, so an error after one means nothing.
+    // An unrelated violation aborts the waits early, so ignore any error that follows one.
     if let Err(error) = play(cluster, &all).await
         && !event_log.is_broken()
     {
@@ -68,8 +68,7 @@ pub(crate) async fn check(cluster: &Cluster) {
     }
 }
 
-/// Checks that no data file is left that no manifest names. Then fills the disk of one follower or
-/// those of all members.
+/// Checks that no orphaned data files remain, then fills either one follower's disk or all disks.
 async fn play(cluster: &Cluster, all: &[usize]) -> Result<(), SpaceError> {
     let plan = cluster.plan();
     let mut rng = SimRng::new(plan.seed, "space");
@@ -93,7 +92,7 @@ async fn play(cluster: &Cluster, all: &[usize]) -> Result<(), SpaceError> {
     verdict
 }
 
-/// Waits until none of these members has a data file that no manifest names.
+/// Waits until these members have no orphaned data files.
 async fn await_no_orphans(cluster: &Cluster, members: &[usize]) -> Result<(), SpaceError> {
     await_all(cluster, members, "keeps a file that no manifest references", |member| {
         find_orphan(cluster, member).is_none()
@@ -101,8 +100,8 @@ async fn await_no_orphans(cluster: &Cluster, members: &[usize]) -> Result<(), Sp
     .await
 }
 
-/// Restarts a member with a data file that no manifest names, such as a broken snapshot transfer
-/// leaves. The member must delete it.
+/// Restarts a member with an orphaned data file, as an interrupted snapshot transfer would leave
+/// behind. The member must delete the file.
 async fn restart_with_orphan(cluster: &Cluster, member: usize) -> Result<(), SpaceError> {
     cluster.hold_down(member, /* power_cut */ false);
     let path = checkpoint_dir().join(data_file::file_name(u64::MAX));
@@ -114,7 +113,7 @@ async fn restart_with_orphan(cluster: &Cluster, member: usize) -> Result<(), Spa
     Ok(())
 }
 
-/// A finished or unfinished data file of a member that none of its manifests names.
+/// Finds a complete or partial data file that none of the member's manifests references.
 fn find_orphan(cluster: &Cluster, member: usize) -> Option<String> {
     let disk = cluster.disk(member);
     let dir = checkpoint_dir();

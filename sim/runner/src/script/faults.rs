@@ -120,7 +120,7 @@ impl Faults {
             timer::sleep(POLL_INTERVAL).await;
         }
 
-        // Some timed faults only arm a trap, which may not have been triggered.
+        // Some timed faults are only queued for a future event, which may not have occurred.
         self.cluster.breaks().clear();
         for member in 0..self.cluster.members() {
             self.cluster.disk(member).disarm_crash();

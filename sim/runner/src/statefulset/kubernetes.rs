@@ -37,7 +37,8 @@ const RESTART_DELAY: Nanos = SECOND / 2;
 #[derive(Debug, Default)]
 struct Objects {
     replicas: usize,
-    /// The pods below this ordinal have a claim. It stays when its pod is scaled away.
+    /// Pods below this ordinal have a PersistentVolumeClaim. Claims are retained after a
+    /// scale-down.
     claims: usize,
     is_down: bool,
 }

@@ -38,7 +38,7 @@ struct Operator {
     rng: SimRng,
     set: StatefulSet,
     observer: Observer,
-    /// The pod that has lost its volume last, until the cluster is complete again.
+    /// The pod that most recently lost its volume. Cleared once all pods are voters again.
     replaced: Option<usize>,
 }
 
@@ -205,8 +205,8 @@ impl Operator {
         }
     }
 
-    /// Leaves the only data on a pod that is slow to start. The others must wait for an operator,
-    /// although they are a majority.
+    /// Wipes every volume except one, whose pod is slow to start. The empty pods must wait for an
+    /// operator, even though they form a majority.
     async fn lose_all_volumes_but_one(&mut self) {
         let survivor = self.rng.index(self.set.replicas());
         self.cut_all_power();

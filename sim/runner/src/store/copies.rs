@@ -29,14 +29,15 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long a read may wait for the repair of a value, which never comes.
+/// The read timeout. A read of a corrupt value waits for a repair, which a single member cannot
+/// perform.
 const READ_MAX: Duration = Duration::from_millis(500);
 
 /// The store's contents at the end of the member's last incarnation.
 pub(super) struct Original {
     revision: i64,
     keys: Vec<KeyValue>,
-    /// It may have later revisions, in which leases have expired.
+    /// A backup of the store. It may include later revisions created by lease expiry.
     backup: Vec<u8>,
 }
 

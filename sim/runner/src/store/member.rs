@@ -67,7 +67,7 @@ impl Process {
         config.checkpoints.keep_entries = 0;
         config.checkpoints.resident_bytes = plan.options.checkpoints.resident_bytes;
 
-        // Each start needs another seed, or it would repeat the ids of earlier requests.
+        // Use a different seed for each start, or the member would reuse earlier request IDs.
         let seed = plan.seed ^ (disk.counters().operations << 32);
         Process::start_with(config, seed, SimClock::new(EPOCH), disk, recorder).await
     }

@@ -64,7 +64,8 @@ impl Observations {
         let mut last_write_ns = from_ns;
         let mut longest_ns = 0;
         for operation in &history.operations {
-            // A write that was sent before `from` does not count: it may have succeeded before.
+            // Ignore writes sent before `from`, since they may have been committed before the
+            // interval began.
             if operation.called >= from_ns
                 && members.contains(&operation.member)
                 && is_acknowledged_write(operation)

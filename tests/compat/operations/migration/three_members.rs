@@ -10,7 +10,7 @@ use std::time::Duration;
 
 const MEMBERS: usize = 3;
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// A member that responds too late counts as absent, and the machine may be busy.
+/// Keeps a peer that responds slowly on a busy machine from being treated as down.
 const LONG_ELECTION_TIMEOUT: &str = "--election-timeout=10000";
 
 /// Runs all steps, writing the backup to `dir`.

@@ -34,8 +34,8 @@ fn a_leader_without_a_quorum_of_durable_votes_is_detected() {
         let facts = [voters, applied, vote(0, 3, 7), other, leads];
         assert_eq!(broken(&facts), Guarantee::ElectionSafety);
     }
-    // A voter that has reached a later term since has still voted. A vote that a member finds when
-    // it starts is durable too, and a later term stands for a vote that it has replaced.
+    // A vote still counts after the voter advances to a later term. A vote recovered at startup is
+    // also durable, and a durable later term counts in place of the vote that it overwrote.
     let found = (1, Fact::Recovered { term: 3, vote: 7, last_index: 0, commit: 0 });
     for voted in [vote(1, 3, 7), found, vote(1, 3, 0)] {
         let mut raft = Raft::default();
@@ -252,7 +252,8 @@ fn premature_membership_change_is_detected() {
 fn a_commit_needs_a_quorum_of_those_who_vote() {
     let kept = |member, last_index| (member, Fact::Persisted { last_index });
     let commit = (0, Fact::Committed { index: 9, term: 1, checksum: 0 });
-    // Five voters since entry 4, of which two hold it; the learner's copy does not count.
+    // There are five voters from entry 4 on, and only two hold the entry. The learner's copy does
+    // not count.
     let five = (0, Fact::Members { index: 4, voters: 0b11111, learners: 0b100000, removed: 0 });
     let four = (0, Fact::Members { index: 3, voters: 0b1111, learners: 0b100000, removed: 0 });
     let facts = [four, five, kept(0, 9), kept(1, 9), kept(5, 9), commit];

@@ -102,7 +102,7 @@ fn the_bounds_count_the_slowest_working_disk_and_the_slowest_link() {
     assert_eq!(bounds.call_ms, 1_000 + 1_500 + 1_000);
 }
 
-/// Seed 30359 of the mode.
+/// Regression test for seed 30359 in `availability` mode.
 #[test]
 fn a_stalled_leader_may_choose_a_successor_that_has_just_lost_a_link() {
     let disks = vec![Frozen, Healthy, Healthy, Healthy, Healthy];

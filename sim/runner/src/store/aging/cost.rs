@@ -1,4 +1,5 @@
-//! What a compacted store costs, and how much more an aged one may cost than a fresh one.
+//! Measures the resource usage of a compacted store, and limits how far an aged store may exceed a
+//! fresh one.
 
 use super::subject::{BUFFER_BYTES, SMALL_FILE_BYTES, Subject};
 use sim_cluster::event_log::images::AnyError;
@@ -11,7 +12,7 @@ const FACTOR: u64 = 3;
 /// The number of keys that are updated before the measured compaction.
 const UPDATED_KEYS: usize = 125;
 
-/// The name and the allowed constant of each cost, in the order of `Cost`.
+/// The name and fixed allowance of each cost metric, in the same order as in `Cost`.
 const CONSTANTS: [(&str, u64); 6] = [
     // The value cache, the block cache and the WAL buffer.
     ("heap bytes", 3 * BUFFER_BYTES),
@@ -47,7 +48,8 @@ impl Cost {
         let records = subject.server().internals.files.metas().iter().map(|it| it.records).sum();
         let contents = subject.contents().await?;
 
-        // The simulated disk is on the heap too, so a member's memory is what killing it frees.
+        // The simulated disk is also on the heap, so measure the member's memory as the number of
+        // bytes freed by killing it.
         let running_bytes = heap::used_bytes();
         subject.stop().await;
         let stopped_bytes = heap::used_bytes();
