@@ -713,7 +713,7 @@ async fn large_put_needs_no_window_update() {
 }
 
 #[tokio::test]
-async fn an_idle_client_holds_little_after_a_large_request() {
+async fn idle_client_retains_little_memory_after_a_large_request() {
     let limits = Limits { max_request_bytes: 8 << 20, ..Limits::default() };
     let member = start_with_limits(limits, unlimited_streams()).await;
     let far = Forwarder::start(&member.address, Duration::from_millis(200)).unwrap();

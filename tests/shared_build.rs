@@ -40,7 +40,7 @@ fn assert_shared(package: &str, more_edges: &str) {
 }
 
 #[test]
-fn the_server_and_the_tools_compile_their_dependencies_alike() {
+fn server_and_tools_enable_the_same_dependency_features() {
     assert_shared("detcd", "normal");
     assert_shared("detcdctl", "normal");
 }

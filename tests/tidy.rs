@@ -368,7 +368,7 @@ fn split_braces(inside: &str) -> Vec<&str> {
 
 /// Cargo keeps the crates from depending on each other in a cycle; these are the other rules.
 #[test]
-fn raft_stands_alone_and_clients_need_no_server() {
+fn raft_crate_is_standalone_and_clients_do_not_depend_on_the_server() {
     let rules = [
         ("raft", "detcd-"),
         ("net", "detcd-proto"),
@@ -721,7 +721,7 @@ fn body_end(code: &str) -> Option<usize> {
 }
 
 #[test]
-fn blanking_keeps_lines_and_hides_words() {
+fn blanking_hides_comments_and_strings_but_preserves_lines() {
     let text = "let a = \"x{\\\"}\"; // }\nlet b = 'x'; let c: &'static str = r#\"{\"#;\n/* { */ d";
     let code = blank(text);
     assert_eq!(code.len(), text.len());
@@ -737,7 +737,7 @@ fn blank_lines_and_comments_do_not_count_as_code() {
 }
 
 #[test]
-fn imports_are_found_in_every_shape() {
+fn all_import_forms_are_parsed() {
     assert_eq!(branches("a::b::c;"), [["a", "b", "c"]]);
     assert_eq!(branches("{a::b, c::{d, e}};"), [["a", "b"], ["c", "d"], ["c", "e"]]);
     assert_eq!(branches("a;"), [["a"]]);

@@ -69,7 +69,7 @@ async fn real_disk_satisfies_the_disk_and_file_contracts() {
 }
 
 #[tokio::test]
-async fn a_log_on_the_real_disk_is_read_back() {
+async fn wal_round_trips_on_a_real_disk() {
     let scratch = Scratch::new("log");
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::default());
     let options = WalOptions::equal(1 << 16);

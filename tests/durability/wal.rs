@@ -388,7 +388,7 @@ fn segment_lengths(disk: &SimDisk) -> Vec<usize> {
 }
 
 #[test]
-fn segments_double_from_the_first_length_to_the_full_one() {
+fn segment_size_doubles_up_to_the_maximum() {
     let options = WalOptions { segment_bytes: 16384, first_segment_bytes: 2048 };
     let disk = sim_disk(1);
     block_on(async {
@@ -535,7 +535,7 @@ fn a_log_that_ends_at_a_reset_opens_although_its_commit_index_is_higher() {
 /// If the checkpoints are lost, only the WAL records what was committed. Releasing up to entry 19
 /// therefore keeps entry 4, the last one that the WAL marks as committed.
 #[test]
-fn a_release_leaves_an_entry_that_is_known_to_be_committed() {
+fn wal_release_retains_a_known_committed_entry() {
     let steps = (3..20).map(|index| append(Some((1, 1, 4)), vec![entry(1, index, 600)]));
     let (disk, _) = synced_log(&steps.collect::<Vec<_>>());
 
@@ -636,7 +636,7 @@ fn torn_batch_hidden_by_the_page_cache_is_truncated() {
 /// An append fails harmlessly if there is no space for a new segment, and succeeds once space is
 /// available, with no missing or duplicate entries.
 #[test]
-fn a_full_disk_leaves_the_log_as_it_was() {
+fn failed_append_on_a_full_disk_leaves_the_wal_unchanged() {
     let disk = sim_disk(3);
     disk.set_faults(|faults| faults.capacity_bytes = 3 * OPTIONS.segment_bytes);
     let mut wal = create_wal(&disk);

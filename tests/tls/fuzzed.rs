@@ -29,7 +29,7 @@ fn refusals(input: impl AsRef<[u8]>) -> String {
 /// The fuzzer's starting inputs are valid. Otherwise its mutations would all fail at the first
 /// check.
 #[test]
-fn the_seeds_pass_all_checks() {
+fn seed_corpus_passes_all_certificate_checks() {
     for name in ["constraints", "extensions", "version-1", "pem", "p256", "p384", "p521", "rsa"] {
         assert_eq!(refusals(seed(name)), "", "{name}");
     }

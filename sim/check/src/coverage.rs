@@ -360,7 +360,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn coverage_counts_runs_and_names_what_is_missing() {
+    fn coverage_counts_runs_and_lists_unreached_points() {
         let mut run = Coverage::default();
         run.reach("all down");
         run.reach("all down");

@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_kind_member_or_time_is_rejected() {
+    fn diagnosis_with_wrong_kind_member_or_time_is_rejected() {
         assert!(is_right(Kind::Down, 1, 5..10));
         assert!(!is_right(Kind::Paused, 1, 5..10));
         assert!(!is_right(Kind::Down, 0, 5..10));

@@ -420,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn the_list_begins_with_the_three_causes_of_no_leader() {
+    fn incident_list_starts_with_the_no_leader_incidents() {
         let text = list(&incidents()).unwrap();
         let names: Vec<&str> =
             text.lines().skip(1).take(3).flat_map(|line| line.split_whitespace().next()).collect();
@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn the_comment_above_a_plan_is_its_story() {
+    fn leading_plan_comment_is_parsed_as_the_description() {
         let parse_story =
             parse_story("# No leader: two\n# of three died. They came back.\n\nseed = 1\n# no\n");
         let Story { title, body } = parse_story.expect("there is a comment");

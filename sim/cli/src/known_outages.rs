@@ -66,7 +66,7 @@ mod tests {
     use std::path::Path;
 
     #[test]
-    fn each_known_outage_is_checked_and_on_the_page() {
+    fn each_known_outage_is_checked_and_documented() {
         let page = include_str!("../../../docs/reference/known-outages.md");
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../incidents");
         let mut incidents = incident::read_all(&dir).unwrap();

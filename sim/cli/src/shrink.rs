@@ -336,7 +336,7 @@ mod tests {
     use sim_plan::options::Mode;
 
     #[test]
-    fn no_more_than_a_minority_stays_corrupt() {
+    fn shrunk_plans_corrupt_at_most_a_minority() {
         let rot = |member| Action {
             after: None,
             at_ms: 100,

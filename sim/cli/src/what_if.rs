@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_reach_the_options_in_any_order() {
+    fn setting_changes_apply_in_any_order() {
         let options = change(&["heartbeat_ms=500", "election_ms = 2500", "members=5"]).unwrap();
 
         assert_eq!((options.heartbeat_ms, options.election_ms), (500, 2_500));

@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_change_of_rate_reaches_who_sleeps_already() {
+    async fn rate_change_affects_sleeps_in_progress() {
         let clock = SimClock::new(Duration::ZERO);
         clock.set_rate(1);
         let faster = clock.clone();

@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_timer_that_is_gone_wakes_nobody() {
+    async fn dropped_timer_does_not_wake_its_task() {
         let notifier = Arc::new(Notifier::default());
         let waker = Waker::from(notifier.clone());
         let mut timer = Box::pin(sleep(Duration::from_millis(5)));
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_limit_ends_what_takes_longer_and_nothing_else() {
+    async fn timeout_cancels_only_futures_that_exceed_the_limit() {
         let begun = Instant::now();
         let never = timeout(Duration::from_millis(10), std::future::pending::<()>());
         assert_eq!(never.await, Err(Elapsed));

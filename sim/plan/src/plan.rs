@@ -619,7 +619,7 @@ mod tests {
     }
 
     #[test]
-    fn an_edited_plan_runs_as_it_is_written_or_is_refused() {
+    fn edited_plan_is_rejected_unless_runnable_as_written() {
         let text = Plan::draw(7, Some(Mode::Lite)).to_toml();
         let with_kill = |fields: &str| {
             let kill = "[[actions]]\nfault = 'kill'\ntarget = 'leader'\ndown_ms = 1";
@@ -678,7 +678,7 @@ mod tests {
     }
 
     #[test]
-    fn the_store_fuzzer_refuses_a_plan_that_it_would_not_follow() {
+    fn store_fuzzer_rejects_unsupported_plans() {
         fn read(edit: impl FnOnce(&mut Plan)) -> Result<Plan, InvalidPlan> {
             let mut plan = Plan::store(7);
             edit(&mut plan);
@@ -722,7 +722,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_plan_has_one_check_at_most_and_each_is_drawn() {
+    fn small_plans_cover_all_post_heal_checks_with_at_most_one_each() {
         let mut drawn = std::collections::BTreeSet::new();
         for seed in 0..2_000 {
             let plan = Plan::draw_sized(seed, None, Size::Small);
@@ -786,7 +786,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_names_only_members_that_the_run_has() {
+    fn faults_must_reference_existing_members() {
         let text = Plan::draw(7, Some(Mode::Lite)).to_toml();
         let with_cut = |member: usize| {
             let cut = "[[actions]]\nat_ms = 0\nfault = 'cut-links'\nshape = 'directed'\nfor_ms = 1";

@@ -277,7 +277,7 @@ fn an_order_that_contradicts_what_clients_saw_is_rejected() {
 }
 
 #[test]
-fn a_checkpoint_must_have_the_records_and_the_leases_of_its_entry() {
+fn checkpoint_records_and_leases_must_match_the_model() {
     let image = Image {
         index: 2,
         revision: 2,
@@ -376,7 +376,7 @@ fn tell_ttl(history: &mut History, ttl: i64) {
 }
 
 #[test]
-fn a_remaining_ttl_must_fit_the_last_renewal() {
+fn remaining_ttl_must_be_consistent_with_the_last_renewal() {
     let mut truthful = history();
     tell_ttl(&mut truthful, 9);
     assert_eq!(check(&truthful), Ok(()));
@@ -397,7 +397,7 @@ fn save_ttl(history: &mut History, secs: u64) {
 }
 
 #[test]
-fn a_saved_ttl_must_fit_the_last_renewal() {
+fn checkpointed_ttl_must_be_consistent_with_the_last_renewal() {
     let mut truthful = history();
     save_ttl(&mut truthful, 6);
     assert_eq!(check(&truthful), Ok(()));

@@ -44,7 +44,7 @@ fn failed(member: usize, second: u64) -> Call {
 }
 
 #[test]
-fn the_right_member_must_lead_in_time_and_stay() {
+fn eligible_leader_must_be_elected_in_time_and_remain_leader() {
     assert!(holds(|_| {}));
     assert!(!holds(|history| history.elections.truncate(1)));
     assert!(!holds(|history| history.elections[1] = (9 * SECOND, 1)));
@@ -53,7 +53,7 @@ fn the_right_member_must_lead_in_time_and_stay() {
 }
 
 #[test]
-fn once_settled_each_call_at_a_working_member_succeeds_in_time() {
+fn calls_to_healthy_members_must_succeed_in_time_after_settling() {
     assert!(holds(|history| history.calls = vec![failed(1, 6), failed(4, LATE)]));
     assert!(holds(|history| history.calls = vec![put(1, LATE..LATE + 1)]));
     assert!(!holds(|history| history.calls = vec![failed(1, LATE)]));
@@ -71,7 +71,7 @@ fn renewed_lease_must_not_expire() {
 /// The stalls keep m2 at a limit, so it may take long to transfer leadership to m1. Until then, m4
 /// has no leader.
 #[test]
-fn a_lease_may_end_at_a_member_that_waits_for_a_late_transfer() {
+fn lease_may_expire_while_awaiting_a_late_leadership_transfer() {
     let condition = LastingCondition {
         begin_ms: 2_000,
         kill_ms: Some(4_000),
@@ -95,7 +95,7 @@ fn a_lease_may_end_at_a_member_that_waits_for_a_late_transfer() {
 }
 
 #[test]
-fn a_watch_neither_ends_nor_falls_silent() {
+fn watch_must_stay_open_and_deliver_events() {
     let silent = Stream { context: context(1, 1..2 * LATE), ..Stream::default() };
     let ended = Stream { error: Some("no leader".into()), ..silent.clone() };
 

@@ -40,7 +40,7 @@ fn contents(disk: &SimDisk, name: &str) -> Vec<u8> {
 }
 
 #[test]
-fn a_power_cut_keeps_what_was_synced_and_any_sectors_of_the_rest() {
+fn power_cut_keeps_synced_data_and_arbitrary_unsynced_sectors() {
     let mut whole = 0;
     let mut none = 0;
     let mut torn = 0;
@@ -85,7 +85,7 @@ fn kill_keeps_the_page_cache_and_invalidates_handles() {
 }
 
 #[test]
-fn names_are_durable_once_the_directory_is_synced() {
+fn directory_entries_are_durable_after_directory_sync() {
     let mut old = 0;
     let mut new = 0;
     for seed in 0..100 {
@@ -143,7 +143,7 @@ fn fsync_retry_succeeds_without_persisting_lost_data() {
 }
 
 #[test]
-fn a_crash_comes_at_the_operation_it_was_armed_for() {
+fn armed_crash_fires_at_the_scheduled_operation() {
     let disk = disk(1);
     let crashes = Arc::new(AtomicU64::new(0));
     let seen = crashes.clone();
@@ -204,7 +204,7 @@ fn bit_rot_and_misdirected_writes_are_durable() {
 }
 
 #[test]
-fn a_misdirected_write_leaves_zeros_where_it_belongs() {
+fn misdirected_write_leaves_zeros_at_the_intended_offset() {
     let disk = disk(3);
     let file = durable_file(&disk, "a", 2048);
     durable_file(&disk, "b", 2048);
@@ -262,7 +262,7 @@ fn disk_is_deterministic_for_a_seed() {
 }
 
 #[tokio::test]
-async fn a_sync_takes_its_time_and_waits_for_a_stall() {
+async fn sync_incurs_latency_and_blocks_during_a_stall() {
     let disk = disk(1);
     let file = durable_file(&disk, "a", 100);
     let latency = Duration::from_millis(5);
@@ -315,7 +315,7 @@ fn truncation_zeroing_deletion_and_replacement_are_durable() {
 }
 
 #[test]
-fn a_full_disk_that_copies_on_write_refuses_overwrites_and_new_names() {
+fn full_copy_on_write_disk_rejects_overwrites_and_new_directory_entries() {
     let disk = disk(1);
     let file = durable_file(&disk, "a", 2048);
     disk.set_faults(|faults| (faults.copies_on_write, faults.capacity_bytes) = (true, 2048 + 600));
@@ -328,7 +328,7 @@ fn a_full_disk_that_copies_on_write_refuses_overwrites_and_new_names() {
 }
 
 #[test]
-fn a_log_is_written_in_whole_blocks_with_zeros_ahead() {
+fn wal_appends_write_whole_blocks_and_prefill_zeros() {
     let disk = disk(1);
     let file = durable_file(&disk, "a", 8192);
     disk.set_faults(|faults| faults.writes_whole_blocks = true);
@@ -369,7 +369,7 @@ async fn every_operation_waits_while_the_disk_is_frozen() {
 }
 
 #[test]
-fn only_a_caller_that_blocks_is_reported() {
+fn only_blocking_disk_calls_are_reported() {
     let disk = disk(1);
     let (report, reports) = std::sync::mpsc::channel();
     disk.on_blocked(move || report.send(()).expect("the test listens"));
@@ -382,7 +382,7 @@ fn only_a_caller_that_blocks_is_reported() {
 }
 
 #[test]
-fn a_power_cut_leaves_a_renamed_directory_whole_in_one_place() {
+fn directory_rename_is_atomic_across_a_power_cut() {
     let mut places = std::collections::BTreeSet::new();
     for seed in 0..20 {
         let disk = disk(seed);

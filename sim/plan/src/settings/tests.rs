@@ -197,7 +197,7 @@ fn every_constant_is_a_threshold_or_is_listed() {
 }
 
 #[test]
-fn no_two_thresholds_have_one_name() {
+fn threshold_names_are_unique() {
     let mut files = BTreeMap::new();
     for (file, code) in code() {
         for arguments in code.split("Threshold::new(").skip(1) {

@@ -235,7 +235,7 @@ fn reading_an_unwritten_value_is_a_violation() {
 }
 
 #[test]
-fn an_unknown_write_may_land_late_but_not_before_its_call() {
+fn write_with_unknown_outcome_may_apply_late_but_not_before_its_call() {
     let mut builder = HistoryBuilder::new();
     builder.unknown(put("a", "1"), false);
     builder.done(put("b", "1"));

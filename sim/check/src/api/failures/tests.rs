@@ -95,7 +95,7 @@ fn a_leader_must_be_replaced_if_its_links_are_cut_in_either_direction() {
 }
 
 #[test]
-fn a_second_cut_does_not_shorten_the_time_for_a_failover() {
+fn second_partition_does_not_shorten_the_failover_deadline() {
     let mut ledger = calm();
     ledger.begin(Cause::CutFrom(0), 0b010);
     ledger.begin(Cause::CutFrom(0), 0b100);
@@ -144,7 +144,7 @@ fn cluster_startup_has_a_limited_tolerance() {
 }
 
 #[test]
-fn a_limit_on_failover_depends_on_the_value_of_pre_vote() {
+fn failover_deadline_depends_on_pre_vote() {
     let mut plan = Plan::idle(1);
     for has_pre_vote in [true, false] {
         plan.options.flags.insert("pre-vote".into(), has_pre_vote.to_string());

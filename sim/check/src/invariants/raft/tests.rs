@@ -46,7 +46,7 @@ fn a_leader_without_a_quorum_of_durable_votes_is_detected() {
 }
 
 #[test]
-fn terms_votes_and_commits_do_not_go_back() {
+fn term_vote_and_commit_regressions_are_detected() {
     let state = |term, vote, commit| (0, Fact::HardState { term, vote, commit });
     for last in [state(4, 0, 9), state(5, 2, 9), state(5, 0, 9), state(6, 2, 8)] {
         assert_eq!(broken(&[state(5, 1, 9), last]), Guarantee::MonotonicState);
@@ -61,7 +61,7 @@ fn two_entries_at_a_committed_index_are_detected() {
 }
 
 #[test]
-fn states_that_differ_are_detected_also_across_a_restart() {
+fn state_divergence_is_detected_even_across_restarts() {
     let facts =
         [(0, applied(1, 10)), (0, applied(2, 20)), (1, applied(1, 10)), (1, applied(2, 21))];
     assert_eq!(broken(&facts), Guarantee::StateMachineSafety);
@@ -81,7 +81,7 @@ fn a_state_that_was_corrupted_on_purpose_is_ignored_until_it_is_replaced() {
 }
 
 #[test]
-fn a_checkpoint_with_another_state_is_detected() {
+fn divergent_checkpoint_is_detected() {
     let loaded =
         |index, state_hash| (1, Fact::Loaded { index, revision: index as i64, state_hash });
     let past = [(0, applied(1, 10)), (0, applied(2, 20))];
@@ -100,7 +100,7 @@ fn a_checkpoint_with_another_state_is_detected() {
 }
 
 #[test]
-fn a_checkpoint_within_an_entry_is_detected_when_it_is_written() {
+fn checkpoint_of_a_partially_applied_entry_is_detected() {
     let wrote = |revision, state_hash| (0, Fact::Checkpointed { index: 1, revision, state_hash });
     for last in [wrote(2, 10), wrote(1, 11)] {
         assert_eq!(broken(&[(0, applied(1, 10)), last]), Guarantee::StateMachineSafety);
@@ -125,7 +125,7 @@ fn installed_snapshot_counts_as_durable() {
 }
 
 #[test]
-fn a_member_that_lost_what_was_durable_is_detected() {
+fn loss_of_durable_state_is_detected() {
     let up = |term, last_index, commit| (1, Fact::Recovered { term, vote: 2, last_index, commit });
     let state = (1, Fact::HardState { term: 4, vote: 2, commit: 7 });
     let kept = (1, Fact::Persisted { last_index: 9 });
@@ -165,7 +165,7 @@ fn an_installed_state_is_durable_unless_it_was_corrupted() {
 }
 
 #[test]
-fn a_commit_before_a_quorum_has_it_durable_is_detected() {
+fn commit_before_quorum_persistence_is_detected() {
     let kept = |member, last_index| (member, Fact::Persisted { last_index });
     let commit = (0, Fact::Committed { index: 5, term: 1, checksum: 0 });
     assert_eq!(
@@ -209,7 +209,7 @@ fn members(index: u64, voters: MemberSet, removed: MemberSet) -> (usize, Fact) {
 }
 
 #[test]
-fn members_change_one_at_a_time_and_never_come_back() {
+fn members_change_one_at_a_time_and_removals_are_permanent() {
     for last in [members(4, 0b101, 0), members(4, 0b1011, 0b10), members(4, 0b11100, 0b1000000)] {
         let applied = [(0, applied(1, 1)), (0, applied(2, 1)), (0, applied(3, 1))];
         let facts = [members(3, 0b111, 0b1000000)].into_iter().chain([last]);
@@ -249,7 +249,7 @@ fn premature_membership_change_is_detected() {
 }
 
 #[test]
-fn a_commit_needs_a_quorum_of_those_who_vote() {
+fn commit_requires_a_quorum_of_voters() {
     let kept = |member, last_index| (member, Fact::Persisted { last_index });
     let commit = (0, Fact::Committed { index: 9, term: 1, checksum: 0 });
     // There are five voters from entry 4 on, and only two hold the entry. The learner's copy does
