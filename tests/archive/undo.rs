@@ -199,7 +199,7 @@ fn leased_keys_are_restored_only_on_request() -> Result<()> {
     check_failure(&output, FAILED, "is gone (see --detach-leases): 1")?;
     assert_eq!(bed.client.pairs()?, ["app/alive=leased"]);
 
-    check_contains(&bed.run(&format!("{undo} --detach-leases"))?, "will never expire: 1")?;
+    check_contains(&bed.run(&format!("{undo} --detach-leases"))?, "lease is gone: 1")?;
     let leases: Vec<i64> = bed.client.state()?.keys.iter().map(|kv| kv.lease).collect();
     assert_eq!(leases, [alive, 0]);
     check_contains(&bed.run(&format!("{undo} --detach-leases"))?, "Nothing to change")

@@ -53,7 +53,7 @@ fn every_tool_names_two_stalled_disks_and_no_liveness_probe_fails() {
     assert_eq!(doctor.status.code(), Some(1));
     says(&urls[2], "timeline", &["failed writes: "]);
     says(&urls[2], "top", &disks);
-    says(&urls[2], "timeline", &["STILL OPEN: the disk of m0", "the clock on m2 differs"]);
+    says(&urls[2], "timeline", &["STILL OPEN: the disk of m0", "the clock of m2 is skewed"]);
 
     eventually(WAIT, "/health fails", || http::get(&urls[0], "/health").body.contains("STALLED"));
     for path in ["/livez", "/health?serializable=true"] {
