@@ -7,6 +7,7 @@ use anyhow::{Context, Result, ensure};
 use detcd_proto::etcdserverpb as pb;
 use harness::{Cluster, Wait, retry_async, usage};
 use pb::cluster_client::ClusterClient;
+use std::convert::Infallible;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use tonic::transport::Channel;
@@ -90,7 +91,8 @@ impl Members {
     /// Replaces the newest member. Returns the seconds and the CPU seconds that its successor takes
     /// to serve all keys.
     async fn replace_last(&mut self, keys: u64) -> Result<[f64; 2]> {
-        let mut client = ClusterClient::new(self.connect().await?);
+        let channel = self.connect().await?;
+        let mut client = ClusterClient::new(channel.clone());
         let old = self.current.pop().context("the cluster is empty")?;
         let remove = pb::MemberRemoveRequest { id: self.wait_for_keys(old, keys).await?.member_id };
         retry_async(WAIT, async || client.member_remove(remove).await).await?;
@@ -106,8 +108,11 @@ impl Members {
         let begin = Instant::now();
         self.cluster.begin_join(new, &self.current)?;
         self.current.push(new);
-        self.cluster.wait_ready(new, TIMEOUT)?;
-        self.wait_for_keys(new, keys).await?;
+        tokio::select! {
+            biased;
+            joined = self.wait_for_keys(new, keys) => joined?,
+            never = keep_writing(&channel) => match never {},
+        };
         Ok([begin.elapsed().as_secs_f64(), usage::cpu_seconds(&self.cluster.pids()[MEMBERS - 1..])])
     }
 
@@ -128,6 +133,14 @@ impl Members {
         let pb::RangeResponse { count, header, .. } = read.await?.into_inner();
         ensure!(count as u64 == keys, "m{index} has {count} keys instead of {keys}");
         header.context("a response has no header")
+    }
+}
+
+/// Writes slowly, because an etcd 3.7 member that joins an idle cluster may never become ready.
+async fn keep_writing(channel: &Channel) -> Infallible {
+    loop {
+        let _best_effort = kv(channel).put(requests::put("hot".into(), "".into())).await;
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
 
