@@ -261,7 +261,7 @@ fn recent_or_damaged_base_does_not_expire_older_files() {
 }
 
 #[test]
-fn an_older_generation_expires_once_a_later_base_is_past_the_cutoff() {
+fn generation_expires_once_a_newer_one_has_a_base_older_than_the_cutoff() {
     let mut fixture = Fixture::up_to(4);
     fixture.id.cluster_id = 7;
     fixture.begin_generation(2, 1);

@@ -17,8 +17,8 @@ pub enum Violation {
     /// cluster's history has forked.
     Diverged { other: NodeId, commit: Index },
     /// This member's log lists it as the sole voter, yet `leader` is leading or campaigning in the
-    /// same cluster. A sole voter must itself commit the addition of another, so its log has lost
-    /// that entry.
+    /// same cluster. Only an entry that this member committed could have added a second voter, so
+    /// that entry must have been lost from its log.
     UnknownLeader { leader: NodeId },
     /// So many voters have a `Loss` that none can be elected. Only an operator can decide which
     /// data to give up.

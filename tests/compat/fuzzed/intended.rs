@@ -20,7 +20,7 @@ const INTENDED: &[Difference] = &[
         call: ANY,
         etcd: "Internal grpc: ",
         detcd: "Internal failed to decode Protobuf message: ",
-        reason: "bytes that are no message: the text is that of the protobuf library",
+        reason: "malformed message: the error text comes from the protobuf library",
     },
     Difference {
         call: ANY,

@@ -50,7 +50,7 @@ impl Forwarder {
                 }
 
                 // While the target is down, this fails and closes the client's connection.
-                let mut link = shared_link.lock().expect("no holder panics");
+                let mut link = shared_link.lock().expect("mutex poisoned");
                 if !link.is_cut
                     && let Ok(client) = client
                     && let Ok(server) = TcpStream::connect(&target)
@@ -65,7 +65,7 @@ impl Forwarder {
 
     /// Starts or heals a partition. While partitioned, all existing and new connections are closed.
     pub fn set_cut(&self, is_cut: bool) {
-        let mut link = self.link.lock().expect("no holder panics");
+        let mut link = self.link.lock().expect("mutex poisoned");
         link.is_cut = is_cut;
         if is_cut {
             for socket in link.sockets.drain(..) {

@@ -20,7 +20,7 @@ const RECENT_PORTS_MAX: usize = 2000;
 /// # Errors
 /// Fails if not enough free ports are found.
 pub fn free_ports(count: usize) -> io::Result<Vec<u16>> {
-    let mut recent = RECENT_PORTS.lock().expect("no holder panics");
+    let mut recent = RECENT_PORTS.lock().expect("mutex poisoned");
     let excess = recent.len().saturating_sub(RECENT_PORTS_MAX);
     recent.drain(..excess);
 

@@ -38,7 +38,7 @@ impl Terminal {
         std::thread::spawn(move || {
             let mut bytes = [0; 1 << 16];
             while let Ok(count @ 1..) = output.read(&mut bytes) {
-                shared.lock().expect("no holder panics").process(&bytes[..count]);
+                shared.lock().expect("mutex poisoned").process(&bytes[..count]);
             }
         });
         Ok(Terminal { child, parser })
@@ -46,7 +46,7 @@ impl Terminal {
 
     /// Returns the current screen contents.
     pub fn screen(&self) -> vt100::Screen {
-        self.parser.lock().expect("no holder panics").screen().clone()
+        self.parser.lock().expect("mutex poisoned").screen().clone()
     }
 
     /// Repeats `work` until the screen text satisfies `is_wanted`, and returns that text.

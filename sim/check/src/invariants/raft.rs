@@ -416,7 +416,7 @@ impl Raft {
         self.facts.entry(member).or_default()
     }
 
-    /// Records a durable term and vote. A vote of 0 is no vote.
+    /// Records a durable term and vote. A vote of 0 means no vote.
     fn record_vote(&mut self, member: usize, term: u64, vote: u64) {
         let facts = self.facts(member);
         facts.term = term;

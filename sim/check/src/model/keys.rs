@@ -286,7 +286,7 @@ fn version_at(versions: &[KeyValue], revision: i64) -> Option<&KeyValue> {
     versions[..count].last().filter(|kv| kv.version > 0)
 }
 
-/// Whether a revision is within inclusive bounds. A bound of 0 is no bound.
+/// Whether a revision is within inclusive bounds. A bound of 0 means unbounded.
 fn is_within(revision: i64, (min, max): (i64, i64)) -> bool {
     (min == 0 || revision >= min) && (max == 0 || revision <= max)
 }

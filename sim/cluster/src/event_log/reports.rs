@@ -286,7 +286,7 @@ impl SharedEventLog {
             ..
         } = *event
         else {
-            unreachable!("{event:?} is no recovery")
+            unreachable!("{event:?} is not a recovery event")
         };
         self.line(format_args!(
             "m{member} recovered term {term}, log to {last_index}, commit {commit}, \

@@ -143,7 +143,7 @@ impl Checker {
                 && !self.forgetful.contains(&candidate);
             if could_report || self.could_win(term, vote.last_entry) {
                 return Err(Violation::MonotonicVote(format!(
-                    "{id} voted for {candidate} in {term}, and has recovered in {}",
+                    "{id} voted for {candidate} in term {term} but recovered in term {}",
                     core.term()
                 )));
             }
@@ -284,7 +284,7 @@ impl Checker {
         let applied = core.applied_index();
         if applied > persisted {
             return Err(Violation::CommittedIsDurable(format!(
-                "{id} has applied {applied}, and counts {persisted}"
+                "{id} has applied {applied} but persisted only {persisted}"
             )));
         }
 
@@ -293,7 +293,7 @@ impl Checker {
             && !image.holds(persisted, term)
         {
             return Err(Violation::CommittedIsDurable(format!(
-                "{id} counts {persisted}, not on disk"
+                "{id} reports {persisted} as persisted, but it is not on disk"
             )));
         }
         Ok(())
@@ -406,7 +406,7 @@ impl Checker {
             let id = core.id();
             let own = core.term();
             return Err(Violation::LogMatching(format!(
-                "{id} is in {own}, and has a state of {term}"
+                "{id} is in term {own} but has a snapshot from term {term}"
             )));
         }
         Ok(())

@@ -364,9 +364,7 @@ impl Group {
         if let Some(leader) = leader
             && leader != id
         {
-            return Err(Violation::Liveness(format!(
-                "{id} hears from nobody, and follows {leader}"
-            )));
+            return Err(Violation::Liveness(format!("{id} still follows {leader} while isolated")));
         }
         Ok(())
     }
@@ -400,7 +398,7 @@ impl Group {
         self.stats.scenarios += 1;
         if self.core(leader).is_some_and(|core| !core.is_leader() && core.term() == term) {
             return Err(Violation::StableLeadership(format!(
-                "{leader} added {new_member}, and gave it no time to answer"
+                "{leader} stepped down within one election timeout of adding {new_member}"
             )));
         }
         Ok(())

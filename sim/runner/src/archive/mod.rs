@@ -147,7 +147,7 @@ impl Backup {
         let revision = status.archived_revision;
 
         // A repeated report is not a new promise: the archiver may not know that it was replaced.
-        let mut promises = self.promises.lock().expect("no holder panics");
+        let mut promises = self.promises.lock().expect("mutex poisoned");
         if promises
             .last()
             .is_none_or(|last| last.generation != generation || last.revision != revision)

@@ -79,7 +79,7 @@ impl SimStore {
     }
 
     pub(super) fn bucket(&self) -> MutexGuard<'_, Bucket> {
-        self.bucket.lock().expect("no holder panics")
+        self.bucket.lock().expect("mutex poisoned")
     }
 
     /// Simulates the latency and possible loss of one message.

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 /// The maximum number of sectors in a misdirected write.
 const SECTORS_MAX: u64 = 8;
-/// How often a fault polls a member's files. It is shorter than the time between two writes.
+/// The interval for polling a member's files, which is shorter than the time between two writes.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Damage within this many bytes of the end of a data file makes opening it fail.
 const FOOTER_BYTES: u64 = 16;

@@ -106,13 +106,13 @@ pub(crate) async fn execute(
     let setting = loop {
         let members = describe::aimed_at(&action.fault, |target| cluster.resolve(target));
         let setting = (action.fault.class(), members);
-        if overrides.lock().expect("no holder panics").insert(setting.clone()) {
+        if overrides.lock().expect("mutex poisoned").insert(setting.clone()) {
             break setting;
         }
         sleep_ms(10).await;
     };
     inject(cluster, number, action).await;
-    overrides.lock().expect("no holder panics").remove(&setting);
+    overrides.lock().expect("mutex poisoned").remove(&setting);
 }
 
 /// Begins the fault of `action`, and returns when it is over. `number` names it in the timeline.
@@ -286,7 +286,7 @@ async fn inject_network_fault(cluster: &Cluster, fault: &Fault) {
         Fault::StallInstall { pieces, times, for_ms } => {
             cluster.breaks().add(*pieces, *times, Some(ms(*for_ms)));
         }
-        other => unreachable!("{other:?} is no fault of the network"),
+        other => unreachable!("{other:?} is not a network fault"),
     }
 }
 
@@ -527,7 +527,7 @@ async fn inject_process_fault(cluster: &Cluster, fault: &Fault) {
             cluster.set_down_ms(member, *down_ms);
             cluster.disk(member).arm_crash(*nth);
         }
-        other => unreachable!("{other:?} is no fault of a process"),
+        other => unreachable!("{other:?} is not a process fault"),
     }
 }
 
@@ -595,7 +595,7 @@ async fn inject_disk_fault(cluster: &Cluster, fault: &Fault) {
             free_disk(cluster, member);
         }
         Fault::Rollback { target } => copy_disk(cluster, cluster.resolve(*target)),
-        other => unreachable!("{other:?} is no fault of a disk"),
+        other => unreachable!("{other:?} is not a disk fault"),
     }
 }
 

@@ -158,8 +158,7 @@ impl HistoryRecorder {
     fn reached(&self, index: u64, state_hash: u64) {
         self.event_log.lock().members[0].applied = index;
 
-        let first =
-            *self.hashes.lock().expect("no holder panics").entry(index).or_insert(state_hash);
+        let first = *self.hashes.lock().expect("mutex poisoned").entry(index).or_insert(state_hash);
         if first != state_hash {
             let text = format!("after a restart, entry {index} leads to another state");
             self.event_log.fail(Guarantee::StateMachineSafety, text);
