@@ -27,43 +27,43 @@ pub use transport::{Channel, HttpService};
 pub const ETCD_VERSION: &str = "3.7.1";
 
 /// Versioned key-value pairs and watch events.
-#[allow(clippy::all, missing_docs)]
+#[allow(clippy::all, clippy::missing_errors_doc, missing_docs)]
 pub mod mvccpb {
     tonic::include_proto!("mvccpb");
 }
 
 /// The storage format for leases.
-#[allow(clippy::all, missing_docs)]
+#[allow(clippy::all, clippy::missing_errors_doc, missing_docs)]
 pub mod leasepb {
     tonic::include_proto!("leasepb");
 }
 
 /// Users, roles and permissions.
-#[allow(clippy::all, missing_docs)]
+#[allow(clippy::all, clippy::missing_errors_doc, missing_docs)]
 pub mod authpb {
     tonic::include_proto!("authpb");
 }
 
 /// The KV, Watch, Lease, Cluster, Maintenance and Auth services and their messages.
-#[allow(clippy::all, missing_docs)]
+#[allow(clippy::all, clippy::missing_errors_doc, missing_docs)]
 pub mod etcdserverpb {
     tonic::include_proto!("etcdserverpb");
 }
 
 /// The lock service.
-#[allow(clippy::all, missing_docs)]
+#[allow(clippy::all, clippy::missing_errors_doc, missing_docs)]
 pub mod v3lockpb {
     tonic::include_proto!("v3lockpb");
 }
 
 /// The election service.
-#[allow(clippy::all, missing_docs)]
+#[allow(clippy::all, clippy::missing_errors_doc, missing_docs)]
 pub mod v3electionpb {
     tonic::include_proto!("v3electionpb");
 }
 
 /// The gRPC health checking protocol (package `grpc.health.v1`, which references no other package).
-#[allow(clippy::all, missing_docs)]
+#[allow(clippy::all, clippy::missing_errors_doc, missing_docs)]
 pub mod health {
     tonic::include_proto!("grpc.health.v1");
 }
@@ -71,7 +71,7 @@ pub mod health {
 /// detcd's own protobuf packages, which are not part of etcd's API.
 pub mod detcd {
     /// Raft log entries and peer messages (package `detcd.raft`).
-    #[allow(clippy::all, missing_docs)]
+    #[allow(clippy::all, clippy::missing_errors_doc, missing_docs)]
     pub mod raft {
         tonic::include_proto!("detcd.raft");
     }
