@@ -62,11 +62,11 @@ impl Applier {
     /// Runs until the consensus task exits.
     pub(crate) async fn run(self, jobs: mpsc::UnboundedReceiver<ApplyJob>) {
         let mut jobs = Jobs { inbox: jobs, waiting: VecDeque::new() };
-        let mut awaited_compaction = 0;
+        let mut baseline_bytes = 0;
         while let Some(job) = jobs.next().await {
             let is_running = match job {
                 ApplyJob::Entries(entries) => {
-                    self.apply_all(&entries, &mut jobs, &mut awaited_compaction).await
+                    self.apply_all(&entries, &mut jobs, &mut baseline_bytes).await
                 }
                 ApplyJob::Install(swap) => {
                     let installed = self.install(*swap);
@@ -85,7 +85,7 @@ impl Applier {
         &self,
         entries: &[Entry],
         jobs: &mut Jobs,
-        awaited_compaction: &mut i64,
+        baseline_bytes: &mut usize,
     ) -> bool {
         let mut partly_applied = None;
         let mut needs = NeededBlocks::default();
@@ -93,7 +93,7 @@ impl Applier {
         for chunk in entries.chunks(CHUNK_ENTRIES.get()) {
             let mut remaining = chunk;
             while !remaining.is_empty() {
-                self.throttle_replay(awaited_compaction).await;
+                self.throttle_catch_up(baseline_bytes).await;
 
                 let repair_round = self.files.corruption.round();
                 let ChunkResult { applied_count, conf_changes, lacks_value, value_bytes } = self
@@ -151,22 +151,23 @@ impl Applier {
         true
     }
 
-    /// Waits for compacted keys to be removed if memory is tight and no clients are served yet.
-    /// Replay is faster than the original writes, so it could otherwise need far more memory.
+    /// Lets compaction keep up while the member replays its WAL or catches up with the leader. Both
+    /// are faster than the original writes, so they could otherwise need far more memory.
     ///
-    /// A reader can block the removal, so this waits only once per compaction, with a timeout.
-    async fn throttle_replay(&self, awaited_compaction: &mut i64) {
+    /// `baseline_bytes` is the key memory after the previous wait. Each wait has a timeout, because
+    /// a reader can block the removal of compacted keys.
+    async fn throttle_catch_up(&self, baseline_bytes: &mut usize) {
         if self.lifecycle.member_state().rules().calls != Calls::Delayed {
             return;
         }
 
         let Context { clock, settings, .. } = &*self.context;
-        let compacted = self.state.read().store.compact_revision();
+        let quota_bytes = settings.limits.memory().key_quota_bytes();
         let key_bytes = self.state.read().key_memory_bytes();
-        let is_tight = key_bytes > settings.limits.memory().key_quota_bytes() / 2;
-        if is_tight && compacted > *awaited_compaction {
-            *awaited_compaction = compacted;
+        if should_await_compaction(key_bytes, *baseline_bytes, quota_bytes) {
+            let compacted = self.state.read().store.compact_revision();
             clock.within(settings.request_timeout(), self.removal.wait_done(compacted)).await;
+            *baseline_bytes = self.state.read().key_memory_bytes();
         }
     }
 
@@ -588,5 +589,23 @@ fn begin_response(response: &mut PendingResponse, state: &mut StateMachine, budg
     // Cache the creation order of the keys just read, which speeds up locks and elections.
     for creations in response.take_creations() {
         state.store.keep_queue(creations);
+    }
+}
+
+/// Whether key memory is tight and has grown enough to justify a wait. A compaction hashes the
+/// whole store, so a large member that waited for every one might never catch up.
+fn should_await_compaction(key_bytes: usize, baseline_bytes: usize, quota_bytes: usize) -> bool {
+    key_bytes > quota_bytes / 2 && key_bytes.saturating_sub(baseline_bytes) > quota_bytes / 8
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn catch_up_waits_only_if_key_memory_is_tight_and_growing() {
+        assert!(should_await_compaction(700, 500, 1_000));
+        assert!(!should_await_compaction(900, 890, 1_000), "large but stable");
+        assert!(!should_await_compaction(400, 0, 1_000), "growing but small");
     }
 }
