@@ -116,10 +116,8 @@ impl AutoCompactor {
         // elapsing. All long periods use the same sampling rate, so the samples remain valid if the
         // setting changes.
         let saves_samples = period >= INTERVAL_MAX;
-        if saves_samples && let Some(saved) = self.sample_file.load().await {
-            // Disaster recovery may have discarded the latest revisions.
-            let current = self.state.revision();
-            periodic.resume(saved.into_iter().filter(|revision| *revision <= current));
+        if saves_samples && let Some(saved) = self.sample_file.load(self.state.revision()).await {
+            periodic.resume(saved.into_iter());
         }
 
         while self.lifecycle.stop_reason().is_none() {

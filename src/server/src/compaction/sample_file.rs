@@ -27,7 +27,10 @@ pub(crate) struct SampleFile {
 impl SampleFile {
     /// Loads the saved revisions, oldest first. Returns `None` unless the file is intact and
     /// belongs to this cluster.
-    pub(super) async fn load(&self) -> Option<VecDeque<i64>> {
+    ///
+    /// A sample beyond `current_revision` means that disaster recovery discarded some revisions.
+    /// Their numbers will be reused, so the file is deleted before it can look valid again.
+    pub(super) async fn load(&self, current_revision: i64) -> Option<VecDeque<i64>> {
         let file = self.disk.open_to_read(&self.path).await.ok()?;
         let length = file.len().await.ok()?.min(BYTES_MAX);
         let bytes = file.read(0, length as usize).await.ok()?;
@@ -37,7 +40,15 @@ impl SampleFile {
             return None;
         }
         let (revisions, _) = body.strip_prefix(&self.cluster_id.to_le_bytes())?.as_chunks();
-        Some(revisions.iter().copied().map(i64::from_le_bytes).collect())
+        let revisions: VecDeque<i64> = revisions.iter().copied().map(i64::from_le_bytes).collect();
+
+        if revisions.iter().any(|revision| *revision > current_revision) {
+            if let Err(error) = self.disk.remove(&self.path).await {
+                tracing::warn!(%error, "cannot delete outdated auto-compaction samples");
+            }
+            return None;
+        }
+        Some(revisions)
     }
 
     /// Replaces the file atomically.
@@ -72,15 +83,27 @@ mod tests {
             path: path.clone(),
             cluster_id,
         };
-        assert_eq!(file(1).load().await, None);
+        assert_eq!(file(1).load(9).await, None);
 
         file(1).save(&[5, 9].into()).await.unwrap();
-        assert_eq!(file(1).load().await, Some([5, 9].into()));
-        assert_eq!(file(2).load().await, None);
+        assert_eq!(file(1).load(9).await, Some([5, 9].into()));
+        assert_eq!(file(2).load(9).await, None);
 
         let mut bytes = disk.contents(&path).unwrap();
         bytes[8] ^= 1;
         disk.set_contents(&path, bytes);
-        assert_eq!(file(1).load().await, None);
+        assert_eq!(file(1).load(9).await, None);
+    }
+
+    #[tokio::test]
+    async fn samples_of_discarded_revisions_never_become_valid_again() {
+        let disk = MemDisk::new();
+        disk.create_dir_all("/member".as_ref()).await.unwrap();
+        let path = PathBuf::from("/member").join(NAME);
+        let file = SampleFile { disk: Arc::new(disk), path, cluster_id: 1 };
+        file.save(&[1_000, 1_100].into()).await.unwrap();
+
+        assert_eq!(file.load(900).await, None);
+        assert_eq!(file.load(1_200).await, None);
     }
 }
