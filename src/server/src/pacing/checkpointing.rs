@@ -192,7 +192,7 @@ impl Checkpointing {
     /// Whether a write of `write_bytes` must wait for the next checkpoint. `pending_bytes` is the
     /// size of the writes before it that are not applied yet.
     ///
-    /// New values stay in memory until a checkpoint writes them. A checkpoint is due after
+    /// New values stay in memory until a checkpoint writes them. A checkpoint is due after at most
     /// `log_bytes`, and the headroom beyond that absorbs writes that arrive while it runs. Doubling
     /// a write's size halves the headroom it may use, so the heaviest writers see backpressure
     /// first and leave the rest for small writes.
