@@ -202,6 +202,7 @@ impl Checkpointer {
                 return Ok(());
             }
             if !self.try_rewrite(range).await? {
+                self.merge_small_files().await?;
                 break;
             }
         }
@@ -262,13 +263,25 @@ impl Checkpointer {
 
     /// The next data files to rewrite. A corrupt data file must be repaired first.
     pub(super) fn next_rewrite(&self) -> Option<Range<usize>> {
-        let range = self.handles.files.next_rewrite()?;
-        let metas = self.handles.files.metas();
-        let corruption = &self.handles.files.corruption;
-        if metas[range.clone()].iter().any(|meta| corruption.is_corrupt(meta.id)) {
-            return None;
+        self.handles.files.next_rewrite().filter(|range| self.are_intact(range))
+    }
+
+    /// Merges one group of small files. Called when a more urgent rewrite fails, because a large
+    /// one may not fit on disk for a long time, while every checkpoint adds a file.
+    pub(super) async fn merge_small_files(&mut self) -> Result<(), StorageError> {
+        if let Some(range) = self.handles.files.next_merge()
+            && self.are_intact(&range)
+            && !self.handles.lifecycle.is_quarantined()
+            && !self.handles.space.is_disk_full()
+        {
+            self.try_rewrite(range).await?;
         }
-        Some(range)
+        Ok(())
+    }
+
+    fn are_intact(&self, range: &Range<usize>) -> bool {
+        let files = &self.handles.files;
+        !files.metas()[range.clone()].iter().any(|meta| files.corruption.is_corrupt(meta.id))
     }
 
     /// Writes a checkpoint: first a data file with the new records, then a manifest. If an

@@ -152,6 +152,7 @@ impl Checkpointer {
         for _ in 0..REWRITES_IN_A_ROW.get() {
             let Some(range) = self.next_rewrite() else { break };
             if !self.rewrite_with_reserve(range, false).await? {
+                self.merge_small_files().await?;
                 break;
             }
         }

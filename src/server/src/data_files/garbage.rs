@@ -195,6 +195,11 @@ impl Garbage {
         if let Some(position) = mostly_dead.or_else(|| self.overdue_blocker()) {
             return Some(position..position + 1);
         }
+        self.next_merge()
+    }
+
+    /// The oldest group of small files that is worth merging.
+    pub(super) fn next_merge(&self) -> Option<Range<usize>> {
         (0..self.files.len()).find_map(|start| self.small_files_from(start))
     }
 

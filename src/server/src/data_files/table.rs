@@ -84,6 +84,11 @@ impl DataFileTable {
         self.lock().current.next_rewrite()
     }
 
+    /// Like `next_rewrite`, but considers only merges of small files.
+    pub(crate) fn next_merge(&self) -> Option<Range<usize>> {
+        self.lock().current.next_merge()
+    }
+
     /// The ids of the data files of the state.
     pub(crate) fn ids(&self) -> BTreeSet<u64> {
         self.lock().current.files.iter().map(|file| file.meta.id).collect()

@@ -58,6 +58,7 @@ pub fn check_aging(seed: u64) -> String {
     runtime(&Plan::store(seed), SIMULATED_MAX).block_on(async {
         check_churn(seed, &mut report).await.expect("churn should succeed");
         check_trickle(seed, &mut report).await.expect("slow writes should succeed");
+        check_merges(seed).await.expect("writes should succeed on a nearly full disk");
         restarts::check_compaction(seed).await.expect("compaction should survive restarts");
         restarts::check_replay(seed).await.expect("replay should succeed");
         restarts::check_scrub(seed).await.expect("the scrub should survive restarts");
@@ -103,5 +104,34 @@ async fn check_trickle(seed: u64, report: &mut Report) -> Result<(), AnyError> {
     let mut subject = Subject::create(seed, workload::TRICKLE_KEYS).await?;
     workload::trickle(&mut subject, EPOCHS).await?;
     report.check_writes("trickle", &subject);
+    Ok(())
+}
+
+/// Small files must still be merged while the rewrite of a large file does not fit on disk.
+async fn check_merges(seed: u64) -> Result<(), AnyError> {
+    const CHECKPOINTS: usize = 20;
+    let puts = |count, bytes| (0..count).map(move |number| (format!("{number}").into(), bytes));
+
+    // The extra checkpoints release the WAL, so that the free space stays as it is set below.
+    let mut subject = Subject::create(seed, 1_000).await?;
+    subject.put_each(puts(100, 100_000)).await?;
+    for _ in 0..3 {
+        subject.settle().await?;
+    }
+    let files = subject.server().internals.files.clone();
+    let large = files.metas()[0];
+    let capacity_bytes = subject.disk.used_bytes() + large.bytes / 4;
+    subject.disk.set_faults(|faults| faults.capacity_bytes = capacity_bytes);
+
+    subject.put_each(puts(55, 0)).await?;
+    for number in 0..CHECKPOINTS {
+        subject.put_each([(format!("small/{number}").into(), 1_000)]).await?;
+        subject.settle().await?;
+    }
+
+    let metas = files.metas();
+    assert_eq!(metas[0].id, large.id, "the rewrite should not fit");
+    assert!(metas.len() < CHECKPOINTS / 2, "{} data files piled up", metas.len());
+    subject.stop().await;
     Ok(())
 }
