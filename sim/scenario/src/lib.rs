@@ -1,7 +1,7 @@
 //! Scenario tests: scripts that drive a simulated cluster through a specific sequence of events.
 //!
-//! A [`Scenario`] starts the real server code in the simulator and passes a [`Cluster`] to your
-//! script, which injects faults and sends requests through a [`Client`]. Every request is recorded
+//! A `Scenario` starts the real server code in the simulator and passes a `Cluster` to your
+//! script, which injects faults and sends requests through a `Client`. Every request is recorded
 //! and compared with the reference model, so a stale read or a lost write fails the test even if
 //! the script does not assert on it.
 //!
