@@ -178,7 +178,7 @@ async fn await_refusal(url: &str) {
 }
 
 #[tokio::test]
-#[ignore = "it needs root"]
+#[ignore = "needs root"]
 async fn the_runbook_frees_space_on_a_disk_that_stays_full() {
     for volume in Volume::each() {
         let (_cluster, url) = volume.start(1, &[]).await;
@@ -198,7 +198,7 @@ async fn the_runbook_frees_space_on_a_disk_that_stays_full() {
 }
 
 #[tokio::test]
-#[ignore = "it needs root"]
+#[ignore = "needs root"]
 async fn leader_with_a_full_disk_steps_down() {
     for volume in Volume::each() {
         let (cluster, url) = volume.start(3, &[]).await;
@@ -220,7 +220,7 @@ async fn leader_with_a_full_disk_steps_down() {
 }
 
 #[tokio::test]
-#[ignore = "it needs root"]
+#[ignore = "needs root"]
 async fn defragment_fails_if_the_disk_stays_full_with_garbage() {
     for volume in Volume::each() {
         let (_cluster, url) = volume.start(1, &["--disk-reserve-bytes=0"]).await;
@@ -246,7 +246,7 @@ async fn defragment_fails_if_the_disk_stays_full_with_garbage() {
 }
 
 #[tokio::test]
-#[ignore = "it needs root"]
+#[ignore = "needs root"]
 async fn a_member_starts_reads_and_deletes_without_a_free_byte() {
     for volume in Volume::each() {
         let (mut cluster, url) = volume.start(1, &[]).await;
@@ -285,7 +285,7 @@ fn newest_segment(wal: &Path) -> Segment {
 }
 
 #[tokio::test]
-#[ignore = "it needs root"]
+#[ignore = "needs root"]
 async fn restart_on_a_full_disk_keeps_preallocated_wal_space() {
     for volume in Volume::each() {
         let (mut cluster, url) = volume.start(1, &[]).await;
@@ -305,7 +305,7 @@ async fn restart_on_a_full_disk_keeps_preallocated_wal_space() {
 }
 
 #[tokio::test]
-#[ignore = "it needs root"]
+#[ignore = "needs root"]
 async fn device_level_data_file_corruption_is_repaired() {
     for volume in Volume::each() {
         let (mut cluster, _) = volume.start(3, &["--resident-bytes=0"]).await;
@@ -341,7 +341,7 @@ fn last_file_with_ending(dir: &Path, ending: &str) -> PathBuf {
 }
 
 #[tokio::test]
-#[ignore = "it needs root"]
+#[ignore = "needs root"]
 async fn member_recovers_automatically_from_any_bad_inode() {
     let Some(volume) = Volume::of("ext4") else { return };
     let (mut cluster, _) = volume.start(3, &["--resident-bytes=0"]).await;
@@ -375,7 +375,7 @@ async fn member_recovers_automatically_from_any_bad_inode() {
 }
 
 #[tokio::test]
-#[ignore = "it needs root"]
+#[ignore = "needs root"]
 async fn interrupted_snapshot_transfer_leaves_no_stale_files() {
     for volume in Volume::each() {
         // The rest of the first snapshot may have arrived already. The next leader must then have
@@ -423,7 +423,7 @@ async fn interrupted_snapshot_transfer_leaves_no_stale_files() {
 }
 
 #[tokio::test]
-#[ignore = "it needs root"]
+#[ignore = "needs root"]
 async fn a_snapshot_that_does_not_fit_beside_the_old_state_waits_for_space() {
     for volume in Volume::each() {
         let (mut cluster, url) = volume.start(3, &["--snapshot-catchup-entries=1"]).await;
@@ -450,7 +450,7 @@ async fn a_snapshot_that_does_not_fit_beside_the_old_state_waits_for_space() {
 }
 
 #[tokio::test]
-#[ignore = "it needs root"]
+#[ignore = "needs root"]
 async fn full_data_disk_on_a_quorum_critical_member_rejects_writes() {
     for (volume, members) in Volume::each().zip([2, 1, 2]) {
         let mut cluster = Cluster::prepare(&binary(), members, &[]).unwrap();
@@ -486,7 +486,7 @@ fn probe(url: &str, path: &str) -> Option<u16> {
 }
 
 #[tokio::test]
-#[ignore = "it needs root"]
+#[ignore = "needs root"]
 async fn probes_and_heartbeats_continue_while_the_disk_is_frozen() {
     for volume in Volume::each() {
         // With two members, the leader steps down unless the other responds to its heartbeats.
@@ -518,7 +518,7 @@ async fn probes_and_heartbeats_continue_while_the_disk_is_frozen() {
 }
 
 #[tokio::test]
-#[ignore = "it needs root"]
+#[ignore = "needs root"]
 async fn a_member_that_starts_on_a_frozen_disk_responds_to_probes() {
     for volume in Volume::each() {
         let (mut cluster, url) = volume.start(1, &[]).await;
