@@ -125,6 +125,19 @@ impl Cluster {
         self.sim.disk(member).go_back_to(&copy.0);
     }
 
+    /// Makes a member reuse its last `count` request IDs, as it does after its VM is reverted to a
+    /// snapshot that includes memory.
+    ///
+    /// # Panics
+    /// If the member is down or has a pending write.
+    #[track_caller]
+    pub fn repeat_request_ids(&self, member: Member, count: u64) {
+        self.check_member(member);
+        let server = self.sim.server(member).expect("the member should be running");
+        server.internals.pending.lock().rewind_ids(count);
+        self.sim.event_log().line(format_args!("m{member} repeats {count} request IDs"));
+    }
+
     /// Takes a member down, and tells the checkers not to count on its disk.
     #[track_caller]
     fn lose_data(&self, member: Member, how: &str) {

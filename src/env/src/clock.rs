@@ -67,6 +67,17 @@ pub trait Clock: Send + Sync {
     /// timers.
     fn wall(&self) -> Duration;
 
+    /// A value that does not repeat when a VM is reverted to a snapshot of its memory.
+    ///
+    /// A revert rewinds every counter and random number generator, often including the kernel's.
+    /// It may rewind the clocks too, but events do not recur at the same nanosecond. The value is
+    /// neither secret nor unique among concurrent calls, so combine it with a counter or an RNG.
+    fn nonce(&self) -> u64 {
+        let wall_ns = self.wall().as_nanos() as u64;
+        let monotonic_ns = self.now().since_start().as_nanos() as u64;
+        wall_ns ^ monotonic_ns.rotate_left(32)
+    }
+
     /// Completes once `now()` has reached `at`.
     fn sleep_until(&self, at: Mono) -> BoxFuture<'static, ()>;
 

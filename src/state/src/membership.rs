@@ -351,7 +351,7 @@ mod tests {
 
     fn change(kind: ConfChangeKind, id: u64, peer_urls: &[&str]) -> ConfChange {
         let member = Member { id, peer_urls: urls(peer_urls), ..Default::default() };
-        ConfChange { id: 1, kind: kind as i32, member: Some(member) }
+        ConfChange { id: 1, nonce: 0, kind: kind as i32, member: Some(member) }
     }
 
     #[test]

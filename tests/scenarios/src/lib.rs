@@ -20,6 +20,7 @@ mod metrics;
 mod plan_faults;
 mod quorum;
 mod restarts;
+mod reverts;
 mod slow_disks;
 mod space;
 mod support;

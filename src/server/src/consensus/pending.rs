@@ -1,4 +1,8 @@
 //! Tracks callers that are waiting for their requests to be applied on this member.
+//!
+//! A request ID alone does not identify a log entry: after a VM revert, the member reuses IDs while
+//! it replays the entries that had them before. An entry therefore completes a request only if it
+//! is byte for byte what was proposed for that request, including its nonce.
 
 use crate::lock_order::{Lock, Ordered};
 use crate::settings::{Limits, Settings};
@@ -54,8 +58,10 @@ struct Waiting {
 struct Sent {
     /// Only the leader of this term may append the request to the log.
     term: Term,
-    /// The encoded request, if it may be resent.
-    request: Option<Bytes>,
+    /// The payload of the request's log entry.
+    data: Bytes,
+    /// Whether to resend the request if that leader loses it.
+    may_resend: bool,
 }
 
 /// The waiting callers, by request ID.
@@ -72,8 +78,7 @@ pub struct Pending {
 }
 
 impl Pending {
-    /// `first_id` is randomized at startup, so that an entry proposed before a restart can't
-    /// complete a request made after it.
+    /// Creates an empty table that assigns consecutive IDs, starting with `first_id`.
     pub fn new(first_id: u64, count_max: usize, bytes_max: usize) -> Pending {
         Pending { waiting: BTreeMap::new(), bytes: 0, next_id: first_id, count_max, bytes_max }
     }
@@ -100,11 +105,11 @@ impl Pending {
         Ok((id, response))
     }
 
-    /// Records that the request was sent to the leader of `term`. If `request` is set, it may be
-    /// resent should that leader lose it.
-    pub fn sent(&mut self, id: u64, term: Term, request: Option<Bytes>) {
+    /// Records that the request was sent to the leader of `term` as an entry with this payload.
+    pub fn sent(&mut self, id: u64, term: Term, data: Bytes, may_resend: bool) {
         if let Some(waiting) = self.waiting.get_mut(&id) {
-            let before = waiting.sent.replace(Sent { term, request }).map(|sent| sent.term);
+            let before =
+                waiting.sent.replace(Sent { term, data, may_resend }).map(|sent| sent.term);
             // Resending a request that is not known to be lost could apply it twice.
             assert_eq!(before, None, "resent request {id} in term {term}, but it may still commit");
         }
@@ -117,12 +122,12 @@ impl Pending {
         let mut lost = Vec::new();
         let mut abandoned = Vec::new();
         for (&id, waiting) in &mut self.waiting {
-            let sent = waiting.sent.take_if(|sent| sent.term < term && sent.request.is_some());
-            let Some(request) = sent.and_then(|sent| sent.request) else { continue };
+            let sent = waiting.sent.take_if(|sent| sent.term < term && sent.may_resend);
+            let Some(sent) = sent else { continue };
             if waiting.reply.is_closed() {
                 abandoned.push(id);
             } else {
-                lost.push((id, request));
+                lost.push((id, sent.data));
             }
         }
 
@@ -139,7 +144,7 @@ impl Pending {
     pub(crate) fn lose_track(&mut self) {
         for waiting in self.waiting.values_mut() {
             if let Some(sent) = &mut waiting.sent {
-                sent.request = None;
+                sent.may_resend = false;
             }
         }
     }
@@ -147,6 +152,21 @@ impl Pending {
     /// Whether this request is still pending.
     pub fn contains(&self, id: u64) -> bool {
         self.waiting.contains_key(&id)
+    }
+
+    /// Whether a pending request produced the log entry with this request ID and payload.
+    pub(crate) fn awaits_entry(&self, id: u64, data: &Bytes) -> bool {
+        let sent = self.waiting.get(&id).and_then(|waiting| waiting.sent.as_ref());
+        sent.is_some_and(|sent| sent.data == *data)
+    }
+
+    /// Reuses the last `count` IDs. The simulator calls this to model a VM revert.
+    ///
+    /// # Panics
+    /// Panics if a request is pending.
+    pub fn rewind_ids(&mut self, count: u64) {
+        assert!(self.is_empty(), "{} requests are still pending", self.len());
+        self.next_id -= count;
     }
 
     /// Responds to the caller of this request, if the request came from this member.
@@ -216,7 +236,7 @@ mod tests {
         let mut pending = Pending::new(7, 10, 1000);
         let (first, mut first_response) = pending.enter(1, at(5), None).unwrap();
         let (_, mut second_response) = pending.enter(1, at(6), None).unwrap();
-        pending.sent(first, 1, None);
+        pending.sent(first, 1, Bytes::new(), false);
         pending.expire(at(4));
         assert_eq!(pending.len(), 2);
         pending.expire(at(6));
@@ -229,17 +249,17 @@ mod tests {
     #[test]
     fn pending_request_is_lost_once_a_later_term_is_applied() {
         let mut pending = Pending::new(1, 10, 1000);
-        let request = || Some(Bytes::from_static(b"request"));
+        let request = || Bytes::from_static(b"request");
         let enter = |pending: &mut Pending| pending.enter(1, at(5), None).unwrap();
         let [(first, _a), (second, mut b), (third, _c), (gone, d)] =
             [(); 4].map(|()| enter(&mut pending));
         drop(d);
-        pending.sent(first, 1, request());
-        pending.sent(second, 2, request());
-        pending.sent(third, 1, None);
-        pending.sent(gone, 1, request());
+        pending.sent(first, 1, request(), true);
+        pending.sent(second, 2, request(), true);
+        pending.sent(third, 1, Bytes::new(), false);
+        pending.sent(gone, 1, request(), true);
         assert_eq!(pending.take_lost(1), []);
-        assert_eq!(pending.take_lost(2), [(first, request().unwrap())]);
+        assert_eq!(pending.take_lost(2), [(first, request())]);
         assert_eq!(pending.take_lost(2), []);
         pending.lose_track();
         assert_eq!(pending.take_lost(3), []);
@@ -265,10 +285,24 @@ mod tests {
         let mut pending = Pending::new(1, 8, 100);
         let (id, response) =
             pending.enter(10, Mono::default(), Some(Box::new(permit.clone()))).unwrap();
-        pending.sent(id, 1, Some(Bytes::new()));
+        pending.sent(id, 1, Bytes::new(), true);
         drop(response);
 
         assert!(pending.take_lost(2).is_empty());
         assert_eq!((pending.bytes(), std::sync::Arc::strong_count(&permit)), (0, 1));
+    }
+
+    #[test]
+    fn entry_with_a_reused_id_completes_only_its_own_request() {
+        let replayed = Bytes::from_static(b"before the revert");
+        let own = Bytes::from_static(b"after the revert");
+        let mut pending = Pending::new(1, 8, 100);
+        let (id, _response) = pending.enter(1, at(5), None).unwrap();
+        assert!(!pending.awaits_entry(id, &replayed), "an unsent request has no entry");
+
+        pending.sent(id, 1, own.clone(), true);
+        pending.lose_track();
+        assert!(!pending.awaits_entry(id, &replayed));
+        assert!(pending.awaits_entry(id, &own));
     }
 }

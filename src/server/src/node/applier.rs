@@ -332,7 +332,7 @@ impl Applier {
                 member_log::log(&change, &self.context.settings);
                 conf_changes.push(change);
             }
-            responses.extend(self.deliver(outcome, &mut state, &mut budget));
+            responses.extend(self.deliver(entry, outcome, &mut state, &mut budget));
             if budget == 0 {
                 break;
             }
@@ -428,6 +428,7 @@ impl Applier {
     /// before the writer sees its response.
     fn deliver(
         &self,
+        entry: &Entry,
         outcome: Outcome,
         state: &mut StateMachine,
         budget: &mut usize,
@@ -453,7 +454,7 @@ impl Applier {
         }
 
         let Outcome { request_id, touches_data, result, revisions, .. } = outcome;
-        let is_awaited = request_id != 0 && self.pending.lock().contains(request_id);
+        let is_awaited = self.pending.lock().awaits_entry(request_id, &entry.data);
         let mut response = None;
         if is_awaited {
             // An untrusted state may compute a wrong response. The other members have applied the

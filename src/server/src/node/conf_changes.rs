@@ -41,7 +41,8 @@ impl Node {
             let peers = &self.outputs.peers;
             match propose(&mut self.core, &self.handles, peers, self.membership, change, who) {
                 Ok(()) => {
-                    self.handles.pending.lock().sent(id, self.core.term(), None);
+                    let data = request::encode_conf_change(change);
+                    self.handles.pending.lock().sent(id, self.core.term(), data, false);
                     self.handles.context.recorder.record(&recorder::Event::ChangeProposed {
                         index: self.core.last_index(),
                         term: self.core.term(),

@@ -712,7 +712,7 @@ impl Node {
         let term = self.core.term();
         let mut pending = self.handles.pending.lock();
         for Unsent { id, data, again } in self.unsent.drain(..count) {
-            pending.sent(id, term, again.then_some(data));
+            pending.sent(id, term, data, again);
         }
         Ok(())
     }

@@ -178,7 +178,7 @@ mod tests {
         for id in 1..=count {
             let url = format!("http://10.0.0.{id}:2380");
             let member = Member { id, peer_urls: vec![url], ..Default::default() };
-            members.apply(&ConfChange { id: 0, kind: 0, member: Some(member) });
+            members.apply(&ConfChange { id: 0, nonce: 0, kind: 0, member: Some(member) });
             start(&mut members, id);
         }
         members
@@ -191,7 +191,7 @@ mod tests {
 
     fn change(kind: ConfChangeKind, id: u64) -> ConfChange {
         let member = Member { id, ..Default::default() };
-        ConfChange { id: 0, kind: kind.into(), member: Some(member) }
+        ConfChange { id: 0, nonce: 0, kind: kind.into(), member: Some(member) }
     }
 
     fn asked(kind: ConfChangeKind, id: u64, members: &Members, down: &[u64]) -> Result<()> {
@@ -235,7 +235,12 @@ mod tests {
     fn learner_with_duplicate_peer_url_is_rejected() {
         let learner = |id| {
             let member = Member { id, peer_urls: vec!["http://x:1".into()], ..Default::default() };
-            ConfChange { id: 0, kind: ConfChangeKind::AddLearner.into(), member: Some(member) }
+            ConfChange {
+                id: 0,
+                nonce: 0,
+                kind: ConfChangeKind::AddLearner.into(),
+                member: Some(member),
+            }
         };
         let mut members = started(3);
         members.apply(&learner(8));

@@ -127,7 +127,7 @@ impl ClusterService {
         peer_urls.sort_unstable();
         let member = Member { id, peer_urls, ..Default::default() };
         let kind = ConfChangeKind::Update.into();
-        let change = ConfChange { id: 0, kind, member: Some(member) };
+        let change = ConfChange { id: 0, nonce: 0, kind, member: Some(member) };
         let op = detcd_state::apply::request::Op::MemberUpdate(change);
         match self.proposer.propose(caller, op).await? {
             Response::Members(members) => Ok(members),
@@ -151,7 +151,7 @@ impl ClusterService {
         let deadline = self.context.clock.now() + self.context.settings.request_timeout();
         let removes_me =
             kind == ConfChangeKind::Remove && member.id == self.context.settings.member_id;
-        let change = ConfChange { id: 0, kind: kind.into(), member: Some(member) };
+        let change = ConfChange { id: 0, nonce: 0, kind: kind.into(), member: Some(member) };
         loop {
             self.lifecycle.check_running()?;
             // Only this member knows the caller's token, which may become invalid between attempts.
@@ -223,6 +223,7 @@ impl ClusterService {
     async fn propose_change(&self, mut change: ConfChange, who: Identity) -> Result<Vec<Member>> {
         let (id, response) = self.proposer.enter(prost::Message::encoded_len(&change), None)?;
         change.id = id;
+        change.nonce = self.context.clock.nonce();
         self.consensus
             .send(Event::ProposeConfChange(Box::new(MemberChange { change, who })))
             .await?;

@@ -157,7 +157,7 @@ impl Proposer {
         // Lost client proposals are retried. Internal ones are not, because a decision made as the
         // leader of one term may be wrong in the next.
         let is_of_client = *who != Identity::Server;
-        let data = request::encode(id, who, op);
+        let data = request::encode_with_nonce(id, self.context.clock.nonce(), who, op);
         self.consensus.send(Event::Propose { id, data, again: is_of_client }).await?;
 
         let context = &self.context;

@@ -367,7 +367,7 @@ impl Search<'_> {
                 to: leader.member_id,
                 ..PeerHeader::default()
             }),
-            change: Some(ConfChange { id: 0, kind: kind.into(), member: Some(member) }),
+            change: Some(ConfChange { id: 0, nonce: 0, kind: kind.into(), member: Some(member) }),
             caller: Some(Caller { is_member: true, ..Caller::default() }),
             joiner: Some(Joiner {
                 token: self.config.flags.initial_cluster_token.clone(),

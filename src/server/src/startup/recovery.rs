@@ -514,6 +514,7 @@ fn bootstrap(config: &ServerConfig) -> Result<(WalMetadata, WalBatch), StartErro
     for (position, member) in members.iter().enumerate() {
         let change = raftpb::ConfChange {
             id: 0,
+            nonce: 0,
             kind: ConfChangeKind::AddVoter.into(),
             member: Some(raftpb::Member { name: String::new(), ..member.clone() }),
         };
@@ -592,7 +593,8 @@ fn new_cluster_batch(state: &StateMachine, log: &WalState, me: u64) -> WalBatch 
     let mut entries = Vec::new();
     for (index, (kind, id)) in (last + 1..).zip(changes) {
         let member = raftpb::Member { id, ..Default::default() };
-        let change = raftpb::ConfChange { id: 0, kind: kind.into(), member: Some(member) };
+        let change =
+            raftpb::ConfChange { id: 0, nonce: 0, kind: kind.into(), member: Some(member) };
         let data = request::encode_conf_change(&change);
         entries.push(Entry { term, index, kind: EntryKind::ConfChange, data });
     }

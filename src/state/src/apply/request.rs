@@ -12,7 +12,12 @@ pub use detcd_proto::raftpb::request::Op;
 
 /// Encodes a request as the payload of a Normal log entry.
 pub fn encode(id: u64, who: &Identity, op: Op) -> Bytes {
-    let mut request = raftpb::Request { id, op: Some(op), ..Default::default() };
+    encode_with_nonce(id, 0, who, op)
+}
+
+/// Like `encode`, with a nonce that makes the payload unique even if `id` is reused.
+pub fn encode_with_nonce(id: u64, nonce: u64, who: &Identity, op: Op) -> Bytes {
+    let mut request = raftpb::Request { id, nonce, op: Some(op), ..Default::default() };
     match who {
         Identity::Anonymous | Identity::Unchecked(_) | Identity::BadToken => {}
         Identity::User(user) => {
@@ -55,6 +60,8 @@ struct Envelope {
     auth_revision: u64,
     #[prost(bool, tag = "4")]
     by_server: bool,
+    #[prost(fixed64, tag = "5")]
+    nonce: u64,
     #[prost(bytes = "bytes", optional, tag = "12")]
     txn: Option<Bytes>,
 }
@@ -85,10 +92,11 @@ pub fn try_decode(data: &Bytes) -> Result<raftpb::Request, DecodeError> {
 
     // The protobuf decoder limits nesting depth, and the enclosing request adds a level. Retry with
     // the transaction on its own, as the client sent it.
-    let Envelope { id, username, auth_revision, by_server, txn } = Envelope::decode(data.clone())?;
+    let Envelope { id, username, auth_revision, by_server, nonce, txn } =
+        Envelope::decode(data.clone())?;
     let Some(txn) = txn else { return Err(error) };
     let op = Some(Op::Txn(TxnRequest::decode(txn)?));
-    Ok(raftpb::Request { id, username, auth_revision, by_server, op })
+    Ok(raftpb::Request { id, username, auth_revision, by_server, nonce, op })
 }
 
 /// Encodes the payload of a ConfChange log entry.
@@ -147,6 +155,7 @@ mod tests {
             username: "u".into(),
             auth_revision: 3,
             by_server: true,
+            nonce: 9,
             op: Some(Op::Put(put)),
         };
         assert_eq!(decode(&request.encode_to_vec().into()), request);
