@@ -3,6 +3,7 @@
 //! These bytes are not derived from `Env::seed`, which has only 64 bits and also generates values
 //! that clients can see, such as lease IDs.
 
+use crate::clock::{Clock, RealClock};
 use rand::rngs::{OsRng, StdRng};
 use rand::{RngCore, SeedableRng, TryRngCore};
 use std::sync::Mutex;
@@ -18,8 +19,20 @@ pub struct SystemSecrets;
 
 impl Secrets for SystemSecrets {
     fn fill(&self, bytes: &mut [u8]) {
-        OsRng.try_fill_bytes(bytes).expect("OS randomness should be available after boot");
+        let mut seed = [0; 32];
+        OsRng.try_fill_bytes(&mut seed).expect("OS randomness should be available after boot");
+        expand(seed, RealClock::new().nonce(), bytes);
     }
+}
+
+/// Derives `bytes` from a secret seed and a nonce with a cryptographic generator. Without a VM
+/// generation ID device, the kernel repeats its output after a VM revert, so two users could
+/// otherwise receive the same token.
+fn expand(mut seed: [u8; 32], nonce: u64, bytes: &mut [u8]) {
+    for (byte, nonce_byte) in seed.iter_mut().zip(nonce.to_le_bytes()) {
+        *byte ^= nonce_byte;
+    }
+    StdRng::from_seed(seed).fill_bytes(bytes);
 }
 
 /// A deterministic generator for the simulator and tests.
@@ -35,5 +48,21 @@ impl SeededSecrets {
 impl Secrets for SeededSecrets {
     fn fill(&self, bytes: &mut [u8]) {
         self.0.lock().expect("lock poisoned").fill_bytes(bytes);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secrets_do_not_repeat_after_a_revert() {
+        let [first, other_nonce, other_seed] = [(1, 1), (1, 2), (2, 1)].map(|(seed, nonce)| {
+            let mut secret = [0; 16];
+            expand([seed; 32], nonce, &mut secret);
+            secret
+        });
+        assert_ne!(first, other_nonce);
+        assert_ne!(first, other_seed);
     }
 }

@@ -251,6 +251,13 @@ impl RaftCore {
         self.state.suspect(peer);
     }
 
+    /// Sets a value that is mixed into recovery nonces. A VM revert rewinds the core's random
+    /// number generator, so a driver should regularly pass a value that does not repeat, such as
+    /// the time. Otherwise, peers may mistake a new recovery attempt for an earlier one.
+    pub fn set_entropy(&mut self, entropy: u64) {
+        self.state.entropy = entropy;
+    }
+
     /// Records the election timeout of a peer or of this member. Members with longer timeouts are
     /// the last to replace a leader. An unknown timeout is assumed to equal this member's.
     pub fn report_election_timeout(&mut self, member: NodeId, timeout_ms: u64) {
@@ -499,6 +506,17 @@ mod tests {
 
     use super::*;
     use crate::message::{EntryKind, RejectHint};
+
+    #[test]
+    fn recovery_nonce_does_not_repeat_after_a_revert() {
+        let [before, after] = [1, 2].map(|entropy| {
+            let mut core = RaftCore::new(Config::new(1, 7), Recovered::default());
+            core.set_entropy(entropy);
+            core.state.begin_recovery(Loss::Unknown);
+            core.state.recovery.nonce
+        });
+        assert_ne!(before, after);
+    }
 
     fn small() -> impl Strategy<Value = u64> {
         prop_oneof![8 => 0u64..6, 1 => Just(u64::MAX), 1 => any::<u64>()]

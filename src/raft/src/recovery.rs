@@ -47,7 +47,7 @@ impl State {
     /// Starts a new recovery attempt for `loss` or the already known loss, whichever is worse.
     pub(super) fn begin_recovery(&mut self, loss: Loss) {
         self.loss = self.loss.max(loss);
-        self.recovery = Recovery { nonce: self.rng.next(), ..Recovery::default() };
+        self.recovery = Recovery { nonce: self.rng.next() ^ self.entropy, ..Recovery::default() };
         // Drop unsent votes and acknowledgments, which predate the discovery of the loss.
         self.outbox_after_write.clear();
     }

@@ -185,6 +185,8 @@ pub(super) struct State {
     pub(super) election_elapsed: u32,
     pub(super) election_timeout: u32,
     pub(super) rng: SplitMix,
+    /// Mixed into recovery nonces; see `RaftCore::set_entropy`.
+    pub(super) entropy: u64,
     /// Messages that can be sent immediately.
     pub(super) outbox: Vec<Message>,
     /// Messages to send once all state changes so far are durable.
@@ -300,6 +302,7 @@ impl State {
         }
 
         let mut state = State {
+            entropy: 0,
             rng: SplitMix::new(config.seed ^ config.id.rotate_left(32)),
             config,
             term,

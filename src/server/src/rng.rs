@@ -1,5 +1,6 @@
 //! A member's random number generator for values that need not be secret.
 
+use detcd_env::Clock;
 use detcd_env::locks::Mutex;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -14,5 +15,26 @@ impl SharedRng {
 
     pub(crate) fn draw(&self) -> u64 {
         self.0.lock().expect("lock poisoned").random()
+    }
+
+    /// Like `draw`, for an ID that must not repeat after a VM revert has rewound the generator.
+    pub(crate) fn draw_id(&self, clock: &dyn Clock) -> u64 {
+        StdRng::seed_from_u64(self.draw() ^ clock.nonce()).random()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use detcd_env::ManualClock;
+    use std::time::Duration;
+
+    #[test]
+    fn ids_do_not_repeat_after_a_revert() {
+        let clock = ManualClock::new();
+        let before = SharedRng::new(1).draw_id(&clock);
+
+        clock.advance(Duration::from_nanos(1));
+        assert_ne!(SharedRng::new(1).draw_id(&clock), before);
     }
 }

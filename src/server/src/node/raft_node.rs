@@ -359,6 +359,7 @@ impl Node {
     }
 
     fn tick(&mut self) {
+        self.core.set_entropy(self.handles.context.clock.nonce());
         self.core.tick();
         let now = self.handles.context.clock.now();
         self.expire_proposals(now);

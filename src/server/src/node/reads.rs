@@ -39,6 +39,8 @@ pub(crate) struct Reads {
     round: Option<Round>,
     /// Readers whose read index is known but not yet applied here.
     ready: BTreeMap<Index, Vec<Reply>>,
+    /// The random number from which round numbers are counted.
+    base_ctx: u64,
     next_ctx: u64,
     /// The number of ReadIndex rounds that have timed out since the last call of `take_lost`.
     lost: u64,
@@ -53,7 +55,14 @@ impl Reads {
     pub(crate) fn new(first_ctx: u64) -> Reads {
         // Halve the value so that incrementing it can't overflow.
         let next_ctx = first_ctx >> 1;
-        Reads { waiting: Vec::new(), round: None, ready: BTreeMap::new(), next_ctx, lost: 0 }
+        Reads {
+            waiting: Vec::new(),
+            round: None,
+            ready: BTreeMap::new(),
+            base_ctx: next_ctx,
+            next_ctx,
+            lost: 0,
+        }
     }
 
     /// Queues a read for the next ReadIndex round.
@@ -81,13 +90,15 @@ impl Reads {
             None => Vec::new(),
         };
 
-        let ctx = self.next_ctx;
+        // A plain counter would repeat after a VM revert, and a response that the leader still has
+        // queued could then confirm a later read. Counting nanoseconds avoids that.
+        let ctx = self.next_ctx.max(self.base_ctx + now.since_start().as_nanos() as u64);
         readers.extend(self.waiting.drain(..).map(|reader| Reader { first_ctx: ctx, ..reader }));
         if readers.is_empty() {
             return None;
         }
 
-        self.next_ctx += 1;
+        self.next_ctx = ctx + 1;
         self.round = Some(Round { ctx, retry_at: now + RETRY_AFTER, readers });
         Some(ctx)
     }
@@ -218,5 +229,15 @@ mod tests {
         reads.refused(again);
         assert_eq!(reads.expire(at(7000), &Error::NoLeader), 1);
         assert_eq!(response.try_recv().unwrap(), Err(Error::NoLeader));
+    }
+
+    #[test]
+    fn round_numbers_do_not_repeat_after_a_revert() {
+        let [before, after] = [at(1), at(2)].map(|now| {
+            let mut reads = Reads::new(7);
+            let _response = reader(&mut reads);
+            reads.begin(now)
+        });
+        assert_ne!(before, after);
     }
 }

@@ -80,7 +80,7 @@ impl LeaseService {
         for draw in 1.. {
             let id = match request.id {
                 // A random positive ID.
-                0 => (self.rng.draw() >> 1).max(1).cast_signed(),
+                0 => (self.rng.draw_id(&*self.context.clock) >> 1).max(1).cast_signed(),
                 id => id,
             };
             let op = Op::LeaseGrant(api::LeaseGrantRequest { id, ttl });
