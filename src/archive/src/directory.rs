@@ -137,5 +137,8 @@ async fn create_and_lock(disk: &dyn Disk, path: &Path) -> io::Result<Box<dyn Sen
         let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
         disk.sync_dir(parent.unwrap_or(Path::new("."))).await?;
     }
-    disk.lock(&path.join(LOCK_FILE)).await
+
+    let directory = disk.lock_directory(path).await?;
+    let file = disk.lock(&path.join(LOCK_FILE)).await?;
+    Ok(Box::new([file, directory]))
 }

@@ -90,6 +90,14 @@ pub trait Disk: Send + Sync {
     /// guard is dropped or the process exits. Returns `WouldBlock` if the file is already locked.
     fn lock<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, Box<dyn Send + Sync>>;
 
+    /// Like `lock`, for a directory itself. Unlike a lock file, this lock cannot be deleted, but
+    /// it is not supported everywhere, and NFS does not share it between machines. Use both.
+    ///
+    /// The only error is `WouldBlock`. If the directory can't be locked, the guard does nothing.
+    fn lock_directory<'a>(&'a self, _dir: &'a Path) -> DiskFuture<'a, Box<dyn Send + Sync>> {
+        Box::pin(async { Ok(Box::new(()) as _) })
+    }
+
     /// The number of bytes that can still be written in this directory; `u64::MAX` if the file
     /// system has no size.
     fn free_bytes<'a>(&'a self, dir: &'a Path) -> DiskFuture<'a, u64>;

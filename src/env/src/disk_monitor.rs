@@ -190,6 +190,10 @@ impl Disk for MonitoredDisk {
         self.monitor.track("lock", self.disk.lock(path))
     }
 
+    fn lock_directory<'a>(&'a self, dir: &'a Path) -> DiskFuture<'a, Box<dyn Send + Sync>> {
+        self.monitor.track("lock", self.disk.lock_directory(dir))
+    }
+
     fn free_bytes<'a>(&'a self, dir: &'a Path) -> DiskFuture<'a, u64> {
         self.monitor.track("stat", self.disk.free_bytes(dir))
     }

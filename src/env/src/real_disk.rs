@@ -164,6 +164,17 @@ impl Disk for RealDisk {
         })
     }
 
+    fn lock_directory<'a>(&'a self, dir: &'a Path) -> DiskFuture<'a, Box<dyn Send + Sync>> {
+        let threads = self.threads.clone();
+        self.in_order(dir, |dir| {
+            let Ok(file) = fs::File::open(dir) else { return Ok(Box::new(()) as _) };
+            if matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock)) {
+                return Err(io::ErrorKind::WouldBlock.into());
+            }
+            Ok(Box::new(ClosedLater::new(file, threads)) as _)
+        })
+    }
+
     fn free_bytes<'a>(&'a self, dir: &'a Path) -> DiskFuture<'a, u64> {
         self.in_order(dir, |dir| {
             let space = file_system(dir)?;

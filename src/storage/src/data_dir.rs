@@ -62,7 +62,7 @@ impl DataDir {
         disk.create_dir_all(root).await.context(root, "creating the data directory")?;
         let lock = directory::lock(&*disk, root).await?;
         let wal = location::locate(&*disk, &root.join(MEMBER), wal_dir).await?;
-        let is_wal_apart = wal.lock.is_some() && disk.are_apart(&wal.dir, &root.join(MEMBER)).await;
+        let is_wal_apart = wal.is_separate && disk.are_apart(&wal.dir, &root.join(MEMBER)).await;
         let data_dir = DataDir { disk, root: root.to_path_buf(), wal, is_wal_apart, _lock: lock };
         directory::make_durable(&*data_dir.disk, &data_dir.checkpoint_dir()).await?;
         data_dir.check_writable().await?;
@@ -173,7 +173,7 @@ impl DataDir {
     /// The directory of the vote files and the disk reserve: `--wal-dir` if the log has its own
     /// directory, and otherwise `member`.
     pub fn beside_wal(&self) -> PathBuf {
-        if self.wal.lock.is_some() { self.wal_dir() } else { self.member_dir() }
+        if self.wal.is_separate { self.wal_dir() } else { self.member_dir() }
     }
 
     /// The path of the disk reserve on the WAL's disk.

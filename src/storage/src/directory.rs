@@ -48,16 +48,29 @@ pub async fn remove_unneeded(disk: &dyn Disk, path: &Path) -> Result<(), Storage
     }
 }
 
-/// Locks a data or WAL directory until the returned guard is dropped.
-pub(crate) async fn lock(
+/// Locks a data or WAL directory and its `lock` file until the returned guard is dropped. The
+/// directory stays locked even if the file is deleted.
+///
+/// # Errors
+///
+/// Returns `Locked` if another process holds either lock. Also fails if the file can't be opened.
+pub async fn lock(disk: &dyn Disk, dir: &Path) -> Result<Box<dyn Send + Sync>, StorageError> {
+    let directory = lock_without_file(disk, dir).await?;
+
+    let path = usable_path(disk, dir, "lock").await;
+    let file = disk.lock(&path).await.map_err(|error| match error.kind() {
+        io::ErrorKind::WouldBlock => StorageError::Locked { path: dir.to_path_buf() },
+        _ => StorageError::io(&path, "locking", error),
+    })?;
+    Ok(Box::new([file, directory]))
+}
+
+/// Like `lock`, for a directory that has no lock file.
+pub(crate) async fn lock_without_file(
     disk: &dyn Disk,
     dir: &Path,
 ) -> Result<Box<dyn Send + Sync>, StorageError> {
-    let path = usable_path(disk, dir, "lock").await;
-    disk.lock(&path).await.map_err(|error| match error.kind() {
-        io::ErrorKind::WouldBlock => StorageError::Locked { path: dir.to_path_buf() },
-        _ => StorageError::io(&path, "locking", error),
-    })
+    disk.lock_directory(dir).await.map_err(|_| StorageError::Locked { path: dir.to_path_buf() })
 }
 
 /// Returns the path for the lock file or temporary file `name` in `dir`. A name with a corrupt

@@ -42,6 +42,7 @@ pub use data_dir::FORCE_FILE;
 pub use data_file::receiver::{DataFileReceiver, verify_file};
 pub use data_file::{record, writer as data_file_writer};
 pub use directory::has_damaged;
+pub use directory::lock as lock_directory;
 pub use directory::remove_unneeded;
 pub use error::{StorageError, is_bad_inode};
 pub use move_aside::{MovedAside, move_aside};

@@ -2,6 +2,7 @@
 
 use crate::binary;
 use crate::support::client::{bounded, get_request, kv, put};
+use crate::support::members::assert_start_fails;
 use crate::support::space::SmallDisk;
 use crate::support::timeouts::TIMEOUT;
 use detcd_proto::etcdserverpb::CompactionRequest;
@@ -190,4 +191,23 @@ async fn maximum_reserve_size_reports_a_full_disk_without_overflow() {
     })
     .await;
     bounded(kv(url).range(get_request("key", false))).await.expect("reads should still work");
+}
+
+#[tokio::test]
+async fn deleting_the_lock_file_does_not_unlock_the_directory() {
+    let cluster = Cluster::start(&binary(), 1, &[]).unwrap();
+    let dir = &cluster.members[0].dir;
+    fs::remove_file(dir.join("lock")).unwrap();
+
+    let mut second = Cluster::prepare(&binary(), 1, &[]).unwrap();
+    let same_data = format!("--data-dir={}", dir.display());
+    let same_wal = format!("--wal-dir={}/member/wal", dir.display());
+    for flag in [same_data, same_wal] {
+        assert_start_fails(&mut second, 0, &[&flag], "is locked");
+    }
+
+    for command in ["salvage", "verify", "set-aside move"] {
+        let output = detcdutl().args(command.split(' ')).arg("--data-dir").arg(dir).run();
+        assert!(!output.status.success() && output.stderr.contains("is locked"), "{output}");
+    }
 }

@@ -1,7 +1,7 @@
 //! `detcdutl set-aside move`: gives a member an empty data directory without deleting its data.
 
 use crate::detcdutl::read_only_disk::ReadOnlyDisk;
-use detcd_env::{Disk, RealDisk};
+use detcd_env::RealDisk;
 use detcd_storage::{StorageError, Wal, wal_location};
 use std::io;
 use std::os::unix::fs::{MetadataExt, lchown};
@@ -72,10 +72,7 @@ fn absolute(path: &Path) -> Result<PathBuf, StorageError> {
 /// Locks `dir` so that no member can start in it. Does not create the lock file, because a
 /// root-owned one would permanently block the member from starting.
 async fn lock(dir: &Path) -> Result<Box<dyn Send + Sync>, StorageError> {
-    ReadOnlyDisk::default().lock(&dir.join("lock")).await.map_err(|error| match error.kind() {
-        io::ErrorKind::WouldBlock => StorageError::Locked { path: dir.to_path_buf() },
-        _ => StorageError::io(dir, "locking", error),
-    })
+    detcd_storage::lock_directory(&ReadOnlyDisk::default(), dir).await
 }
 
 /// Changes the owner of `path` and its parents below `top` to match `top`, because this may run as

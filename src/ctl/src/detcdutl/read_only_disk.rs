@@ -32,8 +32,7 @@ impl Disk for ReadOnlyDisk {
         self.0.exists(path)
     }
 
-    /// Locks a file without creating it. If the lock file is missing, no member can be holding the
-    /// lock.
+    /// Locks a file without creating it. If it is missing, only `lock_directory` has an effect.
     fn lock<'a>(&'a self, path: &'a Path) -> DiskFuture<'a, Box<dyn Send + Sync>> {
         Box::pin(async move {
             if !self.0.exists(path).await? {
@@ -42,6 +41,17 @@ impl Disk for ReadOnlyDisk {
 
             let file = fs::File::open(path)?;
             file.try_lock_shared()?;
+            Ok(Box::new(file) as _)
+        })
+    }
+
+    /// Takes a shared lock, so that several read-only commands can run concurrently.
+    fn lock_directory<'a>(&'a self, dir: &'a Path) -> DiskFuture<'a, Box<dyn Send + Sync>> {
+        Box::pin(async move {
+            let Ok(file) = fs::File::open(dir) else { return Ok(Box::new(()) as _) };
+            if matches!(file.try_lock_shared(), Err(fs::TryLockError::WouldBlock)) {
+                return Err(io::ErrorKind::WouldBlock.into());
+            }
             Ok(Box::new(file) as _)
         })
     }

@@ -40,7 +40,7 @@ pub(crate) async fn adopt(disk: &Arc<dyn Disk>, config: &ServerConfig) -> Result
     let was_interrupted = disk.exists(&root.join(OLD_MEMBER)).await.map_err(failed_in(root))?;
 
     if has_database || was_interrupted {
-        let _lock = lock(&**disk, root).await?;
+        let _lock = detcd_storage::lock_directory(&**disk, root).await?;
         // Accidentally starting etcd on a detcd directory leaves an empty database behind.
         let is_left_over = has_database
             && is_detcd_dir(&**disk, root).await
@@ -154,15 +154,6 @@ async fn finish_conversion(disk: &dyn Disk, config: &ServerConfig) -> Result<(),
 /// Returns a function for `map_err`, which reports an I/O error in the directory `dir`.
 fn failed_in(dir: &Path) -> impl Fn(io::Error) -> StartError {
     move |error| refuse(format!("inspecting {}: {error}", dir.display()))
-}
-
-/// Locks the directory, because files are about to be moved.
-async fn lock(disk: &dyn Disk, root: &Path) -> Result<Box<dyn Send + Sync>, StartError> {
-    let path = root.join("lock");
-    disk.lock(&path).await.map_err(|error| match error.kind() {
-        io::ErrorKind::WouldBlock => StorageError::Locked { path: root.to_path_buf() }.into(),
-        _ => StorageError::io(&path, "locking", error).into(),
-    })
 }
 
 /// Removes all files below a directory, but keeps the directories.

@@ -42,8 +42,11 @@ impl Location {
 pub struct WalDir {
     /// Holds the segments.
     pub dir: PathBuf,
-    /// Held until it is dropped; `None` if the directory has no lock of its own.
-    pub lock: Option<Box<dyn Send + Sync>>,
+    /// Whether this is not the default directory, `member/wal`.
+    pub is_separate: bool,
+    /// Even the default directory is locked, because another data directory can refer to it through
+    /// `--wal-dir` or a symbolic link.
+    _lock: Box<dyn Send + Sync>,
 }
 
 /// Returns the WAL directory of the member in `member_dir`, for reading only. For a copied data
@@ -112,10 +115,11 @@ pub(crate) async fn locate(
 
     if dir == member_dir.join("wal") {
         directory::make_durable(disk, &dir).await?;
+        let lock = directory::lock_without_file(disk, &dir).await?;
         if recorded.is_some() {
             forget(disk, member_dir).await?;
         }
-        return Ok(WalDir { dir, lock: None });
+        return Ok(WalDir { dir, is_separate: false, _lock: lock });
     }
 
     // A recorded directory with neither a lock file nor a log is probably an empty mount point.
@@ -143,7 +147,7 @@ pub(crate) async fn locate(
             written => written?,
         }
     }
-    Ok(WalDir { dir, lock: Some(lock) })
+    Ok(WalDir { dir, is_separate: true, _lock: lock })
 }
 
 /// Like `find`, but also locks the directory.
@@ -152,7 +156,9 @@ pub(crate) async fn locate_to_read(
     member_dir: &Path,
 ) -> Result<WalDir, StorageError> {
     let Some(Location { wal_dir: dir, .. }) = read(disk, member_dir).await? else {
-        return Ok(WalDir { dir: member_dir.join("wal"), lock: None });
+        let dir = member_dir.join("wal");
+        let lock = directory::lock_without_file(disk, &dir).await?;
+        return Ok(WalDir { dir, is_separate: false, _lock: lock });
     };
 
     let has_lock_file = disk.exists(&dir.join(LOCK_NAME)).await.unwrap_or(true);
@@ -160,7 +166,7 @@ pub(crate) async fn locate_to_read(
         return Err(StorageError::WalGone { path: dir });
     }
     let lock = directory::lock(disk, &dir).await?;
-    Ok(WalDir { dir, lock: Some(lock) })
+    Ok(WalDir { dir, is_separate: true, _lock: lock })
 }
 
 /// Whether two paths mean the same directory, even if one of them is relative.
