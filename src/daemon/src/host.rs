@@ -95,6 +95,11 @@ pub trait Host: Send + Sync {
     /// Notifies the process supervisor that the daemon is up.
     fn notify_supervisor(&self) {}
 
+    /// Checks at shutdown that no other program has removed or replaced the server's files.
+    fn check_files(&self, _server: &Server) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
+
     /// The command that runs `detcdctl`.
     fn client_command(&self) -> String {
         "detcdctl".to_string()

@@ -383,6 +383,7 @@ async fn run_until_signal(
     let drained = async {
         server.begin_stop().await;
         ports.clients.drained().await;
+        host.check_files(&server).await;
         server.checkpoint_before_stop().await;
     };
     tokio::select! {

@@ -119,6 +119,12 @@ pub trait File: Send + Sync {
     /// The length in bytes.
     fn len(&self) -> DiskFuture<'_, u64>;
 
+    /// Whether `path` is known to no longer refer to this file, because it was deleted, moved or
+    /// replaced. Writes to the file would still succeed, but would be missing after a restart.
+    fn is_gone_from(&self, _path: &Path) -> BoxFuture<'_, bool> {
+        Box::pin(async { false })
+    }
+
     /// Like `read`, but fills `buf`.
     fn read_at<'a>(&'a self, offset: u64, buf: &'a mut [u8]) -> DiskFuture<'a, ()> {
         Box::pin(async move {

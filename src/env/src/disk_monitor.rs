@@ -228,6 +228,10 @@ impl File for MonitoredFile {
         self.monitor.track("stat", self.file.len())
     }
 
+    fn is_gone_from(&self, path: &Path) -> BoxFuture<'_, bool> {
+        self.monitor.track("stat", self.file.is_gone_from(path))
+    }
+
     fn read_at<'a>(&'a self, offset: u64, buf: &'a mut [u8]) -> DiskFuture<'a, ()> {
         self.monitor.track("read", self.file.read_at(offset, buf))
     }

@@ -1,9 +1,9 @@
 //! Holds a directory open to detect whether its path still refers to it.
 
 use crate::disk_threads::read_in_pool;
-use crate::real_disk::is_same_file;
-use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use crate::real_disk::is_gone_from;
+use std::fs::File;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -31,12 +31,6 @@ impl HeldDirectory {
     pub async fn is_gone(&self) -> bool {
         let path = self.path.clone();
         let dir = self.dir.clone();
-        let compared = read_in_pool(move || {
-            io::Result::Ok(is_same_file(&fs::metadata(path)?, &dir.metadata()?))
-        });
-        match compared.await {
-            Ok(is_same) => !is_same,
-            Err(error) => error.kind() == ErrorKind::NotFound,
-        }
+        read_in_pool(move || is_gone_from(&dir, &path)).await
     }
 }

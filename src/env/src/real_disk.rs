@@ -296,6 +296,14 @@ pub(crate) fn is_same_file(one: &fs::Metadata, other: &fs::Metadata) -> bool {
     one.dev() == other.dev() && one.ino() == other.ino()
 }
 
+/// Whether `path` no longer refers to `file`. Returns false on unrelated I/O errors. Blocks.
+pub(crate) fn is_gone_from(file: &fs::File, path: &Path) -> bool {
+    match fs::metadata(path) {
+        Ok(at_path) => file.metadata().is_ok_and(|open| !is_same_file(&open, &at_path)),
+        Err(error) => error.kind() == io::ErrorKind::NotFound,
+    }
+}
+
 struct RealFile {
     file: ClosedLater<Arc<fs::File>>,
     threads: DiskThreads,
@@ -332,6 +340,12 @@ impl File for RealFile {
     fn len(&self) -> DiskFuture<'_, u64> {
         let file = self.file.clone();
         Box::pin(self.threads.read(move || Ok(file.metadata()?.len())))
+    }
+
+    fn is_gone_from(&self, path: &Path) -> BoxFuture<'_, bool> {
+        let file = self.file.clone();
+        let path = path.to_path_buf();
+        Box::pin(self.threads.in_order(move || is_gone_from(&file, &path)))
     }
 
     fn read_at_now(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {

@@ -15,8 +15,9 @@ use crate::space::Space;
 use crate::state::{Removal, Repairs, State, Watchers, Writer};
 use crate::transport::streams::Peers;
 use detcd_env::Clock;
+use std::path::PathBuf;
 use std::sync::Arc;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 /// A server's services and observable state. Tasks and services never hold a `Handle`, and the
 /// ports keep only the parts that they use.
@@ -131,6 +132,26 @@ impl Internals {
     /// Asks the consensus task to rewrite the WAL. Returns false if the member has stopped.
     pub async fn rewrite_log(&self) -> bool {
         self.inbox.send(Event::RewriteLog).await.is_ok()
+    }
+
+    /// Returns the path of an open WAL segment or vote file that another program has deleted or
+    /// replaced. `rewrite_log` repairs both.
+    pub async fn find_replaced_file(&self) -> Option<PathBuf> {
+        // The member itself may release a segment during one check, but not the same one twice.
+        let mut suspect = self.check_open_files().await?;
+        loop {
+            let found = self.check_open_files().await?;
+            if found == suspect {
+                return Some(found);
+            }
+            suspect = found;
+        }
+    }
+
+    async fn check_open_files(&self) -> Option<PathBuf> {
+        let (reply, check) = oneshot::channel();
+        self.inbox.send(Event::CheckFiles(reply)).await.ok()?;
+        check.await.ok()?.await
     }
 
     /// The current queue lengths of this member.

@@ -42,7 +42,7 @@
 //! | `admission` | frees memory for waiting RPCs, and logs limited clients |
 //! | `membership/quorum` | logs which members are missing; only the daemon starts it |
 //! | `scaling` in the daemon | with `--statefulset`: removes members after a scale-down |
-//! | `directories` in the daemon | stops the member if its directories are removed or replaced |
+//! | `directories` in the daemon | detects files and directories that were removed or replaced |
 //!
 //! There are also short-lived tasks that write the key for a Lock or Campaign request, or free the
 //! memory of a very large change.

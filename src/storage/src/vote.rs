@@ -271,6 +271,29 @@ impl VoteFiles {
         }
     }
 
+    /// Finds an open copy that another program has deleted or replaced. The future does not borrow
+    /// `self`.
+    pub fn find_replaced(&self) -> impl Future<Output = Option<PathBuf>> + Send + use<> {
+        let files = self.files.clone();
+        let paths = NAMES.map(|name| self.dir.join(name));
+        async move {
+            for (file, path) in files.into_iter().zip(paths) {
+                if let Some(file) = file
+                    && file.is_gone_from(&path).await
+                {
+                    return Some(path);
+                }
+            }
+            None
+        }
+    }
+
+    /// Closes both copies, so that the next `store` recreates them.
+    pub fn close(&mut self) {
+        self.files = [None, None];
+        self.is_durable = false;
+    }
+
     /// Marks the damaged copies, so that the next `store` replaces them, and returns the damage.
     /// `None` if a `store` ran during the check, which makes its result stale.
     pub fn distrust(&mut self, damaged: DamagedVote) -> Option<StorageError> {

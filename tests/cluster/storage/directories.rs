@@ -2,7 +2,8 @@
 
 use crate::binary;
 use crate::support::client::{bounded, get_request, kv, put};
-use crate::support::members::assert_start_fails;
+use crate::support::files::last_segment;
+use crate::support::members::{assert_start_fails, restart_with, wait_logged};
 use crate::support::space::SmallDisk;
 use crate::support::timeouts::TIMEOUT;
 use detcd_proto::etcdserverpb::CompactionRequest;
@@ -210,4 +211,34 @@ async fn deleting_the_lock_file_does_not_unlock_the_directory() {
         let output = detcdutl().args(command.split(' ')).arg("--data-dir").arg(dir).run();
         assert!(!output.status.success() && output.stderr.contains("is locked"), "{output}");
     }
+}
+
+/// Replaces a file with a copy of itself, as rsync does.
+fn replace_with_copy(path: &Path) {
+    let copy = path.with_extension("copy");
+    fs::copy(path, &copy).unwrap();
+    fs::rename(copy, path).unwrap();
+}
+
+#[tokio::test]
+async fn replaced_open_files_are_rewritten() {
+    let mut cluster = Cluster::start(&binary(), 1, &[]).unwrap();
+    let dir = cluster.members[0].dir.clone();
+    let url = cluster.members[0].client_url.clone();
+
+    for path in [last_segment(&dir), dir.join("member/vote.1")] {
+        let name = path.to_str().unwrap();
+        replace_with_copy(&path);
+        put(&url, "key", name).await.unwrap();
+        wait_logged(&cluster, 0, &["was deleted or replaced", name, "replaced damaged WAL"]);
+
+        restart_with(&mut cluster, 0, &[]);
+        let read = bounded(kv(&url).range(get_request("key", false))).await.unwrap();
+        assert_eq!(read.kvs[0].value, name);
+    }
+
+    replace_with_copy(&last_segment(&dir));
+    cluster.terminate(0).unwrap();
+    assert!(cluster.wait_exit(0, TIMEOUT).unwrap().unwrap().success());
+    wait_logged(&cluster, 0, &["was deleted or replaced"]);
 }

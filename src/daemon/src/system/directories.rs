@@ -1,20 +1,21 @@
-//! Adapts a member to a small volume, and stops it if its directories are removed or replaced.
+//! Adapts a member to a small volume, and detects when its files are removed or replaced.
 //!
 //! Writes to the open WAL would still succeed, but would be missing after a restart. Detecting the
 //! removal takes up to a second, during which a checkpoint may still damage a replacement
 //! directory.
 
-use detcd_env::{Disk, HeldDirectory, RealDisk};
+use detcd_env::{HeldDirectory, RealDisk};
 use detcd_server::{Handle, ServerConfig, StopReason};
-use detcd_storage::{DataDir, Wal};
-use futures::future::{BoxFuture, join3};
+use detcd_storage::DataDir;
+use futures::future::{BoxFuture, join};
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// The interval between checks.
 const INTERVAL: Duration = Duration::from_millis(500);
+/// How long a stalled disk may delay shutdown during the final check.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// On a volume below 1 GiB, shrinks the WAL and the space reserved for a full disk, so that
 /// together they take about half of the volume.
@@ -36,7 +37,6 @@ pub(super) fn fit_to_volume(mut config: ServerConfig) -> ServerConfig {
 
 /// The directories of a running member.
 pub(super) struct Directories {
-    disk: Arc<dyn Disk>,
     wal: HeldDirectory,
     checkpoints: HeldDirectory,
 }
@@ -53,39 +53,39 @@ impl Directories {
             // Bitnami's scripts may delete a data directory that lacks etcd's `member/snap`, so
             // create an empty one.
             disk.create_dir_all(&snap_dir).await?;
-            Ok(Directories { disk, wal: wal.await?, checkpoints: checkpoints.await? })
+            Ok(Directories { wal: wal.await?, checkpoints: checkpoints.await? })
         })
     }
 
-    /// Polls the directories, and stops the member if one is removed or replaced.
-    pub(super) async fn watch(self, handle: Handle) {
+    /// Polls the directories and open files, and stops the member if it can't repair them.
+    pub(super) async fn watch(&self, handle: &Handle) {
         let mut was_lost = false;
         loop {
             handle.clock.sleep(INTERVAL).await;
-            match self.check_and_repair(&handle).await {
-                // Require two consecutive failures, because a single directory listing may find no
-                // WAL segments while the WAL is being replaced.
-                Some(dir) if was_lost => {
-                    return handle.lifecycle.stop(StopReason::Disk(format!(
-                        "{} was removed, emptied or replaced while this member was running, so \
-                         its writes are no longer durable. Put the directory back, or restart the \
-                         member to recover from its peers. Stop a member before restoring its \
-                         directory",
-                        dir.display()
-                    )));
-                }
+            match self.check_and_repair(handle).await {
+                // Require two consecutive failures, because a repair may fail temporarily.
+                Some(dir) if was_lost => return stop(handle, dir),
                 lost => was_lost = lost.is_some(),
             }
         }
     }
 
-    /// Rewrites the WAL if its segments were deleted. Returns the path of a directory that was
-    /// removed, was replaced or could not be repaired.
+    /// Checks once more at shutdown, while the log entries are still in memory.
+    pub(super) async fn check_at_shutdown(&self, handle: &Handle) {
+        let checked = handle.clock.within(SHUTDOWN_TIMEOUT, self.check_and_repair(handle)).await;
+        if let Some(dir) = checked.flatten() {
+            stop(handle, dir);
+        }
+    }
+
+    /// Rewrites the WAL if an open file was deleted or replaced. Returns the path of a directory
+    /// that was removed, was replaced or could not be repaired.
     async fn check_and_repair(&self, handle: &Handle) -> Option<&Path> {
-        // Run the three checks concurrently, so that they can share one wake-up of an idle member.
-        let segments = Wal::exists(&*self.disk, self.wal.path());
-        let (are_checkpoints_gone, is_wal_gone, has_segments) =
-            join3(self.checkpoints.is_gone(), self.wal.is_gone(), segments).await;
+        // Check the files first, so that a directory that is replaced between the checks is not
+        // mistaken for a replaced file and overwritten.
+        let replaced = handle.internals.find_replaced_file().await;
+        let (are_checkpoints_gone, is_wal_gone) =
+            join(self.checkpoints.is_gone(), self.wal.is_gone()).await;
 
         if are_checkpoints_gone {
             return Some(self.checkpoints.path());
@@ -93,14 +93,24 @@ impl Directories {
         if is_wal_gone {
             return Some(self.wal.path());
         }
-        // An I/O error, such as too many open files, does not mean that the segments were deleted.
-        if has_segments.unwrap_or(true) {
-            return None;
-        }
 
-        // Only the segments are gone. All entries since the checkpoint are in memory, so the WAL
-        // can be rewritten.
-        let is_repaired = handle.internals.rewrite_log().await;
+        let path = replaced?;
+        tracing::error!(
+            path = %path.display(),
+            "an open file was deleted or replaced; rewriting the WAL from memory. Stop a member \
+             before copying files into its directory"
+        );
+        let is_repaired = handle.internals.rewrite_log().await
+            && handle.internals.find_replaced_file().await.is_none();
         if is_repaired { None } else { Some(self.wal.path()) }
     }
+}
+
+fn stop(handle: &Handle, dir: &Path) {
+    handle.lifecycle.stop(StopReason::Disk(format!(
+        "{} was removed, emptied or replaced while this member was running, so its writes are no \
+         longer durable. Put the directory back, or restart the member to recover from its peers. \
+         Stop a member before restoring its directory",
+        dir.display()
+    )));
 }

@@ -16,7 +16,7 @@ use detcd_config::settings::{Automation, Config};
 use detcd_env::log::{FileOutput, Lines, print_last};
 use detcd_env::recorder::NoRecorder;
 use detcd_env::{Clock, Env, ProcessSignals, RealClock, RealDisk, Resolver, SystemSecrets};
-use detcd_env::{descriptors, platform, wakes};
+use detcd_env::{Signal, descriptors, platform, wakes};
 use detcd_jwt::Jwt;
 use detcd_net::Listen;
 use detcd_net::tls::monitor::{FileStatus, TlsFile};
@@ -27,6 +27,7 @@ use detcd_server::{
     Dialer, Limits, MemoryLimit, Server, ServerConfig, StatefulSet, peer_http_service,
 };
 use detcd_state::auth::Signer;
+use directories::Directories;
 use futures::future::BoxFuture;
 use outputs::FLUSH;
 use std::io::{self, Write};
@@ -74,6 +75,7 @@ pub fn main(version: &'static str) -> ExitCode {
         clock: Arc::new(RealClock::new()),
         certificates: Mutex::default(),
         shares_ca: Mutex::default(),
+        directories: Arc::default(),
         client_command: local_cluster::client_command(),
     };
     let exit = runtime.block_on(run(&args, &variables, &host));
@@ -95,6 +97,8 @@ struct System {
     /// This and `client_command` need file I/O, so they are computed before the ports open.
     shares_ca: Mutex<Option<bool>>,
     client_command: String,
+    /// Set shortly after the server has started.
+    directories: Arc<Signal<Option<Arc<Directories>>>>,
 }
 
 impl Host for System {
@@ -211,7 +215,7 @@ impl Host for System {
             tracing::info!("using portable system calls instead of Linux-specific ones");
         }
 
-        watch_directories(server);
+        watch_directories(server, self.directories.clone());
         let files = std::mem::take(&mut *self.certificates.lock().expect("lock poisoned"));
         watch_certificates(server, files);
         peer_http_service(server.peer_service())
@@ -232,6 +236,15 @@ impl Host for System {
 
     fn shares_ca(&self, _config: &Config) -> Option<bool> {
         *self.shares_ca.lock().expect("lock poisoned")
+    }
+
+    fn check_files(&self, server: &Server) -> BoxFuture<'_, ()> {
+        let handle = server.handle();
+        Box::pin(async move {
+            if let Some(directories) = self.directories.get() {
+                directories.check_at_shutdown(&handle).await;
+            }
+        })
     }
 
     fn flush(&self, logs: &Logs) {
@@ -264,12 +277,16 @@ fn raise_limit() -> u64 {
 }
 
 /// Spawns the task that stops the member if its data directories are removed.
-fn watch_directories(server: &Server) {
-    let opened = directories::Directories::open(server.data_dir());
+fn watch_directories(server: &Server, shared: Arc<Signal<Option<Arc<Directories>>>>) {
+    let opened = Directories::open(server.data_dir());
     let handle = server.handle();
     tokio::spawn(async move {
         match opened.await {
-            Ok(directories) => directories.watch(handle).await,
+            Ok(directories) => {
+                let directories = Arc::new(directories);
+                shared.set(Some(directories.clone()));
+                directories.watch(&handle).await;
+            }
             Err(error) => {
                 tracing::warn!(
                     %error,

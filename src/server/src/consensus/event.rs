@@ -6,7 +6,12 @@ use detcd_raft::{ConfState, Index, Message, NodeId};
 use detcd_state::apply::{Position, StateMachine};
 use detcd_state::auth::Identity;
 use detcd_storage::data_file::DataFileMeta;
+use futures::future::BoxFuture;
+use std::path::PathBuf;
 use tokio::sync::oneshot;
+
+/// Finds an open WAL segment or vote file that another program has deleted or replaced.
+pub(crate) type FileCheck = BoxFuture<'static, Option<PathBuf>>;
 
 /// When a linearizable read gets its response.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -66,6 +71,8 @@ pub(crate) enum Event {
     },
     /// The WAL is corrupt and must be rewritten from memory.
     RewriteLog,
+    /// Requests a check of the files that are open once any earlier `RewriteLog` has finished.
+    CheckFiles(oneshot::Sender<FileCheck>),
     /// Stop applying entries, because a peer's state will replace the local one. The response is
     /// the minimum index that the new state must include. A leader responds with `None` and keeps
     /// applying. Followed by `Install` or `AbortInstall`.

@@ -5,7 +5,7 @@
 //! task.
 
 use super::log_remover::LogRemover;
-use crate::consensus::Event;
+use crate::consensus::{Event, FileCheck};
 use crate::context::Context;
 use crate::lifecycle::{Lifecycle, StopReason};
 use crate::space::Space;
@@ -15,6 +15,7 @@ use detcd_env::recorder::Recorder;
 use detcd_env::{Disk, RateLimiter, recorder};
 use detcd_raft::{Entry, HardState, Index, Loss, Message, Payload, Term, Write};
 use detcd_storage::{DamagedVote, Extent, StorageError, Vote, VoteFiles, Wal, WalBatch};
+use futures::FutureExt;
 use futures::future::{BoxFuture, join};
 use std::collections::VecDeque;
 use std::mem::take;
@@ -42,6 +43,8 @@ pub(crate) enum LogJob {
     Alone(bool),
     /// Reply with the length and checksum of each segment, and with a check of the vote files.
     Scrub(oneshot::Sender<(Vec<Extent>, VoteCheck)>),
+    /// Reply with a check of the open files.
+    CheckFiles(oneshot::Sender<FileCheck>),
     /// Rewrite a corrupt vote file.
     RepairVote(DamagedVote),
     /// Replace a corrupt WAL with `entries`, which follow the checkpoint at `base`.
@@ -118,10 +121,18 @@ impl LogWriter {
                 let _stopping = reply.send((self.wal.extents(), Box::pin(self.votes.check())));
                 self.try_store_vote().await?;
             }
+            LogJob::CheckFiles(reply) => {
+                let checks = join(self.wal.find_replaced(), self.votes.find_replaced());
+                let _stopping = reply.send(checks.map(|(segment, vote)| segment.or(vote)).boxed());
+            }
             LogJob::RepairVote(damaged) => self.repair_vote(damaged).await?,
             LogJob::Rewrite { base, entries } => match self.wal.rewrite(base, entries).await {
                 Ok(damaged) => {
                     remover.remove(None, damaged);
+                    if self.votes.find_replaced().await.is_some() {
+                        self.votes.close();
+                        self.try_store_vote().await?;
+                    }
                     tracing::info!("replaced damaged WAL");
                     self.context.recorder.record(&recorder::Event::LogRepaired);
                 }

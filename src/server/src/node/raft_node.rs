@@ -226,6 +226,9 @@ impl Node {
             Event::Applied { index, conf_changes } => self.applied(index, conf_changes),
             Event::Checkpointed { index, releasable } => self.checkpointed(index, releasable),
             Event::RewriteLog => self.rewrite_log(),
+            Event::CheckFiles(reply) => {
+                let _failed = self.outputs.log.send(LogJob::CheckFiles(reply));
+            }
             Event::PrepareInstall { index, reply } => {
                 let _gone = reply.send(self.core.prepare_install(index));
                 self.hold_while_lost();

@@ -260,6 +260,8 @@ pub struct Wal {
     unfinished: Option<UnfinishedBatch>,
     /// The highest index up to which the log was released.
     released: u64,
+    /// A full segment that was deleted or replaced while it was being written.
+    replaced: Option<PathBuf>,
 }
 
 impl Wal {
@@ -359,6 +361,7 @@ impl Wal {
             in_doubt: false,
             unfinished: None,
             released: 0,
+            replaced: None,
         })
     }
 
@@ -445,6 +448,7 @@ impl Wal {
             in_doubt: false,
             unfinished: None,
             released: 0,
+            replaced: None,
         };
         Ok((wal, state))
     }
@@ -530,6 +534,15 @@ impl Wal {
     /// The durable length and the checksum of each segment, oldest first.
     pub fn extents(&self) -> Vec<Extent> {
         self.extents.iter().cloned().collect()
+    }
+
+    /// Finds a segment that another program deleted or replaced while it was open, which `rewrite`
+    /// repairs. The future does not borrow `self`, so a stalled check blocks no write.
+    pub fn find_replaced(&self) -> impl Future<Output = Option<PathBuf>> + Send + use<> {
+        let file = self.file.clone();
+        let path = self.path.clone();
+        let earlier = self.replaced.clone();
+        async move { if file.is_gone_from(&path).await { Some(path) } else { earlier } }
     }
 
     /// The end of the durable log, as the active segment's sequence number and an offset in it.
@@ -630,6 +643,11 @@ impl Wal {
         let (name, length) = *self.segments.back().expect("a log has at least one segment");
         if self.offset + size <= length {
             return Ok(());
+        }
+
+        // `find_replaced` can't examine this segment once it is closed.
+        if self.file.is_gone_from(&self.path).await {
+            self.replaced = Some(self.path.clone());
         }
 
         let header = SegmentHeader {
