@@ -3,6 +3,7 @@
 use crate::directory;
 use crate::error::{IoContext, StorageError, is_full};
 use crate::reserve::{self, Reserve};
+use crate::restore_marker::is_restore_unfinished;
 
 use crate::vote::VoteFiles;
 use crate::wal::Wal;
@@ -44,7 +45,7 @@ impl DataDir {
     /// # Errors
     ///
     /// Fails if another process holds the lock, the recorded WAL directory is unusable, or the
-    /// directory can't be created or written to.
+    /// directory holds an unfinished restore or can't be created or written to.
     pub async fn open(disk: Arc<dyn Disk>, root: &Path) -> Result<DataDir, StorageError> {
         DataDir::open_with_wal(disk, root, None).await
     }
@@ -61,6 +62,17 @@ impl DataDir {
     ) -> Result<DataDir, StorageError> {
         disk.create_dir_all(root).await.context(root, "creating the data directory")?;
         let lock = directory::lock(&*disk, root).await?;
+        check_no_restore(&*disk, root).await?;
+        DataDir::open_locked(disk, root, wal_dir, lock).await
+    }
+
+    /// Opens a directory whose lock the caller has taken, even if it holds an unfinished restore.
+    pub(crate) async fn open_locked(
+        disk: Arc<dyn Disk>,
+        root: &Path,
+        wal_dir: Option<&Path>,
+        lock: Box<dyn Send + Sync>,
+    ) -> Result<DataDir, StorageError> {
         let wal = location::locate(&*disk, &root.join(MEMBER), wal_dir).await?;
         let is_wal_apart = wal.is_separate && disk.are_apart(&wal.dir, &root.join(MEMBER)).await;
         let data_dir = DataDir { disk, root: root.to_path_buf(), wal, is_wal_apart, _lock: lock };
@@ -73,10 +85,11 @@ impl DataDir {
     ///
     /// # Errors
     ///
-    /// Fails if a lock can't be acquired, `wal.location` can't be read, or the recorded WAL
-    /// directory is gone.
+    /// Fails if a lock can't be acquired, `wal.location` can't be read, the recorded WAL
+    /// directory is gone, or a restore is unfinished.
     pub async fn open_to_read(disk: Arc<dyn Disk>, root: &Path) -> Result<DataDir, StorageError> {
         let lock = directory::lock(&*disk, root).await?;
+        check_no_restore(&*disk, root).await?;
         let wal = location::locate_to_read(&*disk, &root.join(MEMBER)).await?;
         Ok(DataDir { disk, root: root.to_path_buf(), wal, is_wal_apart: false, _lock: lock })
     }
@@ -211,4 +224,11 @@ impl DataDir {
     pub fn checkpoint_dir(&self) -> PathBuf {
         self.member_dir().join("runs")
     }
+}
+
+async fn check_no_restore(disk: &dyn Disk, root: &Path) -> Result<(), StorageError> {
+    if is_restore_unfinished(disk, root).await {
+        return Err(StorageError::UnfinishedRestore { path: root.to_path_buf() });
+    }
+    Ok(())
 }

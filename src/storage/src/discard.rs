@@ -38,7 +38,7 @@ pub(crate) async fn discard(
 ) -> Result<(), StorageError> {
     let suffixes: &[&str] = match reason {
         Expendable::Unfinished => &[TEMPORARY],
-        Expendable::UnfinishedRestore => &[".manifest", ".run", TEMPORARY],
+        Expendable::UnfinishedRestore => &[".manifest", ".run", ".wal", TEMPORARY],
         Expendable::CoveredLog => &[".wal"],
         Expendable::SupersededCheckpoint => &[".manifest", ".run"],
         Expendable::SetAside => &[DAMAGED],

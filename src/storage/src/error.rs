@@ -87,6 +87,15 @@ pub enum StorageError {
         /// The directory.
         path: PathBuf,
     },
+    /// A restore into the directory failed or was interrupted.
+    #[error(
+        "{path} contains an unfinished restore; run `detcdutl snapshot restore` again, or abandon \
+         it with `detcdutl set-aside move`"
+    )]
+    UnfinishedRestore {
+        /// The data directory.
+        path: PathBuf,
+    },
     /// The member's WAL is not in the requested directory.
     #[error(
         "this member's WAL is in {found}, not in {asked}; start with --wal-dir={found}, or move \

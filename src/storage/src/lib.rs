@@ -23,6 +23,7 @@ mod discard;
 mod error;
 mod move_aside;
 mod reserve;
+mod restore_marker;
 mod salvage;
 mod set_aside;
 mod varint;
@@ -32,8 +33,8 @@ mod wal;
 
 pub use backup::error::{BackupDefect, BackupError, RestoreError};
 pub use backup::restore::{
-    BackupFile, BackupStatus, FIRST_TERM, RestoreOptions, RestoredMember, initial_cluster, restore,
-    restore_as, to_stored,
+    BackupFile, BackupStatus, FIRST_TERM, RestoreOptions, RestoredMember, claim_restore_target,
+    initial_cluster, restore, restore_as, to_stored,
 };
 pub use backup::{bbolt, etcd_wal};
 pub use checkpoint::manifest;
@@ -47,6 +48,7 @@ pub use directory::remove_unneeded;
 pub use error::{StorageError, is_bad_inode};
 pub use move_aside::{MovedAside, move_aside};
 pub use reserve::Reserve;
+pub use restore_marker::{is_restore_unfinished, restore_marker_path};
 pub use salvage::{ReadableLog, Salvage, SalvageError, SalvagedBackup};
 pub use set_aside::{SavedCopy, SetAside};
 pub use varint::Reader;

@@ -3,9 +3,10 @@
 use crate::binary;
 use crate::support::client::{bounded, get_request, kv, put};
 use crate::support::files::last_segment;
-use crate::support::members::{assert_start_fails, restart_with, wait_logged};
+use crate::support::members::{assert_start_fails, restart_with, wait_logged, wipe};
 use crate::support::space::SmallDisk;
 use crate::support::timeouts::TIMEOUT;
+use crate::support::tools::put_and_save;
 use detcd_proto::etcdserverpb::CompactionRequest;
 use harness::{Cluster, Output, Run, detcdctl, detcdutl, eventually_async, skip};
 use std::fs;
@@ -241,4 +242,35 @@ async fn replaced_open_files_are_rewritten() {
     cluster.terminate(0).unwrap();
     assert!(cluster.wait_exit(0, TIMEOUT).unwrap().unwrap().success());
     wait_logged(&cluster, 0, &["was deleted or replaced"]);
+}
+
+#[tokio::test]
+async fn restore_killed_while_reading_the_backup_blocks_startup_until_rerun() {
+    let mut cluster = Cluster::start(&binary(), 1, &[]).unwrap();
+    let dir = cluster.members[0].dir.clone();
+    let url = cluster.members[0].client_url.clone();
+    let file = dir.with_file_name("backup.db");
+    put_and_save(&cluster, "saved", &file).await;
+    wipe(&mut cluster, &[0]);
+
+    assert!(!restore(&cluster, &file.with_extension("missing")).status.success());
+    assert!(!dir.exists(), "a rejected backup should leave no files");
+
+    // Opening a FIFO blocks, like reading a very large backup.
+    let fifo = file.with_extension("fifo");
+    Command::new("mkfifo").arg(&fifo).run_ok();
+    let mut command = detcdutl();
+    command.args(["snapshot", "restore"]).arg(&fifo).arg("--data-dir").arg(&dir);
+    let mut child = command.spawn().unwrap();
+    let marked = harness::retry(TIMEOUT, || detcd_storage::restore_marker_path(&dir).metadata());
+    child.kill().unwrap();
+    child.wait().unwrap();
+    marked.unwrap();
+    assert_start_fails(&mut cluster, 0, &[], "contains an unfinished restore");
+
+    let restored = restore(&cluster, &file);
+    assert!(restored.status.success(), "{restored}");
+    start(&mut cluster).await;
+    let read = bounded(kv(&url).range(get_request("key", false))).await.unwrap();
+    assert_eq!(read.kvs[0].value, "saved");
 }

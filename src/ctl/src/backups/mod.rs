@@ -1,11 +1,13 @@
 //! The etcdutl commands shared by `detcdctl` and `detcdutl`: `snapshot status`, `snapshot restore`,
 //! `hashkv` and `defrag`.
 
+mod claim;
 pub(crate) mod table;
 
 use crate::help::examples;
 use crate::local_error::{LocalError, prefixed};
 use anyhow::{Result, bail};
+use claim::Claim;
 use clap::{Args, Subcommand};
 use detcd_config::settings::parse_cluster;
 use detcd_config::url::Url;
@@ -13,7 +15,8 @@ use detcd_env::{Disk, RealDisk, Resolver};
 use detcd_net::check_advertised;
 use detcd_state::mvcc::HashResult;
 use detcd_storage::{
-    BackupError, BackupFile, BackupStatus, RestoreOptions, Wal, initial_cluster, restore,
+    BackupError, BackupFile, BackupStatus, RestoreOptions, Wal, initial_cluster,
+    is_restore_unfinished, restore,
 };
 use futures::TryStreamExt;
 use std::ffi::OsString;
@@ -207,7 +210,7 @@ fn check_bump_flags(args: &Restore) -> Result<()> {
 /// Runs `snapshot restore`: creates the data directory of one member of a new cluster.
 async fn restore_member(args: Restore) -> Result<()> {
     check_bump_flags(&args)?;
-    let mut bump_revision = if args.bump_revision > 0 { Some(args.bump_revision) } else { None };
+    let bump_revision = if args.bump_revision > 0 { Some(args.bump_revision) } else { None };
 
     let name = args.name;
     let data_dir =
@@ -215,14 +218,6 @@ async fn restore_member(args: Restore) -> Result<()> {
     if args.keep_existing && has_log(&data_dir).await {
         println!("{} already contains data; skipping the restore", data_dir.display());
         return Ok(());
-    }
-
-    let file = if args.file.is_dir() { newest(&args.file).await? } else { args.file };
-    if let Some(target) = args.bump_revision_to {
-        let revision = revision_of(&file).await?;
-        if revision < target {
-            bump_revision = Some(target.abs_diff(revision));
-        }
     }
 
     let wal_dir = optional_path(args.wal_dir).map(std::path::absolute).transpose();
@@ -249,7 +244,19 @@ async fn restore_member(args: Restore) -> Result<()> {
     }
 
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::blocking());
+    // Report a failed claim later, because errors about the backup carry more specific advice.
+    let claim = Claim::new(&*disk, &options).await;
+
+    let file = if args.file.is_dir() { newest(&args.file).await? } else { args.file };
+    if let Some(target) = args.bump_revision_to {
+        let revision = revision_of(&file).await?;
+        if revision < target {
+            options.bump_revision = Some(target.abs_diff(revision));
+        }
+    }
     let backup = BackupFile::open(&*disk, &file, options.skip_hash_check).await?;
+
+    claim?.keep();
     let restored = restore(disk, &backup, &options).await?;
     println!(
         "restored {} records up to revision {} (compacted: {}) as member {:x} of cluster {:x} \
@@ -282,7 +289,9 @@ fn parse_peer_urls(list: &str) -> Result<Vec<String>> {
 
 /// Whether a data directory has a WAL in the default location. A restore writes the WAL last.
 pub(crate) async fn has_log(data_dir: &Path) -> bool {
-    Wal::exists(&RealDisk::blocking(), &data_dir.join("member/wal")).await.unwrap_or(false)
+    let disk = RealDisk::blocking();
+    Wal::exists(&disk, &data_dir.join("member/wal")).await.unwrap_or(false)
+        && !is_restore_unfinished(&disk, data_dir).await
 }
 
 /// The files that `detcdctl backup` has written into a directory, oldest first.

@@ -70,7 +70,7 @@ pub enum StartError {
 impl StartError {
     /// Whether the data directory is intact, even though this process can't use it.
     pub fn is_data_intact(&self) -> bool {
-        use StorageError::{Locked, Newer, NoSpace};
+        use StorageError::{Locked, Newer, NoSpace, UnfinishedRestore};
         match self {
             StartError::EtcdDataDir(_)
             | StartError::Newer { .. }
@@ -78,7 +78,10 @@ impl StartError {
             | StartError::Halted(_)
             | StartError::Memory(_) => true,
             StartError::Storage(error) => {
-                matches!(error, Locked { .. } | Newer { .. } | NoSpace { .. })
+                matches!(
+                    error,
+                    Locked { .. } | Newer { .. } | NoSpace { .. } | UnfinishedRestore { .. }
+                )
             }
             StartError::Config(_)
             | StartError::NoMemberList(_)

@@ -9,5 +9,4 @@ pub mod etcd_wal;
 mod hash;
 mod key_digest;
 pub(crate) mod restore;
-mod restore_marker;
 mod restored_id;

@@ -1,8 +1,8 @@
 //! Restores an etcd-format backup into a data directory for a member of a new cluster.
 //!
 //! The result is a checkpoint followed by an empty WAL. The data files hold every record in the
-//! backup, and the manifest holds the remaining state and the new membership. The WAL is written
-//! last, so that a member can't start from an interrupted restore. Records are streamed, and no
+//! backup, and the manifest holds the remaining state and the new membership. A marker file
+//! keeps a member from starting after an interrupted restore. Records are streamed, and no
 //! values are kept in memory.
 
 use crate::backup::bbolt::BboltError;
@@ -10,14 +10,16 @@ use crate::backup::bbolt::reader::{Bucket, Database, Item};
 use crate::backup::error::{BackupDefect, BackupError, RestoreError};
 use crate::backup::etcd_wal::InitialMember;
 use crate::backup::key_digest::key_digest;
-use crate::backup::restore_marker;
 use crate::backup::restored_id::RestoredId;
 use crate::checkpoint::manifest::Manifest;
 use crate::data_dir::DataDir;
 use crate::data_file::record as stored;
 use crate::data_file::writer::DataFileWriter;
 use crate::data_file::{DataFileMeta, Format};
-use crate::error::StorageError;
+use crate::directory;
+use crate::error::{IoContext, StorageError};
+use crate::restore_marker::{self, is_member_empty, is_restore_unfinished};
+use crate::wal::location;
 use crate::wal::segment::WalMetadata;
 use crate::wal::{FIRST_SEGMENT_BYTES, Wal, WalBatch, WalOptions};
 use bytes::Bytes;
@@ -50,8 +52,17 @@ const LENGTH_UNIT: u64 = 512;
 const FILE_BYTES: Threshold = Threshold::new("restore/file-bytes", 64 << 20, 1024);
 /// Entries that are ignored when checking whether a directory is empty, and left untouched by the
 /// restore. A fresh volume has `lost+found`, and the others remain after `member` is moved aside.
-const NO_DATA: [&str; 8] =
-    ["lost+found", "lock", "flight", "fixtures", "set-aside", "from-etcd", "import", "import.db"];
+const NO_DATA: [&str; 9] = [
+    "lost+found",
+    "lock",
+    "flight",
+    "fixtures",
+    "set-aside",
+    "from-etcd",
+    "import",
+    "import.db",
+    "writable.tmp",
+];
 /// The highest revision that a restored cluster may start at. It leaves enough headroom for later
 /// revisions to stay below `COUNTER_MAX`.
 const FIRST_REVISION_MAX: i64 = COUNTER_MAX - (1 << 60);
@@ -353,11 +364,57 @@ pub async fn restore(
     options: &RestoreOptions,
 ) -> Result<RestoredMember, RestoreError> {
     let (members, me) = membership(options)?;
-    check_empty(&*disk, "data-dir", &options.data_dir).await?;
-    if let Some(dir) = &options.wal_dir {
-        check_empty(&*disk, "wal-dir", dir).await?;
-    }
+    check_target(&*disk, options).await?;
     restore_as(disk, backup, options, members, me).await
+}
+
+/// Marks the data directory as an unfinished restore. Call this before reading a large backup, so
+/// that a member does not start empty if the process is killed meanwhile. Returns the directory's
+/// lock, which must be dropped before calling [`restore`].
+///
+/// # Errors
+///
+/// Fails if the options are invalid, a directory is in use or holds data, or on an I/O error.
+pub async fn claim_restore_target(
+    disk: &dyn Disk,
+    options: &RestoreOptions,
+) -> Result<Box<dyn Send + Sync>, RestoreError> {
+    membership(options)?;
+    check_target(disk, options).await?;
+    Ok(lock_and_mark(disk, &options.data_dir).await?)
+}
+
+async fn lock_and_mark(disk: &dyn Disk, root: &Path) -> Result<Box<dyn Send + Sync>, StorageError> {
+    disk.create_dir_all(root).await.context(root, "creating the data directory")?;
+    let lock = directory::lock(disk, root).await?;
+
+    // Another restore may have finished after the caller's check.
+    if !is_member_empty(disk, root).await && !is_restore_unfinished(disk, root).await {
+        return Err(StorageError::AlreadyInitialized { path: root.to_path_buf() });
+    }
+    restore_marker::create(disk, root).await?;
+    Ok(lock)
+}
+
+/// Locks and marks the target directories, and removes the files of an interrupted restore.
+async fn open_target(
+    disk: Arc<dyn Disk>,
+    options: &RestoreOptions,
+) -> Result<DataDir, StorageError> {
+    let root = &options.data_dir;
+    let lock = lock_and_mark(&*disk, root).await?;
+    let earlier_wal_dir = location::find(&*disk, &root.join("member")).await?;
+
+    // Always pass the WAL directory, because an interrupted restore may have recorded a different
+    // one.
+    let wal_dir = options.wal_dir.clone().unwrap_or_else(|| root.join("member/wal"));
+    let data_dir = DataDir::open_locked(disk.clone(), root, Some(&wal_dir), lock).await?;
+
+    if data_dir.wal_dir() == earlier_wal_dir {
+        restore_marker::discard_files(&*disk, &earlier_wal_dir).await?;
+    }
+    restore_marker::discard_files(&*disk, &data_dir.checkpoint_dir()).await?;
+    Ok(data_dir)
 }
 
 /// Rejects a revision or key version that leaves too little headroom for later writes.
@@ -384,13 +441,7 @@ pub fn restore_as<'a>(
         let auth_revision = decoded.auth_revision().map_err(|error| backup.error(error))?;
         check_first_revision(auth_revision.cast_signed())?;
 
-        // Always pass the WAL directory, because an interrupted restore may have recorded a
-        // different one.
-        let default_wal_dir = options.data_dir.join("member/wal");
-        let wal_dir = options.wal_dir.as_deref().unwrap_or(&default_wal_dir);
-        let data_dir =
-            DataDir::open_with_wal(disk.clone(), &options.data_dir, Some(wal_dir)).await?;
-        restore_marker::begin(&data_dir).await?;
+        let data_dir = open_target(disk.clone(), options).await?;
 
         // Copy the records into data files. A revision bump compacts all of them. The upper 32 bits
         // of a file ID are the lower 32 bits of the member ID.
@@ -446,8 +497,8 @@ pub fn restore_as<'a>(
         };
         manifest.store(&*disk, &data_dir.checkpoint_dir()).await?;
 
-        restore_marker::end(&data_dir).await?;
         create_log(&data_dir, WalMetadata { cluster_id, member_id: me }, index).await?;
+        restore_marker::remove(&*disk, data_dir.root()).await?;
         let records = files.iter().map(|file| file.records).sum();
         Ok(RestoredMember { cluster_id, member_id: me, revision, compact_revision, records })
     })
@@ -467,8 +518,41 @@ async fn create_log(dir: &DataDir, metadata: WalMetadata, index: u64) -> Result<
         .map(drop)
 }
 
-/// Checks that `dir` holds no data except from an interrupted restore.
-async fn check_empty(disk: &dyn Disk, flag: &'static str, dir: &Path) -> Result<(), RestoreError> {
+/// Checks that the target directories hold no data except from an interrupted restore.
+async fn check_target(disk: &dyn Disk, options: &RestoreOptions) -> Result<(), RestoreError> {
+    let root = &options.data_dir;
+    let member_dir = root.join("member");
+
+    let mut own_dirs = Vec::new();
+    if is_restore_unfinished(disk, root).await {
+        own_dirs.push(absolute(&location::find(disk, &member_dir).await?));
+        own_dirs.push(absolute(&member_dir));
+    } else if is_member_empty(disk, root).await {
+        own_dirs.push(absolute(&member_dir));
+    }
+
+    // The WAL directory is checked separately, even if it is inside the data directory.
+    let new_wal_dir = options.wal_dir.as_deref().filter(|dir| !own_dirs.contains(&absolute(dir)));
+    own_dirs.extend(new_wal_dir.map(absolute));
+
+    check_empty(disk, "data-dir", root, &own_dirs).await?;
+    if let Some(dir) = new_wal_dir {
+        check_empty(disk, "wal-dir", dir, &[]).await?;
+    }
+    Ok(())
+}
+
+fn absolute(path: &Path) -> PathBuf {
+    std::path::absolute(path).unwrap_or_else(|_| path.to_path_buf())
+}
+
+/// Checks that `dir` holds no data, ignoring the entries that lead to the absolute `own_dirs`.
+async fn check_empty(
+    disk: &dyn Disk,
+    flag: &'static str,
+    dir: &Path,
+    own_dirs: &[PathBuf],
+) -> Result<(), RestoreError> {
     if !disk.exists(dir).await.map_err(|error| RestoreError::ListDir { dir: dir.into(), error })? {
         return Ok(());
     }
@@ -476,9 +560,7 @@ async fn check_empty(disk: &dyn Disk, flag: &'static str, dir: &Path) -> Result<
     let mut names =
         disk.list(dir).await.map_err(|error| RestoreError::ListDir { dir: dir.into(), error })?;
     names.retain(|name| !NO_DATA.contains(&name.as_str()));
-    if names == ["member"] && restore_marker::is_unfinished(disk, &dir.join("member")).await {
-        return Ok(());
-    }
+    names.retain(|name| !own_dirs.iter().any(|own| own.starts_with(absolute(&dir.join(name)))));
     if !names.is_empty() {
         return Err(RestoreError::NotEmpty { flag, dir: dir.into() });
     }
@@ -638,6 +720,91 @@ mod tests {
         {
             let restored = restore_at(revision, bump);
             assert!(matches!(restored, Err(RestoreError::RevisionOverflow)), "{restored:?}");
+        }
+    }
+
+    const OLD_FILE: &str = "/data/member/runs/0000000000000007.run";
+
+    /// Starts a restore. Dropping the returned value simulates an interruption.
+    fn begin_restore(disk: &MemDisk, wal_dir: Option<&Path>) -> DataDir {
+        let options = RestoreOptions { wal_dir: wal_dir.map(Into::into), ..restore_options() };
+        let data_dir = block_on(open_target(Arc::new(disk.clone()), &options)).unwrap();
+        block_on(disk.create(Path::new(OLD_FILE))).unwrap();
+        data_dir
+    }
+
+    fn restore_on(disk: &MemDisk) -> Result<(), RestoreError> {
+        let backup = backup_of(&[(1, Some(1))], None);
+        block_on(restore(Arc::new(disk.clone()), &backup, &restore_options())).map(drop)
+    }
+
+    fn exists(disk: &MemDisk, path: &str) -> bool {
+        block_on(disk.exists(Path::new(path))).unwrap()
+    }
+
+    #[test]
+    fn a_restore_replaces_an_interrupted_one_but_not_a_running_one() {
+        for wal_dir in [None, Some(Path::new("/log"))] {
+            let disk = MemDisk::new();
+            let running = begin_restore(&disk, wal_dir);
+            restore_on(&disk).unwrap_err();
+            assert!(exists(&disk, OLD_FILE));
+
+            drop(running);
+            restore_on(&disk).unwrap();
+            assert!(!exists(&disk, OLD_FILE));
+            assert!(!exists(&disk, "/data/member/wal.location"));
+        }
+    }
+
+    #[test]
+    fn a_member_that_has_lost_its_log_is_not_replaced() {
+        let disk = MemDisk::new();
+        restore_on(&disk).unwrap();
+        let wal_dir = Path::new("/data/member/wal");
+        for name in block_on(disk.list(wal_dir)).unwrap() {
+            block_on(disk.remove(&wal_dir.join(name))).unwrap();
+        }
+
+        let error = restore_on(&disk).unwrap_err();
+        assert!(error.to_string().contains("not empty"), "{error}");
+    }
+
+    #[test]
+    fn a_marked_directory_with_other_files_is_not_replaced() {
+        for other in ["/data/member/vote.0", "/log/vote.0", "/data/notes"] {
+            let disk = MemDisk::new();
+            drop(begin_restore(&disk, Some(Path::new("/log"))));
+            block_on(disk.create(Path::new(other))).unwrap();
+
+            restore_on(&disk).expect_err(other);
+            assert!(exists(&disk, OLD_FILE));
+        }
+    }
+
+    #[test]
+    fn restore_interrupted_at_any_operation_never_opens_and_can_be_rerun() {
+        let backup = backup_of(&[(1, Some(1))], None);
+        for wal_dir in [None, Some("/log"), Some("/data/log")] {
+            let options = RestoreOptions { wal_dir: wal_dir.map(Into::into), ..restore_options() };
+            for operations in 0.. {
+                let disk = Arc::new(MemDisk::new());
+                drop(block_on(claim_restore_target(&*disk, &options)).unwrap());
+                disk.fail_after(operations, io::ErrorKind::Other);
+                let first = block_on(restore(disk.clone(), &backup, &options));
+                disk.heal();
+
+                match block_on(DataDir::open(disk.clone(), &options.data_dir)) {
+                    Ok(dir) => assert!(block_on(dir.is_initialized()).unwrap()),
+                    Err(error) => {
+                        assert!(matches!(error, StorageError::UnfinishedRestore { .. }), "{error}");
+                        block_on(restore(disk, &backup, &options)).unwrap();
+                    }
+                }
+                if first.is_ok() {
+                    break;
+                }
+            }
         }
     }
 }
