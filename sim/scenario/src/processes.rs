@@ -2,12 +2,21 @@
 
 use crate::cluster::{Cluster, Member};
 use crate::time::poll;
-use detcd_env::ProcessSignal;
+use detcd_env::{Env, MemDisk, ProcessSignal};
+use madsim::runtime::Handle;
 use sim_check::invariants::raft::Fact;
+use sim_cluster::members::host::{Machine, spawn_on, unobserved};
+use sim_cluster::network::addresses::{client_url, peer_address, peer_url};
 use sim_machine::directories::{DATA_DIR, checkpoint_dir, wal_dir};
 use sim_machine::disk::SimDisk;
 use sim_machine::disk::faults::DiskFaults;
+use sim_plan::settings::{self, Start};
 use std::path::Path;
+use std::sync::Arc;
+use tokio::sync::oneshot;
+
+/// Added to a member's number to give its clone an address that no other node uses.
+const CLONE_OFFSET: usize = 200;
 
 /// The fsynced contents of a disk at one moment, like a volume snapshot.
 pub struct DiskCopy(SimDisk);
@@ -123,6 +132,39 @@ impl Cluster {
     pub fn roll_back_disk(&self, member: Member, copy: &DiskCopy) {
         self.lose_data(member, "rolled back");
         self.sim.disk(member).go_back_to(&copy.0);
+    }
+
+    /// Runs a second process on a copy of a member's disk, with its own address and
+    /// `--initial-cluster`. Returns its error message once it exits. A member can be cloned once.
+    ///
+    /// The checkers do not observe the clone, but do observe its effects on the cluster.
+    pub async fn run_clone(&self, member: Member, copy: &DiskCopy) -> String {
+        let host = member + CLONE_OFFSET;
+        let options = self.sim.options(member);
+        let start = Start {
+            client_url: client_url(host),
+            peer_urls: vec![peer_url(host)],
+            cluster: vec![(format!("m{member}"), vec![peer_url(host)])],
+            ..self.sim.start_of(member)
+        };
+
+        let clock = Arc::new(self.sim.clock(member).clone());
+        let disk = Arc::new(copy.0.durable_image());
+        let env = Env { disk, ..unobserved(clock, MemDisk::new(), self.sim.plan().seed) };
+        let machine = Machine::new(host, &options, env, self.sim.event_log().clone());
+        self.sim.event_log().line(format_args!("m{member} is cloned as m{host}"));
+
+        let runtime = Handle::current();
+        let node = runtime.create_node().name(format!("m{host}"));
+        let node = node.ip(peer_address(host).ip()).build();
+        let (exited, exit) = oneshot::channel();
+        spawn_on(&node, move || async move {
+            let _canceled = exited.send(machine.run(settings::flags(&options, &start)).await);
+        });
+
+        let (_code, message) = exit.await.expect("the clone should report its exit");
+        runtime.kill(node.id());
+        message
     }
 
     /// Makes a member reuse its last `count` request IDs, as it does after its VM is reverted to a

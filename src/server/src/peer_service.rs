@@ -42,6 +42,7 @@ pub struct PeerService {
     pub(crate) lease_driver: Arc<LeaseDriver>,
     pub(crate) cluster: Arc<ClusterService>,
     pub(crate) snapshots: Arc<Snapshots>,
+    pub(crate) process_id: u64,
     /// Rate-limits log lines about rejected peers.
     pub(crate) refusals: Arc<RateLimiter>,
 }
@@ -245,6 +246,7 @@ impl Peer for PeerService {
             is_state_in_doubt,
             is_disk_full,
             has_stepped_aside,
+            process_id: self.process_id,
         }))
     }
 

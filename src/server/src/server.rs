@@ -20,6 +20,7 @@
 //! | `node/violations` | on a member whose log can't be trusted: stops it |
 //! | `transport/link` | one per peer: keeps a stream to it open |
 //! | `transport/prober` | measures round-trip times, and polls peer versions |
+//! | `transport/copy_detector` | stops a process that runs on a copy of a member's data |
 //! | `service/lease` | renews leases in batches, on the leader or through it |
 //! | `service/lease_driver` | on the leader: revokes expired leases, replicates remaining TTLs |
 //! | `service/key_queues` | deletes the lock and election keys of callers that disconnected |

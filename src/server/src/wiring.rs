@@ -106,6 +106,7 @@ pub(crate) fn start(config: ServerConfig, env: Env, recovery: Recovery) -> Runni
     let peers = handles.peers.clone();
     let outputs = Outputs { peers, log, apply, offers, violations, leave };
     let node = handles.node_handles();
+    let copy_detector = node.copy_detector.clone();
     let node = Node::new(core, node, outputs, config.membership, handles.health_monitor(&config));
 
     let log_writer = LogWriter {
@@ -125,14 +126,14 @@ pub(crate) fn start(config: ServerConfig, env: Env, recovery: Recovery) -> Runni
         damaged_dirs: vec![data_dir.wal_dir(), data_dir.checkpoint_dir()],
     };
     let applier = handles.applier(writer);
-    let compactor = handles.compactor();
 
     let mut tasks = vec![
         tasks::spawn(wakes::batched(Box::pin(node.run(events)))),
         tasks::spawn(log_writer.run()),
         tasks::spawn(applier.run(apply_jobs)),
-        tasks::spawn(compactor.run()),
+        tasks::spawn(handles.compactor().run()),
         tasks::spawn(log_scrubber.run()),
+        tasks::spawn(copy_detector.run()),
         tasks::spawn(checkpoint_dir::run(checkpointer, offered, rebuild_requests)),
     ];
     if config.automation >= Automation::Promote {

@@ -15,13 +15,14 @@ use std::time::Duration;
 use std::{env, fs};
 
 /// The pages in `docs/tutorials` and `docs/operations` whose commands are run.
-pub(crate) const PAGES: [&str; 11] = [
+pub(crate) const PAGES: [&str; 12] = [
     "first-cluster",
     "secure",
     "outages",
     "backups",
     "undo",
     "members",
+    "copies",
     "upgrades",
     "diagnose",
     "migration",

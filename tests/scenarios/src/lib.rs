@@ -8,6 +8,7 @@
 mod api;
 mod checkers;
 mod checkpoint_damage;
+mod clones;
 mod etcd_bugs;
 mod faults;
 mod guide;

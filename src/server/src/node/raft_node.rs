@@ -20,6 +20,7 @@ use crate::pacing::Checkpointing;
 use crate::rng::SharedRng;
 use crate::space::Space;
 use crate::state::{LeaseDeadlines, State, Writer};
+use crate::transport::copy_detector::CopyDetector;
 use crate::transport::streams::Peers;
 use crate::transport::transfers::{ReviewInput, TIMEOUT_ELECTIONS};
 use bytes::Bytes;
@@ -64,6 +65,7 @@ pub(crate) struct Outputs {
 pub(crate) struct NodeHandles {
     pub(crate) context: Arc<Context>,
     pub(crate) rng: Arc<SharedRng>,
+    pub(crate) copy_detector: Arc<CopyDetector>,
     pub(crate) state: Arc<State>,
     pub(crate) deadlines: Writer<LeaseDeadlines>,
     pub(crate) status: Arc<RaftStatus>,
@@ -284,6 +286,9 @@ impl Node {
     fn receive(&mut self, message: Message) {
         self.handles.context.recorder.message_received(message.from, &message);
 
+        if self.may_be_copy() {
+            return;
+        }
         if self.proves_lost_members(&message) {
             self.core.report_unknown_leader(message.from);
         }
@@ -310,6 +315,12 @@ impl Node {
             Payload::Propose { .. } => self.forwarded.push(message),
             _ => self.core.step(message),
         }
+    }
+
+    /// Whether this process may be an outdated copy of the member. The core then receives no
+    /// messages, ticks or proposals, so that it has no effect on the cluster.
+    fn may_be_copy(&self) -> bool {
+        self.core.loss() == Loss::Unknown && self.handles.copy_detector.blocks_recovery()
     }
 
     /// Whether the cluster has never had another member, according to the local log.
@@ -363,7 +374,10 @@ impl Node {
 
     fn tick(&mut self) {
         self.core.set_entropy(self.handles.context.clock.nonce());
-        self.core.tick();
+        if !self.may_be_copy() {
+            self.core.tick();
+        }
+
         let now = self.handles.context.clock.now();
         self.expire_proposals(now);
         self.expire_reads(now);
@@ -659,6 +673,10 @@ impl Node {
 
     /// Proposes the queued requests, unless they should wait for the next replication round.
     fn propose_if_due(&mut self) {
+        if self.may_be_copy() {
+            return;
+        }
+
         let now = self.handles.context.clock.now();
         self.update_round(now);
         if self.rounds.should_wait(now, self.unsent.len() + self.forwarded.len()) {

@@ -6,6 +6,7 @@
 
 pub(crate) mod batch;
 pub(crate) mod contact;
+pub(crate) mod copy_detector;
 pub(crate) mod dialer;
 pub(crate) mod incoming;
 mod link;

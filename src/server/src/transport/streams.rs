@@ -2,7 +2,7 @@
 
 use super::dialer::Dialer;
 use super::link::Link;
-use super::peer::{Peer, PeerHandles};
+use super::peer::{Peer, PeerHandles, StreamKind};
 use super::transfers::Transfers;
 use detcd_env::locks::{Mutex, MutexGuard};
 use detcd_proto::Channel;
@@ -209,6 +209,21 @@ impl Peers {
     /// Whether a peer was recently active and has not refused a connection since.
     pub fn is_in_contact(&self, id: NodeId) -> bool {
         self.get(id).is_some_and(|peer| peer.is_in_contact())
+    }
+
+    /// Whether this process has connected to a peer, but no peer has connected to this process.
+    pub(super) fn is_outbound_only(&self) -> bool {
+        let peers = self.lock();
+        let is_dialed = peers.values().any(|LinkedPeer { peer, .. }| {
+            peer.is_in_contact() && peer.activity().heard_on == StreamKind::Push
+        });
+        !is_dialed && peers.values().any(|linked| linked.peer.connection.get().is_some())
+    }
+
+    /// Of the peers' last responses to the `prober`, the one with the highest applied index.
+    pub(super) fn newest_info(&self) -> Option<InfoResponse> {
+        let probed = self.probed.lock().expect("lock poisoned");
+        probed.values().max_by_key(|info| info.applied).cloned()
     }
 
     /// The time since a peer's last message, or since this member learned of it.

@@ -55,6 +55,8 @@ pub(super) struct Handles {
     pub(super) files: Arc<DataFileTable>,
     pub(super) admission: Arc<Admission>,
     pub(super) peers: Arc<Peers>,
+    /// Distinguishes this process from others with the same member ID.
+    pub(super) process_id: u64,
 }
 
 /// A member's storage components.
@@ -118,6 +120,7 @@ impl Handles {
             context,
             disk: env.disk.clone(),
             secrets: env.secrets.clone(),
+            process_id: rng.draw_id(&*env.clock),
             rng,
             state,
             deadlines: writer.part::<LeaseDeadlines>(),

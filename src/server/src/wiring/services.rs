@@ -191,6 +191,7 @@ impl Handles {
             lease_driver: shared.lease_driver.clone(),
             cluster,
             snapshots,
+            process_id: self.process_id,
             refusals: Arc::new(RateLimiter::every(peer_log::LOG_INTERVAL)),
         }
     }

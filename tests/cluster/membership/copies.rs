@@ -1,0 +1,54 @@
+//! A process on a copy of a data directory must not take the original's place.
+
+use crate::binary;
+use crate::support::client::{put, status};
+use crate::support::members::{move_leader, start_three};
+use crate::support::timeouts::LONG_TIMEOUT;
+use crate::support::tools::ctl;
+use harness::{Cluster, Run};
+use std::process::Command;
+
+fn assert_exits(copies: &mut Cluster, flags: &[&str], words: &str) {
+    copies.spawn_with(2, flags).unwrap();
+    let ended = copies.wait_exit(2, LONG_TIMEOUT).unwrap();
+    let log = copies.log(2).unwrap();
+    assert!(ended.is_some_and(|status| !status.success()) && log.contains(words), "{log}");
+    assert!(!log.contains("ready to serve client requests"), "{log}");
+}
+
+#[tokio::test]
+async fn copy_exits_unless_the_member_is_moved_to_it() {
+    // Only the leader that received an acknowledgment can detect its loss, so avoid elections.
+    let (mut cluster, urls) = start_three(&["--election-timeout=3000"]).await;
+    move_leader(&urls, 0).await;
+    let id = status(&urls[2]).await.unwrap().header.unwrap().member_id;
+
+    let mut copies = Cluster::prepare(&binary(), 3, &[]).unwrap();
+    cluster.kill(2).unwrap();
+    Command::new("cp").arg("-r").args([&cluster.members[2].dir, &copies.members[2].dir]).run_ok();
+    cluster.spawn(2).unwrap();
+    cluster.wait_ready(2, LONG_TIMEOUT).unwrap();
+    put(&urls[2], "key", "real").await.unwrap();
+
+    // A cloned VM has a new address, but may still advertise the original's.
+    let same_url = format!("--initial-advertise-peer-urls={}", cluster.members[2].peer_url);
+    assert_exits(&mut copies, &[], "is already running at");
+    assert_exits(&mut copies, &[&same_url], "is already running at");
+
+    // The second startup finds the loss in the vote files.
+    cluster.kill(2).unwrap();
+    for _ in 0..2 {
+        assert_exits(&mut copies, &[], "appears to be an outdated copy");
+    }
+    assert!(!ctl(&urls[0], "member list").contains(&copies.members[2].client_url));
+
+    // Follow the error's advice for a real member.
+    ctl(&urls[0], &format!("member update {id:x} --peer-urls={}", copies.members[2].peer_url));
+    copies.spawn(2).unwrap();
+    copies.wait_ready(2, LONG_TIMEOUT).unwrap();
+    assert_eq!(ctl(&copies.members[2].client_url, "get key"), "key\nreal\n");
+
+    // The old directory is now the copy, although its own member list still has the old URL.
+    assert_exits(&mut cluster, &[], "is already running at");
+    put(&copies.members[2].client_url, "key", "moved").await.unwrap();
+}
