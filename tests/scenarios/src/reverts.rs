@@ -14,14 +14,16 @@ async fn reuse_id<T>(cluster: &Cluster, request: impl AsyncFnOnce(&Client) -> T)
     let client = cluster.client(follower).with_timeout(secs(30));
     client.put("ready", "yes").await.unwrap();
 
-    let blocked = cluster.block_link(leader, follower);
+    for other in cluster.others(follower) {
+        cluster.block_link(other, follower);
+    }
     client.txn(create("first")).await.unwrap_err();
     assert_eq!(cluster.client(leader).get("lock").await.unwrap(), "first");
 
     cluster.repeat_request_ids(follower, 1);
     let reconnect = async {
         sleep(millis(100)).await;
-        blocked.end();
+        cluster.end_faults().await;
     };
     join(request(&client), reconnect).await.0
 }
