@@ -3,9 +3,10 @@
 use super::revocations::PendingRevocations;
 use crate::settings::Settings;
 use crate::state::State;
-use detcd_env::Mono;
 use detcd_env::locks::Mutex;
+use detcd_env::{Mono, Signal};
 use detcd_proto::etcdserverpb::ResponseHeader;
+use detcd_proto::raftpb::ConfChange;
 use detcd_proto::{Error, Result};
 use detcd_raft::{Index, NodeId, Term};
 use std::sync::Arc;
@@ -41,13 +42,22 @@ pub struct RaftStatus {
     /// Wakes tasks waiting for the next entry to be applied, such as a throttled backup.
     pub(crate) next_apply: Notify,
     pub(crate) revocations: PendingRevocations,
+    /// The last membership change that this process has applied.
+    pub(crate) last_change: Signal<ConfChange>,
 }
 
 impl RaftStatus {
     pub(crate) fn new(settings: Arc<Settings>, state: Arc<State>) -> RaftStatus {
         let view = Mutex::new(View { applied: state.read().applied().index, ..View::default() });
         let revocations = PendingRevocations::default();
-        RaftStatus { settings, state, view, next_apply: Notify::new(), revocations }
+        RaftStatus {
+            settings,
+            state,
+            view,
+            next_apply: Notify::new(),
+            revocations,
+            last_change: Signal::default(),
+        }
     }
 
     /// A copy of the latest view.

@@ -474,6 +474,7 @@ impl Node {
             } else {
                 self.core.persist_commit();
             }
+            self.handles.status.last_change.set(change.clone());
             self.update_peer(change);
             self.publish_membership();
         }

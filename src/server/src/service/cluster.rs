@@ -151,7 +151,8 @@ impl ClusterService {
         let deadline = self.context.clock.now() + self.context.settings.request_timeout();
         let removes_me =
             kind == ConfChangeKind::Remove && member.id == self.context.settings.member_id;
-        let change = ConfChange { id: 0, nonce: 0, kind: kind.into(), member: Some(member) };
+        let nonce = self.context.clock.nonce();
+        let change = ConfChange { id: 0, nonce, kind: kind.into(), member: Some(member) };
         loop {
             self.lifecycle.check_running()?;
             // Only this member knows the caller's token, which may become invalid between attempts.
@@ -166,10 +167,16 @@ impl ClusterService {
             };
             match changed {
                 Err(Error::NotLeader) => {}
-                Ok(members) if !self.status.view().is_leader && !removes_me => {
+                Ok(members)
+                    if !self.status.view().is_leader
+                        && !removes_me
+                        && !is_same(&self.status.last_change.get(), &change) =>
+                {
                     // Wait until this member has applied the change. It is committed, so the call
                     // succeeds even if this wait fails.
-                    let _caught_up = self.consensus.linearizable_barrier().await;
+                    let time_left = deadline - self.context.clock.now();
+                    let barrier = self.consensus.linearizable_barrier();
+                    let _caught_up = self.context.clock.within(time_left, barrier).await;
                     return Ok(members);
                 }
                 changed => return changed,
@@ -223,7 +230,10 @@ impl ClusterService {
     async fn propose_change(&self, mut change: ConfChange, who: Identity) -> Result<Vec<Member>> {
         let (id, response) = self.proposer.enter(prost::Message::encoded_len(&change), None)?;
         change.id = id;
-        change.nonce = self.context.clock.nonce();
+        // A member that forwards a change recognizes the entry by its nonce.
+        if change.nonce == 0 {
+            change.nonce = self.context.clock.nonce();
+        }
         self.consensus
             .send(Event::ProposeConfChange(Box::new(MemberChange { change, who })))
             .await?;
@@ -257,13 +267,14 @@ impl ClusterService {
         let (mut client, header) = self.peers.client(leader).ok_or(Error::NotLeader)?;
         let request = raftpb::ChangeMembersRequest {
             header: Some(header),
-            change: Some(change),
+            change: Some(change.clone()),
             caller: Some(forwarded_caller(who)),
             joiner: None,
         };
         let response = tokio::select! {
             biased;
             response = client.change_members(request) => response.map_err(|_| Error::Timeout)?,
+            members = self.applied_without_leader(&change) => return Ok(members),
             () = self.context.clock.sleep_until(deadline) => return Err(Error::Timeout),
         };
 
@@ -272,6 +283,17 @@ impl ClusterService {
             Some(error) => Err(error),
             None => Ok(response.members),
         }
+    }
+
+    /// Returns the new membership soon after this member has applied `change`. A leader with a hung
+    /// disk can commit a change, but never applies it and so never responds.
+    async fn applied_without_leader(&self, change: &ConfChange) -> Vec<Member> {
+        self.status.last_change.wait_for(|applied| is_same(applied, change)).await;
+        let members = self.state.read().members.iter().cloned().collect();
+
+        // Prefer the leader's response, which also means that the leader accepts an added member.
+        self.context.clock.sleep(self.context.settings.election_timeout / 4).await;
+        members
     }
 
     /// Executes a change forwarded by a peer, and returns the response for that peer.
@@ -308,6 +330,13 @@ impl ClusterService {
     pub fn has_member(&self, id: u64) -> bool {
         self.state.read().members.get(id).is_some()
     }
+}
+
+/// Whether an applied change is the requested one. Only the leader knows its request ID.
+fn is_same(applied: &ConfChange, requested: &ConfChange) -> bool {
+    applied.nonce == requested.nonce
+        && applied.kind == requested.kind
+        && applied.member == requested.member
 }
 
 /// The caller of a change, as it is sent to the leader.
