@@ -12,9 +12,9 @@ use detcd_server::{
 use std::sync::Arc;
 use std::time::Duration;
 
-/// `/health` fails once the WAL has been stalled for this long, or for the request timeout if that
-/// is longer. In etcd, the check fails after the request timeout, because reads there block on the
-/// WAL.
+/// `/health` and `/readyz` fail once the WAL has been stalled for this long, or for the request
+/// timeout if that is longer. In etcd, they fail after the request timeout, because reads there
+/// block on the WAL.
 const WAL_STALL_MAX: Duration = Duration::from_secs(10);
 
 /// The server state used by probes and other plain HTTP endpoints.
@@ -66,7 +66,12 @@ impl Check {
                 // passes even though the member is not serving clients.
                 Some(_) if kind == "livez" && state.rules().is_live => None,
                 Some(reason) => Some(reason),
-                None => read(pages, self == Check::SerializableRead).await,
+                None if self == Check::SerializableRead => read(pages, true).await,
+                // While no quorum can commit, reads succeed even though every write hangs.
+                None => match wal_stall(pages) {
+                    Some(reason) => Some(reason),
+                    None => read(pages, false).await,
+                },
             },
             Check::NonLearner => {
                 let learner = pages.status.view().is_learner;
@@ -128,7 +133,7 @@ pub(crate) async fn unhealthy(
     read(pages, serializable).await.map(|error| format!("RANGE ERROR:{error}"))
 }
 
-/// Returns the `/health` failure reason if the WAL is stalled. Other disk operations do not count:
+/// Returns a probe's failure reason if the WAL is stalled. Other disk operations do not count:
 /// a frozen disk blocks the flight recorder even on an idle member, where etcd would write nothing.
 fn wal_stall(pages: &Pages) -> Option<String> {
     let seconds = pages.metrics.wal_stall_seconds.get().unsigned_abs();
