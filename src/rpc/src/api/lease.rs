@@ -16,10 +16,11 @@ use detcd_state::auth::Credentials;
 use futures::stream::{self, Stream, StreamExt};
 use prost::Message;
 use std::sync::Arc;
+use tokio::sync::oneshot;
 use tonic::{Request, Status};
 use wire_tonic::Streaming;
 
-/// The maximum number of concurrent keep-alives per stream. Responses are sent in request order.
+/// The maximum number of concurrent keep-alives per stream.
 const ALIVES_UNDER_WAY: Threshold = Threshold::new("lease/alives-under-way", 256, 1);
 /// The memory charged for each in-flight keep-alive.
 const ALIVE_BYTES: usize = 1 << 10;
@@ -76,14 +77,19 @@ pub(super) async fn keep_alive(
     let counters = call.method.counters.clone();
     let failures = &interceptor.metrics.server_stream_failures_total;
     let failures = failures.with_label_values(&["receive", "lease-keepalive"]);
+    let mut last_done = None;
     let responses = until_closing(requests, interceptor.lifecycle.clone())
         .inspect(move |request| {
             if let Ok(request) = request {
                 counters.received(request.encoded_len());
             }
         })
-        .map(move |request| renew(stream.clone(), request))
-        .buffered(ALIVES_UNDER_WAY.get())
+        .map(move |request| {
+            let (done, on_done) = oneshot::channel();
+            let position = Position { previous: last_done.replace(on_done), _done: done };
+            renew_in_order(stream.clone(), request, position)
+        })
+        .buffer_unordered(ALIVES_UNDER_WAY.get())
         .inspect(move |response| {
             if response.is_err() {
                 failures.inc();
@@ -119,16 +125,49 @@ struct KeepAliveStream {
     origin: Origin,
 }
 
+/// A renewal's position in its stream. Dropping it lets the next response follow.
+struct Position {
+    previous: Option<oneshot::Receiver<()>>,
+    _done: oneshot::Sender<()>,
+}
+
+/// Responds to keep-alives in request order, as etcd does, unless the previous renewal is stuck.
+///
+/// A renewal can wait for a hung disk, for example if its lease is being revoked. The client would
+/// consider its other leases expired if their responses waited too.
+async fn renew_in_order(
+    stream: Arc<KeepAliveStream>,
+    request: Result<LeaseKeepAliveRequest, Status>,
+    mut position: Position,
+) -> Result<LeaseKeepAliveResponse, Status> {
+    let response = renew(&stream, request).await;
+
+    if let Some(previous) = position.previous.take() {
+        if response.is_ok() {
+            // The shortest TTL is one and a half election timeouts.
+            let limit = stream.interceptor.settings.election_timeout / 2;
+            stream.interceptor.clock.within(limit, previous).await;
+        } else {
+            // An error ends the stream, and would discard the previous response.
+            let _dropped = previous.await;
+        }
+    }
+
+    // Release the memory that was charged for this renewal.
+    stream.caller.permit.keep_only((Arc::strong_count(&stream) - 1) * ALIVE_BYTES);
+    response
+}
+
 /// Responds to one keep-alive. As in etcd, the header is taken before the renewal, so its revision
 /// is never later than the state that the response describes.
 async fn renew(
-    stream: Arc<KeepAliveStream>,
+    stream: &Arc<KeepAliveStream>,
     request: Result<LeaseKeepAliveRequest, Status>,
 ) -> Result<LeaseKeepAliveResponse, Status> {
     let request = request?;
     // Each in-flight renewal holds a reference to the stream, so the reference count gives the
     // number of renewals to charge memory for.
-    stream.caller.permit.keep(Arc::strong_count(&stream) * ALIVE_BYTES).map_err(to_status)?;
+    stream.caller.permit.keep(Arc::strong_count(stream) * ALIVE_BYTES).map_err(to_status)?;
 
     let id = request.id;
     let header = Some(stream.interceptor.status.header());
@@ -151,8 +190,6 @@ async fn renew(
         record.end(Some(refusal));
     }
 
-    // Release the memory that was charged for this renewal.
-    stream.caller.permit.keep_only((Arc::strong_count(&stream) - 1) * ALIVE_BYTES);
     let ttl = renewed?;
     Ok(LeaseKeepAliveResponse { header, id, ttl })
 }

@@ -149,6 +149,13 @@ impl Reads {
 
     /// Fails the readers that timed out before getting a read index, and returns their count.
     pub(crate) fn expire(&mut self, now: Mono, error: &Error) -> usize {
+        // While the disk hangs, abandoned readers would otherwise reach the limit on waiting reads
+        // and block lease renewals, which need no disk.
+        self.ready.retain(|_, replies| {
+            replies.retain(|reply| !reply.is_closed());
+            !replies.is_empty()
+        });
+
         let mut expired = 0;
         let round = self.round.iter_mut().map(|round| &mut round.readers);
         for readers in round.chain(std::iter::once(&mut self.waiting)) {

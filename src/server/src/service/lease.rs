@@ -24,6 +24,7 @@ use detcd_state::apply::Response;
 use detcd_state::apply::operations::Needs;
 use detcd_state::apply::request::Op;
 use detcd_state::mvcc::ResponseSize;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -124,22 +125,20 @@ impl LeaseService {
     /// `TimeoutConnectionLost`, much sooner, if this member receives messages from the leader but
     /// can't dial it. Also fails if the caller lacks permission.
     pub async fn renew(&self, caller: &Caller, id: i64) -> Result<i64> {
+        self.with_timeout(pin!(self.renew_until_decided(caller, id))).await
+    }
+
+    async fn renew_until_decided(&self, caller: &Caller, id: i64) -> Result<i64> {
         self.permissions.check(caller, |authorizer| authorizer.check(&Needs::Lease(id))).await?;
 
         let started = self.context.clock.now();
         let first_leader = self.status.view().leader;
-        let deadline = started + self.context.settings.request_timeout();
         loop {
             self.lifecycle.check_running()?;
             let response = self.keep_alives.enter(id, caller.permit.queue(Work::Renewal, 1));
             match response.await.map_err(|_| Error::Stopped)? {
-                // A member that lags behind can't tell whether the lease was revoked or is not
-                // granted here yet, so it catches up first.
-                Ok(ASK_AGAIN) => match self.consensus.linearizable_barrier().await {
-                    Ok(()) if !self.trusted.read()?.lessor.exists(id) => return Ok(0),
-                    Err(error) if !is_transient(&error) => return Err(error),
-                    Ok(()) | Err(_) => {}
-                },
+                Ok(ASK_AGAIN) if Box::pin(self.is_gone(id)).await? => return Ok(0),
+                Ok(ASK_AGAIN) => {}
                 Ok(ttl) => return Ok(ttl),
                 Err(Error::LeaderChanged) if self.is_unreachable(first_leader, started) => {
                     return Err(Error::TimeoutConnectionLost);
@@ -147,7 +146,7 @@ impl LeaseService {
                 Err(error) if !is_transient(&error) => return Err(error),
                 Err(_) => {}
             }
-            self.pause_for_leader(deadline).await?;
+            self.context.clock.sleep(RETRY_PAUSE).await;
         }
     }
 
@@ -173,24 +172,9 @@ impl LeaseService {
     ) -> Result<api::LeaseTimeToLiveResponse> {
         self.permissions.check_user(caller).await?;
 
-        // Only the leader knows the remaining time.
-        let deadline = self.context.clock.now() + self.context.settings.request_timeout();
+        let found = self.with_timeout(pin!(self.find_time_to_live(request.id))).await?;
         let mut response = api::LeaseTimeToLiveResponse { id: request.id, ..Default::default() };
-        loop {
-            self.lifecycle.check_running()?;
-            match self.ask_time_to_live(request.id).await {
-                Ok(found) => {
-                    found.unwrap_or(Ttls::NOT_FOUND).write_to(&mut response);
-                    break;
-                }
-                Err(error) if !is_transient(&error) => return Err(error),
-                Err(_) if self.is_gone(request.id, deadline).await? => {
-                    Ttls::NOT_FOUND.write_to(&mut response);
-                    break;
-                }
-                Err(_) => self.pause_for_leader(deadline).await?,
-            }
-        }
+        found.unwrap_or(Ttls::NOT_FOUND).write_to(&mut response);
 
         if request.keys && response.granted_ttl > 0 {
             // A lease's attached keys are replicated, so this member can list them once it has
@@ -207,18 +191,47 @@ impl LeaseService {
         Ok(response)
     }
 
-    /// Whether this member can prove by `deadline` that a lease does not exist. A leader with a
-    /// slow disk may take too long to do so, because it applies entries late.
-    async fn is_gone(&self, id: i64, deadline: Mono) -> Result<bool> {
-        let now = self.context.clock.now();
-        if now >= deadline || self.trusted.read()?.lessor.exists(id) {
-            return Ok(false);
-        }
+    /// Asks the leader, which alone knows the remaining time, until there is an answer.
+    async fn find_time_to_live(&self, id: i64) -> Result<Option<Ttls>> {
+        loop {
+            self.lifecycle.check_running()?;
+            let found = tokio::select! {
+                biased;
+                found = self.ask_time_to_live(id) => found,
+                () = self.leader_timeout(self.status.view().leader) => Err(Error::LeaderChanged),
+            };
+            if !found.as_ref().is_err_and(is_transient) {
+                return found;
+            }
 
-        let barrier = self.consensus.linearizable_barrier();
-        let has_caught_up =
-            self.context.clock.within(deadline - now, barrier).await == Some(Ok(()));
-        Ok(has_caught_up && !self.trusted.read()?.lessor.exists(id))
+            let exists_here = self.trusted.read()?.lessor.exists(id);
+            if !exists_here && self.is_gone(id).await? {
+                return Ok(None);
+            }
+            self.context.clock.sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Whether a lease provably does not exist, which only a member that has applied all committed
+    /// entries can tell. Either this member's disk or the leader's may be slow or hung, so the
+    /// first answer counts. Returns false if the caller should retry.
+    async fn is_gone(&self, id: i64) -> Result<bool> {
+        let leader = self.status.view().leader;
+        let ask_leader = async {
+            // Catching up is usually quick, and saves one RPC per lease.
+            self.context.clock.sleep(RETRY_PAUSE).await;
+            self.ask_time_to_live(id).await
+        };
+
+        let is_gone = tokio::select! {
+            biased;
+            caught_up = self.consensus.linearizable_barrier() => {
+                caught_up.and_then(|()| Ok(!self.trusted.read()?.lessor.exists(id)))
+            }
+            Ok(found) = ask_leader => Ok(found.is_none()),
+            () = self.leader_replaced(leader) => Ok(false),
+        };
+        if is_gone.as_ref().is_err_and(is_transient) { Ok(false) } else { is_gone }
     }
 
     /// The keys of a lease, or `None` if it does not exist, and their size in a response.
@@ -252,12 +265,7 @@ impl LeaseService {
         let leader = self.status.view().leader;
         let (mut client, header) = self.peers.client(leader).ok_or(Error::NoLeader)?;
         let request = PeerLeaseTimeToLiveRequest { header: Some(header), id };
-        let response = tokio::select! {
-            biased;
-            response = client.lease_time_to_live(request) => response,
-            () = self.leader_timeout(leader) => return Err(Error::LeaderChanged),
-        };
-
+        let response = client.lease_time_to_live(request).await;
         let response = response.map_err(|_| Error::LeaderChanged)?.into_inner();
         if !response.found {
             return Ok(None);
@@ -340,22 +348,27 @@ impl LeaseService {
     }
 
     /// Completes when a call to `leader` should be abandoned: after two election timeouts, or soon
-    /// after another member has become the leader. (A leader of 0 means that none is known.)
+    /// after another member has become the leader.
     async fn leader_timeout(&self, leader: NodeId) {
-        let until = self.context.clock.now() + 2 * self.context.settings.election_timeout;
-        while self.context.clock.now() < until && [0, leader].contains(&self.status.view().leader) {
+        let limit = 2 * self.context.settings.election_timeout;
+        self.context.clock.within(limit, self.leader_replaced(leader)).await;
+    }
+
+    /// Completes soon after another member has become the leader. A leader of 0 means that none is
+    /// known.
+    async fn leader_replaced(&self, leader: NodeId) {
+        while [0, leader].contains(&self.status.view().leader) {
             self.context.clock.sleep(RETRY_PAUSE).await;
         }
     }
 
-    /// Waits before the leader is asked again. Returns an error once the deadline has passed.
-    async fn pause_for_leader(&self, deadline: Mono) -> Result<()> {
-        if self.context.clock.now() >= deadline {
-            let known = self.status.view().leader != 0;
-            return Err(if known { Error::Timeout } else { Error::NoLeader });
+    /// Fails `request` after the request timeout, whether it waits for a leader or for a disk.
+    async fn with_timeout<T>(&self, request: impl Future<Output = Result<T>>) -> Result<T> {
+        match self.context.clock.within(self.context.settings.request_timeout(), request).await {
+            Some(result) => result,
+            None if self.status.has_leader() => Err(Error::Timeout),
+            None => Err(Error::NoLeader),
         }
-        self.context.clock.sleep(RETRY_PAUSE).await;
-        Ok(())
     }
 }
 

@@ -79,21 +79,27 @@ impl WatchService {
     /// Sends events to lagging watchers, and progress notifications, until the server stops. Yields
     /// between steps, with writers going first.
     pub async fn catch_up(self: Arc<Self>) {
+        // Catch-up may wait for the disk, which must not delay other watchers' notifications.
+        futures::future::join(self.run_progress_timer(), self.run_catch_up()).await;
+    }
+
+    async fn run_catch_up(&self) {
+        loop {
+            self.watchers.woken().await;
+            self.catch_up_all().await;
+        }
+    }
+
+    async fn run_progress_timer(&self) {
         // A new watcher's first progress notification is not due for a full interval, so sleeping
         // this long cannot delay it.
         let pause = self.watchers.hub().progress_interval().clamp(CHECK_MIN, CHECK_MAX);
         let mut check_at: Mono = self.context.clock.now() + pause;
         let mut events = 0;
         loop {
-            let timer = self.context.clock.sleep_until(check_at);
-            tokio::select! {
-                biased;
-                () = timer => {
-                    check_at = self.notify_progress(pause);
-                    self.measure(&mut events);
-                }
-                () = self.watchers.woken() => self.catch_up_all().await,
-            }
+            self.context.clock.sleep_until(check_at).await;
+            check_at = self.notify_progress(pause);
+            self.measure(&mut events);
         }
     }
 

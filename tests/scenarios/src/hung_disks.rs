@@ -1,0 +1,92 @@
+//! Streams and probes on a member whose disk hangs.
+
+use crate::support::{put_keys, restart_and_wait};
+use sim_scenario::*;
+
+#[test]
+fn hung_follower_reports_a_revoked_lease_and_keeps_renewing_others() {
+    Scenario::new().run(async |cluster| {
+        cluster.move_leader(0).await.unwrap();
+        let client = cluster.client(1).with_timeout(secs(1));
+        let revoked = client.grant(10).await.unwrap();
+        let kept = client.grant(10).await.unwrap();
+        let stream = client.keep_alive_stream().await.unwrap();
+
+        cluster.freeze_disk(1);
+        cluster.client(2).revoke(revoked).await.unwrap();
+
+        for _ in 0..5 {
+            assert_eq!(stream.renew(revoked).await.unwrap(), 0);
+            assert_eq!(stream.renew(kept).await.unwrap(), 10);
+            sleep(secs(3)).await;
+        }
+    });
+}
+
+/// The revocation can be neither committed nor ruled out, so no member knows the lease's fate.
+#[test]
+fn undecidable_renewal_times_out_without_blocking_its_stream() {
+    Scenario::new().run(async |cluster| {
+        let client = cluster.client(1);
+        let revoked = client.grant(10).await.unwrap();
+        let kept = client.grant(10).await.unwrap();
+        let stream = client.keep_alive_stream().await.unwrap();
+        sleep(millis(100)).await;
+
+        for member in cluster.members() {
+            cluster.freeze_disk(member);
+        }
+        client.with_timeout(secs(1)).revoke(revoked).await.unwrap_err();
+        let same_stream = stream.clone();
+        let undecided = cluster.spawn(async move { same_stream.renew(revoked).await });
+        sleep(millis(100)).await;
+
+        assert_eq!(timeout(secs(1), stream.renew(kept)).await.unwrap().unwrap(), 10);
+        assert_eq!(undecided.await.unwrap_err(), "etcdserver: request timed out");
+    });
+}
+
+#[test]
+fn readyz_fails_on_members_whose_wal_is_frozen() {
+    Scenario::new().run(async |cluster| {
+        cluster.move_leader(0).await.unwrap();
+        sleep(secs(1)).await;
+        let status = async |member, path| cluster.client(member).http_get(path).await.unwrap().0;
+
+        cluster.freeze_disk(0);
+        cluster.freeze_disk(1);
+        cluster.client(2).put("k", "v").await.unwrap_err();
+        sleep(secs(4)).await;
+        for member in [0, 1] {
+            assert_eq!(status(member, "/readyz").await, 503);
+            assert_eq!(status(member, "/livez").await, 200);
+        }
+
+        cluster.heal().await;
+        assert_eq!(status(0, "/readyz").await, 200);
+    });
+}
+
+#[test]
+fn watcher_that_waits_for_the_disk_does_not_delay_progress_notifications() {
+    let scenario = Scenario::new().flag("snapshot-count", 10).flag("resident-bytes", 0);
+    scenario.flag("watch-progress-notify-interval", "1s").run(async |cluster| {
+        let client = cluster.client(1);
+        put_keys(&client, 40).await;
+        restart_and_wait(&cluster, 1).await;
+        let request = pb::WatchCreateRequest {
+            key: "idle".into(),
+            progress_notify: true,
+            ..Default::default()
+        };
+        let mut idle = client.watch_with(request).await.unwrap();
+
+        cluster.freeze_disk(1);
+        let mut replay = client.watch_from("key/", 1).await.unwrap();
+        assert!(timeout(millis(500), replay.next()).await.is_none());
+
+        for _ in 0..3 {
+            assert!(timeout(secs(3), idle.next_response()).await.unwrap().is_ok());
+        }
+    });
+}
