@@ -29,7 +29,7 @@ const EXPECTED: [(&str, Expected); 10] = [
     ("known-slow-majority", expected(0, 0..1, 15..28)),
     ("known-stalled-leader", expected(1, 0..1, 0..3)),
     ("stalls-and-cut-links", expected(2, 0..1, 0..4)),
-    ("stalls-in-turn", expected(2, 0..1, 0..4)),
+    ("stalls-in-turn", expected(1, 0..1, 0..4)),
 ];
 
 const fn expected(

@@ -37,17 +37,17 @@ impl HangDetector {
         }
     }
 
-    /// Records the age of the oldest outstanding disk operation, and returns it if the disk is
-    /// hung. Must be called on every tick.
+    /// Records the age of the oldest outstanding disk operation, and returns how long it has been
+    /// blocking writes. Must be called on every tick.
     ///
-    /// A slow operation counts as a hang only if writes are blocked. For example, an idle member
+    /// A slow operation counts only if writes are blocked. For example, an idle member
     /// still serves reads while its volume is frozen for a snapshot.
     pub(super) fn observe(
         &mut self,
         now: Mono,
         oldest_age: Duration,
         are_writes_held_up: bool,
-    ) -> Option<Duration> {
+    ) -> Duration {
         if now - self.observed_at > self.election_timeout {
             self.running_since = now;
         }
@@ -60,8 +60,12 @@ impl HangDetector {
         }
         self.longest_wait = self.longest_wait.max(wait);
 
-        let limit = HANG_MIN.max(HANG_ELECTIONS * self.election_timeout);
-        if are_writes_held_up && wait >= limit { Some(wait) } else { None }
+        if are_writes_held_up { wait } else { Duration::ZERO }
+    }
+
+    /// Whether peers should stop counting on a disk that has blocked writes for this long.
+    pub(super) fn is_hang(&self, wait: Duration) -> bool {
+        wait >= HANG_MIN.max(HANG_ELECTIONS * self.election_timeout)
     }
 
     /// The longest wait of the last five to ten election timeouts.
@@ -85,13 +89,14 @@ mod tests {
     #[test]
     fn hang_is_detected_when_a_slow_operation_blocks_writes() {
         let mut detector = HangDetector::new(secs(1), at(0));
-        assert_eq!(detector.observe(at(1), secs(1), true), None);
-        assert_eq!(detector.observe(at(2), secs(2), true), None);
-        assert_eq!(detector.observe(at(3), secs(3), false), None);
-        assert_eq!(detector.observe(at(4), secs(4), true), Some(secs(4)));
+        assert_eq!(detector.observe(at(1), secs(1), true), secs(1));
+        assert_eq!(detector.observe(at(2), secs(2), true), secs(2));
+        assert_eq!(detector.observe(at(3), secs(3), false), secs(0));
+        assert_eq!(detector.observe(at(4), secs(4), true), secs(4));
+        assert!(detector.is_hang(secs(3)) && !detector.is_hang(secs(2)));
 
         for second in 5..10 {
-            assert_eq!(detector.observe(at(second), secs(0), true), None);
+            assert_eq!(detector.observe(at(second), secs(0), true), secs(0));
             assert_eq!(detector.recent_wait(), secs(4));
         }
         detector.observe(at(10), secs(0), false);
@@ -101,7 +106,7 @@ mod tests {
     #[test]
     fn process_pause_is_not_a_disk_hang() {
         let mut detector = HangDetector::new(secs(1), at(0));
-        assert_eq!(detector.observe(at(60), secs(60), true), None);
+        assert_eq!(detector.observe(at(60), secs(60), true), secs(0));
         assert_eq!(detector.recent_wait(), secs(0));
     }
 }

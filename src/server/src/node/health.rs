@@ -25,10 +25,9 @@ const REPORTS_PER_ELECTION: u32 = 3;
 const RETRY_ELECTIONS: u32 = 5;
 /// How long a member's report still reflects a probe's latency, in election timeouts.
 const PROBE_VALID_ELECTIONS: u32 = 3;
-/// How long a member keeps reporting that it lost leadership because of its disk. Each new leader
-/// renews all leases with a TTL of up to five minutes, so they expire only if leadership is stable
-/// for longer. A leader with a hung disk ignores this report.
-const STALL_MEMORY: Duration = Duration::from_secs(600);
+/// The cooldown after an optional transfer, in lease checkpoint intervals. Within one interval
+/// under a stable leader, every unrenewed lease either expires or has its remaining TTL logged.
+const COOLDOWN_INTERVALS: u32 = 2;
 
 /// The health monitor's dependencies.
 pub(crate) struct HealthHandles {
@@ -46,8 +45,8 @@ pub(crate) struct HealthMonitor {
     handles: HealthHandles,
     pub(super) unsynced: UnsyncedWrites,
     hangs: HangDetector,
-    /// How long the disk has been hung, if it is.
-    disk_hang: Option<Duration>,
+    /// How long the disk has been blocking writes.
+    disk_wait: Duration,
     /// The last applied entry, and when apply was last seen to make progress or to be idle.
     applied: Index,
     applied_at: Mono,
@@ -55,8 +54,11 @@ pub(crate) struct HealthMonitor {
     shortest_timeout: Duration,
     reported_at: Mono,
     last_transfer: Option<Transfer>,
-    /// When this member last started a leadership transfer because of its disk.
-    stalled_as_leader_at: Option<Mono>,
+    /// The end of the last cooldown that this member started. It reports only its own, because
+    /// relaying a remaining time between members would extend it by each message's delay.
+    own_cooldown_end: Mono,
+    /// The end of the last cooldown that any member started.
+    cooldown_end: Mono,
     disk_probe: Option<DiskProbe>,
 }
 
@@ -70,6 +72,7 @@ struct DiskProbe {
 /// An automatic leadership transfer.
 struct Transfer {
     target: NodeId,
+    reason: Reason,
     began_at: Mono,
     /// Whether the target has caught up at some point, and so was told to campaign.
     has_caught_up: bool,
@@ -83,13 +86,14 @@ impl HealthMonitor {
             handles,
             unsynced: UnsyncedWrites::default(),
             hangs: HangDetector::new(election_timeout, now),
-            disk_hang: None,
+            disk_wait: Duration::ZERO,
             applied: 0,
             applied_at: now,
             shortest_timeout: election_timeout,
             reported_at: now,
             last_transfer: None,
-            stalled_as_leader_at: None,
+            own_cooldown_end: now,
+            cooldown_end: now,
             disk_probe: None,
         }
     }
@@ -101,23 +105,31 @@ impl HealthMonitor {
 
     /// Must be called at each tick.
     pub(super) fn tick(&mut self, core: &mut RaftCore, now: Mono) {
-        let is_log_stalled = self.observe_log(now);
+        self.observe_log(now);
         self.observe_disk(core, now);
+
+        if !core.is_leader() {
+            self.disk_probe = None;
+            if self.last_transfer.take().is_some_and(|transfer| transfer.reason.is_optional()) {
+                self.start_cooldown(core, now);
+            }
+        }
 
         let report_interval = self.shortest_timeout / REPORTS_PER_ELECTION;
         let is_report_due = now - self.reported_at >= report_interval;
         if is_report_due {
             self.reported_at = now;
-            self.report_health(now);
+            self.report_health(core, now);
+            self.observe_cooldowns(core, now);
         }
 
         if !core.is_leader() {
-            self.last_transfer = None;
-            self.disk_probe = None;
             return;
         }
 
-        let retry_time = RETRY_ELECTIONS * self.handles.context.settings.election_timeout;
+        let election_timeout = self.handles.context.settings.election_timeout;
+        let is_log_stalled = self.unsynced.sync_time(now) >= election_timeout;
+        let retry_time = RETRY_ELECTIONS * election_timeout;
         self.last_transfer.take_if(|transfer| now - transfer.began_at >= retry_time);
 
         if self.last_transfer.is_some() {
@@ -129,8 +141,8 @@ impl HealthMonitor {
         }
     }
 
-    /// Returns whether the WAL is stalled, and updates the metrics and the flight recording.
-    fn observe_log(&self, now: Mono) -> bool {
+    /// Records a WAL stall in the metrics and the flight recording.
+    fn observe_log(&self, now: Mono) {
         let context = &self.handles.context;
         context.metrics.wal_stall_seconds.set(self.unsynced.sync_time(now).as_secs() as i64);
 
@@ -138,7 +150,6 @@ impl HealthMonitor {
         if let Some(outstanding) = stall {
             context.recorder.record(&recorder::Event::SyncStalled { outstanding });
         }
-        stall.is_some()
     }
 
     /// Checks for a hung disk.
@@ -158,21 +169,38 @@ impl HealthMonitor {
 
         let oldest = self.handles.disk.as_ref().and_then(|disk| disk.oldest());
         let oldest_age = oldest.map_or(Duration::ZERO, |operation| operation.age);
-        self.disk_hang = self.hangs.observe(now, oldest_age, are_writes_held_up);
+        self.disk_wait = self.hangs.observe(now, oldest_age, are_writes_held_up);
     }
 
-    fn report_health(&self, now: Mono) {
+    fn start_cooldown(&mut self, core: &RaftCore, now: Mono) {
+        let interval = self.handles.context.settings.lease_checkpoint_interval;
+        self.own_cooldown_end = now + COOLDOWN_INTERVALS * interval;
+        self.cooldown_end = self.own_cooldown_end;
+        self.report_health(core, now);
+    }
+
+    /// Remembers the cooldowns that peers report, in case those peers fail or restart.
+    fn observe_cooldowns(&mut self, core: &RaftCore, now: Mono) {
+        let longest = COOLDOWN_INTERVALS * self.handles.context.settings.lease_checkpoint_interval;
+        for &voter in &core.conf_state().voters {
+            let left_ms = self.handles.peers.health(voter).map_or(0, |health| health.cooldown_ms);
+            let left = Duration::from_millis(left_ms).min(longest);
+            self.cooldown_end = self.cooldown_end.max(now + left);
+        }
+    }
+
+    fn report_health(&self, core: &RaftCore, now: Mono) {
         let space = &self.handles.space;
         let is_serving = self.handles.lifecycle.member_state() == MemberState::Serving;
-        let is_disk_hanging = self.disk_hang.is_some();
-        let stalled_at = self.stalled_as_leader_at;
+        let is_disk_hanging = self.hangs.is_hang(self.disk_wait);
 
         self.handles.peers.broadcast_health(&HealthReport {
             can_lead: is_serving && !space.lacks_space() && !is_disk_hanging,
             is_disk_hanging,
             disk_wait_ms: self.hangs.recent_wait().as_millis() as u64,
-            reached: self.handles.peers.reached(),
-            has_stalled_as_leader: stalled_at.is_some_and(|at| now - at < STALL_MEMORY),
+            reached: self.handles.peers.reached(self.shortest_timeout),
+            voters: core.conf_state().voters.iter().copied().collect(),
+            cooldown_ms: (self.own_cooldown_end.max(now) - now).as_millis() as u64,
         });
     }
 
@@ -207,9 +235,9 @@ impl HealthMonitor {
             return;
         }
 
-        let situation = self.situation(core, is_log_overtaken);
+        let situation = self.situation(core, now, is_log_overtaken);
         let Some((target, reason)) = succession::choose(&situation) else { return };
-        if reason == Reason::VoterLost && !self.probe_disk(core, target, now) {
+        if !is_log_overtaken && !self.probe_disk(core, target, now) {
             return;
         }
 
@@ -218,10 +246,7 @@ impl HealthMonitor {
         self.handles.context.recorder.record(&event);
 
         core.transfer_leader(target).expect("leader should be able to transfer to a voter");
-        self.last_transfer = Some(Transfer { target, began_at: now, has_caught_up: false });
-        if reason != Reason::VoterLost {
-            self.stalled_as_leader_at = Some(now);
-        }
+        self.last_transfer = Some(Transfer { target, reason, began_at: now, has_caught_up: false });
     }
 
     /// Makes `target` fsync an empty entry, and returns whether it has recently done so. Otherwise
@@ -243,7 +268,7 @@ impl HealthMonitor {
     }
 
     /// This leader's view of itself and the other voters.
-    fn situation(&self, core: &RaftCore, is_log_overtaken: bool) -> Situation {
+    fn situation(&self, core: &RaftCore, now: Mono, is_log_overtaken: bool) -> Situation {
         let peers = &self.handles.peers;
         let mut others = Vec::new();
         for (id, progress) in core.progress() {
@@ -252,19 +277,27 @@ impl HealthMonitor {
             }
             others.push(Voter {
                 id,
-                is_current: !progress.is_recovering && progress.matched >= core.commit_index(),
-                election_timeout_ms: core.election_timeout_ms(id),
+                is_current: peers.is_in_contact(id)
+                    && !progress.is_recovering
+                    && progress.matched >= core.commit_index(),
+                election_timeout: Duration::from_millis(core.election_timeout_ms(id)),
                 silence: peers.silence(id).unwrap_or(Duration::MAX),
-                connected_for: if peers.is_in_contact(id) { peers.connected_for(id) } else { None },
                 health: peers.health(id),
             });
+        }
+
+        // A WAL write may take several disk operations, or wait for free space.
+        let mut disk_wait = self.disk_wait;
+        if is_log_overtaken {
+            disk_wait = disk_wait.max(self.unsynced.sync_time(now));
         }
 
         Situation {
             leader: core.id(),
             election_timeout: self.handles.context.settings.election_timeout,
             is_log_overtaken,
-            disk_hang: self.disk_hang,
+            disk_wait,
+            is_cooling_down: now < self.cooldown_end,
             others,
         }
     }

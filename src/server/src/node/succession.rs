@@ -1,21 +1,15 @@
 //! Decides whether another member would be a better leader. Performs no I/O.
 //!
-//! A leader can be degraded in two ways: its disk is much slower than its peers', or it has lost
-//! the link to a voter. Handling these separately could cause leader flapping, because the member
-//! that reaches all others may be the one with the slow disk. [`choose`] therefore handles both
-//! with a single order of preference:
+//! A transfer is *required* if the leader cannot do its job: its disk has blocked writes for two
+//! election timeouts, or it cannot reach a quorum of working disks.
 //!
-//! 1. a member that reaches a quorum of working disks,
-//! 2. then one with a fast disk,
-//! 3. then the one that reaches the most voters.
+//! A transfer is *optional* if the leader is merely degraded, by a slow fsync or a failed link.
+//! Every new leader resets lease TTLs, so an optional transfer starts a cluster-wide cooldown in
+//! which there is no other. It also never picks a member with a longer election timeout, which is
+//! how operators keep a remote member from leading.
 //!
-//! Each transfer picks a leader that ranks higher in this order, so leadership converges. A fault
-//! that affects all members equally causes no transfer.
-//!
-//! A disk that stalls intermittently appears healthy between stalls. A member that recently stepped
-//! down because of its disk therefore takes over only from a leader that is hung or unable to
-//! commit. Such a leader must always step down, so leadership keeps moving if each successive
-//! leader's disk hangs.
+//! In both cases the successor must not have the leader's problem, so a fault that affects all
+//! members equally causes no transfer.
 
 use detcd_proto::raftpb::{HealthReport, ReachedMember};
 use detcd_raft::{NodeId, majority};
@@ -26,6 +20,9 @@ use std::time::Duration;
 /// A peer's disk counts as better only if it is this many times as fast. Similar disks differ by
 /// less, even when one of them needs four fsyncs to start a new WAL segment.
 pub(super) const FASTER_FACTOR: u32 = 5;
+/// A transfer is required once the disk has blocked writes for this many election timeouts. By
+/// then, etcd's followers would have replaced their leader too.
+const BLOCKED_ELECTIONS: u32 = 2;
 /// A voter is considered lost after this many election timeouts without a message from it.
 const LOST_ELECTIONS: u32 = 3;
 /// A link is considered stable after being up for this many election timeouts, so that a flapping
@@ -36,23 +33,23 @@ const STEADY_ELECTIONS: u32 = 6;
 pub(super) struct Situation {
     pub(super) leader: NodeId,
     pub(super) election_timeout: Duration,
-    /// Whether the leader's WAL is stalled while its followers commit much faster without it.
+    /// Whether the cluster has made an optional transfer recently.
+    pub(super) is_cooling_down: bool,
+    /// How long the leader's disk has been blocking writes.
+    pub(super) disk_wait: Duration,
+    /// Whether the followers have just committed an entry much faster without the leader.
     pub(super) is_log_overtaken: bool,
-    /// How long the leader's disk has been hung, if it is.
-    pub(super) disk_hang: Option<Duration>,
     pub(super) others: Vec<Voter>,
 }
 
 /// The leader's view of another voter.
 pub(super) struct Voter {
     pub(super) id: NodeId,
-    /// Whether the voter has all committed entries, and so can take over quickly.
+    /// Whether the voter is connected and has all committed entries.
     pub(super) is_current: bool,
-    pub(super) election_timeout_ms: u64,
+    pub(super) election_timeout: Duration,
     /// The time since its last message.
     pub(super) silence: Duration,
-    /// How long it has been continuously connected, or `None` if it is silent or down.
-    pub(super) connected_for: Option<Duration>,
     /// `None` if it is silent, or runs version 0.5.
     pub(super) health: Option<HealthReport>,
 }
@@ -60,9 +57,17 @@ pub(super) struct Voter {
 /// The reason for a leadership transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reason {
-    LogStalled,
     DiskHangs,
+    QuorumLost,
+    LogStalled,
     VoterLost,
+}
+
+impl Reason {
+    /// Whether the transfer is subject to the cooldown, and starts one.
+    pub(super) fn is_optional(self) -> bool {
+        matches!(self, Reason::LogStalled | Reason::VoterLost)
+    }
 }
 
 impl fmt::Display for Reason {
@@ -70,6 +75,7 @@ impl fmt::Display for Reason {
         f.write_str(match self {
             Reason::LogStalled => "this member's WAL is stalled and its peers are faster",
             Reason::DiskHangs => "a hung disk on this member is blocking writes",
+            Reason::QuorumLost => "this member cannot reach a quorum of working disks",
             Reason::VoterLost => {
                 "this member has lost contact with a voter that the successor can reach"
             }
@@ -79,12 +85,10 @@ impl fmt::Display for Reason {
 
 /// The voter that should take over, and why. `None` if the leader should stay.
 pub(super) fn choose(situation: &Situation) -> Option<(NodeId, Reason)> {
-    for reason in [Reason::LogStalled, Reason::DiskHangs, Reason::VoterLost] {
+    for reason in [Reason::DiskHangs, Reason::QuorumLost, Reason::LogStalled, Reason::VoterLost] {
         let better = situation.others.iter().filter(|voter| situation.is_better(voter, reason));
-
-        // Operators give a member a long election timeout to keep it from leading.
         let best = better.max_by_key(|voter| {
-            (situation.reached_by(voter).count(), Reverse(voter.election_timeout_ms))
+            (Reverse(voter.election_timeout), situation.reached_by(voter).count())
         });
         if let Some(voter) = best {
             return Some((voter.id, reason));
@@ -93,117 +97,110 @@ pub(super) fn choose(situation: &Situation) -> Option<(NodeId, Reason)> {
     None
 }
 
+impl Voter {
+    fn is_disk_hanging(&self) -> bool {
+        self.health.as_ref().is_some_and(|health| health.is_disk_hanging)
+    }
+}
+
 impl Situation {
     /// Whether `reason` applies to the leader, and would not apply to `voter`.
     fn is_better(&self, voter: &Voter, reason: Reason) -> bool {
-        if !voter.is_current || voter.connected_for.is_none() {
+        let Some(health) = &voter.health else { return false };
+        if !voter.is_current || !health.can_lead {
             return false;
         }
-        let Some(health) = &voter.health else {
-            // For a member running 0.5, only its log progress is known.
-            return reason == Reason::LogStalled && self.is_log_overtaken;
-        };
-        if !health.can_lead {
+
+        let has_longer_timeout = voter.election_timeout > self.election_timeout;
+        if reason.is_optional() && (self.is_cooling_down || has_longer_timeout) {
             return false;
         }
 
         match reason {
-            Reason::LogStalled => {
-                self.is_log_overtaken
-                    && !health.has_stalled_as_leader
-                    && self.has_quorum_without_leader(voter)
+            Reason::DiskHangs => {
+                self.disk_wait >= BLOCKED_ELECTIONS * self.election_timeout
+                    && self.has_faster_quorum(voter)
             }
-            Reason::DiskHangs => self.disk_hang.is_some_and(|hang| {
-                is_much_faster(health, hang) && self.has_faster_quorum(voter, hang)
-            }),
+            Reason::LogStalled => self.is_log_overtaken && self.has_faster_quorum(voter),
+            Reason::QuorumLost => {
+                !self.can_commit() && self.has_quorum(voter, |member| self.is_steady(member))
+            }
             Reason::VoterLost => {
-                // If the leader can't commit, any better-connected successor is an improvement.
-                let can_commit = self.is_quorum(self.leader_reach_count());
-                self.has_better_links(voter) && (!can_commit || self.would_stay(voter, health))
+                Duration::from_millis(health.disk_wait_ms) < self.election_timeout / 3
+                    && self.reconnects_all(voter)
             }
         }
     }
 
-    /// Whether `voter` would remain leader rather than transfer leadership again.
-    fn would_stay(&self, voter: &Voter, health: &HealthReport) -> bool {
-        let has_fast_disk = Duration::from_millis(health.disk_wait_ms) < self.election_timeout / 3;
-        has_fast_disk && !health.has_stalled_as_leader && !self.is_outreached(voter)
+    /// Whether `voter` belongs to a quorum of disks that are much faster than the leader's.
+    fn has_faster_quorum(&self, voter: &Voter) -> bool {
+        self.is_much_faster(voter.id)
+            && self.has_quorum(voter, |member| self.is_much_faster(member.id))
     }
 
-    /// Whether `voter` could win an election and commit without the leader's disk.
-    fn has_quorum_without_leader(&self, voter: &Voter) -> bool {
-        self.is_quorum(self.reached_by(voter).filter(|member| member.id != self.leader).count())
+    fn is_much_faster(&self, id: NodeId) -> bool {
+        // Without a report from a member, rely on the successor, which has not seen its disk hang.
+        let health = self.other(id).and_then(|other| other.health.as_ref());
+        let wait = Duration::from_millis(health.map_or(0, |health| health.disk_wait_ms));
+        id != self.leader && (self.is_log_overtaken || wait <= self.disk_wait / FASTER_FACTOR)
     }
 
-    /// Whether `voter` reaches a quorum of disks much faster than the leader's, which has been hung
-    /// for `hang`. If two disks stall together, the second is not reported as hung immediately.
-    fn has_faster_quorum(&self, voter: &Voter, hang: Duration) -> bool {
-        let faster = self.reached_by(voter).filter(|member| {
-            let other = self.others.iter().find(|other| other.id == member.id);
-            let health = other.and_then(|other| other.health.as_ref());
-            // If the leader has no health report from a member, rely on `voter`, which can reach
-            // that member and has not seen its disk hang.
-            member.id != self.leader && health.is_none_or(|health| is_much_faster(health, hang))
-        });
-        self.is_quorum(faster.count())
+    /// Whether `voter` has a stable link to every voter with a working disk that is known to be
+    /// running, including one that the leader has lost.
+    fn reconnects_all(&self, voter: &Voter) -> bool {
+        let has_link = |id| self.reached_by(voter).any(|it| it.id == id && self.is_steady(it));
+        let mut running = self.others.iter().flat_map(|other| self.reached_by(other));
+
+        self.others.iter().any(|other| self.is_lost(other) && has_link(other.id))
+            && self.working_followers().all(|other| other.id == voter.id || has_link(other.id))
+            && running.all(|member| member.id == voter.id || has_link(member.id))
     }
 
-    /// Whether `voter` has stable links to more voters than the leader does, including one that the
-    /// leader has lost.
-    fn has_better_links(&self, voter: &Voter) -> bool {
-        let steady_time = STEADY_ELECTIONS * self.election_timeout;
-        let steady: Vec<NodeId> = self
-            .reached_by(voter)
-            .filter(|member| Duration::from_millis(member.connected_ms) >= steady_time)
-            .map(|member| member.id)
-            .collect();
-
-        let is_steady_with_leader = voter.connected_for.is_some_and(|time| time >= steady_time);
-        // Neither count includes the member itself, and `steady` includes the leader.
-        let reaches_more = steady.len() > self.leader_reach_count();
-        let reaches_lost_voter =
-            self.others.iter().any(|other| self.is_lost(other) && steady.contains(&other.id));
-
-        is_steady_with_leader && reaches_more && reaches_lost_voter
-    }
-
-    /// Whether another eligible voter reaches more voters than `voter`. Its disk may be slow now,
-    /// but that can change with its next report.
-    fn is_outreached(&self, voter: &Voter) -> bool {
-        let reach_count = self.reached_by(voter).count();
-        self.others.iter().any(|other| {
-            let can_lead = other.health.as_ref().is_some_and(|health| health.can_lead);
-            can_lead && self.reached_by(other).count() > reach_count
-        })
+    /// Whether `voter` forms a quorum with those of its peers for which `counts` holds.
+    fn has_quorum(&self, voter: &Voter, counts: impl Fn(&ReachedMember) -> bool) -> bool {
+        let peer_count = self.reached_by(voter).filter(|member| counts(member)).count();
+        peer_count + 1 >= majority(self.configuration_of(voter).len())
     }
 
     /// The other voters with working disks that `voter` receives messages from.
     fn reached_by<'a>(&'a self, voter: &'a Voter) -> impl Iterator<Item = &'a ReachedMember> {
+        let voters = self.configuration_of(voter);
         let reached = voter.health.iter().flat_map(|health| &health.reached);
-        reached.filter(|member| {
-            member.id == self.leader || self.others.iter().any(|other| other.id == member.id)
+        reached.filter(move |member| {
+            voters.contains(&member.id)
+                && !self.other(member.id).is_some_and(Voter::is_disk_hanging)
         })
     }
 
-    /// The number of other voters with working disks that the leader still reaches.
-    fn leader_reach_count(&self) -> usize {
-        let reached = self.others.iter().filter(|voter| !self.is_lost(voter));
-        reached.filter(|voter| voter.health.as_ref().is_none_or(|it| !it.is_disk_hanging)).count()
+    /// The voters whose votes `voter` would count. They may differ from the leader's, because a
+    /// leader with a hung disk can commit a membership change but not apply it.
+    fn configuration_of(&self, voter: &Voter) -> Vec<NodeId> {
+        match &voter.health {
+            Some(health) if !health.voters.is_empty() => health.voters.clone(),
+            _ => self.others.iter().map(|other| other.id).chain([self.leader]).collect(),
+        }
+    }
+
+    fn can_commit(&self) -> bool {
+        self.working_followers().count() + 1 >= majority(self.others.len() + 1)
+    }
+
+    /// The other voters with working disks that the leader still reaches.
+    fn working_followers(&self) -> impl Iterator<Item = &Voter> {
+        self.others.iter().filter(|voter| !self.is_lost(voter) && !voter.is_disk_hanging())
     }
 
     fn is_lost(&self, voter: &Voter) -> bool {
         voter.silence >= LOST_ELECTIONS * self.election_timeout
     }
 
-    /// Whether a voter and this many others form a quorum.
-    fn is_quorum(&self, other_count: usize) -> bool {
-        other_count + 1 >= majority(self.others.len() + 1)
+    fn is_steady(&self, link: &ReachedMember) -> bool {
+        Duration::from_millis(link.connected_ms) >= STEADY_ELECTIONS * self.election_timeout
     }
-}
 
-/// Whether the sender of `health` has a much faster disk than one that has hung for this long.
-fn is_much_faster(health: &HealthReport, hang: Duration) -> bool {
-    Duration::from_millis(health.disk_wait_ms) <= hang / FASTER_FACTOR
+    fn other(&self, id: NodeId) -> Option<&Voter> {
+        self.others.iter().find(|other| other.id == id)
+    }
 }
 
 #[cfg(test)]
@@ -221,15 +218,21 @@ mod tests {
             others.push(Voter {
                 id,
                 is_current: true,
-                election_timeout_ms: 1000,
+                election_timeout: Duration::from_secs(1),
                 silence: Duration::ZERO,
-                connected_for: Some(LONG),
                 health: Some(HealthReport { can_lead: true, reached, ..HealthReport::default() }),
             });
         }
 
         let election_timeout = Duration::from_secs(1);
-        Situation { leader: 1, election_timeout, is_log_overtaken: false, disk_hang: None, others }
+        Situation {
+            leader: 1,
+            election_timeout,
+            is_log_overtaken: false,
+            disk_wait: Duration::ZERO,
+            is_cooling_down: false,
+            others,
+        }
     }
 
     impl Situation {
@@ -244,7 +247,7 @@ mod tests {
         fn cut_from_leader(&mut self, id: NodeId) {
             let voter = self.voter(id);
             voter.silence = LONG;
-            voter.connected_for = None;
+            voter.is_current = false;
             voter.health = None;
         }
 
@@ -257,37 +260,40 @@ mod tests {
     }
 
     #[test]
-    fn stalled_leader_chooses_an_eligible_successor() {
+    fn longer_election_timeout_is_a_last_resort_for_required_transfers() {
         let mut situation = cluster(3);
         assert_eq!(choose(&situation), None);
 
         situation.is_log_overtaken = true;
-        situation.voter(3).election_timeout_ms = 5000;
+        situation.voter(3).election_timeout = LONG;
         assert_eq!(choose(&situation), Some((2, Reason::LogStalled)));
 
         situation.health(2).can_lead = false;
-        assert_eq!(choose(&situation), Some((3, Reason::LogStalled)));
-
-        situation.voter(3).is_current = false;
         assert_eq!(choose(&situation), None);
+
+        situation.disk_wait = LONG;
+        assert_eq!(choose(&situation), Some((3, Reason::DiskHangs)));
+
+        situation.health(2).can_lead = true;
+        assert_eq!(choose(&situation), Some((2, Reason::DiskHangs)));
     }
 
     #[test]
-    fn member_without_health_report_takes_over_only_on_a_wal_stall() {
-        let mut situation = cluster(3);
-        situation.cut_from_leader(3);
-        situation.voter(2).health = None;
-        situation.disk_hang = Some(LONG);
+    fn successor_needs_a_quorum_in_its_own_configuration() {
+        let mut situation = cluster(4);
+        situation.disk_wait = LONG;
+        situation.cut_from_leader(4);
+        situation.forget(4);
         assert_eq!(choose(&situation), None);
 
-        situation.is_log_overtaken = true;
-        assert_eq!(choose(&situation), Some((2, Reason::LogStalled)));
+        situation.health(2).voters = vec![1, 2, 3];
+        assert_eq!(choose(&situation), Some((2, Reason::DiskHangs)));
     }
 
     #[test]
     fn hung_leader_keeps_leadership_unless_peer_disks_are_much_faster() {
         let mut situation = cluster(3);
-        situation.disk_hang = Some(Duration::from_secs(5));
+        situation.disk_wait = Duration::from_secs(5);
         situation.health(2).disk_wait_ms = 1500;
         situation.health(3).disk_wait_ms = 4000;
         assert_eq!(choose(&situation), None);
@@ -303,7 +309,7 @@ mod tests {
     fn stalled_leader_stays_if_followers_cannot_reach_each_other() {
         let mut situation = cluster(3);
         situation.is_log_overtaken = true;
-        situation.disk_hang = Some(LONG);
+        situation.disk_wait = LONG;
         situation.forget(2);
         situation.forget(3);
         assert_eq!(choose(&situation), None);
@@ -320,21 +326,21 @@ mod tests {
     }
 
     #[test]
-    fn previously_stalled_member_replaces_only_a_hung_leader() {
+    fn cooldown_allows_only_required_transfers() {
         let mut situation = cluster(3);
         situation.cut_from_leader(3);
-        situation.health(2).has_stalled_as_leader = true;
+        situation.is_cooling_down = true;
         assert_eq!(choose(&situation), None);
 
         situation.is_log_overtaken = true;
         assert_eq!(choose(&situation), None);
 
-        situation.disk_hang = Some(LONG);
+        situation.disk_wait = LONG;
         assert_eq!(choose(&situation), Some((2, Reason::DiskHangs)));
     }
 
     #[test]
-    fn the_second_best_member_takes_over_only_if_the_best_cannot_lead() {
+    fn failed_link_causes_a_transfer_only_to_a_fully_connected_member() {
         let mut situation = cluster(5);
         situation.cut_from_leader(4);
         situation.cut_from_leader(5);
@@ -342,10 +348,7 @@ mod tests {
         assert_eq!(choose(&situation), Some((3, Reason::VoterLost)));
 
         situation.health(3).disk_wait_ms = 900;
-        assert_eq!(choose(&situation), None, "2 would hand over to 3 once that is fast again");
-
-        situation.health(3).can_lead = false;
-        assert_eq!(choose(&situation), Some((2, Reason::VoterLost)));
+        assert_eq!(choose(&situation), None, "2 cannot reach 5");
     }
 
     #[test]
@@ -370,6 +373,6 @@ mod tests {
 
         situation.health(3).is_disk_hanging = true;
         situation.forget(3);
-        assert_eq!(choose(&situation), Some((2, Reason::VoterLost)));
+        assert_eq!(choose(&situation), Some((2, Reason::QuorumLost)));
     }
 }

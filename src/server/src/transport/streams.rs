@@ -236,12 +236,14 @@ impl Peers {
         self.get(id)?.health()
     }
 
-    /// The peers that this member receives messages from, excluding those with a hung disk.
-    pub(crate) fn reached(&self) -> Vec<ReachedMember> {
+    /// The peers that have sent a message within `silence_max`, excluding those with a hung disk.
+    pub(crate) fn reached(&self, silence_max: Duration) -> Vec<ReachedMember> {
+        let now = self.handles.context.clock.now();
         let mut reached = Vec::new();
         for LinkedPeer { peer, .. } in self.lock().values() {
             let is_hanging = peer.health().is_some_and(|health| health.is_disk_hanging);
             if let Some(connected) = peer.connected_for()
+                && peer.activity().heard_at + silence_max >= now
                 && !is_hanging
             {
                 let connected_ms = connected.as_millis() as u64;
