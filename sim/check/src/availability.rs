@@ -4,13 +4,19 @@
 
 use crate::coverage::Coverage;
 use crate::guarantee::{Guarantee, Violation};
-use crate::history::calls::Response;
+use crate::history::calls::{Request, Response};
 use crate::history::refusals::has_no_effect;
 use crate::history::{Call, History, Stream};
-use sim_machine::time::{MILLISECOND, Nanos};
+use detcd_proto::raftpb::request::Op;
+use sim_machine::time::{MILLISECOND, Nanos, SECOND};
 use sim_plan::Plan;
 use sim_plan::availability::{Bounds, LastingCondition, Period, owed};
 use std::ops::Range;
+
+/// The ID of a lease that clients keep renewing although it does not exist.
+pub const MISSING_LEASE: i64 = 404;
+/// The ID of a lease that is granted just before the condition begins, and never renewed.
+pub const ABANDONED_LEASE: i64 = 410;
 
 /// Checks the leaders, calls, leases and watches of a run. Returns the positions in
 /// `history.calls` of the calls that had to succeed; none if the plan has no lasting condition.
@@ -41,9 +47,18 @@ pub fn check(
 
         for tenure in judge.tenures()? {
             owed_calls.extend(judge.check_calls(&tenure)?);
+            judge.check_expiry(&tenure)?;
             for stream in &history.streams {
                 judge.check_stream(&tenure, stream)?;
             }
+        }
+    }
+
+    for call in &history.calls {
+        let is_change = matches!(call.request, Request::MemberAdd(_) | Request::MemberRemove(_));
+        if is_change && call.response().is_none() {
+            let why = "the membership change should have succeeded";
+            return Err(call.breaks(Guarantee::Available, why));
         }
     }
 
@@ -158,7 +173,10 @@ impl Judge<'_> {
                 continue;
             }
 
-            if self.must_serve(leader, member) {
+            let must_renew = matches!(call.request, Request::LeaseKeepAlive(_))
+                && self.period.is_viable
+                && self.period.running.contains(&member);
+            if self.must_serve(leader, member) || must_renew {
                 self.check_success(call)?;
                 owed_calls.push(position);
             } else if !self.period.is_viable && call.error().is_some_and(has_no_effect) {
@@ -175,7 +193,9 @@ impl Judge<'_> {
 
         let why = match call.response() {
             None => "the request should have succeeded".to_string(),
-            Some(Response::LeaseKeepAlive(renewal)) if renewal.ttl <= 0 && could_renew => {
+            Some(Response::LeaseKeepAlive(renewal))
+                if renewal.ttl <= 0 && renewal.id != MISSING_LEASE && could_renew =>
+            {
                 "the lease should not have expired".to_string()
             }
             Some(_) if time.end - time.start > self.call_time => {
@@ -184,6 +204,30 @@ impl Judge<'_> {
             Some(_) => return Ok(()),
         };
         Err(call.breaks(Guarantee::Available, &why))
+    }
+
+    /// Checks that the abandoned lease expires under a stable leader, however slow its disk is.
+    fn check_expiry(&self, tenure: &Tenure) -> Result<(), Violation> {
+        for call in &self.history.calls {
+            let Some(Response::LeaseGrant(grant)) = call.response() else { continue };
+            if grant.id != ABANDONED_LEASE || !self.period.is_viable {
+                continue;
+            }
+
+            // A new leader restarts the TTL once it has applied its first entry, and extends it by
+            // an election timeout. It then commits the expiry, perhaps after another one.
+            let ttl = grant.ttl.unsigned_abs() * SECOND * 10 / 9;
+            let due = tenure.time.start.max(call.context.time().end) + ttl + 3 * self.call_time;
+            let has_expired = self.history.entries.values().any(|entry| {
+                let op = entry.request.as_ref().and_then(|request| request.op.as_ref());
+                entry.at <= due
+                    && matches!(op, Some(Op::LeaseExpire(it)) if it.ids.contains(&grant.id))
+            });
+            if due < tenure.time.end && !has_expired {
+                return Err(call.breaks(Guarantee::Available, "the lease did not expire in time"));
+            }
+        }
+        Ok(())
     }
 
     /// Checks that a watch on all keys stays open and delivers each put's event in time, if its

@@ -53,7 +53,7 @@ fn range(field: &str, slots: i64) -> RangeInclusive<i64> {
         "members" => 1..=MEMBERS_MAX,
         "old_members" => 0..=MEMBERS_MAX,
         "slot" => 0..=MEMBERS_MAX - 1,
-        "member" | "links" | "cuts" | "between" => 0..=slots - 1,
+        "member" | "links" | "cuts" | "between" | "remove" | "long_timeout" => 0..=slots - 1,
         "restored" => 0..=3,
         // Zero would cause a division by zero or an endless run.
         "bytes_per_second" | "piece_bytes" => 1..=1 << 32,

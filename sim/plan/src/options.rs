@@ -513,13 +513,13 @@ impl Options {
     }
 }
 
-/// Picks the number of initial members: 1, 3 or 5.
+/// Picks the number of initial members: 1, 3 or 5, and even sizes too in `availability` mode.
 fn draw_members(rng: &mut SimRng, mode: Mode, size: Size) -> usize {
     // The modes that keep a quorum healthy while other members fail need at least three.
     let weights = match (size, mode) {
         (Size::Small, Mode::Safety | Mode::Lite) => [24, 66, 10],
         (Size::Small, Mode::Liveness) => [0, 85, 15],
-        (_, Mode::Availability) => [0, 75, 25],
+        (_, Mode::Availability) => return 2 + rng.weighted(&[4, 61, 18, 17]),
         (Size::Large, Mode::Safety) => [1, 4, 5],
         (Size::Large, Mode::Lite) => [0, 1, 0],
         (Size::Large, Mode::Liveness) => [0, 1, 1],

@@ -4,7 +4,7 @@
 //! The seed is only used to generate the plan. Each fault class has its own random stream, so
 //! adding a class does not change the others.
 
-use crate::availability::LastingCondition;
+use crate::availability::{LastingCondition, MembershipChange};
 use crate::bounds::{self, MEMBERS_MAX, OutOfRange};
 use crate::clients::{Weights, Workload};
 use crate::fault::describe::targets_trigger;
@@ -401,6 +401,9 @@ impl Plan {
     /// The maximum number of members: the initial members, and those that an action adds.
     pub fn slots(&self) -> usize {
         let mut slots = self.options.members + self.spare_members;
+        if self.condition.as_ref().is_some_and(|it| it.change == Some(MembershipChange::Add)) {
+            slots += 1;
+        }
         for action in self.all_actions() {
             if let Fault::AddMember { slot, .. } | Fault::ReplaceMember { slot, .. } = action.fault
             {
@@ -418,7 +421,9 @@ impl Plan {
 
     /// Whether members are added, updated, removed or replaced.
     pub fn changes_members(&self) -> bool {
-        self.spare_members > 0 || self.has_fault(|fault| fault.kind() == FaultKind::Membership)
+        self.spare_members > 0
+            || self.condition.as_ref().is_some_and(|it| it.change.is_some())
+            || self.has_fault(|fault| fault.kind() == FaultKind::Membership)
     }
 
     /// The actions of the first phase, with those that bring about its lasting condition.

@@ -3,7 +3,9 @@
 
 use super::*;
 use crate::history::{Context, GAVE_UP, requests};
-use detcd_proto::etcdserverpb::{LeaseKeepAliveResponse, PutResponse, ResponseHeader};
+use detcd_proto::etcdserverpb::{
+    LeaseGrantResponse, LeaseKeepAliveResponse, PutResponse, ResponseHeader,
+};
 use sim_machine::time::SECOND;
 use sim_plan::availability::Disk::{Frozen, Healthy};
 use sim_plan::availability::Stalls;
@@ -66,6 +68,24 @@ fn renewed_lease_must_not_expire() {
     let renewal = Call { outcome: Some(Ok(gone)), ..put(1, LATE..LATE) };
 
     assert!(!holds(|history| history.calls = vec![renewal]));
+}
+
+#[test]
+fn member_with_a_hung_disk_must_renew_leases() {
+    let renewal = Call { request: Request::LeaseKeepAlive(Default::default()), ..failed(4, LATE) };
+
+    assert!(!holds(|history| history.calls = vec![renewal]));
+}
+
+#[test]
+fn abandoned_lease_must_expire() {
+    let grant = |ttl| {
+        let response = LeaseGrantResponse { id: ABANDONED_LEASE, ttl, ..Default::default() };
+        Call { outcome: Some(Ok(Response::LeaseGrant(response))), ..put(1, 4..4) }
+    };
+
+    assert!(holds(|history| history.calls = vec![grant(3_600)]));
+    assert!(!holds(|history| history.calls = vec![grant(4)]));
 }
 
 /// The stalls keep m2 at a limit, so it may take long to transfer leadership to m1. Until then, m4

@@ -66,7 +66,9 @@ pub fn start(cluster: &Cluster) {
 
     if let Some(condition) = &cluster.plan().condition {
         let ttl_secs = Bounds::of(condition, &cluster.plan().options).lease_ttl_secs();
-        for member in 0..cluster.members() {
+        cluster.spawn_client(resident::renew_missing_lease);
+        cluster.spawn_client(|caller| resident::operate(caller, condition.clone()));
+        for member in 0..cluster.plan().options.members {
             cluster.spawn_client(|caller| resident::hold_lease(caller, member, ttl_secs));
             cluster.spawn_client(|caller| resident::watch(caller, member));
         }

@@ -72,7 +72,12 @@ impl Member {
         let member = slot.member;
         slot.state().is_old = member < slot.plan.options.old_members;
         slot.state().is_added = member < slot.plan.options.members;
-        let options = Arc::new(slot.plan.options.clone());
+
+        let mut options = slot.plan.options.clone();
+        if let Some(condition) = &slot.plan.condition {
+            options.election_ms = condition.election_ms(member, &options);
+        }
+        let options = Arc::new(options);
         slot.state().options = options.clone();
         slot.state().next_options = options;
         slot.report_crashes();

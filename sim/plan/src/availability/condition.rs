@@ -11,6 +11,13 @@ pub(super) type Link = (usize, usize);
 /// uncheckpointed data reaches a sixteenth of this limit.
 pub(super) const DATA_STALL_MEMORY_BYTES: u64 = 16 << 20;
 
+/// The time for a cluster to start, in election timeouts.
+const STARTUP_TIMEOUTS: u64 = 3;
+/// The pause after an earlier stall, and after the initial transfer, in election timeouts.
+const RECOVERY_TIMEOUTS: u64 = 2;
+/// The server rejects a membership change until its peers have been connected for four seconds.
+const CHANGE_MS_MIN: u64 = 6_000;
+
 /// What is wrong with a cluster from `begin_ms` until the plan's `duration_ms`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -32,6 +39,28 @@ pub struct LastingCondition {
     pub flap: Option<Flap>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stalls: Option<Stalls>,
+    /// Like `stalls`, but each stall affects only the member that leads at that time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub leader_stalls: Option<Stalls>,
+    /// The durations of fsync stalls on successive leaders before the condition begins. They leave
+    /// state behind, such as the cooldown after a leadership transfer.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub earlier_stalls_ms: Vec<u64>,
+    /// The only member that runs with the plan's `election_ms`. All others use half of it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub long_timeout: Option<usize>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub change: Option<MembershipChange>,
+}
+
+/// A membership change, requested through a follower just after the condition begins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum MembershipChange {
+    /// Adds a voter with a healthy disk, which gets the next member number.
+    Add,
+    /// Removes this follower.
+    Remove(usize),
 }
 
 /// The condition of one disk.
@@ -80,7 +109,15 @@ impl LastingCondition {
     /// Returns the faults that establish the condition and maintain it until `end_ms`.
     pub fn actions(&self, options: &Options, end_ms: u64) -> Vec<Action> {
         let transfer = Fault::TransferLeader { to: Target::Member(self.leader) };
-        let mut actions = vec![Action::at(self.begin_ms - 2 * options.election_ms, transfer)];
+        let recovery_ms = RECOVERY_TIMEOUTS * options.election_ms;
+        let mut actions = Vec::new();
+
+        let mut at_ms = STARTUP_TIMEOUTS * options.election_ms;
+        for &for_ms in &self.earlier_stalls_ms {
+            actions.push(Action::at(at_ms, Fault::FsyncStall { target: Target::Leader, for_ms }));
+            at_ms += for_ms + recovery_ms;
+        }
+        actions.push(Action::at(self.begin_ms - recovery_ms, transfer));
 
         let faults = self.constant_faults(end_ms - self.begin_ms);
         actions.extend(faults.into_iter().map(|fault| Action::at(self.begin_ms, fault)));
@@ -96,6 +133,13 @@ impl LastingCondition {
                 for target in (0..options.members).map(Target::Member) {
                     actions.push(Action::at(at_ms, Fault::FsyncStall { target, for_ms }));
                 }
+            }
+        }
+
+        if let Some(Stalls { for_ms, pause_ms }) = self.leader_stalls {
+            for at_ms in (self.begin_ms..end_ms).step_by((for_ms + pause_ms) as usize) {
+                actions
+                    .push(Action::at(at_ms, Fault::FsyncStall { target: Target::Leader, for_ms }));
             }
         }
 
@@ -135,6 +179,36 @@ impl LastingCondition {
         faults
     }
 
+    /// The earliest `begin_ms` that leaves time for everything that must happen before it.
+    pub(super) fn begin_ms_min(&self, options: &Options) -> u64 {
+        let recovery_ms = RECOVERY_TIMEOUTS * options.election_ms;
+        let earlier_ms: u64 = self.earlier_stalls_ms.iter().map(|ms| ms + recovery_ms).sum();
+        let ready_ms = STARTUP_TIMEOUTS * options.election_ms + earlier_ms + recovery_ms;
+        if self.change.is_some() { ready_ms.max(CHANGE_MS_MIN) } else { ready_ms }
+    }
+
+    /// A member's election timeout.
+    pub fn election_ms(&self, member: usize, options: &Options) -> u64 {
+        let is_short = self.long_timeout.is_some_and(|long| long != member);
+        if is_short { options.election_ms / 2 } else { options.election_ms }
+    }
+
+    /// Whether the membership change removes this member.
+    pub fn removes(&self, member: usize) -> bool {
+        self.change == Some(MembershipChange::Remove(member))
+    }
+
+    /// Whether every fault, if there is any, is on the leader's disk.
+    pub(super) fn affects_only_leader_disk(&self) -> bool {
+        let mut disks = self.disks.iter().enumerate();
+        disks.all(|(member, disk)| member == self.leader || *disk == Disk::Healthy)
+            && self.stalls.is_none()
+            && self.kill_ms.is_none()
+            && self.cuts.is_empty()
+            && self.delay.is_none()
+            && self.flap.is_none()
+    }
+
     /// Whether messages always pass between two members, in both directions.
     pub fn talk(&self, one: usize, other: usize) -> bool {
         let flaps =
@@ -155,7 +229,18 @@ impl LastingCondition {
         let rules = [
             (self.disks.len() == options.members, "one of the `disks` for each member"),
             (self.leader < options.members, "a `leader` below `members`"),
-            (self.begin_ms >= 5 * options.election_ms, "five election timeouts before `begin_ms`"),
+            (self.begin_ms >= self.begin_ms_min(options), "a later `begin_ms`"),
+            (self.long_timeout != Some(self.leader), "a `leader` other than `long_timeout`"),
+            (
+                self.change.is_none() || (options.members >= 3 && !self.removes(self.leader)),
+                "three members, and a `leader` that stays, for a `change`",
+            ),
+            (
+                (self.change.is_none() && self.leader_stalls.is_none())
+                    || self.affects_only_leader_disk(),
+                "healthy followers and links for `change` and `leader_stalls`",
+            ),
+            (self.leader_stalls.is_none_or(|stalls| stalls.for_ms > 0), "a `for_ms` above 0"),
             (self.kill_ms.is_none_or(|ms| ms >= self.begin_ms), "no kill before `begin_ms`"),
             (self.delay.as_ref().is_none_or(|delay| delay.ms > 0), "a delay above 0"),
             (self.flap.is_none_or(|flap| flap.down_ms > 0), "a `down_ms` above 0"),

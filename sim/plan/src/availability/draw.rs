@@ -1,7 +1,7 @@
 //! Generates plans for the `availability` mode. Probabilities are per mille.
 
 use super::condition::{
-    DATA_STALL_MEMORY_BYTES, Delay, Disk, Flap, LastingCondition, Link, Stalls,
+    DATA_STALL_MEMORY_BYTES, Delay, Disk, Flap, LastingCondition, Link, MembershipChange, Stalls,
 };
 use super::owed::{Bounds, owed};
 use crate::Plan;
@@ -56,10 +56,12 @@ impl Plan {
 
 /// Production defaults with the machine settings of `drawn`, and sometimes halved timeouts.
 fn ordinary_options(rng: &mut SimRng, drawn: &Options) -> Options {
-    let heartbeat_ms = *rng.pick(&[50, 100]);
+    // With the last pair, all members but one get half the election timeout.
+    let timeouts_ms = [(100, 1_000), (50, 500), (50, 1_000)];
+    let (heartbeat_ms, election_ms) = timeouts_ms[rng.weighted(&[9, 9, 2])];
     Options {
         heartbeat_ms,
-        election_ms: 10 * heartbeat_ms,
+        election_ms,
         // TCP is required to delay individual links, and for connections to hang when their link is
         // cut.
         wire: Some(Wire::default()),
@@ -80,30 +82,51 @@ impl LastingCondition {
     }
 
     fn draw(rng: &mut SimRng, options: &Options) -> LastingCondition {
-        let timeout_ms = options.election_ms;
-        let begin_ms = 5 * timeout_ms + rng.below(timeout_ms);
-
         // The members in a random order. The first one leads.
         let mut members: Vec<usize> = (0..options.members).collect();
         rng.shuffle(&mut members);
 
         let mut condition = LastingCondition {
-            begin_ms,
             leader: members[0],
             disks: vec![Disk::Healthy; members.len()],
             ..LastingCondition::default()
         };
 
-        // Use this fault alone, since others could prevent the large values from being written.
-        if rng.chance(30) {
-            condition.disks[members[0]] = Disk::DataStalled;
-            return condition;
+        if options.election_ms > 10 * options.heartbeat_ms {
+            condition.long_timeout = Some(*rng.pick(&members[1..]));
+        }
+        let timeout_ms = condition.election_ms(members[0], options);
+
+        for _ in 0..rng.weighted(&[15, 3, 2]) {
+            condition.earlier_stalls_ms.push(rng.between(3 * timeout_ms / 2, 3 * timeout_ms));
         }
 
-        condition.draw_disks(rng, &members, timeout_ms);
-        condition.draw_links(rng, &members, timeout_ms);
-        if rng.chance(350) {
-            condition.kill_ms = Some(begin_ms + rng.below(6 * timeout_ms));
+        let mut is_leader_killed = false;
+        match rng.weighted(&[3, 4, 12, 81]) {
+            // Use this fault alone, since others could prevent the large values from being written.
+            0 => condition.disks[members[0]] = Disk::DataStalled,
+            // These stalls are long enough for an optional transfer, but not for a required one.
+            1 => {
+                let for_ms = rng.between(timeout_ms * 13 / 10, timeout_ms * 17 / 10);
+                let pause_ms = rng.between(timeout_ms, 3 * timeout_ms);
+                condition.leader_stalls = Some(Stalls { for_ms, pause_ms });
+            }
+            2 if members.len() >= 3 => {
+                let disks = [Disk::Healthy, Disk::Stalled, Disk::Stalled, Disk::Frozen];
+                let remove = MembershipChange::Remove(members[1]);
+                condition.disks[members[0]] = *rng.pick(&disks);
+                condition.change = Some(*rng.pick(&[MembershipChange::Add, remove, remove]));
+            }
+            _ => {
+                condition.draw_disks(rng, &members, timeout_ms);
+                condition.draw_links(rng, &members, timeout_ms);
+                is_leader_killed = rng.chance(350);
+            }
+        }
+
+        condition.begin_ms = condition.begin_ms_min(options) + rng.below(timeout_ms);
+        if is_leader_killed {
+            condition.kill_ms = Some(condition.begin_ms + rng.below(6 * timeout_ms));
         }
         condition
     }
@@ -204,7 +227,7 @@ mod tests {
     #[test]
     fn realistic_outages_are_generated_often() {
         type Situation = fn(&LastingCondition) -> bool;
-        let situations: [(&str, Situation); 11] = [
+        let situations: [(&str, Situation); 15] = [
             ("all slow", |it| count_slow(it) == 3 && it.kill_ms.is_none()),
             ("leader and follower slow", |it| count_slow(it) == 2 && !is_leader_healthy(it)),
             ("slow and killed", |it| count_slow(it) == 3 && it.kill_ms.is_some()),
@@ -215,6 +238,10 @@ mod tests {
             ("all hang", |it| count_hanging(it) == 3),
             ("data disk stalls", |it| it.disks.contains(&Disk::DataStalled)),
             ("one cut", |it| it.cuts.len() == 2 && it.cuts[0].0 == it.leader),
+            ("each leader stalls", |it| it.leader_stalls.is_some()),
+            ("earlier stalls", |it| !it.earlier_stalls_ms.is_empty() && !is_leader_healthy(it)),
+            ("long timeout", |it| it.long_timeout.is_some() && !is_leader_healthy(it)),
+            ("membership change", |it| it.change.is_some() && !is_leader_healthy(it)),
             ("flapping", |it| it.flap.is_some()),
         ];
         let drawn = (0..1_000).filter_map(|seed| Plan::availability(seed).condition);

@@ -9,5 +9,5 @@ mod condition;
 mod draw;
 mod owed;
 
-pub use condition::{Delay, Disk, Flap, LastingCondition, Stalls};
+pub use condition::{Delay, Disk, Flap, LastingCondition, MembershipChange, Stalls};
 pub use owed::{Bounds, Period, owed};

@@ -4,7 +4,7 @@
 //! While there is one, the cluster must have a leader and serve. The leader may change only if it
 //! is lost, or if another member is healthier.
 
-use super::condition::{Disk, LastingCondition};
+use super::condition::{Disk, LastingCondition, MembershipChange};
 use crate::options::Options;
 
 /// Latency ratio at which a member considers a peer's disk faster than its own.
@@ -12,8 +12,8 @@ const SLOWER_FACTOR: u64 = 5;
 
 /// The time limits under a condition, in milliseconds.
 ///
-/// They are sums of three times: T is the election timeout, S the slowest sync of a disk that
-/// completes its syncs, and D the slowest one-way delay of a link that is not cut. A write is
+/// They are sums of three times: T is the longest election timeout, S the slowest sync of a working
+/// disk, and D the slowest one-way delay of a link that is not cut. A write is
 /// durable within 2S, because it may wait for the sync before its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bounds {
@@ -49,7 +49,8 @@ impl Bounds {
     pub fn of(condition: &LastingCondition, options: &Options) -> Bounds {
         let disks = condition.disks.iter();
         let slowest_sync = disks.filter_map(|disk| sync_ms(*disk, options)).max().unwrap_or(0);
-        let sync = slowest_sync + condition.stalls.map_or(0, |stalls| stalls.for_ms);
+        let stalls = condition.stalls.or(condition.leader_stalls);
+        let sync = slowest_sync + stalls.map_or(0, |stalls| stalls.for_ms);
         let delay = delay_ms(condition, options);
         // A member's clock may run 10% slow.
         let timeout = options.election_ms * 10 / 9;
@@ -87,6 +88,8 @@ pub struct Period {
     /// Running members whose fsyncs complete. Those connected to the leader must serve all
     /// requests.
     pub working: Vec<usize>,
+    /// All running members. Those connected to the leader must renew leases, which needs no disk.
+    pub running: Vec<usize>,
     /// Whether watch streams must also survive the election, at the members that must serve after
     /// it.
     pub keeps_streams: bool,
@@ -95,11 +98,19 @@ pub struct Period {
 /// Returns the requirements for each period, or `None` if some period has none because no majority
 /// is viable and the leader is lost or links are down.
 pub fn owed(condition: &LastingCondition, options: &Options) -> Option<Vec<Period>> {
-    let mut cluster = Cluster { condition, options, running: (0..options.members).collect() };
+    let running = Vec::from_iter((0..options.members).filter(|member| !condition.removes(*member)));
+    let mut cluster = Cluster {
+        condition,
+        options,
+        voter_count: running.len(),
+        running,
+        has_earlier_transfer: !condition.earlier_stalls_ms.is_empty(),
+    };
     let mut periods = vec![cluster.period(condition.begin_ms)?];
 
     if let Some(kill_ms) = condition.kill_ms {
         cluster.running.retain(|member| *member != condition.leader);
+        cluster.has_earlier_transfer |= periods[0].allows_transfer;
         periods.push(cluster.period(kill_ms)?);
     }
     Some(periods)
@@ -124,18 +135,24 @@ fn delay_ms(condition: &LastingCondition, options: &Options) -> u64 {
 struct Cluster<'a> {
     condition: &'a LastingCondition,
     options: &'a Options,
+    /// The number of initial voters that remain. An added voter is healthy, so it only helps.
+    voter_count: usize,
     running: Vec<usize>,
+    /// Whether a leadership transfer may have happened before this period.
+    has_earlier_transfer: bool,
 }
 
 impl Cluster<'_> {
     fn period(&self, begin_ms: u64) -> Option<Period> {
         let is_viable = self.is_viable();
-        let has_election = self.is_leader_lost();
         let has_transfer = self.allows_transfer();
+        // If the transfer overtakes a removal, the successor may be the member that is removed.
+        let has_removal = self.voter_count < self.options.members;
+        let has_election = self.is_leader_lost() || (has_transfer && has_removal);
         let transfers_max = u64::from(has_transfer) + u64::from(self.allows_second_transfer());
         let changes_max = u64::from(has_election) + transfers_max;
         let are_links_whole = self.condition.cuts.is_empty() && self.condition.flap.is_none();
-        if !is_viable && (changes_max > 0 || !are_links_whole) {
+        if !is_viable && (changes_max > 0 || !are_links_whole || has_removal) {
             return None;
         }
 
@@ -143,6 +160,14 @@ impl Cluster<'_> {
         if changes_max > 0 {
             leaders.clone_from(&self.running);
             leaders.retain(|member| self.can_lead(*member) && !self.must_step_aside(*member));
+
+            // An equally healthy member with a shorter election timeout is always preferred.
+            if self.condition.affects_only_leader_disk() && !has_election {
+                leaders.retain(|member| self.condition.long_timeout != Some(*member));
+            }
+            if self.condition.change == Some(MembershipChange::Add) {
+                leaders.push(self.options.members);
+            }
         }
 
         let bounds = Bounds::of(self.condition, self.options);
@@ -162,6 +187,7 @@ impl Cluster<'_> {
             leaders,
             is_viable,
             working: self.working(self.running.clone()),
+            running: self.running.clone(),
             keeps_streams: self.elects_quickly(),
         })
     }
@@ -181,7 +207,7 @@ impl Cluster<'_> {
 
         let leader = self.condition.leader;
         let blocks_others = self.is_viable() && !self.can_lead(leader);
-        blocks_others || self.may_step_aside(leader)
+        blocks_others || self.condition.leader_stalls.is_some() || self.may_step_aside(leader)
     }
 
     /// Whether leadership may be transferred twice: first because of a degraded disk, then because
@@ -240,28 +266,51 @@ impl Cluster<'_> {
     fn must_step_aside(&self, leader: usize) -> bool {
         let voters = self.working(self.running.clone());
         let has_lost_voter = self.working(self.reach_at_best(leader)) != voters;
-        let mut far_faster = self.reach(leader);
-        far_faster.retain(|member| self.is_far_faster(*member, leader));
 
         self.other_working(leader).any(|member| {
-            let is_better = (has_lost_voter && self.is_fast(member))
+            let is_optional_owed =
+                !self.may_be_cooling_down(leader) && self.condition.long_timeout != Some(member);
+
+            // A transfer is optional after a wait of one election timeout, and required after two.
+            let timeouts = if is_optional_owed { 1 } else { 2 };
+            let mut far_faster = self.reach(leader);
+            far_faster.retain(|other| self.is_far_faster(*other, leader, timeouts));
+
+            let is_better = (is_optional_owed && has_lost_voter && self.is_fast(member))
                 || (far_faster.contains(&member) && self.is_majority(&far_faster));
             is_better && self.working(self.reach(member)) == voters
         })
     }
 
-    /// Whether a member makes any write durable within a quarter of an election timeout.
-    fn is_fast(&self, member: usize) -> bool {
-        self.condition.stalls.is_none() && self.sync_ms(member) <= self.options.election_ms / 8
+    /// Whether an optional transfer may have preceded this member's leadership, which rules out
+    /// another. A transfer for a failed link does not matter here, because its target has no reason
+    /// to step aside.
+    fn may_be_cooling_down(&self, leader: usize) -> bool {
+        let mut predecessors = self.running.clone();
+        if !self.is_leader_lost() {
+            predecessors = vec![self.condition.leader];
+        }
+        self.has_earlier_transfer
+            || predecessors.iter().any(|it| *it != leader && self.is_slower_than_majority(*it))
     }
 
-    /// Whether each sync of the leader lasts well beyond an election timeout, and several times as
-    /// long as this member needs to acknowledge an entry.
-    fn is_far_faster(&self, member: usize, leader: usize) -> bool {
+    fn shortest_timeout_ms(&self) -> u64 {
+        self.condition.election_ms(self.condition.leader, self.options)
+    }
+
+    /// Whether a member makes any write durable within a quarter of an election timeout.
+    fn is_fast(&self, member: usize) -> bool {
+        self.condition.stalls.is_none() && self.sync_ms(member) <= self.shortest_timeout_ms() / 8
+    }
+
+    /// Whether each sync of the leader lasts well beyond `timeouts` election timeouts, and several
+    /// times as long as this member needs to acknowledge an entry.
+    fn is_far_faster(&self, member: usize, leader: usize, timeouts: u64) -> bool {
         let delay_ms = delay_ms(self.condition, self.options);
         let acknowledgement_ms = self.sync_ms(member).saturating_add(delay_ms).saturating_mul(2);
         let proof_ms = acknowledgement_ms.saturating_mul(SLOWER_FACTOR + 1);
-        proof_ms.saturating_add(3 * self.options.election_ms / 2) < self.sync_ms(leader)
+        let wait_ms = (2 * timeouts + 1) * self.condition.election_ms(leader, self.options) / 2;
+        proof_ms.saturating_add(wait_ms) < self.sync_ms(leader)
     }
 
     /// Whether the kill is the only fault, so that an election takes well below three election
@@ -269,7 +318,11 @@ impl Cluster<'_> {
     fn elects_quickly(&self) -> bool {
         let LastingCondition { disks, cuts, delay, flap, stalls, .. } = self.condition;
         let are_disks_healthy = disks.iter().all(|disk| *disk == Disk::Healthy) && stalls.is_none();
-        are_disks_healthy && cuts.is_empty() && delay.is_none() && flap.is_none()
+        are_disks_healthy
+            && cuts.is_empty()
+            && delay.is_none()
+            && flap.is_none()
+            && self.condition.long_timeout.is_none()
     }
 
     /// Returns this member and the running members that it can always reach.
@@ -303,7 +356,7 @@ impl Cluster<'_> {
     }
 
     fn is_majority(&self, members: &[usize]) -> bool {
-        2 * members.len() > self.options.members
+        2 * members.len() > self.voter_count
     }
 }
 

@@ -108,5 +108,23 @@ fn a_stalled_leader_may_choose_a_successor_that_has_just_lost_a_link() {
     let disks = vec![Frozen, Healthy, Healthy, Healthy, Healthy];
 
     assert_eq!(leadership(&with_disks(&disks)).0, 1);
-    assert_eq!(leadership(&LastingCondition { disks, ..with_cuts(5, &[(1, 2)]) }), (2, vec![3, 4]));
+    assert_eq!(leadership(&LastingCondition { disks, ..with_cuts(5, &[(1, 2)]) }).0, 2);
+}
+
+#[test]
+fn only_required_transfers_are_owed_after_an_earlier_stall() {
+    let after_stall = |it| leadership(&LastingCondition { earlier_stalls_ms: vec![1_500], ..it }).1;
+
+    assert_eq!(after_stall(with_cuts(3, &[(0, 1)])), [0, 1, 2]);
+    assert_eq!(after_stall(with_disks(&[SlowMs(1_800), Healthy, Healthy])), [0, 1, 2]);
+    assert_eq!(after_stall(with_disks(&[SlowMs(2_800), Healthy, Healthy])), [1, 2]);
+}
+
+#[test]
+fn hung_leader_yields_to_a_remaining_member_with_a_short_timeout() {
+    let hung = with_disks(&[Frozen, Healthy, Healthy, Healthy]);
+    let change = Some(MembershipChange::Remove(3));
+
+    assert_eq!(leadership(&LastingCondition { change, ..hung.clone() }).1, [1, 2]);
+    assert_eq!(leadership(&LastingCondition { long_timeout: Some(1), ..hung }), (1, vec![2, 3]));
 }
