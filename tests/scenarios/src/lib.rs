@@ -27,4 +27,5 @@ mod slow_disks;
 mod space;
 mod succession;
 mod support;
+mod timeouts;
 mod wal_damage;

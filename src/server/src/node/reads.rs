@@ -38,7 +38,7 @@ pub(crate) struct Reads {
     waiting: Vec<Reader>,
     round: Option<Round>,
     /// Readers whose read index is known but not yet applied here.
-    ready: BTreeMap<Index, Vec<Reply>>,
+    ready: BTreeMap<Index, Vec<Reader>>,
     /// The random number from which round numbers are counted.
     base_ctx: u64,
     next_ctx: u64,
@@ -131,7 +131,7 @@ impl Reads {
             if index <= applied || reader.wait == ReadWait::UntilConfirmed {
                 respond(reader.reply, Ok(applied));
             } else {
-                self.ready.entry(index).or_default().push(reader.reply);
+                self.ready.entry(index).or_default().push(reader);
             }
         }
     }
@@ -141,29 +141,24 @@ impl Reads {
         while let Some(first) = self.ready.first_entry()
             && *first.key() <= applied
         {
-            for reply in first.remove() {
-                respond(reply, Ok(applied));
+            for reader in first.remove() {
+                respond(reader.reply, Ok(applied));
             }
         }
     }
 
-    /// Fails the readers that timed out before getting a read index, and returns their count.
+    /// Fails the readers that have timed out in any stage, and returns their count.
     pub(crate) fn expire(&mut self, now: Mono, error: &Error) -> usize {
-        // While the disk hangs, abandoned readers would otherwise reach the limit on waiting reads
-        // and block lease renewals, which need no disk.
-        self.ready.retain(|_, replies| {
-            replies.retain(|reply| !reply.is_closed());
-            !replies.is_empty()
-        });
-
         let mut expired = 0;
         let round = self.round.iter_mut().map(|round| &mut round.readers);
-        for readers in round.chain(std::iter::once(&mut self.waiting)) {
+        for readers in round.chain([&mut self.waiting]).chain(self.ready.values_mut()) {
             for reader in readers.extract_if(.., |reader| reader.deadline <= now) {
                 respond(reader.reply, Err(error.clone()));
                 expired += 1;
             }
         }
+
+        self.ready.retain(|_, readers| !readers.is_empty());
         expired
     }
 

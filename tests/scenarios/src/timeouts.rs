@@ -1,0 +1,18 @@
+//! A wait that times out inside the server fails the request with an error that says so.
+
+use sim_scenario::*;
+
+const TIMED_OUT: &str = "etcdserver: request timed out";
+
+/// The follower gets its read index from the leader, but cannot apply that far.
+#[test]
+fn read_times_out_on_a_follower_whose_disk_hangs() {
+    Scenario::new().run(async |cluster| {
+        cluster.move_leader(0).await.unwrap();
+        cluster.stall_fsync(2);
+        cluster.client(0).put("k", "v").await.unwrap();
+
+        let read = cluster.client(2).with_timeout(secs(9)).get("k").await;
+        assert_eq!(read.unwrap_err(), TIMED_OUT);
+    });
+}
