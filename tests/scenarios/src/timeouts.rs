@@ -16,3 +16,15 @@ fn read_times_out_on_a_follower_whose_disk_hangs() {
         assert_eq!(read.unwrap_err(), TIMED_OUT);
     });
 }
+
+#[test]
+fn isolated_member_does_not_report_a_new_token_as_invalid() {
+    Scenario::new().run(async |cluster| {
+        cluster.move_leader(0).await.unwrap();
+        cluster.client(2).enable_auth().await.unwrap();
+        cluster.isolate(2);
+        let root = cluster.client(0).login("root", "root").await.unwrap();
+
+        assert_eq!(root.via(2).get_serializable("k").await.unwrap_err(), TIMED_OUT);
+    });
+}

@@ -98,7 +98,7 @@ impl Interceptor {
     pub(crate) async fn admit_unary(&self, call: &mut StartedCall<'_>) -> Result<Caller, Status> {
         let require_leader = call.require_leader.clone()?;
 
-        self.auth.await_token(&call.credentials, &call.permit).await;
+        self.auth.await_token(&call.credentials, &call.permit).await.map_err(to_status)?;
         let who = self.auth.identify(&call.credentials);
         if let Some(record) = &mut call.record {
             Box::pin(record.complete(&who)).await;
@@ -219,7 +219,7 @@ impl Interceptor {
     ) -> Result<Caller, Status> {
         let require_leader = self.check_metadata("stream", &Metadata::of(metadata))?;
 
-        self.auth.await_token(credentials, &permit).await;
+        self.auth.await_token(credentials, &permit).await.map_err(to_status)?;
         let who = self.auth.identify(credentials);
         self.identify(&permit, &who)?;
         Ok(Caller { who, require_leader, permit })

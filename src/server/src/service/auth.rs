@@ -46,8 +46,11 @@ impl AuthService {
     /// Catches up with the cluster if the client's token is newer than this member's state. A
     /// simple token ends with the index of its log entry, and a signed token contains the auth
     /// revision.
-    pub async fn await_token(&self, credentials: &Credentials, permit: &Permit) {
-        let Some(token) = &credentials.token else { return };
+    ///
+    /// # Errors
+    /// Fails if this member can't catch up, and therefore can't tell whether the token is valid.
+    pub async fn await_token(&self, credentials: &Credentials, permit: &Permit) -> Result<()> {
+        let Some(token) = &credentials.token else { return Ok(()) };
 
         // Verifying a signature can take milliseconds, and any client can send forged ones.
         if self.authenticator.signer.is_some() && permit.began_unauthenticated() {
@@ -72,9 +75,11 @@ impl AuthService {
 
         // A forged token can claim an arbitrary index or revision, so wait only until the current
         // commit index is applied.
-        if is_awaited && self.consensus.linearizable_barrier().await.is_ok() {
+        if is_awaited {
+            self.consensus.linearizable_barrier().await?;
             tracing::debug!("waited for a token's log entry to be applied");
         }
+        Ok(())
     }
 
     /// Identifies the user of a token or certificate. There is no user while authentication is
