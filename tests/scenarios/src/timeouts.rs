@@ -28,3 +28,19 @@ fn isolated_member_does_not_report_a_new_token_as_invalid() {
         assert_eq!(root.via(2).get_serializable("k").await.unwrap_err(), TIMED_OUT);
     });
 }
+
+/// The lagging member does not know that revoking the lease would delete an audited key.
+#[test]
+fn lease_is_not_revoked_if_its_audit_times_out() {
+    let audited = Scenario::new().flag("audit-log", "/audit.log").flag("audit-rules", "writes:k");
+    audited.run(async |cluster| {
+        cluster.move_leader(0).await.unwrap();
+        let client = cluster.client(0);
+        let lease = client.grant(60).await.unwrap();
+        cluster.stall_fsync(2);
+        client.put_with_lease("k", "v", lease).await.unwrap();
+
+        assert_eq!(client.via(2).revoke(lease).await.unwrap_err(), TIMED_OUT);
+        assert_eq!(client.get("k").await.unwrap(), "v");
+    });
+}

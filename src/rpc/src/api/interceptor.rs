@@ -101,7 +101,7 @@ impl Interceptor {
         self.auth.await_token(&call.credentials, &call.permit).await.map_err(to_status)?;
         let who = self.auth.identify(&call.credentials);
         if let Some(record) = &mut call.record {
-            Box::pin(record.complete(&who)).await;
+            Box::pin(record.complete(&who)).await.map_err(to_status)?;
         }
 
         let permit = std::mem::take(&mut call.permit);
@@ -158,7 +158,7 @@ impl Interceptor {
         let opening = async {
             let caller = self.stream_caller(&metadata, &credentials, permit(&extensions)).await?;
             if let Some(record) = &mut record {
-                record.complete(&caller.who).await;
+                record.complete(&caller.who).await.map_err(to_status)?;
             }
             self.run_checks(method, &caller).await.map_err(to_status)?;
             open(caller, message).await

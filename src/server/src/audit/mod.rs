@@ -131,23 +131,28 @@ impl Record {
 
     /// Records the caller, and adds what must be looked up in the state: whether that user exists,
     /// and which keys are attached to the lease in the request.
-    pub async fn complete(&mut self, who: &Identity) {
+    ///
+    /// # Errors
+    /// Fails if this member can't catch up to find those keys. The request must then be rejected,
+    /// because it could otherwise succeed without being audited.
+    pub async fn complete(&mut self, who: &Identity) -> detcd_proto::Result<()> {
         self.set_user(who);
         let state = &self.audit.state;
         self.is_unknown_user =
             self.user.as_ref().is_some_and(|name| state.read().auth.fingerprint_of(name).is_none());
 
-        let Some(LeaseKeys { id, written }) = self.subject.lease else { return };
+        let Some(LeaseKeys { id, written }) = self.subject.lease else { return Ok(()) };
         if !self.audit.rules.are_about_keys() || state.read().auth.is_user(who).is_err() {
-            return;
+            return Ok(());
         }
 
         // Catch up with the leader first, because keys may have been attached to the lease through
-        // another member. Errors can be ignored, because the request itself would then fail too.
-        drop(self.audit.consensus.linearizable_barrier().await);
+        // another member. A failed attempt is audited with the keys that are known locally.
+        let caught_up = self.audit.consensus.linearizable_barrier().await;
         for key in state.read().lessor.keys(id) {
             self.subject.keys.push(Keys { key: key.clone(), range_end: Bytes::new(), written });
         }
+        caught_up
     }
 
     /// Logs an extra line when the caller joins a lock or election queue, because the RPC itself is
