@@ -44,3 +44,19 @@ fn lease_is_not_revoked_if_its_audit_times_out() {
         assert_eq!(client.get("k").await.unwrap(), "v");
     });
 }
+
+#[test]
+fn snapshot_fails_if_its_client_stalls_for_minutes() {
+    Scenario::new().members(1).run(async |cluster| {
+        let client = cluster.client(0).with_timeout(secs(200));
+        for key in ["a", "b"] {
+            client.put(key, vec![0; 1 << 20]).await.unwrap();
+        }
+
+        let download = cluster.spawn(async move { client.save_snapshot().await });
+        sleep(millis(30)).await;
+        cluster.inject(Fault::CutClients { target: Target::Member(0), for_ms: 140_000 });
+
+        assert_eq!(download.await.unwrap_err().code, Code::Cancelled);
+    });
+}

@@ -81,8 +81,9 @@ impl Backups {
         let sender = ChunkSender { backups: self.clone(), chunks };
         tokio::spawn(async move {
             if let Err(error) = run(pinned, &sender).await {
-                // The reader gets the error, unless it has disconnected.
-                sender.send(Err(error)).await.ok();
+                // The state is no longer pinned, so wait for as long as the reader is connected.
+                // Without the error, the truncated stream would end like a complete one.
+                sender.chunks.send(Err(error)).await.ok();
             }
         });
         Ok(receiver)
