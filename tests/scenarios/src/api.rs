@@ -175,3 +175,17 @@ fn downgrade_is_validated_enabled_and_canceled() {
         assert_eq!(status().await.downgrade_info, Some(pb::DowngradeInfo::default()));
     });
 }
+
+#[test]
+fn lagging_member_authorizes_a_downgrade_after_catching_up() {
+    Scenario::new().run(async |cluster| {
+        cluster.move_leader(0).await.unwrap();
+        cluster.inject(Fault::FsyncStall { target: Target::Member(2), for_ms: 2_000 });
+        cluster.client(0).enable_auth().await.unwrap();
+
+        let action = pb::downgrade_request::DowngradeAction::Cancel.into();
+        let cancel = pb::DowngradeRequest { action, version: String::new() };
+        let denied = cluster.client(2).anonymous().call(cancel).await;
+        assert_eq!(denied.unwrap_err(), "etcdserver: user name is empty");
+    });
+}

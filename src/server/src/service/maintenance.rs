@@ -230,7 +230,10 @@ impl MaintenanceService {
             }
         };
 
+        // A lagging member may only now learn that authentication is enabled.
         self.consensus.linearizable_barrier().await?;
+        self.permissions.check(caller, |authorizer| authorizer.check(&Needs::Admin)).await?;
+
         let (current, is_under_way) = {
             let state = self.state.read();
             let current = Version::parse(state.members.cluster_version());
