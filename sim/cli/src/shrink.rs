@@ -268,6 +268,7 @@ impl Search<'_> {
         });
         self.attempt_change(|plan| plan.options.limits.clear());
         self.attempt_change(|plan| plan.options.thresholds.lowered_per_mille = 0);
+        self.attempt_change(|plan| plan.options.thresholds.short_timeouts = false);
     }
 
     /// Tries a single key, and fewer kinds of requests.

@@ -40,7 +40,7 @@ pub fn runtime(plan: &Plan, limit: Duration) -> Runtime {
 /// returned map, by name, when a server first reads it.
 pub fn lower_thresholds(thresholds: Thresholds) -> Rc<RefCell<BTreeMap<&'static str, usize>>> {
     let lowered = Rc::<RefCell<BTreeMap<_, _>>>::default();
-    if thresholds.lowered_per_mille == 0 {
+    if thresholds.lowered_per_mille == 0 && !thresholds.short_timeouts {
         return lowered;
     }
 

@@ -31,6 +31,7 @@ impl Plan {
         options.checkpoint_entries = rng.log_between(15, 150);
         options.checkpoints.keep_entries = rng.log_between(1, 60) - 1;
         options.thresholds = low_thresholds(seed, &mut rng);
+        options.thresholds.short_timeouts = SimRng::new(seed, "timeouts").chance(600);
         if options.thresholds.may_throttle {
             // Backpressure applies to writes only when the byte threshold triggers a checkpoint.
             options.checkpoints.log_bytes = rng.log_between(256, 4 << 10);
@@ -99,7 +100,7 @@ fn low_thresholds(seed: u64, rng: &mut SimRng) -> Thresholds {
     let spread = *rng.pick(&[1, 4, 16]);
     // Throttling reduces throughput, so most plans disable it.
     let may_throttle = SimRng::new(seed, "throttles").chance(300);
-    Thresholds { seed, lowered_per_mille: 700, spread, may_throttle }
+    Thresholds { seed, lowered_per_mille: 700, spread, may_throttle, short_timeouts: false }
 }
 
 #[cfg(test)]

@@ -234,6 +234,8 @@ pub struct Thresholds {
     /// Whether thresholds that delay or reject requests may also be lowered. This slows a healthy
     /// cluster, so it only suits plans without latency checks.
     pub may_throttle: bool,
+    /// Whether timeouts (thresholds named `*-ms`) are lowered, so that short faults outlast them.
+    pub short_timeouts: bool,
 }
 
 /// The last version without negative lease IDs, which are the newest operation.
@@ -507,6 +509,7 @@ impl Options {
                 lowered_per_mille: *SimRng::new(seed, "options/thresholds").pick(&[0, 100, 500]),
                 spread: 32,
                 may_throttle: false,
+                short_timeouts: false,
             },
             ..Options::shipped(members)
         }

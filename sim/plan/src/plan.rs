@@ -232,6 +232,11 @@ impl Plan {
         plan.second_phase = Some(Phase::draw(seed, mode, &plan.options));
         plan.checks = plan.draw_checks(size);
 
+        // The scripts that run after healing send large requests, and do not retry them.
+        let has_script = !plan.checks.is_empty() || plan.disaster.is_some();
+        plan.options.thresholds.short_timeouts =
+            !has_script && SimRng::new(seed, "timeouts").chance(500);
+
         // `Fault::Rollback` only copies a disk. It is useless without the check that restores it.
         if !plan.checks.contains(&PostHealCheck::Rollback) {
             plan.actions.retain(|action| !matches!(action.fault, Fault::Rollback { .. }));
@@ -340,7 +345,8 @@ impl Plan {
 
     /// The plan of a run in which a majority loses data. Its faults derive from the seed.
     pub fn beyond_raft(seed: u64) -> Plan {
-        let plan = Plan::draw(seed, Some(Mode::Safety));
+        let mut plan = Plan::draw(seed, Some(Mode::Safety));
+        plan.options.thresholds.short_timeouts = false;
         Plan {
             beyond_raft: true,
             checks: Vec::new(),
@@ -387,6 +393,7 @@ impl Plan {
     pub fn idle(seed: u64) -> Plan {
         let mut plan = Plan::draw(seed, Some(Mode::Safety));
         plan.duration_ms = 300_000;
+        plan.options.thresholds.short_timeouts = false;
         plan.options.set_members(3);
         plan.options.quotas.clear();
         plan.options.host_names = None;

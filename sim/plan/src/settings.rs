@@ -297,7 +297,8 @@ pub fn fit(options: &Options, is_old: bool, mut config: ServerConfig) -> ServerC
 }
 
 /// Thresholds that delay or reject requests.
-const THROTTLES: [&str; 9] = [
+const THROTTLES: [&str; 10] = [
+    "backup/reader-timeout-ms",
     "checkpointing/room-bytes",
     "keep-alive-queue/waiting-max",
     "raft-node/forwarded-max",
@@ -309,18 +310,34 @@ const THROTTLES: [&str; 9] = [
     "wiring/uncommitted-bytes",
 ];
 
+/// A lowered timeout is at most this many times its minimum.
+const TIMEOUT_SPREAD: u64 = 4;
+
 /// The value of one of the server's internal thresholds in a run: the production value, or, with a
-/// chance of `lowered_per_mille`, a random one near its minimum.
+/// chance of `lowered_per_mille`, a random one near its minimum. Timeouts are lowered together.
 pub fn threshold(thresholds: Thresholds, threshold: &Threshold) -> usize {
     let mut rng = SimRng::new(thresholds.seed, threshold.name);
     let is_kept = THROTTLES.contains(&threshold.name) && !thresholds.may_throttle;
-    if is_kept || !rng.chance(thresholds.lowered_per_mille) {
+    let is_timeout = threshold.name.ends_with("-ms");
+    let is_lowered = if is_timeout {
+        thresholds.short_timeouts
+    } else {
+        rng.chance(thresholds.lowered_per_mille)
+    };
+    if is_kept || !is_lowered {
         return threshold.shipped;
     }
 
+    let spread = if is_timeout { TIMEOUT_SPREAD } else { thresholds.spread };
     let lowest = threshold.least as u64;
-    let highest = (threshold.shipped as u64).clamp(lowest, lowest * thresholds.spread);
+    let highest = (threshold.shipped as u64).clamp(lowest, lowest * spread);
     rng.log_between(lowest, highest) as usize
+}
+
+/// The members' request timeout in a run with these options.
+pub fn request_timeout_ms(options: &Options) -> u64 {
+    let base_ms = threshold(options.thresholds, &detcd_server::REQUEST_TIMEOUT_BASE_MS);
+    base_ms as u64 + 2 * options.election_ms
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Size limits, such as batch and buffer sizes, that the simulator may lower.
+//! Size limits and timeouts that the simulator may lower.
 
 use std::cell::RefCell;
 
@@ -6,7 +6,7 @@ use std::cell::RefCell;
 /// the simulator may lower it for a whole run. The server must be correct with any such value.
 #[derive(Clone, Copy, Debug)]
 pub struct Threshold {
-    /// A name that is unique across the server.
+    /// A name that is unique across the server. That of a timeout, in milliseconds, ends in `-ms`.
     pub name: &'static str,
     /// The value used in production.
     pub shipped: usize,

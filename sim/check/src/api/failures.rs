@@ -13,6 +13,7 @@ use crate::model::{is_local, only_reads};
 use detcd_proto::Error;
 use sim_machine::time::{MILLISECOND, Nanos, SECOND};
 use sim_plan::options::Options;
+use sim_plan::settings;
 use std::ops::Range;
 
 /// Up to this many concurrent calls do not slow each other down noticeably.
@@ -115,6 +116,17 @@ impl Judge<'_> {
     fn explains(&self, call: &Call, text: &str) -> bool {
         // If the client timed out, check only the duration.
         if text == GAVE_UP || is_judged_by_model(call, &self.history.limits_of(&call.context)) {
+            return true;
+        }
+
+        // A burst of requests may queue for longer than a lowered timeout, so the same applies once
+        // that timeout has passed. The member's clock may run 10% fast.
+        let time = call.context.time();
+        let timeout = settings::request_timeout_ms(self.options) * MILLISECOND * 9 / 10;
+        if self.options.thresholds.short_timeouts
+            && is_error(text, Error::Timeout)
+            && time.end - time.start >= timeout
+        {
             return true;
         }
 

@@ -127,7 +127,7 @@ pub struct Timing {
     /// The time that a starting member needs to find its peers and, if it must, to compare its
     /// state with theirs.
     pub start: Nanos,
-    /// The server-side request timeout, on the slowest clock.
+    /// The server-side request timeout, on the slowest clock and without `short_timeouts`.
     pub request_timeout: Nanos,
 }
 

@@ -51,6 +51,7 @@ fn coverage_point(call: &Call, newest: i64) -> Option<&'static str> {
             Error::NoSpace => Some("refused without space"),
             Error::NotServing => Some("refused by a member that does not serve"),
             Error::NoLeader => Some("refused without a leader"),
+            Error::Timeout => Some("timed out on the server"),
             Error::TooManyRequests => Some("refused as too many"),
             Error::Compacted => Some("refused as compacted"),
             Error::PermissionDenied => Some("permission denied"),

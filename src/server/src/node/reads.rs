@@ -5,11 +5,11 @@
 //! (Ongaro's thesis, section 6.4).
 
 use crate::consensus::ReadWait;
-use detcd_env::Mono;
+use crate::settings::millis;
+use detcd_env::{Mono, Threshold};
 use detcd_proto::{Error, Result};
 use detcd_raft::Index;
 use std::collections::BTreeMap;
-use std::time::Duration;
 use tokio::sync::oneshot;
 
 type Reply = oneshot::Sender<Result<Index>>;
@@ -47,7 +47,7 @@ pub(crate) struct Reads {
 }
 
 /// The time after which a round is considered lost and retried with a new number.
-const RETRY_AFTER: Duration = Duration::from_millis(500);
+const RETRY_AFTER_MS: Threshold = Threshold::new("reads/retry-after-ms", 500, 25);
 
 impl Reads {
     /// `first_ctx` is randomized at startup, so that a late response from before a restart can't
@@ -99,7 +99,7 @@ impl Reads {
         }
 
         self.next_ctx = ctx + 1;
-        self.round = Some(Round { ctx, retry_at: now + RETRY_AFTER, readers });
+        self.round = Some(Round { ctx, retry_at: now + millis(RETRY_AFTER_MS), readers });
         Some(ctx)
     }
 
@@ -113,7 +113,7 @@ impl Reads {
 
     /// Handles the leader's confirmation of round `ctx`. Its readers may read once `index` is
     /// applied. A round that has timed out and was repeated still counts. Otherwise no read would
-    /// succeed on a network whose round trip exceeds `RETRY_AFTER`.
+    /// succeed on a network whose round trip exceeds `RETRY_AFTER_MS`.
     pub(crate) fn confirmed(&mut self, ctx: u64, index: Index, applied: Index) {
         let Some(round) = &mut self.round else { return };
         if ctx > round.ctx {
@@ -182,6 +182,7 @@ fn respond(reply: Reply, result: Result<Index>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::Duration;
 
     fn at(millis: u64) -> Mono {
         Mono::new(Duration::from_millis(millis))

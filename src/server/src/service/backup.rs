@@ -12,6 +12,7 @@ use crate::context::Context;
 use crate::data_files::table::{DataFileTable, to_position};
 use crate::lifecycle::Lifecycle;
 use crate::pacing::{Pause, Throttle, Throttler};
+use crate::settings::millis;
 use crate::state::{Removal, RemovalPin};
 use bytes::Bytes;
 use detcd_env::Threshold;
@@ -27,7 +28,6 @@ use detcd_storage::data_file::{DataFile, ReadAhead};
 use detcd_storage::data_file_writer::RECORD_COST_BYTES;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::sync::mpsc;
 
 /// The maximum number of backups that a member sends or hashes concurrently.
@@ -41,9 +41,9 @@ const CHUNKS_PER_READ: usize = 8;
 /// client receives nothing until that pass completes.
 const BATCHES_PER_PLAN_STEP: Threshold = Threshold::new("backup/batches-per-plan-step", 4, 1);
 /// A client that reads no chunk for this long is disconnected, because it blocks compaction.
-const READER_TIMEOUT: Duration = Duration::from_secs(60);
+const READER_TIMEOUT_MS: Threshold = Threshold::new("backup/reader-timeout-ms", 60_000, 20);
 /// How long to wait for the repair of a value in a corrupt data file.
-const REPAIR_TIMEOUT: Duration = Duration::from_secs(10);
+const REPAIR_TIMEOUT_MS: Threshold = Threshold::new("backup/repair-timeout-ms", 10_000, 20);
 
 /// One chunk of a backup.
 pub struct BackupChunk {
@@ -352,7 +352,7 @@ impl<'a> Walk<'a> {
     /// repair.
     async fn read(&mut self) -> Result<(RecordBatch, Vec<Bytes>)> {
         let backups = &self.pinned.backups;
-        let until = backups.context.clock.now() + REPAIR_TIMEOUT;
+        let until = backups.context.clock.now() + millis(REPAIR_TIMEOUT_MS);
         loop {
             let round = backups.files.corruption.round();
             let batch = self.pinned.batch(self.from)?;
@@ -407,12 +407,13 @@ impl ChunkSender {
     /// Sends a chunk.
     ///
     /// # Errors
-    /// Fails if the reader has disconnected or reads nothing for `READER_TIMEOUT`.
+    /// Fails if the reader has disconnected or reads nothing for `READER_TIMEOUT_MS`.
     async fn send(&self, chunk: Result<BackupChunk>) -> Result<()> {
+        let timeout = millis(READER_TIMEOUT_MS);
         tokio::select! {
             biased;
             given = self.chunks.send(chunk) => given.map_err(|_| Error::Canceled),
-            () = self.backups.context.clock.sleep(READER_TIMEOUT) => Err(Error::Canceled),
+            () = self.backups.context.clock.sleep(timeout) => Err(Error::Canceled),
         }
     }
 }

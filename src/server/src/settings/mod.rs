@@ -8,10 +8,20 @@ pub use memory_limit::MemoryLimit;
 use detcd_config::flags::Flags;
 use detcd_config::settings::{Automation, Config};
 use detcd_config::user_limits::UserLimits;
+use detcd_env::Threshold;
 use detcd_raft::NodeId;
 use detcd_state::membership::Members;
 use std::sync::Arc;
 use std::time::Duration;
+
+/// The part of the request timeout that does not depend on the election timeout.
+pub const REQUEST_TIMEOUT_BASE_MS: Threshold =
+    Threshold::new("settings/request-timeout-base-ms", 5_000, 50);
+
+/// The value of a threshold that is a timeout in milliseconds.
+pub(crate) fn millis(timeout: Threshold) -> Duration {
+    Duration::from_millis(timeout.get() as u64)
+}
 
 /// The identity of a member, its timeouts and its limits.
 pub struct Settings {
@@ -49,7 +59,7 @@ pub struct Settings {
 impl Settings {
     /// How long a request may wait for consensus: etcd's `ServerConfig.ReqTimeout`.
     pub fn request_timeout(&self) -> Duration {
-        Duration::from_secs(5) + 2 * self.election_timeout
+        millis(REQUEST_TIMEOUT_BASE_MS) + 2 * self.election_timeout
     }
 }
 
