@@ -1,6 +1,6 @@
 //! Compares every response that a client received with that of the API's reference model.
 
-use super::{headers, images, leases, locks, members, order, restores, watch};
+use super::{headers, images, leases, locks, members, order, restores, staleness, watch};
 use crate::causes::conditions::Conditions;
 use crate::coverage::Coverage;
 use crate::guarantee::{DETAILS, Guarantee, Verdict, Violation, ensure, fail};
@@ -132,15 +132,6 @@ struct Judge<'a> {
     claimed: BTreeSet<u64>,
     /// The hashes that HashKV has returned, by compact revision and hash revision.
     hashes: BTreeMap<(i64, i64), u32>,
-}
-
-/// Whether a member checks the caller's permission against its local, possibly stale state,
-/// although the response itself is up to date.
-fn is_authorized_locally(request: &Request) -> bool {
-    matches!(
-        request,
-        Request::LeaseKeepAlive(_) | Request::LeaseTimeToLive(_) | Request::AuthStatus(_)
-    )
 }
 
 /// Clears the fields of a response that the model does not predict, and sorts unordered lists. Also
@@ -276,7 +267,7 @@ impl Judge<'_> {
         if let Some(error) = &error
             && is_denial(error)
         {
-            let states = self.model.local_states(context);
+            let states = staleness::denying_states(self.model, call);
             let may_deny = self.model.may_deny(states, context, request, error);
             return ensure(may_deny, Guarantee::PermittedSucceeds, "no state explains this error");
         }
@@ -286,12 +277,9 @@ impl Judge<'_> {
             return Ok(());
         }
 
-        // The leader authorizes adding and removing members, so these need permission in an
-        // up-to-date state. Other calls may be authorized by the called member's stale state.
-        let is_by_leader = matches!(request, Request::MemberRemove(_) | Request::MemberAdd(_));
-        let first = if is_by_leader { context.window.first } else { context.window.local };
-        let states = self.model.states_since(first, context);
-        let is_permitted = states.iter().any(|state| self.model.permits(state, context, request));
+        let states = self.model.states_since(context.window.first, context);
+        let is_permitted = states.iter().any(|state| self.model.permits(state, context, request))
+            || staleness::is_permitted_by_stale_state(self.model, call);
         ensure(is_permitted, Guarantee::Authorized, "the caller was not permitted to do this")
     }
 
@@ -385,13 +373,15 @@ impl Judge<'_> {
             return fail(Guarantee::ApiModel, reason);
         }
 
-        let may_use_stale_permissions =
-            is_authorized_locally(request) || (is_local(request) && !is_kv_request);
-        let is_permitted = if may_use_stale_permissions {
-            model.local_states(context).iter().any(|state| model.permits(state, context, request))
-        } else {
-            matching.any(|state| model.permits(state, context, request))
-        };
+        // A request such as HashKV may return stale data, but is authorized in a separate step.
+        let permits = |state| model.permits(state, context, request);
+        let is_permitted =
+            if is_local(request) && !is_kv_request && !matches!(request, Request::RangeStream(_)) {
+                model.states_since(context.window.first, context).iter().any(permits)
+            } else {
+                matching.any(permits)
+            };
+        let is_permitted = is_permitted || staleness::is_permitted_by_stale_state(model, call);
         ensure(is_permitted, Guarantee::Authorized, "the caller was not permitted to read this")
     }
 
@@ -570,10 +560,11 @@ impl Judge<'_> {
             return fail(Guarantee::ApiModel, "wrong error code");
         }
 
+        let denying_states = staleness::denying_states(self.model, call);
         let is_explained = self.member_explains(call, error)
             || self.read_explains(call, error)
             || self.entry_explains(call, error)
-            || self.model.may_deny(self.readable_states(call), &call.context, &call.request, error);
+            || self.model.may_deny(denying_states, &call.context, &call.request, error);
         let guarantee =
             if is_denial(error) { Guarantee::PermittedSucceeds } else { Guarantee::ApiModel };
         ensure(is_explained, guarantee, "no state and no entry explains this error")

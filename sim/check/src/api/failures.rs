@@ -282,7 +282,10 @@ fn may_be_lost(call: &Call, condition: &Condition) -> bool {
 /// Whether a call may block for as long as clients want, such as Lock behind another holder.
 /// `api/locks.rs` checks the waits for locks and elections.
 fn may_wait(request: &Request) -> bool {
-    matches!(request, Request::Lock(_) | Request::Campaign(_) | Request::Stream(_))
+    matches!(
+        request,
+        Request::Lock(_) | Request::Campaign(_) | Request::Observe(_) | Request::Stream(_)
+    )
 }
 
 /// Whether a request is served without an entry in the log.

@@ -122,7 +122,7 @@ impl Judge<'_> {
             }
             // A timeout or the like says nothing about the queue.
             (_, None) if !is_refused => true,
-            (Request::Leader(asked), Some(Response::Leader(told))) => {
+            (Request::Leader(asked) | Request::Observe(asked), Some(Response::Leader(told))) => {
                 revisions.any(|revision| self.first_in_queue(&asked.name, revision) == told.kv)
             }
             (Request::Leader(asked), _) => {

@@ -10,6 +10,13 @@ use detcd_proto::etcdserverpb::Member;
 /// Checks that the outcome of a membership call matches some cluster configuration that was in
 /// effect during the call. Other calls pass.
 pub(super) fn check(history: &History, call: &Call) -> Result<(), Violation> {
+    if let Request::MoveLeader(transfer) = &call.request
+        && call.response().is_some()
+        && !has_taken_over(history, call, transfer.target_id)
+    {
+        return Err(call.breaks(Guarantee::ApiModel, "the target did not become the leader"));
+    }
+
     let window = call.context.window;
     let first = match &call.request {
         Request::MemberList(list) if list.linearizable => window.first,
@@ -32,6 +39,24 @@ pub(super) fn check(history: &History, call: &Call) -> Result<(), Violation> {
 
     // The call began before the cluster had members.
     Ok(())
+}
+
+/// Whether the target of a leadership transfer has led since the called member was last elected.
+/// Also true for a target that no client has called, because only calls record member IDs.
+fn has_taken_over(history: &History, call: &Call, target_id: u64) -> bool {
+    let mut contexts = history.calls.iter().map(|other| &other.context);
+    let Some(target) = contexts.find(|it| it.member_id == Some(target_id)) else { return true };
+
+    let time = call.context.time();
+    for &(at, winner) in history.elections.iter().rev().filter(|(at, _)| *at <= time.end) {
+        if winner == target.member {
+            return true;
+        }
+        if winner == call.context.member && at < time.start {
+            break;
+        }
+    }
+    false
 }
 
 /// Whether the outcome of a call is possible in this configuration.

@@ -19,6 +19,7 @@ mod locks;
 mod members;
 mod order;
 mod restores;
+mod staleness;
 #[cfg(test)]
 mod tests;
 mod watch;

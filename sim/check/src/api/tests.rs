@@ -422,3 +422,29 @@ fn a_restore_must_attach_each_key_to_its_lease() {
     restore.image.attached = [(LEASE, "a".into())].into();
     assert_breaks(Guarantee::ArchiveIsExact, |history| history.restores.push(restore));
 }
+
+/// Alice's token ends with entry 16, which the member has not applied.
+#[test]
+fn revoked_token_may_list_members_only_in_a_serializable_read() {
+    for linearizable in [false, true] {
+        let mut context = context(16, 16);
+        context.window.local = 15;
+        let request = Request::MemberList(MemberListRequest { linearizable });
+        let response = Response::MemberList(with!(MemberListResponse { header: header(0) }));
+
+        let mut history = history();
+        history.calls.push(Call { context, request, outcome: Some(Ok(response)) });
+        let broken = check(&history).err().map(|violation| violation.guarantee);
+        assert_eq!(broken, linearizable.then_some(Guarantee::Authorized));
+    }
+}
+
+#[test]
+fn lagging_member_must_not_reject_a_new_token() {
+    assert_breaks(Guarantee::PermittedSucceeds, |history| {
+        let mut context = context(13, 13);
+        context.window.local = 11;
+        let request = Request::Status(StatusRequest {});
+        history.calls.push(Call { context, request, outcome: refused(Error::InvalidAuthToken) });
+    });
+}

@@ -5,6 +5,7 @@ use detcd_proto::etcdserverpb::kv_client::KvClient;
 use detcd_proto::etcdserverpb::lease_client::LeaseClient;
 use detcd_proto::etcdserverpb::*;
 use detcd_proto::unary::{self, SizeLimits, Unary};
+use detcd_proto::v3electionpb::election_client::ElectionClient;
 use detcd_proto::v3electionpb::*;
 use detcd_proto::v3lockpb::*;
 use detcd_proto::{Channel, decode};
@@ -36,6 +37,8 @@ macro_rules! rpcs {
             /// A streamed range. Its chunks are joined into one `Response::Range`.
             RangeStream(RangeRequest),
             LeaseKeepAlive(LeaseKeepAliveRequest),
+            /// An election observer. Its first announcement becomes a `Response::Leader`.
+            Observe(LeaderRequest),
             /// A placeholder in the history for the streaming RPC with this name. The client
             /// handles such a stream itself, without `send`.
             Stream(&'static str),
@@ -77,6 +80,7 @@ macro_rules! rpcs {
                     $(Request::$name(_) => stringify!($name),)*
                     Request::RangeStream(_) => "RangeStream",
                     Request::LeaseKeepAlive(_) => "LeaseKeepAlive",
+                    Request::Observe(_) => "Observe",
                     Request::Stream(name) => name,
                 }
             }
@@ -123,6 +127,9 @@ macro_rules! rpcs {
                 }
                 Request::LeaseKeepAlive(request) => {
                     return renew(channel, head.map(|()| request)).await;
+                }
+                Request::Observe(request) => {
+                    return observe(channel, head.map(|()| request)).await;
                 }
                 Request::Stream(name) => unreachable!("the caller of {name} sends it itself"),
             };
@@ -217,11 +224,24 @@ async fn renew(
     Ok(Response::LeaseKeepAlive(response))
 }
 
+/// Observes an election until the first announcement.
+async fn observe(
+    channel: Channel,
+    request: tonic::Request<LeaderRequest>,
+) -> Result<Response, Status> {
+    let mut responses = ElectionClient::new(channel).observe(request).await?.into_inner();
+    let response = responses.message().await?.ok_or(Status::unknown("the stream has ended"))?;
+    Ok(Response::Leader(response))
+}
+
 impl Request {
     /// Whether it goes to the Lock or the Election service, which write on their caller's behalf.
     pub fn is_of_queue(&self) -> bool {
-        use Request::{Campaign, Leader, Lock, Proclaim, Resign, Unlock};
-        matches!(self, Lock(_) | Unlock(_) | Campaign(_) | Proclaim(_) | Leader(_) | Resign(_))
+        use Request::{Campaign, Leader, Lock, Observe, Proclaim, Resign, Unlock};
+        matches!(
+            self,
+            Lock(_) | Unlock(_) | Campaign(_) | Proclaim(_) | Leader(_) | Observe(_) | Resign(_)
+        )
     }
 
     /// Whether the request changes the membership or transfers leadership.

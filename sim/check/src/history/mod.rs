@@ -132,6 +132,8 @@ pub struct Context {
     pub deadline: Option<Nanos>,
     /// The call has the metadata `hasleader`.
     pub requires_leader: bool,
+    /// The member knew the same leader throughout the call.
+    pub had_leader: bool,
     pub token: Option<String>,
     /// When the client asked for that token.
     pub signed_in: Nanos,

@@ -13,10 +13,16 @@ pub(crate) fn identify<'a>(state: &'a State, context: &Context) -> Who<'a> {
 }
 
 impl Model {
-    /// The state after the log entry that issued a token. A token ends with that entry's index.
-    fn state_at_login(&self, token: &str) -> Option<&State> {
+    /// The index of the log entry that issued a token, with which every genuine token ends.
+    pub(crate) fn login_index(&self, token: &str) -> Option<u64> {
         let (_, index) = token.rsplit_once('.')?;
-        self.states.get(index.parse::<usize>().ok()?)
+        let index: u64 = index.parse().ok()?;
+        self.states.get(index as usize)?.auth.tokens.contains_key(token).then_some(index)
+    }
+
+    /// The state after the log entry that issued a token.
+    fn state_at_login(&self, token: &str) -> Option<&State> {
+        self.states.get(self.login_index(token)? as usize)
     }
 
     /// The user for whom a token was issued, even if it is no longer valid.
@@ -63,13 +69,17 @@ impl Model {
         let has_auth_changed = local.iter().any(|state| {
             state.auth.is_enabled != initial.is_enabled || state.auth.changes != initial.changes
         });
+        let was_auth_off = local.iter().any(|state| !state.auth.is_enabled);
         let has_token = context.token.is_some();
 
         match error {
             Error::AuthOldRevision => has_token && has_auth_changed,
             // The member may have accepted the request while authentication was still off.
-            Error::UserEmpty => local.iter().any(|state| !state.auth.is_enabled),
-            Error::InvalidAuthToken => has_token && !context.knows_token,
+            Error::UserEmpty => was_auth_off,
+            // A member without a leader does not wait for a token while authentication is off.
+            Error::InvalidAuthToken => {
+                has_token && (!context.knows_token || (was_auth_off && !context.had_leader))
+            }
             Error::PermissionDenied | Error::UserNotFound => {
                 has_auth_changed
                     && states.iter().any(|state| !self.permits(state, context, request))

@@ -354,10 +354,18 @@ impl Model {
             Request::Campaign(campaign) => {
                 self.enqueue_accesses(state, &campaign.name, campaign.lease)
             }
-            Request::Leader(leader) => vec![Access::read_queue(&leader.name)],
+            Request::Leader(leader) | Request::Observe(leader) => {
+                vec![Access::read_queue(&leader.name)]
+            }
             Request::Unlock(unlock) => vec![Access::new(Write, &unlock.key, &Bytes::new())],
-            Request::Proclaim(ProclaimRequest { leader: Some(leader), .. })
-            | Request::Resign(ResignRequest { leader: Some(leader) }) => {
+            Request::Proclaim(ProclaimRequest { leader: Some(leader), .. }) => {
+                let mut accesses = self.lease_accesses(state, Write, leader.lease);
+                accesses.extend(
+                    [Read, Write].map(|kind| Access::new(kind, &leader.key, &Bytes::new())),
+                );
+                accesses
+            }
+            Request::Resign(ResignRequest { leader: Some(leader) }) => {
                 [Read, Write].map(|kind| Access::new(kind, &leader.key, &Bytes::new())).into()
             }
             _ => Vec::new(),

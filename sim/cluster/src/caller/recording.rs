@@ -7,7 +7,7 @@ use detcd_env::Clock;
 use sim_check::history::calls::{Request, Response};
 use sim_check::history::{Call, Context, GAVE_UP, Limits, Window};
 use sim_check::invariants::containment;
-use sim_machine::time::{MILLISECOND, Nanos, SECOND};
+use sim_machine::time::{Nanos, SECOND};
 use sim_machine::timer;
 use sim_plan::fault::Fault;
 use tonic::Status;
@@ -120,6 +120,7 @@ pub(super) fn complete(cluster: &Cluster, context: &mut Context) {
     let view = &event_log.members[context.member];
 
     context.returned = Some(now);
+    context.had_leader = view.up && view.leader.is_some() && view.role_since < context.called;
     context.limits = cluster.plan().is_scripted.then(|| Limits::of(&options));
     context.window.last = event_log.raft.highest_committed();
 
@@ -143,12 +144,9 @@ pub(super) fn complete(cluster: &Cluster, context: &mut Context) {
     // An unused token must have expired after 2.2 TTLs: two for the slowest clock, plus a margin.
     context.token_idle_max = Some(ttl * 22 / 10 + 2 * skew);
 
-    // The member must accept the token if it is too young to have expired. But a lagging member
-    // learns of a new token only if it reaches a leader in time.
-    let has_leader = view.leader.is_some() && view.role_since < context.called;
-    let is_prompt = now - context.called < options.election_ms * MILLISECOND / 2;
+    // The member must accept the token if it is too young to have expired.
     // The fastest clock expires a token after half its TTL, so 40% leaves a margin.
     let is_young =
         view.loaded_at < context.signed_in && now - context.signed_in + skew < ttl * 4 / 10;
-    context.knows_token = view.up && has_leader && is_prompt && is_young;
+    context.knows_token = view.up && is_young;
 }
