@@ -117,9 +117,14 @@ fn grant_role(user: &str, role: &str) -> Request {
     Request::UserGrantRole(AuthUserGrantRoleRequest { user: user.into(), role: role.into() })
 }
 
+/// The requests that add the user root with its role.
+pub fn set_up_root() -> Vec<Request> {
+    vec![Request::UserAdd(add_user(ROOT, PASSWORDS[0])), grant_role(ROOT, ROOT)]
+}
+
 /// The requests that add root and two users with limited permissions, and enable authentication.
 pub fn set_up_users() -> Vec<Request> {
-    let mut requests = vec![Request::UserAdd(add_user(ROOT, PASSWORDS[0])), grant_role(ROOT, ROOT)];
+    let mut requests = set_up_root();
     for (user, role) in USERS.into_iter().zip(ROLES) {
         requests.push(Request::UserAdd(add_user(user, PASSWORDS[0])));
         requests.push(Request::RoleAdd(AuthRoleAddRequest { name: role.into() }));

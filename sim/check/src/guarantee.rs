@@ -67,7 +67,7 @@ pub enum Guarantee {
     ApiModel,
     /// No authorized request is denied.
     PermittedSucceeds,
-    /// Every request returns after healing, even without a client timeout.
+    /// Requests time out on a lagging member, and return after healing, without a client timeout.
     CallsReturn,
     /// While no fault affects a quorum, each request to one of its members succeeds at the first
     /// attempt.

@@ -48,6 +48,8 @@ pub struct Workload {
     pub users: bool,
     /// Whether an extra client keeps revoking these users' passwords and permissions.
     pub revokes: bool,
+    /// Whether members are repeatedly made to lag, and are then sent every RPC (`runner/lagging`).
+    pub lagging: bool,
     /// The interval of the fixed-rate writer that measures outages, or 0 to disable it.
     pub probe_ms: u64,
     /// When an operator queries each member's status and runs the diagnosis of `detcdctl doctor`.
@@ -131,6 +133,7 @@ impl Workload {
             fuzz_clients: draw_fuzz_clients(seed, mode),
             users: rng.chance(180),
             revokes: false,
+            lagging: false,
             probe_ms: 0,
             diagnose_at_ms: None,
             rushing_clients: *rng.pick(&[0, 0, 0, 3]),

@@ -7,6 +7,7 @@
 
 use crate::Plan;
 use crate::clients::{Weights, Workload};
+use crate::fault::{Action, Fault};
 use crate::nemesis::{self, Frame};
 use crate::options::{Mode, Options, Size, Thresholds};
 use crate::subject::Subject;
@@ -14,6 +15,8 @@ use sim_machine::random::SimRng;
 
 const HEARTBEAT_MS: u64 = 25;
 const ELECTION_MS: u64 = 150;
+/// The share of dense plans that run the lagging-member workload.
+const LAGGING_PER_MILLE: u64 = 80;
 
 impl Plan {
     /// Generates a dense plan.
@@ -38,6 +41,10 @@ impl Plan {
         }
         // Encoding peer messages is expensive, and ordinary plans already cover it.
         options.wire = None;
+        if SimRng::new(seed, "lagging").chance(LAGGING_PER_MILLE) {
+            plan.focus_on_lagging(&mut rng, size);
+            return plan;
+        }
         subject.fit_options(&mut rng, options);
 
         let workload = &mut plan.workload;
@@ -52,6 +59,29 @@ impl Plan {
         let frame = Frame { seed, mode, size, duration_ms, is_dense: true, options: &plan.options };
         plan.actions = nemesis::draw_dense(&frame, subject);
         plan
+    }
+
+    /// Replaces the clients with the lagging-member workload, which injects its own faults.
+    fn focus_on_lagging(&mut self, rng: &mut SimRng, size: Size) {
+        self.duration_ms = if size == Size::Large { 16_000 } else { 4_000 };
+        self.actions =
+            vec![Action::at(0, Fault::SlowSteps { up_to_ms: 2, for_ms: self.duration_ms })];
+        self.workload = Workload {
+            clients: 0,
+            lagging: true,
+            users: rng.chance(750),
+            timeout_ms: 4 * ELECTION_MS,
+            ..self.workload.plain()
+        };
+
+        // Every request must reach its handler and time out there, instead of waiting in a queue.
+        let options = &mut self.options;
+        options.thresholds.short_timeouts = true;
+        options.thresholds.may_throttle = false;
+        options.pending_max = Options::shipped(options.members).pending_max;
+        options.limits.clear();
+        options.quotas.clear();
+        options.flags.remove("max-concurrent-streams");
     }
 
     /// Generates the settings and the requests of one run of the store fuzzer (`runner/store`).
@@ -106,7 +136,7 @@ fn low_thresholds(seed: u64, rng: &mut SimRng) -> Thresholds {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fault::{Fault, FaultKind};
+    use crate::fault::FaultKind;
     use std::collections::BTreeSet;
 
     #[test]
@@ -116,7 +146,8 @@ mod tests {
             let timed: Vec<_> = plan.actions.iter().filter(|it| it.after.is_none()).collect();
             let classes: BTreeSet<_> = timed.iter().map(|action| action.fault.class()).collect();
 
-            assert!(timed.len() as u64 > plan.duration_ms / ELECTION_MS / 3, "{plan:?}");
+            let has_many = timed.len() as u64 > plan.duration_ms / ELECTION_MS / 3;
+            assert!(has_many || plan.workload.lagging, "{plan:?}");
             assert!(classes.len() <= 4, "{classes:?}");
             assert!(matches!(timed[0].fault, Fault::SlowSteps { .. }));
             assert_eq!(Plan::from_toml(&plan.to_toml()), Ok(plan));

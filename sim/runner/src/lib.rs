@@ -12,6 +12,7 @@ mod archive;
 mod beyond_raft;
 mod faults;
 mod heal;
+mod lagging;
 mod outage;
 mod phases;
 mod post_heal;

@@ -7,7 +7,7 @@
 
 use crate::faults::{disaster, log_damage, tasks};
 use crate::post_heal::{large_keyspace, lease_failover, planned, rollback, space, wrong_urls};
-use crate::{archive, beyond_raft, faults, heal, outage, statefulset, store};
+use crate::{archive, beyond_raft, faults, heal, lagging, outage, statefulset, store};
 use sim_check::guarantee::Guarantee;
 use sim_check::history::Call;
 use sim_check::history::calls::Request;
@@ -154,7 +154,12 @@ async fn run_phase(cluster: &Cluster, duration_ms: u64, actions: &[Action], firs
         cluster.spawn_client(|caller| clients::burst::rush(caller, times_ms));
     }
 
-    tasks::run_actions(cluster, actions, first_number, duration_ms).await;
+    let faults = tasks::run_actions(cluster, actions, first_number, duration_ms);
+    if cluster.plan().workload.lagging {
+        futures::future::join(faults, lagging::run(cluster)).await;
+    } else {
+        faults.await;
+    }
 }
 
 /// Checks the history: each response must match the model, each failover must have been in time,

@@ -121,7 +121,7 @@ impl Caller {
     }
 
     /// Like `fork`, but its calls to this member share this caller's connection.
-    pub(crate) fn share(&mut self, member: usize) -> Caller {
+    pub fn share(&mut self, member: usize) -> Caller {
         Caller { channels: [(member, self.channel(member))].into(), ..self.fork() }
     }
 
@@ -178,7 +178,7 @@ impl Caller {
     }
 
     /// A random member other than `excluded`; `excluded` itself if it is the only one.
-    pub(crate) fn other_member(&mut self, excluded: usize) -> usize {
+    pub fn other_member(&mut self, excluded: usize) -> usize {
         let mut others = self.cluster.endpoints();
         others.retain(|member| *member != excluded);
         if others.is_empty() { excluded } else { *self.rng.pick(&others) }
@@ -264,12 +264,7 @@ impl Caller {
     }
 
     /// Calls Authenticate once. Returns `None` if that fails.
-    pub(crate) async fn sign_in(
-        &mut self,
-        member: usize,
-        name: &str,
-        password: &str,
-    ) -> Option<Token> {
+    pub async fn sign_in(&mut self, member: usize, name: &str, password: &str) -> Option<Token> {
         let asked = self.event_log().now();
         let request = AuthenticateRequest { name: name.into(), password: password.into() };
         let channel = self.channel(member);

@@ -109,7 +109,7 @@ async fn listen(
 }
 
 /// Opens a watch stream, sends some requests on it, and reads it for up to three seconds.
-pub(super) async fn draw_stream(mut caller: Caller, member: usize) {
+pub async fn draw_stream(mut caller: Caller, member: usize) {
     let lifetime_ms = caller.rng.log_between(300, 3_000);
     caller.end_after(lifetime_ms);
     let mut stream = WatchStream::open(&mut caller, member, /* is_slow */ false);

@@ -10,7 +10,7 @@ impl Cluster {
     pub fn add_scripted_fault(&self, fault: &Fault) -> usize {
         let mut faults = self.scripted_faults();
         faults.push(fault.clone());
-        faults.len() - 1
+        self.plan().all_actions().count() + faults.len() - 1
     }
 
     /// The faults that a script has injected so far.

@@ -1,0 +1,120 @@
+//! The lagging-member workload. Each round stalls or isolates one member, changes leases, keys and
+//! permissions through another, and then sends every RPC to the member that missed the changes.
+//!
+//! Random requests rarely ask a lagging member about exactly what it has missed. The reference
+//! model checks the responses, so this module only checks that requests time out.
+
+mod queries;
+mod round;
+
+use crate::script::Faults;
+use futures::future::{join, join_all};
+use queries::Query;
+use round::Round;
+use sim_check::causes::Cause;
+use sim_check::causes::ledger::ALL;
+use sim_check::guarantee::Guarantee;
+use sim_check::history::calls::Request;
+use sim_cluster::caller::Caller;
+use sim_cluster::clients::{backups, watcher};
+use sim_cluster::members::cluster::Cluster;
+use sim_machine::random::SimRng;
+use sim_machine::timer;
+use sim_plan::fault::{Direction, Fault, Target};
+use sim_plan::settings;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// A request may wait several times in a row, for example for its token, a read index and the
+/// leader. It must return within this many request timeouts.
+const TIMEOUTS_MAX: u64 = 4;
+
+/// Runs rounds until the phase ends.
+pub(crate) async fn run(cluster: &Cluster) {
+    let faults = Faults::new(cluster.clone());
+    let mut rng = SimRng::new(cluster.plan().seed, "workload/lagging");
+    while cluster.event_log().now() < cluster.phase_end() {
+        run_round(cluster, &faults, &mut rng).await;
+    }
+}
+
+async fn run_round(cluster: &Cluster, faults: &Faults, rng: &mut SimRng) {
+    let round = cluster.run_client(Round::prepare).await;
+
+    let member = cluster.resolve(Target::Any(rng.index(cluster.members())));
+    let target = Target::Member(member);
+    let lag = faults.begin(draw_lag(rng, target));
+    // With a slow clock, the member still trusts its old leader or role when the queries arrive.
+    let slow_clock = Fault::ClockRate { target, per_mille: 250, for_ms: 0 };
+    let slow_clock = rng.chance(500).then(|| faults.begin(slow_clock));
+    let round = cluster.run_client(|root| round.change(root, member)).await;
+
+    // The member either catches up while the queries wait, or lags until they have timed out.
+    let catches_up = rng.chance(500);
+    let delay = Duration::from_millis(rng.between(20, 100));
+    let recover = async {
+        timer::sleep(delay).await;
+        if let Some(slow_clock) = slow_clock {
+            faults.end(slow_clock);
+        }
+        if catches_up {
+            faults.end(lag);
+        }
+    };
+    join(cluster.run_client(|caller| query(caller, round, member)), recover).await;
+    faults.end(lag);
+}
+
+/// Picks a fault that keeps a member from applying entries, but lets it serve clients.
+fn draw_lag(rng: &mut SimRng, target: Target) -> Fault {
+    match rng.weighted(&[3, 1, 2, 1]) {
+        0 => Fault::FsyncStall { target, for_ms: 0 },
+        1 => Fault::DiskFreeze { target, for_ms: 0 },
+        2 => Fault::Isolate { target, direction: Direction::Both, for_ms: 0 },
+        _ => Fault::Isolate { target, direction: Direction::In, for_ms: 0 },
+    }
+}
+
+/// Sends all queries concurrently, and waits for those that the request timeout applies to.
+async fn query(mut caller: Caller, round: Round, member: usize) {
+    let cluster = caller.cluster.clone();
+    let timeout_ms = settings::request_timeout_ms(&cluster.plan().options);
+    caller.timeout = Duration::from_millis(TIMEOUTS_MAX * timeout_ms);
+    caller.login = round.login.clone();
+
+    let window = caller.context(member).window;
+    if window.local < window.first {
+        cluster.event_log().reach("lagging member queried");
+    }
+    // One of the queries is MoveLeader.
+    cluster.event_log().add_cause(Cause::Transfer, ALL);
+
+    let mut timed = Vec::new();
+    for query in queries::for_every_rpc(&mut caller, &round) {
+        let mut sender = caller.share(member);
+        match query {
+            Query::Timed(request) => timed.push(require_response(sender, member, request)),
+            Query::Blocking(request) => sender.send(member, request),
+            Query::Watch => cluster.spawn_client(|_| watcher::draw_stream(sender, member)),
+            Query::Snapshot => cluster.spawn_client(|_| async move {
+                drop(backups::save(&mut sender, member).await);
+            }),
+        }
+    }
+    join_all(timed).await;
+}
+
+/// Sends a request, and fails the run if the client's timeout expires before the member's.
+async fn require_response(mut caller: Caller, member: usize, request: Request) {
+    let name = request.name();
+    let started_at = Instant::now();
+    drop(caller.ask(member, request).await);
+
+    // A handwritten plan may add faults, such as a pause, that keep the member from responding.
+    let plan = caller.cluster.plan();
+    let has_other_faults = plan.has_fault(|fault| !matches!(fault, Fault::SlowSteps { .. }));
+    if started_at.elapsed() >= caller.timeout && !has_other_faults {
+        let text = format!("{name} neither completed nor timed out on the lagging m{member}");
+        caller.event_log().fail(Guarantee::CallsReturn, text);
+    }
+}
