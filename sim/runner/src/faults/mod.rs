@@ -10,4 +10,5 @@ pub(crate) mod freeze;
 pub(crate) mod log_damage;
 pub(crate) mod partial_restore;
 pub(crate) mod repairs;
+pub(crate) mod scripted;
 pub(crate) mod tasks;

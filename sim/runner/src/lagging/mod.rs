@@ -7,7 +7,7 @@
 mod queries;
 mod round;
 
-use crate::script::Faults;
+use crate::faults::scripted::Faults;
 use futures::future::{join, join_all};
 use queries::Query;
 use round::Round;

@@ -1,9 +1,7 @@
 //! Runs a script in place of a plan's phases, under the same monitors and checkers. The scenario
 //! API in `sim/scenario` is built on this module.
 
-mod faults;
-
-pub use faults::Faults;
+pub use crate::faults::scripted::Faults;
 
 use crate::post_heal::{planned, rollback};
 use crate::{heal, phases};

@@ -1,6 +1,6 @@
 //! The faults of a script. Unlike those of a plan, most last until the script ends them.
 
-use crate::faults::tasks;
+use super::tasks;
 use futures::FutureExt;
 use sim_check::causes::Cause;
 use sim_check::invariants::raft::MemberSet;
