@@ -11,6 +11,7 @@ use crate::{
 };
 use anyhow::{Context, Result, bail};
 use clap::{Args, CommandFactory, FromArgMatches, Parser};
+use sim_fuzzers::raft;
 use sim_machine::random::SimRng;
 use sim_plan::Plan;
 use sim_plan::options::Size;
@@ -22,8 +23,6 @@ use std::time::{Duration, Instant, SystemTime};
 
 /// The number of runs of the store fuzzer in `cargo test`.
 const TEST_STORE_SEEDS: u64 = 1_000;
-/// The number of runs of the Raft fuzzer in `cargo test`.
-const TEST_RAFT_SEEDS: u64 = 20_000;
 /// The number of outages on which `cargo test` scores the diagnosis.
 const TEST_OUTAGES: u64 = 40;
 /// Default seed count for other commands when neither a count nor a time limit is given.
@@ -33,8 +32,6 @@ const DEFAULT_SEEDS: u64 = 1_000;
 const FRESH_SEEDS: Range<u64> = (1 << 32)..(1 << 48);
 /// The hashes of the traces of a few seeds.
 const TRACE_HASHES: &str = "sim/trace-hashes.toml";
-/// The number of steps with faults in one run of the Raft fuzzer.
-const RAFT_STEPS: usize = 2_000;
 /// The commands that `--help` lists separately, because only work on detcd itself needs them.
 const MAINTAINER_COMMANDS: [&str; 9] = [
     "test",
@@ -425,7 +422,7 @@ fn fuzz_raft(seeds: &Seeds, jobs: usize) -> Result<()> {
             }
 
             let seed = seeds.first + number;
-            if let Err(error) = sim_fuzzers::raft::run(seed, RAFT_STEPS) {
+            if let Err(error) = raft::run(seed, raft::STEPS) {
                 has_failed.store(true, Ordering::SeqCst);
                 bail!(
                     "seed {seed}: {error}\n  reproduce: cargo sim raft-fuzz --first {seed} \
@@ -473,8 +470,8 @@ fn run_fixed_tests(plans: Plans, jobs: usize) -> Result<()> {
     known_outages::check()?;
     score::run(0..TEST_OUTAGES, jobs)?;
 
-    println!("fuzzing Raft with {TEST_RAFT_SEEDS} seeds");
-    fuzz_raft(&Seeds { count: Some(TEST_RAFT_SEEDS), first: 0, minutes: None }, jobs)?;
+    println!("fuzzing Raft with {} seeds", raft::TEST_SEEDS);
+    fuzz_raft(&Seeds { count: Some(raft::TEST_SEEDS), first: 0, minutes: None }, jobs)?;
 
     check_determinism(&Plans::STORE.draw(1))?;
     println!("fuzzing the store with {TEST_STORE_SEEDS} seeds");

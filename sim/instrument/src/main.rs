@@ -1,5 +1,8 @@
 //! Copies the source tree, inserts mutation switches into the server code, and builds
 //! `target/instrumented/sim`.
+//!
+//! The arguments are the path prefixes of the files to instrument. The known bugs of
+//! `sim/mutants.toml` always get their switches. Fewer switches speed up the build and its runs.
 
 mod sites;
 
@@ -48,9 +51,8 @@ fn main() -> Result {
     std::env::set_current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."))?;
     let mut files = read_tree()?;
 
-    // The known bugs need no other switches, and omitting those speeds up the build considerably.
-    let is_for_known_bugs = std::env::args().any(|argument| argument == "known");
-    instrument(&mut files, if is_for_known_bugs { &[] } else { &ROOTS })?;
+    let prefixes: Vec<String> = std::env::args().skip(1).collect();
+    instrument(&mut files, &prefixes)?;
     write_copy(&files)?;
     build()
 }
@@ -68,14 +70,15 @@ fn text(files: &Files, path: &str) -> Result<String> {
     Ok(String::from_utf8(bytes.clone())?)
 }
 
-/// Inserts switches for the known bugs and for all sites in the module trees at `roots`.
-fn instrument(files: &mut Files, roots: &[&str]) -> Result {
+/// Inserts switches for the known bugs, and for all sites in files that match one of `prefixes`.
+fn instrument(files: &mut Files, prefixes: &[String]) -> Result {
     let mut table = Vec::new();
     let mut edits = known_bugs(files, &mut table)?;
 
-    let mut waiting: Vec<String> = roots.iter().rev().map(|root| root.to_string()).collect();
+    let mut waiting: Vec<String> = ROOTS.iter().rev().map(|root| root.to_string()).collect();
     while let Some(path) = waiting.pop() {
-        table.resize(table.len().next_multiple_of(ALIGNMENT), String::new());
+        let first_site = table.len().next_multiple_of(ALIGNMENT);
+        table.resize(first_site, String::new());
         let source = text(files, &path)?;
         let of_file = edits.entry(path.clone()).or_default();
         let mut sites = Sites {
@@ -88,11 +91,17 @@ fn instrument(files: &mut Files, roots: &[&str]) -> Result {
             unset: Vec::new(),
         };
         sites.visit_file(&syn::parse_file(&source).map_err(|error| format!("{path}: {error}"))?);
-        of_file.extend(sites.edits);
 
         for module in sites.modules {
             let candidates = module_paths(&path, &module);
             waiting.extend(candidates.into_iter().filter(|path| files.contains_key(path)));
+        }
+
+        // Other files are parsed only to find their submodules.
+        if prefixes.iter().any(|prefix| path.starts_with(prefix)) {
+            of_file.extend(sites.edits);
+        } else {
+            table.truncate(first_site);
         }
     }
 

@@ -4,14 +4,14 @@
 //! is called a *site*. The probe sets *marks*, bits that say how a run has reached the site. It can
 //! also turn the site into a mutant, for example by negating the condition.
 
+mod case;
 mod cpu_time;
 pub(crate) mod mutants;
 mod probe;
 
 use crate::{run, threads};
 use anyhow::{Result, bail};
-use sim_check::outcome::Outcome;
-use sim_plan::Plan;
+use case::{Case, CaseResult};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::sync::mpsc::channel;
@@ -26,15 +26,16 @@ const MARK_EQUAL: u8 = 4;
 
 /// The result of a run in the instrumented build.
 struct Probed {
-    outcome: Outcome,
+    result: CaseResult,
     /// The marks of each instrumented code location, indexed by its number.
     marks: Vec<u8>,
     cpu_ms: u64,
 }
 
 /// Builds the instrumented simulator, and replaces this process by it, with the same arguments.
+/// Only the known bugs and the files whose path starts with one of `prefixes` are instrumented.
 /// Does nothing if this process is instrumented already.
-fn become_instrumented(only_known_bugs: bool) -> Result<()> {
+fn become_instrumented(prefixes: &[String]) -> Result<()> {
     let is_instrumented = probe::SITES.lines().next().is_some();
     if is_instrumented {
         return Ok(());
@@ -43,7 +44,7 @@ fn become_instrumented(only_known_bugs: bool) -> Result<()> {
     let built = Command::new("cargo")
         .args(["run", "--quiet", "--manifest-path", "sim/instrument/Cargo.toml"])
         .args(["--target-dir", "target/instrumented/tool"])
-        .args(only_known_bugs.then_some("known"))
+        .args(prefixes)
         .status();
     if !built.is_ok_and(|status| status.success()) {
         bail!("failed to build the instrumented simulator");
@@ -54,30 +55,30 @@ fn become_instrumented(only_known_bugs: bool) -> Result<()> {
     Err(error.into())
 }
 
-/// Runs a plan and collects its code coverage. A panic or a hang becomes a violation.
-fn run_probed(plan: &Plan) -> Probed {
+/// Runs a case and collects its code coverage. A panic or a hang counts as a failure.
+fn run_probed(case: &Case) -> Probed {
     // Threads cannot be killed, so a hung run leaks its thread.
     let (sender, receiver) = channel();
-    let job = plan.clone();
+    let job = case.clone();
     std::thread::Builder::new()
         .spawn(move || {
-            let result = run::isolated(job.seed, move || run_on_this_thread(&job));
+            let result = run::isolated(job.seed(), move || run_on_this_thread(&job));
             sender.send(result).ok()
         })
         .expect("failed to spawn a thread");
 
-    let reason = match receiver.recv_timeout(RUN_MAX) {
+    let guarantee = match receiver.recv_timeout(RUN_MAX) {
         Ok(Ok(probed)) => return probed,
-        Ok(Err(panic)) => panic.to_string(),
-        Err(_) => "the run did not terminate".to_string(),
+        Ok(Err(_)) => "NoPanic".to_string(),
+        Err(_) => "Termination".to_string(),
     };
-    Probed { outcome: Outcome::panicked(plan, reason), marks: Vec::new(), cpu_ms: 0 }
+    Probed { result: CaseResult::Failed { guarantee }, marks: Vec::new(), cpu_ms: 0 }
 }
 
-/// Runs a plan. The thread must be new, because coverage and CPU time are recorded per thread.
-fn run_on_this_thread(plan: &Plan) -> Probed {
-    let outcome = run::simulate(plan, false);
-    Probed { outcome, marks: probe::marks(), cpu_ms: cpu_time::of_thread().as_millis() as u64 }
+/// Runs a case. The thread must be new, because coverage and CPU time are recorded per thread.
+fn run_on_this_thread(case: &Case) -> Probed {
+    let result = case.run();
+    Probed { result, marks: probe::marks(), cpu_ms: cpu_time::of_thread().as_millis() as u64 }
 }
 
 /// Runs `work` on `jobs` threads, or on one for each core if that is 0, and joins the results.

@@ -1,14 +1,17 @@
 //! Measures the fraction of mutants that the simulator catches.
 //!
 //! First each plan has a *clean* run, without a mutant, which records the sites that it reaches.
-//! Then each mutant runs in its own process, on the plans that reach its site.
+//! Then each mutant runs in its own process, on the plans that reach its site. A batch of
+//! Raft fuzzer seeds counts as one plan.
 
+use super::case::{Case, CaseResult};
 use super::{MARK_EQUAL, become_instrumented, cpu_time, on_threads, probe, run_probed};
 use crate::files::{self, FileError};
 use crate::incident::{self, INCIDENTS, Incident};
 use crate::sweep::Plans;
 use crate::threads::WorkQueue;
 use anyhow::{Context, Result, bail};
+use sim_fuzzers::raft;
 use sim_machine::random::{SimRng, fnv1a};
 use sim_plan::Plan;
 use std::collections::BTreeMap;
@@ -21,6 +24,8 @@ use std::time::Instant;
 const CACHE: &str = "target/instrumented/clean";
 /// Maximum number of seeds to try per incident.
 const INCIDENT_SEEDS: u64 = 200;
+/// The number of Raft fuzzer seeds that count as one plan.
+const RAFT_BATCH_SEEDS: u64 = 50;
 /// Virtual memory limit for a mutant process.
 const ADDRESS_SPACE_KIB: u64 = 6 << 20;
 /// Signals sent when a process exceeds its CPU time limit: SIGKILL and SIGXCPU.
@@ -37,9 +42,22 @@ pub(crate) struct Args {
     /// Seed for sampling mutants
     #[arg(long, default_value_t)]
     seed: u64,
+    /// Instrument and sample only the files whose path starts with one of these prefixes
+    #[arg(long, value_name = "PREFIX,...", value_delimiter = ',', default_value = "src/")]
+    paths: Vec<String>,
+    /// Do not sample the files whose path starts with one of these prefixes
+    #[arg(long, value_name = "PREFIX,...", value_delimiter = ',')]
+    exclude: Vec<String>,
+    /// Do not sample the mutants listed in this output of an earlier run, even if they have moved
+    /// to other lines
+    #[arg(long, value_name = "FILE")]
+    exclude_tested: Option<PathBuf>,
     /// Number of default-sweep seeds to run as a baseline
     #[arg(long, default_value_t = 2000)]
     seeds: u64,
+    /// Number of Raft fuzzer seeds to run as a baseline
+    #[arg(long, default_value_t = raft::TEST_SEEDS)]
+    raft_seeds: u64,
     /// CPU time limit per mutant
     #[arg(long, default_value_t = 60)]
     seconds: u64,
@@ -69,12 +87,31 @@ impl Site {
     fn has_name(&self, name: &str) -> bool {
         Path::new(self.place).ends_with(name)
     }
+
+    fn is_under(&self, prefixes: &[String]) -> bool {
+        prefixes.iter().any(|prefix| self.place.starts_with(prefix))
+    }
+
+    /// Whether the output of an earlier run has a mutant with the same file, kind and source text.
+    /// Line numbers are ignored because edits shift them.
+    fn is_listed_in(&self, output: &str) -> bool {
+        let file = self.place.trim_end_matches(|c: char| c.is_ascii_digit());
+        let mutation = format!(" {} `{}`", self.kind, self.text);
+        output.lines().any(|line| line.starts_with(file) && line.contains(&mutation))
+    }
+}
+
+impl std::fmt::Display for Site {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} {} `{}`", self.place, self.kind, self.text)
+    }
 }
 
 /// The run of a plan that passes without a mutant.
 struct CleanRun {
     name: String,
     plan_file: PathBuf,
+    is_raft_fuzzer: bool,
     trace_hash: u64,
     cpu_ms: u64,
     marks: Vec<u8>,
@@ -110,7 +147,8 @@ impl std::fmt::Display for Verdict {
 /// Runs `cargo sim mutants`. Prints a line for each mutant, and the totals.
 pub(crate) fn run(args: &Args) -> Result<()> {
     let kind = args.names.first().map_or("", String::as_str);
-    become_instrumented(matches!(kind, "known" | "incidents"))?;
+    let only_known_bugs = matches!(kind, "known" | "incidents");
+    become_instrumented(if only_known_bugs { &[] } else { &args.paths })?;
     if kind == "incidents" {
         return check_incidents(args);
     }
@@ -122,7 +160,7 @@ pub(crate) fn run(args: &Args) -> Result<()> {
         let mut verdicts = Vec::new();
         while let Some(site) = queue.pop() {
             let verdict = judge(site, &clean_runs, args.seconds)?;
-            println!("{} {} `{}`: {verdict}", site.place, site.kind, site.text);
+            println!("{site}: {verdict}");
             verdicts.push(verdict);
         }
         Ok(verdicts)
@@ -171,8 +209,8 @@ fn check_incidents(args: &Args) -> Result<()> {
 fn failing_seed(plan: &Plan, site: &Site, cache: &Path, seconds: u64) -> Result<Option<u64>> {
     let began = Instant::now();
     for seed in plan.seed..plan.seed + INCIDENT_SEEDS {
-        let reseeded = Incident::of_seed(Plan { seed, ..plan.clone() });
-        if let Some(clean_run) = run_clean(&reseeded, cache)?
+        let reseeded = Case::Plan(Box::new(Plan { seed, ..plan.clone() }));
+        if let Some(clean_run) = run_clean(&format!("seed-{seed}"), &reseeded, cache)?
             && judge(site, &[clean_run], seconds)?.is_caught
         {
             return Ok(Some(seed));
@@ -207,6 +245,17 @@ fn choose_sites(args: &Args) -> Result<Vec<Site>> {
         return select_by_name(sites, &args.names);
     }
 
+    for prefix in args.paths.iter().chain(&args.exclude) {
+        if !sites.iter().any(|site| site.place.starts_with(prefix)) {
+            bail!("no instrumented file starts with {prefix}");
+        }
+    }
+    sites.retain(|site| site.is_under(&args.paths) && !site.is_under(&args.exclude));
+    if let Some(file) = &args.exclude_tested {
+        let output = files::read_to_string(file)?;
+        sites.retain(|site| !site.is_listed_in(&output));
+    }
+
     println!("sampling {} of {} mutants with seed {}", args.draw, sites.len(), args.seed);
     SimRng::new(args.seed, "mutants").shuffle(&mut sites);
     sites.truncate(args.draw);
@@ -234,25 +283,29 @@ fn select_by_name(mut sites: Vec<Site>, names: &[String]) -> Result<Vec<Site>> {
     Ok(sites)
 }
 
-/// Runs the default sweep and the store fuzzer without a mutant, and returns the runs that pass.
+/// Runs the default sweep and both fuzzers without a mutant, and returns the runs that pass.
 fn run_all_clean(args: &Args) -> Result<Vec<CleanRun>> {
     let cache = cache_dir()?;
-    let mut plans: Vec<Incident> =
-        (0..args.seeds).map(|seed| Incident::of_seed(Plans::default().draw(seed))).collect();
+    let mut plans = Vec::new();
+    for seed in 0..args.seeds {
+        plans.push((format!("seed-{seed}"), Case::Plan(Box::new(Plans::default().draw(seed)))));
+    }
     // The same proportion as in `cargo test`.
     for seed in 0..args.seeds / 2 {
-        let mut incident = Incident::of_seed(Plans::STORE.draw(seed));
-        incident.name = format!("store-{seed}");
-        plans.push(incident);
+        plans.push((format!("store-{seed}"), Case::Plan(Box::new(Plans::STORE.draw(seed)))));
+    }
+    for first in (0..args.raft_seeds).step_by(RAFT_BATCH_SEEDS as usize) {
+        let end = args.raft_seeds.min(first + RAFT_BATCH_SEEDS);
+        plans.push((format!("raft-{first}"), Case::Raft(first..end)));
     }
 
     let queue = WorkQueue::new(&plans);
     let mut runs = on_threads(args.jobs, || {
         let mut runs = Vec::new();
-        while let Some(incident) = queue.pop() {
-            match run_clean(incident, &cache)? {
+        while let Some((name, case)) = queue.pop() {
+            match run_clean(name, case, &cache)? {
                 Some(run) => runs.push(run),
-                None => println!("skipped: {} fails without a mutant", incident.name),
+                None => println!("skipped: {name} fails without a mutant"),
             }
         }
         Ok(runs)
@@ -267,16 +320,16 @@ fn run_all_clean(args: &Args) -> Result<Vec<CleanRun>> {
 /// Runs a plan without a mutant, unless `cache` has its result. Returns `None` if the plan fails.
 ///
 /// A result file holds the trace hash, the CPU time and the marks. It is empty for a failure.
-fn run_clean(incident: &Incident, cache: &Path) -> Result<Option<CleanRun>> {
-    let plan_text = incident.plan.to_toml();
+fn run_clean(name: &str, case: &Case, cache: &Path) -> Result<Option<CleanRun>> {
+    let plan_text = case.to_text();
     let result_file = cache.join(format!("{:016x}", fnv1a(0, plan_text.as_bytes())));
     let plan_file = result_file.with_extension("toml");
 
     if !result_file.exists() {
-        let run = run_probed(&incident.plan);
+        let run = run_probed(case);
         let mut result = Vec::new();
-        if run.outcome.violation.is_none() {
-            result.extend(run.outcome.trace_hash.to_le_bytes());
+        if let CaseResult::Passed { trace_hash } = run.result {
+            result.extend(trace_hash.to_le_bytes());
             result.extend(run.cpu_ms.to_le_bytes());
             result.extend(run.marks);
         }
@@ -288,8 +341,9 @@ fn run_clean(incident: &Incident, cache: &Path) -> Result<Option<CleanRun>> {
     let Some((trace_hash, rest)) = result.split_first_chunk() else { return Ok(None) };
     let Some((cpu_ms, marks)) = rest.split_first_chunk() else { return Ok(None) };
     Ok(Some(CleanRun {
-        name: incident.name.clone(),
+        name: name.to_string(),
         plan_file,
+        is_raft_fuzzer: matches!(case, Case::Raft(_)),
         trace_hash: u64::from_le_bytes(*trace_hash),
         cpu_ms: u64::from_le_bytes(*cpu_ms),
         marks: marks.to_vec(),
@@ -312,9 +366,10 @@ fn judge(site: &Site, clean_runs: &[CleanRun], seconds: u64) -> Result<Verdict> 
         }
     }
 
-    // The order is random, but cheap plans tend to come first.
+    // The Raft fuzzer goes first because it catches Raft mutants soonest. Otherwise the order is
+    // random, but cheap plans tend to come first.
     let mut rng = SimRng::new(site.number as u64, "order");
-    plans.sort_by_cached_key(|run| (run.cpu_ms + 100) * rng.between(1, 100));
+    plans.sort_by_cached_key(|run| (!run.is_raft_fuzzer, (run.cpu_ms + 100) * rng.between(1, 100)));
 
     let trial = Trial { site, plans, seconds };
     let output = trial.run_process()?;
@@ -427,17 +482,35 @@ impl Trial<'_> {
 /// plan it prints `passed TRACE_HASH CPU_MS` or `failed GUARANTEE`.
 pub(crate) fn try_plans(cpu_ms: u64, files: &[String]) -> Result<()> {
     for file in files {
-        let outcome = crate::run::run(&Incident::read(file)?.plan, false);
-        if let Some(violation) = outcome.violation {
-            println!("failed {:?}", violation.guarantee);
-            break;
-        }
+        let trace_hash = match run_probed(&Case::read(file)?).result {
+            CaseResult::Passed { trace_hash } => trace_hash,
+            CaseResult::Failed { guarantee } => {
+                println!("failed {guarantee}");
+                break;
+            }
+        };
 
         let used_ms = cpu_time::of_process().as_millis() as u64;
-        println!("passed {} {used_ms}", outcome.trace_hash);
+        println!("passed {trace_hash} {used_ms}");
         if used_ms >= cpu_ms {
             break;
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tested_mutant_is_recognized_on_another_line() {
+        let site = |line| Site::parse(0, line).unwrap();
+        let output = format!("{}: hangs", site("src/a.rs:7\tflip\tx < y"));
+
+        assert!(site("src/a.rs:19\tflip\tx < y").is_listed_in(&output));
+        assert!(!site("src/b.rs:7\tflip\tx < y").is_listed_in(&output));
+        assert!(!site("src/a.rs:7\tbound\tx < y").is_listed_in(&output));
+        assert!(!site("src/a.rs:7\tflip\tx").is_listed_in(&output));
+    }
 }

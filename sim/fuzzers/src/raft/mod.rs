@@ -38,6 +38,11 @@ use crate::raft::scenarios::Scenarios;
 use crate::raft::violation::Violation;
 use sim_machine::random::{SimRng, label_hash};
 
+/// The number of steps with faults in a standard run.
+pub const STEPS: usize = 2_000;
+/// The number of standard runs in `cargo test`.
+pub const TEST_SEEDS: u64 = 20_000;
+
 /// Mixed into each RNG's state. Changing it invalidates the regression seeds.
 const SALT: u64 = 0x5851_f42d_4c95_7f2d;
 

@@ -55,3 +55,10 @@ pub enum Violation {
     #[error("{0}")]
     MissingEntry(String),
 }
+
+impl Violation {
+    /// The name of the variant, such as `Liveness`.
+    pub fn guarantee(&self) -> String {
+        format!("{self:?}").chars().take_while(char::is_ascii_alphabetic).collect()
+    }
+}
