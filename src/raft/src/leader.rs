@@ -268,6 +268,10 @@ impl State {
             progress.read_seq = read_seq;
             self.confirm_reads();
         }
+
+        // A transfer target that still responds in this term has not campaigned. Either the request
+        // was lost, or the target had yet to apply a membership change such as our own removal.
+        self.send_timeout_now_if_caught_up(from);
     }
 
     /// Handles a `Recover` request from a follower that lost entries. For each new recovery
