@@ -89,8 +89,7 @@ impl Group {
                 conf.voters.iter().chain(&conf.learners).filter(|id| ids.contains(id));
             let all_caught_up = expected.all(|id| self.has_caught_up(*id, last));
             if all_caught_up && self.is_marker_committed(last) && self.disks_are_idle() {
-                self.hand_over(leader, &ids)?;
-                return self.lose_leader(&ids);
+                return Ok(());
             }
         }
 
@@ -110,34 +109,6 @@ impl Group {
     fn is_marker_committed(&self, last: Index) -> bool {
         let mut committed = (1..=last).filter_map(|index| self.checker.committed_at(index));
         committed.any(|entry| entry.data == MARKER)
-    }
-
-    /// Checks that without faults a leadership transfer succeeds within an election timeout.
-    fn hand_over(&mut self, leader: NodeId, ids: &[NodeId]) -> Result<(), Violation> {
-        let voters =
-            self.core(leader).expect("leader should be running").conf_state().voters.clone();
-        let others: Vec<NodeId> =
-            ids.iter().copied().filter(|id| *id != leader && voters.contains(id)).collect();
-        if !self.profile.hands_over || others.is_empty() {
-            return Ok(());
-        }
-
-        let target = *self.rng.pick(&others);
-        let core = self.core(leader).expect("leader should be running");
-        core.transfer_leader(target)
-            .map_err(|refused| Violation::Liveness(format!("{refused:?}")))?;
-        self.stats.transfers += 1;
-
-        for _ in 0..ELECTION_TICKS {
-            self.tick_without_faults(ids)?;
-            if self.core(target).is_some_and(|core| core.is_leader()) {
-                return Ok(());
-            }
-        }
-        let members = self.describe();
-        Err(Violation::StableLeadership(format!(
-            "{leader} did not transfer leadership to {target}{members}"
-        )))
     }
 
     /// Describes each member on one line, for failure messages.
@@ -192,15 +163,21 @@ impl Group {
             for message in self.network.drain() {
                 self.deliver(message)?;
             }
-            for id in ids {
-                self.sync_until_idle(*id)?;
-                self.install(*id)?;
-                self.apply(*id, usize::MAX)?;
-                self.drain(*id)?;
-            }
-            while !self.reports.is_empty() {
-                self.report_snapshot(0)?;
-            }
+            self.work_without_faults(ids)?;
+        }
+        Ok(())
+    }
+
+    /// Lets each of `ids` sync, install and apply, then reports finished snapshot transfers.
+    pub(super) fn work_without_faults(&mut self, ids: &[NodeId]) -> Result<(), Violation> {
+        for id in ids {
+            self.sync_until_idle(*id)?;
+            self.install(*id)?;
+            self.apply(*id, usize::MAX)?;
+            self.drain(*id)?;
+        }
+        while !self.reports.is_empty() {
+            self.report_snapshot(0)?;
         }
         Ok(())
     }

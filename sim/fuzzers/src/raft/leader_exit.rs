@@ -4,24 +4,22 @@
 //!
 //! This phase runs last and has its own RNG, so it does not affect the rest of the run.
 
-use detcd_raft::{NodeId, Payload, RaftCore, RoleKind, majority};
+use detcd_raft::{NodeId, Payload, RoleKind};
 
 use crate::raft::violation::Violation;
-use crate::raft::{ELECTION_TICKS, Group, HEARTBEAT_TICKS};
+use crate::raft::{Group, HEARTBEAT_TICKS};
 
-/// The time limit for all running voters to catch up with one leader.
-const REST_TICKS: u32 = 4 * ELECTION_TICKS;
 /// The number of round trips, each with a sync, that an election may take.
 const ROUNDS: usize = 6;
 
 impl Group {
     /// Crashes the leader, and checks the next election in one of two scenarios. Does nothing
     /// unless pre-vote and check-quorum are on, and the other running voters are a quorum.
-    pub(super) fn lose_leader(&mut self, ids: &[NodeId]) -> Result<(), Violation> {
-        if !self.profile.pre_vote || !self.profile.check_quorum {
+    pub(super) fn lose_leader(&mut self, leader: NodeId) -> Result<(), Violation> {
+        if !self.profile.pre_vote || !self.profile.check_quorum || !self.has_spare_voter(leader) {
             return Ok(());
         }
-        let Some((leader, survivors)) = self.quiesce(ids)? else { return Ok(()) };
+        let survivors = self.voting_followers(leader);
 
         self.stats.gone_leaders += 1;
         match self.exit_rng.below(2) {
@@ -30,52 +28,24 @@ impl Group {
         }
     }
 
-    /// Waits until all running voters follow one leader and have applied all entries. Returns the
-    /// leader and its followers, provided the followers alone form a quorum.
-    fn quiesce(&mut self, ids: &[NodeId]) -> Result<Option<(NodeId, Vec<NodeId>)>, Violation> {
-        for _ in 0..REST_TICKS {
-            self.tick_without_faults(ids)?;
-            let Some(leader) = self.settled_leader() else { continue };
-            let leader_core =
-                self.members[&leader].core.as_ref().expect("leader should be running");
-            let voters = &leader_core.conf_state().voters;
-
-            let running: Vec<&RaftCore> =
-                voters.iter().filter_map(|id| self.members[id].core.as_ref()).collect();
-            let survivors: Vec<NodeId> = running
-                .iter()
-                .filter(|core| core.id() != leader && is_in_sync(core, leader_core))
-                .map(|core| core.id())
-                .collect();
-            if survivors.len() + 1 == running.len() && survivors.len() >= majority(voters.len()) {
-                return Ok(Some((leader, survivors)));
-            }
-        }
-        Ok(None)
-    }
-
-    fn survivor(&mut self, id: NodeId) -> &mut RaftCore {
-        self.core(id).expect("only the leader was crashed")
-    }
-
     /// The number of ticks that `id` waits to campaign after learning that `loser` cannot lead.
     /// Campaigns are staggered in ID order, one heartbeat apart.
     fn campaign_delay(&mut self, id: NodeId, loser: NodeId) -> u32 {
-        let voters = self.survivor(id).conf_state().voters.clone();
+        let voters = self.running(id).conf_state().voters.clone();
         let before = voters.iter().filter(|voter| **voter < id && **voter != loser).count();
         1 + before as u32 * HEARTBEAT_TICKS
     }
 
     /// Notifies a member that its leader is gone, then ticks it until it campaigns.
     fn notice_exit_and_campaign(&mut self, id: NodeId, leader: NodeId) -> Result<(), Violation> {
-        self.survivor(id).suspect(leader);
+        self.running(id).suspect(leader);
         self.drain(id)?;
         for _ in 0..self.campaign_delay(id, leader) {
-            self.survivor(id).tick();
+            self.member(id).tick();
             self.drain(id)?;
         }
 
-        match self.survivor(id).role() {
+        match self.running(id).role() {
             RoleKind::PreCandidate => Ok(()),
             role => Err(Violation::StableLeadership(format!(
                 "{id} detected the exit of {leader}, but is a {role:?}"
@@ -109,7 +79,7 @@ impl Group {
         self.settle(survivors)?;
 
         for other in survivors.iter().filter(|id| **id != asker) {
-            self.survivor(*other).suspect(leader);
+            self.running(*other).suspect(leader);
             self.drain(*other)?;
         }
         self.settle(survivors)?;
@@ -159,13 +129,15 @@ impl Group {
         // `behind` campaigns next, and only `ahead` receives its request.
         self.notice_exit_and_campaign(behind, leader)?;
         for message in self.network.take_on_link(behind, ahead) {
-            self.deliver_and_drain(message)?;
+            if matches!(message.payload, Payload::PreVote { .. }) {
+                self.deliver_and_drain(message)?;
+            }
         }
         self.network.drain();
 
         // `ahead` now knows that `behind` can't win, and must campaign again.
         for _ in 0..self.campaign_delay(ahead, behind) {
-            self.survivor(ahead).tick();
+            self.member(ahead).tick();
             self.drain(ahead)?;
         }
         let requests = self.network.take(|message| {
@@ -178,12 +150,4 @@ impl Group {
         }
         Ok(())
     }
-}
-
-/// Whether `follower` follows `leader` in its term, and has applied the leader's whole log.
-fn is_in_sync(follower: &RaftCore, leader: &RaftCore) -> bool {
-    follower.leader() == Some(leader.id())
-        && follower.term() == leader.term()
-        && follower.last_index() == leader.last_index()
-        && follower.applied_index() == leader.last_index()
 }

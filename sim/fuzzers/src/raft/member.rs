@@ -1,11 +1,13 @@
 //! A group member: a Raft core, a disk, a state machine and the queues between them.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use detcd_raft::{ConfChange, Config, Entry, EntryKind, Index, NodeId, RaftCore};
+use detcd_raft::{ConfChange, Config, Entry, EntryKind, Index, NodeId, RaftCore, SoftState};
 
 use crate::raft::disk::{Disk, Manifest};
+use crate::raft::rules::Rules;
+use crate::raft::violation::Violation;
 use sim_machine::random::SimRng;
 
 /// A received snapshot awaiting installation.
@@ -24,9 +26,18 @@ pub(crate) struct FinishedInstall {
     pub(crate) installed: bool,
 }
 
+/// A linearizable read that the core has accepted but not yet served or rejected.
+pub(crate) struct PendingRead {
+    /// The group's last committed index when the read began.
+    pub(crate) committed: Index,
+    /// The leader that must confirm the read.
+    pub(crate) leader: Option<NodeId>,
+    pub(crate) age_ticks: u32,
+}
+
 /// One member of the group. `core` is `None` while it is down.
 pub(crate) struct Member {
-    config: Config,
+    pub(crate) config: Config,
     pub(crate) core: Option<RaftCore>,
     pub(crate) disk: Disk,
     /// The state machine: only its position and configuration matter here.
@@ -38,6 +49,12 @@ pub(crate) struct Member {
     /// The log's last index at the previous write. A write at or below it truncates the log.
     pub(crate) last_written: Index,
     pub(crate) install: Option<PendingInstall>,
+    /// The pending reads, by context.
+    pub(crate) reads: BTreeMap<u64, PendingRead>,
+    /// The role, term and leader that the core last reported in a `Ready`.
+    pub(crate) soft_state: SoftState,
+    /// Whether the disk has lost entries without the driver's knowledge.
+    pub(crate) has_unreported_loss: bool,
 }
 
 impl Member {
@@ -51,6 +68,9 @@ impl Member {
             handed_out: 0,
             last_written: 0,
             install: None,
+            reads: BTreeMap::new(),
+            soft_state: SoftState::default(),
+            has_unreported_loss: false,
         }
     }
 
@@ -71,6 +91,7 @@ impl Member {
         self.machine = self.disk.image.manifest.clone();
         self.handed_out = self.machine.index;
         self.last_written = core.last_index();
+        self.soft_state = SoftState { term: core.term(), ..SoftState::default() };
         self.core = Some(core);
     }
 
@@ -81,6 +102,25 @@ impl Member {
         self.disk.power_fail(rng);
         self.applying.clear();
         self.install = None;
+        self.reads.clear();
+    }
+
+    /// Advances the member's clock, if it is running.
+    pub(crate) fn tick(&mut self) {
+        let Some(core) = &mut self.core else { return };
+        core.tick();
+        for read in self.reads.values_mut() {
+            read.age_ticks += 1;
+        }
+    }
+
+    /// Whether the member can make progress without a message or a tick.
+    pub(crate) fn has_work(&self) -> bool {
+        let Some(core) = &self.core else { return false };
+        core.has_ready()
+            || !self.disk.is_idle()
+            || !self.applying.is_empty()
+            || self.install.is_some()
     }
 
     /// Applies up to `count` entries and returns the number of membership changes among them.
@@ -111,6 +151,7 @@ impl Member {
         let upto = self.machine.index.saturating_sub(keep);
         if rng.chance(700) {
             core.compact(upto);
+            assert!(core.first_index() > upto, "the log still holds {upto} after compaction");
         }
         if rng.chance(700) {
             self.disk.release(upto);
@@ -118,36 +159,41 @@ impl Member {
     }
 
     /// Continues an install. Returns `None` if there is none, or if it needs another step.
-    pub(crate) fn step_install(&mut self, rng: &mut SimRng) -> Option<FinishedInstall> {
-        let core = self.core.as_mut()?;
-        let pending = self.install.as_mut()?;
+    pub(crate) fn step_install(
+        &mut self,
+        rng: &mut SimRng,
+        rules: &mut Rules,
+    ) -> Result<Option<FinishedInstall>, Violation> {
+        let Some(core) = &mut self.core else { return Ok(None) };
+        let Some(pending) = &mut self.install else { return Ok(None) };
         let from = pending.from;
 
         if !pending.prepared {
             pending.prepared = core.prepare_install(pending.state.index);
             if !pending.prepared {
                 self.install = None;
-                return Some(FinishedInstall { from, installed: false });
+                return Ok(Some(FinishedInstall { from, installed: false }));
             }
 
             // Sometimes other steps happen between the preparation and the install.
             if rng.chance(500) {
-                return None;
+                return Ok(None);
             }
         }
 
         // Entries that were handed out must be applied before the state is replaced.
         self.apply(usize::MAX);
+        let core = self.core.as_mut().expect("checked above");
+        rules.check_recovery(core)?;
 
-        let PendingInstall { state, .. } = self.install.take()?;
+        let PendingInstall { state, .. } = self.install.take().expect("checked above");
         let Manifest { index, term, ref conf } = state;
         self.disk.put_manifest(state.clone());
-        let core = self.core.as_mut()?;
         core.install_snapshot(index, term, conf.clone());
         self.handed_out = index;
         self.last_written = core.last_index();
         self.machine = state;
-        Some(FinishedInstall { from, installed: true })
+        Ok(Some(FinishedInstall { from, installed: true }))
     }
 }
 

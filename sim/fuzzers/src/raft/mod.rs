@@ -3,14 +3,16 @@
 //! checked after every step.
 //!
 //! `run(seed, steps)` injects faults for `steps` steps and then heals the group, which must elect a
-//! leader and apply a proposal within a deadline. A [`Violation`] identifies the violated
-//! guarantee. `cargo sim raft-fuzz` and `cargo sim test` both run many seeds.
+//! leader and then complete writes, reads, leadership transfers and membership changes within a
+//! bound. A [`Violation`] identifies the violated guarantee. `cargo sim raft-fuzz` and
+//! `cargo sim test` both run many seeds.
 
 mod checker;
 mod disk;
 mod fault_profile;
 mod healing;
 mod leader_exit;
+mod liveness;
 mod losses;
 mod member;
 mod network;
@@ -25,13 +27,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
 use detcd_raft::{
-    ConfState, Config, Entry, Index, Message, NodeId, Payload, RaftCore, ReadState, Write,
+    ConfState, Config, Entry, Index, Message, NodeId, Payload, RaftCore, ReadState, SoftState,
+    Write,
 };
 
 use crate::raft::checker::{BOOTSTRAP_INDEX, Checker};
 use crate::raft::disk::{Manifest, SyncedWrite};
 use crate::raft::fault_profile::{FaultProfile, Losses};
-use crate::raft::member::{FinishedInstall, Member, PendingInstall};
+use crate::raft::member::{FinishedInstall, Member, PendingInstall, PendingRead};
 use crate::raft::network::Network;
 use crate::raft::rules::Rules;
 use crate::raft::scenarios::Scenarios;
@@ -48,6 +51,7 @@ const SALT: u64 = 0x5851_f42d_4c95_7f2d;
 
 const ELECTION_TICKS: u32 = 10;
 const HEARTBEAT_TICKS: u32 = 2;
+const UNCOMMITTED_BYTES_MAX: usize = 1000;
 /// The fraction of groups that start with a learner. Randomly added learners rarely last long.
 const LEARNER_PER_MILLE: u64 = 300;
 
@@ -112,8 +116,6 @@ struct Group {
     reports: Vec<SnapshotReport>,
     /// An isolated leader with a slow clock, which will be deposed without noticing.
     stale_leader: Option<NodeId>,
-    /// For each read: the last committed index when it began.
-    reads: BTreeMap<u64, Index>,
     next_ctx: u64,
     next_proposal: u64,
     stats: Stats,
@@ -154,7 +156,6 @@ impl Group {
             rules: Rules::default(),
             reports: Vec::new(),
             stale_leader: None,
-            reads: BTreeMap::new(),
             next_ctx: 0,
             next_proposal: 0,
             stats: Stats::default(),
@@ -186,7 +187,7 @@ impl Group {
             initial_tick_advance: self.rng.chance(500),
             check_quorum: self.profile.check_quorum,
             seed: self.rng.next(),
-            max_uncommitted_bytes: 1000,
+            max_uncommitted_bytes: UNCOMMITTED_BYTES_MAX,
             max_ready_bytes: *self.rng.pick(&[1, 100, 10_000]),
         }
     }
@@ -208,9 +209,12 @@ impl Group {
 
         match self.heal() {
             // A group of one or two voters need not recover after one of them has lost data.
-            Err(Violation::Liveness(_)) if self.may_be_beyond_repair() => {}
+            Err(Violation::Liveness(_)) if self.may_be_beyond_repair() => return Ok(self.stats),
             healed => healed?,
         }
+
+        let leader = self.check_liveness()?;
+        self.lose_leader(leader)?;
         Ok(self.stats)
     }
 
@@ -226,6 +230,11 @@ impl Group {
     /// The core of a member, or `None` while it is down.
     fn core(&mut self, id: NodeId) -> Option<&mut RaftCore> {
         self.members.get_mut(&id)?.core.as_mut()
+    }
+
+    /// The core of a member that is known to be running.
+    fn running(&mut self, id: NodeId) -> &mut RaftCore {
+        self.core(id).expect("member should be running")
     }
 
     /// The cores of all running members.
@@ -256,6 +265,7 @@ impl Group {
     fn send(&mut self, message: Message) -> Result<(), Violation> {
         self.checker.sent(&message)?;
         self.rules.sent(&message)?;
+        self.check_append_size(&message)?;
         if message.payload == Payload::TimeoutNow {
             self.check_successor(message.from, message.to)?;
         }
@@ -263,6 +273,16 @@ impl Group {
         self.stats.messages += 1;
         if let Some(lost) = self.network.put(message) {
             self.drop_message(lost);
+        }
+        Ok(())
+    }
+
+    /// Checks that an append exceeds the sender's size limit only if it holds a single entry.
+    fn check_append_size(&self, message: &Message) -> Result<(), Violation> {
+        let Payload::Append { entries, .. } = &message.payload else { return Ok(()) };
+        let bytes: usize = entries.iter().map(Entry::size_bytes).sum();
+        if entries.len() > 1 && bytes > self.members[&message.from].config.max_append_bytes {
+            return Err(Violation::FlowControl(format!("{} sends {bytes} bytes", message.from)));
         }
         Ok(())
     }
@@ -324,9 +344,7 @@ impl Group {
     /// Advances one member by `ticks` ticks without delivering any messages.
     fn pass_time(&mut self, id: NodeId, ticks: u32) -> Result<(), Violation> {
         for _ in 0..ticks {
-            if let Some(core) = self.core(id) {
-                core.tick();
-            }
+            self.member(id).tick();
             self.drain(id)?;
         }
         Ok(())
@@ -347,7 +365,9 @@ impl Group {
         if let Some(core) = &members[&id].core {
             if core.is_leader() && !self.checker.knows_leader(core.term()) {
                 self.stats.leaders += 1;
+                self.rules.elected(core)?;
             }
+            self.rules.check_recovery(core)?;
             self.rules.count_confirmations(core);
             self.checker.stepped(core, |id| &members[&id].disk.image)?;
             self.stats.committed = self.checker.committed_to();
@@ -362,12 +382,11 @@ impl Group {
             && core.has_ready()
         {
             let ready = core.ready();
-            if let Some(violation) = ready.violations.first() {
-                let is_explained = *violation == detcd_raft::Violation::MajorityDamaged
-                    && self.may_be_beyond_repair();
-                if !is_explained {
-                    return Err(Violation::NoFalseProof(format!("{id} reports {violation:?}")));
-                }
+            for violation in ready.violations {
+                self.check_report(id, violation)?;
+            }
+            if let Some(soft_state) = ready.soft_state {
+                self.member(id).soft_state = soft_state;
             }
 
             for message in ready.messages {
@@ -387,6 +406,50 @@ impl Group {
             }
 
             self.check(id)?;
+        }
+
+        self.check_soft_state(id)?;
+        self.check_pending_reads(id)
+    }
+
+    /// Checks that an injected fault explains a violation that a core has reported.
+    fn check_report(
+        &mut self,
+        id: NodeId,
+        violation: detcd_raft::Violation,
+    ) -> Result<(), Violation> {
+        if matches!(violation, detcd_raft::Violation::LostEntries { .. })
+            && self.members[&id].has_unreported_loss
+        {
+            self.member(id).has_unreported_loss = false;
+            return Ok(());
+        }
+        if violation == detcd_raft::Violation::MajorityDamaged && self.may_be_beyond_repair() {
+            return Ok(());
+        }
+        Err(Violation::NoFalseProof(format!("{id} reports {violation:?}")))
+    }
+
+    /// Checks that the driver has been told of every change of role, term or leader.
+    fn check_soft_state(&self, id: NodeId) -> Result<(), Violation> {
+        let member = &self.members[&id];
+        let Some(core) = &member.core else { return Ok(()) };
+        let actual = SoftState { leader: core.leader(), role: core.role(), term: core.term() };
+        if member.soft_state != actual {
+            return Err(Violation::Liveness(format!("{id} has not reported {actual:?}")));
+        }
+        Ok(())
+    }
+
+    /// Even under faults, a read must be served or rejected within an election timeout, and as soon
+    /// as the leader changes, so that the driver can retry it.
+    fn check_pending_reads(&self, id: NodeId) -> Result<(), Violation> {
+        let member = &self.members[&id];
+        if let Some(core) = &member.core
+            && let Some((ctx, oldest)) = member.reads.first_key_value()
+            && (oldest.age_ticks >= ELECTION_TICKS || oldest.leader != core.leader())
+        {
+            return Err(Violation::ReadOnce(format!("{id} has not answered read {ctx}")));
         }
         Ok(())
     }
@@ -423,7 +486,7 @@ impl Group {
 
     /// Checks the response to a ReadIndex request.
     fn finish_read(&mut self, id: NodeId, read: ReadState) -> Result<(), Violation> {
-        let Some(committed_at_start) = self.reads.remove(&read.ctx) else {
+        let Some(pending) = self.member(id).reads.remove(&read.ctx) else {
             return Err(Violation::ReadOnce(format!("{} answered twice", read.ctx)));
         };
         let Some(index) = read.index else {
@@ -433,7 +496,7 @@ impl Group {
 
         self.stats.reads_served += 1;
         self.rules.read_served(id, read.ctx)?;
-        self.checker.read(id, committed_at_start, index)
+        self.checker.read(id, pending.committed, index)
     }
 
     /// Simulates a follower downloading a snapshot at or after `index`. The download may fail.
@@ -453,7 +516,8 @@ impl Group {
     /// Advances a member's pending snapshot installation, if any.
     fn install(&mut self, id: NodeId) -> Result<(), Violation> {
         let member = self.members.get_mut(&id).expect("member should exist");
-        if let Some(FinishedInstall { from, installed }) = member.step_install(&mut self.rng) {
+        let finished = member.step_install(&mut self.rng, &mut self.rules)?;
+        if let Some(FinishedInstall { from, installed }) = finished {
             self.stats.installs += u64::from(installed);
             if installed && let Some(core) = &member.core {
                 self.checker.installed(core, member.machine.term)?;
@@ -507,7 +571,8 @@ impl Group {
         if let Some(core) = self.core(id)
             && core.read_index(ctx).is_ok()
         {
-            self.reads.insert(ctx, committed);
+            let read = PendingRead { committed, leader: core.leader(), age_ticks: 0 };
+            self.member(id).reads.insert(ctx, read);
         }
         self.after_input(id)
     }

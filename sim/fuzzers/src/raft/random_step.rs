@@ -86,9 +86,7 @@ impl Group {
             return Ok(());
         }
 
-        if let Some(core) = self.core(id) {
-            core.tick();
-        }
+        self.member(id).tick();
         self.after_input(id)
     }
 

@@ -1,12 +1,12 @@
-//! Checks that every read and commit is justified by the messages that Raft requires.
+//! Checks that every read, commit, election and recovery is justified by the required messages.
 //!
 //! Breaking a protocol rule rarely has a visible effect. For example, a read served without a
 //! quorum is stale only if another leader has committed in the meantime. While `checker` detects
 //! such effects, this module tracks messages and fails on the first unjustified action.
 
 use crate::raft::violation::Violation;
-use detcd_raft::{Index, Message, NodeId, Payload, RaftCore, Term};
-use std::collections::BTreeMap;
+use detcd_raft::{Index, Loss, Message, NodeId, Payload, RaftCore, Term, majority};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A summary of the messages exchanged. Each term has at most one leader, so a term also identifies
 /// its leader. Reads are numbered in the order they start.
@@ -24,6 +24,10 @@ pub(crate) struct Rules {
     acknowledged: BTreeMap<(Term, NodeId), Index>,
     /// The last term that each member has led.
     led: BTreeMap<NodeId, Term>,
+    /// The peers whose votes a candidate has received, keyed by term and candidate.
+    votes: BTreeMap<(Term, NodeId), BTreeSet<NodeId>>,
+    /// For each member with `Loss::Unknown`, the peers that have responded to its `Recover`.
+    recovering: BTreeMap<NodeId, BTreeSet<NodeId>>,
 }
 
 impl Rules {
@@ -66,6 +70,13 @@ impl Rules {
         if !is_justified {
             return Err(Violation::CommitRule(format!("{commit} is committed after {message:?}")));
         }
+
+        let is_from_leader = message.term == core.term() && core.leader() == Some(message.from);
+        if is_from_leader && core.loss() == Loss::None && commit < allowed {
+            return Err(Violation::Liveness(format!(
+                "only {commit} is committed after {message:?}"
+            )));
+        }
         Ok(())
     }
 
@@ -82,8 +93,49 @@ impl Rules {
                 let acknowledged = self.acknowledged.entry(follower).or_default();
                 *acknowledged = index.max(*acknowledged);
             }
+            Payload::VoteResponse { granted: true } => {
+                self.votes.entry((message.term, message.to)).or_default().insert(message.from);
+            }
+            Payload::RecoverResponse { .. } => {
+                if let Some(responders) = self.recovering.get_mut(&message.to) {
+                    responders.insert(message.from);
+                }
+            }
             _ => {}
         }
+    }
+
+    /// A new leader must have received the votes of a quorum.
+    pub(crate) fn elected(&mut self, core: &RaftCore) -> Result<(), Violation> {
+        let id = core.id();
+        let mut votes = self.votes.remove(&(core.term(), id)).unwrap_or_default();
+        votes.insert(id);
+
+        let voters = &core.conf_state().voters;
+        if votes.intersection(voters).count() < majority(voters.len()) {
+            return Err(Violation::ElectionSafety(format!(
+                "{id} leads with votes {votes:?} of {voters:?}"
+            )));
+        }
+        Ok(())
+    }
+
+    /// A member that has lost its vote may finish recovery only once every other voter has reported
+    /// its term, and must not vote again in the current term. Must be called after each input.
+    pub(crate) fn check_recovery(&mut self, core: &RaftCore) -> Result<(), Violation> {
+        let id = core.id();
+        if core.loss() == Loss::Unknown {
+            self.recovering.entry(id).or_insert_with(|| [id].into());
+            return Ok(());
+        }
+
+        let Some(responders) = self.recovering.remove(&id) else { return Ok(()) };
+        let hard = core.hard_state();
+        if hard.vote == 0 || !responders.is_superset(&core.conf_state().voters) {
+            let text = format!("{id} recovered with {hard:?} and responses from {responders:?}");
+            return Err(Violation::MonotonicVote(text));
+        }
+        Ok(())
     }
 
     /// Updates the newest read that a quorum has confirmed to this leader. Must be called after

@@ -77,7 +77,7 @@ impl Group {
         }
     }
 
-    fn voter_count(&mut self, id: NodeId) -> usize {
+    pub(super) fn voter_count(&mut self, id: NodeId) -> usize {
         self.core(id).map_or(0, |core| core.conf_state().voters.len())
     }
 
@@ -137,9 +137,7 @@ impl Group {
     fn tick_other(&mut self, leader: NodeId) -> Result<(), Violation> {
         let others = self.others(leader);
         let id = *self.scenarios.rng.pick(&others);
-        if let Some(core) = self.core(id) {
-            core.tick();
-        }
+        self.member(id).tick();
         self.after_input(id)
     }
 

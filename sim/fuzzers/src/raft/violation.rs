@@ -3,7 +3,7 @@
 /// A violated guarantee. Each variant carries a description of what happened.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Violation {
-    /// One term has two leaders.
+    /// One term has two leaders, or a leader lacks a quorum of votes.
     #[error("ElectionSafety: {0}")]
     ElectionSafety(String),
     /// A leader lacks a committed entry, or a member has dropped one.
@@ -21,7 +21,7 @@ pub enum Violation {
     /// A member commits an entry, or tells a peer to, in violation of Raft's commit rules.
     #[error("CommitRule: {0}")]
     CommitRule(String),
-    /// A member campaigns with an outdated configuration.
+    /// A member campaigns with an outdated configuration, or accepts concurrent changes.
     #[error("MembershipSafety: {0}")]
     MembershipSafety(String),
     /// A member's term has decreased.
@@ -36,7 +36,7 @@ pub enum Violation {
     /// A read misses an entry that was committed before the read began.
     #[error("LinearizableRead: {0}")]
     LinearizableRead(String),
-    /// A read was answered twice.
+    /// A read was answered twice, or not in time.
     #[error("ReadOnce: {0}")]
     ReadOnce(String),
     /// Leadership changes unnecessarily, or fails to change when it should.
@@ -45,6 +45,9 @@ pub enum Violation {
     /// The group makes no progress although it could.
     #[error("Liveness: {0}")]
     Liveness(String),
+    /// A leader exceeds a limit on the data that it sends to a follower.
+    #[error("FlowControl: {0}")]
+    FlowControl(String),
     /// A core reports a broken invariant that no injected fault explains.
     #[error("NoFalseProof: {0}")]
     NoFalseProof(String),
