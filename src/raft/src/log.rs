@@ -504,6 +504,19 @@ mod tests {
         Entry { term, index, kind: EntryKind::Normal, data: Bytes::new() }
     }
 
+    #[test]
+    fn write_from_before_a_snapshot_does_not_make_later_entries_durable() {
+        let mut log = Log::new(0, 0, Vec::new(), 0, 0);
+        log.push(entry(1, 1));
+        log.push(entry(2, 1));
+        log.start_write(1);
+
+        log.install(1, 2);
+        log.push(entry(2, 2));
+        log.finish_writes(1);
+        assert_eq!(log.persisted(), 1);
+    }
+
     /// A reference model: a list of terms, and a disk with atomic writes.
     #[derive(Default)]
     struct Model {

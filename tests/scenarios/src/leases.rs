@@ -1,4 +1,4 @@
-//! Lease renewals do not depend on disk I/O.
+//! Lease renewals do not depend on disk I/O, and survive a leader change.
 
 use sim_scenario::*;
 
@@ -23,6 +23,19 @@ fn new_leader_renews_leases_while_commits_are_stalled() {
         cluster.end_faults().await;
         client.put("committed", "again").await.unwrap();
         assert_eq!(client.renew(lease).await, Ok(9));
+    });
+}
+
+/// The follower retries with the next leader instead of failing the client's stream.
+#[test]
+fn renewal_waits_for_a_failover() {
+    Scenario::new().run(async |cluster| {
+        cluster.move_leader(0).await.unwrap();
+        let client = cluster.client(1);
+        let lease = client.grant(60).await.unwrap();
+
+        cluster.isolate(0);
+        assert_eq!(client.renew(lease).await, Ok(60));
     });
 }
 

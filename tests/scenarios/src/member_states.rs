@@ -99,3 +99,22 @@ fn member_with_a_rolled_back_disk_recovers_and_no_write_is_lost() {
         wait_for_state(&cluster.client(1), "serving").await;
     });
 }
+
+#[test]
+fn watch_continues_across_a_snapshot_installation() {
+    let scenario = Scenario::new().flag("snapshot-count", 10).flag("snapshot-catchup-entries", 5);
+    scenario.run(async |cluster| {
+        cluster.move_leader(0).await.unwrap();
+        let mut watch = cluster.client(2).watch("watched").await.unwrap();
+
+        // Outlast the connections, which would otherwise deliver the missed entries late.
+        let partition = cluster.isolate(2);
+        sleep(secs(6)).await;
+        let revision = cluster.client(0).put("watched", "v").await.unwrap();
+        put_keys(&cluster.client(0), 50).await;
+        partition.end();
+
+        assert_eq!(cluster.wait_for(Moment::Installed).await, 2);
+        assert_eq!(watch.next().await.unwrap().revision, revision);
+    });
+}

@@ -3,13 +3,14 @@
 
 use crate::guarantee::{Guarantee, Violation};
 use crate::history::History;
+use crate::history::calls::Request;
 use crate::model::validation::as_op;
 
-/// Checks that each KV response has the right member and cluster IDs, and a term no older than the
-/// entries that the member had applied.
+/// Checks that each KV, lease grant and lease revoke response has the right member and cluster IDs,
+/// and a term no older than the entries that the member had applied.
 pub(super) fn check(history: &History) -> Result<(), Violation> {
     let mut cluster_id = None;
-    for call in history.calls.iter().filter(|call| as_op(&call.request).is_some()) {
+    for call in history.calls.iter().filter(|call| is_checked(&call.request)) {
         let Some(mut response) = call.response().cloned() else { continue };
         let header = response.header().unwrap_or_default();
 
@@ -26,4 +27,8 @@ pub(super) fn check(history: &History) -> Result<(), Violation> {
         }
     }
     Ok(())
+}
+
+fn is_checked(request: &Request) -> bool {
+    as_op(request).is_some() || matches!(request, Request::LeaseGrant(_) | Request::LeaseRevoke(_))
 }

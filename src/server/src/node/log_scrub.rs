@@ -60,7 +60,13 @@ impl LogScrubber {
     async fn extents(&self) -> Option<(Vec<Extent>, VoteCheck)> {
         let (reply, extents) = oneshot::channel();
         self.log.upgrade()?.send(LogJob::Scrub(reply)).ok()?;
-        extents.await.ok()
+        let extents = extents.await.ok();
+
+        debug_assert!(
+            extents.is_some() || self.log.upgrade().is_none_or(|log| log.is_closed()),
+            "the log writer is running, but dropped a scrub job"
+        );
+        extents
     }
 
     /// Reads one segment at the configured rate and verifies its checksum.

@@ -250,6 +250,8 @@ impl LeaseDriver {
                 });
             }
         }
+        assert_eq!(ttls.len(), ids.len(), "callers match TTLs to leases by position");
+
         let renewed_count = ttls.iter().filter(|ttl| **ttl != ASK_AGAIN).count();
         self.context.metrics.lease_renewed_total.inc_by(renewed_count as u64);
 
