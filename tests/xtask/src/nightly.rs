@@ -103,6 +103,7 @@ fn simulator(sh: &Shell) -> Result {
     cmd!(sh, "cargo sim histories --seeds 200 --mode lite {histories}").run()?;
     cmd!(sh, "{checker} {histories}").run()?;
 
+    cmd!(sh, "cargo sim raft-fuzz --seeds 10000").run()?;
     cmd!(sh, "cargo sim scenario --seed 1 --seeds 50").run()?;
     cmd!(sh, "cargo sim scenario --all").run()?;
     cmd!(sh, "cargo sim-doc").run()?;

@@ -43,8 +43,9 @@ use sim_machine::random::{SimRng, label_hash};
 
 /// The number of steps with faults in a standard run.
 pub const STEPS: usize = 2_000;
-/// The number of standard runs in `cargo test`.
-pub const TEST_SEEDS: u64 = 20_000;
+/// The number of standard runs in `cargo test`. Most mutants fail within 100 seeds, but a few sites
+/// are reached by only about one seed in 1,000.
+pub const TEST_SEEDS: u64 = 4_000;
 
 /// Mixed into each RNG's state. Changing it invalidates the regression seeds.
 const SALT: u64 = 0x5851_f42d_4c95_7f2d;
